@@ -62,10 +62,10 @@ pub(super) struct Election {
     /// `None`: votes were not asked for yet.
     epoch: Option<u64>,
     voters: BTreeSet<NodeId>,
-    /// Another primary's replica has asked meanwhile, and taken votes.
+    /// When votes were last asked for, milliseconds since 1970.
+    asked_ms: i64,
+    /// Another primary's replica has asked since then, and taken votes.
     has_rival: bool,
-    /// Votes were asked for again because of that.
-    is_second: bool,
     told: Option<(Hindrance, i64)>,
 }
 
@@ -107,10 +107,7 @@ impl Cluster {
                 self.replace_primary();
             }
             // All votes are there by now. Asking once more takes less than waiting for the next election.
-            Some(_) if self.lost_to_rival(primary, age_ms) => {
-                (self.election.begins_ms, self.election.is_second) = (now, true);
-                self.ask_for_votes(primary);
-            }
+            Some(_) if self.lost_to_rival(primary) => self.ask_for_votes(primary),
             Some(_) => self.tell_hindrance(Hindrance::TooFewVotes),
         }
     }
@@ -157,9 +154,8 @@ impl Cluster {
         }
     }
 
-    fn lost_to_rival(&self, primary: NodeKey, age_ms: i64) -> bool {
-        let Election { has_rival, is_second, .. } = self.election;
-        has_rival && !is_second && age_ms > (1 + self.failed_before(primary)) as i64 * TURN_MS
+    fn lost_to_rival(&self, primary: NodeKey) -> bool {
+        self.election.has_rival && self.now - self.election.asked_ms > (1 + self.failed_before(primary)) as i64 * TURN_MS
     }
 
     /// How many primaries have failed that come before this one by their names.
@@ -183,7 +179,7 @@ impl Cluster {
         self.current_epoch += 1;
         self.election.epoch = Some(self.current_epoch);
         self.election.voters.clear();
-        self.election.has_rival = false;
+        (self.election.asked_ms, self.election.has_rival) = (self.now, false);
         self.log(Level::Warning, format!("Starting a failover election for epoch {}.", self.current_epoch));
         let failed = self.topology.get(primary);
         if failed.has_failed() {

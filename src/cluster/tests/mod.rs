@@ -285,21 +285,29 @@ fn random_faults_end_in_agreement() {
     }
 }
 
-/// The same with a hundred nodes, for more than a hundred thousand steps. At the beginning several primaries fail at once.
+/// The same with a hundred nodes, for more than a hundred thousand steps.
 #[test]
 fn a_hundred_nodes_survive_what_a_few_do() {
+    for seed in seeds(1) {
+        let mut world = World::restarted(seed, 5 * TIMEOUT_MS, 50);
+        while world.steps < 80_000 {
+            fail_somehow(&mut world);
+        }
+        println!("seed {seed}");
+        recover(&mut world);
+        assert!(world.steps > 100_000);
+    }
+}
+
+/// Their replicas ask for votes in the same moment, and a primary has one vote an epoch.
+#[test]
+fn ten_of_fifty_primaries_that_fail_together_are_replaced_soon() {
     const PRIMARIES: usize = 50;
     for seed in seeds(1) {
         let mut world = World::restarted(seed, 5 * TIMEOUT_MS, PRIMARIES);
         (0..PRIMARIES).step_by(5).for_each(|host| world.stop(host));
         let took_ms = world.run_until(3 * 5 * TIMEOUT_MS, |world| world.disagreement().is_none());
         println!("seed {seed}: ten primaries were replaced after {took_ms} ms");
-        let last = world.steps + 50_000;
-        while world.steps < last {
-            fail_somehow(&mut world);
-        }
-        recover(&mut world);
-        assert!(world.steps > 100_000);
     }
 }
 
