@@ -97,10 +97,7 @@ fn set(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         SetContext { local_client: c.connection().link.is_local(), loading: c.core.node.persistence.phase().is_loading() };
     change(&c.core.node, &pairs, context)?;
     let job = |core: &mut Core| core.apply_config(core.node.current_config());
-    let gather = Gather::all(job, |_, _, _, reply| {
-        reply.ok();
-        Ok(())
-    });
+    let gather = Gather::all_ok(job);
     // The state machine of a cluster has the directives, too, before the client goes on.
     Ok(Action::Gather(if c.core.slots.is_some() { gather.asking_peers() } else { gather }))
 }
@@ -214,10 +211,7 @@ pub static CONFIG_RESETSTAT: NodeCommand = Command {
 fn reset_statistics(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     c.core.node.replication.reset_counts();
     c.core.node.evictions.exceeded.reset();
-    Ok(Action::Gather(Gather::all(Core::reset_statistics, |_, _, _, reply| {
-        reply.ok();
-        Ok(())
-    })))
+    Ok(Action::Gather(Gather::all_ok(Core::reset_statistics)))
 }
 
 pub static CONFIG_HELP: NodeCommand = Command {

@@ -151,10 +151,7 @@ fn start(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         core.hot_keys = Some(Box::new(HotKeys::begin(wanted.clone(), now, random)));
         core.choose_notable();
     };
-    Ok(Action::Gather(Gather::all(job, |_, _, _, r| {
-        r.ok();
-        Ok(())
-    })))
+    Ok(Action::Gather(Gather::all_ok(job)))
 }
 
 static STOP: NodeCommand = Command {
@@ -174,10 +171,7 @@ fn stop(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         }
         core.choose_notable();
     };
-    Ok(Action::Gather(Gather::all(job, |_, _, _, r| {
-        r.ok();
-        Ok(())
-    })))
+    Ok(Action::Gather(Gather::all_ok(job)))
 }
 
 static RESET: NodeCommand =
@@ -187,13 +181,7 @@ fn reset(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.core.hot_keys.as_ref().is_some_and(|keys| keys.is_counting()) {
         return Err(Error::Text("ERR hotkey tracking session in progress, stop tracking first"));
     }
-    Ok(Action::Gather(Gather::all(
-        |core| core.hot_keys = None,
-        |_, _, _, r| {
-            r.ok();
-            Ok(())
-        },
-    )))
+    Ok(Action::Gather(Gather::all_ok(|core| core.hot_keys = None)))
 }
 
 static GET: NodeCommand = Command {

@@ -247,13 +247,7 @@ pub static MEMORY_PURGE: NodeCommand = Command {
 };
 
 fn purge(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    Ok(Action::Gather(Gather::all(
-        |_| memory::purge(),
-        |_, _, _, r| {
-            r.ok();
-            Ok(())
-        },
-    )))
+    Ok(Action::Gather(Gather::all_ok(|_| memory::purge())))
 }
 
 pub static MEMORY_MALLOC_STATS: NodeCommand = Command {

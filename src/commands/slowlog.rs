@@ -151,13 +151,7 @@ pub static SLOWLOG_RESET: NodeCommand = Command {
 };
 
 pub(super) fn empty(reason: Reason) -> Action {
-    Action::Gather(Gather::all(
-        move |core| core.logs[reason as usize].clear(),
-        |_, _, _, r| {
-            r.ok();
-            Ok(())
-        },
-    ))
+    Action::Gather(Gather::all_ok(move |core| core.logs[reason as usize].clear()))
 }
 
 pub static SLOWLOG_HELP: NodeCommand = Command {

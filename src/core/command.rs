@@ -148,6 +148,14 @@ impl Gather {
         }
     }
 
+    /// Runs `job` on every core, and answers OK.
+    pub fn all_ok(job: impl Fn(&mut Core) + Send + Sync + 'static) -> Gather {
+        Gather::all(job, |_, _, _, reply| {
+            reply.ok();
+            Ok(())
+        })
+    }
+
     /// Runs `job` on every core, and goes on with the gathering that `next` makes of the results.
     pub fn all_then<T: Send + 'static>(
         job: impl Fn(&mut Core) -> T + Send + Sync + 'static,

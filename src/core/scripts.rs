@@ -4,7 +4,7 @@
 //! script that one core has loaded exists on all when the reply leaves.
 
 use super::Core;
-use crate::exchange::functions::{Functions, Library, NewestFunctions, may_flush};
+use crate::exchange::functions::{Functions, Library, NewestFunctions, Reach};
 use crate::observe::clock::Moment;
 use crate::observe::log;
 use hashbrown::HashMap;
@@ -34,18 +34,15 @@ pub struct Script {
     pub flags: ScriptFlags,
     /// Bytes of the shebang, which is not compiled.
     skipped: usize,
-    /// The script uses keys of several cores that it does not declare, or changes values too large to be copied: it runs with all shards at hand from the start.
-    pub needs_all: AtomicBool,
-    /// See [`may_flush`].
-    may_flush: bool,
+    reach: Reach,
 }
 
 impl Script {
     pub fn new(text: &[u8]) -> Result<Script, Error> {
         let shebang = Shebang::of_script(text).map_err(|error| Error::Owned(format!("ERR {error}")))?;
         let digest = Sha1::digest(text).into();
-        let (name, needs_all, may_flush) = (hex::encode(digest), AtomicBool::new(false), may_flush(text));
-        Ok(Script { digest, name, text: text.into(), flags: shebang.flags, skipped: shebang.len, needs_all, may_flush })
+        let (name, reach) = (hex::encode(digest), Reach::of(text));
+        Ok(Script { digest, name, text: text.into(), flags: shebang.flags, skipped: shebang.len, reach })
     }
 }
 
@@ -87,19 +84,10 @@ impl Program {
         matches!(self, Program::Function { .. })
     }
 
-    /// See [`Script::needs_all`].
-    pub fn needs_all(&self) -> &AtomicBool {
+    pub fn reach(&self) -> &Reach {
         match self {
-            Program::Script(script) => &script.needs_all,
-            Program::Function { library, .. } => &library.needs_all,
-        }
-    }
-
-    /// See [`may_flush`].
-    pub fn may_flush(&self) -> bool {
-        match self {
-            Program::Script(script) => script.may_flush,
-            Program::Function { library, .. } => library.may_flush,
+            Program::Script(script) => &script.reach,
+            Program::Function { library, .. } => &library.reach,
         }
     }
 }

@@ -126,7 +126,7 @@ impl Engine {
     /// Whether a command is, or may turn out to be, about every shard's keys: see [`Block::flushes`].
     pub(super) fn flushes(&mut self, command: &'static Registered, args: Args<'_>) -> bool {
         match command.run {
-            Run::Script(_) => self.wanted_script(command, args).is_ok_and(|wanted| wanted.program.may_flush()),
+            Run::Script(_) => self.wanted_script(command, args).is_ok_and(|wanted| wanted.program.reach().may_flush),
             _ if route::is_about_node(command) => true,
             _ => matches!(command.plan, Plan::AllShards(_)) && command.flags().has(Flags::WRITE),
         }

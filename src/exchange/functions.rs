@@ -17,16 +17,24 @@ pub struct Library {
     /// Bytes of the shebang, which is not compiled.
     skipped: usize,
     pub functions: Vec<Function>,
-    /// As with scripts of EVAL: one of the functions uses keys of several cores that it does not declare, or changes large values.
+    pub reach: Reach,
+}
+
+/// Of which shards a script or a library's functions have need.
+pub struct Reach {
+    /// They have used keys of several cores that they did not declare, or changed values too large to be copied: they run with all shards at hand from the
+    /// start.
     pub needs_all: AtomicBool,
-    /// See [`may_flush`].
+    /// The name of a command about all keys stands in their code.
     pub may_flush: bool,
 }
 
-/// Whether the name of a command about all keys stands in a script's code.
-pub fn may_flush(code: &[u8]) -> bool {
-    let names: [&[u8]; 2] = [b"flush", b"swapdb"];
-    names.iter().any(|name| code.windows(name.len()).any(|part| part.eq_ignore_ascii_case(name)))
+impl Reach {
+    pub fn of(code: &[u8]) -> Reach {
+        let names: [&[u8]; 2] = [b"flush", b"swapdb"];
+        let may_flush = names.iter().any(|name| code.windows(name.len()).any(|part| part.eq_ignore_ascii_case(name)));
+        Reach { needs_all: AtomicBool::new(false), may_flush }
+    }
 }
 
 impl Library {
@@ -37,8 +45,7 @@ impl Library {
         let digest = Sha1::digest(code).into();
         let functions = interpreter.load(&digest, &code[shebang.len..], has_time).map_err(failed)?.to_vec();
         let name = shebang.name.unwrap_or_default();
-        let (skipped, needs_all, may_flush) = (shebang.len, AtomicBool::new(false), may_flush(code));
-        Ok(Library { name, code: code.into(), digest, skipped, functions, needs_all, may_flush })
+        Ok(Library { name, code: code.into(), digest, skipped: shebang.len, functions, reach: Reach::of(code) })
     }
 
     /// What is compiled.

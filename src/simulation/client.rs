@@ -257,7 +257,7 @@ impl Client {
         };
         for (command, reply) in queued.iter().zip(replies) {
             // Whether a script may run is looked at when its turn comes. Has it run all the same, it is left over when the clients rest.
-            if command.words[0] == b"EVAL" && speech::is_refusal(&reply) {
+            if command.does == Does::RunsScript && speech::is_refusal(&reply) {
                 continue;
             }
             let expected = oracle.expected(id, &command.words, &self.heard);

@@ -22,6 +22,7 @@ impl Command {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Does {
     Nothing,
+    RunsScript,
     /// The client's transaction.
     Begins,
     Runs,

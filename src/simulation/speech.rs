@@ -299,7 +299,7 @@ impl Grammar {
     pub fn command(&self, random: &mut Random, said: &Session, clients: &[ClientId]) -> Command {
         let in_multi = said.queued.is_some();
         if said.replies == Replies::On && (said.resp3 || said.subscriptions.is_empty()) && random.chance(self.scripts) {
-            return Command { words: self.script(random, in_multi), does: Does::Nothing };
+            return Command { words: self.script(random, in_multi), does: Does::RunsScript };
         }
         let (line, does) = if said.replies != Replies::On {
             if random.chance(30) { REPLY_ON } else { (*random.pick(UNHEARD), Does::Nothing) }

@@ -145,14 +145,7 @@ pub fn populate(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<
             }
         }
     };
-    on_shards(
-        c,
-        Gather::all(job, |_, _, _, r| {
-            r.ok();
-            Ok(())
-        })
-        .together(),
-    )
+    on_shards(c, Gather::all_ok(job).together())
 }
 
 /// `value:<number>`, cut or filled up with zeros to `size` bytes unless that is 0.

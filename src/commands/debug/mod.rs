@@ -12,6 +12,7 @@ use super::help::{check_protected, write_help, wrong_form};
 use crate::cluster::Cluster;
 use crate::config::rewrite::Extent;
 use crate::config::values::parse_memory;
+use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::peers::ToPeers;
 use crate::observe::log;
@@ -162,19 +163,11 @@ fn sleep(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action,
 
 fn set_active_expire(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let on = leading_number(args.at(0)) != 0;
-    on_shards(
-        c,
-        Gather::all(
-            move |core| {
-                let shard = core.shard.as_mut().expect("the job waits for the shard");
-                shard.settings.active_expire = on;
-            },
-            |_, _, _, r| {
-                r.ok();
-                Ok(())
-            },
-        ),
-    )
+    let job = move |core: &mut Core| {
+        let shard = core.shard.as_mut().expect("the job waits for the shard");
+        shard.settings.active_expire = on;
+    };
+    on_shards(c, Gather::all_ok(job))
 }
 
 /// Whether scripts may run commands that they are otherwise refused.

@@ -123,7 +123,7 @@ impl Engine {
         let mut block = Block::new(Vec::new(), false);
         let is_one_of_several = self.core.node.cores > 1;
         let wanted = self.wanted_script(command, args);
-        if is_one_of_several && wanted.as_ref().is_ok_and(|wanted| wanted.program.needs_all().load(Ordering::Relaxed)) {
+        if is_one_of_several && wanted.as_ref().is_ok_and(|wanted| wanted.program.reach().needs_all.load(Ordering::Relaxed)) {
             self.begin_on_all(caller, command, args);
             return None;
         }
@@ -293,7 +293,7 @@ impl Engine {
         if let Run::Node(_) = command.run {
             // What subscribers and replicas have heard can't be taken back.
             if running.undo.is_some() && command.flags().has(Flags::MAY_REPLICATE) {
-                running.program.needs_all().store(true, Ordering::Relaxed);
+                running.program.reach().needs_all.store(true, Ordering::Relaxed);
                 return Some(Progress::Leaves);
             }
             return self.run_node_command_for_script(block, running, command);
@@ -305,7 +305,7 @@ impl Engine {
                 && !command.spec.spans_databases
                 && undo.keep(shard, own, running.session.db as usize, command.spec, args, running.now);
             if !stays {
-                running.program.needs_all().store(true, Ordering::Relaxed);
+                running.program.reach().needs_all.store(true, Ordering::Relaxed);
                 return Some(Progress::Leaves);
             }
         }
