@@ -2,6 +2,8 @@
 
 Python's standard library only. Servers listen on loopback, on a free port; each is stopped by the handle that started it.
 """
+import argparse
+import contextlib
 import datetime
 import json
 import os
@@ -9,6 +11,7 @@ import pathlib
 import platform
 import shutil
 import socket
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -21,11 +24,11 @@ START_SECONDS = 20
 
 def find_kvcore(path=None):
     """The binary to measure: the one given, or the fastest one built."""
-    candidates = [path] if path else [ROOT / "target" / profile / "kvcore" for profile in ("dist", "release")]
+    candidates = [path] if path else [ROOT / "target" / profile / "kvcore" for profile in ("release", "quick")]
     for candidate in candidates:
         if os.access(candidate, os.X_OK):
             return str(pathlib.Path(candidate).resolve())
-    sys.exit(f"no kvcore at {' or '.join(map(str, candidates))}: cargo build --profile dist")
+    sys.exit(f"no kvcore at {' or '.join(map(str, candidates))}: cargo build --release")
 
 
 def free_port():
@@ -171,6 +174,44 @@ def redis_benchmark(servers, args, requests, cpu=None):
         return dict(failed=(done.stdout + done.stderr)[-500:], argv=argv)
     cells = rows[-1].strip('"').split('","')
     return dict(rps=float(cells[1]), p99_ms=float(cells[6]), cpu_us=used / requests * 1e6, row=rows[-1], argv=argv)
+
+
+def cpu_us(server, args, requests, cpu=None):
+    """Server CPU per request of one run of redis-benchmark, microseconds."""
+    found = redis_benchmark([server], args, requests, cpu)
+    return found["cpu_us"] if "cpu_us" in found else sys.exit(f"{server.kind}: {found['failed']}")
+
+
+def in_turns(name, unit, contestants, take, rounds):
+    """Takes one figure of each of two contestants (label: what `take` gets) in every round. Prints their medians, and the median of the rounds'
+    ratios, second / first."""
+    samples = {label: [] for label in contestants}
+    for _ in range(rounds):
+        for label, contestant in contestants.items():
+            samples[label].append(take(contestant))
+    ratio = statistics.median(second / first for first, second in zip(*samples.values()))
+    medians = "  ".join(f"{label} {statistics.median(found):9.2f}" for label, found in samples.items())
+    print(f"{name:44} {medians} {unit:6} ratio {ratio:4.2f}", flush=True)
+    return {name: dict(unit=unit, samples=samples, ratio=ratio)}
+
+
+def run_parts(name, description, parts):
+    """The command line of a program with several parts, each a function of the options that returns its results by name."""
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--part", default=",".join(part.__name__ for part in parts))
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--kvcore")
+    options = parser.parse_args()
+    options.program = find_kvcore(options.kvcore)
+    by_name = {part.__name__: part for part in parts}
+    keep(name, {part: by_name[part](options) for part in options.part.split(",")})
+
+
+@contextlib.contextmanager
+def pair(program, cores=1, cpus="0"):
+    """redis-server and kvcore by their labels, for `in_turns`."""
+    with redis(cpus=cpus) as reference, kvcore(program, cores, cpus=cpus) as own:
+        yield dict(redis=reference, kvcore=own)
 
 
 class RoundTrips:
