@@ -87,6 +87,7 @@ fn a_script_that_runs_again_has_done_everything_once() {
     let servers = [REDIS, TWO].map(|program| Server::following(program, &[]));
     let mut clients = servers.each_ref().map(Server::client);
     let [here, there] = [0, 1].map(|core| key_of(core, 2, "key"));
+    let beside = key_of(1, 2, "beside");
     let lines = [
         "redis.call('incr', KEYS[1])",
         "redis.call('del', KEYS[1]) redis.call('rpush', KEYS[1], 'a', 'b')",
@@ -99,7 +100,10 @@ fn a_script_that_runs_again_has_done_everything_once() {
         // The second time the server knows that the script wants everything.
         for round in 0..2 {
             let script = format!("{line} return redis.call('incr', ARGV[1])");
-            for command in [vec!["EVAL", &script, "1", &here, &there], vec!["DUMP", &here], vec!["TYPE", &here], vec!["DBSIZE"]] {
+            // With two keys it runs where both are lent to.
+            let lent = format!("{script} -- two");
+            let runs = [vec!["EVAL", &script, "1", &here, &there], vec!["EVAL", &lent, "2", &here, &beside, &there]];
+            for command in runs.into_iter().chain([vec!["DUMP", &here], vec!["TYPE", &here], vec!["DBSIZE"]]) {
                 let [expected, reply] = clients.each_mut().map(|client| client.command(&command));
                 assert_eq!(reply, expected, "{command:?}, round {round}");
             }
@@ -116,8 +120,12 @@ fn a_script_without_end_can_be_ended() {
         // With two cores each has one of them.
         let [here, there] = [0, 1].map(|core| key_of(core, 2, "key"));
         let both = format!("EXISTS {here} {there}");
-        for (script, keys) in [("while true do end", "0"), ("while true do redis.call('get', KEYS[1]) end", "1")] {
-            runs.send(&["EVAL", script, keys, "key"]);
+        let reads = "while true do redis.call('get', KEYS[1]) end";
+        // The last one does nothing but ask other cores.
+        for (script, keys) in
+            [("while true do end", "0"), (reads, "1"), (reads, "2"), ("while true do redis.call('info') end", "0")]
+        {
+            runs.send(&["EVAL", script, keys, &here, &there]);
             let busy = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
             wait_until("others hear BUSY", || waits.run(&both) == Value::Error(busy.into()));
             assert_eq!(waits.run("FUNCTION KILL").text().split(' ').next(), Some("BUSY"), "{program:?}");
@@ -159,6 +167,90 @@ fn a_script_without_end_leaves_the_other_core_alone() {
     ok(&mut others, "SCRIPT KILL");
     assert!(runs.reply().is_error());
     assert!(others.command(&["GET", &here]).is_null());
+}
+
+/// A script that had to wait for its keys ran with the rights of the default user.
+#[test]
+fn a_script_that_has_waited_has_its_users_permissions() {
+    for program in [ONE, TWO] {
+        let server = Server::start(program, &["--busy-reply-threshold", "60000"]);
+        let [mut admin, mut holds] = [(); 2].map(|()| server.client());
+        ok(&mut admin, "ACL SETUSER app on nopass ~key +@all");
+        // With two cores one of them is on the key's.
+        let mut users = [(); 2].map(|()| server.client());
+        holds.send(&["EVAL", "redis.log(redis.LOG_WARNING, 'looping') while true do end", "1", "key"]);
+        wait_until("the script has the key", || server.log().contains("looping"));
+        for user in &mut users {
+            ok(user, "AUTH app any");
+            user.send(&["EVAL", "return redis.call('set', '{key}secret', 1)", "1", "key"]);
+        }
+        std::thread::sleep(Duration::from_millis(100));
+        ok(&mut admin, "SCRIPT KILL");
+        for user in &mut users {
+            let reply = user.reply();
+            assert!(reply.text().contains("can't access at least one of the keys"), "{program:?}: {reply}");
+        }
+    }
+}
+
+/// The client got no reply at all, and took the next one for the script's.
+#[test]
+fn a_reply_beyond_the_output_limit_closes_the_client() {
+    let server = Server::start(TWO, &["--client-output-buffer-limit", "normal 100kb 0 0"]);
+    let [here, there] = [0, 1].map(|core| key_of(core, 2, "key"));
+    for (closed, keys) in (1..).zip(["1", "1", "2"]) {
+        let (mut client, mut watches) = (server.client(), [(); 2].map(|()| server.client()));
+        client.send(&["EVAL", "return string.rep('x', 1000000)", keys, &here, &there]);
+        wait_until("it is closed", || {
+            watches[0].info("stats", "client_output_buffer_limit_disconnections") == closed.to_string()
+        });
+    }
+}
+
+#[test]
+fn a_script_chooses_who_hears_of_its_writes() {
+    let script = "for i, to in ipairs{redis.REPL_ALL, redis.REPL_NONE, redis.REPL_AOF, redis.REPL_REPLICA} do
+        redis.set_repl(to) redis.call('mset', ARGV[i], i, ARGV[i] .. 'x', i) end";
+    for (program, declared) in [(REDIS, "0"), (ONE, "0"), (TWO, "0"), (TWO, "8 a b c d ax bx cx dx")] {
+        let mut server = Server::following(program, &["--appendonly", "yes", "--appendfsync", "always"]);
+        let replica = Server::following(REDIS, &[]);
+        replica.follow(server.port);
+        replica.linked();
+        let words: Vec<&str> = ["EVAL", script].into_iter().chain(declared.split(' ')).chain(["a", "b", "c", "d"]).collect();
+        assert!(server.client().command(&words).is_null());
+        let has =
+            |server: &Server| ["a", "b", "c", "d"].map(|key| server.client().run(&format!("EXISTS {key} {key}x")).integer());
+        wait_until("the replica has its keys", || has(&replica) == [2, 0, 0, 2]);
+        server.kill();
+        server.start_again();
+        assert_eq!(has(&server), [2, 0, 2, 0], "{program:?}");
+    }
+}
+
+#[test]
+fn scripts_keep_to_their_slots_in_a_cluster() {
+    let replies = [REDIS, ONE, TWO].map(|program| {
+        let bus = harness::free_port().to_string();
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-require-full-coverage", "no"];
+        let server = Server::start(program, &options);
+        let mut client = server.client();
+        // Keys b and c are in these slots, a is not.
+        ok(&mut client, "CLUSTER ADDSLOTSRANGE 0 10000");
+        wait_until("the cluster is up", || !client.run("SET b 0").is_error());
+        let mut replies = Vec::new();
+        for head in ["", "#!lua\n", "#!lua flags=allow-cross-slot-keys\n"] {
+            for calls in
+                ["call('incr', 'b') call('incr', 'c')", "call('incr', 'c')", "call('mset', 'b', 1, 'a', 1)", "call('get', 'a')"]
+            {
+                let script = format!("{head}local call = redis.call {calls}");
+                replies.extend(["0", "1"].map(|keys| client.command(&["EVAL", &script, keys, "b"])));
+            }
+        }
+        replies.push(client.run("DBSIZE"));
+        replies
+    });
+    assert_eq!(replies[1], replies[0]);
+    assert_eq!(replies[2], replies[0]);
 }
 
 const LIBRARY: &str = "#!lua name=shop

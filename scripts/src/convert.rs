@@ -1,12 +1,15 @@
 //! Replies of commands to Lua values, and a script's value to its reply.
 //! Which becomes what: <https://redis.io/docs/latest/develop/interact/programmability/lua-api/#data-type-conversion>.
 
-use crate::host::Host;
-use crate::stack::{bytes, push, push_error};
+use crate::host::{Host, count_steps};
+use crate::stack::{bytes, push, push_error, raise};
 use kvshard::reply::Aggregate;
 use kvshard::{Error, Reply};
 use mlua_sys::*;
 use std::ffi::{CStr, c_int};
+
+/// So many bytes of a reply take as long to write as an instruction takes to run.
+const BYTES_A_STEP: usize = 64;
 
 /// Pushes the value of the reply that begins at `at`; says where the next one begins. The reply is this server's own.
 ///
@@ -54,6 +57,12 @@ pub(crate) unsafe fn push_reply(lua: *mut lua_State, reply: &[u8], at: usize) ->
                 lua_setfield(lua, -2, c"format".as_ptr());
                 lua_setfield(lua, -2, c"verbatim_string".as_ptr());
                 return end + 2;
+            }
+            // Scripts do not see attributes, only the reply behind them.
+            Some(b'|') => {
+                let end = push_array(lua, reply, next, 2 * number());
+                lua_pop(lua, 1);
+                return push_reply(lua, reply, end);
             }
             _ => lua_pushnil(lua),
         }
@@ -111,6 +120,14 @@ unsafe fn push_map(lua: *mut lua_State, reply: &[u8], mut at: usize, len: i64, n
 pub(crate) unsafe fn write_reply(lua: *mut lua_State, host: *mut Host, reply: &mut Reply<'_>) {
     // SAFETY: the caller's promise; every branch leaves the stack as it was, without the value.
     unsafe {
+        // A few tables that contain each other twice stand for a reply of any length.
+        if reply.is_dropped() {
+            return lua_pop(lua, 1);
+        }
+        if reply.out.len() > (*host).memory_max {
+            raise(lua, c"the script's reply is too long");
+        }
+        let before = reply.out.len();
         if lua_checkstack(lua, 5) == 0 {
             reply.error(&Error::Text("ERR reached lua stack limit"));
             return lua_pop(lua, 1);
@@ -127,6 +144,7 @@ pub(crate) unsafe fn write_reply(lua: *mut lua_State, host: *mut Host, reply: &m
             _ => reply.null(),
         }
         lua_pop(lua, 1);
+        count_steps(lua, 1 + reply.out.len().saturating_sub(before) / BYTES_A_STEP);
     }
 }
 
@@ -167,7 +185,7 @@ unsafe fn write_table(lua: *mut lua_State, host: *mut Host, reply: &mut Reply<'_
             reply.double(lua_tonumber(lua, -1));
         } else if has_field(lua, c"big_number", LUA_TSTRING) {
             let digits = bytes(lua, -1).unwrap_or_default();
-            if reply.resp3 { write_line(reply, b'(', digits) } else { reply.bulk(digits) }
+            if reply.resp3 { write_line(reply, b'(', digits) } else { reply.bulk(&in_one_line(digits).collect::<Vec<u8>>()) }
         } else if has_field(lua, c"map", LUA_TTABLE) {
             write_pairs(lua, host, reply, Aggregate::Map);
         } else if has_field(lua, c"set", LUA_TTABLE) {
@@ -183,8 +201,12 @@ unsafe fn write_table(lua: *mut lua_State, host: *mut Host, reply: &mut Reply<'_
 
 fn write_line(reply: &mut Reply<'_>, kind: u8, text: &[u8]) {
     reply.out.push(kind);
-    reply.out.extend(text.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
+    reply.out.extend(in_one_line(text));
     reply.out.extend_from_slice(b"\r\n");
+}
+
+fn in_one_line(text: &[u8]) -> impl Iterator<Item = u8> {
+    text.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte })
 }
 
 /// `{verbatim_string = {string = text, format = "txt"}}`. False: the table is something else.

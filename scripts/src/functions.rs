@@ -3,7 +3,7 @@
 //! While a library is loaded it sees little more than `redis.register_function`; its functions see what scripts see when they are called. They have one table of
 //! globals, whose real table is exchanged.
 
-use crate::host::{Host, begin_slices};
+use crate::host::{Host, begin_slices, end_slices};
 use crate::sandbox::{missing_global, seal};
 use crate::shebang::ScriptFlags;
 use crate::stack::{bytes, raise_error, set_function};
@@ -92,7 +92,7 @@ pub(crate) unsafe fn load(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
             (*host).registers = true;
             begin_slices(lua);
             let status = lua_pcall(lua, 0, 0, 0);
-            lua_sethook(lua, None, 0, 0);
+            end_slices(lua, host);
             (*host).registers = false;
             if status != LUA_OK {
                 (*host).out.extend_from_slice(b"Error registering functions: ");

@@ -14,6 +14,9 @@ use std::ffi::{c_int, c_void};
 
 /// Instructions between two stops.
 const SLICE_INSTRUCTIONS: c_int = 10_000;
+/// The same once the script has a value of [`LARGE_BYTES`]: a single instruction may then take milliseconds.
+const SLOW_SLICE_INSTRUCTIONS: c_int = 16;
+const LARGE_BYTES: usize = 256 << 10;
 /// Bytes of the stack that a function of Lua's libraries may need without asking.
 const STACK_RESERVE_BYTES: usize = 512 << 10;
 /// Lua's own alignment: that of doubles and pointers.
@@ -80,6 +83,11 @@ pub(crate) struct Host {
     pub name: Vec<u8>,
     /// Where a compiled function is.
     pub compiled: Option<c_int>,
+    /// Instructions between two stops of the running script, and the steps of libraries' loops since the last stop.
+    slice_instructions: c_int,
+    steps: usize,
+    /// The state whose instructions are counted; null while no script runs.
+    counted: *mut lua_State,
     pub runs: bool,
     pub killed: bool,
     /// The script has ended with an error that was counted when a command replied it.
@@ -128,6 +136,9 @@ impl Host {
             out_max: usize::MAX,
             name: Vec::new(),
             compiled: None,
+            slice_instructions: SLICE_INSTRUCTIONS,
+            steps: 0,
+            counted: std::ptr::null_mut(),
             runs: false,
             killed: false,
             is_counted: false,
@@ -180,6 +191,13 @@ pub(crate) unsafe extern "C" fn allocate(host: *mut c_void, old: *mut c_void, ol
         if new_len > old_len && (new_len > isize::MAX as usize / 2 || used - old_len + new_len > (*host).memory_max) {
             return std::ptr::null_mut();
         }
+        if new_len >= LARGE_BYTES {
+            (*host).slice_instructions = SLOW_SLICE_INSTRUCTIONS;
+            if !(*host).counted.is_null() {
+                // Lua allows this at any moment, even in a handler of signals.
+                lua_sethook((*host).counted, Some(slice_ends), LUA_MASKCOUNT, 1);
+            }
+        }
         let new = if old.is_null() { alloc(layout(new_len)) } else { realloc(old.cast(), layout(old_len), new_len) };
         if !new.is_null() {
             (*host).memory_used = used - old_len + new_len;
@@ -207,12 +225,31 @@ pub(crate) unsafe fn stop(host: *mut Host, why: Step) {
 /// `lua` is a live state.
 pub(crate) unsafe fn begin_slices(lua: *mut lua_State) {
     // SAFETY: the caller's promise.
-    unsafe { lua_sethook(lua, Some(slice_ends), LUA_MASKCOUNT, SLICE_INSTRUCTIONS) };
+    unsafe {
+        let host = Host::of(lua);
+        (*host).counted = lua;
+        lua_sethook(lua, Some(slice_ends), LUA_MASKCOUNT, (*host).slice_instructions);
+    }
+}
+
+/// Ends what [`begin_slices`] began.
+///
+/// # Safety
+/// `lua` is a live state, `host` its host.
+pub(crate) unsafe fn end_slices(lua: *mut lua_State, host: *mut Host) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        ((*host).counted, (*host).slice_instructions, (*host).steps) = (std::ptr::null_mut(), SLICE_INSTRUCTIONS, 0);
+        lua_sethook(lua, None, 0, 0);
+    }
 }
 
 unsafe extern "C-unwind" fn slice_ends(lua: *mut lua_State, _: *mut lua_Debug) {
     // SAFETY: called by Lua on the interpreter's stack, and nothing here needs to be dropped.
-    unsafe { look_up(lua) }
+    unsafe {
+        lua_sethook(lua, Some(slice_ends), LUA_MASKCOUNT, (*Host::of(lua)).slice_instructions);
+        look_up(lua)
+    }
 }
 
 /// Lets the host look at the clock. Raises an error if the script is to end. For loops within functions of the libraries, too.
@@ -249,12 +286,15 @@ pub(crate) unsafe fn end_if_killed(lua: *mut lua_State) {
 ///
 /// # Safety
 /// As for [`stack::raise`].
-pub(crate) unsafe fn count_steps(lua: *mut lua_State, counted: &mut usize, steps: usize) {
-    *counted += steps;
-    if *counted >= SLICE_INSTRUCTIONS as usize {
-        *counted = 0;
-        // SAFETY: the caller's promise.
-        unsafe { look_up(lua) }
+pub(crate) unsafe fn count_steps(lua: *mut lua_State, steps: usize) {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let host = Host::of(lua);
+        (*host).steps += steps;
+        if (*host).steps >= SLICE_INSTRUCTIONS as usize {
+            (*host).steps = 0;
+            look_up(lua)
+        }
     }
 }
 

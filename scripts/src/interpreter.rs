@@ -1,11 +1,12 @@
 //! One interpreter: compiles scripts, runs one at a time, and stops when the script needs its host.
 
 use crate::functions::Function;
-use crate::host::{Host, KILLED, LOADS_TOO_LONG, Step, Turn, Way, allocate, begin_slices};
+use crate::host::{Host, KILLED, LOADS_TOO_LONG, Step, Turn, Way, allocate, begin_slices, end_slices};
 use crate::{convert, functions, sandbox, stack};
 use ahash::HashMap;
 use corosensei::stack::{DefaultStack, Stack};
 use corosensei::{Coroutine, CoroutineResult};
+use kvshard::effects::Hidden;
 use kvshard::{Args, Error, Reply};
 use mlua_sys::*;
 use std::ffi::{c_int, c_void};
@@ -22,8 +23,11 @@ pub type Digest = [u8; 20];
 
 /// The digest that 40 hexadecimal digits, in upper or lower case, stand for.
 pub fn digest_of_hex(text: &[u8]) -> Option<Digest> {
-    let mut digest = Digest::default();
-    hex::decode_to_slice(text, &mut digest).ok().map(|()| digest)
+    let text: &[u8; 40] = text.try_into().ok()?;
+    // Without a branch for each digit: EVALSHA comes here every time.
+    let value = |digit: u8| (digit & 0xF) + 9 * (digit >> 6);
+    let is_hex = text.iter().fold(true, |is_hex, digit| is_hex & digit.is_ascii_hexdigit());
+    is_hex.then(|| std::array::from_fn(|at| value(text[2 * at]) << 4 | value(text[2 * at + 1])))
 }
 
 /// How a script is started.
@@ -226,10 +230,10 @@ impl Interpreter {
         self.host().call_resp3
     }
 
-    /// Whether the effects of the next command are to be logged, and sent to replicas (`redis.set_repl`).
-    pub fn replicates(&mut self) -> (bool, bool) {
+    /// Who is not to get the effects of the next command (`redis.set_repl`).
+    pub fn hidden(&mut self) -> Hidden {
         let flags = self.host().replicates;
-        (flags & 1 != 0, flags & 2 != 0)
+        Hidden { from_files: flags & 1 == 0, from_replicas: flags & 2 == 0 }
     }
 
     /// The reply of the script that has ended. Empty: it was longer than allowed.
@@ -285,12 +289,13 @@ unsafe fn work(lua: *mut lua_State, host: *mut Host, turn: Turn) {
             lua_pcall(lua, 1, 0, 0)
         };
         if status != LUA_OK {
-            let out = &mut (*host).out;
-            out.clear();
-            // Memory has run out outside of the script's own call.
+            // Outside of the script's own call: memory has run out, or the script was ended while its reply was made.
             let text = stack::bytes(lua, -1).unwrap_or(b"not enough memory");
-            Reply::new(out, false).error(&Error::Bytes([b"ERR ", text].concat()));
+            let error = if (*host).killed { (*host).end.to_vec() } else { [b"ERR ", text].concat() };
+            (*host).out = Vec::new();
+            Reply::new(&mut (*host).out, false).error(&Error::Bytes(error));
         }
+        end_slices(lua, host);
         (*host).runs = false;
         lua_settop(lua, 0);
         // By small steps: what Lua would do by itself comes late, and much at once.
@@ -357,7 +362,6 @@ unsafe fn run(lua: *mut lua_State, host: *mut Host, function: c_int, args: &Args
         };
         begin_slices(lua);
         let status = lua_pcall(lua, passed, 1, 1);
-        lua_sethook(lua, None, 0, 0);
         let mut reply = Reply::bounded(&mut (*host).out, (*host).out_resp3, (*host).out_max);
         if status == LUA_OK {
             convert::write_reply(lua, host, &mut reply);

@@ -10,6 +10,8 @@ use std::sync::OnceLock;
 
 const LEVELS: [(&CStr, Log); 4] =
     [(c"LOG_DEBUG", Log::Debug), (c"LOG_VERBOSE", Log::Verbose), (c"LOG_NOTICE", Log::Notice), (c"LOG_WARNING", Log::Warning)];
+/// A text of `redis.log` is cut after so many bytes.
+const LOGGED_BYTES_MAX: usize = 64 << 10;
 /// What `redis.set_repl` takes.
 const REPLICATION: [(&CStr, u8); 5] =
     [(c"REPL_NONE", 0), (c"REPL_AOF", 1), (c"REPL_SLAVE", 2), (c"REPL_REPLICA", 2), (c"REPL_ALL", 3)];
@@ -92,6 +94,7 @@ unsafe fn take_words(lua: *mut lua_State, host: *mut Host) -> bool {
             push_error(lua, b"ERR Please specify at least one argument for this redis lib call");
             return false;
         }
+        let mut total = 0;
         for index in 1..=count {
             if lua_type(lua, index) == LUA_TNUMBER {
                 push_number(&mut (*host).call, lua_tonumber(lua, index));
@@ -102,6 +105,12 @@ unsafe fn take_words(lua: *mut lua_State, host: *mut Host) -> bool {
                 push_error(lua, b"ERR Lua redis lib command arguments must be strings or integers");
                 return false;
             };
+            // One string may be thousands of arguments.
+            total += word.len();
+            if total > (*host).memory_max {
+                (*host).call = Default::default();
+                raise_error(lua, b"ERR the command's arguments are too long");
+            }
             (*host).call.push(word);
         }
         lua_settop(lua, 0);
@@ -111,6 +120,10 @@ unsafe fn take_words(lua: *mut lua_State, host: *mut Host) -> bool {
 
 /// A number with 17 digits, as Redis passes it: Lua's own text has 14.
 fn push_number(call: &mut kvshard::command::ArgsBuf, number: f64) {
+    let whole = number as i64;
+    if (whole as f64).to_bits() == number.to_bits() && whole.unsigned_abs() < 10u64.pow(17) {
+        return call.push(itoa::Buffer::new().format(whole).as_bytes());
+    }
     let mut text = [0u8; 40];
     // SAFETY: the text has room for any double with 17 digits, and its end.
     let len = unsafe { libc::snprintf(text.as_mut_ptr().cast(), text.len(), c"%.17g".as_ptr(), number) };
@@ -229,7 +242,8 @@ unsafe extern "C-unwind" fn log(lua: *mut lua_State) -> c_int {
             if index > 2 {
                 (*host).reply.push(b' ');
             }
-            (*host).reply.extend_from_slice(word);
+            let room = LOGGED_BYTES_MAX.saturating_sub((*host).reply.len());
+            (*host).reply.extend_from_slice(&word[..word.len().min(room)]);
         }
         stop(host, Step::Log(LEVELS[level as usize].1));
     }

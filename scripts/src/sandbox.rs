@@ -4,7 +4,7 @@
 //! refuses writes. Functions that would go past a metatable look whether they have such a *sealed* table before them.
 
 use crate::host::{Host, check_depth};
-use crate::libraries::{LIBRARIES, patterns};
+use crate::libraries::{LIBRARIES, patterns, tables};
 use crate::stack::{bytes, raise, set_function};
 use crate::{functions, redis, stack};
 use mlua_sys::*;
@@ -77,6 +77,7 @@ unsafe fn replace_functions(lua: *mut lua_State) {
     unsafe {
         set_function(lua, c"pcall", pcall);
         set_function(lua, c"load", load);
+        set_function(lua, c"unpack", tables::unpack);
         wrap(lua, c"loadstring", load_text);
         wrap(lua, c"getfenv", getfenv);
         wrap(lua, c"rawset", unsealed);
@@ -85,7 +86,11 @@ unsafe fn replace_functions(lua: *mut lua_State) {
         lua_getfield_(lua, -1, c"next".as_ptr());
         lua_pushcclosure(lua, pairs, 1);
         lua_setfield(lua, -2, c"pairs".as_ptr());
-        in_table(lua, c"table", &[(c"insert", unsealed), (c"remove", unsealed), (c"sort", unsealed), (c"setn", unsealed)]);
+        lua_getfield_(lua, -1, c"table".as_ptr());
+        set_function(lua, c"insert", tables::insert);
+        set_function(lua, c"remove", tables::remove);
+        lua_pop(lua, 1);
+        in_table(lua, c"table", &[(c"insert", unsealed), (c"remove", unsealed), (c"sort", sort), (c"setn", unsealed)]);
         in_table(lua, c"coroutine", &[(c"resume", resume), (c"wrap", wrap_coroutine)]);
         lua_getfield_(lua, -1, c"string".as_ptr());
         set_function(lua, c"rep", rep);
@@ -189,6 +194,14 @@ unsafe extern "C-unwind" fn unsealed(lua: *mut lua_State) -> c_int {
             refuse(lua);
         }
         call_wrapped(lua)
+    }
+}
+
+unsafe extern "C-unwind" fn sort(lua: *mut lua_State) -> c_int {
+    // SAFETY: called by Lua.
+    unsafe {
+        tables::sort_in_steps(lua);
+        unsealed(lua)
     }
 }
 

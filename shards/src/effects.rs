@@ -22,12 +22,21 @@ use crate::reply::Reply;
 pub struct Effects {
     /// Whether effects are recorded. False when there is neither a replica nor an append-only file.
     pub enabled: bool,
+    /// Who is not to get the effects that are added from now on.
+    pub hidden: Hidden,
     bytes: Vec<u8>,
     index: Vec<Mark>,
     /// How many calls of [`Effects::begin`] have not been ended. Only the outermost makes a group.
     depth: u32,
     /// Whether the next effect is the first of its group.
     fresh: bool,
+}
+
+/// Who does not get an effect, as a script has said by `redis.set_repl`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Hidden {
+    pub from_files: bool,
+    pub from_replicas: bool,
 }
 
 /// Where a group has begun; see [`Effects::begin_removable`].
@@ -43,6 +52,7 @@ struct Mark {
     end: usize,
     db: u32,
     opens_group: bool,
+    hidden: Hidden,
     spec: Option<&'static Spec>,
 }
 
@@ -93,7 +103,7 @@ impl Effects {
         let bytes = self.bytes.split_off(at.bytes);
         let fresh = index.is_empty();
         self.end();
-        Effects { enabled: self.enabled, bytes, index, depth: 1, fresh }
+        Effects { enabled: self.enabled, hidden: self.hidden, bytes, index, depth: 1, fresh }
     }
 
     /// Adds an effect. `spec` describes the command, for finding its keys; `None`: the first argument is the only key.
@@ -106,9 +116,9 @@ impl Effects {
     /// Adds effects that `write` appends in RESP. `write` must report the end of each effect. The first argument of each effect
     /// must be its only key.
     pub fn push_written(&mut self, db: usize, write: impl FnOnce(&mut Vec<u8>, &mut dyn FnMut(usize))) {
-        let Effects { bytes, index, depth, fresh, .. } = self;
+        let Effects { bytes, index, depth, fresh, hidden, .. } = self;
         let mut ended = |end| {
-            index.push(Mark { end, db: db as u32, opens_group: *depth == 0 || *fresh, spec: None });
+            index.push(Mark { end, db: db as u32, opens_group: *depth == 0 || *fresh, hidden: *hidden, spec: None });
             *fresh = false;
         };
         write(bytes, &mut ended);
@@ -127,7 +137,7 @@ impl Effects {
         self.bytes.extend_from_slice(&other.bytes);
         for mark in &other.index {
             let opens_group = if self.depth == 0 { mark.opens_group } else { std::mem::take(&mut self.fresh) };
-            self.index.push(Mark { end: mark.end + shift, opens_group, ..*mark });
+            self.index.push(Mark { end: mark.end + shift, opens_group, hidden: self.hidden, ..*mark });
         }
         other.clear();
     }
@@ -136,7 +146,7 @@ impl Effects {
     fn mark(&mut self, db: usize, spec: Option<&'static Spec>) {
         let opens_group = self.depth == 0 || self.fresh;
         self.fresh = false;
-        self.index.push(Mark { end: self.bytes.len(), db: db as u32, opens_group, spec });
+        self.index.push(Mark { end: self.bytes.len(), db: db as u32, opens_group, hidden: self.hidden, spec });
     }
 
     #[inline]
@@ -162,6 +172,27 @@ impl Effects {
             start = mark.end;
             Effect { db: mark.db as usize, resp, opens_group: mark.opens_group, spec: mark.spec }
         })
+    }
+
+    /// A copy without the effects that a reader does not get. `None`: the reader gets all.
+    pub fn without(&self, is_hidden: impl Fn(Hidden) -> bool) -> Option<Effects> {
+        self.index.iter().find(|mark| is_hidden(mark.hidden))?;
+        let mut rest = Effects { enabled: self.enabled, depth: 1, ..Effects::default() };
+        for (effect, mark) in self.iter().zip(&self.index) {
+            rest.fresh |= effect.opens_group;
+            if !is_hidden(mark.hidden) {
+                rest.push_effect(effect);
+            }
+        }
+        rest.end();
+        Some(rest)
+    }
+
+    /// Removes the effects that are not for the append-only file.
+    pub fn keep_for_files(&mut self) {
+        if let Some(rest) = self.without(|hidden| hidden.from_files) {
+            *self = rest;
+        }
     }
 
     /// Appends the effects in the form of an append-only file: with SELECT where the database changes, and with MULTI and EXEC

@@ -4,10 +4,9 @@
 //! copied; [`Undo::take_back`] puts them back as they were. Cost: a copy of each key's value, once for a script. Values that are too large
 //! to be copied by the way are refused.
 
-use crate::command::{Args, KeyAccess, KeyUse, Spec, key_uses};
+use crate::command::KeyAccess;
 use crate::family::generic::copy_of;
 use crate::keyspace::OwnedEntry;
-use crate::keyspace::slot::SlotId;
 use crate::keyspace::waiters::{DbKey, Sought};
 use crate::keyspace::watch::Mark;
 use crate::shard::Shard;
@@ -26,38 +25,26 @@ struct Kept {
 #[derive(Default)]
 pub struct Undo {
     kept: HashMap<DbKey, Kept>,
-    uses: Vec<KeyUse>,
 }
 
 impl Undo {
-    /// Copies what the command is about to change in database `db` of the shard with the number `own`. False: a value is too large, or a key is not this
-    /// shard's, and the command must not run.
-    pub fn keep(&mut self, shard: &Shard, own: usize, db: usize, spec: &Spec, args: Args<'_>, now: i64) -> bool {
-        self.uses.clear();
-        // A command that names no keys fails, and changes nothing.
-        let _fails = key_uses(spec, args, &mut self.uses);
-        for used in &self.uses {
-            let name = args.at(used.index);
-            if shard.hasher.shard_of(SlotId::of_key(name)) != own {
-                return false;
-            }
-            let key = shard.hasher.key(name);
-            let entry = shard.dbs[db].find(&key);
-            // Whoever reads an expired key removes it.
-            let is_past = shard.is_overdue(db, &key, now);
-            if (used.access.has(KeyAccess::RO) && !is_past) || self.kept.contains_key(&Sought(db, name)) {
-                continue;
-            }
-            if entry.is_some_and(|entry| entry.value().weight() > COPIED_WEIGHT_MAX) {
-                return false;
-            }
-            let copy = entry.map(|entry| {
-                let mut copy = copy_of(entry.value(), name, entry.expiry());
-                copy.set_access(entry.access());
-                copy
-            });
-            self.kept.insert((db, name.into()), Kept { entry: copy, watchers: shard.watch.marks_of(db, name) });
+    /// Copies a key of database `db` if a command that uses it with `access` may change it. False: the value is too large, and the command must not run.
+    pub fn keep(&mut self, shard: &Shard, db: usize, name: &[u8], access: KeyAccess, now: i64) -> bool {
+        let key = shard.hasher.key(name);
+        // A command that reads an expired key removes it.
+        if (access.has(KeyAccess::RO) && !shard.is_overdue(db, &key, now)) || self.kept.contains_key(&Sought(db, name)) {
+            return true;
         }
+        let entry = shard.dbs[db].find(&key);
+        if entry.is_some_and(|entry| entry.value().weight() > COPIED_WEIGHT_MAX) {
+            return false;
+        }
+        let copy = entry.map(|entry| {
+            let mut copy = copy_of(entry.value(), name, entry.expiry());
+            copy.set_access(entry.access());
+            copy
+        });
+        self.kept.insert((db, name.into()), Kept { entry: copy, watchers: shard.watch.marks_of(db, name) });
         true
     }
 
@@ -78,6 +65,7 @@ impl Undo {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::key_uses;
     use crate::family::testing::{Session, lookup, words};
     use crate::keyspace::ClientId;
 
@@ -85,7 +73,9 @@ mod tests {
     fn run(s: &mut Session, undo: &mut Undo, line: &str) -> Option<String> {
         let args = words(line);
         let command = lookup(args.args()).expect("exists");
-        undo.keep(&s.shard, 0, s.db, &command.spec, args.args(), s.now).then(|| s.run(line))
+        let mut uses = Vec::new();
+        assert!(key_uses(&command.spec, args.args(), &mut uses).is_ok());
+        uses.iter().all(|used| undo.keep(&s.shard, s.db, args.args().at(used.index), used.access, s.now)).then(|| s.run(line))
     }
 
     #[test]
@@ -163,13 +153,10 @@ mod tests {
     }
 
     #[test]
-    fn large_values_and_keys_of_others_are_refused() {
+    fn large_values_are_refused() {
         let mut s = Session::new();
         (0..=COPIED_WEIGHT_MAX).for_each(|member| _ = s.run(&format!("SADD s {member}")));
         assert_eq!(run(&mut s, &mut Undo::default(), "SADD s x"), None);
         assert!(run(&mut s, &mut Undo::default(), "SCARD s").is_some());
-        let mut s = Session::of_shards(2);
-        let refused = ["a", "b", "c", "d", "e"].map(|key| run(&mut s, &mut Undo::default(), &format!("SET {key} 1")).is_none());
-        assert!(refused.contains(&true) && refused.contains(&false));
     }
 }

@@ -99,6 +99,8 @@ const TRY_AGAIN: Error = Error::Text("TRYAGAIN Multiple keys request during reha
 /// The client need not hear this: it waits for the next map.
 pub const NOT_YET: Error = Error::Text("TRYAGAIN The slot is being taken over by another node");
 pub const CROSS_SLOT: Error = Error::Text("CROSSSLOT Keys in request don't hash to the same slot");
+pub const DOWN: Error = Error::Text("CLUSTERDOWN The cluster is down");
+pub const DOWN_FOR_WRITES: Error = Error::Text("CLUSTERDOWN The cluster is down and only accepts read commands");
 
 impl SlotMap {
     pub(super) fn of(cluster: &Cluster) -> SlotMap {
@@ -213,10 +215,8 @@ impl SlotMap {
         let is_allowed = if wanted.is_channel { self.channels_when_down } else { self.reads_when_down };
         match (self.is_up, is_allowed) {
             (true, _) => None,
-            (false, false) => Some(Error::Text("CLUSTERDOWN The cluster is down")),
-            (false, true) if wanted.writes && !wanted.is_channel => {
-                Some(Error::Text("CLUSTERDOWN The cluster is down and only accepts read commands"))
-            }
+            (false, false) => Some(DOWN),
+            (false, true) if wanted.writes && !wanted.is_channel => Some(DOWN_FOR_WRITES),
             (false, true) => None,
         }
     }
@@ -226,7 +226,7 @@ impl SlotMap {
         let owner = self.owners[usize::from(slot.0)];
         let may_read = wanted.reads_replica && !wanted.writes && owner == self.shard;
         match owner {
-            _ if !self.is_up => Some(Error::Text("CLUSTERDOWN The cluster is down")),
+            _ if !self.is_up => Some(DOWN),
             _ if owner == self.own || may_read || self.importing.contains(slot) => None,
             NOBODY => Some(Error::Text("CLUSTERDOWN Hash slot not served")),
             owner => Some(Error::Owned(self.elsewhere("MOVED", slot, owner))),

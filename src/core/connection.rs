@@ -4,6 +4,7 @@
 
 use super::client::{Client, Special};
 use super::link::Link;
+use super::registry::Registered;
 use super::reorder::Place;
 use crate::replication::primary::request::About;
 use kvshard::keyspace::ClientId;
@@ -11,6 +12,9 @@ use std::os::fd::RawFd;
 
 /// Unconsumed input of a connection that is stalled for a short while, bytes, above which no more is received until it goes on.
 pub const STALLED_INPUT_MAX: usize = 1 << 20;
+
+/// Output that waits for the reply of a script, bytes. In a pipeline each script that runs elsewhere would otherwise cost a send.
+const BEFORE_SCRIPT_MAX: usize = 2 << 10;
 
 pub struct Connection {
     /// Distinguishes this connection from earlier ones in the same place of the slab.
@@ -69,10 +73,17 @@ impl Connection {
         matches!(self.stall, Stall::Blocked | Stall::AwaitingBlock(_))
     }
 
+    /// The client's last command is a script that has not answered yet.
+    pub(super) fn awaits_script(&self) -> bool {
+        matches!(self.stall, Stall::Operation | Stall::AwaitingBlock(_))
+            && self.client.last_command.is_some_and(Registered::is_script)
+    }
+
     /// Whether the output is to wait for replies of other cores, to leave with them in one send.
     pub fn holds_output(&mut self) -> bool {
         let awaits_long = self.may_wait_long();
-        self.link.waits_for_replies(awaits_long)
+        let is_amid_scripts = self.awaits_script() && self.link.pending_input() > 0 && !self.link.closing;
+        self.link.waits_for_replies(awaits_long) || (is_amid_scripts && self.link.out.len() < BEFORE_SCRIPT_MAX)
     }
 
     /// Appends an out-of-band message to the output. It waits for the replies that are due before it: it would overtake, say, the confirmation

@@ -51,6 +51,7 @@ impl Core {
         if self.is_feeding() {
             self.feed.effects(&shard.effects);
         }
+        shard.effects.keep_for_files();
         self.log.append(self.now / 1000, &mut shard.effects);
     }
 

@@ -159,6 +159,12 @@ impl Registry {
 }
 
 impl Registered {
+    /// Whether the command runs a script or a function.
+    #[inline]
+    pub fn is_script(&self) -> bool {
+        matches!(self.run, Run::Script(_))
+    }
+
     /// Whether a user may run the command with these arguments: for the gate, for EXEC, and for what runs commands in a client's name.
     #[inline]
     pub fn is_allowed(&self, user: &User, args: Args<'_>) -> Result<(), Denied> {

@@ -84,6 +84,11 @@ impl Program {
         matches!(self, Program::Function { .. })
     }
 
+    /// See [`Reach::needs_all`].
+    pub fn needs_all(&self) -> bool {
+        self.reach().needs_all.load(Ordering::Relaxed)
+    }
+
     pub fn reach(&self) -> &Reach {
         match self {
             Program::Script(script) => &script.reach,
@@ -160,7 +165,8 @@ pub struct Scripts {
     known: HashMap<Digest, Arc<Script>>,
     flushes: u64,
     /// Interpreters that run no script. There is more than one only if a script had to wait while others ran.
-    idle: Vec<Interpreter>,
+    #[expect(clippy::vec_box, reason = "an interpreter is large, and moves as its box")]
+    idle: Vec<Box<Interpreter>>,
     functions: Arc<Functions>,
     /// That of the node's table when this core has taken it over.
     functions_version: u64,
@@ -221,13 +227,14 @@ impl Scripts {
         }
     }
 
-    fn interpreter(&mut self, seed: u64) -> Result<Interpreter, Error> {
-        let new = || Interpreter::new(MEMORY_MAX, seed).ok_or(Error::Text("ERR not enough memory for an interpreter"));
+    fn interpreter(&mut self, seed: u64) -> Result<Box<Interpreter>, Error> {
+        let new =
+            || Interpreter::new(MEMORY_MAX, seed).map(Box::new).ok_or(Error::Text("ERR not enough memory for an interpreter"));
         self.idle.pop().map_or_else(new, Ok)
     }
 
     /// An interpreter that is ready to run a script or function.
-    pub fn take(&mut self, program: &Program, seed: u64) -> Result<Interpreter, Error> {
+    pub fn take(&mut self, program: &Program, seed: u64) -> Result<Box<Interpreter>, Error> {
         let mut interpreter = self.interpreter(seed)?;
         let ready = match program {
             Program::Script(script) => compile(script, &mut interpreter),
@@ -267,10 +274,10 @@ impl Scripts {
 
     /// Bytes that interpreters at rest use.
     pub fn memory(&self) -> usize {
-        self.idle.iter().map(Interpreter::memory).sum()
+        self.idle.iter().map(|interpreter| interpreter.memory()).sum()
     }
 
-    pub fn give_back(&mut self, interpreter: Interpreter) {
+    pub fn give_back(&mut self, interpreter: Box<Interpreter>) {
         self.idle.push(interpreter);
     }
 }

@@ -6,7 +6,7 @@
 use super::Core;
 use super::client::{Client, Special};
 use super::connection::{Connection, Stall};
-use super::registry::{Registered, Run};
+use super::registry::Registered;
 use kvshard::Reply;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::tracking::Prefixes;
@@ -139,12 +139,7 @@ impl Client {
 impl Connection {
     /// The client waits for a reply that has no place in its output, or before whose place messages go, and that may have values of keys.
     fn awaits_values(&self) -> bool {
-        let runs_script = || self.client.last_command.is_some_and(|command| matches!(command.run, Run::Script(_)));
-        match self.stall {
-            Stall::Operation => true,
-            Stall::AwaitingBlock(_) => runs_script(),
-            _ => false,
-        }
+        self.stall == Stall::Operation || self.awaits_script()
     }
 }
 

@@ -87,7 +87,7 @@ impl Engine {
 
     pub(super) fn answer_caller(&mut self, caller: Caller, was_blocked: bool, reply: Vec<u8>) {
         if let Some(origin) = caller.origin {
-            let item = ReplyItem { origin, end: reply.len(), news: None };
+            let item = ReplyItem::of_script(origin, &reply, reply.len());
             let replies = Replies { bytes: reply, items: vec![item], ..Replies::default() };
             return self.send_replies(usize::from(origin.core), Box::new(replies));
         }

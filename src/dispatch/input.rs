@@ -15,7 +15,8 @@ use super::stalled::WaitsFor;
 use crate::acl::Context;
 use crate::core::client::{ReplyMode, Special};
 use crate::core::connection::Stall;
-use crate::core::registry::{Plan, Registered, Run};
+use crate::core::registry::{Plan, Registered};
+use crate::core::scripts::KEYS_AT;
 use crate::protocol::{Limits, Parsed, ProtocolError};
 use crate::replication::failover::NO_FAILOVER;
 use kvshard::command::KeyUse;
@@ -25,6 +26,8 @@ use kvshard::{Args, Error, Flags, Reply};
 
 /// Commands that are parsed ahead of the first one's execution.
 const PIPELINE_MAX: usize = 64;
+/// The same behind a script on several cores: the next one may stall the connection, and all behind it are then parsed again.
+const SCRIPTS_AHEAD_MAX: usize = 2;
 /// Output, and time, that one connection's commands may take in a row. Then what they have answered is sent and others get their turn.
 const TURN_OUTPUT_MAX: usize = 256 << 10;
 const TURN_NANOS_MAX: u64 = 1_000_000;
@@ -149,6 +152,10 @@ impl Engine {
                 self.core.to_close.push(index);
             } else if connection.link.input_ended {
                 self.core.close(index, true);
+            } else if connection.link.query_at > 0 {
+                // An operation has taken the last commands: see `script::follow`.
+                (connection.link.query, connection.link.query_at) = (Vec::new(), 0);
+                self.core.to_receive.push(index);
             }
             return;
         }
@@ -273,8 +280,12 @@ impl Engine {
             true => Limits::new(u64::MAX, u64::MAX, true),
             false => Limits::new(config.proto_max_bulk_len, config.client_query_buffer_limit, authenticated),
         };
-        // What a client may send changes with AUTH, so before it commands are taken one by one.
-        let most = if authenticated { PIPELINE_MAX } else { 1 };
+        let most = match connection.client.last_command {
+            // What a client may send changes with AUTH, so before it commands are taken one by one.
+            _ if !authenticated => 1,
+            Some(last) if self.core.node.cores > 1 && last.is_script() => SCRIPTS_AHEAD_MAX,
+            _ => PIPELINE_MAX,
+        };
         let mut at = from;
         while at < input.len() && pipeline.commands.len() < most {
             match connection.link.parser.parse(&input[at..], &limits, &mut self.parse_args) {
@@ -314,7 +325,11 @@ impl Engine {
             let args = parcel.args(input, inline_text, ranges);
             parcel.command = self.core.node.registry.find(args);
             let Some(command) = parcel.command else { continue };
-            let Plan::OneKey(at) = command.plan else { continue };
+            let at = match command.plan {
+                Plan::OneKey(at) => at,
+                _ if command.is_script() && args.get(KEYS_AT - 1) == Some(b"1") => KEYS_AT,
+                _ => continue,
+            };
             let Some(bytes) = args.get(at) else { continue };
             let key = hasher.key(bytes);
             parcel.key = Some(KeyHint { at: at as u32, slot: key.slot, place: key.place });
@@ -438,8 +453,8 @@ impl Engine {
         let connection = &mut self.core.connections[index];
         connection.client.last_command = Some(command);
         connection.client.total_commands += 1;
-        if let Run::Script(_) = command.run {
-            return self.start_script(index, command, args, target);
+        if command.is_script() {
+            return self.start_script(index, command, args, target, key);
         }
         match target {
             Target::One(shard) if shard == self.core.id => self.run_here(index, command, args, key),
@@ -531,7 +546,7 @@ impl Engine {
         let (session, place) = (connection.client.session, connection.link.reorder.await_reply());
         let may_block = command.flags().has(Flags::BLOCKING) && !session.is_loader;
         // A script may have to run again, with all shards: what its client has sent behind it waits.
-        if may_block || matches!(command.run, Run::Script(_)) {
+        if may_block || command.is_script() {
             connection.stall = Stall::AwaitingBlock(place);
         }
         let origin = Origin { core: self.core.id as u16, index: index as u32, generation: connection.generation, place };
@@ -550,6 +565,10 @@ impl Engine {
             return self.refuse(index, Some(command), &self.busy_error());
         }
         let new = self.await_item(index, command, key);
+        // It names no key behind which the client's next commands would line up.
+        if route::is_about_all(command, args) {
+            self.core.connections[index].stall = Stall::AwaitingBlock(new.origin.place);
+        }
         self.locks.park_command(Item::alone(new), args);
     }
 

@@ -245,9 +245,9 @@ impl Engine {
         persistence.aof_error().filter(|_| config.appendonly).map(DiskError::Aof)
     }
 
-    /// Whether connections go on in the next turn, whatever comes.
+    /// Whether connections, or a script, go on in the next turn, whatever comes.
     pub fn has_turns_due(&self) -> bool {
-        self.stalled.has(WaitsFor::NextTurn) || !self.core.to_resume.is_empty()
+        self.stalled.has(WaitsFor::NextTurn) || !self.core.to_resume.is_empty() || self.has_long_script()
     }
 
     /// Lets connections go on whose stall has ended.

@@ -27,6 +27,7 @@ use crate::exchange::phase::Phase;
 use crate::observe::log;
 use crate::persistence::spanning::{self, Part, SegmentSeq};
 use crate::replication::encoded::Encoded;
+use kvshard::effects::Hidden;
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, Effects, Flags, Shard};
 use std::sync::Arc;
@@ -63,7 +64,10 @@ impl BlockLog {
             return Encoded::groups(&self.parts[0]);
         }
         let mut all = Effects::default();
-        self.parts.iter().flat_map(Effects::iter).for_each(|effect| all.push_effect(effect));
+        for part in &self.parts {
+            let shown = part.without(|hidden| hidden.from_replicas);
+            shown.as_ref().unwrap_or(part).iter().for_each(|effect| all.push_effect(effect));
+        }
         Encoded::whole(&all)
     }
 
@@ -74,6 +78,11 @@ impl BlockLog {
 
     pub fn end(&mut self) {
         self.parts.iter_mut().for_each(Effects::end);
+    }
+
+    /// Says who is not to get the effects that follow.
+    pub fn hide(&mut self, hidden: Hidden) {
+        self.parts.iter_mut().for_each(|part| part.hidden = hidden);
     }
 
     /// Adds a command that a shard runs by itself.
@@ -336,7 +345,8 @@ impl Engine {
 
     /// Gives what a block has done the form in which its shards log it; `None` if it has changed nothing. To be called while its
     /// locks are held: the ids of operations that meet on a key then go up in their order.
-    pub(super) fn logged(&self, block: BlockLog) -> Option<LoggedOperation> {
+    pub(super) fn logged(&self, mut block: BlockLog) -> Option<LoggedOperation> {
+        block.parts.iter_mut().for_each(Effects::keep_for_files);
         if !self.is_logging() || block.parts.iter().all(Effects::is_empty) {
             return None;
         }

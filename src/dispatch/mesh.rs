@@ -154,6 +154,13 @@ pub struct ReplyItem {
     pub news: Option<Box<News>>,
 }
 
+impl ReplyItem {
+    /// For a script's `reply`, which is empty if it was longer than the client may have.
+    pub fn of_script(origin: Origin, reply: &[u8], end: usize) -> ReplyItem {
+        ReplyItem { origin, end, news: reply.is_empty().then(|| Box::new(News { waits: None, overflowed: true, slow: None })) }
+    }
+}
+
 /// What is to be said of few commands, beside their reply.
 pub struct News {
     /// The client waits; there is no reply yet.

@@ -3,16 +3,15 @@
 use super::Engine;
 use super::execute::{Counted, Execution};
 use super::gather::Measured;
-use super::lending::program::{Block, Workplace};
+use super::lending::program::Block;
 use super::mesh::OperationId;
 use super::operations::Caller;
 use crate::core::command::Gather;
 use crate::exchange::peers::{Moved, MovedKeys, ToPeers, Transfer};
 use crossbeam_channel::{Receiver, bounded};
+use kvshard::Reply;
 use kvshard::command::ArgsBuf;
 use kvshard::family::generic::DEL;
-use kvshard::keyspace::slot::SlotId;
-use kvshard::{Reply, Shard};
 
 /// Keys on their way to another node. The operation's place does not have them meanwhile.
 pub struct OnTheirWay {
@@ -24,18 +23,6 @@ pub struct OnTheirWay {
 /// The sum of [`Value::weight`] from which on values are encoded outside of this core, which has other clients: 2 to 5 ms.
 const WEIGHT_MAX: usize = 10_000;
 
-/// The shard in which an operation finds a key.
-fn shard_of<'a>(place: &'a mut Workplace, key: &[u8]) -> Option<&'a mut Shard> {
-    match place {
-        Workplace::Own | Workplace::Taken(_) => None,
-        Workplace::Scratch(scratch) => Some(scratch),
-        Workplace::Shards(shards) => {
-            let own = shards.first()?.hasher.shard_of(SlotId::of_key(key));
-            shards.get_mut(own).map(|shard| &mut **shard)
-        }
-    }
-}
-
 impl Engine {
     /// Sends the keys of a block to another node. False: the block goes on when that has answered.
     pub(super) fn send_keys(
@@ -46,10 +33,10 @@ impl Engine {
         measured: Measured<'_>,
         parent: OperationId,
     ) -> bool {
-        let (now, db) = (self.core.now, caller.session.db as usize);
+        let (now, db) = (*block.now.get_or_insert(self.core.now), caller.session.db as usize);
         let mut entries = Vec::new();
         for key in wanted.keys {
-            let Some(shard) = shard_of(&mut block.place, &key) else { continue };
+            let shard = block.shard_of(&mut self.core.shard, &key);
             if shard.living(db, &key, now).is_some() {
                 entries.extend(shard.dbs[db].take(&shard.hasher.key(&key)));
             }
@@ -92,9 +79,7 @@ impl Engine {
             if has_it.next() == Some(true) {
                 args.push(entry.key());
             }
-            if let Some(shard) = shard_of(&mut block.place, entry.key()) {
-                shard.install(caller.session.db as usize, entry);
-            }
+            block.shard_of(&mut self.core.shard, entry.key()).install(caller.session.db as usize, entry);
         }
         if !copies && args.args().len() > 1 {
             let command = self.core.node.registry.defined_by(&DEL.spec).expect("DEL is a command of every node with data");

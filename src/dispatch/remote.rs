@@ -8,7 +8,6 @@ use super::mesh::{Answer, Batch, Item, News, Origin, Replies, ReplyItem, Request
 use super::operations::Caller;
 use super::route;
 use crate::core::connection::Stall;
-use crate::core::registry::Run;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, Error, Reply};
 use std::sync::Arc;
@@ -186,11 +185,11 @@ impl Engine {
         {
             return self.refuse_item(item, &error, replies);
         }
-        if let Run::Script(_) = item.command.run {
+        if item.command.is_script() {
             let caller = Caller::elsewhere(item.origin, item.session);
             if let Some(reply) = self.run_script(caller, item.command, args) {
                 replies.bytes.extend_from_slice(&reply);
-                replies.items.push(ReplyItem { origin: item.origin, end: replies.bytes.len(), news: None });
+                replies.items.push(ReplyItem::of_script(item.origin, &reply, replies.bytes.len()));
             }
             return;
         }

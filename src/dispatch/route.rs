@@ -1,6 +1,6 @@
 //! Keys to shards.
 
-use crate::core::registry::{Plan, Registered, Run};
+use crate::core::registry::{Plan, Registered};
 use kvshard::command::{KeyUse, key_uses};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{Key, KeyHasher, waiters};
@@ -62,10 +62,8 @@ pub fn is_about_node(command: &'static Registered) -> bool {
 }
 
 /// Whether a command looks at more of the data set than the keys that it names: at all of it, or at keys that it finds in values (SORT's patterns).
-/// A script may use any key.
 pub fn is_about_all(command: &'static Registered, args: Args<'_>) -> bool {
     match command.plan {
-        _ if matches!(command.run, Run::Script(_)) => true,
         Plan::AllShards(_) | Plan::Cursor => true,
         Plan::Node => is_about_node(command),
         Plan::OneKey(_) | Plan::Keys => command.spec.dynamic_keys.is_some_and(|dynamic| dynamic.possible(args)),

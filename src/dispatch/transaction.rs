@@ -252,7 +252,8 @@ impl Engine {
         let unshown = self.special.monitored.then(|| (command, args.to_buf()));
         let commands = || queue.iter().map(|(command, args)| (*command, args.args()));
         let asks = commands().any(|(command, _)| !matches!(command.run, Run::Shard(_)));
-        let needs_all = commands().any(|(command, args)| route::is_about_all(command, args));
+        // A script may use any key, and the commands before it cannot be taken back.
+        let needs_all = commands().any(|(command, args)| command.is_script() || route::is_about_all(command, args));
         let mut needs = if needs_all { self.whole_shards() } else { self.needs_of(commands(), db, &watched) };
         // Nothing to lock, but perhaps node commands that ask other cores: such a block is an operation on this shard's no keys.
         let local = needs.iter().all(|(shard, _)| *shard == self.core.id);

@@ -24,6 +24,8 @@ pub struct Encoded {
 impl Encoded {
     /// Group by group; a group of several effects is put between MULTI and EXEC. `None` if there are no effects.
     pub fn groups(effects: &Effects) -> Option<Encoded> {
+        let shown = effects.without(|hidden| hidden.from_replicas);
+        let effects = shown.as_ref().unwrap_or(effects);
         Encoded::write(effects, |selected, bytes| effects.write_log(selected, bytes))
     }
 

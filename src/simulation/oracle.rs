@@ -229,8 +229,11 @@ impl Oracle {
     }
 
     pub fn see(&mut self, event: Event<'_>) {
+        // The time stands still for a script and for a transaction.
+        let is_in_block = matches!(event, Event::Command { session, .. } if self.in_turn.is_some() || self.blocks.contains_key(&session.client));
         if let Event::Command { now, .. } | Event::Served { now, .. } | Event::Watched { now, .. } | Event::Exec { now, .. } =
             event
+            && !is_in_block
             && !(clock::wall_ms() - LATE_MS..=clock::wall_ms()).contains(&now)
         {
             self.faults.push(format!("a shard works {} ms after the time that it goes by", clock::wall_ms() - now));

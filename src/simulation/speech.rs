@@ -349,6 +349,8 @@ impl Grammar {
         let is_flush = |word: &Vec<u8>| word.starts_with(b"FLUSH") || *word == b"SWAPDB";
         let is_named = in_multi || words.iter().skip(1).any(is_flush) || random.chance(50);
         let text = if is_named && words.iter().any(is_flush) { format!("{SCRIPT} -- flush") } else { SCRIPT.to_owned() };
+        // The node remembers which texts have needed all shards. It knows nothing of a new one.
+        let text = if random.chance(50) { format!("{text} -- {}", random.below(1000)) } else { text };
         let head = [b"EVAL".to_vec(), text.into_bytes(), keys.len().to_string().into_bytes()];
         head.into_iter().chain(keys).chain(words).collect()
     }

@@ -216,3 +216,22 @@ fn libraries_that_fail_leave_nothing() {
     }
     assert!(interpreter.load(&[2; 20], b"redis.register_function('f', function() end)", &mut || true).is_ok());
 }
+
+/// Each of these needs little of Lua's memory and few instructions, and took the core's time or the machine's memory without measure.
+#[test]
+fn small_scripts_cannot_do_endless_work() {
+    let many = "local s, t = string.rep('x', 2^20), {} for i = 1, 5000 do t[i] = s end";
+    check(&[
+        ("local t = {} for i = 1, 60 do t = {t, t} end return t", "Script killed"),
+        (&format!("{many} return t"), "reply is too long"),
+        (&format!("{many} redis.call('rpush', unpack(t))"), "arguments are too long"),
+        ("local s = string.rep('x', 2^19) for i = 1, 10000 do local longer = s .. 'y' end", "Script killed"),
+    ]);
+}
+
+#[test]
+fn numbers_are_passed_with_17_digits() {
+    let script = "local zero = 0 return redis.call('echo', 7, -12, -zero, 0.1, 2^53, 1e17)";
+    let reply = run_with(&mut interpreter(), script, &[], 0, |words| format!("+{}\r\n", words[1..].join(" ")));
+    assert_eq!(reply, "+7 -12 -0 0.10000000000000001 9007199254740992 1e+17\r\n");
+}

@@ -6,6 +6,7 @@ mod msgpack;
 mod output;
 mod pack;
 pub(crate) mod patterns;
+pub(crate) mod tables;
 
 use mlua_sys::*;
 use std::ffi::CStr;

@@ -189,7 +189,7 @@ unsafe fn unpack_some(lua: *mut lua_State, limit: lua_Integer, offset: lua_Integ
         }
         let gives_all = limit == 0 && offset == 0;
         let limit = if gives_all { lua_Integer::from(c_int::MAX) } else { limit };
-        let mut unpacker = Unpacker { lua, rest: &source[offset as usize..], steps: 0 };
+        let mut unpacker = Unpacker { lua, rest: &source[offset as usize..] };
         let mut count = 0;
         while !unpacker.rest.is_empty() && lua_Integer::from(count) < limit {
             unpacker.value();
@@ -209,7 +209,6 @@ unsafe fn unpack_some(lua: *mut lua_State, limit: lua_Integer, offset: lua_Integ
 struct Unpacker<'a> {
     lua: *mut lua_State,
     rest: &'a [u8],
-    steps: usize,
 }
 
 impl<'a> Unpacker<'a> {
@@ -236,7 +235,7 @@ impl<'a> Unpacker<'a> {
         let lua = self.lua;
         // SAFETY: called by Lua.
         unsafe {
-            count_steps(lua, &mut self.steps, 1);
+            count_steps(lua, 1);
             let tag = self.number(1) as u8;
             make_room(lua, 1, c"too many return values at once; use unpack_one or unpack_limit instead.");
             match tag {

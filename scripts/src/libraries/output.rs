@@ -14,7 +14,6 @@ pub(super) const STEPS_FOR_TABLE: usize = 100;
 pub(super) struct Output {
     lua: *mut lua_State,
     host: *mut Host,
-    steps: usize,
 }
 
 impl Output {
@@ -27,7 +26,7 @@ impl Output {
         unsafe {
             let host = Host::of(lua);
             (*host).text.clear();
-            Output { lua, host, steps: 0 }
+            Output { lua, host }
         }
     }
 
@@ -55,7 +54,7 @@ impl Output {
     /// Lets the host look at the clock from time to time.
     pub fn count_steps(&mut self, steps: usize) {
         // SAFETY: as promised to `new`; nobody borrows the buffer.
-        unsafe { count_steps(self.lua, &mut self.steps, steps) }
+        unsafe { count_steps(self.lua, steps) }
     }
 
     /// Pushes the text.

@@ -63,7 +63,8 @@ impl Spanning {
     pub(in crate::dispatch) fn has_entry(&self, db: usize, key: &[u8]) -> bool {
         self.borrower.grants().any(|grant| match &grant.lent {
             Lent::Entries { entries, .. } => entries.iter().any(|(of, entry)| *of == db && entry.key() == key),
-            Lent::Shard(_) | Lent::Locks => true,
+            Lent::Shard(shard) => shard.dbs[db].contains(&shard.hasher.key(key)),
+            Lent::Locks => true,
         })
     }
 }
@@ -394,7 +395,7 @@ impl Engine {
         if block.script.is_some() && !self.go_on_with_script_in_block(*caller, block, parent) {
             return false;
         }
-        while block.next < block.commands.len() {
+        while block.next < block.commands.len() || self.take_next_script(*caller, block) {
             if !self.has_prepared(block, parent) {
                 return false;
             }
@@ -463,7 +464,7 @@ impl Engine {
             return self.end_taken(caller, ticket, block);
         }
         let alive = caller.origin.is_some() || self.is_alive(caller);
-        let begins_anew = block.script.take();
+        let begins_anew = self.take_back_script(caller, &mut block);
         // Before anything is given back: a shard may serve the client as soon as it knows it.
         let waiter = block.wait.filter(|_| alive).map(|wait| self.block_caller(caller, &mut block, wait, blocked_claim.as_ref()));
         let waits = waiter.is_some();
@@ -522,8 +523,8 @@ impl Engine {
         if let Some(answered) = answered {
             self.answer_all(answered);
         }
-        if let Some(running) = begins_anew {
-            self.begin_in_segments(caller, *running, block.commands);
+        if let Some(block) = begins_anew {
+            self.begin_block_on_all(caller, block, None);
         }
     }
 

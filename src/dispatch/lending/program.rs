@@ -8,15 +8,15 @@ use crate::core::registry::Registered;
 use crate::dispatch::execute::{Execution, on_one};
 use crate::dispatch::log::BlockLog;
 use crate::dispatch::migrate::OnTheirWay;
-use crate::dispatch::script::Running;
+use crate::dispatch::script::{Follower, Running};
 use crate::dispatch::snapshot::OnAllShards;
 use crate::dispatch::{gate, whole};
 use crate::exchange::durability::{Segment, Undurable};
 use crossbeam_channel::Receiver;
 use kvshard::codec::Prepared;
 use kvshard::command::ArgsBuf;
+use kvshard::effects::Hidden;
 use kvshard::keyspace::slot::SlotId;
-use kvshard::keyspace::tracking::Reader;
 use kvshard::keyspace::waiters::{DbKey, Wait};
 use kvshard::shard::Event;
 use kvshard::{Error, Outcome, Reply, Shard};
@@ -39,10 +39,12 @@ pub struct Block {
     /// The script that the block's last command has begun. `None`: it has ended, or is no script. At the end of the block: the script wants more than its place
     /// has, and is to begin anew.
     pub(in crate::dispatch) script: Option<Box<Running>>,
+    /// The block's script is not the one for which the operation began. `None` for all other blocks.
+    pub(in crate::dispatch) follower: Option<Follower>,
     /// A command is about every shard's keys: what the block does can only be logged in segments that are loaded after all that there are. FLUSHALL in one of
     /// several segments would also empty, or spare, what the others have.
     pub(in crate::dispatch) flushes: bool,
-    /// The time for a script's commands, milliseconds since 1970. `None`: the core's.
+    /// The time for all commands of the block, milliseconds since 1970: no key expires amid a transaction or a script. `None`: none has run yet.
     pub(in crate::dispatch) now: Option<i64>,
     /// The shards run the only command each by itself, and lend nothing: their shares, in the order of the shards needed.
     pub apart: Option<Vec<Share>>,
@@ -93,6 +95,7 @@ impl Block {
             unshown: None,
             place: Workplace::Own,
             script: None,
+            follower: None,
             flushes: false,
             now: None,
             apart: None,
@@ -119,7 +122,7 @@ impl Block {
     /// Runs one of the commands where the block's keys are. Its reply is appended to `out`, and its effects go to the block's log.
     pub(in crate::dispatch) fn execute(&mut self, core: &mut Core, run: &Execution<'_>) -> Outcome {
         let Block { place, log, events, filled, out, now, .. } = self;
-        let outcome = run.run(now.unwrap_or(core.now), &mut core.counters, out, |request, out| match place {
+        let outcome = run.run(*now.get_or_insert(core.now), &mut core.counters, out, |request, out| match place {
             Workplace::Own => {
                 let shard = core.shard.as_mut().expect("a local block runs with the shard in place");
                 on_one(core.id, shard, run.command, request, out)
@@ -144,25 +147,33 @@ impl Block {
         outcome
     }
 
-    /// A client that caches has read these keys by way of a script.
-    pub(in crate::dispatch) fn note_read(&mut self, core: &mut Core, reader: Reader, keys: &[Box<[u8]>]) {
-        let owner = |key: &[u8]| core.scratch.hasher.shard_of(SlotId::of_key(key));
-        for key in keys {
-            let shard = match &mut self.place {
-                Workplace::Own => core.shard.as_mut(),
-                Workplace::Taken(shard) | Workplace::Scratch(shard) => Some(shard),
-                Workplace::Shards(shards) => shards.get_mut(owner(key)),
-            };
-            shard.into_iter().for_each(|shard| shard.was_read(key, reader));
+    /// The shard in which the block looks for a key. `own`: that of this core.
+    pub(in crate::dispatch) fn shard_of<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>, key: &[u8]) -> &'a mut Shard {
+        match &mut self.place {
+            Workplace::Own => own.as_mut().expect("a local block runs with the shard in place"),
+            Workplace::Taken(shard) | Workplace::Scratch(shard) => shard,
+            Workplace::Shards(shards) => {
+                let owner = shards[0].hasher.shard_of(SlotId::of_key(key));
+                &mut shards[owner]
+            }
         }
     }
 
-    /// Has what follows logged, and sent to replicas, or not (`redis.set_repl`).
-    pub(in crate::dispatch) fn keep_effects(&mut self, core: &mut Core, keeps: bool) {
-        match &mut self.place {
-            Workplace::Own => core.shard.iter_mut().for_each(|shard| shard.effects.enabled = keeps),
-            Workplace::Taken(shard) | Workplace::Scratch(shard) => shard.effects.enabled = keeps,
-            Workplace::Shards(shards) => shards.iter_mut().for_each(|shard| shard.effects.enabled = keeps),
+    /// The shard of a block that does not have all shards.
+    pub(in crate::dispatch) fn only_shard<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>) -> &'a mut Shard {
+        debug_assert!(!self.has_all_shards());
+        self.shard_of(own, b"")
+    }
+
+    pub(in crate::dispatch) fn has_all_shards(&self) -> bool {
+        matches!(self.place, Workplace::Shards(_))
+    }
+
+    /// Says who is not to get the effects that follow (`redis.set_repl`).
+    pub(in crate::dispatch) fn hide_effects(&mut self, core: &mut Core, hidden: Hidden) {
+        match self.place {
+            Workplace::Own | Workplace::Taken(_) => self.only_shard(&mut core.shard).effects.hidden = hidden,
+            Workplace::Scratch(_) | Workplace::Shards(_) => self.log.iter_mut().for_each(|log| log.hide(hidden)),
         }
     }
 

@@ -1,15 +1,18 @@
 //! Whether a script may run, and which commands it may run: the rules and texts of Redis.
 
-use super::{NOT_FROM_SCRIPTS, Place, Running};
+use super::{NOT_FROM_SCRIPTS, Rules, Running};
 use crate::acl::{Context, Denied};
+use crate::cluster::slot_map;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::dispatch::Engine;
 use crate::dispatch::evict::Room;
 use crate::dispatch::gate::{self, OUT_OF_MEMORY};
-use crate::dispatch::lending::program::{Block, Workplace};
+use crate::dispatch::lending::program::Block;
+use crate::dispatch::route;
 use kvscript::ScriptFlags;
 use kvshard::family::stream;
+use kvshard::keyspace::slot::SlotId;
 use kvshard::settings::Replica;
 use kvshard::shard::READ_ONLY;
 use kvshard::{Args, Error, Flags, Reply};
@@ -20,6 +23,9 @@ const WRONG_ARITY: Error = Error::Text("ERR Wrong number of args calling Redis c
 const STALE_COMMAND: Error = Error::Text("ERR Can not execute the command on a stale replica");
 const READ_ONLY_SCRIPT: Error = Error::Text("ERR Write commands are not allowed from read-only scripts.");
 const NOT_HERE: Error = Error::Text("ERR Script attempted to access a non local key in a cluster node");
+const DOWN: Error = Error::Text("ERR Script attempted to execute a command while the cluster is down");
+const DOWN_FOR_WRITES: Error =
+    Error::Text("ERR Script attempted to execute a write command while the cluster is down and readonly");
 const CROSS_SLOT: Error = Error::Text("ERR Script attempted to access keys that do not hash to the same slot");
 const NO_CLUSTER: Error = Error::Text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
 const UNNAMED_FLUSH: Error = Error::Text(
@@ -61,12 +67,10 @@ impl Engine {
         &self,
         found: Option<&'static Registered>,
         args: Args<'_>,
-        place: &Place,
-        is_read_only: bool,
-        is_out_of_memory: bool,
+        rules: &Rules,
     ) -> Result<&'static Registered, Error> {
         let command = found.ok_or(UNKNOWN)?;
-        let (flags, node, session) = (command.flags(), self.special, place.session);
+        let (flags, node, session) = (command.flags(), self.special, rules.session);
         if !command.subcommands.is_empty() && args.len() >= 2 {
             return Err(UNKNOWN);
         }
@@ -82,27 +86,46 @@ impl Engine {
         if node.stale && !session.is_loader && !flags.has(Flags::STALE) {
             return Err(STALE_COMMAND);
         }
-        if is_read_only && flags.any(gate::MAY_WRITE) {
+        if rules.is_read_only && flags.any(gate::MAY_WRITE) {
             return Err(READ_ONLY_SCRIPT);
         }
         // A script that has written is not stopped halfway.
-        if flags.has(Flags::WRITE) && !place.has_written && !session.is_loader {
+        if flags.has(Flags::WRITE) && !rules.has_written && !session.is_loader {
             if let Some(error) = gate::refusal(node, |any| flags.any(any), |_| true) {
                 return Err(error);
             }
-            if is_out_of_memory && flags.has(Flags::DENYOOM) {
+            if rules.is_out_of_memory && flags.has(Flags::DENYOOM) {
                 return Err(Error::Text(OUT_OF_MEMORY));
             }
         }
-        match self.refusal_of_slots(session, [(command, args)].into_iter(), |_, _| true) {
-            None => Ok(command),
-            // With a shebang a script keeps to one slot, unless it says otherwise.
-            Some(error) if error == crate::cluster::slot_map::CROSS_SLOT => {
-                let may_span = ScriptFlags::COMPATIBLE.with(ScriptFlags::ALLOW_CROSS_SLOT_KEYS);
-                if place.flags.has(may_span) { Ok(command) } else { Err(CROSS_SLOT) }
-            }
-            Some(_) => Err(NOT_HERE),
+        Ok(command)
+    }
+
+    /// In a cluster: whether this node has the keys of a script's command. The script's place has them if the node does.
+    #[inline]
+    pub(super) fn check_slots(
+        &mut self,
+        block: &mut Block,
+        rules: &mut Rules,
+        command: &'static Registered,
+        args: Args<'_>,
+    ) -> Result<(), Error> {
+        if self.core.slots.is_none() || rules.session.is_loader {
+            return Ok(());
         }
+        let (mut keys, db, now) = (route::keys(command, args), rules.session.db as usize, block.now.unwrap_or(self.core.now));
+        let Some(slot) = keys.first().map(|key| SlotId::of_key(key)) else { return Ok(()) };
+        keys.retain(|key| block.shard_of(&mut self.core.shard, key).living(db, key, now).is_some());
+        match self.refusal_of_slots(rules.session, [(command, args)].into_iter(), |_, key| keys.contains(&key)) {
+            None => {}
+            Some(slot_map::DOWN) => return Err(DOWN),
+            Some(slot_map::DOWN_FOR_WRITES) => return Err(DOWN_FOR_WRITES),
+            Some(_) => return Err(NOT_HERE),
+        }
+        // With a shebang a script keeps to one slot, unless it says otherwise.
+        let may_span = rules.flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::ALLOW_CROSS_SLOT_KEYS))
+            || self.core.config.cluster_allow_cross_slot;
+        if may_span || *rules.slot.get_or_insert(slot) == slot { Ok(()) } else { Err(CROSS_SLOT) }
     }
 
     /// Whether a script that has all shards is to begin anew, as this command can only be logged in new segments: see [`Block::flushes`].
@@ -113,7 +136,7 @@ impl Engine {
         command: &'static Registered,
         args: Args<'_>,
     ) -> Result<bool, Error> {
-        let is_logged = block.segments.is_some() || !matches!(block.place, Workplace::Shards(_)) || !self.has_segments();
+        let is_logged = block.segments.is_some() || !block.has_all_shards() || !self.has_segments();
         if is_logged || !self.flushes(command, args) {
             return Ok(false);
         }
@@ -121,18 +144,12 @@ impl Engine {
         if has_written || block.is_exec { Err(UNNAMED_FLUSH) } else { Ok(true) }
     }
 
-    /// Whether the script's user may run the command. `restricted`: the client's connection, if the user may not do everything.
-    pub(super) fn allowed_in_script(
-        &mut self,
-        restricted: Option<usize>,
-        command: &'static Registered,
-        args: Args<'_>,
-    ) -> Result<(), Error> {
-        let Some((index, connection)) = restricted.and_then(|index| Some((index, self.core.connections.get(index)?))) else {
-            return Ok(());
-        };
-        let Err(denied) = command.is_allowed(&connection.client.user, args) else { return Ok(()) };
-        self.log_denied(index, command, args, denied, Context::Script);
+    /// Whether the script's user may run the command.
+    pub(super) fn allowed_in_script(&mut self, rules: &Rules, command: &'static Registered, args: Args<'_>) -> Result<(), Error> {
+        let Some(Err(denied)) = rules.restricted.as_ref().map(|user| command.is_allowed(user, args)) else { return Ok(()) };
+        if self.is_alive(rules.caller) {
+            self.log_denied(rules.caller.index, command, args, denied, Context::Script);
+        }
         Err(Error::Text(match denied {
             Denied::Command => "ERR The user executing the script can't run this command or subcommand",
             Denied::Key(_) => {
@@ -144,13 +161,12 @@ impl Engine {
 
     /// `redis.acl_check_cmd`.
     pub(super) fn say_whether_allowed(&mut self, running: &mut Running) {
-        let connection = running.restricted.and_then(|index| self.core.connections.get(index));
         let (args, out) = running.interpreter.exchange();
         let mut reply = Reply::new(out, false);
         match self.core.node.registry.find(args) {
             None => reply.error(&UNKNOWN),
             Some(command) => {
-                let is_allowed = connection.is_none_or(|connection| command.is_allowed(&connection.client.user, args).is_ok());
+                let is_allowed = running.rules.restricted.as_ref().is_none_or(|user| command.is_allowed(user, args).is_ok());
                 reply.integer(i64::from(is_allowed));
             }
         }

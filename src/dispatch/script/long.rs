@@ -2,7 +2,7 @@
 //!
 //! When a script has used up its time its shard is taken out of the core, as if it were lent, and an operation goes on with the script from turn to turn.
 //! The core serves everybody who does not need that shard. Who does waits; after `busy-reply-threshold` milliseconds the answer is BUSY, and SCRIPT KILL
-//! ends the script unless it has written. A core has one such script at most: any other needs the shard that this one has.
+//! ends the script unless it has written. A core has one such script at most: one that runs on lent keys begins anew with all shards.
 
 use super::{Progress, Running};
 use crate::core::registry::Registered;
@@ -15,8 +15,8 @@ use crate::dispatch::lending::{Release, Returned, Scope};
 use crate::dispatch::mesh::{Answer, OperationId, Replies};
 use crate::dispatch::operations::{Caller, Operation};
 use crate::observe::log;
-use kvshard::Error;
 use kvshard::command::ArgsBuf;
+use kvshard::{Args, Error};
 
 /// What a core knows of the script that takes long here, and of such scripts elsewhere.
 #[derive(Default)]
@@ -62,7 +62,7 @@ impl Engine {
             }
             _ => None,
         };
-        let facts = running.facts(&block, self.core.now);
+        let facts = running.facts(block.commands[0].1.args(), &block);
         block.script = Some(Box::new(running));
         let spanning = Spanning::new(caller, ticket, vec![(self.core.id, Scope::Shard)], block);
         let id = self.operations.add(self.core.id, Operation::Spanning(Box::new(spanning)));
@@ -74,19 +74,17 @@ impl Engine {
 
     /// A script has used up its time, perhaps once more.
     pub(super) fn note_long_script(&mut self, id: OperationId, facts: ScriptFacts) {
-        if self.long_script.running.replace(id) != Some(id) {
-            self.long_script.began_ms = self.core.now;
-        }
-        self.own_state().set_script(Some(ScriptFacts { began_ms: self.long_script.began_ms, ..facts }));
+        (self.long_script.running, self.long_script.began_ms) = (Some(id), facts.began_ms);
+        self.own_state().set_script(Some(facts));
     }
 
     fn own_state(&self) -> &PerCore {
         &self.core.node.per_core[self.core.id]
     }
 
-    /// The script has ended, or is to begin anew.
-    pub(super) fn script_rests(&mut self) {
-        if self.long_script.running.take().is_none() {
+    /// The script of this operation has ended, or is to begin anew.
+    pub(super) fn script_rests(&mut self, id: OperationId) {
+        if self.long_script.running.take_if(|running| *running == id).is_none() {
             return;
         }
         self.own_state().set_script(None);
@@ -106,10 +104,11 @@ impl Engine {
         let Some(id) = self.long_script.running else { return false };
         let Some(spanning) = self.operations.spanning(id) else { return false };
         let Some(running) = &mut spanning.block.script else { return false };
-        if self.core.node.per_core[self.core.id].take_kill() && !running.has_written {
+        if self.core.node.per_core[self.core.id].take_kill() && !running.rules.has_written {
             log::warning("Lua script killed by user with SCRIPT KILL.");
             running.interpreter.kill();
         }
+        let awaits_answer = running.asked_at.is_some();
         let elapsed = self.core.now - self.long_script.began_ms;
         let threshold = self.core.config.busy_reply_threshold;
         if !self.long_script.is_busy && threshold > 0 && elapsed >= threshold as i64 {
@@ -124,8 +123,15 @@ impl Engine {
             shards.into_iter().for_each(|shard| self.core.node.per_core[shard].begin_busy(self.core.id));
             self.mesh.ring_all();
         }
-        self.continue_block(id);
+        if !awaits_answer {
+            self.continue_block(id);
+        }
         true
+    }
+
+    /// Whether a script waits for the next turn.
+    pub(in crate::dispatch) fn has_long_script(&self) -> bool {
+        self.long_script.running.is_some()
     }
 
     /// Whether a script keeps this core's shard for too long.
@@ -185,22 +191,16 @@ impl Engine {
     /// The operation of a script that was taken away with its shard has ended: gives the shard back, and answers; or has the script run again with all
     /// shards.
     pub(in crate::dispatch) fn end_taken(&mut self, caller: Caller, ticket: u64, mut block: Block) {
-        let Workplace::Taken(mut shard) = std::mem::replace(&mut block.place, Workplace::Own) else { return };
-        let running = block.script.take();
-        let leaves = running.is_some();
-        match running {
-            Some(mut running) => {
-                running.take_back(&mut shard);
-                self.core.scripts.give_back(running.abandon());
-            }
-            None => shard.effects.end(),
+        let begins_anew = self.take_back_script(caller, &mut block);
+        let Workplace::Taken(mut shard) = block.place else { return };
+        if begins_anew.is_none() {
+            shard.effects.end();
         }
         self.release(Release::new(ticket, Returned::Shard { shard, freeze: None, log_switch: None }));
-        if leaves {
-            let (command, args) = block.commands.pop().expect("the block is the script's");
-            return self.begin_on_all(caller, command, args.args());
+        match begins_anew {
+            Some(block) => self.begin_block_on_all(caller, block, None),
+            None => self.answer_caller(caller, false, block.out),
         }
-        self.answer_caller(caller, false, block.out);
     }
 
     /// Answers a client of another core whose command has run here for longer than others.
@@ -214,14 +214,14 @@ impl Engine {
 }
 
 impl Running {
-    pub(super) fn facts(&self, block: &Block, now: i64) -> ScriptFacts {
+    pub(super) fn facts(&self, args: Args<'_>, block: &Block) -> ScriptFacts {
         ScriptFacts {
             name: self.program.name().to_owned(),
-            command: block.commands.get(block.next.saturating_sub(1)).map(|(_, args)| args.clone()).unwrap_or_default(),
-            began_ms: now,
+            command: args.to_buf(),
+            began_ms: block.now.unwrap_or_default(),
             is_function: self.program.is_function(),
-            has_written: self.has_written,
-            is_of_primary: self.session.is_loader,
+            has_written: self.rules.has_written,
+            is_of_primary: self.rules.session.is_loader,
         }
     }
 }

@@ -1,18 +1,20 @@
 //! Running scripts.
 //!
-//! A script runs where its keys are, as one command: the interpreter stops whenever it wants a command run ([`Engine::drive`]), and that runs in the script's
-//! place. Nobody else comes between, as the core does nothing else meanwhile.
+//! A script runs as one command: on its core if its declared keys are on one, otherwise in an operation to which these keys are lent. The interpreter stops whenever
+//! it wants a command run ([`Engine::drive`]), and that runs in the script's place.
 //!
-//! A script may use keys that it has not declared. With one core they are at hand. With several they may be on another core, and the script may have written before it
-//! comes to them. So a script that runs on one of several shards copies what it is about to change ([`Undo`]); if it wants what that shard does not
-//! have, its changes are taken back, and it runs again as an operation that has all shards. That is noted with the script, which begins so the next time. Cost: a copy of
-//! each changed value on several cores; two runs once for each such script, and an operation on all shards (60 to 100 µs) for each further run.
+//! A script may use keys that it has not declared. They may be elsewhere, and the script may have written before it comes to them. So a script that does not
+//! have all keys of the node at hand copies what it is about to change ([`Undo`]); if it wants more than it has, its changes are taken back, and it runs again as
+//! an operation that has all shards. That is noted with the script, which begins so the next time. Cost: a copy of each changed value on several cores; two
+//! runs once for each such script, and an operation on all shards (60 to 100 µs) for each further run, or each pipeline of runs: see [`follow`].
 //!
-//! A script that has used up its time, or asks other cores, becomes an operation that holds its shard: see [`long`].
+//! A script that has used up its time, or asks other cores, goes on as an operation that holds whole shards: see [`long`].
 
 mod admission;
+mod follow;
 mod long;
 
+pub use follow::Follower;
 pub use long::LongScript;
 
 use super::Engine;
@@ -21,7 +23,8 @@ use super::gather::Measured;
 use super::lending::program::{Block, Workplace};
 use super::mesh::OperationId;
 use super::operations::Caller;
-use super::route::{self, Target};
+use super::route::{self, KeyHint, Target};
+use crate::acl::User;
 use crate::core::client::Special;
 use crate::core::command::{Action, Gather};
 use crate::core::connection::Stall;
@@ -31,12 +34,14 @@ use crate::core::scripts::{KEYS_AT, NO_FUNCTION, Program, Wanted, log_line};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
 use kvscript::{Interpreter, ScriptFlags, Start, Step};
-use kvshard::command::ArgsBuf;
-use kvshard::effects::Beginning;
+use kvshard::command::{ArgsBuf, KeyUse, key_uses};
+use kvshard::effects::{Beginning, Hidden};
 use kvshard::keyspace::ClientId;
+use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
 use kvshard::undo::Undo;
-use kvshard::{Args, Error, Flags, Outcome, Reply};
+use kvshard::{Args, Error, Flags, Outcome, Reply, Shard};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Time that a script may take in a row.
@@ -48,28 +53,37 @@ const NOT_FROM_SCRIPTS: Error = Error::Text("ERR This Redis command is not allow
 
 /// A script that has begun.
 pub struct Running {
-    interpreter: Interpreter,
+    interpreter: Box<Interpreter>,
+    rules: Rules,
     program: Program,
-    /// That of the script's client; with the database and the protocol that the script has chosen for its commands.
-    session: Session,
-    /// The client's connection, if its user may not do everything.
-    restricted: Option<usize>,
-    /// A client that caches has read all declared keys as soon as the script reads anything, as in Redis. `None`: the client does not cache.
-    caches: Option<(Reader, Vec<Box<[u8]>>)>,
-    /// The time stands still for a script, milliseconds since 1970.
-    now: i64,
-    is_read_only: bool,
-    /// The script has run a command that writes: it is not refused any other, and can't be killed.
-    has_written: bool,
-    is_out_of_memory: bool,
-    /// What the script has changed, on one of several shards.
+    /// How many keys the script has declared.
+    keys: usize,
+    /// What the script has changed. `None`: it has all keys of the node at hand, and is never taken back.
     undo: Option<Undo>,
     effects: Beginning,
     /// The changes of all its commands.
     outcome: Outcome,
     began_nanos: u64,
+    /// When the script has to let the core serve others, by the core's clock. `None`: it has just done so.
+    until_nanos: Option<u64>,
     /// Length of the block's output when the script has asked other cores. Their answer is what follows.
     asked_at: Option<usize>,
+}
+
+/// What a script's commands are judged by.
+struct Rules {
+    caller: Caller,
+    /// That of the script's client; with the database and the protocol that the script has chosen for its commands.
+    session: Session,
+    /// The client's user when the script began. `None`: the user may do everything.
+    restricted: Option<Arc<User>>,
+    flags: ScriptFlags,
+    /// In a cluster, the slot of the keys that the script has declared or used. `None`: there were none.
+    slot: Option<SlotId>,
+    is_read_only: bool,
+    /// The script has run a command that writes: it is not refused any other, and can't be killed.
+    has_written: bool,
+    is_out_of_memory: bool,
 }
 
 /// How far a script has come.
@@ -83,33 +97,46 @@ enum Progress {
     Leaves,
 }
 
+/// Whether a script can run a command where it is.
+enum AtHand {
+    Yes,
+    /// An operation has one of the keys at the moment.
+    NotNow,
+    /// The script will need all shards the next time, too.
+    Never,
+}
+
 impl Engine {
     /// Begins a script of one of this core's connections. False: it is to be looked at again later.
-    pub(super) fn start_script(&mut self, index: usize, command: &'static Registered, args: Args<'_>, target: Target) -> bool {
+    pub(super) fn start_script(
+        &mut self,
+        index: usize,
+        command: &'static Registered,
+        args: Args<'_>,
+        target: Target,
+        key: Option<KeyHint>,
+    ) -> bool {
         if self.special.monitored {
             self.show_to_monitors(index, command, args);
         }
         let caller = self.caller(index);
+        if target == Target::One(self.core.id) && !self.locks.blocks(command, args) {
+            // An answer that comes later may come before this call returns.
+            self.core.connections[index].stall = Stall::Operation;
+            if let Some(reply) = self.run_script(caller, command, args) {
+                self.core.connections[index].stall = Stall::None;
+                self.append_reply(index, &reply);
+            }
+            return true;
+        }
+        let needs_all = self.wanted_script(command, args).is_ok_and(|wanted| wanted.program.needs_all());
         match target {
-            // What a user may do is known where the client is.
-            Target::One(shard) if shard != self.core.id && !self.is_restricted(index) => {
-                return self.send(index, shard, command, args, None);
-            }
-            Target::One(shard) if shard == self.core.id && self.locks.blocks(command, args) => {
-                self.park(index, command, args, None)
-            }
-            Target::One(shard) if shard == self.core.id => {
-                // An answer that comes later may come before this call returns.
-                self.core.connections[index].stall = Stall::Operation;
-                if let Some(reply) = self.run_script(caller, command, args) {
-                    self.core.connections[index].stall = Stall::None;
-                    self.append_reply(index, &reply);
-                }
-            }
-            _ => {
-                self.core.connections[index].stall = Stall::Operation;
-                self.begin_on_all(caller, command, args);
-            }
+            // Only an operation of the client's own core knows what a restricted user may do.
+            Target::One(shard) if !needs_all && !self.is_restricted(index) => match shard == self.core.id {
+                true => self.park(index, command, args, key),
+                false => return self.send(index, shard, command, args, key),
+            },
+            _ => self.begin_spanning(index, command, args, needs_all || route::keys(command, args).is_empty()),
         }
         true
     }
@@ -118,12 +145,12 @@ impl Engine {
         self.core.connections[index].client.special.has(Special::RESTRICTED)
     }
 
-    /// Runs a script on this core's shard, which is in place with all of its keys. `None`: the reply comes later.
+    /// Runs a script on this core's shard, which is in place with the declared keys. `None`: the reply comes later.
     pub(super) fn run_script(&mut self, caller: Caller, command: &'static Registered, args: Args<'_>) -> Option<Vec<u8>> {
         let mut block = Block::new(Vec::new(), false);
         let is_one_of_several = self.core.node.cores > 1;
         let wanted = self.wanted_script(command, args);
-        if is_one_of_several && wanted.as_ref().is_ok_and(|wanted| wanted.program.reach().needs_all.load(Ordering::Relaxed)) {
+        if is_one_of_several && wanted.as_ref().is_ok_and(|wanted| wanted.program.needs_all()) {
             self.begin_on_all(caller, command, args);
             return None;
         }
@@ -131,30 +158,29 @@ impl Engine {
             Ok(begun) => begun,
             Err(error) => return Some(self.refuse_script(caller, command, &error)),
         };
-        running.undo = is_one_of_several.then(Undo::default);
-        let shard = self.core.shard.as_mut().expect("whoever needs all keys is parked otherwise");
+        running.undo = (is_one_of_several || !self.locks.is_quiet()).then(Undo::default);
+        let shard = self.core.shard.as_mut().expect("the script is parked otherwise");
         running.effects = shard.effects.begin_removable();
-        match self.drive(&mut block, &mut running, step) {
+        match self.drive(&mut block, &mut running, args, step) {
             Progress::Ended => {
                 if let Some(shard) = &mut self.core.shard {
                     shard.effects.end();
                 }
-                let reply = self.end_script(running, caller, command, args);
+                let reply = self.end_script(running, command, args);
                 if self.core.shard.as_ref().is_some_and(|shard| shard.has_events()) {
                     self.publish_events();
                 }
                 self.serve_left();
                 Some(reply)
             }
-            Progress::Leaves => {
-                let shard = self.core.shard.as_mut().expect("it is in place");
-                running.take_back(shard);
-                self.core.scripts.give_back(running.abandon());
-                self.begin_on_all(caller, command, args);
+            progress @ (Progress::Slice | Progress::Asks(_)) if !self.locks.lends_keys() => {
+                self.take_away(caller, (command, args.to_buf()), block, running, progress);
                 None
             }
-            progress @ (Progress::Slice | Progress::Asks(_)) => {
-                self.take_away(caller, (command, args.to_buf()), block, running, progress);
+            _ => {
+                running.take_back(&mut block, &mut self.core.shard);
+                self.core.scripts.give_back(running.abandon());
+                self.begin_on_all(caller, command, args);
                 None
             }
         }
@@ -183,23 +209,27 @@ impl Engine {
             Program::Script(script) => interpreter.start(&script.digest, &start),
             Program::Function { library, .. } => interpreter.start_function(&library.digest, &start).ok_or(NO_FUNCTION)?,
         };
-        let running = Running {
-            interpreter,
-            is_read_only: is_read_only || program.flags().has(ScriptFlags::NO_WRITES),
-            program,
-            restricted: Some(caller.index).filter(|&index| self.is_alive(caller) && self.is_restricted(index)),
+        let is_restricted = self.is_alive(caller) && self.is_restricted(caller.index);
+        let rules = Rules {
+            caller,
             session: Session { resp3: false, caches: None, ..caller.session },
-            caches: caller.session.caches.map(|core| {
-                let declared = args.from(KEYS_AT).iter().take(keys);
-                (Reader { client: caller.session.client, core }, declared.map(Box::from).collect())
-            }),
-            now: self.core.now,
+            restricted: is_restricted.then(|| self.core.connections[caller.index].client.user.clone()),
+            flags: program.flags(),
+            slot: (keys > 0 && self.core.slots.is_some()).then(|| SlotId::of_key(args.at(KEYS_AT))),
+            is_read_only: is_read_only || program.flags().has(ScriptFlags::NO_WRITES),
             has_written: false,
             is_out_of_memory,
+        };
+        let running = Running {
+            interpreter,
+            rules,
+            program,
+            keys,
             undo: None,
             effects: Beginning::default(),
             outcome: Outcome::default(),
             began_nanos,
+            until_nanos: Some(began_nanos + SLICE_NANOS),
             asked_at: None,
         };
         Ok((running, step))
@@ -213,9 +243,12 @@ impl Engine {
         reply
     }
 
-    /// Counts a script that has ended, and gives its reply.
-    fn end_script(&mut self, mut running: Running, caller: Caller, command: &'static Registered, args: Args<'_>) -> Vec<u8> {
-        let reply = std::mem::take(running.interpreter.output());
+    /// Counts a script that has ended, and gives its reply; an empty one if it was longer than the client may have.
+    fn end_script(&mut self, mut running: Running, command: &'static Registered, args: Args<'_>) -> Vec<u8> {
+        let (caller, reply) = (running.rules.caller, std::mem::take(running.interpreter.output()));
+        if reply.is_empty() && self.is_alive(caller) && self.core.connections[caller.index].client.shows_reply() {
+            self.close_for_output(caller.index);
+        }
         let is_counted = running.interpreter.error_is_counted();
         #[cfg(test)]
         if !caller.session.is_loader {
@@ -227,7 +260,8 @@ impl Engine {
         if outcome.dirty > 0 || outcome.flushed_all {
             self.changed(&outcome);
         }
-        let nanos = self.clock.nanos() - began_nanos;
+        self.last_stamp = self.clock.nanos();
+        let nanos = self.last_stamp - began_nanos;
         self.core.counters.called(command.index, nanos, Ending::of_reply(&reply));
         if !is_counted {
             self.core.counters.replied(&reply);
@@ -237,102 +271,130 @@ impl Engine {
             let used = SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 };
             self.log_slow(command, args, &used, alive.then_some(caller.index));
         }
-        self.last_stamp = self.clock.nanos();
         reply
     }
 
-    /// Lets a script run until it ends, or has to wait.
-    fn drive(&mut self, block: &mut Block, running: &mut Running, mut step: Step) -> Progress {
+    /// Lets a script run until it ends, or has to wait. `args`: those of the command that runs it.
+    fn drive(&mut self, block: &mut Block, running: &mut Running, args: Args<'_>, mut step: Step) -> Progress {
         #[cfg(test)]
-        let _turn = crate::core::witness::ScriptTurn::begin(running.session.client);
-        let until = self.clock.nanos() + SLICE_NANOS;
+        let _turn = crate::core::witness::ScriptTurn::begin(running.rules.session.client);
+        block.now.get_or_insert(self.core.now);
+        let until = *running.until_nanos.get_or_insert_with(|| self.clock.nanos() + SLICE_NANOS);
+        let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);
         loop {
             match step {
                 Step::Ended => return Progress::Ended,
-                Step::Slice if self.clock.nanos() > until => return Progress::Slice,
-                Step::Slice => {}
+                Step::Slice => self.last_stamp = self.clock.nanos(),
                 Step::Log(level) => log_line(level, running.interpreter.reply()),
                 Step::MayRun => self.say_whether_allowed(running),
                 Step::Command => {
-                    if let Some(progress) = self.run_for_script(block, running) {
+                    if let Some(progress) = self.run_for_script(block, running, declared) {
                         return progress;
                     }
                 }
+            }
+            if self.last_stamp > until {
+                running.until_nanos = None;
+                return Progress::Slice;
             }
             step = running.interpreter.go_on();
         }
     }
 
     /// Runs the command that a script wants to run. `None`: its reply is there.
-    fn run_for_script(&mut self, block: &mut Block, running: &mut Running) -> Option<Progress> {
-        running.session.resp3 = running.interpreter.wants_resp3();
-        let (logs, feeds) = running.interpreter.replicates();
-        let (args, reply) = running.interpreter.exchange();
+    fn run_for_script(&mut self, block: &mut Block, running: &mut Running, declared: Args<'_>) -> Option<Progress> {
+        let Running { interpreter, rules, undo, program, .. } = running;
+        rules.session.resp3 = interpreter.wants_resp3();
+        let hidden = interpreter.hidden();
+        let (args, reply) = interpreter.exchange();
         let found = self.core.node.registry.find(args);
-        let place = Place { session: running.session, has_written: running.has_written, flags: running.program.flags() };
-        let allowed = self.refusal_in_script(found, args, &place, running.is_read_only, running.is_out_of_memory);
-        let allowed = allowed.and_then(|command| self.allowed_in_script(running.restricted, command, args).map(|()| command));
-        let allowed = allowed.and_then(|command| Ok((command, self.needs_segments(block, running.has_written, command, args)?)));
-        let command = match allowed {
-            Ok((_, true)) => return Some(Progress::Leaves),
-            Ok((command, false)) => command,
-            Err(error) => {
-                let start = reply.len();
-                Reply::new(reply, false).error(&error);
-                if let Some(command) = found {
-                    self.core.counters.commands[command.index].rejected += 1;
+        let admitted = self.refusal_in_script(found, args, rules).and_then(|command| {
+            self.allowed_in_script(rules, command, args)?;
+            match undo.as_mut().map_or(AtHand::Yes, |undo| self.keep_for_undo(block, undo, rules, declared, (command, args))) {
+                AtHand::Yes => self.check_slots(block, rules, command, args)?,
+                AtHand::NotNow => return Ok(None),
+                AtHand::Never => {
+                    program.reach().needs_all.store(true, Ordering::Relaxed);
+                    return Ok(None);
                 }
-                self.core.counters.error_reply(&reply[start..]);
+            }
+            Ok((!self.needs_segments(block, rules.has_written, command, args)?).then_some(command))
+        });
+        let command = match admitted {
+            Ok(None) => return Some(Progress::Leaves),
+            Ok(Some(command)) => command,
+            Err(error) => {
+                Reply::new(reply, false).error(&error);
+                found.into_iter().for_each(|command| self.core.counters.commands[command.index].rejected += 1);
+                self.core.counters.error_reply(reply);
                 return None;
             }
         };
-        let writes = command.flags().has(Flags::WRITE);
         if self.special.monitored && !command.flags().any(Flags::SKIP_MONITOR | Flags::ADMIN) {
-            self.show_of_script(running.session.db, command, args);
+            self.show_of_script(rules.session.db, command, args);
         }
         if let Run::Node(_) = command.run {
-            // What subscribers and replicas have heard can't be taken back.
-            if running.undo.is_some() && command.flags().has(Flags::MAY_REPLICATE) {
-                running.program.reach().needs_all.store(true, Ordering::Relaxed);
-                return Some(Progress::Leaves);
-            }
             return self.run_node_command_for_script(block, running, command);
         }
-        if let Some(undo) = &mut running.undo {
-            let own = self.core.id;
-            let shard = shard_of(block, &mut self.core)?;
-            let stays = !route::is_about_all(command, args)
-                && !command.spec.spans_databases
-                && undo.keep(shard, own, running.session.db as usize, command.spec, args, running.now);
-            if !stays {
-                running.program.reach().needs_all.store(true, Ordering::Relaxed);
-                return Some(Progress::Leaves);
-            }
-        }
-        running.has_written |= writes;
+        rules.has_written |= command.flags().has(Flags::WRITE);
         self.last_stamp = self.clock.nanos();
-        let session = running.session;
+        let session = rules.session;
         let run =
             Execution { command, args, session, may_block: false, key: None, reply_max: usize::MAX, counted: Counted::Call };
-        let keeps_effects = self.keeps_effects();
-        let is_silent = writes && keeps_effects && !logs && !feeds;
-        if is_silent {
-            block.keep_effects(&mut self.core, false);
+        // All have to hear of expired keys that a read removes.
+        let hides = hidden != Hidden::default() && command.flags().has(Flags::WRITE);
+        if hides {
+            block.hide_effects(&mut self.core, hidden);
         }
         std::mem::swap(&mut block.out, reply);
-        block.now = Some(running.now);
         let outcome = block.execute(&mut self.core, &run);
         std::mem::swap(&mut block.out, reply);
-        if let Some((reader, keys)) = running.caches.as_ref().filter(|_| command.flags().has(Flags::READONLY)) {
-            block.note_read(&mut self.core, *reader, keys);
+        if hides {
+            block.hide_effects(&mut self.core, Hidden::default());
+        }
+        // A client that caches has read all declared keys as soon as the script reads anything, as in Redis.
+        if let Some(core) = rules.caller.session.caches.filter(|_| command.flags().has(Flags::READONLY)) {
+            let reader = Reader { client: session.client, core };
+            declared.iter().for_each(|key| block.shard_of(&mut self.core.shard, key).was_read(key, reader));
         }
         running.outcome.dirty += outcome.dirty;
         running.outcome.flushed_all |= outcome.flushed_all;
         let _no_client = self.account(&run, args, &Outcome { dirty: 0, flushed_all: false, ..outcome });
-        if is_silent {
-            block.keep_effects(&mut self.core, keeps_effects);
-        }
         None
+    }
+
+    /// Copies what a script's command is about to change, if the script's place has all that the command needs.
+    fn keep_for_undo(
+        &mut self,
+        block: &mut Block,
+        undo: &mut Undo,
+        rules: &Rules,
+        declared: Args<'_>,
+        (command, args): (&'static Registered, Args<'_>),
+    ) -> AtHand {
+        if let Run::Node(_) = command.run {
+            // What subscribers and replicas have heard can't be taken back.
+            return if command.flags().has(Flags::MAY_REPLICATE) { AtHand::Never } else { AtHand::Yes };
+        }
+        if route::is_about_all(command, args) || command.spec.spans_databases {
+            return AtHand::Never;
+        }
+        let (db, now, mut uses) = (rules.session.db, block.now.unwrap_or(self.core.now), Vec::new());
+        // A command that names no keys fails, and changes nothing.
+        let _fails = key_uses(command.spec, args, &mut uses);
+        for KeyUse { index, access } in uses {
+            let key = args.at(index);
+            let is_declared = || declared.iter().any(|other| other == key);
+            let is_here = match block.place {
+                Workplace::Scratch(_) => db == rules.caller.session.db && is_declared(),
+                Workplace::Own if !self.locks.are_free([key].into_iter()) && !is_declared() => return AtHand::NotNow,
+                _ => self.core.scratch.hasher.shard_of(SlotId::of_key(key)) == self.core.id,
+            };
+            if !is_here || !undo.keep(block.only_shard(&mut self.core.shard), db as usize, key, access, now) {
+                return AtHand::Never;
+            }
+        }
+        AtHand::Yes
     }
 
     /// Runs a command of the node itself for a script, by a client that nobody sees.
@@ -343,13 +405,13 @@ impl Engine {
         command: &'static Registered,
     ) -> Option<Progress> {
         let index = self.scripts_client();
-        self.core.connections[index].client.session = running.session;
+        self.core.connections[index].client.session = running.rules.session;
         let (args, out) = running.interpreter.exchange();
         let began = self.clock.nanos();
-        let mut reply = Reply::new(out, running.session.resp3);
+        let mut reply = Reply::new(out, running.rules.session.resp3);
         let action = self.call(index, command, args, Some(block), &mut reply);
         // SELECT is about the script's further commands, and not about its client.
-        running.session.db = self.core.connections[index].client.session.db;
+        running.rules.session.db = self.core.connections[index].client.session.db;
         match action {
             Action::Done => {
                 let nanos = self.clock.nanos() - began;
@@ -366,19 +428,20 @@ impl Engine {
         }
     }
 
-    /// Has a script begin anew that has written nothing, and wants to flush: with new segments of the log.
-    pub(in crate::dispatch) fn begin_in_segments(
-        &mut self,
-        caller: Caller,
-        running: Running,
-        commands: Vec<(&'static Registered, ArgsBuf)>,
-    ) {
-        #[cfg(test)]
-        running.breaks_off(false);
+    /// Ends the script that has left an operation's block, if one has. Returns the block in which it is to begin anew, with all shards.
+    pub(in crate::dispatch) fn take_back_script(&mut self, caller: Caller, block: &mut Block) -> Option<Block> {
+        let mut running = block.script.take()?;
+        let may_flush = running.program.reach().may_flush;
+        running.take_back(block, &mut self.core.shard);
         self.core.scripts.give_back(running.abandon());
-        let mut block = Block::new(commands, false);
-        block.flushes = true;
-        self.begin_block_on_all(caller, block, None);
+        if let Some(follower) = block.follower {
+            self.put_back_script(caller, follower);
+            return None;
+        }
+        let mut anew = Block::new(std::mem::take(&mut block.commands), false);
+        // A script that has all shards leaves only for new segments of the log.
+        anew.flushes = may_flush || block.has_all_shards();
+        Some(anew)
     }
 
     fn scripts_client(&mut self) -> usize {
@@ -424,11 +487,12 @@ impl Engine {
                     let answer = block.out.split_off(asked_at);
                     running.interpreter.reply().extend_from_slice(&answer);
                 }
-                let step = running.interpreter.go_on();
-                (running, step)
+                // The clock comes first: a script may do nothing but ask.
+                (running, Step::Slice)
             }
             None => match self.wanted_script(command, args).and_then(|wanted| self.begin_script(caller, wanted, args)) {
-                Ok((running, step)) => {
+                Ok((mut running, step)) => {
+                    running.undo = (!block.has_all_shards()).then(Undo::default);
                     block.log.iter_mut().filter(|_| !block.is_exec).for_each(super::log::BlockLog::begin);
                     (Box::new(running), step)
                 }
@@ -439,29 +503,30 @@ impl Engine {
                 }
             },
         };
-        match self.drive(block, &mut running, step) {
+        // A core has room for one script that waits. Those with whole shards exclude each other.
+        let may_wait = !matches!(block.place, Workplace::Scratch(_));
+        match self.drive(block, &mut running, args, step) {
             Progress::Ended => {
-                self.script_rests();
+                self.script_rests(id);
                 block.end_script_group();
-                let reply = self.end_script(*running, caller, command, args);
+                let reply = self.end_script(*running, command, args);
                 block.out.extend_from_slice(&reply);
                 true
             }
-            Progress::Slice => {
-                let facts = running.facts(block, self.core.now);
-                self.note_long_script(id, facts);
+            Progress::Slice if may_wait => {
+                self.note_long_script(id, running.facts(args, block));
                 block.script = Some(running);
                 false
             }
-            Progress::Asks(gather) => {
+            Progress::Asks(gather) if may_wait => {
                 running.asked_at = Some(block.out.len());
                 let words = running.interpreter.call().to_buf();
                 block.script = Some(running);
                 self.ask_for_script(*gather, words, id);
                 false
             }
-            Progress::Leaves => {
-                self.script_rests();
+            _ => {
+                self.script_rests(id);
                 block.end_script_group();
                 block.script = Some(running);
                 true
@@ -470,42 +535,30 @@ impl Engine {
     }
 }
 
-/// What a script's commands are judged by.
-struct Place {
-    session: Session,
-    has_written: bool,
-    flags: ScriptFlags,
-}
-
-/// The one shard on which a script runs. `None`: it has all.
-fn shard_of<'a>(block: &'a mut Block, core: &'a mut crate::core::Core) -> Option<&'a mut kvshard::Shard> {
-    match &mut block.place {
-        Workplace::Own => core.shard.as_deref_mut(),
-        Workplace::Taken(shard) => Some(shard),
-        Workplace::Scratch(_) | Workplace::Shards(_) => None,
-    }
-}
-
 impl Running {
-    /// Takes back what the script has done to its shard.
-    fn take_back(&mut self, shard: &mut kvshard::Shard) {
+    /// Takes back what the script has done in its place. One that has all shards has not written when it leaves.
+    fn take_back(&mut self, block: &mut Block, own: &mut Option<Box<Shard>>) {
         #[cfg(test)]
-        self.breaks_off(true);
-        let _undone = shard.effects.split_off(self.effects);
-        let _unheard = shard.take_events();
-        if let Some(undo) = self.undo.take() {
-            undo.take_back(shard);
+        {
+            use crate::core::witness::{Event, tell};
+            tell(Event::ScriptBreaksOff { client: self.rules.session.client, undone: self.undo.is_some() });
         }
-    }
-
-    #[cfg(test)]
-    fn breaks_off(&self, undone: bool) {
-        use crate::core::witness::{Event, tell};
-        tell(Event::ScriptBreaksOff { client: self.session.client, undone });
+        let Some(undo) = self.undo.take() else { return };
+        match &mut block.place {
+            Workplace::Scratch(scratch) => {
+                // The keys' own shards are to hear of no change.
+                scratch.begin_recording();
+                block.log = None;
+            }
+            _ => drop(block.only_shard(own).effects.split_off(self.effects)),
+        }
+        let shard = block.only_shard(own);
+        let _unheard = shard.take_events();
+        undo.take_back(shard);
     }
 
     /// The interpreter of a script that is not to go on.
-    fn abandon(mut self) -> Interpreter {
+    fn abandon(mut self) -> Box<Interpreter> {
         self.interpreter.abandon();
         self.interpreter
     }

@@ -31,7 +31,6 @@ pub(super) struct Matcher<'a> {
     pattern: &'a [u8],
     brackets: [Bracket; CAPTURES_MAX],
     count: usize,
-    steps: usize,
 }
 
 impl<'a> Matcher<'a> {
@@ -40,7 +39,7 @@ impl<'a> Matcher<'a> {
     pub unsafe fn new(lua: *mut lua_State, source: &'a [u8], pattern: &'a [u8]) -> Matcher<'a> {
         // SAFETY: the caller's promise.
         let host = unsafe { Host::of(lua) };
-        Matcher { lua, host, source, pattern, brackets: [Bracket::Open { start: 0 }; CAPTURES_MAX], count: 0, steps: 0 }
+        Matcher { lua, host, source, pattern, brackets: [Bracket::Open { start: 0 }; CAPTURES_MAX], count: 0 }
     }
 
     /// Where the match that begins at `start` ends.
@@ -73,7 +72,7 @@ impl<'a> Matcher<'a> {
     /// Lets the host look at the clock from time to time.
     pub fn count_steps(&mut self, steps: usize) {
         // SAFETY: as promised to `new`.
-        unsafe { count_steps(self.lua, &mut self.steps, steps) }
+        unsafe { count_steps(self.lua, steps) }
     }
 
     /// A byte of the pattern.
