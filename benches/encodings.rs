@@ -51,6 +51,7 @@ impl Bench {
             resp3: false,
             may_block: false,
             no_touch: false,
+            imports: false,
             reads_all_keys: true,
             caches: None,
             first_key: None,

@@ -35,6 +35,7 @@ fn run(shard: &mut Shard, command: &'static ShardCommand, args: &ArgsBuf, first_
         resp3: false,
         may_block: false,
         no_touch: false,
+        imports: false,
         reads_all_keys: true,
         caches: None,
         first_key,

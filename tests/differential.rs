@@ -1,4 +1,4 @@
-//! Generated commands, run against redis-server 7.0.15 and kvcore side by side: the same replies, the same contents.
+//! Generated commands, run against redis-server 7.0.15 (8.6 for what that lacks) and kvcore side by side: the same replies, the same contents.
 //!
 //! A failure prints its seed; `KVCORE_SEED=… KVCORE_STEPS=… cargo nextest run --test differential <name>` repeats it.
 
@@ -9,8 +9,8 @@ mod run;
 #[path = "differential/statistics.rs"]
 mod statistics;
 
-use generated::{Group, collections, extreme, generic, scripts, sorted_sets, streams, strings};
-use run::{Plan, run};
+use generated::{Group, collections, extreme, generic, later, scripts, sorted_sets, streams, strings};
+use run::{Plan, run, run_later};
 
 /// Steps of a run of one group. All runs of this file together take about 20 seconds on two CPUs.
 const STEPS: u64 = 2500;
@@ -36,36 +36,19 @@ const ALL: &[(usize, Group)] = &[
 /// The four settings every run is made in.
 macro_rules! settings {
     ($groups:expr, $steps:expr, $events:expr) => {
+        settings!(run, $groups, $steps, $events);
+    };
+    ($run:ident, $groups:expr, $steps:expr, $events:expr) => {
+        settings!(@one one_core_resp2, 1, false, $run, $groups, $steps, $events);
+        settings!(@one one_core_resp3, 1, true, $run, $groups, $steps, $events);
+        settings!(@one two_cores_resp2, 2, false, $run, $groups, $steps, $events);
+        settings!(@one two_cores_resp3, 2, true, $run, $groups, $steps, $events);
+    };
+    (@one $name:ident, $cores:expr, $resp3:expr, $run:ident, $groups:expr, $steps:expr, $events:expr) => {
         #[test]
-        fn one_core_resp2() {
-            run(
-                concat!(module_path!(), "::one_core_resp2"),
-                Plan { groups: $groups, cores: 1, resp3: false, steps: $steps, events: $events },
-            );
-        }
-
-        #[test]
-        fn one_core_resp3() {
-            run(
-                concat!(module_path!(), "::one_core_resp3"),
-                Plan { groups: $groups, cores: 1, resp3: true, steps: $steps, events: $events },
-            );
-        }
-
-        #[test]
-        fn two_cores_resp2() {
-            run(
-                concat!(module_path!(), "::two_cores_resp2"),
-                Plan { groups: $groups, cores: 2, resp3: false, steps: $steps, events: $events },
-            );
-        }
-
-        #[test]
-        fn two_cores_resp3() {
-            run(
-                concat!(module_path!(), "::two_cores_resp3"),
-                Plan { groups: $groups, cores: 2, resp3: true, steps: $steps, events: $events },
-            );
+        fn $name() {
+            let plan = Plan { groups: $groups, cores: $cores, resp3: $resp3, steps: $steps, events: $events };
+            $run(concat!(module_path!(), "::", stringify!($name)), plan);
         }
     };
 }
@@ -103,6 +86,21 @@ mod scripted {
     fn three_cores() {
         run("scripted::three_cores", Plan { groups: GROUPS, cores: 3, resp3: false, steps: STEPS, events: false });
     }
+}
+
+mod later_hash {
+    use super::*;
+    settings!(run_later, &[(2, later::timed_fields), (1, collections::hash)], STEPS, true);
+}
+
+mod later_string {
+    use super::*;
+    settings!(run_later, &[(1, later::conditions)], STEPS, true);
+}
+
+mod later_stream {
+    use super::*;
+    settings!(run_later, &[(1, later::stream), (4, streams::stream)], STEPS, true);
 }
 
 mod at_the_edges {

@@ -92,6 +92,8 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["zset-max-listpack-entries", "zset-max-listpack-value"], SERVICE, "encodings_change_at_their_limits"),
     (&["hll-sparse-max-bytes"], SERVICE, "encodings_change_at_their_limits"),
     (&["stream-node-max-entries", "stream-node-max-bytes"], SERVICE, "encodings_change_at_their_limits"),
+    (&["stream-idmp-duration", "stream-idmp-maxsize"], NEWER, "a_message_is_added_once_on_replicas_and_after_restarts"),
+    (&["import-mode"], NEWER, "nothing_expires_while_a_data_set_is_imported"),
     (&["busy-reply-threshold"], "tests/eval.rs", "a_script_without_end_can_be_ended"),
     // The cluster.
     (&["cluster-enabled", "cluster-config-file", "cluster-port"], CLUSTER, "a_state_file_that_is_used_or_damaged_is_refused"),

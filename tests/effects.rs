@@ -170,6 +170,7 @@ impl Tested {
             resp3: false,
             may_block,
             no_touch: false,
+            imports: false,
             reads_all_keys: true,
             caches: None,
             first_key: None,

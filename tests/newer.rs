@@ -3,8 +3,8 @@
 
 mod harness;
 
-use harness::following::{FOLLOWING, ONE, REDIS, TWO, check_same};
-use harness::{Client, Program, Server, Value, wait_until};
+use harness::following::{FOLLOWING, ONE, REDIS, TWO, caught_up, check_same};
+use harness::{Client, Program, Server, Value, ok, wait_until};
 use std::time::{Duration, Instant};
 
 #[track_caller]
@@ -260,4 +260,147 @@ fn lrm_evicts_what_was_not_changed() {
         client.run("APPEND k w");
         assert!(client.run("OBJECT IDLETIME k").integer() < 2);
     }
+}
+
+/// Messages of producers; the second one is trimmed away by the third.
+const MESSAGES: [&str; 3] =
+    ["XADD s IDMP shop order-1 * n 1", "XADD s IDMPAUTO till * n 2 m 3", "XADD s IDMP shop order-2 MAXLEN 1 * n 4"];
+
+fn send_messages(server: &Server) -> [String; 3] {
+    MESSAGES.map(|line| server.client().run(line).text())
+}
+
+fn wait_for_rewrite(server: &Server) {
+    wait_until("the file is rewritten", || {
+        server.info("aof_rewrite_in_progress") == "0" && server.info("aof_rewrite_scheduled") == "0"
+    });
+}
+
+#[test]
+fn a_message_is_added_once_on_replicas_and_after_restarts() {
+    let window = ["--stream-idmp-duration", "900", "--stream-idmp-maxsize", "7"];
+    let options = [FOLLOWING, &window, &["--appendonly", "yes", "--appendfsync", "always"]].concat();
+    let both = || [Server::start(TWO, &options)].into_iter().chain(Server::later_redis(&options));
+    for mut primary in both() {
+        let [early, late]: [Vec<Server>; 2] = [both().collect(), both().collect()];
+        early.iter().for_each(|replica| replica.follow(primary.port));
+        early.iter().for_each(Server::linked);
+        let ids = send_messages(&primary);
+        assert_eq!(send_messages(&primary), ids);
+        late.iter().for_each(|replica| replica.follow(primary.port));
+        for replica in early.iter().chain(&late) {
+            caught_up(&primary, &[replica]);
+            replica.stand_alone();
+            assert_eq!(send_messages(replica), ids, "{:?} behind {:?}", replica.program, primary.program);
+        }
+        let told = primary.client().run("XINFO STREAM s").to_string();
+        assert!(told.contains(r#""idmp-duration", :900, "idmp-maxsize", :7, "pids-tracked", :2, "iids-tracked", :3"#), "{told}");
+        if primary.program == REDIS {
+            continue;
+        }
+        for preamble in [None, Some("yes"), Some("no")] {
+            if let Some(preamble) = preamble {
+                ok(&mut primary.client(), &format!("CONFIG SET aof-use-rdb-preamble {preamble}"));
+                assert!(!primary.client().run("BGREWRITEAOF").is_error());
+                wait_for_rewrite(&primary);
+            }
+            primary.kill();
+            primary.start_again();
+            assert_eq!(send_messages(&primary), ids, "preamble: {preamble:?}");
+        }
+    }
+}
+
+#[test]
+fn the_log_names_a_key_that_older_servers_cannot_read() {
+    let server = Server::start(TWO, &["--appendonly", "yes"]);
+    let mut client = server.client();
+    let steps = [
+        ("HSETEX cart EX 1000 FIELDS 1 f v", "REDIS0012", Some("key 'cart' of DB 0 is a hash with fields that expire")),
+        (MESSAGES[0], "REDIS0013", Some("key 's' of DB 0 is a stream with idempotent producers")),
+        ("DEL cart s", "REDIS0010", None),
+    ];
+    for (line, version, why) in steps {
+        assert!(!client.run(line).is_error());
+        ok(&mut client, "SAVE");
+        assert!(
+            std::fs::read(server.dir.path().join("dump.rdb")).expect("it is saved").starts_with(version.as_bytes()),
+            "{line}"
+        );
+        if let Some(why) = why {
+            server.logs(&format!("cannot load this snapshot: {why}"));
+            server.logs(&format!("or load its append-only file: {why}"));
+        }
+    }
+}
+
+/// The coordinator writes such a stream from a copy that shares its memory.
+#[test]
+fn a_large_stream_is_saved_as_it_was_while_it_changes() {
+    for preamble in ["yes", "no"] {
+        let options = ["--appendonly", "yes", "--appendfsync", "always", "--aof-use-rdb-preamble", preamble];
+        let server = Server::following(TWO, &[&options[..], &["--rdb-key-save-delay", "300000"]].concat());
+        let mut client = server.client();
+        let fill = "for i = 1, 120000 do redis.call('xadd', KEYS[1], i, 'n', 'value ' .. i) end";
+        ok(&mut client, "SELECT 3");
+        client.command(&["EVAL", fill, "1", "s"]);
+        for line in ["XGROUP CREATE s g 0", "XREADGROUP GROUP g c COUNT 500 STREAMS s >", "EXPIRE s 9999", "BGREWRITEAOF"] {
+            assert!(!client.run(line).is_error(), "{line}");
+        }
+        check(&mut client, &[("XDEL s 110000", ":1"), ("XACK s g 7 300", ":2"), ("XTRIM s MAXLEN 20000", ":99999")]);
+        check(&mut client, &[("XADD s 120001 n x", r#""120001-0""#), ("XLEN s", ":20001")]);
+        wait_for_rewrite(&server);
+        let dir = harness::copied(server.dir.path());
+        let reader = Server::following(REDIS, &["--appendonly", "yes", "--dir", &dir.path().to_string_lossy()]);
+        assert_eq!(reader.digest(), server.digest());
+        let mut other = reader.client();
+        ok(&mut other, "SELECT 3");
+        assert_eq!(other.run("XPENDING s g"), client.run("XPENDING s g"));
+        assert!(!reader.log().contains("CRITICAL"), "an entry was in the base and behind it: {}", reader.log());
+    }
+}
+
+#[test]
+fn nothing_expires_while_a_data_set_is_imported() {
+    let server = Server::start(TWO, &[]);
+    let [mut tool, mut other] = [(); 2].map(|()| server.client());
+    check(&mut tool, &[("CLIENT IMPORT-SOURCE ON", "-ERR Server is not in import mode")]);
+    ["CONFIG SET import-mode yes", "CLIENT IMPORT-SOURCE ON", "SET n 1 PX 1"].into_iter().for_each(|line| ok(&mut tool, line));
+    std::thread::sleep(Duration::from_millis(300));
+    check(&mut other, &[("GET n", "null"), ("DBSIZE", ":1")]);
+    check(&mut tool, &[("INCR n", ":2")]);
+    ok(&mut tool, "CONFIG SET import-mode no");
+    wait_until("the key is removed", || other.run("DBSIZE").integer() == 0);
+}
+
+#[test]
+fn a_slot_can_be_emptied() {
+    for program in [ONE, TWO] {
+        let mut server = harness::clusters::lone(program, &["--cluster-single-node", "yes", "--appendonly", "yes"]);
+        let mut client = server.client();
+        wait_until("the cluster is up", || !client.run("MSET a 1 {a}b 2").is_error());
+        ["SET b 1", "CLUSTER FLUSHSLOT 15495 ASYNC", "SET {a}c 3"].into_iter().for_each(|line| ok(&mut client, line));
+        check(&mut client, &[("DBSIZE", ":2"), ("CLUSTER FLUSHSLOT 16384", "-ERR Invalid or out of range slot")]);
+        client.send(&["SHUTDOWN"]);
+        server.wait_for_exit();
+        server.start_again();
+        assert_eq!(server.client().run("KEYS *").sorted().to_string(), r#"["b", "{a}c"]"#);
+    }
+}
+
+#[test]
+fn refusals_and_awaited_keys_are_counted_as_in_redis_7_2() {
+    let server = Server::start(TWO, &["--redis-version", "7.4.0"]);
+    let [mut client, mut pops, mut reads] = [(); 3].map(|()| server.client());
+    assert!(client.run("AUTH nobody x").is_error() && client.run("AUTH other x").is_error());
+    assert_eq!(server.info("acl_access_denied_auth"), "2");
+    assert!(client.run("ACL LOG 1").to_string().contains(r#""entry-id", :1, "timestamp-created""#));
+    ok(&mut client, "XGROUP CREATE s g $ MKSTREAM");
+    pops.send(&["BLPOP", "a", "b", "0"]);
+    reads.send(&["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "s", ">"]);
+    wait_until("both wait", || server.info("total_blocking_keys") == "3");
+    assert_eq!(server.info("total_blocking_keys_on_nokey"), "1");
+    assert_eq!(client.run("XINFO CONSUMERS s g").items().len(), 1, "a consumer is there once it has asked");
+    client.run("DEL s");
+    assert!(reads.reply().text().starts_with("NOGROUP "));
 }

@@ -274,7 +274,7 @@ fn number(text: &[u8]) -> usize {
 }
 
 /// Appends SELECT, unless `selected` is that database already.
-fn select(db: usize, selected: &mut Option<usize>, out: &mut Vec<u8>) {
+pub fn select(db: usize, selected: &mut Option<usize>, out: &mut Vec<u8>) {
     if selected.replace(db) != Some(db) {
         write_command(out, [&b"SELECT"[..], itoa::Buffer::new().format(db).as_bytes()].into_iter());
     }

@@ -42,6 +42,8 @@ pub struct Exec<'s> {
     pub may_block: bool,
     /// Reads leave the access clocks of keys as they are (CLIENT NO-TOUCH).
     pub no_touch: bool,
+    /// CLIENT IMPORT-SOURCE: with `import-mode` the client finds keys that have expired.
+    pub imports: bool,
     /// The client may read every key: SORT may use those that its patterns name.
     pub reads_all_keys: bool,
     hint: Option<Key<'s>>,
@@ -132,6 +134,7 @@ impl<'s> Exec<'s> {
             spec,
             may_block: false,
             no_touch: false,
+            imports: false,
             reads_all_keys: true,
             hint: None,
             filled: None,
@@ -247,7 +250,10 @@ impl<'s> Exec<'s> {
 
     /// Whether expired keys are there for this client: a replica leaves them to its primary, whose commands find them.
     fn uses_expired(&self) -> bool {
-        self.client == ClientId::PRIMARY && self.settings().replica != Replica::No
+        match self.settings().replica {
+            Replica::No => self.imports && self.settings().import_mode,
+            _ => self.client == ClientId::PRIMARY,
+        }
     }
 
     /// The value of a key for changing it. Call [`Exec::changed`] after a change.
@@ -492,7 +498,7 @@ impl<'s> Exec<'s> {
     /// Whether a key that gets the expiry `at_ms` is to be removed at once. Never while a data set is loaded: later commands of
     /// the file may need the key.
     pub fn is_past(&self, at_ms: i64) -> bool {
-        at_ms <= self.now && !self.settings().loading && self.settings().replica == Replica::No
+        at_ms <= self.now && !self.settings().loading && !self.settings().import_mode && self.settings().replica == Replica::No
     }
 
     /// The access clock of a key, as [`access`] describes it.
@@ -561,7 +567,7 @@ impl<'s> Exec<'s> {
             Replica::ReadOnly => false,
             Replica::Writable => writes,
             // A writing command runs during the pause only if it began before the pause.
-            Replica::No => writes || !self.settings().paused,
+            Replica::No => writes || !(self.settings().paused || self.settings().import_mode),
         }
     }
 

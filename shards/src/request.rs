@@ -20,6 +20,7 @@ pub struct Request<'a> {
     pub resp3: bool,
     pub may_block: bool,
     pub no_touch: bool,
+    pub imports: bool,
     pub reads_all_keys: bool,
     /// The core of the client, if that caches what it reads; see [`tracking`](crate::keyspace::tracking).
     pub caches: Option<u16>,
@@ -46,6 +47,7 @@ impl Shard {
             Exec::new(self, &request.command.spec, request.db, request.now, request.client).with_hint(request.first_key);
         exec.may_block = request.may_block;
         exec.no_touch = request.no_touch;
+        exec.imports = request.imports;
         exec.reads_all_keys = request.reads_all_keys;
         let mut outcome = exec.run(request.command.run, request.args, &mut reply);
         if request.caches.is_some() {

@@ -13,6 +13,12 @@ pub struct Settings {
     pub hll_sparse_max_bytes: usize,
     pub stream_node_max_bytes: usize,
     pub stream_node_max_entries: usize,
+    pub stream_idmp_duration: u32,
+    pub stream_idmp_maxsize: u32,
+    /// The first two numbers of `redis-version`. Where versions of Redis answer the same command differently, this one is followed.
+    pub version: (u8, u8),
+    /// A tool copies another server's data set here: keys that have expired are kept until the tool deletes them (Valkey 8.1).
+    pub import_mode: bool,
     /// Longest string value and longest bulk argument, bytes.
     pub proto_max_bulk_len: u64,
     pub maxmemory_policy: EvictionPolicy,
@@ -65,6 +71,10 @@ impl Default for Settings {
             hll_sparse_max_bytes: 3000,
             stream_node_max_bytes: 4096,
             stream_node_max_entries: 100,
+            stream_idmp_duration: 100,
+            stream_idmp_maxsize: 100,
+            version: (7, 0),
+            import_mode: false,
             proto_max_bulk_len: 512 << 20,
             maxmemory_policy: EvictionPolicy::NoEviction,
             maxmemory_samples: 5,

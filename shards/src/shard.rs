@@ -345,9 +345,12 @@ const FREE_AT_ONCE: usize = 64;
 impl Trash {
     /// Frees the entry; the value later, in slices, if it is large.
     pub fn discard(&mut self, entry: OwnedEntry) {
-        if let Some(object) = entry.into_object()
-            && object.elements() > FREE_AT_ONCE
-        {
+        entry.into_object().into_iter().for_each(|object| self.discard_object(object));
+    }
+
+    /// Frees a value, or a part of one; later, in slices, if it is large.
+    pub fn discard_object(&mut self, object: Object) {
+        if object.elements() > FREE_AT_ONCE {
             self.objects.push(object);
         }
     }

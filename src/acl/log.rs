@@ -64,13 +64,16 @@ impl Context {
 
 #[derive(Clone, Debug)]
 pub struct Entry {
+    /// Entries are numbered from 0 as they come into the log.
+    pub id: u64,
     pub count: u64,
     pub reason: Reason,
     pub context: Context,
     /// The command, the key or the channel.
     pub object: Vec<u8>,
     pub user: Vec<u8>,
-    /// Of the last time, milliseconds since 1970.
+    /// Of the first time and of the last, milliseconds since 1970.
+    pub first_ms: i64,
     pub at_ms: i64,
     /// The client's line in CLIENT LIST, as of the last time.
     pub client: Vec<u8>,
@@ -80,7 +83,7 @@ impl Entry {
     /// One refusal.
     pub fn new(reason: Reason, context: Context, object: &[u8], user: &[u8], at_ms: i64, client: Vec<u8>) -> Entry {
         let shown = |bytes: &[u8]| bytes[..bytes.len().min(SHOWN_MAX)].to_vec();
-        Entry { count: 1, reason, context, object: shown(object), user: shown(user), at_ms, client }
+        Entry { id: 0, count: 1, first_ms: at_ms, reason, context, object: shown(object), user: shown(user), at_ms, client }
     }
 
     fn is_like(&self, other: &Entry) -> bool {
@@ -92,26 +95,34 @@ impl Entry {
 
 /// The last refusals of all cores, the newest first.
 #[derive(Default)]
-pub struct Log(VecDeque<Entry>);
+pub struct Log {
+    entries: VecDeque<Entry>,
+    next_id: u64,
+    /// Refusals by [`Reason`] since the start or CONFIG RESETSTAT.
+    pub counts: [u64; 4],
+}
 
 impl Log {
     /// `max`: `acllog-max-len`.
     pub fn add(&mut self, mut entry: Entry, max: usize) {
-        let same = self.0.iter().take(COMPARED_MAX).position(|known| known.is_like(&entry));
-        if let Some(known) = same.and_then(|at| self.0.remove(at)) {
-            entry.count += known.count;
+        let same = self.entries.iter().take(COMPARED_MAX).position(|known| known.is_like(&entry));
+        if let Some(known) = same.and_then(|at| self.entries.remove(at)) {
+            (entry.count, entry.id, entry.first_ms) = (entry.count + known.count, known.id, known.first_ms);
+        } else {
+            (entry.id, self.next_id) = (self.next_id, self.next_id + 1);
         }
-        self.0.push_front(entry);
+        self.counts[entry.reason as usize] += 1;
+        self.entries.push_front(entry);
         if same.is_none() {
-            self.0.truncate(max);
+            self.entries.truncate(max);
         }
     }
 
     pub fn newest(&self, count: usize) -> Vec<Entry> {
-        self.0.iter().take(count).cloned().collect()
+        self.entries.iter().take(count).cloned().collect()
     }
 
     pub fn clear(&mut self) {
-        self.0.clear();
+        self.entries.clear();
     }
 }

@@ -294,12 +294,13 @@ fn show_log(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let count = number_or(c.args, LOG_ENTRIES_DEFAULT)?;
     let entries = c.core.node.acl_log().newest(usize::try_from(count).unwrap_or(0));
     r.array(entries.len());
-    entries.iter().for_each(|entry| show_entry(r, entry, c.core.now));
+    entries.iter().for_each(|entry| show_entry(r, entry, c.core.now, c.core.config.version()));
     Ok(Action::Done)
 }
 
-fn show_entry(r: &mut Reply<'_>, entry: &Entry, now: i64) {
-    r.map(7);
+fn show_entry(r: &mut Reply<'_>, entry: &Entry, now: i64, version: (u8, u8)) {
+    let has_id = version >= (7, 2);
+    r.map(if has_id { 10 } else { 7 });
     r.integer_entry("count", entry.count as i64);
     r.text_entry("reason", entry.reason.name());
     r.text_entry("context", entry.context.name());
@@ -311,6 +312,11 @@ fn show_entry(r: &mut Reply<'_>, entry: &Entry, now: i64) {
     r.double((now - entry.at_ms) as f64 / 1000.0);
     r.bulk(b"client-info");
     r.bulk(entry.client.trim_ascii_end());
+    if has_id {
+        r.integer_entry("entry-id", entry.id as i64);
+        r.integer_entry("timestamp-created", entry.first_ms);
+        r.integer_entry("timestamp-last-updated", entry.at_ms);
+    }
 }
 
 pub static DRYRUN: NodeCommand = Command {

@@ -661,6 +661,8 @@ const HELP_LINES: &[&str] = &[
     "    The same for ranges of slots.",
     "FAILOVER [FORCE|TAKEOVER]",
     "    Make this replica the primary.",
+    "FLUSHSLOT <slot> [SYNC|ASYNC]",
+    "    Delete the keys of a slot.",
     "FLUSHSLOTS",
     "    Take all slots from this node.",
     "FORGET <node-id>",

@@ -293,7 +293,7 @@ fn reset(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     client.session.db = 0;
     client.session.resp3 = false;
     client.name = None;
-    client.session.no_touch = false;
+    (client.session.no_touch, client.session.imports) = (false, false);
     client.session.reads_replica = false;
     client.follows_redirects = false;
     client.set_reply_mode(ReplyMode::On);

@@ -78,7 +78,7 @@ pub struct Spec {
     /// An empty string means "not set", and CONFIG REWRITE leaves the line out.
     pub absent_when_empty: bool,
     pub run_time: RunTime,
-    /// kvcore's own: unknown to Redis.
+    /// Unknown to Redis 7.0: kvcore's own, or a later server's.
     pub is_own: bool,
     pub refused_while_loading: bool,
     /// Never shown in logs, the slow log or MONITOR.

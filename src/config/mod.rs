@@ -113,6 +113,12 @@ impl Config {
         String::from_utf8_lossy(&self.redis_version)
     }
 
+    /// The first two numbers of [`Config::told_version`].
+    pub fn version(&self) -> (u8, u8) {
+        let number = |at| self.told_version().split('.').nth(at).and_then(|number| number.parse().ok()).unwrap_or(0);
+        (number(0), number(1))
+    }
+
     /// How many databases the node has.
     pub fn database_count(&self) -> u32 {
         if self.cluster_enabled { self.cluster_databases } else { self.databases }

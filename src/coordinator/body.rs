@@ -7,10 +7,13 @@ use crate::exchange::functions::Functions;
 use crate::observe::{clock, memory};
 use ahash::RandomState;
 use kvshard::Settings;
-use kvshard::codec::commands::write_value;
-use kvshard::codec::rdb::file::{Checksum, Event, FileError, FileReader, FileWriter, Preamble, Replication};
-use kvshard::codec::rdb::{RDB_VERSION, ValueLimits};
-use kvshard::effects::write_command;
+use kvshard::codec::commands::{write_expiry, write_value};
+use kvshard::codec::rdb::file::{Checksum, Event, FileError, FileReader, FileWriter, Preamble, Replication, begin_record};
+use kvshard::codec::rdb::{Compression, RDB_VERSION, ValueLimits, encode_stream, value_type};
+use kvshard::codec::stream::{StreamPart, write_stream_part};
+use kvshard::effects::{select, write_command};
+use kvshard::keyspace::Value;
+use kvshard::keyspace::cut::StreamRecord;
 
 /// Turns the cores' records into bytes of the file.
 pub enum Body {
@@ -22,7 +25,7 @@ pub enum Body {
 pub struct Commands {
     limits: ValueLimits,
     /// The database that the commands so far have selected.
-    selected: Option<u64>,
+    selected: Option<usize>,
 }
 
 impl Body {
@@ -68,6 +71,41 @@ impl Body {
         }
     }
 
+    /// Appends a large stream. `send` is called after each part of it, and may take bytes from `out`.
+    pub fn stream<E>(
+        &mut self,
+        record: &StreamRecord,
+        compression: Compression,
+        out: &mut Vec<u8>,
+        mut send: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let StreamRecord { db, ref key, ref stream, expiry_ms, access } = *record;
+        match self {
+            Body::Rdb(writer) => {
+                writer.select_db(db as u64, out);
+                let mut drain = |part: &mut Vec<u8>| {
+                    writer.records(part, out);
+                    part.clear();
+                    send(out)
+                };
+                let mut part = Vec::new();
+                begin_record(key, value_type(Value::Stream(stream)), expiry_ms, access, compression, &mut part);
+                encode_stream(stream, compression, &mut part, &mut drain)?;
+                drain(&mut part)
+            }
+            Body::Commands(commands) => {
+                select(db, &mut commands.selected, out);
+                let mut part = StreamPart::START;
+                while let Some(next) = write_stream_part(key, stream, part, out) {
+                    send(out)?;
+                    part = next;
+                }
+                expiry_ms.into_iter().for_each(|at_ms| write_expiry(key, at_ms, out));
+                Ok(())
+            }
+        }
+    }
+
     pub fn end(self, out: &mut Vec<u8>) {
         match self {
             Body::Rdb(writer) => writer.end(out),
@@ -82,16 +120,12 @@ impl Commands {
         let header = format!("REDIS{RDB_VERSION:04}");
         let nothing_yet = reader.next(header.as_bytes())?;
         debug_assert!(nothing_yet.is_none(), "a header is no event");
-        let mut db = None;
+        let mut db = 0;
         while let Some(event) = reader.next(records)? {
             match event {
-                Event::SelectDb(number) => db = Some(number),
+                Event::SelectDb(number) => db = number as usize,
                 Event::Key(record) => {
-                    if self.selected != db {
-                        let number = db.unwrap_or_default();
-                        write_command(out, [&b"SELECT"[..], itoa::Buffer::new().format(number).as_bytes()].into_iter());
-                        self.selected = db;
-                    }
+                    select(db, &mut self.selected, out);
                     let entry = record.entry(&self.limits)?;
                     write_value(&record.key, entry.value(), record.expiry_ms, out, &mut |_| {});
                 }
@@ -105,9 +139,7 @@ impl Commands {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvshard::codec::rdb::Compression;
     use kvshard::codec::rdb::file::{encode_record, select_db};
-    use kvshard::keyspace::Value;
 
     #[test]
     fn records_become_the_commands_that_make_their_keys() {

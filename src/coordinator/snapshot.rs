@@ -14,6 +14,7 @@ use crate::wait;
 use crossbeam_channel::RecvTimeoutError;
 use kvshard::codec::rdb::file::Checksum;
 use kvshard::codec::rdb::{Compression, RDB_VERSION};
+use kvshard::keyspace::cut::CutStep;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -319,12 +320,12 @@ fn collect(
     written: impl Fn(usize, u64),
     mut send: impl FnMut(&mut Vec<u8>) -> Result<(), SaveError>,
 ) -> Result<(), SaveError> {
-    let mut cores_left = snapshot.cores;
+    let (mut cores_left, mut large) = (snapshot.cores, Vec::new());
     while cores_left > 0 {
         if given_up() {
             return Err(SaveError::GivenUp);
         }
-        let Piece { records, keys, ended } = match wait::receive_within(&snapshot.pieces, LOOK) {
+        let Piece { records, step: CutStep { keys, streams, ended } } = match wait::receive_within(&snapshot.pieces, LOOK) {
             Ok(piece) => piece,
             Err(RecvTimeoutError::Timeout) => continue,
             Err(RecvTimeoutError::Disconnected) => return Err(SaveError::GivenUp),
@@ -334,8 +335,11 @@ fn collect(
         dawdle(keys_pause(keys, snapshot.key_delay_us), &given_up)?;
         written(records.len(), keys);
         cores_left -= usize::from(ended);
+        large.extend(streams);
     }
-    Ok(())
+    // Last: as long as a core has records that nobody takes, its clients' writes may have to wait.
+    let mut send = |buffer: &mut Vec<u8>| if given_up() { Err(SaveError::GivenUp) } else { send(buffer) };
+    large.into_iter().try_for_each(|record| body.stream(&record, snapshot.compression, buffer, &mut send))
 }
 
 /// What `rdb-key-save-delay` makes of so many keys.
@@ -483,9 +487,14 @@ mod tests {
         let (sender, pieces) = crossbeam_channel::unbounded();
         for at in (0..keys).step_by(1000) {
             let end = (at + 1000).min(keys);
-            sender.send(Piece { records: records(at..end), keys: (end - at) as u64, ended: end == keys }).unwrap();
+            sender
+                .send(Piece {
+                    records: records(at..end),
+                    step: CutStep { keys: (end - at) as u64, ended: end == keys, ..CutStep::default() },
+                })
+                .unwrap();
         }
-        sender.send(Piece { records: Vec::new(), keys: 0, ended: true }).unwrap();
+        sender.send(Piece { records: Vec::new(), step: CutStep { ended: true, ..CutStep::default() } }).unwrap();
         Snapshot {
             functions: std::sync::Arc::default(),
             saving: Saving::Background,

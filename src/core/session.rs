@@ -16,6 +16,8 @@ pub struct Session {
     pub resp3: bool,
     /// CLIENT NO-TOUCH: reads leave the access clocks alone.
     pub no_touch: bool,
+    /// CLIENT IMPORT-SOURCE: with `import-mode` the client finds keys that have expired.
+    pub imports: bool,
     /// The client's user may read every key.
     pub reads_all_keys: bool,
     /// The client's core, if the client may keep in a cache what its command reads (CLIENT TRACKING).
@@ -37,6 +39,7 @@ impl Session {
         db: 0,
         resp3: false,
         no_touch: false,
+        imports: false,
         reads_all_keys: true,
         caches: None,
         is_subscribed: false,
@@ -61,7 +64,7 @@ impl Session {
     /// any length.
     #[inline]
     pub fn request<'a>(self, command: &'static ShardCommand, args: Args<'a>, now: i64) -> Request<'a> {
-        let Session { client, db, resp3, no_touch, reads_all_keys, caches, .. } = self;
+        let Session { client, db, resp3, no_touch, imports, reads_all_keys, caches, .. } = self;
         Request {
             command,
             args,
@@ -71,6 +74,7 @@ impl Session {
             resp3,
             may_block: false,
             no_touch,
+            imports,
             reads_all_keys,
             caches,
             first_key: None,

@@ -89,7 +89,7 @@ impl Engine {
     /// a second. It evicts nothing: what the other cores have published of their keys may be old.
     pub(super) fn look_at_memory(&self) {
         let is_above = self.special.memory_limited && self.excess_bytes() > 0;
-        if !is_above || self.core.config.maxmemory_policy == MaxmemoryPolicy::NoEviction {
+        if !is_above || self.core.config.maxmemory_policy == MaxmemoryPolicy::NoEviction || self.core.config.import_mode {
             self.note_excess(is_above);
         }
     }

@@ -301,6 +301,7 @@ impl Engine {
         if let Some(shard) = &mut self.core.shard {
             shard.waiters.look_for_claims();
         }
+        self.tell_of_newer_forms();
         self.check_clients();
         self.evict_clients();
         self.balance();
@@ -335,7 +336,7 @@ impl Engine {
         let Some(shard) = &mut self.core.shard else { return };
         // When all is loaded, the log may not have begun yet: what is removed then would come back with the next start.
         let is_loading = self.special.phase.hides_data();
-        if !shard.settings.active_expire || self.special.is_still() || is_loading {
+        if !shard.settings.active_expire || shard.settings.import_mode || self.special.is_still() || is_loading {
             return;
         }
         let effort = shard.settings.active_expire_effort;

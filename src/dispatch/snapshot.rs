@@ -15,11 +15,11 @@ use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX, Snapshot};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::{Piece, Saving};
 use crate::exchange::phase::Phase;
-use crate::observe::memory;
+use crate::observe::{log, memory};
 use crossbeam_channel::{bounded, unbounded};
 use kvshard::Shard;
-use kvshard::codec::rdb::{Compression, RDB_VERSION, TIMED_VERSION};
-use kvshard::keyspace::cut::{CutForm, CutStep};
+use kvshard::codec::rdb::{Compression, RDB_VERSION};
+use kvshard::keyspace::cut::CutForm;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -137,11 +137,12 @@ impl Engine {
             return false;
         }
         let mut records = Vec::new();
-        let CutStep { keys, ended } = shard.continue_cut(SLICE_ENTRIES, PIECE_BYTES, &mut records);
+        let step = shard.continue_cut(SLICE_ENTRIES, PIECE_BYTES, &mut records);
+        let ended = step.ended;
         persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
         persistence.queued_bytes.fetch_add(records.len(), Ordering::Relaxed);
         // If the save has just ended early, the next slice finds nobody.
-        let _gone = to_coordinator.send(Piece { records, keys, ended });
+        let _gone = to_coordinator.send(Piece { records, step });
         !ended
     }
 
@@ -165,6 +166,20 @@ impl Engine {
         self.look_at_node();
     }
 
+    /// Logs that replicas or the append-only file have got commands that Redis 7.0 does not know; once for each form of values. Replicas do not tell their
+    /// versions.
+    pub(super) fn tell_of_newer_forms(&mut self) {
+        let Some(shard) = &mut self.core.shard else { return };
+        for (number, db) in shard.dbs.iter_mut().enumerate() {
+            if let Some((form, key)) = db.first_newer.take().filter(|_| shard.effects.enabled)
+                && !self.core.node.persistence.told_forms[form as usize].swap(true, Ordering::Relaxed)
+            {
+                let why = form.describe(number, &key);
+                log::warning(&format!("Older servers cannot follow this node, or load its append-only file: {why}."));
+            }
+        }
+    }
+
     /// The whole data set was given up by a command that ran here.
     #[cold]
     pub(super) fn flushed_all(&mut self) {
@@ -183,8 +198,7 @@ pub(super) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
     let mut databases = vec![(0, 0); shards[0].dbs.len()];
     let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
     let cores = if without_data { 0 } else { shards.len() };
-    let has_timed_fields = shards[..cores].iter().flat_map(|shard| &shard.dbs).any(|db| db.timed_hashes() > 0);
-    let format = if has_timed_fields { TIMED_VERSION } else { RDB_VERSION };
+    let format = file_version(&shards[..cores]);
     for shard in &mut shards[..cores] {
         for (sum, db) in databases.iter_mut().zip(&shard.dbs) {
             *sum = (sum.0 + db.len() as u64, sum.1 + db.volatile() as u64);
@@ -225,4 +239,14 @@ pub(super) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
         Phase::LastSave(number) if matches!(saving, Saving::Shutdown) => Some(number),
         _ => None,
     }
+}
+
+/// The oldest version of RDB files that has the forms of all values. If that is not Redis 7.0's, the log says why.
+fn file_version(shards: &[Box<Shard>]) -> u16 {
+    let dbs = shards.iter().flat_map(|shard| shard.dbs.iter().enumerate());
+    let Some(((form, key), db)) = dbs.filter_map(|(number, db)| Some((db.newest_form()?, number))).max() else {
+        return RDB_VERSION;
+    };
+    log::notice(&format!("Older servers cannot load this snapshot: {}.", form.describe(db, key)));
+    form.file_version()
 }

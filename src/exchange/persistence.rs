@@ -9,6 +9,7 @@ use crate::observe::clock::Moment;
 use crate::persistence::spanning::SegmentSeq;
 use crate::replication::primary::request::Contents;
 use crossbeam_channel::Sender;
+use kvshard::keyspace::cut::CutStep;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -48,6 +49,8 @@ pub struct Persistence {
     pub waiting_bytes_max: AtomicUsize,
     /// Shards with more than that.
     pub full_shards: AtomicUsize,
+    /// By [`NewerForm`](kvshard::keyspace::NewerForm): the log has said that older servers cannot read such values.
+    pub told_forms: [AtomicBool; 2],
     pub load: LoadProgress,
     rdb: Mutex<RdbStatus>,
     aof: Mutex<AofStatus>,
@@ -110,9 +113,7 @@ pub struct Reload {
 /// Records of one shard's cut.
 pub struct Piece {
     pub records: Vec<u8>,
-    pub keys: u64,
-    /// It was the shard's last.
-    pub ended: bool,
+    pub step: CutStep,
 }
 
 /// What is known of RDB files.
@@ -217,6 +218,7 @@ impl Persistence {
             cutting_shards: AtomicUsize::new(0),
             waiting_bytes_max: AtomicUsize::new(0),
             full_shards: AtomicUsize::new(0),
+            told_forms: Default::default(),
             load: LoadProgress::default(),
             rdb: Mutex::new(rdb),
             aof: Mutex::new(AofStatus { last_duration_s: -1, ..AofStatus::default() }),

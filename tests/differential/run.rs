@@ -75,7 +75,17 @@ struct Pair {
     healed: bool,
 }
 
+/// A run beside redis-server 7.0.
 pub fn run(name: &str, plan: Plan) {
+    run_beside(name, plan, |extra| Some(Server::redis(extra)));
+}
+
+/// A run beside redis-server 8.6.
+pub fn run_later(name: &str, plan: Plan) {
+    run_beside(name, plan, Server::later_redis);
+}
+
+fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Option<Server>) {
     let seed = seed();
     let mut g = Gen::new(seed);
     // By their bytes blocks end elsewhere than redis-server's nodes, and `MAXLEN ~` removes whole ones.
@@ -86,8 +96,11 @@ pub fn run(name: &str, plan: Plan) {
     if plan.events {
         extra.extend(["--notify-keyspace-events", "KEA"]);
     }
+    let Some(reference) = start(&extra) else { return };
+    let version = reference.info("redis_version");
+    extra.extend(["--redis-version", &version]);
     let mut pair = Pair {
-        reference: Side::new(Server::redis(&extra), plan),
+        reference: Side::new(reference, plan),
         tested: Side::new(Server::kvcore(plan.cores, &extra), plan),
         plan,
         seed,

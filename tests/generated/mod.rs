@@ -6,6 +6,7 @@ pub mod collections;
 pub mod extreme;
 mod generate;
 pub mod generic;
+pub mod later;
 pub mod scripts;
 pub mod sorted_sets;
 mod step;

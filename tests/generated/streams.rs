@@ -28,11 +28,11 @@ fn end(g: &mut Gen) -> String {
     }
 }
 
-fn ids(g: &mut Gen, most: usize) -> Vec<Vec<u8>> {
+pub fn ids(g: &mut Gen, most: usize) -> Vec<Vec<u8>> {
     (0..1 + g.below(most)).map(|_| id(g).into_bytes()).collect()
 }
 
-fn group(g: &mut Gen) -> &'static str {
+pub fn group(g: &mut Gen) -> &'static str {
     g.one_of(&["g", "g", "h", "streams"])
 }
 

@@ -88,6 +88,12 @@ impl Server {
         Server::start(Program::Redis, extra)
     }
 
+    /// redis-server 8.6 likewise. `None`: this machine does not have it, and `tests/later/prepare` has said so.
+    pub fn later_redis(extra: &[&str]) -> Option<Server> {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/target/later/bin");
+        Path::new(folder).exists().then(|| Server::with_environment(Program::Redis, extra, &[("PATH", folder)]))
+    }
+
     /// kvcore on files that take a while to load: it answers, with -LOADING.
     pub fn kvcore_that_loads(cores: usize, extra: &[&str]) -> Server {
         Server::start_as(Program::Kvcore { cores }, extra, Start { may_load: true, ..Start::default() })

@@ -80,9 +80,14 @@ pub fn write_value(key: &[u8], value: Value<'_>, expiry: Option<i64>, out: &mut 
         }
     }
     if let Some(at_ms) = expiry {
-        write_command(out, [&b"PEXPIREAT"[..], key, itoa::Buffer::new().format(at_ms).as_bytes()].into_iter());
+        write_expiry(key, at_ms, out);
         ended(out.len());
     }
+}
+
+/// Appends the command that sets a key's expiry, milliseconds since 1970.
+pub fn write_expiry(key: &[u8], at_ms: i64, out: &mut Vec<u8>) {
+    write_command(out, [&b"PEXPIREAT"[..], key, itoa::Buffer::new().format(at_ms).as_bytes()].into_iter());
 }
 
 /// Appends a command that sets the time of fields that expire: of those from number `rank` on, which is there, as far as they have the same. Returns

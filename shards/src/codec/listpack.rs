@@ -143,7 +143,22 @@ impl<'a> Elements<'a> {
 
     /// The next element; `Ok(None)` at the end, `Err` where the entry or the count is damaged.
     #[expect(clippy::should_implement_trait, reason = "damage is an answer of its own")]
+    #[inline(always)]
     pub fn next(&mut self) -> Result<Option<Item<'a>>, Damaged> {
+        // Nearly all elements are small integers or short strings.
+        let (item, len) = match *self.rest {
+            [int @ 0..0x80, 1, ..] => (Item::Int(int.into()), 2),
+            [first @ 0x80..0xC0, ref rest @ ..] if rest.get(usize::from(first & 0x3F)) == Some(&((first & 0x3F) + 1)) => {
+                let len = usize::from(first & 0x3F);
+                (Item::Bytes(&rest[..len]), len + 2)
+            }
+            _ => return self.next_of_any_size(),
+        };
+        (self.rest, self.read) = (&self.rest[len..], self.read + 1);
+        Ok(Some(item))
+    }
+
+    fn next_of_any_size(&mut self) -> Result<Option<Item<'a>>, Damaged> {
         if self.rest.is_empty() {
             let right = self.count == COUNT_UNKNOWN || usize::from(self.count) == self.read;
             return if right { Ok(None) } else { Err(Damaged) };

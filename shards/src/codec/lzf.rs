@@ -77,37 +77,50 @@ pub fn decompress(data: &[u8], len: usize) -> Option<Vec<u8>> {
     if len > data.len().saturating_mul(EXPANSION_MAX) {
         return None;
     }
-    let mut out = Vec::with_capacity(len.min(data.len().saturating_mul(CLAIM_TRUSTED)));
-    let mut rest = data;
+    let mut out = vec![0; len.min(data.len().saturating_mul(CLAIM_TRUSTED))];
+    let (mut rest, mut at) = (data, 0);
     while let [control, tail @ ..] = rest {
         rest = tail;
+        if out.len() < len && at + MATCH_MAX > out.len() {
+            out.resize(len.min(2 * at + MATCH_MAX), 0);
+        }
         let control = usize::from(*control);
         if control < LITERALS_MAX {
-            out.extend_from_slice(super::split_bytes(&mut rest, control + 1)?);
+            let literals = super::split_bytes(&mut rest, control + 1)?;
+            // A copy of a fixed size takes two instructions. The next run overwrites what is too much.
+            match (tail.first_chunk::<LITERALS_MAX>(), out[at..].first_chunk_mut()) {
+                (Some(from), Some(to)) => *to = *from,
+                _ => out.get_mut(at..at + literals.len())?.copy_from_slice(literals),
+            }
+            at += literals.len();
         } else {
             let mut run = (control >> 5) + 2;
             if run == 9 {
                 run += usize::from(super::split_array::<1>(&mut rest)?[0]);
             }
             let offset = (control & 0x1F) << 8 | usize::from(super::split_array::<1>(&mut rest)?[0]);
-            let from = out.len().checked_sub(offset + 1)?;
-            if out.len() + run > len {
-                return None;
-            }
-            if offset + 1 >= run {
-                out.extend_from_within(from..from + run);
-            } else {
-                // Source and destination may overlap, so the bytes must be copied one by one.
-                for at in from..from + run {
-                    out.push(out[at]);
-                }
-            }
-        }
-        if out.len() > len {
-            return None;
+            copy_match(&mut out, at.checked_sub(offset + 1)?, at, run)?;
+            at += run;
         }
     }
-    (out.len() == len).then_some(out)
+    (at == len).then_some(out)
+}
+
+/// Copies `run` bytes to a later place; may change the bytes behind that. `None`: they do not fit.
+#[inline]
+fn copy_match(out: &mut [u8], from: usize, to: usize, run: usize) -> Option<()> {
+    const SHORT: usize = 16;
+    let room = (out.len() - to).checked_sub(run)?;
+    if from + run > to {
+        // Source and destination overlap, so the bytes must be copied one by one.
+        (0..run).for_each(|at| out[to + at] = out[from + at]);
+    } else if run <= SHORT && room >= SHORT {
+        let bytes: [u8; SHORT] = *out[from..].first_chunk()?;
+        *out[to..].first_chunk_mut()? = bytes;
+    } else {
+        out.copy_within(from..from + run, to);
+    }
+    Some(())
 }
 
 #[cfg(test)]

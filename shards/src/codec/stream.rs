@@ -1,5 +1,5 @@
 //! Writes a stream as the commands that create it, one at a time: as redis-server 7.0's rewrite, XADD for each entry, XSETID, then the groups with XGROUP
-//! and, for each pending entry, XCLAIM.
+//! and, for each pending entry, XCLAIM. What it knows of producers follows as in Redis 8.6: XCFGSET and XIDMPRECORD.
 
 use crate::effects::write_command;
 use crate::value::Stream;
@@ -17,6 +17,10 @@ pub enum StreamPart {
     Consumer(usize, usize),
     /// For the group's first pending entry that is not before this id.
     Pending(usize, StreamId),
+    /// Sets how long messages of producers are remembered.
+    Window,
+    /// For the message with the second number of the producer with the first.
+    Message(usize, usize),
 }
 
 impl StreamPart {
@@ -36,6 +40,7 @@ pub fn write_stream_part(key: &[u8], stream: &Stream, part: StreamPart, out: &mu
                 write(out, &[b"XSETID", key, &last, b"ENTRIESADDED", &decimal(log.added), b"MAXDELETEDID", &deleted]);
                 StreamPart::Group(0)
             }
+            StreamPart::Group(number) if number == stream.groups.len() => StreamPart::Window,
             StreamPart::Group(number) => {
                 let (name, group) = stream.groups.iter().nth(number)?;
                 let read = group.entries_read.map_or(b"-1".to_vec(), decimal);
@@ -56,6 +61,22 @@ pub fn write_stream_part(key: &[u8], stream: &Stream, part: StreamPart, out: &mu
                 let (name, group) = stream.groups.iter().nth(number)?;
                 let next = write_pending(key, name, group, id, out).and_then(StreamId::next);
                 next.map_or(StreamPart::Group(number + 1), |next| StreamPart::Pending(number, next))
+            }
+            StreamPart::Window => {
+                let window = stream.producers.as_ref()?.window();
+                let (seconds, messages) = (decimal(window.seconds.into()), decimal(window.messages.into()));
+                write(out, &[b"XCFGSET", key, b"IDMP-DURATION", &seconds, b"IDMP-MAXSIZE", &messages]);
+                StreamPart::Message(0, 0)
+            }
+            StreamPart::Message(number, at) => {
+                let (name, producer) = stream.producers.as_ref()?.iter().nth(number)?;
+                let (message, entry) = producer.message(at);
+                write(out, &[b"XIDMPRECORD", key, name, message, &entry.text()]);
+                if at + 1 < producer.messages() {
+                    StreamPart::Message(number, at + 1)
+                } else {
+                    StreamPart::Message(number + 1, 0)
+                }
             }
         };
         if out.len() > start {

@@ -58,6 +58,7 @@ impl Session {
             resp3: self.resp3,
             may_block: true,
             no_touch: false,
+            imports: false,
             reads_all_keys: true,
             caches: None,
             first_key: None,

@@ -12,20 +12,11 @@
 //! After a cut was aborted the scan goes on without writing, until all entries have the same mark again.
 //!
 //! Cost: a branch for each change of a key; while a cut is under way also a test of the mark, and the encoding of each entry
-//! once. A value is encoded in one step, which takes long for a huge value.
+//! once. A value is encoded in one step, which takes long for a huge value; but of a large stream the caller gets a [`StreamRecord`].
 
 use super::Db;
-pub use super::owed::CutForm;
+pub use super::owed::{CutForm, CutStep, StreamRecord};
 use crate::shard::{Cutting, Shard};
-
-/// The result of one step of a cut.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CutStep {
-    /// Number of keys in the records.
-    pub keys: u64,
-    /// Whether the cut has ended.
-    pub ended: bool,
-}
 
 impl Shard {
     /// Begins a cut of what the shard holds now. The caller must do so on all shards while no entry is lent, so that it is one
@@ -52,22 +43,21 @@ impl Shard {
     /// `out`.
     pub fn continue_cut(&mut self, want: usize, bytes: usize, out: &mut Vec<u8>) -> CutStep {
         let start = out.len();
-        let Some(cutting) = &mut self.cutting else { return CutStep { keys: 0, ended: true } };
-        let mut keys = 0;
-        let mut ended = true;
+        let mut step = CutStep { ended: true, ..CutStep::default() };
+        let Some(cutting) = &mut self.cutting else { return step };
         for db in self.dbs.iter_mut().chain(&mut cutting.flushed) {
             // Commands may have left waiting records in any database, so each is asked, even when `bytes` is reached.
             let more = if out.len() - start < bytes { want } else { 0 };
-            keys += db.continue_cut(more, bytes, out);
-            ended &= !db.is_cutting();
+            db.continue_cut(more, bytes, out, &mut step);
+            step.ended &= !db.is_cutting();
         }
         for flushed in cutting.flushed.extract_if(.., |db| !db.is_cutting()) {
             self.trash.discard_db(flushed);
         }
-        if ended {
+        if step.ended {
             self.cutting = None;
         }
-        CutStep { keys, ended }
+        step
     }
 
     /// Aborts the cut (for a shutdown, FLUSHALL, or a write error). Call [`Shard::continue_cut`] until it reports the end all the

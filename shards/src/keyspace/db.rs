@@ -4,8 +4,9 @@
 //! clock is in one place. A lookup reads one place of the table and one entry.
 
 use super::entry::{Entry, NewValue, OwnedEntry, VOLATILE, Value, ValueMut};
-use super::owed::{Cut, CutForm, CutState};
+use super::owed::{Cut, CutForm, CutState, CutStep};
 use super::slot::{Partition, SlotId};
+use crate::codec::rdb::{PRODUCERS_VERSION, TIMED_VERSION};
 use crate::random::Random;
 use crate::table::{Cursor, Place, PointerTable, Table};
 use crate::value::Hash;
@@ -112,6 +113,35 @@ const CUT_STEP: usize = 16;
 /// A hash of which fields expire: when the next one does (milliseconds since 1970), and the place of its key.
 pub(crate) type Listed = (i64, Place);
 
+/// A form of values that Redis 7.0 cannot read, in files or as commands; the older first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum NewerForm {
+    TimedHash,
+    ProducedStream,
+}
+
+impl NewerForm {
+    /// The first version of RDB files that has it.
+    pub fn file_version(self) -> u16 {
+        match self {
+            NewerForm::TimedHash => TIMED_VERSION,
+            NewerForm::ProducedStream => PRODUCERS_VERSION,
+        }
+    }
+
+    /// For the log: what a key of this form is, and who can read it.
+    pub fn describe(self, db: usize, key: &[u8]) -> String {
+        let what = match self {
+            NewerForm::TimedHash => "a hash with fields that expire, which needs Redis 7.4 (HSETEX: 8.0)",
+            NewerForm::ProducedStream => "a stream with idempotent producers, which needs Redis 8.6",
+        };
+        format!("key '{}' of DB {db} is {what}", key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii())
+    }
+}
+
+/// Bytes of a key that the log shows.
+const SHOWN_BYTES_MAX: usize = 128;
+
 pub struct Db {
     table: PointerTable<OwnedEntry>,
     hasher: KeyHasher,
@@ -119,6 +149,10 @@ pub struct Db {
     volatile: usize,
     /// The hashes of which fields expire: when the next field does, and where the hash is.
     timed_hashes: BTreeSet<Listed>,
+    /// The keys of streams that have producers.
+    produced: BTreeSet<Box<[u8]>>,
+    /// A key that has got a form which Redis 7.0 cannot read, since the node last took this for its log.
+    pub first_newer: Option<(NewerForm, Box<[u8]>)>,
     /// Where the next step of the active expiry cycle begins.
     pub(crate) expire_cursor: Cursor,
     /// Running average of the share of expired keys among the keys with an expiry, 0 to 1.
@@ -162,6 +196,8 @@ impl Db {
             hasher,
             volatile: 0,
             timed_hashes: BTreeSet::new(),
+            produced: BTreeSet::new(),
+            first_newer: None,
             expire_cursor: Cursor::START,
             stale_share: 0.0,
             avg_ttl_ms: 0,
@@ -303,7 +339,7 @@ impl Db {
         debug_assert_eq!(new.key(), key.bytes);
         new.entry().set_mark(self.cut.mark);
         self.volatile += usize::from(new.entry().has_expiry());
-        let listed_ms = new.list_fields();
+        let (listed_ms, has_producers) = (new.list_fields(), new.entry().has_producers());
         let old = match self.table.replace(key.place, |entry| entry.key() == key.bytes, new) {
             Ok(old) => {
                 self.has_left(key, old.entry());
@@ -315,7 +351,10 @@ impl Db {
                 None
             }
         };
-        self.timed_hashes.extend(listed_ms.map(|at_ms| (at_ms, key.place)));
+        listed_ms.into_iter().for_each(|at_ms| self.list_hash(at_ms, key));
+        if has_producers {
+            self.list_producers(key);
+        }
         old
     }
 
@@ -332,6 +371,33 @@ impl Db {
         if let Some(at_ms) = old.timed_hash().and_then(Timed::listed_ms) {
             self.timed_hashes.remove(&(at_ms, key.place));
         }
+        if old.has_producers() {
+            self.produced.remove(key.bytes);
+        }
+    }
+
+    fn list_hash(&mut self, at_ms: i64, key: &Key<'_>) {
+        self.timed_hashes.insert((at_ms, key.place));
+        self.note_form(NewerForm::TimedHash, key);
+    }
+
+    /// To be called when a stream has got its first producer.
+    #[cold]
+    pub fn list_producers(&mut self, key: &Key<'_>) {
+        self.produced.insert(key.bytes.into());
+        self.note_form(NewerForm::ProducedStream, key);
+    }
+
+    fn note_form(&mut self, form: NewerForm, key: &Key<'_>) {
+        if self.first_newer.as_ref().is_none_or(|(known, _)| *known < form) {
+            self.first_newer = Some((form, key.bytes.into()));
+        }
+    }
+
+    /// The newest form that a value has now, with a key that has it. `None`: Redis 7.0 can read all.
+    pub fn newest_form(&self) -> Option<(NewerForm, &[u8])> {
+        let timed = || self.next_overdue(None, i64::MAX).map(|(_, key)| (NewerForm::TimedHash, key));
+        self.produced.first().map(|key| (NewerForm::ProducedStream, &**key)).or_else(timed)
     }
 
     /// To be called after fields of a hash have changed, if fields of it may expire: lists the hash under the time of its next field.
@@ -340,7 +406,7 @@ impl Db {
         let (before, now) = timed.list();
         if before != now {
             before.into_iter().for_each(|at_ms| _ = self.timed_hashes.remove(&(at_ms, key.place)));
-            self.timed_hashes.extend(now.map(|at_ms| (at_ms, key.place)));
+            now.into_iter().for_each(|at_ms| self.list_hash(at_ms, key));
         }
     }
 
@@ -384,9 +450,9 @@ impl Db {
     }
 
     /// Continues the cut with about `want` entries, until there are about `bytes` bytes of records. Appends the records to `out`
-    /// and returns their number of keys. Without a cut it does nothing.
-    pub fn continue_cut(&mut self, mut want: usize, bytes: usize, out: &mut Vec<u8>) -> u64 {
-        let CutState { mark, cut: Some(cut) } = &mut self.cut else { return 0 };
+    /// and adds the rest to `done`. Without a cut it does nothing.
+    pub fn continue_cut(&mut self, mut want: usize, bytes: usize, out: &mut Vec<u8>, done: &mut CutStep) {
+        let CutState { mark, cut: Some(cut) } = &mut self.cut else { return };
         let mut next = Some(cut.cursor);
         let mut found = Vec::with_capacity(2 * CUT_STEP);
         while let Some(cursor) = next
@@ -402,12 +468,11 @@ impl Db {
             }
             want -= step;
         }
-        let keys = cut.take(out);
+        cut.take(out, done);
         match next {
             Some(cursor) => cut.cursor = cursor,
             None => self.cut.cut = None,
         }
-        keys
     }
 
     /// Bytes of records that wait to be taken.
@@ -545,6 +610,7 @@ impl Db {
     pub fn drain_some(&mut self, budget: usize, take: &mut dyn FnMut(OwnedEntry)) -> bool {
         self.volatile = 0;
         self.timed_hashes.clear();
+        self.produced.clear();
         self.table.drain_some(budget, take)
     }
 
@@ -574,6 +640,8 @@ impl Db {
             Some((timed.next()?, self.hasher.key(entry.key()).place))
         };
         assert!(self.table.iter().filter_map(listed).collect::<BTreeSet<_>>() == self.timed_hashes);
+        let produced = self.table.iter().filter(|entry| entry.has_producers()).map(|entry| entry.key().into());
+        assert!(produced.collect::<BTreeSet<_>>() == self.produced);
     }
 }
 

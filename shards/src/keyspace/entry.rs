@@ -324,6 +324,12 @@ impl<'a> Entry<'a> {
         if let Value::Hash(Hash::Timed(timed)) = self.value() { Some(timed) } else { None }
     }
 
+    /// Whether the value is a stream that has producers.
+    #[inline]
+    pub(super) fn has_producers(self) -> bool {
+        self.kind() == Kind::Stream && matches!(self.value(), Value::Stream(stream) if stream.producers.is_some())
+    }
+
     /// As [`Entry::value`], to be changed.
     ///
     /// # Safety

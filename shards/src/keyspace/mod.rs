@@ -17,7 +17,7 @@ pub mod tracking;
 pub mod waiters;
 pub mod watch;
 
-pub use db::{Db, Expiry, Key, KeyHasher};
+pub use db::{Db, Expiry, Key, KeyHasher, NewerForm};
 pub use entry::{NewValue, OwnedEntry, Value, ValueMut};
 pub use watch::ClientId;
 

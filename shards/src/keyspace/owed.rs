@@ -2,11 +2,12 @@
 //! [`cut`](super::cut) explains cuts and marks.
 
 use super::access;
-use super::entry::Entry;
+use super::entry::{Entry, Value};
 use crate::codec::rdb::Compression;
 use crate::codec::rdb::file::{Access, encode_record, select_db};
 use crate::settings::EvictionPolicy;
 use crate::table::Cursor;
+use crate::value::Stream;
 
 /// How a cut writes its records.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +19,31 @@ pub struct CutForm {
     pub now: i64,
 }
 
+/// A stream of more elements than this is not encoded by its shard: that would take more than a millisecond.
+const ENCODED_ELEMENTS_MAX: usize = 1000;
+/// The same for one of more bytes.
+const ENCODED_BYTES_MAX: usize = 128 << 10;
+
+/// A large stream as it was at the instant of the cut. The copy shares its memory with the key's value until that changes.
+pub struct StreamRecord {
+    pub db: usize,
+    pub key: Box<[u8]>,
+    pub stream: Stream,
+    pub expiry_ms: Option<i64>,
+    pub access: Option<Access>,
+}
+
+/// What a step of a cut has for the file.
+#[derive(Default)]
+pub struct CutStep {
+    /// Number of keys in the records and in `streams`.
+    pub keys: u64,
+    /// Keys for which the caller has to make the records.
+    pub streams: Vec<StreamRecord>,
+    /// Whether the cut has ended.
+    pub ended: bool,
+}
+
 /// One database's part of a cut that is under way.
 pub(super) struct Cut {
     /// The database's number at the instant of the cut. SWAPDB does not change it.
@@ -26,6 +52,7 @@ pub(super) struct Cut {
     pub(super) cursor: Cursor,
     /// Records not yet taken, with their SELECTDB in front.
     records: Vec<u8>,
+    streams: Vec<StreamRecord>,
     keys: u64,
     given_up: bool,
 }
@@ -55,7 +82,7 @@ impl CutState {
 
 impl Cut {
     pub(super) fn new(number: usize, form: CutForm) -> Self {
-        Cut { number, form, cursor: Cursor::START, records: Vec::new(), keys: 0, given_up: false }
+        Cut { number, form, cursor: Cursor::START, records: Vec::new(), streams: Vec::new(), keys: 0, given_up: false }
     }
 
     pub(super) fn write(&mut self, entry: Entry<'_>) {
@@ -68,30 +95,37 @@ impl Cut {
             policy if policy.is_lru() => Some(Access::IdleSeconds(access::lru_idle_seconds(entry.access(), now).into())),
             _ => None,
         };
+        self.keys += 1;
+        if let Value::Stream(stream) = entry.value()
+            && (stream.elements() > ENCODED_ELEMENTS_MAX || stream.bytes() > ENCODED_BYTES_MAX)
+        {
+            let (key, stream) = (entry.key().into(), stream.clone());
+            return self.streams.push(StreamRecord { db: self.number, key, stream, expiry_ms: entry.expiry(), access });
+        }
         if self.records.is_empty() {
             select_db(self.number as u64, &mut self.records);
         }
         encode_record(entry.key(), entry.value(), entry.expiry(), access, compression, &mut self.records);
-        self.keys += 1;
     }
 
     pub(super) fn give_up(&mut self) {
         self.given_up = true;
-        self.records = Vec::new();
+        (self.records, self.streams) = (Vec::new(), Vec::new());
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
         self.records.len()
     }
 
-    /// Moves the waiting records to `out` and returns their number of keys. If `out` is empty the buffers are exchanged, which
+    /// Moves the waiting records to `out`, and adds the rest to `step`. If `out` is empty the buffers are exchanged, which
     /// copies nothing.
-    pub(super) fn take(&mut self, out: &mut Vec<u8>) -> u64 {
+    pub(super) fn take(&mut self, out: &mut Vec<u8>, step: &mut CutStep) {
         if out.is_empty() {
             std::mem::swap(out, &mut self.records);
         } else {
             out.append(&mut self.records);
         }
-        std::mem::take(&mut self.keys)
+        step.keys += std::mem::take(&mut self.keys);
+        step.streams.append(&mut self.streams);
     }
 }

@@ -5,7 +5,7 @@
 //! claims it, with an atomic flag that the shards share.
 
 use super::watch::ClientId;
-use crate::command::{Args, ArgsBuf, KeyAccess, KeyUse, Spec, key_uses};
+use crate::command::{Args, ArgsBuf, Flags, KeyAccess, KeyUse, Spec, key_uses};
 use hashbrown::{Equivalent, HashMap};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -158,6 +158,12 @@ impl Waiters {
     /// Number of keys on which clients are blocked.
     pub fn keys(&self) -> usize {
         self.by_key.len()
+    }
+
+    /// Number of keys on which consumers of groups are blocked: these are answered when the key is deleted.
+    pub fn keys_of_groups(&self) -> usize {
+        let is_consumer = |waiter: &Arc<Waiter>| waiter.awaited.is_stream() && waiter.spec.flags.has(Flags::WRITE);
+        self.by_key.values().filter(|queue| queue.has_readers && queue.waiters.iter().any(is_consumer)).count()
     }
 
     /// Number of clients that are blocked on keys of this shard.

@@ -232,10 +232,17 @@ impl<'a> Encoded<'a> {
         &self.head[..form_len(self.head[0])]
     }
 
+    /// Whether `data` starts with an element of the same [form](Encoded::form).
+    #[inline]
+    pub fn has_form(&self, data: &[u8]) -> bool {
+        data.first() == Some(&self.head[0]) && (form_len(self.head[0]) == 1 || data.starts_with(self.form()))
+    }
+
     /// Appends the encoding from its byte number `from` on, which is one of its form or the one behind.
     #[inline]
     pub fn append(&self, from: usize, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.head[from..self.head_len as usize]);
+        // Mostly none or one: not worth a call.
+        self.head[from..self.head_len as usize].iter().for_each(|byte| out.push(*byte));
         out.extend_from_slice(self.tail);
     }
 

@@ -234,6 +234,7 @@ pub(super) fn flags(connection: &Connection) -> String {
         ('U', link.is_unix),
         ('e', client.no_evict),
         ('T', client.session.no_touch),
+        ('I', client.session.imports),
     ];
     let set: String = letters.iter().filter(|(_, on)| *on).map(|(letter, _)| *letter).collect();
     if set.is_empty() { "N".into() } else { set }

@@ -174,6 +174,24 @@ fn no_touch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
+/// Of Valkey 8.1.
+pub static IMPORT_SOURCE: NodeCommand = Command {
+    spec: Spec {
+        name: "client|import-source",
+        since: "8.1.0",
+        summary: "Lets a connection that copies another server's data find keys that have expired.",
+        ..NO_TOUCH.spec
+    },
+    run: |c, r| {
+        if !c.core.config.import_mode && !c.args.is(2, "off") {
+            return Err(Error::Text("ERR Server is not in import mode"));
+        }
+        c.client().session.imports = on_or_off(c.args)?;
+        r.ok();
+        Ok(Action::Done)
+    },
+};
+
 pub static CAPA: NodeCommand = Command {
     spec: Spec {
         name: "client|capa",

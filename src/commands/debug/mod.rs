@@ -118,11 +118,7 @@ fn leading_number(word: &[u8]) -> i64 {
 /// Sleeps for that many microseconds before each write to the append-only file, to simulate a slow disk.
 fn sleep_before_writes(_c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let pause = Duration::from_micros(leading_number(args.at(0)).max(0) as u64);
-    let answer = |_: &mut _, _, _, r: &mut Reply<'_>| {
-        r.ok();
-        Ok(())
-    };
-    Ok(Action::Gather(Gather::all(move |core| core.flush_sleep = pause, answer)))
+    Ok(Action::Gather(Gather::all_ok(move |core| core.flush_sleep = pause)))
 }
 
 fn rewrite_whole_file(c: &mut Call<'_>, _args: Args<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {

@@ -2,6 +2,7 @@
 
 use super::figures::Figures;
 use super::lines;
+use crate::acl::Reason;
 use crate::core::DatabaseFacts;
 use crate::core::counters::{CommandCounters, percentile};
 use std::fmt::Write;
@@ -11,7 +12,7 @@ pub fn stats(f: &Figures, text: &mut String) {
     let (counters, stats) = (&f.counters, &f.stats);
     let [commands_per_second, input_per_second, output_per_second] = f.rates;
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
-    let syncs = f.node.replication.facts().counts;
+    let (syncs, denied) = (f.node.replication.facts().counts, f.node.acl_log().counts);
     let (exceeded_micros, exceeded_now_micros) = f.node.evictions.exceeded.lengths(f.node.uptime_micros());
     text.push_str("# Stats\r\n");
     lines!(text,
@@ -70,6 +71,10 @@ pub fn stats(f: &Figures, text: &mut String) {
         "client_output_buffer_limit_disconnections" => counters.output_buffer_limit_disconnections,
         "reply_buffer_shrinks" => 0,
         "reply_buffer_expands" => 0,
+        "acl_access_denied_auth" => denied[Reason::Auth as usize],
+        "acl_access_denied_cmd" => denied[Reason::Command as usize],
+        "acl_access_denied_key" => denied[Reason::Key as usize],
+        "acl_access_denied_channel" => denied[Reason::Channel as usize],
     );
 }
 

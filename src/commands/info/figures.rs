@@ -27,6 +27,8 @@ pub struct CoreFigures {
     /// Commands, bytes received and bytes sent per second.
     pub rates: [u64; 3],
     pub table_bytes: usize,
+    /// Keys on which clients are blocked, and those of them on which consumers of groups are.
+    pub awaited_keys: (usize, usize),
     pub cpu: CpuTime,
     channels: Vec<Box<[u8]>>,
     shard_channels: Vec<Box<[u8]>>,
@@ -57,6 +59,7 @@ impl CoreFigures {
             clients: ClientFigures::of(core),
             rates: core.rates.per_second(),
             table_bytes: keyspace.table_bytes,
+            awaited_keys: core.shard.as_ref().map_or((0, 0), |shard| (shard.waiters.keys(), shard.waiters.keys_of_groups())),
             cpu: CpuTime::of(libc::RUSAGE_THREAD),
             channels: names(false),
             shard_channels: names(true),

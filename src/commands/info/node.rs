@@ -119,6 +119,8 @@ pub fn clients(f: &Figures, text: &mut String) {
         "watching_clients" => f.clients.watching,
         "clients_in_timeout_table" => f.clients.with_timeout,
         "total_watched_keys" => f.clients.watched_keys,
+        "total_blocking_keys" => f.cores.iter().map(|core| core.awaited_keys.0).sum::<usize>(),
+        "total_blocking_keys_on_nokey" => f.cores.iter().map(|core| core.awaited_keys.1).sum::<usize>(),
     );
 }
 

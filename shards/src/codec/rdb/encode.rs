@@ -3,17 +3,18 @@
 use super::super::listpack::Writer;
 use super::super::lzf;
 use super::{
-    LENGTH_32, LENGTH_64, NODE_PACKED, NODE_PLAIN, RDB_VERSION, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES, STRING_INT8,
-    STRING_INT16, STRING_INT32, STRING_LZF, TIMED_VERSION, kind,
+    LENGTH_32, LENGTH_64, NODE_PACKED, NODE_PLAIN, PRODUCERS_VERSION, RDB_VERSION, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES,
+    STRING_INT8, STRING_INT16, STRING_INT32, STRING_LZF, TIMED_VERSION, kind,
 };
 use crate::keyspace::Value;
 use crate::number::{parse_i64, write_f64};
 use crate::value::item::Item;
 use crate::value::sorted_set::Direction;
 use crate::value::stream::block::Block;
-use crate::value::stream::{Group, StreamId};
+use crate::value::stream::{Group, Producers, StreamId};
 use crate::value::timed::Timed;
 use crate::value::{Hash, List, Set, SortedSet, Stream};
+use std::convert::Infallible;
 
 /// Whether long strings are compressed (`rdbcompression`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,13 +57,18 @@ pub fn value_type(value: Value<'_>) -> u8 {
         Value::Set(Set::Packed(_) | Set::Table(_)) => kind::SET,
         Value::SortedSet(zset) if zset.encoding() == "listpack" => kind::ZSET_LISTPACK,
         Value::SortedSet(_) => kind::ZSET_2,
+        Value::Stream(stream) if stream.producers.is_some() => kind::STREAM_LISTPACKS_4,
         Value::Stream(_) => kind::STREAM_LISTPACKS_2,
     }
 }
 
 /// The first version of the format that has this value type.
 pub fn version_of(value_type: u8) -> u16 {
-    if value_type >= kind::HASH_TIMED { TIMED_VERSION } else { RDB_VERSION }
+    match value_type {
+        kind::STREAM_LISTPACKS_4.. => PRODUCERS_VERSION,
+        kind::HASH_TIMED.. => TIMED_VERSION,
+        _ => RDB_VERSION,
+    }
 }
 
 /// Appends a value, without its type.
@@ -76,8 +82,29 @@ pub fn encode_value(value: Value<'_>, compression: Compression, out: &mut Vec<u8
         Value::Hash(hash) => encoder.hash(hash),
         Value::Set(set) => encoder.set(set),
         Value::SortedSet(zset) => encoder.sorted_set(zset),
-        Value::Stream(stream) => encoder.stream(stream),
+        Value::Stream(stream) => {
+            let Ok(()) = encode_stream::<Infallible>(stream, compression, out, |_| Ok(()));
+        }
     }
+}
+
+/// Appends a stream, without its type. `drain` is called after each block of entries, and may take bytes out of the buffer; its error ends the work.
+pub fn encode_stream<E>(
+    stream: &Stream,
+    compression: Compression,
+    out: &mut Vec<u8>,
+    mut drain: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut encoder = Encoder { out, compression, scratch: Vec::new() };
+    encoder.length(stream.log.block_count());
+    for block in stream.log.blocks() {
+        let first = block.entries().next().map(|entry| entry.id).unwrap_or_default();
+        encoder.string(&first.to_bytes());
+        encoder.string(&listpack_of(block, first));
+        drain(encoder.out)?;
+    }
+    encoder.behind_entries(stream);
+    Ok(())
 }
 
 /// Appends a length or number.
@@ -265,22 +292,34 @@ impl Encoder<'_> {
         }
     }
 
-    fn stream(&mut self, stream: &Stream) {
+    fn behind_entries(&mut self, stream: &Stream) {
         let log = &stream.log;
-        self.length(log.block_count());
-        for block in log.blocks() {
-            let first = block.entries().next().map(|entry| entry.id).unwrap_or_default();
-            self.string(&first.to_bytes());
-            self.string(&listpack_of(block, first));
-        }
         self.length(log.len());
         [log.last_id, log.first(), log.max_deleted_id].into_iter().for_each(|id| self.id(id));
         write_length(log.added, self.out);
         self.length(stream.groups.len());
         for (name, group) in &stream.groups {
             self.string(name);
-            self.group(group);
+            self.group(group, value_type(Value::Stream(stream)));
         }
+        stream.producers.iter().for_each(|producers| self.producers(producers));
+    }
+
+    fn producers(&mut self, producers: &Producers) {
+        let window = producers.window();
+        [window.seconds as usize, window.messages as usize, producers.iter().len()]
+            .into_iter()
+            .for_each(|number| self.length(number));
+        for (name, producer) in producers.iter() {
+            self.string(name);
+            self.length(producer.messages());
+            for (message, entry) in (0..producer.messages()).map(|number| producer.message(number)) {
+                self.string(message);
+                self.id(entry);
+            }
+        }
+        write_length(producers.added, self.out);
+        write_length(producers.repeated, self.out);
     }
 
     fn id(&mut self, id: StreamId) {
@@ -288,7 +327,7 @@ impl Encoder<'_> {
         write_length(id.seq, self.out);
     }
 
-    fn group(&mut self, group: &Group) {
+    fn group(&mut self, group: &Group, value_type: u8) {
         self.id(group.last_id);
         write_length(group.entries_read.unwrap_or(STREAM_READ_UNKNOWN), self.out);
         self.length(group.pending().len());
@@ -301,6 +340,9 @@ impl Encoder<'_> {
         for (id, consumer) in group.consumers() {
             self.string(&consumer.name);
             self.out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
+            if value_type == kind::STREAM_LISTPACKS_4 {
+                self.out.extend_from_slice(&consumer.active_ms.unwrap_or(-1).to_le_bytes());
+            }
             self.length(consumer.pending());
             group.pending_from(StreamId::MIN, Some(id)).for_each(|pending| self.out.extend_from_slice(&pending.id.to_bytes()));
         }

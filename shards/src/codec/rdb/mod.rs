@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Only values: [`file`] has the rest of an RDB file, the DUMP command its footer. Writes what redis-server 7.0 reads, and, for
-//! hashes with fields that expire, what 7.4 does. Reads what any Redis up to 8.0 and Valkey 9.0 write, except values of modules, which kvcore does
+//! hashes with fields that expire, what 7.4 does, for streams with producers what 8.6 does. Reads what any Redis up to 8.6 and Valkey 9.0 write, except values of modules, which kvcore does
 //! not have.
 
 mod decode;
@@ -18,7 +18,7 @@ mod functions;
 mod stream;
 
 pub use decode::{Decoded, Prepared, ValueLimits, decode_value};
-pub use encode::{Compression, encode_value, value_type, version_of, write_length, write_string};
+pub use encode::{Compression, encode_stream, encode_value, value_type, version_of, write_length, write_string};
 pub use functions::{PayloadError, libraries_payload, read_payload, write_library};
 
 use super::lzf;
@@ -26,9 +26,10 @@ use std::borrow::Cow;
 
 /// The version of the format that is written.
 pub const RDB_VERSION: u16 = 10;
-/// The version that is written where there is a hash with fields that expire, and the newest that is read. Redis 7.2 writes 11,
-/// 7.4 writes 12.
+/// The version that is written where there is a hash with fields that expire: that of Redis 7.4.
 pub const TIMED_VERSION: u16 = 12;
+/// The version that is written where a stream remembers messages of producers: that of Redis 8.6.
+pub const PRODUCERS_VERSION: u16 = 13;
 /// What Valkey 9 writes. Its versions and Redis's go separate ways from 11 on.
 pub const VALKEY_VERSION: u16 = 80;
 /// The versions of Redis that are read. 7.2 writes 11, 7.4 to 8.2 write 12, 8.6 writes 13.
@@ -66,7 +67,7 @@ mod kind {
     /// The same since Redis 7.4.
     pub const HASH_TIMED: u8 = 24;
     pub const HASH_LISTPACK_TIMED: u8 = 25;
-    /// Since Redis 8.6; only read.
+    /// Since Redis 8.6.
     pub const STREAM_LISTPACKS_4: u8 = 26;
 }
 

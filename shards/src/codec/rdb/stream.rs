@@ -16,14 +16,15 @@
 //!           entry: flags, milliseconds and sequence number from the first id on; number of fields, names with values; or the values alone; number of elements
 //! ```
 //!
-//! [`encode`](super::encode) writes type 19, which 7.0 and all later versions read: when a consumer was last active is not in it. What producers have sent
-//! (XADD IDMP) is passed over.
+//! [`encode`](super::encode) writes type 19, which 7.0 and all later versions read: when a consumer was last active is not in it. A stream with producers
+//! (XADD IDMP) needs type 26.
 
 use super::super::listpack::Elements;
 use super::{CodecError, Reader, STREAM_DELETED, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES, kind};
 use crate::value::Stream;
 use crate::value::item::Item;
-use crate::value::stream::{BlockLimits, Group, Pending, StreamId};
+use crate::value::stream::{BlockLimits, Group, Pending, Producers, StreamId, Window};
+use std::ops::RangeInclusive;
 
 const DAMAGED: CodecError = CodecError::Damaged("a damaged stream");
 
@@ -56,22 +57,29 @@ pub fn decode_stream(kind: u8, reader: &mut Reader<'_>, limits: &BlockLimits) ->
         }
     }
     if kind == kind::STREAM_LISTPACKS_4 {
-        pass_producers(reader)?;
+        stream.producers = read_producers(reader)?;
     }
     Ok(stream)
 }
 
-fn pass_producers(reader: &mut Reader<'_>) -> Result<(), CodecError> {
-    let _limits = (reader.length()?, reader.length()?);
+/// `None`: the stream has never had any, and older servers can read it.
+fn read_producers(reader: &mut Reader<'_>) -> Result<Option<Box<Producers>>, CodecError> {
+    let mut limit =
+        |bounds: RangeInclusive<u32>| u32::try_from(reader.length()?).ok().filter(|limit| bounds.contains(limit)).ok_or(DAMAGED);
+    let window = Window { seconds: limit(Window::SECONDS)?, messages: limit(Window::MESSAGES)? };
+    let mut producers = Producers::new(window);
     for _ in 0..reader.length()? {
-        reader.string()?;
+        let producer = reader.string()?.into_bytes();
         for _ in 0..reader.length()? {
-            reader.string()?;
-            read_id(reader)?;
+            let message = reader.string()?.into_bytes();
+            if producer.is_empty() || message.is_empty() {
+                return Err(DAMAGED);
+            }
+            producers.record(&producer, &message, read_id(reader)?);
         }
     }
-    let _counts = (reader.length()?, reader.length()?);
-    Ok(())
+    (producers.added, producers.repeated) = (reader.length()?, reader.length()?);
+    Ok((producers.added > 0 || window != Window::DEFAULT).then(|| Box::new(producers)))
 }
 
 fn read_id(reader: &mut Reader<'_>) -> Result<StreamId, CodecError> {
@@ -88,7 +96,9 @@ fn read_entries(stream: &mut Stream, first: StreamId, listpack: &[u8], limits: &
     if number(&mut elements)? != 0 {
         return Err(DAMAGED);
     }
-    let mut fields = Vec::new();
+    let (mut own_names, mut values) = (Vec::new(), Vec::new());
+    // Whether the stream's newest entry has the names of this listpack.
+    let mut follows_same = false;
     while let Some(flags) = elements.next()? {
         let Item::Int(flags) = flags else { return Err(DAMAGED) };
         let id = StreamId::new(
@@ -97,23 +107,31 @@ fn read_entries(stream: &mut Stream, first: StreamId, listpack: &[u8], limits: &
         );
         let has_names = flags & STREAM_SAME_NAMES == 0;
         let count = if has_names { number(&mut elements)? } else { names.len() as i64 };
-        fields.clear();
-        for at in 0..count {
-            let name = if has_names { elements.next()?.ok_or(DAMAGED)? } else { names[at as usize] };
-            fields.push((name, elements.next()?.ok_or(DAMAGED)?));
+        own_names.clear();
+        values.clear();
+        for _ in 0..count {
+            if has_names {
+                own_names.push(elements.next()?.ok_or(DAMAGED)?);
+            }
+            values.push(elements.next()?.ok_or(DAMAGED)?);
         }
         let _elements = number(&mut elements)?;
         if flags & STREAM_DELETED != 0 {
             continue;
         }
-        if id <= stream.log.last_id || fields.is_empty() {
+        if id <= stream.log.last_id || values.is_empty() {
             return Err(DAMAGED);
         }
-        stream.log.push(id, fields.iter().copied(), limits);
+        if has_names || !follows_same || !stream.log.push_like(id, &values, limits) {
+            let names = if has_names { &own_names } else { &names };
+            stream.log.push(id, names.iter().copied().zip(values.iter().copied()), limits);
+        }
+        follows_same = !has_names;
     }
     Ok(())
 }
 
+#[inline(always)]
 fn number(elements: &mut Elements<'_>) -> Result<i64, CodecError> {
     match elements.next()? {
         Some(Item::Int(number)) => Ok(number),

@@ -6,8 +6,10 @@ use super::keys::parse_int;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, Merge, Route, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
+use crate::keyspace::slot::{SLOTS, SlotId};
 use crate::keyspace::waiters::Awaited;
 use crate::keyspace::{Db, Value};
+use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::shard::Shard;
 
@@ -64,6 +66,39 @@ fn flushdb(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     check_mode(a)?;
     let removed = x.shard.flush(x.db);
     flushed(x, r, removed);
+    Ok(())
+}
+
+/// Of Valkey 9. Replicas and files get a DEL for each key.
+pub static CLUSTER_FLUSHSLOT: ShardCommand = Command {
+    spec: Spec {
+        name: "cluster|flushslot",
+        group: Group::Cluster,
+        since: "9.0.0",
+        summary: "Deletes the keys of a slot, in all databases.",
+        complexity: "O(N) for N keys in the slot",
+        arity: -3,
+        flags: Flags::WRITE.with(Flags::ADMIN).with(Flags::NO_ASYNC_LOADING),
+        acl: AclCategory::KEYSPACE,
+        args: &[Arg::new("slot", ArgKind::Integer), MODE[0]],
+        route: Route::AllShards(Merge::First),
+        ..Spec::DEFAULT
+    },
+    run: flush_slot,
+};
+
+fn flush_slot(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    if !x.settings().cluster_enabled {
+        return Err(Error::Text("ERR This instance has cluster support disabled"));
+    }
+    let slot = parse_i64(a.at(2))
+        .filter(|slot| (0..SLOTS as i64).contains(slot))
+        .ok_or(Error::Text("ERR Invalid or out of range slot"))?;
+    check_mode(a.from(2))?;
+    let removed = x.shard.drop_slot(SlotId(slot as u16), usize::MAX);
+    x.count_changes(removed as u64);
+    x.effect_is_not_own_text();
+    r.ok();
     Ok(())
 }
 

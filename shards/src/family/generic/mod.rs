@@ -54,5 +54,6 @@ pub static COMMANDS: &[&ShardCommand] = &[
     &database::DBSIZE,
     &database::FLUSHDB,
     &database::FLUSHALL,
+    &database::CLUSTER_FLUSHSLOT,
     &database::SWAPDB,
 ];

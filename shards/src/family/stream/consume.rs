@@ -4,7 +4,9 @@
 
 use super::group::{XGROUP_CREATECONSUMER, XGROUP_SETID};
 use super::read::{READ, Reading, STREAMS, find_keys, write_key};
-use super::{count, integer, is_replayed, no_group, parse_end, parse_id, parse_start, write_content, write_entry, write_id};
+use super::{
+    count, integer, is_7_2, is_replayed, no_group, parse_end, parse_id, parse_start, write_content, write_entry, write_id,
+};
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group as CommandGroup, KeyAccess, KeySpec, Spec,
 };
@@ -44,8 +46,8 @@ impl Done {
         if self.has_consumer {
             x.event(NotifyFlags::STREAM, "xgroup-createconsumer", key);
             x.changed_quietly(key, 1);
-            // An XCLAIM makes the consumer, too. As with redis-server nobody else hears of one that was made by asking for its history.
-            if self.read.is_some() {
+            // An XCLAIM makes the consumer, too. As with redis-server 7.0 nobody else hears of one that was made by asking for its history.
+            if self.read.is_some() || (is_7_2(x) && self.claims.is_empty()) {
                 x.effect_of(&XGROUP_CREATECONSUMER.spec, &[b"XGROUP", b"CREATECONSUMER", key.bytes, group, consumer]);
             }
         }
@@ -120,7 +122,7 @@ pub static XREADGROUP: ShardCommand = Command {
 };
 
 fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let reading = Reading::parse(a, true)?;
+    let reading = Reading::of(x, a, true)?;
     let (group, consumer) = reading.group.unwrap_or_default();
     let mut wanted = Vec::with_capacity(reading.keys.len());
     for (name, id) in reading.keys.iter().zip(reading.ids.iter()) {
@@ -148,13 +150,14 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
         }));
     }
     let (at, most, now, mut streams) = (r.deferred(), reading.most(x), x.now, 0);
+    let is_7_2 = is_7_2(x);
     for (key, after) in wanted {
         x.count_reading(&key);
         let Some((log, of)) = group_mut(x, &key, group)? else { continue };
         let has_idle = reading.claim_idle_ms.is_some_and(|idle_ms| after.is_none() && of.has_idle(log, now, idle_ms));
         if after.is_none() && log.newest() <= of.last_id && !has_idle {
-            if let Some(consumer) = of.find(consumer) {
-                of.consumer_mut(consumer).seen_ms = now;
+            if is_7_2 || of.find(consumer).is_some() {
+                Done { has_consumer: consumer_of(of, consumer, now).1, ..Done::default() }.tell(x, &key, group, consumer);
             }
             continue;
         }
@@ -167,7 +170,7 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
                 Delivery { consumer: id, most, now, no_ack: reading.no_ack, claim_idle_ms: reading.claim_idle_ms }.run(r, log, of)
             }
         };
-        x.changed_quietly(&key, 1);
+        x.changed_quietly(&key, u64::from(after.is_none() || !is_7_2));
         Done { has_consumer: is_new, ..done }.tell(x, &key, group, consumer);
     }
     reading.finish(x, r, at, streams);
@@ -176,7 +179,7 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
 
 /// Fails if the key has no such group. A client that has waited hears what has changed.
 fn check_group(x: &mut Exec<'_>, key: &Key<'_>, group: &[u8]) -> CommandResult {
-    let is_served = x.is_served();
+    let is_served = x.is_served() && !is_7_2(x);
     x.count_reading(key);
     match x.peek(key) {
         Some(Value::Stream(stream)) if stream.groups.contains_key(group) => Ok(()),
@@ -543,7 +546,13 @@ fn xclaim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 /// Ends XCLAIM and XAUTOCLAIM.
-fn claimed(x: &mut Exec<'_>, key: &Key<'_>, a: Args<'_>, done: Done) {
+fn claimed(x: &mut Exec<'_>, key: &Key<'_>, a: Args<'_>, mut done: Done) {
+    let now = x.now;
+    if is_7_2(x)
+        && let Ok(Some((_, group))) = group_mut(x, key, a.at(2))
+    {
+        done.has_consumer |= consumer_of(group, a.at(3), now).1;
+    }
     let changes = done.claims.len() + usize::from(done.read.is_some());
     x.changed_quietly(key, changes as u64);
     done.tell(x, key, a.at(2), a.at(3));

@@ -174,8 +174,12 @@ pub static XGROUP_DESTROY: ShardCommand = Command {
 
 fn destroy(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(2));
-    let is_gone = x.stream_mut(&key)?.ok_or(NO_KEY)?.groups.remove(a.at(3)).is_some();
+    let group = x.stream_mut(&key)?.ok_or(NO_KEY)?.groups.remove_entry(a.at(3));
+    let is_gone = group.is_some();
     if is_gone {
+        x.shard
+            .trash
+            .discard_object(Object::Stream(Box::new(Stream { groups: group.into_iter().collect(), ..Stream::default() })));
         x.event(NotifyFlags::STREAM, "xgroup-destroy", &key);
         x.changed_quietly(&key, 1);
         // Who waits for entries as a consumer of the group hears of it.

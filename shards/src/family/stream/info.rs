@@ -1,5 +1,6 @@
 //! XINFO: what is known of a stream, its groups and their consumers.
 
+use super::produce::default_window;
 use super::read::READ;
 use super::{at_most, container, integer, no_group, write_entry, write_id};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group as CommandGroup, KeySpec, Spec};
@@ -8,7 +9,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::help::{write_help, wrong_form};
 use crate::reply::Reply;
 use crate::value::Stream;
-use crate::value::stream::{Consumer, ConsumerId, Group, Log, Pending, StreamId};
+use crate::value::stream::{Consumer, ConsumerId, Group, Log, Pending, Producers, StreamId};
 
 pub static XINFO: ShardCommand = Command {
     spec: Spec {
@@ -57,7 +58,9 @@ const SHOWN: usize = 10;
 
 fn of_stream(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(2));
+    let (now, none_yet) = (x.now, (x.settings().version >= (8, 6)).then(|| Producers::new(default_window(x.settings()))));
     let stream = x.stream(&key)?.ok_or(Error::NoSuchKey)?;
+    let producers = stream.producers.as_deref().or(none_yet.as_ref());
     let is_full = a.len() > 3;
     let mut most = SHOWN;
     if is_full {
@@ -69,7 +72,7 @@ fn of_stream(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
         }
     }
     let log = &stream.log;
-    r.map(if is_full { 9 } else { 10 });
+    r.map(if is_full { 9 } else { 10 } + if producers.is_some() { 6 } else { 0 });
     r.integer_entry("length", log.len() as i64);
     r.integer_entry("radix-tree-keys", log.block_count() as i64);
     r.integer_entry("radix-tree-nodes", log.node_count() as i64);
@@ -77,6 +80,15 @@ fn of_stream(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult 
     id_entry(r, "max-deleted-entry-id", log.max_deleted_id);
     r.integer_entry("entries-added", log.added as i64);
     id_entry(r, "recorded-first-entry-id", log.first());
+    if let Some(producers) = producers {
+        let (remembered, messages) = producers.count(now);
+        r.integer_entry("idmp-duration", producers.window().seconds.into());
+        r.integer_entry("idmp-maxsize", producers.window().messages.into());
+        r.integer_entry("pids-tracked", remembered as i64);
+        r.integer_entry("iids-tracked", messages as i64);
+        r.integer_entry("iids-added", producers.added as i64);
+        r.integer_entry("iids-duplicates", producers.repeated as i64);
+    }
     if is_full {
         write_full(r, stream, at_most(most));
         return Ok(());

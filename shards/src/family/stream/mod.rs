@@ -1,14 +1,14 @@
 //! The commands on streams.
 //!
 //! `write` has those that add and remove entries, `remove` those that remove them with regard to groups, `read` those that read them without a group (also waiting), `consume` those of a group's consumers, `group`
-//! XGROUP, and `info` XINFO. [`value::stream`](crate::value::stream) stores streams.
+//! XGROUP, `produce` what adds a message at most once, and `info` XINFO. [`value::stream`](crate::value::stream) stores streams.
 //!
-//! Where redis-server 7.2 and 7.0 differ in more than added fields, replies are those of 7.0: a consumer is made when it first gets entries, not when it first
-//! asks for some.
+//! Where redis-server 7.2 and 7.0 differ in more than added fields, `redis-version` decides: see [`is_7_2`].
 
 mod consume;
 mod group;
 mod info;
+mod produce;
 mod read;
 mod remove;
 #[cfg(test)]
@@ -31,6 +31,8 @@ pub static COMMANDS: &[&ShardCommand] = &[
     &write::XTRIM,
     &write::XDEL,
     &write::XSETID,
+    &produce::XCFGSET,
+    &produce::XIDMPRECORD,
     &remove::XDELEX,
     &remove::XACKDEL,
     &read::XLEN,
@@ -122,6 +124,12 @@ fn at_most(count: usize) -> usize {
 /// Whether the command comes from a primary or from a file: it is to have the effect that it had there.
 fn is_replayed(x: &Exec<'_>) -> bool {
     x.client == ClientId::PRIMARY || x.settings().loading
+}
+
+/// Whether streams behave as since Redis 7.2: a consumer is made when it first asks for entries, not when it first gets some; and a client that has waited is
+/// answered as if its command had just come.
+fn is_7_2(x: &Exec<'_>) -> bool {
+    x.settings().version >= (7, 2)
 }
 
 /// An error that repeats two words.

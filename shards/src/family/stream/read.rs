@@ -3,7 +3,7 @@
 //! Nobody takes entries from a stream, so all who wait for them are served. Who waits is served if [`has_news`] says so for the key that has changed. A client
 //! of a group also hears if the group or the stream has gone.
 
-use super::{at_most, count, parse_end, parse_id, parse_start, write_entry};
+use super::{at_most, count, is_7_2, parse_end, parse_id, parse_start, write_entry};
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, ArgsBuf, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Spec,
 };
@@ -132,8 +132,27 @@ pub(super) struct Reading<'a> {
 /// Entries that a client gets at most that has waited and has not said how many it wants.
 const SERVED_MAX: usize = 1000;
 
+const UNBALANCED: Error =
+    Error::Text("ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.");
+
 impl<'a> Reading<'a> {
-    pub fn parse(a: Args<'a>, of_group: bool) -> Result<Self, Error> {
+    /// Reads the arguments of a client's command.
+    pub fn of(x: &Exec<'_>, a: Args<'a>, of_group: bool) -> Result<Self, Error> {
+        Reading::parse(a, of_group).map_err(|error| {
+            let ids = match x.settings().version {
+                _ if error != UNBALANCED || !is_7_2(x) => return error,
+                _ if of_group => " or '>'",
+                (8.., _) => ", '+', or '$'",
+                _ => " or '$'",
+            };
+            Error::Owned(format!(
+                "ERR Unbalanced '{}' list of streams: for each stream key an ID{ids} must be specified.",
+                x.spec.name
+            ))
+        })
+    }
+
+    fn parse(a: Args<'a>, of_group: bool) -> Result<Self, Error> {
         let nothing = a.from(a.len());
         let mut reading =
             Reading { group: None, count: 0, block_ms: None, no_ack: false, claim_idle_ms: None, keys: nothing, ids: nothing };
@@ -159,9 +178,7 @@ impl<'a> Reading<'a> {
                 at += 1;
             } else if more > 0 && a.is(at, "streams") {
                 if !more.is_multiple_of(2) {
-                    return Err(Error::Text(
-                        "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
-                    ));
+                    return Err(UNBALANCED);
                 }
                 (reading.keys, reading.ids) = (a.slice(at + 1, at + 1 + more / 2), a.from(at + 1 + more / 2));
                 break;
@@ -186,7 +203,7 @@ impl<'a> Reading<'a> {
 
     /// How many entries of a stream the client gets.
     pub fn most(&self, x: &Exec<'_>) -> usize {
-        if self.count == 0 && x.is_served() { SERVED_MAX } else { at_most(self.count) }
+        if self.count == 0 && x.is_served() && !is_7_2(x) { SERVED_MAX } else { at_most(self.count) }
     }
 
     /// Ends a reply of `streams` streams. If there are none the client waits, or hears so.
@@ -316,7 +333,7 @@ pub(super) const STREAMS: ArgKind = ArgKind::Block(&[
 ]);
 
 fn xread(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let reading = Reading::parse(a, false)?;
+    let reading = Reading::of(x, a, false)?;
     let mut wanted = Vec::with_capacity(reading.keys.len());
     for (name, id) in reading.keys.iter().zip(reading.ids.iter()) {
         if !x.may_serve(name) {

@@ -1,7 +1,8 @@
 //! Adding and removing entries: XADD, XTRIM, XDEL, XSETID.
 
+use super::produce::{self, IDMP, Message};
 use super::remove::{REFERENCES, Removed, parse_references};
-use super::{INVALID_ID, integer, is_replayed, parse_id, parse_part};
+use super::{INVALID_ID, integer, is_7_2, is_replayed, parse_id, parse_part};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -10,8 +11,9 @@ use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::value::item::Item;
 use crate::value::stream::block::ENTRY_BYTES_MAX;
-use crate::value::stream::{BlockLimits, Keep, References, StreamId};
+use crate::value::stream::{BlockLimits, Keep, Log, References, StreamId};
 use crate::value::{Object, Stream};
+use std::ops::Range;
 
 /// How a stream is trimmed, for COMMAND DOCS.
 const TRIM: ArgKind = ArgKind::Block(&[
@@ -53,6 +55,7 @@ pub static XADD: ShardCommand = Command {
         args: &[
             Arg::new("key", ArgKind::Key(0)),
             Arg::new("nomkstream", ArgKind::PureToken).token("NOMKSTREAM").flags(ArgFlags::OPTIONAL).since("6.2.0"),
+            IDMP,
             Arg::new("trim", TRIM).flags(ArgFlags::OPTIONAL),
             Arg::new(
                 "id_or_auto",
@@ -65,6 +68,7 @@ pub static XADD: ShardCommand = Command {
             ("6.2.0", "Options `NOMKSTREAM`, `MINID` and `LIMIT`."),
             ("7.0.0", "Ids of the form `<ms>-*`."),
             REFERENCES_ADDED,
+            ("8.6.0", "Options `IDMP` and `IDMPAUTO`."),
         ],
         ..Spec::DEFAULT
     },
@@ -84,6 +88,14 @@ fn xadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return Err(Error::Text("ERR Elements are too large to be stored"));
     }
     let (key, now, limits) = (x.key(a.at(1)), x.now, BlockLimits::new(x.settings()));
+    let message = (!options.idmp.is_empty()).then(|| Message::new(a.slice(options.idmp.start, options.idmp.end), fields));
+    // In a file or a primary's stream a message has the id of its entry, unless it was a repetition there.
+    if let (Some(message), NewId::Any) = (&message, options.id)
+        && let Some(id) = message.repeats(x, &key)?.or(is_replayed(x).then_some(StreamId::MIN))
+    {
+        r.bulk(&id.text());
+        return Ok(());
+    }
     let add = |stream: &mut Stream| {
         let id = options.id.next(stream.log.last_id, now)?;
         let pairs = (0..fields.len()).step_by(2).map(|at| (Item::Bytes(fields.at(at)), Item::Bytes(fields.at(at + 1))));
@@ -103,12 +115,13 @@ fn xadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             added
         }
     };
+    message.map_or(Ok(()), |message| message.record(x, &key, id))?;
     r.bulk(&id.text());
     x.event(NotifyFlags::STREAM, "xadd", &key);
     if trimmed.count > 0 {
         x.event(NotifyFlags::STREAM, "xtrim", &key);
     }
-    options.give_effect(x, a, &key, trimmed, Some(id));
+    options.finish(x, a, &key, trimmed, Some(id));
     x.changed(&key);
     Ok(())
 }
@@ -150,6 +163,8 @@ struct Options {
     /// What becomes of trimmed entries that groups need. `None`: not said, which means [`References::Keep`].
     references: Option<References>,
     references_at: Option<usize>,
+    /// Where IDMP or IDMPAUTO stands with its values; empty: nowhere.
+    idmp: Range<usize>,
     /// NOMKSTREAM
     needs_stream: bool,
     id: NewId,
@@ -158,8 +173,11 @@ struct Options {
 }
 
 /// What trimming has done.
+#[derive(Default)]
 struct Trimmed {
     count: usize,
+    /// Entries that are gone, and still to be freed.
+    oldest: Log,
     /// The threshold that has the same effect.
     threshold: Vec<u8>,
     /// What was deleted one by one. `None`: the oldest entries are gone, whoever needs them.
@@ -175,6 +193,7 @@ impl Options {
             limit: 0,
             references: None,
             references_at: None,
+            idmp: 0..0,
             needs_stream: false,
             id: NewId::Any,
             end: 0,
@@ -193,11 +212,16 @@ impl Options {
                 (options.references, options.references_at) = (Some(references), Some(at));
             } else if adds && a.is(at, "nomkstream") {
                 options.needs_stream = true;
+            } else if adds && let Some(idmp) = produce::parse_option(a, at, !options.idmp.is_empty())? {
+                (at, options.idmp) = (idmp.end - 1, idmp);
             } else if adds {
                 options.id = match a.at(at).strip_suffix(b"-*") {
                     Some(ms) => NewId::Of(parse_part(ms).ok_or(INVALID_ID)?),
                     None => NewId::Given(parse_id(a.at(at), 0)?),
                 };
+                if !options.idmp.is_empty() && !is_replayed(x) {
+                    return Err(Error::Text("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
+                }
                 break;
             } else {
                 return Err(Error::Syntax);
@@ -250,25 +274,29 @@ impl Options {
     }
 
     fn trim(&self, stream: &mut Stream) -> Trimmed {
-        let Some(keep) = self.keep else { return Trimmed { count: 0, threshold: Vec::new(), removed: None } };
+        let Some(keep) = self.keep else { return Trimmed::default() };
         if let Some(references) = self.references.filter(|references| *references != References::Keep) {
             let removed = Removed::trim(stream, keep, references, self.is_rough, self.limit);
-            return Trimmed { count: removed.ids.len(), threshold: Vec::new(), removed: Some(removed) };
+            return Trimmed { count: removed.ids.len(), removed: Some(removed), ..Trimmed::default() };
         }
         let log = &mut stream.log;
-        let count = log.trim(keep, self.is_rough, self.limit);
+        let oldest = if self.limit == 0 && log.len() > TRIMMED_AT_ONCE { log.take_oldest(keep) } else { Log::default() };
+        let count = oldest.len() + log.trim(keep, self.is_rough, self.limit);
         let threshold = match keep {
             _ if !self.is_rough => Vec::new(),
             Keep::Newest(_) => log.len().to_string().into_bytes(),
             Keep::From(_) if log.is_empty() => StreamId::MAX.text().to_vec(),
             Keep::From(_) => log.first().text().to_vec(),
         };
-        Trimmed { count, threshold, removed: None }
+        Trimmed { count, oldest, threshold, removed: None }
     }
 
-    /// The effect has the id that was found, and trims exactly. A limit stays there, and has no effect on who replays it. Older servers know nothing of
+    /// Frees what was trimmed, and gives the effect. That has the id that was found, and trims exactly. A limit stays there, and has no effect on who replays it. Older servers know nothing of
     /// references.
-    fn give_effect(&self, x: &mut Exec<'_>, a: Args<'_>, key: &Key<'_>, trimmed: Trimmed, id: Option<StreamId>) {
+    fn finish(&self, x: &mut Exec<'_>, a: Args<'_>, key: &Key<'_>, trimmed: Trimmed, id: Option<StreamId>) {
+        if !trimmed.oldest.is_empty() {
+            x.shard.trash.discard_object(Object::Stream(Box::new(Stream { log: trimmed.oldest, ..Stream::default() })));
+        }
         let new_id = id.filter(|_| !matches!(self.id, NewId::Given(_))).map(StreamId::text);
         if !x.wants_effects() || new_id.is_none() && !self.is_rough && self.references.is_none() {
             return;
@@ -276,8 +304,15 @@ impl Options {
         let new_id = new_id.as_deref().or(a.get(self.end));
         if let Some(removed) = trimmed.removed {
             if let Some(id) = new_id {
-                let fields = a.from(self.end + 1);
-                x.effect(&[&b"XADD"[..], key.bytes, id].into_iter().chain(fields.iter()).collect::<Vec<_>>());
+                let (idmp, fields) = (a.slice(self.idmp.start, self.idmp.end), a.from(self.end + 1));
+                x.effect(
+                    &[&b"XADD"[..], key.bytes]
+                        .into_iter()
+                        .chain(idmp.iter())
+                        .chain([id])
+                        .chain(fields.iter())
+                        .collect::<Vec<_>>(),
+                );
             }
             return removed.give_effects(x, key);
         }
@@ -296,6 +331,8 @@ impl Options {
     }
 }
 
+/// Of a stream with more entries than this those that are trimmed are freed in slices.
+const TRIMMED_AT_ONCE: usize = 100_000;
 /// Without LIMIT a rough trim removes as many entries as so many full nodes have, …
 const LIMIT_NODES: u64 = 100;
 /// … at most so many, …
@@ -333,7 +370,7 @@ fn xtrim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     r.integer(trimmed.count as i64);
     x.event(NotifyFlags::STREAM, "xtrim", &key);
     x.changed_by(&key, trimmed.count as u64);
-    options.give_effect(x, a, &key, trimmed, None);
+    options.finish(x, a, &key, trimmed, None);
     Ok(())
 }
 
@@ -408,8 +445,11 @@ fn xsetid(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             return Err(Error::Syntax);
         }
     }
-    let key = x.key(a.at(1));
+    let (key, minds_deleted) = (x.key(a.at(1)), is_7_2(x) && !is_replayed(x));
     let log = &mut x.stream_mut(&key)?.ok_or(Error::NoSuchKey)?.log;
+    if minds_deleted && id < log.max_deleted_id {
+        return Err(Error::Text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
+    }
     if id < log.newest() {
         return Err(Error::Text("ERR The ID specified in XSETID is smaller than the target stream top item"));
     }

@@ -141,6 +141,36 @@ impl Block {
         true
     }
 
+    /// Adds an entry that has the field names of the last one, in one pass. False, and nothing is changed, if its values have other forms, or the block is full.
+    #[inline]
+    pub fn push_like(&mut self, id: StreamId, values: &[Item<'_>], limits: &BlockLimits) -> bool {
+        debug_assert_eq!(values.len(), self.shared.fields as usize);
+        let (start, mut head) = (self.data.len(), [0; HEAD_MAX]);
+        let head_len = write_head(&mut head, LIKE, self.last, id);
+        let has_room = start + head_len + self.shared.like_size as usize <= limits.bytes.min(self.data.capacity());
+        if !has_room || (limits.entries != 0 && self.added as usize >= limits.entries) {
+            return false;
+        }
+        head[..head_len].iter().for_each(|byte| self.data.push(*byte));
+        let mut form_at = self.shared.values as usize;
+        for value in values {
+            let value = Encoded::of(*value);
+            if !value.has_form(&self.data[form_at..]) {
+                self.data.truncate(start);
+                return false;
+            }
+            value.append(value.form().len(), &mut self.data);
+            form_at += value.size();
+        }
+        (self.last, self.count, self.added) = (id, self.count + 1, self.added + 1);
+        true
+    }
+
+    /// Makes room for so many more bytes.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.data.reserve_exact(bytes);
+    }
+
     /// Finds the shortest form for an entry.
     fn plan<'f>(&self, fields: impl Iterator<Item = (Item<'f>, Item<'f>)>) -> Plan {
         let Shared { names, values, .. } = self.shared;
@@ -152,7 +182,7 @@ impl Block {
             plan.fields += 1;
             let (name, value) = (Encoded::of(name), Encoded::of(value));
             has_names = has_names && plan.fields <= self.shared.fields && name.starts(&self.data[name_at..]);
-            has_forms = has_names && has_forms && self.data[value_at..].starts_with(value.form());
+            has_forms = has_names && has_forms && value.has_form(&self.data[value_at..]);
             name_at += name.size();
             value_at += if has_forms { encoded_size(&self.data[value_at..]) } else { 0 };
             names_size += name.size();

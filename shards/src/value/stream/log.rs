@@ -5,6 +5,9 @@ use super::id::StreamId;
 use super::sorted::{HasId, Sorted};
 use crate::value::item::Item;
 
+/// Bytes that a new block gets at most before it needs them.
+const RESERVED_BYTES_MAX: usize = 4096;
+
 #[derive(Clone, Default)]
 pub struct Log {
     blocks: Sorted<Block>,
@@ -69,10 +72,26 @@ impl Log {
         });
         if !is_in {
             let mut block = Block::new(id);
+            // It will be about as large as the one before.
+            block.reserve(self.blocks.last().map_or(0, Block::bytes).min(RESERVED_BYTES_MAX));
             let fits = block.push(id, fields, limits);
             debug_assert!(fits, "a block takes one entry of any size");
             self.blocks.insert(block);
         }
+        self.count_new(id);
+    }
+
+    /// Adds an entry with the field names of the newest one, if [`Block::push_like`] can. False: nothing is changed.
+    #[inline]
+    pub fn push_like(&mut self, id: StreamId, values: &[Item<'_>], limits: &BlockLimits) -> bool {
+        let is_in = self.blocks.last_mut().is_some_and(|block| block.push_like(id, values, limits));
+        if is_in {
+            self.count_new(id);
+        }
+        is_in
+    }
+
+    fn count_new(&mut self, id: StreamId) {
         self.len += 1;
         self.added = self.added.wrapping_add(1);
         self.last_id = id;
@@ -91,6 +110,21 @@ impl Log {
         self.len -= 1;
         self.max_deleted_id = self.max_deleted_id.max(id);
         true
+    }
+
+    /// Begins a trim without a limit: removes thousands of the oldest entries at a time, and returns them so that they can be freed later.
+    pub fn take_oldest(&mut self, keep: Keep) -> Log {
+        let (before, len) = (self.len, &mut self.len);
+        let blocks = self.blocks.take_runs(|run| {
+            let left = *len - run.iter().map(Block::len).sum::<usize>();
+            let goes = match keep {
+                Keep::Newest(count) => left as u64 >= count,
+                Keep::From(id) => run.last().is_some_and(|block| block.last() < id),
+            };
+            *len = if goes { left } else { *len };
+            goes
+        });
+        Log { blocks, len: before - self.len, ..Log::default() }
     }
 
     /// Removes the oldest entries. `whole_blocks`: only as far as whole blocks can go. `limit`: does not begin with a block that would make it more than so many
@@ -162,7 +196,7 @@ impl Log {
     /// Frees some of the entries. False: there are none any more.
     pub(super) fn free_some(&mut self) -> bool {
         let freed = self.blocks.pop_run();
-        self.len -= freed.iter().flatten().map(Block::len).sum::<usize>();
+        self.len -= freed.iter().flat_map(|run| run.iter()).map(Block::len).sum::<usize>();
         freed.is_some()
     }
 

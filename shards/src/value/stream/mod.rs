@@ -6,12 +6,14 @@ pub mod block;
 pub mod group;
 pub mod id;
 pub mod log;
+mod producers;
 mod sorted;
 
 pub use block::{BlockLimits, Entry};
 pub use group::{Consumer, ConsumerId, Group, Pending};
 pub use id::StreamId;
 pub use log::{Keep, Log};
+pub use producers::{Producers, Window};
 
 use std::collections::BTreeMap;
 
@@ -19,6 +21,8 @@ use std::collections::BTreeMap;
 pub struct Stream {
     pub log: Log,
     pub groups: BTreeMap<Box<[u8]>, Group>,
+    /// `None`: no producer has asked for its messages to be added at most once. Only Redis 8.6 and later read a stream that has some.
+    pub producers: Option<Box<Producers>>,
 }
 
 /// What becomes of an entry's references (groups that have it pending) when the entry is to be deleted.
@@ -52,15 +56,16 @@ impl Stream {
         }
     }
 
-    /// How many entries and pending entries there are.
+    /// How many entries, pending entries and remembered messages there are.
     pub fn elements(&self) -> usize {
-        self.log.len() + self.groups.values().map(|group| 1 + group.pending().len()).sum::<usize>()
+        let messages = self.producers.as_deref().map_or(0, Producers::elements);
+        self.log.len() + messages + self.groups.values().map(|group| 1 + group.pending().len()).sum::<usize>()
     }
 
     /// Frees blocks and runs of pending entries, about `budget` elements. True when nothing is left.
     pub fn free_some(&mut self, budget: usize) -> bool {
         for _ in 0..budget.div_ceil(FREED_TOGETHER) {
-            if self.log.free_some() {
+            if self.log.free_some() || self.producers.as_deref_mut().is_some_and(Producers::free_some) {
                 continue;
             }
             let Some(mut group) = self.groups.last_entry() else { return true };
@@ -74,7 +79,7 @@ impl Stream {
     /// Heap bytes.
     pub fn bytes(&self) -> usize {
         let groups = self.groups.iter().map(|(name, group)| name.len() + size_of::<Group>() + group.bytes()).sum::<usize>();
-        self.log.bytes() + groups
+        self.log.bytes() + groups + self.producers.as_deref().map_or(0, Producers::bytes)
     }
 
     #[cfg(test)]

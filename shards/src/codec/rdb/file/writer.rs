@@ -9,8 +9,7 @@ use crate::keyspace::Value;
 #[derive(Clone, Copy, Debug)]
 pub struct Preamble<'a> {
     pub redis_version: &'a str,
-    /// The version of the format: [`TIMED_VERSION`](super::super::TIMED_VERSION) if the file may have hashes with fields that expire,
-    /// else [`RDB_VERSION`](super::super::RDB_VERSION).
+    /// The version of the format: the oldest that has the types of all values, see [`Db::newest_form`](crate::keyspace::Db::newest_form).
     pub format: u16,
     /// Seconds since 1970.
     pub created_s: u64,
@@ -47,10 +46,22 @@ pub fn encode_record(
     compression: Compression,
     out: &mut Vec<u8>,
 ) {
-    attributes(expiry_ms, access, out);
-    out.push(value_type(value));
-    write_string(key, compression, out);
+    begin_record(key, value_type(value), expiry_ms, access, compression, out);
     encode_value(value, compression, out);
+}
+
+/// Appends all of a record but its value.
+pub fn begin_record(
+    key: &[u8],
+    value_type: u8,
+    expiry_ms: Option<i64>,
+    access: Option<Access>,
+    compression: Compression,
+    out: &mut Vec<u8>,
+) {
+    attributes(expiry_ms, access, out);
+    out.push(value_type);
+    write_string(key, compression, out);
 }
 
 /// Appends the opcode that selects the database of the following records.
