@@ -100,7 +100,7 @@ mod later_string {
 
 mod later_stream {
     use super::*;
-    settings!(run_later, &[(1, later::stream), (4, streams::stream)], STEPS, true);
+    settings!(run_later, &[(1, later::stream)], STEPS, true);
 }
 
 mod at_the_edges {

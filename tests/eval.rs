@@ -152,6 +152,21 @@ fn a_script_that_has_written_cannot_be_killed() {
     }
 }
 
+/// Regression: the end waited for the save, and the save for the script's shard.
+#[test]
+fn a_save_does_not_keep_a_node_with_an_endless_script_from_ending() {
+    for (program, save) in [(ONE, "BGSAVE"), (TWO, "BGSAVE"), (TWO, "CONFIG SET appendonly yes")] {
+        let mut server = Server::start(program, &["--busy-reply-threshold", "50", "--rdb-key-save-delay", "10000000"]);
+        let [mut runs, mut waits] = [(); 2].map(|()| server.client());
+        ok(&mut runs, "SET key 0");
+        runs.run(save);
+        runs.send(&["EVAL", "redis.call('set', 'key', 1) while true do end", "0"]);
+        wait_until("others hear BUSY", || matches!(waits.run("GET key"), Value::Error(text) if text.starts_with("BUSY")));
+        waits.send(&["SHUTDOWN", "NOSAVE"]);
+        assert_eq!(server.wait_for_exit(), Some(0), "{program:?}, {save}");
+    }
+}
+
 /// Who needs nothing of a script's core does not notice it.
 #[test]
 fn a_script_without_end_leaves_the_other_core_alone() {

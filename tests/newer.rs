@@ -344,10 +344,12 @@ fn a_large_stream_is_saved_as_it_was_while_it_changes() {
         let fill = "for i = 1, 120000 do redis.call('xadd', KEYS[1], i, 'n', 'value ' .. i) end";
         ok(&mut client, "SELECT 3");
         client.command(&["EVAL", fill, "1", "s"]);
-        for line in ["XGROUP CREATE s g 0", "XREADGROUP GROUP g c COUNT 500 STREAMS s >", "EXPIRE s 9999", "BGREWRITEAOF"] {
+        for line in ["XGROUP CREATE s g 115000", "XREADGROUP GROUP g c COUNT 500 STREAMS s >", "EXPIRE s 9999", "BGREWRITEAOF"] {
             assert!(!client.run(line).is_error(), "{line}");
         }
-        check(&mut client, &[("XDEL s 110000", ":1"), ("XACK s g 7 300", ":2"), ("XTRIM s MAXLEN 20000", ":99999")]);
+        server.logs("on background rewrite");
+        std::thread::sleep(Duration::from_millis(50));
+        check(&mut client, &[("XDEL s 110000", ":1"), ("XACK s g 115007 115300", ":2"), ("XTRIM s MAXLEN 20000", ":99999")]);
         check(&mut client, &[("XADD s 120001 n x", r#""120001-0""#), ("XLEN s", ":20001")]);
         wait_for_rewrite(&server);
         let dir = harness::copied(server.dir.path());

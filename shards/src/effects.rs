@@ -91,6 +91,11 @@ impl Effects {
         self.depth = self.depth.saturating_sub(1);
     }
 
+    /// Whether a group has begun and not ended.
+    pub fn is_in_group(&self) -> bool {
+        self.depth > 0
+    }
+
     /// As [`Effects::begin`]; the group can be taken away again.
     pub fn begin_removable(&mut self) -> Beginning {
         self.begin();

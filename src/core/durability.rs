@@ -73,6 +73,17 @@ impl Core {
         self.block_until.clone().unwrap_or_else(|| self.until_durable())
     }
 
+    /// `appendfsync` is about to be `policy`.
+    pub(super) fn prepare_policy(&mut self, policy: AppendFsync) {
+        if policy == AppendFsync::Always && self.config.appendfsync != policy {
+            // A transaction that changes the policy stays in one piece.
+            if self.shard.as_ref().is_some_and(|shard| !shard.effects.is_in_group()) {
+                self.seal();
+            }
+            self.log.begin_always();
+        }
+    }
+
     /// When others may hear of what this core has done so far.
     pub fn until_durable(&mut self) -> Until {
         if self.config.appendfsync != AppendFsync::Always || !self.log.is_on() {

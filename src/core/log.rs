@@ -69,6 +69,8 @@ pub struct Log {
     retry_at_ms: i64,
     /// While the disk refuses: the newest chunk for which replies need not wait, as those who wrote up to it wait already. `None`: the disk works.
     refused_at: Option<u64>,
+    /// The last chunk from before `always`. Who was told of it has not waited, so it is written at once.
+    before_always: u64,
     /// Writes that waited for a sync for long, since the start.
     pub delayed_syncs: u64,
     spare: Vec<u8>,
@@ -143,6 +145,11 @@ impl Log {
         }
     }
 
+    /// The policy becomes `always`, for what is appended from now on.
+    pub fn begin_always(&mut self) {
+        self.before_always = self.last;
+    }
+
     pub fn set_timestamps(&mut self, enabled: bool) {
         self.encoder.set_timestamps(enabled);
     }
@@ -182,9 +189,9 @@ impl Log {
 
     fn encode(&mut self, write: impl FnOnce(&mut SegmentEncoder, &mut Vec<u8>)) {
         let Some(segment) = &self.segment else { return };
-        // What comes after a refusal has a number of its own, so that it can be told from what came before.
-        let refused_at = self.refused_at.unwrap_or(0);
-        let grows = self.queue.back().is_some_and(|chunk| Rc::ptr_eq(&chunk.segment, segment) && chunk.number > refused_at);
+        // What comes after a refusal, or under a new policy, has a number of its own, so that it can be told from what came before.
+        let closed = self.refused_at.unwrap_or(0).max(self.before_always);
+        let grows = self.queue.back().is_some_and(|chunk| Rc::ptr_eq(&chunk.segment, segment) && chunk.number > closed);
         if !grows {
             self.last += 1;
             let (segment, bytes) = (segment.clone(), std::mem::take(&mut self.spare));
@@ -281,6 +288,8 @@ impl Log {
         if self.writing.is_some() || now_ms < self.retry_at_ms {
             return None;
         }
+        let is_from_before = self.queue.front().is_some_and(|chunk| chunk.number <= self.before_always);
+        let policy = if is_from_before { AppendFsync::No } else { policy };
         let through = policy == AppendFsync::Always;
         if let Some((segment, until)) = self.unsynced.front().filter(|_| self.syncing.is_none()) {
             let is_done = self.unsynced.len() > 1 || self.queue.front().is_some_and(|next| !Rc::ptr_eq(&next.segment, segment));
@@ -539,6 +548,20 @@ mod tests {
         let write = log.next_operation(2 * RETRY_MS, policy, false);
         assert_eq!(written(&mut log, write), "43: *2 $3 DEL $1 b ");
         assert!(!log.is_pending());
+    }
+
+    /// Regression: it waited for a sync, while other cores had heard of it. With it a start lost all that they did after that.
+    #[test]
+    fn what_was_appended_before_always_is_written_at_once() {
+        let mut log = Log::default();
+        log.switch(Some(segment(1)), false);
+        log.append(0, &mut effects("a"));
+        log.begin_always();
+        log.append(0, &mut effects("b"));
+        let write = log.next_operation(10, AppendFsync::Always, false);
+        assert!(matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. })), "{write:?}");
+        assert!(written(&mut log, write).ends_with("$1 a ") && log.is_pending());
+        assert!(matches!(log.next_operation(10, AppendFsync::Always, false), Some(LogOperation::Sync { .. })));
     }
 
     /// Regression: what was written before CONFIG SET appendfsync always was not synced before something else was written, if then.

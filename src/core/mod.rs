@@ -437,6 +437,7 @@ impl Core {
         self.latency.threshold_ms = config.latency_monitor_threshold;
         self.counters.tracking = config.latency_tracking;
         self.log.set_timestamps(config.aof_timestamp_enabled);
+        self.prepare_policy(config.appendfsync);
         self.config = config;
         self.choose_notable();
         // `requirepass` is the default user's password.

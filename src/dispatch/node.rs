@@ -183,7 +183,9 @@ impl Engine {
         if node.shutdown.is_requested() || node.shutdown.is_aborted() || phase.is_last_save() {
             return;
         }
-        if self.waits_for_replicas(options) || self.waits_for_save(options) {
+        // No save gets on while a script keeps a shard, and this is the one way to end a script that has written.
+        let ends_script = options.no_save && node.per_core.iter().any(|core| core.is_busy());
+        if self.waits_for_replicas(options) || (!ends_script && self.waits_for_save(options)) {
             return;
         }
         let is_wanted = options.save || !(options.no_save || self.core.config.save.is_empty());

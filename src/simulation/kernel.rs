@@ -53,7 +53,7 @@ struct CoreLog {
     files: Vec<File>,
     /// So many answers are safe from a power cut.
     safe_answers: usize,
-    /// A write goes on beside a sync, and the core keeps what comes after it: so many answers had been read when that began.
+    /// A write goes on beside a sync or with one, and the core keeps what comes after it: so many answers had been read when that began.
     writes_beside: Option<usize>,
 }
 
@@ -179,6 +179,10 @@ impl World {
     /// How many answers stay when the process is killed, without `always`.
     pub fn written_answers(&self) -> usize {
         self.logs.iter().filter_map(|log| log.writes_beside).min().unwrap_or(self.answers)
+    }
+
+    fn ring_writes(&mut self, core: usize) {
+        self.logs[core].writes_beside.get_or_insert(self.answers);
     }
 
     fn is_writing(&self, core: usize) -> bool {
@@ -424,12 +428,12 @@ impl Kernel for SimulatedKernel {
     }
 
     fn write(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token) {
-        let answers = self.world.borrow().answers;
-        self.world.borrow_mut().logs[self.core].writes_beside.get_or_insert(answers);
+        self.world.borrow_mut().ring_writes(self.core);
         self.begin(file, token, Task::Write { bytes, offset, through: false });
     }
 
     fn write_through(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token) {
+        self.world.borrow_mut().ring_writes(self.core);
         self.begin(file, token, Task::Write { bytes, offset, through: true });
     }
 

@@ -103,6 +103,10 @@ const COMMANDS: &[&str] = &[
     "XADD x * v v v v",
     "XRANGE x - +",
     "XLEN x",
+    "XTRIM x MAXLEN n",
+    "XGROUP CREATE x workers 0 MKSTREAM",
+    "XREADGROUP GROUP workers me COUNT n STREAMS x >",
+    "XPENDING x workers",
     "SORT l ALPHA STORE l",
     "PERSIST k",
     "DBSIZE",
@@ -406,6 +410,10 @@ pub fn as_of_script(reply: &[u8], resp3: bool) -> Vec<u8> {
             let items = items(reply).expect("an array");
             let head = format!("*{}\r\n", items.len()).into_bytes();
             head.into_iter().chain(items.iter().flat_map(|item| as_of_script(item, resp3))).collect()
+        }
+        // Lua has no integers.
+        [b':', digits @ .., b'\r', b'\n'] => {
+            format!(":{}\r\n", kvshard::number::parse_i64(digits).expect("an integer") as f64 as i64).into_bytes()
         }
         _ => reply.to_vec(),
     }

@@ -73,6 +73,8 @@ struct Pair {
     /// Commands that kvcore does not know; they are reported once and then left out.
     missing: BTreeSet<String>,
     healed: bool,
+    /// The reference is Redis 8.6. Its errors for malformed commands are not those of 7.0 or 8.0, and are not asked for.
+    is_later: bool,
 }
 
 /// A run beside redis-server 7.0.
@@ -108,6 +110,7 @@ fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Option<Server>) {
         findings: BTreeMap::new(),
         missing: BTreeSet::new(),
         healed: false,
+        is_later: !version.starts_with("7."),
     };
     let steps = setting("KVCORE_STEPS", plan.steps) as usize;
     let (mut done, mut states) = (0, 0);
@@ -191,7 +194,7 @@ impl Pair {
 
     fn generate(&mut self, g: &mut Gen) -> Step {
         let mut step = weighted(self.plan.groups, g);
-        if g.chance(4) {
+        if g.chance(4) && !self.is_later {
             g.spoil(&mut step);
         }
         if self.missing.contains(&step.name()) { Step::exact(command!["PING"]) } else { step }
@@ -304,7 +307,7 @@ impl Pair {
         let mut queued = Vec::new();
         for _ in 0..g.below(8) {
             // Inside MULTI no command waits, so any timeout may be given.
-            let step = if g.chance(10) { extreme::waiting(g) } else { self.generate(g) };
+            let step = if g.chance(10) && !self.is_later { extreme::waiting(g) } else { self.generate(g) };
             // A nested HELLO would change the reply of EXEC.
             if !step.is_plain() || ["HELLO", "EXEC", "DISCARD"].contains(&step.name().as_str()) {
                 continue;
@@ -403,13 +406,15 @@ impl Pair {
             return self.expect(step, &reference, &tested);
         }
         // A restored value may be encoded more tightly than the original was.
-        let original = held(&mut self.reference.client, &step.args[1]);
+        let original = held(&mut self.reference.client, &step.args[1], self.is_later);
         for (from, payload) in [("redis-server's", reference.bytes()), ("kvcore's", tested.bytes())] {
             let restore = command!["RESTORE", "restored", "0", payload.to_vec(), "REPLACE"];
             let (a, b) = self.both(&restore);
-            let (here, there) =
-                (contents(&mut self.reference.client, b"restored"), contents(&mut self.tested.client, b"restored"));
-            let same = held(&mut self.tested.client, b"restored") == original;
+            let (here, there) = (
+                contents(&mut self.reference.client, b"restored", self.is_later),
+                contents(&mut self.tested.client, b"restored", self.is_later),
+            );
+            let same = held(&mut self.tested.client, b"restored", self.is_later) == original;
             let _ = self.both(&command!["DEL", "restored"]);
             if a != Value::ok() || a != b || here != there || !same {
                 let text = format!(
@@ -457,7 +462,10 @@ impl Pair {
             }
             for key in reference.items() {
                 let key = key.bytes();
-                let (a, b) = (contents(&mut self.reference.client, key), contents(&mut self.tested.client, key));
+                let (a, b) = (
+                    contents(&mut self.reference.client, key, self.is_later),
+                    contents(&mut self.tested.client, key, self.is_later),
+                );
                 let (ttl_a, ttl_b) = self.both(&command!["PTTL", key.to_vec()]);
                 if a != b || ttl_a.integer().abs_diff(ttl_b.integer()) > PTTL_TOLERANCE_MS {
                     let shown = String::from_utf8_lossy(key).into_owned();
@@ -505,24 +513,35 @@ fn scan_all(client: &mut Client, args: &[Vec<u8>], cursor: usize, pairs: bool) -
 }
 
 /// A key's type, encoding and contents, as one line.
-fn contents(client: &mut Client, key: &[u8]) -> String {
-    let encoding = client.command(&command!["OBJECT", "ENCODING", key.to_vec()]);
-    format!("{encoding} {}", held(client, key))
+fn contents(client: &mut Client, key: &[u8], is_later: bool) -> String {
+    let encoding = client.command(&command!["OBJECT", "ENCODING", key.to_vec()]).to_string();
+    // Redis says so as soon as a command might have given a field a time.
+    let encoding = encoding.replace("listpackex", "listpack");
+    format!("{encoding} {}", held(client, key, is_later))
 }
 
 /// A key's type and contents, sorted where Redis has no order.
-fn held(client: &mut Client, key: &[u8]) -> String {
+fn held(client: &mut Client, key: &[u8], is_later: bool) -> String {
     let kind = client.command(&command!["TYPE", key.to_vec()]).text();
     let held = match kind.as_str() {
         "string" => client.command(&command!["GET", key.to_vec()]),
         "list" => client.command(&command!["LRANGE", key.to_vec(), "0", "-1"]),
+        "hash" if is_later => {
+            let fields = leaves(&client.command(&command!["HKEYS", key.to_vec()]).sorted());
+            let times = client.command(&[command!["HPEXPIRETIME", key.to_vec(), "FIELDS", fields.len() as i64], fields].concat());
+            Value::Array(vec![client.command(&command!["HGETALL", key.to_vec()]).sorted_pairs(), times])
+        }
         "hash" => client.command(&command!["HGETALL", key.to_vec()]).sorted_pairs(),
         "set" => client.command(&command!["SMEMBERS", key.to_vec()]).sorted(),
         "zset" => client.command(&command!["ZRANGE", key.to_vec(), "0", "-1", "WITHSCORES"]),
         "stream" => {
             let entries = client.command(&command!["XRANGE", key.to_vec(), "-", "+"]);
             let groups = client.command(&command!["XINFO", "GROUPS", key.to_vec()]);
-            Value::Array(vec![entries, groups])
+            let without_lag = |group: &Value| Value::Array(group.items()[..8].to_vec());
+            Value::Array(vec![
+                entries,
+                if is_later { Value::Array(groups.items().iter().map(without_lag).collect()) } else { groups },
+            ])
         }
         _ => Value::Null,
     };

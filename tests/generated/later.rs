@@ -6,7 +6,12 @@ use super::streams;
 
 /// `FIELDS n field …`, with a value behind each field if `has_values`.
 fn fields(g: &mut Gen, has_values: bool) -> Vec<Vec<u8>> {
-    let names = g.members(4);
+    let mut names = g.members(4);
+    if has_values {
+        // redis-server 8.6.2 may fail an assertion if HSETEX names a field twice.
+        names.sort();
+        names.dedup();
+    }
     let head = command!["FIELDS", names.len() as i64];
     join(
         [head]
@@ -60,8 +65,12 @@ pub fn conditions(g: &mut Gen) -> Step {
     }))
 }
 
-/// Entries of streams that are deleted with regard to groups, and what streams remember of producers.
+/// Streams, also with entries that are deleted with regard to groups. Not XINFO GROUPS: Redis 8 estimates a group's lag in another way than 7.2.
 pub fn stream(g: &mut Gen) -> Step {
+    let older = streams::stream(g);
+    if g.chance(85) && older.name() != "XINFO" {
+        return older;
+    }
     let (key, ids, references) = (g.key(Kind::Stream), streams::ids(g, 3), perhaps(g, &["KEEPREF", "DELREF", "ACKED"]));
     let count = command!["IDS", ids.len() as i64];
     Step::exact(match g.below(6) {

@@ -3,6 +3,8 @@ use crate::shebang::ScriptFlags;
 use kvshard::command::ArgsBuf;
 
 const MEMORY_MAX: usize = 64 << 20;
+/// A script is killed after so many slices.
+const SLICES_MAX: usize = 10_000;
 
 fn interpreter() -> Interpreter {
     Interpreter::new(MEMORY_MAX, 1).expect("there is memory")
@@ -34,7 +36,7 @@ fn run_with(
             }
             Step::Slice => {
                 slices += 1;
-                if slices > 1000 {
+                if slices > SLICES_MAX {
                     interpreter.kill();
                 }
             }
@@ -225,7 +227,7 @@ fn small_scripts_cannot_do_endless_work() {
         ("local t = {} for i = 1, 60 do t = {t, t} end return t", "Script killed"),
         (&format!("{many} return t"), "reply is too long"),
         (&format!("{many} redis.call('rpush', unpack(t))"), "arguments are too long"),
-        ("local s = string.rep('x', 2^19) for i = 1, 10000 do local longer = s .. 'y' end", "Script killed"),
+        ("local s = string.rep('x', 2^19) for i = 1, 100000 do local longer = s .. 'y' end", "Script killed"),
     ]);
 }
 

@@ -92,6 +92,8 @@ const CASES: &[(&str, &str, &str)] = &[
     ("XADD k 1-1 a b", "XDEL k 1-1 1-2", "XDEL k 1-1 1-2"),
     ("XADD k 1-1 a b", "XDEL k 1-2", ""),
     ("XADD k 1-1 a b", "XSETID k 2", "XSETID k 2"),
+    ("XADD k 1-1 a b", "XCFGSET k IDMP-MAXSIZE 5", "XCFGSET k IDMP-MAXSIZE 5"),
+    ("XADD k 1-1 a b", "XIDMPRECORD k me a 1-1", "XIDMPRECORD k me a 1-1"),
     ("XADD k 1-1 a b;XADD k 1-2 a b", "XDELEX k IDS 2 1-1 1-3", "XDEL k 1-1"),
     ("XADD k 1-1 a b", "XADD k KEEPREF MAXLEN ~ 5 2 a b", "XADD k MAXLEN = 2 2 a b"),
     (
@@ -336,8 +338,8 @@ fn every_command_is_logged_as_redis_does() {
 
 #[test]
 fn no_writing_command_is_forgotten() {
-    // Tested in `dump`, as their payloads are binary.
-    const ELSEWHERE: &[&str] = &["restore", "restore-asking"];
+    // Tested in `dump`, as their payloads are binary; CLUSTER FLUSHSLOT in tests/newer.rs, as it needs slots.
+    const ELSEWHERE: &[&str] = &["restore", "restore-asking", "cluster"];
     let tested: Vec<String> = CASES.iter().map(|case| case.1.split(' ').next().unwrap().to_lowercase()).collect();
     for command in commands().filter(|command| command.spec.flags.has(Flags::WRITE)) {
         let name = command.spec.name.split('|').next().unwrap();

@@ -8,7 +8,9 @@ mod describe;
 use super::help::write_help;
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::core::registry::{Registered, Registry};
-use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, BeginSearch, Command, FindKeys, KeyAccess, KeyUse, listed_keys};
+use kvshard::command::{
+    AclCategory, Arg, ArgFlags, ArgKind, BeginSearch, Command, FindKeys, KeyAccess, KeyUse, key_uses, listed_keys,
+};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec, glob};
 
 pub static COMMANDS: &[&NodeCommand] = &[
@@ -246,7 +248,9 @@ fn keys_of_line(c: &Call<'_>) -> Result<Vec<KeyUse>, Error> {
         return Err(Error::Text("ERR Invalid number of arguments specified for command"));
     }
     let mut keys = Vec::new();
-    let found = listed_keys(spec, line, &mut keys);
+    // Before 7.2 the empty word in MIGRATE with KEYS counts as a key.
+    let is_exact = c.core.config.version() >= (7, 2) && spec.keys.iter().any(|key| key.access.has(KeyAccess::INCOMPLETE));
+    let found = if is_exact { key_uses(spec, line, &mut keys) } else { listed_keys(spec, line, &mut keys) };
     // A count of 0 keys is invalid here, even if the command has other keys.
     let counts_none = spec.keys.iter().any(|key| match (key.begin, key.find) {
         (BeginSearch::Index(index), FindKeys::Count { count, .. }) => line.at((index + count) as usize) == b"0",

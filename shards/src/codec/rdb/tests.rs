@@ -9,7 +9,7 @@ use crate::value::item::Item;
 use crate::value::list::ListLimit;
 use crate::value::set::SetLimits;
 use crate::value::sorted_set::Limits;
-use crate::value::stream::{BlockLimits, Group, Pending, StreamId};
+use crate::value::stream::{BlockLimits, Group, Pending, Producers, StreamId, Window};
 use crate::value::{Hash, List, Object, Set, SortedSet, Stream};
 use ahash::RandomState;
 
@@ -116,6 +116,7 @@ pub(super) fn samples() -> Vec<OwnedEntry> {
         let others = [Object::List(Box::new(list)), Object::Set(set), Object::SortedSet(zset), Object::Set(ints)];
         entries.extend(hashes.into_iter().chain(others).map(|object| entry(NewValue::Object(object))));
         entries.push(entry(NewValue::Object(Object::Stream(Box::new(stream(n))))));
+        entries.push(entry(NewValue::Object(Object::Stream(Box::new(with_producer(stream(n % 10)))))));
     }
     entries
 }
@@ -142,6 +143,12 @@ fn stream(n: usize) -> Stream {
         stream.groups.insert(name.into(), group);
     }
     stream
+}
+
+fn with_producer(stream: Stream) -> Stream {
+    let mut producers = Producers::new(Window::DEFAULT);
+    producers.record(b"me", b"a", StreamId::new(7, 8));
+    Stream { producers: Some(Box::new(producers)), ..stream }
 }
 
 #[test]
@@ -171,13 +178,13 @@ fn the_bytes_that_redis_writes() {
 /// Redis 8.6 adds what producers have sent: limits, a producer with one message, and two counts.
 #[test]
 fn streams_with_producers() {
-    let stream = Stream { groups: Default::default(), ..stream(50) };
-    let value = Value::Stream(&stream);
-    let mut bytes = encoded(value, Compression::Lzf);
+    let mut bytes = encoded(Value::Stream(&stream(50)), Compression::Lzf);
     bytes[0] = kind::STREAM_LISTPACKS_4;
     assert!(decoded(&bytes).is_err(), "it ends early");
     bytes.extend(b"\x40\x64\x40\x64\x01\x02me\x01\x01a\x07\x08\x01\x00");
-    assert_eq!(contents(decoded(&bytes).expect("whole").value()), contents(value));
+    let stream = with_producer(stream(50));
+    assert_eq!(contents(decoded(&bytes).expect("whole").value()), contents(Value::Stream(&stream)));
+    assert_eq!(encoded(Value::Stream(&stream), Compression::Lzf), bytes);
 }
 
 #[test]

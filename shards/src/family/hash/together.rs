@@ -8,10 +8,10 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::elements::bulk_item;
 use crate::family::generic::Unit;
-use crate::keyspace::Key;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
+use crate::value::Hash;
 
 /// The options that give a time: their names, unit, and whether it is counted from now on.
 const TIMES: [(&str, Unit, bool); 4] = [
@@ -65,11 +65,12 @@ fn hgetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let options = if at_ms.is_some() { 2 } else { usize::from(persists) };
     let fields = named_fields(a, 2 + options, NO_NUMBER)?;
     x.expire_fields(&key, fields.iter());
-    write_values(x, &key, fields, r)?;
     let is_past = at_ms.is_some_and(|at_ms| x.is_past(at_ms));
-    let Some((hash, _)) = x.hash_mut(&key)? else { return Ok(()) };
-    let mut changed = Vec::new();
+    r.array(fields.len());
+    let (mut hash, mut changed) = (x.hash_mut(&key)?.map(|(hash, _)| hash), Vec::new());
     for field in fields.iter() {
+        write_value(hash.as_deref(), field, r);
+        let Some(hash) = &mut hash else { continue };
         let Some(present) = hash.time_of(field) else { continue };
         if is_past {
             hash.remove(field);
@@ -95,17 +96,12 @@ fn hgetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     settle(x, &key)
 }
 
-/// Replies with the values of fields; null for each that is not there.
-fn write_values(x: &mut Exec<'_>, key: &Key<'_>, fields: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let hash = x.hash(key)?;
-    r.array(fields.len());
-    for field in fields.iter() {
-        match hash.and_then(|hash| hash.get(field)) {
-            Some(value) => bulk_item(r, value),
-            None => r.null(),
-        }
+/// Replies with the value of a field, or with null.
+fn write_value(hash: Option<&Hash>, field: &[u8], r: &mut Reply<'_>) {
+    match hash.and_then(|hash| hash.get(field)) {
+        Some(value) => bulk_item(r, value),
+        None => r.null(),
     }
-    Ok(())
 }
 
 pub static HGETDEL: ShardCommand = Command {
@@ -133,10 +129,7 @@ fn hgetdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     r.array(fields.len());
     let (mut hash, mut effect) = (x.hash_mut(&key)?.map(|(hash, _)| hash), vec![&b"HDEL"[..], key.bytes]);
     for field in fields.iter() {
-        match hash.as_deref().and_then(|hash| hash.get(field)) {
-            Some(value) => bulk_item(r, value),
-            None => r.null(),
-        }
+        write_value(hash.as_deref(), field, r);
         if hash.as_mut().is_some_and(|hash| hash.remove(field)) {
             effect.push(field);
         }
@@ -280,6 +273,9 @@ fn hsetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         x.event(NotifyFlags::HASH, "hset", &key);
         x.hash_mut(&key)?.into_iter().for_each(|(hash, _)| fields.iter().for_each(|field| _ = hash.remove(field)));
         tell_removed(x, &key, &fields);
+        if !x.exists(&key) {
+            x.event(NotifyFlags::GENERIC, "del", &key);
+        }
         return settle(x, &key);
     }
     edit(x, &key, pairs, |hash, limits| {

@@ -181,6 +181,11 @@ fn effect_of_set(x: &mut Exec<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) 
 fn set_to(x: &mut Exec<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
     store_string(x, key, bytes, expiry);
     x.event(NotifyFlags::STRING, "set", key);
+    tell_expiry(x, key, bytes, expiry);
+}
+
+#[inline]
+fn tell_expiry(x: &mut Exec<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
     if let Expiry::At(at_ms) = expiry {
         if x.wants_effects() {
             x.effect(&[b"SET", key.bytes, bytes, b"PXAT", itoa::Buffer::new().format(at_ms).as_bytes()]);
@@ -413,7 +418,10 @@ fn msetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     for at in (0..pairs.len()).step_by(2) {
         let (key, bytes) = (x.key(pairs.at(at)), pairs.at(at + 1));
-        set_to(x, &key, bytes, expiry);
+        store_string(x, &key, bytes, expiry);
+        // Redis has these two events the other way round than for SET.
+        tell_expiry(x, &key, bytes, expiry);
+        x.event(NotifyFlags::STRING, "set", &key);
         if matches!(expiry, Expiry::Keep) {
             effect_of_set(x, &key, bytes, expiry);
         }
