@@ -93,6 +93,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["hll-sparse-max-bytes"], SERVICE, "encodings_change_at_their_limits"),
     (&["stream-node-max-entries", "stream-node-max-bytes"], SERVICE, "encodings_change_at_their_limits"),
     (&["stream-idmp-duration", "stream-idmp-maxsize"], NEWER, "a_message_is_added_once_on_replicas_and_after_restarts"),
+    (&["availability-zone"], NEWER, "a_node_tells_where_it_is_and_how_much_it_works"),
     (&["import-mode"], NEWER, "nothing_expires_while_a_data_set_is_imported"),
     (&["busy-reply-threshold"], "tests/eval.rs", "a_script_without_end_can_be_ended"),
     // The cluster.

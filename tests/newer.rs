@@ -38,6 +38,8 @@ const WRITES: &[&str] = &[
     "XADD s DELREF MAXLEN 2 1-4 n 4",
     "XDELEX s DELREF IDS 1 1-3",
     "XTRIM s ACKED MAXLEN 0",
+    "GEOADD places 13.36 38.11 Palermo 15.08 37.50 Catania 12.5 41.9 Roma",
+    "GEOSEARCHSTORE i places BYPOLYGON 4 12 36 16 36 16 39 12 39 STOREDIST",
 ];
 
 /// A redis-server 7.0 follows, and starts from the files.
@@ -405,4 +407,19 @@ fn refusals_and_awaited_keys_are_counted_as_in_redis_7_2() {
     assert_eq!(client.run("XINFO CONSUMERS s g").items().len(), 1, "a consumer is there once it has asked");
     client.run("DEL s");
     assert!(reads.reply().text().starts_with("NOGROUP "));
+}
+
+#[test]
+fn a_node_tells_where_it_is_and_how_much_it_works() {
+    let server = Server::start(TWO, &["--availability-zone", "north", "--primaryauth", "secret"]);
+    let mut client = server.client();
+    assert_eq!(client.run("CONFIG GET masterauth").items()[1].text(), "secret");
+    assert_eq!(server.info("availability_zone"), "north");
+    assert_eq!(client.run("HELLO 2").items()[14..].iter().map(Value::text).collect::<Vec<_>>(), ["availability_zone", "north"]);
+    assert!(server.info("listener0").ends_with(&format!(",port={}", server.port)));
+    for field in ["eventloop_cycles", "eventloop_duration_sum", "eventloop_duration_cmd_sum"] {
+        let figure = || server.info(field).parse::<u64>().expect("a number");
+        let before = figure();
+        wait_until(field, || figure() > before);
+    }
 }

@@ -190,7 +190,7 @@ fn commands_are_those_of_redis_sentinel() {
     }
 }
 
-/// Fields of Redis 7.2 to 8.0.
+/// What the fields of later servers have in their names.
 const LATER_FIELDS: &[&str] = &[
     "pubsub_clients",
     "watching_clients",
@@ -199,6 +199,11 @@ const LATER_FIELDS: &[&str] = &[
     "client_output_buffer_limit_disconnections",
     "evicted_scripts",
     "expired_subkeys",
+    "total_blocking_keys",
+    "acl_access_denied",
+    "eventloop",
+    "listener",
+    "availability_zone",
 ];
 
 #[test]
@@ -209,7 +214,9 @@ fn info_has_the_sections_of_redis_sentinel() {
         let [expected, found] = [&mut redis, &mut kvcore].map(|client| {
             let text = client.run(line).text();
             let names = text.lines().map(|line| line.split(':').next().unwrap_or_default().to_owned());
-            names.filter(|name| !name.starts_with("kvcore_") && !LATER_FIELDS.contains(&name.as_str())).collect::<Vec<_>>()
+            names
+                .filter(|name| !name.starts_with("kvcore_") && !LATER_FIELDS.iter().any(|later| name.contains(later)))
+                .collect::<Vec<_>>()
         });
         assert_eq!(found, expected, "{line}");
     }

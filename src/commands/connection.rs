@@ -170,7 +170,6 @@ fn authenticate(c: &mut Call<'_>, name: &[u8], password: &[u8]) -> Result<(), Er
         c.client().log_in(&user);
         return Ok(());
     }
-    c.core.counters.acl_access_denied_auth += 1;
     let now = c.core.now;
     let entry = Entry::new(Reason::Auth, Context::of(c.in_exec), c.args.at(0), name, now, line(c.connection(), now, 0));
     c.core.node.acl_log().add(entry, c.core.config.acllog_max_len as usize);
@@ -237,6 +236,7 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     let node = &c.core.node;
     let (mode, version_told) = (node.mode, c.core.config.told_version().into_owned());
+    let zone = Some(c.core.config.availability_zone.to_vec()).filter(|zone| !zone.is_empty());
     let role = mode.has_data().then(|| if node.replication.is_replica() { "replica" } else { "master" });
     let client = c.client();
     if let Some(version) = version {
@@ -245,7 +245,7 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     let id = client.id().0 as i64;
     let mut reply = Reply::new(r.out, client.session.resp3);
-    reply.map(6 + usize::from(role.is_some()));
+    reply.map(6 + usize::from(role.is_some()) + usize::from(zone.is_some()));
     for (field, value) in [("server", "redis"), ("version", &*version_told)] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
@@ -260,6 +260,10 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     reply.bulk(b"modules");
     reply.array(0);
+    if let Some(zone) = zone {
+        reply.bulk(b"availability_zone");
+        reply.bulk(&zone);
+    }
     Ok(Action::Done)
 }
 

@@ -70,6 +70,8 @@ pub type Check = fn(&[u8]) -> Result<(), &'static str>;
 #[derive(Clone, Copy)]
 pub struct Spec {
     pub alias: Option<&'static str>,
+    /// What later servers call it. Patterns do not find this name.
+    pub later_name: Option<&'static str>,
     pub unit: Unit,
     pub min: i128,
     pub max: i128,
@@ -94,6 +96,7 @@ pub struct Spec {
 pub const fn value() -> Spec {
     Spec {
         alias: None,
+        later_name: None,
         unit: Unit::Plain,
         min: 0,
         max: 0,
@@ -135,6 +138,9 @@ impl Spec {
     }
     pub const fn unit(self, unit: Unit) -> Spec {
         Spec { unit, ..self }
+    }
+    pub const fn later_name(self, name: &'static str) -> Spec {
+        Spec { later_name: Some(name), ..self }
     }
     pub const fn immutable(self) -> Spec {
         Spec { run_time: RunTime::Immutable, ..self }

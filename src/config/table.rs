@@ -25,6 +25,7 @@ const FOR_TESTS: &str = "it serves the test-suite of redis-server";
 const NO_REHASH: &str = "tables grow a page at a time and are never rehashed as a whole";
 const STEADY_SYNC: &str = "files are always written and synced in small steps";
 const PACKED_SETS: &str = "small sets are always packed";
+const ALL_ACCEPTED: &str = "the kernel accepts connections as they come";
 const NO_TLS: &str = "TLS is not available in this version";
 const GOES_ON: &str = "a replica logs the error and continues";
 const PIN_BY_CORES: &str = "threads are pinned to the CPUs of the process's affinity mask, see cores and coordinator-cpu";
@@ -50,10 +51,10 @@ directives! {
     always_show_logo: bool = false, "always-show-logo", value().immutable();
     io_threads: u32 = 1, "io-threads", number(1, 128).immutable().accepted(CORES_INSTEAD);
     io_threads_do_reads: bool = false, "io-threads-do-reads", value().immutable().accepted(CORES_INSTEAD);
-    server_cpulist: Text = Text::default(), "server_cpulist", optional_text().immutable().accepted(PIN_BY_CORES);
-    bio_cpulist: Text = Text::default(), "bio_cpulist", optional_text().immutable().accepted(PIN_BY_CORES);
-    aof_rewrite_cpulist: Text = Text::default(), "aof_rewrite_cpulist", optional_text().immutable().accepted(NO_FORK);
-    bgsave_cpulist: Text = Text::default(), "bgsave_cpulist", optional_text().immutable().accepted(NO_FORK);
+    server_cpulist: Text = Text::default(), "server_cpulist", optional_text().later_name("server-cpulist").immutable().accepted(PIN_BY_CORES);
+    bio_cpulist: Text = Text::default(), "bio_cpulist", optional_text().later_name("bio-cpulist").immutable().accepted(PIN_BY_CORES);
+    aof_rewrite_cpulist: Text = Text::default(), "aof_rewrite_cpulist", optional_text().later_name("aof-rewrite-cpulist").immutable().accepted(NO_FORK);
+    bgsave_cpulist: Text = Text::default(), "bgsave_cpulist", optional_text().later_name("bgsave-cpulist").immutable().accepted(NO_FORK);
     ignore_warnings: Text = Text::default(), "ignore-warnings", value().accepted(NO_FORK);
     crash_log_enabled: bool = true, "crash-log-enabled", value();
     crash_memcheck_enabled: bool = true, "crash-memcheck-enabled", value().accepted("kvcore tests no memory after a crash");
@@ -145,6 +146,9 @@ directives! {
     stream_idmp_duration: u32 = 100, "stream-idmp-duration", number(1, 86_400).own();
     stream_idmp_maxsize: u32 = 100, "stream-idmp-maxsize", number(1, 10_000).own();
     import_mode: bool = false, "import-mode", value().own();
+    availability_zone: Text = Text::default(), "availability-zone", value().own();
+    max_new_connections_per_cycle: u32 = 10, "max-new-connections-per-cycle", number(1, 1000).own().accepted(ALL_ACCEPTED);
+    max_new_tls_connections_per_cycle: u32 = 1, "max-new-tls-connections-per-cycle", number(1, 1000).own().accepted(NO_TLS);
     set_max_listpack_entries: usize = 128, "set-max-listpack-entries", number(0, I64_MAX).own().accepted(PACKED_SETS);
     set_max_listpack_value: usize = 64, "set-max-listpack-value", memory(0, I64_MAX).own().accepted(PACKED_SETS);
     locale_collate: Text = Text::default(), "locale-collate", value().own().accepted("texts are compared byte by byte");
@@ -198,8 +202,8 @@ directives! {
 
     // Replication.
     replicaof: Option<PrimaryAddress> = None, "replicaof", words().alias("slaveof").immutable();
-    masterauth: Text = Text::default(), "masterauth", optional_text().sensitive();
-    masteruser: Text = Text::default(), "masteruser", optional_text().sensitive();
+    masterauth: Text = Text::default(), "masterauth", optional_text().later_name("primaryauth").sensitive();
+    masteruser: Text = Text::default(), "masteruser", optional_text().later_name("primaryuser").sensitive();
     replica_serve_stale_data: bool = true, "replica-serve-stale-data", value().alias("slave-serve-stale-data");
     replica_read_only: bool = true, "replica-read-only", value().alias("slave-read-only");
     replica_priority: u32 = 100, "replica-priority", number(0, I32_MAX).alias("slave-priority");
@@ -297,7 +301,7 @@ impl fmt::Debug for Directive {
 impl Directive {
     /// Whether `name` is this directive's name or its alias, in any case.
     pub fn is_called(&self, name: &[u8]) -> bool {
-        self.names().any(|own| own.as_bytes().eq_ignore_ascii_case(name))
+        self.names().chain(self.spec.later_name).any(|own| own.as_bytes().eq_ignore_ascii_case(name))
     }
 
     /// The name and, where there is one, the alias.

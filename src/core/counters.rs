@@ -16,7 +16,11 @@ pub struct Counters {
     pub evicted_clients: u64,
     pub reads_processed: u64,
     pub writes_processed: u64,
-    pub acl_access_denied_auth: u64,
+    /// Turns of the core, and the CPU time that they have taken.
+    pub turns: u64,
+    pub turns_nanos: u64,
+    /// The thread's CPU time when that was last added to.
+    pub sampled_cpu_nanos: Option<u64>,
     /// Commands sent to another core, which has their keys.
     pub hops: u64,
     /// Commands run for another core, which has their keys and sleeps.
@@ -167,7 +171,9 @@ impl Counters {
             evicted_clients: self.evicted_clients,
             reads_processed: self.reads_processed,
             writes_processed: self.writes_processed,
-            acl_access_denied_auth: self.acl_access_denied_auth,
+            turns: self.turns,
+            turns_nanos: self.turns_nanos,
+            sampled_cpu_nanos: None,
             hops: self.hops,
             on_sleeping_cores: self.on_sleeping_cores,
             commands: Vec::new(),
@@ -194,7 +200,8 @@ impl Counters {
         self.evicted_clients += other.evicted_clients;
         self.reads_processed += other.reads_processed;
         self.writes_processed += other.writes_processed;
-        self.acl_access_denied_auth += other.acl_access_denied_auth;
+        self.turns += other.turns;
+        self.turns_nanos += other.turns_nanos;
         self.hops += other.hops;
         self.on_sleeping_cores += other.on_sleeping_cores;
         for (mine, theirs) in self.commands.iter_mut().zip(&other.commands) {

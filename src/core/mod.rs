@@ -31,6 +31,7 @@ use crate::exchange::coordinator::ToCore;
 use crate::exchange::durability::{Mark, Until};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
+use crate::observe::clock::thread_cpu_nanos;
 use crate::observe::latency::LatencyMonitor;
 use crate::observe::memory;
 use crate::observe::rates::Rates;
@@ -110,8 +111,8 @@ pub struct Core {
     pub lent_facts: KeyspaceFacts,
     /// Statistics were reset while the shard was lent.
     pub reset_on_return: bool,
-    /// Commands, bytes received and bytes sent per second.
-    pub rates: Rates<3>,
+    /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.
+    pub rates: Rates<5>,
     /// What is appended to this core's segment.
     pub log: Log,
     /// DEBUG AOF-FLUSH-SLEEP: each write to this core's segment comes so much later. Only without `always` the core sleeps meanwhile.
@@ -368,8 +369,10 @@ impl Core {
         if self.hot_keys.as_mut().is_some_and(|keys| keys.end_in_time(self.now)) {
             self.choose_notable();
         }
-        let counters = &self.counters;
-        self.rates.sample(self.now, [counters.commands_processed, counters.net_input_bytes, counters.net_output_bytes]);
+        let cpu = thread_cpu_nanos();
+        self.counters.turns_nanos += self.counters.sampled_cpu_nanos.replace(cpu).map_or(0, |before| cpu.saturating_sub(before));
+        let Counters { commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos, .. } = self.counters;
+        self.rates.sample(self.now, [commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos]);
         let published = &self.node.per_core[self.id];
         published.scripts_bytes.store(self.scripts.memory() as u64, Ordering::Relaxed);
         published.log_bytes.store(self.log.bytes(), Ordering::Relaxed);

@@ -122,6 +122,7 @@ impl Engine {
 
     /// Everything that is not caused by input or mail: called once a turn. True if there is more to do at once.
     pub fn turn(&mut self) -> bool {
+        self.core.counters.turns += 1;
         self.core.now = wall_ms();
         self.look_at_node();
         self.time_out_blocked();

@@ -10,9 +10,9 @@ use std::sync::atomic::Ordering;
 
 pub fn stats(f: &Figures, text: &mut String) {
     let (counters, stats) = (&f.counters, &f.stats);
-    let [commands_per_second, input_per_second, output_per_second] = f.rates;
+    let [commands_per_second, input_per_second, output_per_second, ..] = f.rates;
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
-    let (syncs, denied) = (f.node.replication.facts().counts, f.node.acl_log().counts);
+    let syncs = f.node.replication.facts().counts;
     let (exceeded_micros, exceeded_now_micros) = f.node.evictions.exceeded.lengths(f.node.uptime_micros());
     text.push_str("# Stats\r\n");
     lines!(text,
@@ -71,6 +71,18 @@ pub fn stats(f: &Figures, text: &mut String) {
         "client_output_buffer_limit_disconnections" => counters.output_buffer_limit_disconnections,
         "reply_buffer_shrinks" => 0,
         "reply_buffer_expands" => 0,
+    );
+    stats_of_7_2(f, text);
+}
+
+fn stats_of_7_2(f: &Figures, text: &mut String) {
+    let ([.., turns_per_second, nanos_per_second], denied) = (f.rates, f.node.acl_log().counts);
+    lines!(text,
+        "eventloop_cycles" => f.counters.turns,
+        "eventloop_duration_sum" => f.counters.turns_nanos / 1000,
+        "eventloop_duration_cmd_sum" => f.cores.iter().map(|core| core.commands_nanos).sum::<u64>() / 1000,
+        "instantaneous_eventloop_cycles_per_sec" => turns_per_second,
+        "instantaneous_eventloop_duration_usec" => nanos_per_second / turns_per_second.max(1) / 1000,
         "acl_access_denied_auth" => denied[Reason::Auth as usize],
         "acl_access_denied_cmd" => denied[Reason::Command as usize],
         "acl_access_denied_key" => denied[Reason::Key as usize],

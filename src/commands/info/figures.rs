@@ -24,11 +24,12 @@ pub struct CoreFigures {
     pub counters: Counters,
     pub keyspace: KeyspaceFacts,
     pub clients: ClientFigures,
-    /// Commands, bytes received and bytes sent per second.
-    pub rates: [u64; 3],
+    /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.
+    pub rates: [u64; 5],
     pub table_bytes: usize,
     /// Keys on which clients are blocked, and those of them on which consumers of groups are.
     pub awaited_keys: (usize, usize),
+    pub commands_nanos: u64,
     pub cpu: CpuTime,
     channels: Vec<Box<[u8]>>,
     shard_channels: Vec<Box<[u8]>>,
@@ -60,6 +61,7 @@ impl CoreFigures {
             rates: core.rates.per_second(),
             table_bytes: keyspace.table_bytes,
             awaited_keys: core.shard.as_ref().map_or((0, 0), |shard| (shard.waiters.keys(), shard.waiters.keys_of_groups())),
+            commands_nanos: core.counters.commands.iter().map(|command| command.nanos).sum(),
             cpu: CpuTime::of(libc::RUSAGE_THREAD),
             channels: names(false),
             shard_channels: names(true),
@@ -116,7 +118,7 @@ pub struct Figures {
     pub counters: Counters,
     pub stats: Stats,
     pub clients: ClientFigures,
-    pub rates: [u64; 3],
+    pub rates: [u64; 5],
     pub dirty: u64,
     pub databases: Vec<DatabaseFacts>,
     pub table_bytes: usize,
@@ -141,7 +143,7 @@ impl Figures {
         }
         let earlier_peak = core.node.peak_memory.fetch_max(memory_used, Ordering::Relaxed);
         let mut counters = Counters::new(core.node.registry.all().len());
-        let (mut stats, mut clients, mut rates) = (Stats::default(), ClientFigures::default(), [0; 3]);
+        let (mut stats, mut clients, mut rates) = (Stats::default(), ClientFigures::default(), [0; 5]);
         let mut databases = vec![DatabaseFacts::default(); core.config.database_count() as usize];
         for part in &cores {
             counters.add(&part.counters);

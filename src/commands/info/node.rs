@@ -52,7 +52,15 @@ pub fn server(f: &Figures, text: &mut String) {
         "executable" => executable,
         "config_file" => config_file,
         "io_threads_active" => 0,
+        "availability_zone" => directive(f, "availability-zone").replace(['\r', '\n'], " "),
     );
+    if config.port != 0 {
+        let addresses: String = directive(f, "bind").split_whitespace().map(|address| format!(",bind={address}")).collect();
+        lines!(text, "listener0" => format!("name=tcp{addresses},port={}", config.port),);
+    }
+    if !config.unixsocket.is_empty() {
+        lines!(text, "listener1" => format!("name=unix,bind={}", directive(f, "unixsocket")),);
+    }
     let shutdown = &f.node.shutdown;
     if shutdown.until_ms() > f.now && !shutdown.has_waited() {
         lines!(text, "shutdown_in_milliseconds" => shutdown.until_ms() - f.now,);

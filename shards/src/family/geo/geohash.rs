@@ -191,11 +191,24 @@ fn steps_for(reach: f64, latitude: f64) -> u32 {
 
 /// A rectangle of degrees.
 #[derive(Clone, Copy, Debug)]
-struct Area {
-    west: f64,
-    east: f64,
-    south: f64,
-    north: f64,
+pub struct Area {
+    pub west: f64,
+    pub east: f64,
+    pub south: f64,
+    pub north: f64,
+}
+
+impl Area {
+    /// The cells of its corners, which are so large that they cover it.
+    pub fn cells(self) -> Vec<Cell> {
+        let share = ((self.east - self.west) / LONGITUDE_MAX).max((self.north - self.south) / LATITUDE_MAX) / 2.0;
+        let steps = (-share.log2() as u32).min(STEPS_MAX);
+        let corners = [(self.west, self.south), (self.west, self.north), (self.east, self.south), (self.east, self.north)];
+        let mut cells = corners.map(|(longitude, latitude)| Cell::around(Position { longitude, latitude }, steps)).to_vec();
+        cells.sort_by_key(|cell| cell.bits);
+        cells.dedup();
+        cells
+    }
 }
 
 /// A geohash of `steps` bits for each coordinate: latitude in the even bits, longitude in the odd ones.

@@ -3,6 +3,7 @@
 //! The cells that cover the area are ranges of scores; each is walked, and its members are measured.
 
 use super::geohash::{Position, Shape};
+use super::polygon::Polygon;
 use super::{parse_position, parse_unit, write_distance, write_position};
 use crate::command::Args;
 use crate::error::Error;
@@ -38,6 +39,8 @@ pub struct Point<'s> {
 pub struct Query<'a> {
     center: Position,
     shape: Shape,
+    /// Takes the place of the shape.
+    pub polygon: Option<Polygon>,
     /// The unit of the shape and of the distances in the reply, in metres.
     pub unit: f64,
     order: Option<Direction>,
@@ -57,6 +60,7 @@ impl<'a> Query<'a> {
         let mut query = Query {
             center: Position { longitude: 0.0, latitude: 0.0 },
             shape: Shape::Circle { radius: 0.0 },
+            polygon: None,
             unit: 1.0,
             order: None,
             count: 0,
@@ -117,7 +121,7 @@ impl<'a> Query<'a> {
         let (mut from_member, mut from_position, mut by_circle, mut by_box) = (false, false, false, false);
         let mut at = first;
         while at < a.len() {
-            let more = a.len() - at - 1;
+            let (more, takes_shape) = (a.len() - at - 1, is_search && self.polygon.is_none());
             if a.is(at, "withdist") {
                 self.with_distance = true;
             } else if a.is(at, "withhash") {
@@ -140,24 +144,28 @@ impl<'a> Query<'a> {
                 at += 1;
             } else if form == Form::SearchStore && a.is(at, "storedist") {
                 self.store_distance = true;
-            } else if is_search && a.is(at, "frommember") && more >= 1 && !from_position {
+            } else if takes_shape && a.is(at, "frommember") && more >= 1 && !from_position {
                 if let Some(set) = set {
                     self.center = center_at(set, a.at(at + 1))?;
                 }
                 from_member = true;
                 at += 1;
-            } else if is_search && a.is(at, "fromlonlat") && more >= 2 && !from_member {
+            } else if takes_shape && a.is(at, "fromlonlat") && more >= 2 && !from_member {
                 self.center = parse_position(a, at + 1)?;
                 from_position = true;
                 at += 2;
-            } else if is_search && a.is(at, "byradius") && more >= 2 && !by_box {
+            } else if takes_shape && a.is(at, "byradius") && more >= 2 && !by_box {
                 self.parse_circle(a, at + 1)?;
                 by_circle = true;
                 at += 2;
-            } else if is_search && a.is(at, "bybox") && more >= 3 && !by_circle {
+            } else if takes_shape && a.is(at, "bybox") && more >= 3 && !by_circle {
                 self.parse_box(a, at + 1)?;
                 by_box = true;
                 at += 3;
+            } else if is_search && a.is(at, "bypolygon") && more >= 2 && !(from_member || from_position || by_circle || by_box) {
+                let polygon = self.polygon.insert(Polygon::parse(a, at + 1)?);
+                self.center = polygon.center();
+                at += polygon.words();
             } else {
                 return Err(Error::Syntax);
             }
@@ -171,7 +179,7 @@ impl<'a> Query<'a> {
 
     /// Refuses options that do not go together. `has_center`, `has_area`: GEOSEARCH was told where to search, and how far.
     fn check(&self, command: &[u8], form: Form, has_center: bool, has_area: bool) -> Result<(), Error> {
-        let is_search = matches!(form, Form::Search | Form::SearchStore);
+        let needs_shape = matches!(form, Form::Search | Form::SearchStore) && self.polygon.is_none();
         if self.target.is_some() && (self.with_distance || self.with_score || self.with_position) {
             return Err(Error::Text(if form == Form::SearchStore {
                 "ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
@@ -179,10 +187,10 @@ impl<'a> Query<'a> {
                 "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             }));
         }
-        if is_search && !has_center {
+        if needs_shape && !has_center {
             return Err(Error::repeating("ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for ", command, ""));
         }
-        if is_search && !has_area {
+        if needs_shape && !has_area {
             return Err(Error::repeating("ERR exactly one of BYRADIUS and BYBOX can be specified for ", command, ""));
         }
         if self.any && self.count == 0 {
@@ -196,7 +204,8 @@ impl<'a> Query<'a> {
     pub fn find<'s>(&self, set: &'s SortedSet) -> Vec<Point<'s>> {
         let enough = if self.any { self.count } else { usize::MAX };
         let mut found = Vec::new();
-        for cell in self.shape.cells(self.center, self.unit) {
+        let cells = self.polygon.as_ref().map(|polygon| polygon.bounds().cells());
+        for cell in cells.unwrap_or_else(|| self.shape.cells(self.center, self.unit)) {
             let range = ScoreRange {
                 min: cell.first_score() as f64,
                 max: cell.end_score() as f64,
@@ -208,7 +217,7 @@ impl<'a> Query<'a> {
                     break;
                 }
                 let position = Position::of_score(score);
-                if let Some(distance) = self.shape.distance_within(self.center, self.unit, position) {
+                if let Some(distance) = self.distance_within(position) {
                     found.push(Point { member, score, position, distance });
                 }
             }
@@ -224,6 +233,14 @@ impl<'a> Query<'a> {
             found.truncate(self.count);
         }
         found
+    }
+
+    /// Metres from the center to a position in the area.
+    fn distance_within(&self, position: Position) -> Option<f64> {
+        match &self.polygon {
+            Some(polygon) => polygon.contains(position).then(|| self.center.distance(position)),
+            None => self.shape.distance_within(self.center, self.unit, position),
+        }
     }
 
     pub fn reply(&self, found: &[Point<'_>], r: &mut Reply<'_>) {

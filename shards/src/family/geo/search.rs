@@ -7,8 +7,10 @@ use crate::command::{
 use crate::error::CommandResult;
 use crate::exec::{Exec, ShardCommand};
 use crate::family::sorted_set::{limits, store_result};
+use crate::number::write_f64;
 use crate::reply::Reply;
 use crate::value::SortedSet;
+use crate::value::sorted_set::Direction;
 
 const UNIT: Arg = Arg::new(
     "unit",
@@ -291,8 +293,22 @@ fn search(x: &mut Exec<'_>, a: Args<'_>, form: Form, r: &mut Reply<'_>) -> Comma
     let event = if matches!(form, Form::Search | Form::SearchStore) { "geosearchstore" } else { "georadiusstore" };
     let changes = result.len() as u64;
     let target = x.key(target);
+    if query.polygon.is_some() && x.wants_effects() {
+        effects_of_result(x, target.bytes, &result);
+    }
     store_result(x, &target, result, event, r);
     // Every member stored counts as a change.
     x.count_changes(changes.saturating_sub(1));
     Ok(())
+}
+
+/// No redis-server knows polygons: replicas and files get what was found.
+fn effects_of_result(x: &mut Exec<'_>, target: &[u8], result: &SortedSet) {
+    x.effect(&[b"DEL", target]);
+    let mut text = Vec::new();
+    for (member, score) in result.range(0..result.len(), Direction::Ascending) {
+        text.clear();
+        write_f64(&mut text, score);
+        member.with_bytes(|member| x.effect(&[b"ZADD", target, &text, member]));
+    }
 }

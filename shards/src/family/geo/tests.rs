@@ -82,3 +82,28 @@ fn stored_results_and_effects() {
         ),
     ]);
 }
+
+/// These replies are those of Valkey 9.1.
+#[test]
+fn polygons() {
+    sicily().check(&[
+        (
+            "GEOSEARCH s BYPOLYGON 4 12.5 37 16 37 16 38.5 12.5 38.5 ASC WITHDIST",
+            "*2 *2 $7 Catania $10 79228.1380 *2 $7 Palermo $10 87259.2296",
+        ),
+        ("GEOSEARCH s BYPOLYGON 5 12 37 18 37 18 39.5 15 37.2 12 39.5 DESC", "*3 $5 edge1 $5 edge2 $7 Palermo"),
+        ("GEOSEARCHSTORE t s BYPOLYGON 3 12.5 37 16 37 16 39", ":1"),
+        ("GEOSEARCH s BYPOLYGON 4 12.5 37 16 37 16 38", "-ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"),
+        ("GEOSEARCH s BYPOLYGON x 12.5 37 16 37", "-ERR invalid number of vertices"),
+        ("GEOSEARCH s FROMMEMBER Palermo BYPOLYGON 3 12.5 37 16 37 16 39", "-ERR syntax error"),
+        ("GEOSEARCH s BYPOLYGON 3 12.5 37 16 37 16 39 BYRADIUS 1 m", "-ERR syntax error"),
+    ]);
+}
+
+#[test]
+fn polygons_of_all_the_map_and_of_nothing() {
+    sicily().check(&[
+        ("GEOSEARCHSTORE t s BYPOLYGON 4 -180 -85 180 -85 180 85 -180 85", ":4"),
+        ("GEOSEARCH s BYPOLYGON 3 15 37 15 37 15 37", "*0"),
+    ]);
+}
