@@ -17,6 +17,8 @@ const STACK_BYTES: usize = 4 << 20;
 
 /// How often garbage is looked for: after so many scripts, as in Redis.
 const GC_PERIOD: u32 = 50;
+/// Up to so many bytes that is left to Lua: each such step would go through all of them, an eighth of a short script's time.
+const SMALL_HEAP_BYTES: usize = 256 << 10;
 
 /// SHA-1 of a script's text: its name.
 pub type Digest = [u8; 20];
@@ -300,7 +302,7 @@ unsafe fn work(lua: *mut lua_State, host: *mut Host, turn: Turn) {
         lua_settop(lua, 0);
         // By small steps: what Lua would do by itself comes late, and much at once.
         (*host).works = (*host).works.wrapping_add(1);
-        if (*host).works.is_multiple_of(GC_PERIOD) {
+        if (*host).works.is_multiple_of(GC_PERIOD) && (*host).memory_used > SMALL_HEAP_BYTES {
             lua_gc(lua, LUA_GCSTEP, GC_PERIOD as c_int);
         }
         // Lua 5.1 does not look for garbage when an allocation fails: the next script must find room.

@@ -21,6 +21,10 @@ use std::time::Duration;
 
 /// Bytes of values freed, entries looked at for expiry: what a turn of the loop may spend on the shard's upkeep.
 const FREE_BUDGET: usize = 1000;
+/// Beyond so many bytes of trash in a row, memory goes back to the system as it is freed: in steps of so many elements, for so long a turn.
+const WORTH_PURGING: i64 = 4 << 20;
+const PURGE_BUDGET: usize = 32;
+const PURGE_NANOS: u64 = 100_000;
 /// Share of a core's time that expiry may take at effort 1, percent; each further effort adds 2.
 const EXPIRE_SHARE_PERCENT: u64 = 25;
 
@@ -139,22 +143,39 @@ impl Engine {
         self.resume_stalled();
         let mut busy =
             retried | self.continue_snapshot() | self.continue_eviction() | self.go_on_dropping() | self.go_on_exporting();
-        if let Some(shard) = &mut self.core.shard
-            && !shard.trash.is_empty()
-        {
-            shard.trash.free_some(FREE_BUDGET);
-            busy |= !shard.trash.is_empty();
-        }
+        busy |= self.free_trash();
         if let Some(shard) = &mut self.core.shard {
             busy |= shard.tracking.free_some();
-        }
-        if !self.core.scratch.trash.is_empty() {
-            self.core.scratch.trash.free_some(FREE_BUDGET);
-            busy |= !self.core.scratch.trash.is_empty();
         }
         #[cfg(test)]
         crate::core::witness::tell(crate::core::witness::Event::Turn { core: self.core.id, under_way: self.under_way() });
         busy
+    }
+
+    /// Frees a slice of what was deleted. True: there is more.
+    fn free_trash(&mut self) -> bool {
+        let mut has_more = false;
+        for shard in self.core.shard.iter_mut().chain([&mut self.core.scratch]).filter(|shard| !shard.trash.is_empty()) {
+            let (trash, used) = (&mut shard.trash, memory::of_this_thread());
+            if self.rest.trash_freed < WORTH_PURGING {
+                trash.free_some(FREE_BUDGET);
+            } else {
+                // By the clock: each of the last members of a set leaves a page free.
+                let until = self.clock.nanos() + PURGE_NANOS;
+                memory::purging(|| {
+                    trash.free_some(PURGE_BUDGET);
+                    while !trash.is_empty() && self.clock.nanos() < until {
+                        trash.free_some(PURGE_BUDGET);
+                    }
+                });
+            }
+            self.rest.trash_freed += used - memory::of_this_thread();
+            has_more |= !trash.is_empty();
+        }
+        if !has_more {
+            self.rest.trash_freed = 0;
+        }
+        has_more
     }
 
     /// Refreshes what the gate knows of the node.
@@ -319,6 +340,10 @@ impl Engine {
 
     /// A core gives free memory back when it has just come to rest, and when much has been freed, if that is not much to look through.
     fn tidy(&mut self) {
+        // The allocator would walk over every block of a value that is half freed: 100 ms for 3 million.
+        if self.rest.trash_freed > 0 {
+            return;
+        }
         let processed = self.core.counters.commands_processed + self.core.counters.reads_processed;
         let used = memory::used();
         let freed = self.rest.used_most.saturating_sub(used);
@@ -328,7 +353,12 @@ impl Engine {
         if is_due && used <= looks_through {
             memory::purge();
         }
-        self.rest = Rest { processed, tidied: is_at_rest, used_most: if is_due { used } else { used.max(self.rest.used_most) } };
+        self.rest = Rest {
+            processed,
+            tidied: is_at_rest,
+            used_most: if is_due { used } else { used.max(self.rest.used_most) },
+            ..self.rest
+        };
     }
 
     /// Removes expired keys, in slices: as long as a slice finds many, the next follows within this turn's share of time.

@@ -117,6 +117,8 @@ struct Rest {
     tidied: bool,
     /// The most bytes that the process had in use since memory was last tidied.
     used_most: u64,
+    /// Bytes freed since the trash was last empty.
+    trash_freed: i64,
 }
 
 impl Engine {
@@ -152,7 +154,7 @@ impl Engine {
             holding: holding::Holding::default(),
             awaiting_segments: VecDeque::new(),
             turning_off: false,
-            rest: Rest { processed: 0, tidied: true, used_most: 0 },
+            rest: Rest { processed: 0, tidied: true, used_most: 0, trash_freed: 0 },
             loader: loading::Loader::default(),
             applier: apply::Applier::default(),
             slots_are_new: false,

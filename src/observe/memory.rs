@@ -11,8 +11,9 @@ use libmimalloc_sys::{
 };
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::ffi::{CStr, c_char, c_void};
+use std::ffi::{CStr, c_char, c_long, c_void};
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 pub struct CountingAllocator;
 
@@ -218,6 +219,28 @@ unsafe impl GlobalAlloc for CountingAllocator {
 pub fn purge() {
     // SAFETY: collects this thread's free pages; no allocation in use is touched.
     unsafe { mi_collect(true) }
+}
+
+/// Runs `free`, and gives each page that becomes free meanwhile back to the system at once. The allocator would do that later, for all in one go: 130 ms a GiB.
+pub fn purging(free: impl FnOnce()) {
+    /// `mi_option_purge_delay`, for which the crate has no name.
+    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+    /// The threads that are at it, and the delay from before the first of them.
+    static PURGING: Mutex<(usize, c_long)> = Mutex::new((0, 0));
+    let count = |by: isize| {
+        let (threads, delay) = &mut *PURGING.lock().unwrap_or_else(PoisonError::into_inner);
+        // SAFETY: the option is one word, written under the lock; for threads that read it either value is right.
+        unsafe {
+            if *threads == 0 {
+                *delay = libmimalloc_sys::mi_option_get(PURGE_DELAY);
+            }
+            *threads = threads.wrapping_add_signed(by);
+            libmimalloc_sys::mi_option_set(PURGE_DELAY, if *threads == 0 { *delay } else { 0 });
+        }
+    };
+    count(1);
+    free();
+    count(-1);
 }
 
 /// The allocator's report on itself.
