@@ -26,15 +26,16 @@ pub const NO_SCRIPT: Error = Error::Text("NOSCRIPT No matching script. Please us
 
 pub const NO_FUNCTION: Error = Error::Text("ERR Function not found");
 
+#[derive(Clone)]
 pub struct Script {
     pub digest: Digest,
     /// The digest in hexadecimal digits.
     pub name: String,
-    pub text: Box<[u8]>,
+    pub text: Arc<[u8]>,
     pub flags: ScriptFlags,
     /// Bytes of the shebang, which is not compiled.
     skipped: usize,
-    reach: Reach,
+    reach: Arc<Reach>,
 }
 
 impl Script {
@@ -214,8 +215,9 @@ impl Scripts {
         Ok(script)
     }
 
-    fn remember(&mut self, cache: &ScriptCache, script: &Arc<Script>) {
-        self.known.insert(script.digest, script.clone());
+    fn remember(&mut self, cache: &ScriptCache, script: &Script) {
+        // A copy: each run counts a reference to it, and cores must not share such a count.
+        self.known.insert(script.digest, Arc::new(script.clone()));
         if self.known.len() > EVALS_MAX + FORGOTTEN_MAX && self.known.len() > cache.size().0 + FORGOTTEN_MAX {
             let cached = cache.cached();
             let gone: Vec<Digest> = self.known.keys().filter(|digest| !cached.scripts.contains_key(*digest)).copied().collect();
@@ -256,7 +258,7 @@ impl Scripts {
     pub fn functions(&mut self, newest: &NewestFunctions) -> &Arc<Functions> {
         let version = newest.version();
         if version != self.functions_version {
-            (self.functions, self.functions_version) = (newest.get(), version);
+            (self.functions, self.functions_version) = (Arc::new(newest.get().own_copy()), version);
             let functions = &self.functions;
             self.idle.iter_mut().for_each(|interpreter| interpreter.keep_libraries(|digest| functions.has(digest)));
         }

@@ -10,14 +10,15 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+#[derive(Clone)]
 pub struct Library {
     pub name: String,
-    pub code: Box<[u8]>,
+    pub code: Arc<[u8]>,
     pub digest: Digest,
     /// Bytes of the shebang, which is not compiled.
     skipped: usize,
     pub functions: Vec<Function>,
-    pub reach: Reach,
+    pub reach: Arc<Reach>,
 }
 
 /// Of which shards a script or a library's functions have need.
@@ -30,10 +31,10 @@ pub struct Reach {
 }
 
 impl Reach {
-    pub fn of(code: &[u8]) -> Reach {
+    pub fn of(code: &[u8]) -> Arc<Reach> {
         let names: [&[u8]; 2] = [b"flush", b"swapdb"];
         let may_flush = names.iter().any(|name| code.windows(name.len()).any(|part| part.eq_ignore_ascii_case(name)));
-        Reach { needs_all: AtomicBool::new(false), may_flush }
+        Arc::new(Reach { needs_all: AtomicBool::new(false), may_flush })
     }
 }
 
@@ -89,11 +90,22 @@ impl Functions {
             return Err(Error::Owned(format!("ERR Function {} already exists", function.name)));
         }
         let _replaced = self.remove(&library.name.clone());
+        self.insert(library);
+        Ok(())
+    }
+
+    fn insert(&mut self, library: Arc<Library>) {
         for (at, function) in library.functions.iter().enumerate() {
             self.by_name.insert(function.name.to_ascii_lowercase(), (library.clone(), at));
         }
         self.libraries.insert(library.name.clone(), library);
-        Ok(())
+    }
+
+    /// A copy for one core: each call counts a reference to its library, and cores must not share such a count.
+    pub fn own_copy(&self) -> Functions {
+        let mut copy = Functions::default();
+        self.libraries().for_each(|library| copy.insert(Arc::new(Library::clone(library))));
+        copy
     }
 
     /// Removes a library; false: there is none of this name.
