@@ -230,7 +230,9 @@ fn errors_repeat_bytes_as_they_came() {
         &["shutdown", "monitor", "sync", "psync", "replicaof", "slaveof", "failover", "wait", "quit", "debug"];
     let options = ["--enable-debug-command", "yes"];
     let (redis, kvcore) = (Server::redis(&options), Server::kvcore(2, &options));
-    let names = |server: &Server| server.client().run("COMMAND LIST").items().iter().map(Value::text).collect::<Vec<_>>();
+    // Sorted, and without keys: redis-server runs all requests, kvcore only some.
+    let names =
+        |server: &Server| server.client().run("COMMAND LIST").sorted().items().iter().map(Value::text).collect::<Vec<_>>();
     let (known, left_out) = (names(&kvcore), Exceptions::new(LEFT_OUT));
     let mut requests: Vec<Vec<Vec<u8>>> = QUOTING.iter().map(|line| harness::words(line)).collect();
     for name in names(&redis).iter().filter(|name| known.contains(name) && !left_out.excuse(name)) {
@@ -241,6 +243,7 @@ fn errors_repeat_bytes_as_they_came() {
     }
     let error = |server: &Server, request: &[Vec<u8>]| {
         let mut client = server.client();
+        client.run("FLUSHDB");
         client.send_raw(&[encode(request), encode(&["QUIT"])].concat());
         let output = client.read_until_closed(Duration::from_secs(2)).unwrap_or_default();
         output.split(|&byte| byte == b'\n').next().unwrap_or_default().to_vec()

@@ -39,7 +39,7 @@ const WRITES: &[&str] = &[
     "XDELEX s DELREF IDS 1 1-3",
     "XTRIM s ACKED MAXLEN 0",
     "GEOADD places 13.36 38.11 Palermo 15.08 37.50 Catania 12.5 41.9 Roma",
-    "GEOSEARCHSTORE i places BYPOLYGON 4 12 36 16 36 16 39 12 39 STOREDIST",
+    "GEOSEARCHSTORE f places BYPOLYGON 4 12 36 16 36 16 39 12 39 STOREDIST",
 ];
 
 /// A redis-server 7.0 follows, and starts from the files.

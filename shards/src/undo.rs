@@ -4,7 +4,7 @@
 //! copied; [`Undo::take_back`] puts them back as they were. Cost: a copy of each key's value, once for a script. Values that are too large
 //! to be copied by the way are refused.
 
-use crate::command::KeyAccess;
+use crate::command::{Args, Flags, KeyAccess, KeyUse, Spec};
 use crate::family::generic::copy_of;
 use crate::keyspace::OwnedEntry;
 use crate::keyspace::waiters::{DbKey, Sought};
@@ -28,11 +28,12 @@ pub struct Undo {
 }
 
 impl Undo {
-    /// Copies a key of database `db` if a command that uses it with `access` may change it. False: the value is too large, and the command must not run.
-    pub fn keep(&mut self, shard: &Shard, db: usize, name: &[u8], access: KeyAccess, now: i64) -> bool {
+    /// Copies the key of a command in database `db` if the command may change it. False: the value is too large, and the command must not run.
+    pub fn keep(&mut self, shard: &Shard, db: usize, (spec, args): (&Spec, Args<'_>), used: KeyUse, now: i64) -> bool {
+        let name = args.at(used.index);
         let key = shard.hasher.key(name);
         // A command that reads an expired key removes it.
-        if (access.has(KeyAccess::RO) && !shard.is_overdue(db, &key, now)) || self.kept.contains_key(&Sought(db, name)) {
+        if (only_reads(spec, used) && !shard.is_overdue(db, &key, now)) || self.kept.contains_key(&Sought(db, name)) {
             return true;
         }
         let entry = shard.dbs[db].find(&key);
@@ -62,6 +63,12 @@ impl Undo {
     }
 }
 
+/// The key specs of XREADGROUP say "read only", as in Redis, though it changes its group.
+fn only_reads(spec: &Spec, used: KeyUse) -> bool {
+    let writes_another = || spec.keys.iter().any(|key| !key.access.has(KeyAccess::RO));
+    used.access.has(KeyAccess::RO) && (!spec.flags.has(Flags::WRITE) || writes_another())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -75,7 +82,7 @@ mod tests {
         let command = lookup(args.args()).expect("exists");
         let mut uses = Vec::new();
         assert!(key_uses(&command.spec, args.args(), &mut uses).is_ok());
-        uses.iter().all(|used| undo.keep(&s.shard, s.db, args.args().at(used.index), used.access, s.now)).then(|| s.run(line))
+        uses.iter().all(|used| undo.keep(&s.shard, s.db, (&command.spec, args.args()), *used, s.now)).then(|| s.run(line))
     }
 
     #[test]

@@ -107,6 +107,8 @@ const COMMANDS: &[&str] = &[
     "XGROUP CREATE x workers 0 MKSTREAM",
     "XREADGROUP GROUP workers me COUNT n STREAMS x >",
     "XPENDING x workers",
+    "XAUTOCLAIM x workers you 0 0 COUNT n",
+    "XADD x IDMP me n * v v",
     "SORT l ALPHA STORE l",
     "PERSIST k",
     "DBSIZE",

@@ -514,9 +514,8 @@ fn scan_all(client: &mut Client, args: &[Vec<u8>], cursor: usize, pairs: bool) -
 
 /// A key's type, encoding and contents, as one line.
 fn contents(client: &mut Client, key: &[u8], is_later: bool) -> String {
-    let encoding = client.command(&command!["OBJECT", "ENCODING", key.to_vec()]).to_string();
-    // Redis says so as soon as a command might have given a field a time.
-    let encoding = encoding.replace("listpackex", "listpack");
+    // Redis 8 changes a hash's encoding also for commands that then set nothing.
+    let encoding = if is_later { Value::Null } else { client.command(&command!["OBJECT", "ENCODING", key.to_vec()]) };
     format!("{encoding} {}", held(client, key, is_later))
 }
 

@@ -224,7 +224,7 @@ fn libraries_that_fail_leave_nothing() {
 fn small_scripts_cannot_do_endless_work() {
     let many = "local s, t = string.rep('x', 2^20), {} for i = 1, 5000 do t[i] = s end";
     check(&[
-        ("local t = {} for i = 1, 60 do t = {t, t} end return t", "Script killed"),
+        ("local t = {} for i = 1, 60 do t = {t, t} end return t", "reply is too long"),
         (&format!("{many} return t"), "reply is too long"),
         (&format!("{many} redis.call('rpush', unpack(t))"), "arguments are too long"),
         ("local s = string.rep('x', 2^19) for i = 1, 100000 do local longer = s .. 'y' end", "Script killed"),

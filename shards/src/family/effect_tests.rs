@@ -1,8 +1,9 @@
 //! What the append-only file gets for every writing command. The expected commands are those of redis-server 7.0.15.
 
 use super::commands;
-use super::testing::Session;
-use crate::command::Flags;
+use super::testing::{Session, lookup, words};
+use crate::command::{Flags, key_uses};
+use crate::undo::Undo;
 
 /// (commands before, separated by `;`, where `+5` moves the clock; the command; its effects, separated by `;`)
 const CASES: &[(&str, &str, &str)] = &[
@@ -344,6 +345,26 @@ fn no_writing_command_is_forgotten() {
     for command in commands().filter(|command| command.spec.flags.has(Flags::WRITE)) {
         let name = command.spec.name.split('|').next().unwrap();
         assert!(ELSEWHERE.contains(&name) || tested.iter().any(|tested| tested == name), "{name} has no case");
+    }
+}
+
+/// Regression: entries that XREADGROUP had read were lost to a script that had to run again.
+#[test]
+fn every_write_can_be_taken_back() {
+    for (setup, line, _) in CASES {
+        let (mut s, mut undo, mut uses, args) = (Session::new(), Undo::default(), Vec::new(), words(line));
+        run_setup(&mut s, setup);
+        let (args, spec) = (args.args(), &lookup(args.args()).expect("exists").spec);
+        let _has_none = key_uses(spec, args, &mut uses);
+        let keys = || uses.iter().map(|used| args.at(used.index).escape_ascii());
+        let state = |s: &mut Session| {
+            keys().map(|key| s.run(&format!("DUMP {key}")) + &s.run(&format!("PTTL {key}"))).collect::<Vec<_>>()
+        };
+        let before = state(&mut s);
+        assert!(uses.iter().all(|used| undo.keep(&s.shard, s.db, (spec, args), *used, s.now)));
+        s.run(line);
+        undo.take_back(&mut s.shard);
+        assert_eq!(state(&mut s), before, "{setup} | {line}");
     }
 }
 

@@ -34,7 +34,7 @@ use crate::core::scripts::{KEYS_AT, NO_FUNCTION, Program, Wanted, log_line};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
 use kvscript::{Interpreter, ScriptFlags, Start, Step};
-use kvshard::command::{ArgsBuf, KeyUse, key_uses};
+use kvshard::command::{ArgsBuf, key_uses};
 use kvshard::effects::{Beginning, Hidden};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
@@ -382,15 +382,15 @@ impl Engine {
         let (db, now, mut uses) = (rules.session.db, block.now.unwrap_or(self.core.now), Vec::new());
         // A command that names no keys fails, and changes nothing.
         let _fails = key_uses(command.spec, args, &mut uses);
-        for KeyUse { index, access } in uses {
-            let key = args.at(index);
+        for used in uses {
+            let key = args.at(used.index);
             let is_declared = || declared.iter().any(|other| other == key);
             let is_here = match block.place {
                 Workplace::Scratch(_) => db == rules.caller.session.db && is_declared(),
                 Workplace::Own if !self.locks.are_free([key].into_iter()) && !is_declared() => return AtHand::NotNow,
                 _ => self.core.scratch.hasher.shard_of(SlotId::of_key(key)) == self.core.id,
             };
-            if !is_here || !undo.keep(block.only_shard(&mut self.core.shard), db as usize, key, access, now) {
+            if !is_here || !undo.keep(block.only_shard(&mut self.core.shard), db as usize, (command.spec, args), used, now) {
                 return AtHand::Never;
             }
         }

@@ -178,11 +178,12 @@ fn the_bytes_that_redis_writes() {
 /// Redis 8.6 adds what producers have sent: limits, a producer with one message, and two counts.
 #[test]
 fn streams_with_producers() {
-    let mut bytes = encoded(Value::Stream(&stream(50)), Compression::Lzf);
+    let stream = Stream { groups: Default::default(), ..stream(50) };
+    let mut bytes = encoded(Value::Stream(&stream), Compression::Lzf);
     bytes[0] = kind::STREAM_LISTPACKS_4;
     assert!(decoded(&bytes).is_err(), "it ends early");
     bytes.extend(b"\x40\x64\x40\x64\x01\x02me\x01\x01a\x07\x08\x01\x00");
-    let stream = with_producer(stream(50));
+    let stream = with_producer(stream);
     assert_eq!(contents(decoded(&bytes).expect("whole").value()), contents(Value::Stream(&stream)));
     assert_eq!(encoded(Value::Stream(&stream), Compression::Lzf), bytes);
 }
