@@ -152,6 +152,19 @@ fn a_script_that_has_written_cannot_be_killed() {
     }
 }
 
+#[test]
+fn a_script_that_declares_writes_fails_its_transaction_as_a_write_does() {
+    let writes = "EVAL \"#!lua\\nreturn 1\" 0";
+    let replies = [REDIS, ONE, TWO].map(|program| {
+        let server = Server::start(program, &[]);
+        let mut client = server.client();
+        let before = ["MULTI", writes].map(|line| client.run(line));
+        ok(&mut server.client(), "CONFIG SET min-replicas-to-write 1");
+        (before, ["EXEC", "MULTI", writes, "EXEC", "MULTI", "EVAL \"return 1\" 0", "EXEC"].map(|line| client.run(line)))
+    });
+    assert!(replies[0].1[0].text().starts_with("EXECABORT") && replies.iter().all(|own| *own == replies[0]), "{replies:?}");
+}
+
 /// Regression: the end waited for the save, and the save for the script's shard.
 #[test]
 fn a_save_does_not_keep_a_node_with_an_endless_script_from_ending() {

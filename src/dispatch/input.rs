@@ -577,8 +577,13 @@ impl Engine {
         if self.core.connections[index].client.special.has(Special::CACHING) {
             self.core.pass_caching(index, self.core.connections[index].client.last_command);
         }
+        let verdict = gate::check(&self.core.connections[index], command, args, self.special);
+        if matches!(verdict, Verdict::Run | Verdict::Queue)
+            && let Some(error) = self.refusal_in_transaction(index, command, args)
+        {
+            return Verdict::Refuse(error);
+        }
         let connection = &self.core.connections[index];
-        let verdict = gate::check(connection, command, args, self.special);
         let needs_memory = match verdict {
             _ if !self.special.memory_limited => false,
             Verdict::Run => gate::runs_any(connection, command, Flags::DENYOOM),

@@ -33,6 +33,11 @@ const UNNAMED_FLUSH: Error = Error::Text(
 );
 const WRITES: Error = Error::Text("ERR Can not execute a script with write flag using *_ro command.");
 
+/// Whether the script counts as a write before it has run: it has flags, and `no-writes` is not among them.
+fn declares_writes(flags: ScriptFlags) -> bool {
+    !flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::NO_WRITES))
+}
+
 impl Engine {
     /// Whether the script may run now; says whether memory has run out.
     pub(super) fn admit_script(&mut self, flags: ScriptFlags, session: Session, is_read_only: bool) -> Result<bool, Error> {
@@ -41,7 +46,7 @@ impl Engine {
         }
         let is_out_of_memory =
             self.special.memory_limited && self.make_room() == Room::Nowhere && !flags.has(ScriptFlags::ALLOW_OOM);
-        let writes = !flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::NO_WRITES));
+        let writes = declares_writes(flags);
         if writes && is_out_of_memory {
             return Err(Error::Text(OUT_OF_MEMORY));
         }
@@ -60,6 +65,24 @@ impl Engine {
             return Err(NO_CLUSTER);
         }
         if writes && is_read_only { Err(WRITES) } else { Ok(is_out_of_memory) }
+    }
+
+    /// Why a client in a transaction may not queue this script, or not run the scripts that it has queued: the node takes no writes.
+    pub(in crate::dispatch) fn refusal_in_transaction(
+        &mut self,
+        index: usize,
+        command: &'static Registered,
+        args: Args<'_>,
+    ) -> Option<Error> {
+        let client = &self.core.connections[index].client;
+        let queue = &client.transaction.as_ref().filter(|_| client.in_multi() && !client.session.is_loader)?.queue;
+        let error = gate::refusal(self.special, |flags| Flags::WRITE.any(flags), |_| true)?;
+        let scripts = match command.flags().has(Flags::RUNS_QUEUE) {
+            true => queue.iter().filter(|(queued, _)| queued.is_script()).cloned().collect(),
+            false => Vec::from_iter(command.is_script().then(|| (command, args.to_buf()))),
+        };
+        let mut found = scripts.iter().filter_map(|(command, args)| self.wanted_script(command, args.args()).ok());
+        found.any(|wanted| declares_writes(wanted.program.flags())).then_some(error)
     }
 
     /// The command that a script may run, or why not.
