@@ -423,3 +423,19 @@ fn a_node_tells_where_it_is_and_how_much_it_works() {
         wait_until(field, || figure() > before);
     }
 }
+
+/// Regression: on several cores it did, if the stream was lent for that.
+#[test]
+fn a_change_of_groups_does_not_concern_who_watches_the_stream() {
+    for program in [REDIS, ONE, TWO] {
+        let server = Server::start(program, &[]);
+        let [mut watches, mut reads] = [(); 2].map(|()| server.client());
+        reads.run("XADD s 1-1 a b");
+        ok(&mut watches, "WATCH s");
+        for line in ["MULTI", "MGET a b c d e f", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >", "EXEC"] {
+            assert!(!reads.run(line).is_error(), "{line}");
+        }
+        ok(&mut watches, "MULTI");
+        check(&mut watches, &[("EXEC", "[]")]);
+    }
+}

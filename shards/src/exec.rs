@@ -618,7 +618,7 @@ impl<'s> Exec<'s> {
     pub fn changed_quietly(&mut self, key: &Key<'_>, changes: u64) {
         if changes > 0 {
             self.outcome.dirty += changes;
-            self.shard.record(self.db, key.bytes);
+            self.shard.record(self.db, key.bytes, true);
         }
     }
 

@@ -35,7 +35,7 @@ pub struct Shard {
     pub(crate) expire_db: usize,
     events: Vec<Event>,
     /// Keys changed since [`Shard::begin_recording`], with their databases. `None` while the shard does not record.
-    pub(crate) recorded: Option<Vec<(usize, Box<[u8]>)>>,
+    pub(crate) recorded: Option<Vec<Change>>,
     /// How many elements of `recorded` belong to effects that [`Shard::split_effects`] has divided already.
     pub(crate) split_until: usize,
     pub(crate) cutting: Option<Cutting>,
@@ -73,6 +73,15 @@ impl Stats {
         self.evicted_keys += other.evicted_keys;
         self.expired_time_cap_reached += other.expired_time_cap_reached;
     }
+}
+
+/// A key that was changed while it was lent.
+#[derive(Clone, Debug)]
+pub struct Change {
+    pub db: usize,
+    pub key: Box<[u8]>,
+    /// It does not concern clients that watch the key.
+    pub is_quiet: bool,
 }
 
 /// A keyspace event to be published.
@@ -156,17 +165,17 @@ impl Shard {
             }
         }
         self.waiters.changed(db, key);
-        self.record(db, key);
+        self.record(db, key, false);
     }
 
-    pub(crate) fn record(&mut self, db: usize, key: &[u8]) {
+    pub(crate) fn record(&mut self, db: usize, key: &[u8], is_quiet: bool) {
         if let Some(departing) = &mut self.departing {
             departing.note(db, key);
         }
         if let Some(recorded) = &mut self.recorded
-            && recorded[self.split_until..].last().is_none_or(|(last_db, last)| *last_db != db || **last != *key)
+            && recorded[self.split_until..].last().is_none_or(|last| (last.db, &*last.key, last.is_quiet) != (db, key, is_quiet))
         {
-            recorded.push((db, key.into()));
+            recorded.push(Change { db, key: key.into(), is_quiet });
         }
     }
 
@@ -180,7 +189,7 @@ impl Shard {
 
     /// Stops recording. Returns the keys changed since [`Shard::begin_recording`], with their databases, in the order of the
     /// changes. May contain duplicates; signalling a change twice has no further effect.
-    pub fn end_recording(&mut self) -> Vec<(usize, Box<[u8]>)> {
+    pub fn end_recording(&mut self) -> Vec<Change> {
         self.recorded.take().unwrap_or_default()
     }
 
@@ -206,7 +215,12 @@ impl Shard {
 
     /// Signals that a key of this shard was changed while it was lent, to clients that watch the key and to clients that are
     /// blocked on it. Those who have it in a cache hear by [`Tracking::repeat`].
-    pub fn changed_elsewhere(&mut self, db: usize, key: &[u8]) {
+    pub fn changed_elsewhere(&mut self, &Change { db, ref key, is_quiet }: &Change) {
+        if is_quiet {
+            // The group of a consumer that waits may be gone.
+            self.waiters.changed(db, key);
+            return self.record(db, key, true);
+        }
         self.tell_watchers(db, key);
         if self.waiters.is_empty() {
             return;

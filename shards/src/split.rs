@@ -20,7 +20,7 @@ struct Division<'a> {
     parts: &'a mut [Effects],
     db: usize,
     /// The keys that the command has changed, with their databases, sorted. May contain duplicates.
-    changed: &'a [&'a (usize, Box<[u8]>)],
+    changed: &'a [(usize, &'a [u8])],
 }
 
 impl Shard {
@@ -36,7 +36,7 @@ impl Shard {
             return;
         }
         let mut effects = std::mem::take(&mut self.effects);
-        let mut changed: Vec<_> = recorded.iter().skip(split_until).collect();
+        let mut changed: Vec<_> = recorded.iter().skip(split_until).map(|change| (change.db, &*change.key)).collect();
         changed.sort_unstable();
         parts.iter_mut().for_each(Effects::begin);
         for effect in effects.iter() {
@@ -82,7 +82,7 @@ impl Division<'_> {
     fn value(&mut self, name: &[u8]) {
         let key = self.shard.hasher.key(name);
         for db in 0..self.shard.dbs.len() {
-            if self.changed.binary_search_by(|(at, key)| (*at, &**key).cmp(&(db, name))).is_ok() {
+            if self.changed.binary_search(&(db, name)).is_ok() {
                 self.value_in(db, &key);
             }
         }
@@ -112,7 +112,7 @@ impl Division<'_> {
 
 impl Divide for Division<'_> {
     fn has_changed(&self, name: &[u8]) -> bool {
-        self.changed.binary_search_by(|(db, key)| (*db, &**key).cmp(&(self.db, name))).is_ok()
+        self.changed.binary_search(&(self.db, name)).is_ok()
     }
 
     fn held(&self, name: &[u8]) -> Option<Value<'_>> {

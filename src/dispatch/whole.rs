@@ -150,8 +150,8 @@ fn run_gathered(
             }
         }
     }
-    for (db, key) in &changed {
-        shards[hasher.shard_of(SlotId::of_key(key))].changed_elsewhere(*db, key);
+    for change in &changed {
+        shards[hasher.shard_of(SlotId::of_key(&change.key))].changed_elsewhere(change);
     }
     for note in scratch.tracking.end_notes() {
         shards[hasher.shard_of(SlotId::of_key(note.key()))].tracking.repeat(&hasher, &note);

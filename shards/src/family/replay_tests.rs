@@ -344,7 +344,7 @@ fn changed_keys_come_in_the_order_of_the_changes() {
         session.shard.split_effects(&mut parts);
     }
     let changed = session.shard.end_recording();
-    let names: Vec<&[u8]> = changed.iter().map(|(_, key)| &**key).collect();
+    let names: Vec<&[u8]> = changed.iter().map(|change| &*change.key).collect();
     assert_eq!(names, [&b"b"[..], b"a", b"b", b"c", b"c", b"b", b"0", b"a"]);
 }
 

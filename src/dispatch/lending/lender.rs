@@ -96,7 +96,7 @@ impl Engine {
             Returned::Entries { keys, entries, changed, notes, wait } => {
                 let shard = self.core.shard.as_mut().expect("a shard with locked keys is in place");
                 entries.into_iter().for_each(|(db, entry)| shard.install(db, entry));
-                changed.iter().for_each(|(db, key)| shard.changed_elsewhere(*db, key));
+                changed.iter().for_each(|change| shard.changed_elsewhere(change));
                 notes.iter().for_each(|note| shard.tracking.repeat(&shard.hasher, note));
                 if let Some((waiter, keys)) = wait.filter(|(waiter, _)| !waiter.is_claimed()) {
                     shard.waiters.add(waiter, keys.iter().map(|key| &**key));

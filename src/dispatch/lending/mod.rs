@@ -35,6 +35,7 @@ use kvshard::Shard;
 use kvshard::keyspace::tracking::Note;
 use kvshard::keyspace::waiters::{LentWaiters, Waiter};
 use kvshard::keyspace::{ClientId, OwnedEntry};
+use kvshard::shard::Change;
 use std::sync::Arc;
 
 /// Names of keys, sorted and each once.
@@ -118,7 +119,7 @@ pub enum Returned {
         keys: Keys,
         entries: Vec<MovedEntry>,
         /// Keys that were changed, with their databases, in the order of their first change.
-        changed: Vec<(usize, Box<[u8]>)>,
+        changed: Vec<Change>,
         /// What clients that cache have read and what was changed of it. Empty if there are none.
         notes: Vec<Note>,
         /// A client that waits for keys of this shard from now on.

@@ -30,6 +30,7 @@ use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Note;
 use kvshard::keyspace::waiters::{Wait, Waiter, Waiters};
+use kvshard::shard::Change;
 use kvshard::{Args, Reply, Shard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -568,7 +569,7 @@ impl Engine {
     fn entries_of(
         scratch: &mut Shard,
         scope: Scope,
-        changed: &mut Vec<(usize, Box<[u8]>)>,
+        changed: &mut Vec<Change>,
         notes: &mut Vec<Note>,
         waiter: Option<&Arc<Waiter>>,
     ) -> Returned {
@@ -581,7 +582,7 @@ impl Engine {
                 entries.extend(scratch.dbs[db].take(&placed).map(|entry| (db, entry)));
             }
         }
-        let changed = changed.extract_if(.., |(_, key)| keys.binary_search(key).is_ok()).collect();
+        let changed = changed.extract_if(.., |change| keys.binary_search(&change.key).is_ok()).collect();
         let is_own = |note: &mut Note| keys.binary_search_by(|key| (**key).cmp(note.key())).is_ok();
         let notes = notes.extract_if(.., is_own).collect();
         let wait = waiter.map(|waiter| {
