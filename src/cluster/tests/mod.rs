@@ -290,12 +290,11 @@ fn random_faults_end_in_agreement() {
 fn a_hundred_nodes_survive_what_a_few_do() {
     for seed in seeds(1) {
         let mut world = World::restarted(seed, 5 * TIMEOUT_MS, 50);
-        while world.steps < 80_000 {
+        while world.steps <= 100_000 {
             fail_somehow(&mut world);
         }
         println!("seed {seed}");
         recover(&mut world);
-        assert!(world.steps > 100_000);
     }
 }
 
