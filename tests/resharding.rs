@@ -245,6 +245,27 @@ fn a_migration_that_is_cut_off_loses_nothing() {
     }
 }
 
+/// Regression: a source whose files still had the keys kept them, and took their slots for ones that it imports.
+#[test]
+fn a_start_drops_keys_that_had_left_unless_their_slot_comes_back() {
+    for comes_back in [false, true] {
+        let mut clustered = Clustered::with(&[KVCORE; 3], 0, &[]);
+        let (to, source) = (id(&clustered.nodes[1]), &mut clustered.nodes[0]);
+        for line in ["SET {la2} 1", "SAVE", &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 10 NODE {to}")] {
+            ok(&mut source.client(), line);
+        }
+        wait_until("the slots have left", || source.client().run("CLUSTER GETSLOTMIGRATIONS").to_string().contains("success"));
+        if comes_back {
+            ok(&mut source.client(), &format!("CLUSTER SETSLOT 0 IMPORTING {to}"));
+        }
+        source.kill();
+        source.start_again();
+        wait_until("it serves", || source.client().run("CLUSTER INFO").text().contains("cluster_state:ok"));
+        assert_eq!(source.client().run("CLUSTER NODES").text().contains("-<-"), comes_back);
+        wait_until("it has what it needs", || source.client().run("DBSIZE").integer() == i64::from(comes_back));
+    }
+}
+
 fn try_set(clients: &mut BTreeMap<u16, Client>, port: u16, key: &str, value: u64) -> std::io::Result<Value> {
     let client = match clients.entry(port) {
         Entry::Occupied(entry) => entry.into_mut(),

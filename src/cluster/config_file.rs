@@ -23,7 +23,7 @@ pub struct Stored {
     pub(super) topology: Topology,
     pub(super) current_epoch: u64,
     pub(super) last_vote_epoch: u64,
-    /// Slots that were coming as a whole when the file was written.
+    /// Slots that were coming as a whole, or had left so, when the file was written.
     pub(super) arriving: SlotSet,
 }
 

@@ -695,9 +695,11 @@ impl Cluster {
 
     fn hand_slots_over(&mut self, slots: Vec<SlotId>, target: NodeKey) {
         let own = self.topology.own_key();
+        // The node may end before its files know that the keys are removed.
+        self.abandoned.extend(slots.iter().copied());
         let still_own: Vec<SlotId> = slots.into_iter().filter(|slot| self.topology.owner(*slot) == Some(own)).collect();
         if still_own.is_empty() {
-            return;
+            return self.changed();
         }
         still_own.iter().for_each(|slot| self.topology.assign(*slot, Some(target)));
         self.changed();

@@ -146,7 +146,7 @@ pub struct Cluster {
     departures: Departures,
     /// Slots that come here as a whole, and those that have come.
     arrivals: Vec<Job>,
-    /// Slots that were coming when the node ended. What it has of them goes as soon as it is loaded.
+    /// Slots that were coming when the node ended, or have left as a whole. What a start finds of them goes as soon as it is loaded.
     abandoned: SlotSet,
     /// Slots that another node was asked for, and with which it has not begun.
     wanted: Option<Job>,
@@ -258,6 +258,8 @@ impl Cluster {
     pub fn stored(&self) -> String {
         let mut arriving = self.abandoned.clone();
         self.arrivals.iter().filter(|job| job.outcome.is_none()).for_each(|job| arriving.extend(job.slots.iter()));
+        // The bus may tell that they have arrived before their new owner answers.
+        self.departures.closed().filter(|_| !self.is_replica()).into_iter().for_each(|slots| arriving.extend(slots.iter()));
         config_file::write(&self.topology, self.current_epoch, self.last_vote_epoch, &arriving)
     }
 
@@ -673,6 +675,13 @@ impl Cluster {
 
     /// Something has changed that nodes.conf has, or by which the cores decide.
     fn changed(&mut self) {
+        if self.is_open && !self.abandoned.is_empty() {
+            // Keys of a slot that comes back are needed, and so are all of a replica.
+            let is_elsewhere = |slot| self.topology.owner(slot).is_some_and(|owner| owner != self.topology.own_key());
+            let is_gone =
+                |slot: &SlotId| !self.is_replica() && is_elsewhere(*slot) && !self.topology.importing.contains_key(slot);
+            self.abandoned = self.abandoned.iter().filter(is_gone).collect();
+        }
         (self.is_unsaved, self.is_map_old, self.health.is_due) = (true, true, true);
     }
 
