@@ -15,6 +15,7 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
@@ -104,8 +105,6 @@ class Server:
 
     def feed(self, commands, flush_bytes=1 << 18):
         """Sends encoded commands without waiting for each, and returns when all are answered."""
-        import threading
-
         end = b"perf-end-of-feed"
         with self.connect(300) as s:
             done = threading.Event()
@@ -232,6 +231,26 @@ class RoundTrips:
 
     def close(self):
         self.socket.close()
+
+
+@contextlib.contextmanager
+def paced_round_trips(server, *command):
+    """Sends a command about every millisecond until the end of the block, which leaves the CPUs to the servers. Then the result has the quantiles."""
+    trips, stop, result = RoundTrips(server, *command), threading.Event(), {}
+
+    def run():
+        while not stop.wait(0.001):
+            trips.once()
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    try:
+        yield result
+    finally:
+        stop.set()
+        thread.join()
+        trips.close()
+        result.update(quantiles(trips.milliseconds))
 
 
 def quantiles(values):

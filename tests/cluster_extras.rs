@@ -214,3 +214,16 @@ fn a_scan_goes_through_the_whole_cluster() {
     let outside = Server::kvcore(1, &[]);
     assert_eq!(outside.client().run("CLUSTERSCAN 0").text(), "ERR This instance has cluster support disabled");
 }
+
+#[test]
+fn a_replica_sends_scripts_that_declare_writes_to_its_primary() {
+    let clustered = Clustered::with(&[KVCORE; 6], 1, &[]);
+    let replies = clustered.nodes[3..].iter().map(|replica| {
+        let mut client = replica.client();
+        client.run("READONLY");
+        ["#!lua flags=no-writes\nreturn 1", "#!lua\nreturn 1"]
+            .map(|script| client.command(&["EVAL", script, "1", "{la2}"]).to_string())
+    });
+    let served: Vec<_> = replies.filter(|[reads, _]| reads == ":1").collect();
+    assert!(matches!(&served[..], [[_, writes]] if writes.starts_with("-MOVED 0 ")), "{served:?}");
+}

@@ -439,3 +439,62 @@ fn a_change_of_groups_does_not_concern_who_watches_the_stream() {
         check(&mut watches, &[("EXEC", "[]")]);
     }
 }
+
+#[test]
+fn a_pause_is_shown_as_in_valkey() {
+    let server = Server::start(TWO, &[]);
+    let shown = || ["paused_reason", "paused_actions", "paused_timeout_milliseconds"].map(|field| server.info(field));
+    assert_eq!(shown(), ["none", "none", "0"]);
+    ok(&mut server.client(), "CLIENT PAUSE 99000 WRITE");
+    let [reason, actions, left_ms] = shown();
+    assert_eq!((&*reason, &*actions, left_ms.len()), ("client_pause", "write", 5));
+}
+
+/// All cores decode parts of such a stream while it is read.
+#[test]
+fn huge_streams_are_loaded_whole_or_refused() {
+    let source = Server::following(REDIS, &[]);
+    let fill = "for i = 1, 100000 do redis.call('xadd', KEYS[1], i, 'n', redis.sha1hex(i)) end";
+    let mut client = source.client();
+    ["a", "b"].into_iter().for_each(|key| _ = client.command(&["EVAL", fill, "1", key]));
+    for line in
+        ["XGROUP CREATE a g 500", "XREADGROUP GROUP g c COUNT 9 STREAMS a >", "XDEL a 502", "EXPIRE a 9999", "SET c 1", "SAVE"]
+    {
+        assert!(!client.run(line).is_error(), "{line}");
+    }
+    let dir = &source.dir;
+    for program in [ONE, Program::Kvcore { cores: 3 }] {
+        let loaded = Server::following(program, &["--dir", &dir.path().to_string_lossy()]);
+        assert_eq!(loaded.digest(), source.digest());
+        for line in ["XLEN a", "XINFO GROUPS a", "XPENDING a g", "XREVRANGE b 70000 - COUNT 30000", "PEXPIRETIME a"] {
+            assert_eq!(loaded.client().run(line), client.run(line), "{line}");
+        }
+    }
+    // Without the checksum: the ids of one node are moved before all others, or the file ends amid a stream.
+    let whole = std::fs::read(dir.path().join("dump.rdb")).expect("it was saved");
+    let node = (2 << 20..).find(|at| whole[*at..].starts_with(&[16, 0, 0, 0, 0, 0])).expect("a node's id");
+    let mut disordered = whole.clone();
+    disordered[node + 6..node + 8].fill(0);
+    for (file, said) in [(&disordered[..], "a damaged stream"), (&whole[..3 << 20], "Short read")] {
+        std::fs::write(dir.path().join("dump.rdb"), file).expect("written");
+        let (code, log) = Server::kvcore_to_its_end(dir.path(), 2, &["--rdbchecksum", "no"]);
+        assert!(code == Some(1) && log.contains(said), "{log}");
+    }
+}
+
+/// Regression: the removal was not logged, so that after a restart the old value stood in the way of the new one.
+#[test]
+fn a_key_that_expires_under_a_reader_while_a_script_begins_anew_is_logged() {
+    let server = Server::following(TWO, &["--appendonly", "yes"]);
+    let [mut client, mut reader] = [(); 2].map(|()| server.client());
+    check(&mut client, &[("DEBUG SET-ACTIVE-EXPIRE 0", "+OK"), ("XADD s 1 f v", r#""1-0""#)]);
+    reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "s", "$"]);
+    wait_until("the reader waits", || server.info("blocked_clients") == "1");
+    client.run("PEXPIRE s 50");
+    std::thread::sleep(Duration::from_millis(60));
+    let script = "return(redis.call('exists',KEYS[1])+redis.call('exists','undeclared'))";
+    check(
+        &mut client,
+        &[(&format!("EVAL {script} 5 s a b c d"), ":0"), ("RPUSH s new", ":1"), ("DEBUG LOADAOF", "+OK"), ("LLEN s", ":1")],
+    );
+}

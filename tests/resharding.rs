@@ -185,6 +185,52 @@ fn slots_move_as_a_whole() {
     assert_eq!(client.run("HPEXPIRETIME {la2}lh FIELDS 1 4998"), Value::Array(vec![Value::Integer(4_000_000_000_000)]));
 }
 
+/// Makes a value of each type with so many elements.
+const MAKES_LARGE: &str = "for i = 1, ARGV[1] do
+    redis.call('rpush', KEYS[1], i) redis.call('sadd', KEYS[2], i) redis.call('hset', KEYS[3], i, i) redis.call('zadd', KEYS[4], i, i)
+    redis.call('xadd', KEYS[5], i, 'f', i) redis.call('append', KEYS[6], 'thirty-two bytes, or a few more of them')
+end";
+const LARGE: [&str; 6] = ["{la2}l", "{la2}s", "{la2}h", "{la2}z", "{la2}x", "{la2}b"];
+
+/// Commands that change the large values, by every way on which a command reaches a shard.
+fn changes(round: usize, elements: usize) -> Vec<String> {
+    let lines = "LPOP {la2}l; RPUSH {la2}small a#; LMOVE {la2}small {la2}l LEFT RIGHT; PEXPIREAT {la2}l 4000000000#; SREM {la2}s #; HINCRBY {la2}h # 1;
+        ZPOPMIN {la2}z; ZADD {la2}z # n#; XADD {la2}x @ f v; XREADGROUP GROUP g me COUNT 1 STREAMS {la2}x >; XDEL {la2}x #; SETBIT {la2}b # 1;
+        SMOVE {la2}s {tg2}other 1#; EVAL return(redis.call('hincrby',KEYS[1],'all',1)) 1 {la2}h";
+    let lines = lines.replace('#', &(100 + round).to_string()).replace('@', &(elements + 1 + round).to_string());
+    lines.split(';').map(|line| line.trim().to_owned()).collect()
+}
+
+/// Values that take many batches, and change between any two: the other node gets each about once, and ends with what a node has that moves nothing.
+#[test]
+fn large_values_move_while_they_change() {
+    const ELEMENTS: usize = 30_000;
+    let options = ["--cluster-allow-cross-slot", "yes", "--enable-debug-command", "yes", "--spread-connections", "yes"];
+    let clustered = Clustered::with(&[Program::Kvcore { cores: 3 }, KVCORE, KVCORE], 0, &options);
+    let alone = Server::start(REDIS, &options[2..4]);
+    for mut client in [clustered.nodes[0].client(), alone.client()] {
+        assert!(!client.command(&[&["EVAL", MAKES_LARGE, "6"][..], &LARGE, &[&ELEMENTS.to_string()]].concat()).is_error());
+        ok(&mut client, "XGROUP CREATE {la2}x g 99");
+    }
+    let (mut client, mut reference) = (clustered.client(), alone.client());
+    let mut change =
+        |round| changes(round, ELEMENTS).iter().for_each(|line| assert_eq!(client.run(line), reference.run(line), "{line}"));
+    (0..10).for_each(&mut change);
+    thread::scope(|scope| {
+        let migration = scope.spawn(|| migrate(&clustered.nodes[0], &clustered.nodes[1], 5000));
+        (10..).take_while(|_| !migration.is_finished()).for_each(change);
+        assert_eq!(migration.join().expect("it has ended"), "success");
+    });
+    let mut target = clustered.nodes[1].client();
+    for line in [&format!("DEBUG DIGEST-VALUE {}", LARGE.join(" ")), "PEXPIRETIME {la2}l", "XPENDING {la2}x g"] {
+        assert_eq!(target.run(line), reference.run(line), "{line}");
+    }
+    // The parts of the hash: at most once from the shard, and once from its snapshot.
+    let statistics = target.run("INFO commandstats").text();
+    let calls = statistics.split("cmdstat_hmset:calls=").nth(1).and_then(|rest| rest.split(',').next()?.parse::<usize>().ok());
+    assert!(calls.is_some_and(|calls| calls <= 2 * (ELEMENTS / 256 + 2)), "{statistics}");
+}
+
 /// Either node dies at any moment of a migration: the slots have one owner, which has all that was acknowledged.
 #[test]
 fn a_migration_that_is_cut_off_loses_nothing() {

@@ -152,6 +152,10 @@ impl Interpreter {
         Ok(&self.libraries[digest])
     }
 
+    pub fn has_library(&self, digest: &Digest) -> bool {
+        self.libraries.contains_key(digest)
+    }
+
     /// Forgets the libraries of which `stays` says no.
     pub fn keep_libraries(&mut self, stays: impl Fn(&Digest) -> bool) {
         let gone: Vec<Function> =

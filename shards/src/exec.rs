@@ -10,6 +10,7 @@ use crate::command::{Args, ArgsBuf, Command, Flags, Spec};
 use crate::error::{CommandResult, Error};
 use crate::keyspace::db::EntryMut;
 use crate::keyspace::entry::Entry;
+use crate::keyspace::journal::Journals;
 use crate::keyspace::waiters::{Awaited, Wait};
 use crate::keyspace::{ClientId, Db, Expiry, Key, NewValue, OwnedEntry, Value, ValueMut, access};
 use crate::random::Random;
@@ -160,10 +161,13 @@ impl<'s> Exec<'s> {
     #[inline]
     pub(crate) fn run(mut self, handler: ShardHandler, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         self.routed = RoutedKeys::of(self.spec, args);
-        if self.shard.effects.enabled {
-            return self.run_with_effects(handler, args, reply);
+        if !self.shard.journals.is_empty() && Journals::can_follow(self.spec) {
+            self.run_with_journals(handler, args, reply);
+        } else if self.shard.effects.enabled {
+            self.run_with_effects(handler, args, reply);
+        } else {
+            self.handle(handler, args, reply);
         }
-        self.handle(handler, args, reply);
         self.outcome
     }
 
@@ -179,7 +183,7 @@ impl<'s> Exec<'s> {
 
     /// Deletions of expired keys that the command meets form one group with the command's own effect. SCAN and the like are an
     /// exception: the expired keys that they pass have nothing to do with each other.
-    fn run_with_effects(mut self, handler: ShardHandler, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    fn run_with_effects(&mut self, handler: ShardHandler, args: Args<'_>, reply: &mut Reply<'_>) {
         let grouped = !self.spec.flags.has(Flags::TOUCHES_ARBITRARY_KEYS);
         if grouped {
             self.shard.effects.begin();
@@ -196,7 +200,21 @@ impl<'s> Exec<'s> {
         if grouped {
             self.shard.effects.end();
         }
-        self.outcome
+    }
+
+    /// The command's effects also go to the journals of its keys.
+    #[cold]
+    fn run_with_journals(&mut self, handler: ShardHandler, args: Args<'_>, reply: &mut Reply<'_>) {
+        let earlier = std::mem::take(&mut self.shard.effects);
+        (self.shard.effects.enabled, self.shard.journals.awaits_effects) = (true, true);
+        self.run_with_effects(handler, args, reply);
+        let Shard { effects, journals, dbs, hasher, .. } = &mut *self.shard;
+        let mut own = std::mem::replace(effects, earlier);
+        journals.awaits_effects = false;
+        own.iter().for_each(|effect| journals.add(self.spec, effect, &dbs[effect.db], hasher));
+        if effects.enabled {
+            effects.append(&mut own);
+        }
     }
 
     pub fn settings(&self) -> &Settings {

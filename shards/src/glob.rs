@@ -15,7 +15,14 @@
 const STARS_MAX: usize = 1000;
 
 /// Whether `text` as a whole matches `pattern`; `nocase` compares ASCII letters without regard to case.
+#[inline]
 pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
+    // Most patterns begin with plain bytes, and most texts differ there.
+    let mut plain = pattern.iter().take_while(|byte| !matches!(byte, b'*' | b'?' | b'[' | b'\\')).zip(text);
+    (nocase || plain.all(|(wanted, found)| wanted == found)) && matches_all(pattern, text, nocase)
+}
+
+fn matches_all(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }

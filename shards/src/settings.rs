@@ -48,7 +48,12 @@ pub struct Settings {
     pub cluster_enabled: bool,
     /// Is told of each key that a shard removes by itself, with the index of its database. Tests listen.
     pub removed: fn(Removal, usize, &[u8]),
+    /// The same for expired fields of a hash, which goes with the last one.
+    pub fields_removed: fn(usize, &[u8], Names<'_, '_>),
 }
+
+/// Names of fields.
+pub type Names<'a, 'b> = &'a mut dyn Iterator<Item = &'b [u8]>;
 
 /// Why a shard removes a key by itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,6 +97,7 @@ impl Default for Settings {
             lazyfree_lazy_user_del: false,
             cluster_enabled: false,
             removed: |_, _, _| {},
+            fields_removed: |_, _, _| {},
         }
     }
 }

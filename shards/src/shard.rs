@@ -4,6 +4,7 @@ use crate::codec::Prepared;
 use crate::effects::Effects;
 use crate::error::Error;
 use crate::keyspace::departing::Departing;
+use crate::keyspace::journal::Journals;
 use crate::keyspace::pool::Pool;
 use crate::keyspace::slot::SlotId;
 use crate::keyspace::tracking::Tracking;
@@ -41,6 +42,8 @@ pub struct Shard {
     pub(crate) cutting: Option<Cutting>,
     /// Slots of this shard are being copied to another node.
     pub departing: Option<Box<Departing>>,
+    /// Of the large values among these that the other node has, or is getting.
+    pub journals: Journals,
     /// What the next command finds in its arguments: see [`Spec::prepare`](crate::Spec::prepare). `None`: it has to look itself.
     pub prepared: Option<Prepared>,
     /// The databases of a second data set that is being loaded and then replaces `dbs`. Clients do not see it before. `None`: no
@@ -125,6 +128,7 @@ impl Shard {
             split_until: 0,
             cutting: None,
             departing: None,
+            journals: Journals::default(),
             prepared: None,
             beside: None,
         }
@@ -169,6 +173,7 @@ impl Shard {
     }
 
     pub(crate) fn record(&mut self, db: usize, key: &[u8], is_quiet: bool) {
+        self.journals.changed(db, key);
         if let Some(departing) = &mut self.departing {
             departing.note(db, key);
         }

@@ -54,6 +54,7 @@ impl Undo {
         for ((db, name), before) in self.kept {
             let key = shard.hasher.key(&name);
             shard.watch.restore(db, &name, before.watchers);
+            shard.journals.changed(db, &name);
             let now = match before.entry {
                 Some(before) => shard.dbs[db].put(&key, before),
                 None => shard.dbs[db].take(&key),

@@ -74,11 +74,14 @@ impl Commands {
         for (command, spec) in specs.iter().enumerate() {
             container_of(spec).into_iter().for_each(|container| subcommands[container].push(command));
         }
+        let of_commands: Vec<(AclCategory, Option<usize>)> =
+            specs.iter().map(|spec| (spec.acl_categories(), container_of(spec))).collect();
         let category = |&(category, name): &(AclCategory, &'static str)| {
-            let is_member = |spec: &Spec| spec.acl_categories().has(category);
-            let is_covered =
-                |spec: &Spec| is_member(spec) || container_of(spec).is_some_and(|container| is_member(specs[container]));
-            Category { name, members: set_of(&|_, spec| is_member(spec)), covered: set_of(&|_, spec| is_covered(spec)) }
+            let members = set_of(&|command, _| of_commands[command].0.has(category));
+            let covered = set_of(&|command, _| {
+                members.has(command) || of_commands[command].1.is_some_and(|container| members.has(container))
+            });
+            Category { name, members, covered }
         };
         Commands {
             categories: AclCategory::NAMES.iter().map(category).collect(),

@@ -16,7 +16,7 @@ mod users;
 
 pub use commands::Commands;
 pub use log::{Context, Entry, Log, Reason};
-pub use selector::{Denied, Selector};
+pub use selector::{Denied, Keys, Selector};
 pub use user::User;
 pub use users::{Unknown, Users};
 

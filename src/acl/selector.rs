@@ -179,7 +179,7 @@ impl Keys {
         Keys::Several(uses)
     }
 
-    fn uses(&self) -> &[KeyUse] {
+    pub fn uses(&self) -> &[KeyUse] {
         match self {
             Keys::One(one) => one,
             Keys::Several(uses) => uses,

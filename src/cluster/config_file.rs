@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <name> <ip>:<port>@<bus port>[,<host name>] <flags> <primary or -> <ping sent> <pong received> <epoch> <link> <slot or range>… [<slot>->-<node>] [<slot>-<-<node>]
-//! vars currentEpoch <epoch> lastVoteEpoch <epoch> [arrivingSlots <slot or range>,…]
+//! vars currentEpoch <epoch> lastVoteEpoch <epoch> [slotsInTransit <slot or range>,…]
 //! ```
 //!
 //! The last variable is kvcore's own, and stands there only while CLUSTER MIGRATESLOTS brings slots. redis-server skips it.
@@ -24,7 +24,7 @@ pub struct Stored {
     pub(super) current_epoch: u64,
     pub(super) last_vote_epoch: u64,
     /// Slots that were coming as a whole, or had left so, when the file was written.
-    pub(super) arriving: SlotSet,
+    pub(super) in_transit: SlotSet,
 }
 
 /// What a line is about: a whole node, or a core of it.
@@ -73,15 +73,15 @@ pub(super) fn line_of(topology: &Topology, key: NodeKey, shown: &Shown<'_>) -> S
     line
 }
 
-pub(super) fn write(topology: &Topology, current_epoch: u64, last_vote_epoch: u64, arriving: &SlotSet) -> String {
+pub(super) fn write(topology: &Topology, current_epoch: u64, last_vote_epoch: u64, in_transit: &SlotSet) -> String {
     let nodes = topology.iter().filter(|(_, node)| !node.is_in_handshake());
     let lines = nodes.map(|(key, Node { id, place, flags, slots, shard_id, .. })| {
         let shard_id = shard_id.filter(|_| key == topology.own_key());
         line_of(topology, key, &Shown { id: *id, port: place.port, flags: *flags, ranges: &slots.ranges(), shard_id }) + "\n"
     });
     let mut text = lines.collect::<String>() + &format!("vars currentEpoch {current_epoch} lastVoteEpoch {last_vote_epoch}");
-    if !arriving.is_empty() {
-        text += &format!(" arrivingSlots {}", slots::ranges_text(&arriving.ranges()).trim_start().replace(' ', ","));
+    if !in_transit.is_empty() {
+        text += &format!(" slotsInTransit {}", slots::ranges_text(&in_transit.ranges()).trim_start().replace(' ', ","));
     }
     text + "\n"
 }
@@ -99,11 +99,11 @@ struct Line {
 /// Reads the file. `Ok(None)`: it is empty, as a node leaves it that was stopped during its first start. An error says which line makes no sense,
 /// and why.
 pub fn read(now: i64, text: &str) -> Result<Option<Stored>, String> {
-    let (mut nodes, mut epochs, mut arriving) = (Vec::new(), [0, 0], SlotSet::default());
+    let (mut nodes, mut epochs, mut in_transit) = (Vec::new(), [0, 0], SlotSet::default());
     for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         let read = match words[..] {
-            ["vars", ref rest @ ..] => read_variables(rest, &mut epochs, &mut arriving),
+            ["vars", ref rest @ ..] => read_variables(rest, &mut epochs, &mut in_transit),
             _ => read_node(now, &words).map(|line| nodes.push(line)),
         };
         read.map_err(|why| format!("line {}: {why}", number + 1))?;
@@ -135,22 +135,22 @@ pub fn read(now: i64, text: &str) -> Result<Option<Stored>, String> {
         }
     }
     let highest = topology.iter().map(|(_, node)| node.config_epoch).max().unwrap_or_default();
-    Ok(Some(Stored { topology, current_epoch: epochs[0].max(highest), last_vote_epoch: epochs[1], arriving }))
+    Ok(Some(Stored { topology, current_epoch: epochs[0].max(highest), last_vote_epoch: epochs[1], in_transit }))
 }
 
 fn find_or_add(now: i64, topology: &mut Topology, id: NodeId) -> NodeKey {
     topology.find(id).unwrap_or_else(|| topology.add(Node::new(now, id, Flags::NO_ADDRESS)))
 }
 
-fn read_variables(words: &[&str], epochs: &mut [u64; 2], arriving: &mut SlotSet) -> Result<(), String> {
+fn read_variables(words: &[&str], epochs: &mut [u64; 2], in_transit: &mut SlotSet) -> Result<(), String> {
     for pair in words.chunks(2) {
         let [name, value] = pair else { return Err("a variable without a value".to_owned()) };
         let at = match name.to_ascii_lowercase().as_str() {
             "currentepoch" => 0,
             "lastvoteepoch" => 1,
-            "arrivingslots" => {
+            "slotsintransit" => {
                 for range in value.split(',') {
-                    arriving.extend(read_range(range)?);
+                    in_transit.extend(read_range(range)?);
                 }
                 continue;
             }
@@ -241,11 +241,11 @@ mod tests {
             "{OWN} 127.0.0.1:7000@17000,host-1 myself,master - 0 0 3 connected 0-5460 5462 [5-<-{second}] [7->-{second}]\n\
              {second} 127.0.0.1:7001@17001 master - 0 0 2 disconnected 5461\n\
              {third} ::1:7002@17002 slave,fail {second} 0 0 2 disconnected\n\
-             vars currentEpoch 6 lastVoteEpoch 5 arrivingSlots 5,16000-16383\n"
+             vars currentEpoch 6 lastVoteEpoch 5 slotsInTransit 5,16000-16383\n"
         );
         let stored = read(7, &text).expect("a good file").expect("with nodes");
         stored.topology.check_invariants();
-        assert_eq!(write(&stored.topology, stored.current_epoch, stored.last_vote_epoch, &stored.arriving), text);
+        assert_eq!(write(&stored.topology, stored.current_epoch, stored.last_vote_epoch, &stored.in_transit), text);
     }
 
     #[test]
@@ -272,7 +272,7 @@ mod tests {
         assert_eq!(stored.topology.own().hostname, "");
         assert!(
             text.replace("tls-port=0,nodename=a,", "") + "vars currentEpoch 3 lastVoteEpoch 0\n"
-                == write(&stored.topology, 3, 0, &stored.arriving)
+                == write(&stored.topology, 3, 0, &stored.in_transit)
         );
     }
 }

@@ -12,6 +12,7 @@
 //! Until END is sent everything can be given up without a trace. Afterwards this node does not serve the slots before it knows who has them: it asks again
 //! until it is answered or told by the bus, or until the other node has been away for so long that this one may claim them anew.
 
+use super::answers::Answers;
 use super::node::{Flags, NodeId};
 use super::requests::{Question, range};
 use super::slots::{SlotSet, ranges_text};
@@ -23,7 +24,7 @@ use kvshard::effects::write_command;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Error, Reply};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// So many changed keys are copied while no client writes.
@@ -42,8 +43,10 @@ const SHOWN_MAX: usize = 100;
 pub enum Export {
     /// Begin with those of these slots that it has. The first keys are wanted, too.
     Begin(Arc<[SlotId]>),
-    /// More keys are wanted.
-    Next,
+    /// More keys are wanted. `is_last`: no client writes any more.
+    Next {
+        is_last: bool,
+    },
     End,
 }
 
@@ -157,7 +160,7 @@ struct Way {
     is_connected: bool,
     /// The connection has gone in the last step: the next tick makes another one.
     is_lost: bool,
-    received: Vec<u8>,
+    answers: Answers,
     awaited: VecDeque<Awaited>,
     kept_ms: i64,
     cores: Vec<Source>,
@@ -186,13 +189,13 @@ pub(super) struct Departures {
     /// In the order in which they were wanted. Of those that have not ended the first is under way.
     jobs: Vec<Job>,
     way: Option<Way>,
-    /// Connections that are closed with the next answer.
-    parting: Vec<ClientId>,
+    /// Connections on which CANCEL may still wait behind keys, with the times at which they are closed.
+    parting: BTreeMap<ClientId, i64>,
 }
 
 impl Departures {
     pub fn has(&self, connection: ClientId) -> bool {
-        self.parting.contains(&connection) || self.way.as_ref().is_some_and(|way| way.connection == connection)
+        self.parting.contains_key(&connection) || self.way.as_ref().is_some_and(|way| way.connection == connection)
     }
 
     /// Slots that nobody serves for a moment.
@@ -392,6 +395,9 @@ impl Cluster {
 
     /// Does what is due. To be called ten times a second.
     pub(super) fn go_on_departing(&mut self) {
+        if let Some(over) = self.departures.parting.first_entry().filter(|oldest| *oldest.get() < self.now) {
+            self.out.push(Output::Connection(Action::Close(over.remove_entry().0)));
+        }
         let Some(job) = self.departures.current() else { return };
         let (to, own) = (self.topology.find(job.other), self.topology.own_key());
         let has_all = job.slots.iter().all(|slot| self.topology.owner(slot) == Some(own));
@@ -444,7 +450,7 @@ impl Cluster {
             connection,
             is_connected: false,
             is_lost: false,
-            received: Vec::new(),
+            answers: Answers::default(),
             awaited: VecDeque::new(),
             kept_ms: now,
             cores,
@@ -517,44 +523,36 @@ impl Cluster {
     }
 
     pub(super) fn departure_closed(&mut self, connection: ClientId) {
-        self.departures.parting.retain(|parting| *parting != connection);
+        self.departures.parting.remove(&connection);
         let Some(way) = self.departures.way.as_mut().filter(|way| way.connection == connection) else { return };
         if way.step != Step::Ends {
             return self.end_departure(Outcome::Failed, "The connection to the target node was lost");
         }
         // Whether it has taken over is not known.
         (way.is_connected, way.is_lost) = (false, true);
-        way.received.clear();
+        way.answers = Answers::default();
         way.awaited.clear();
     }
 
-    /// The other node has answered: each answer is a line, or an array of lines.
-    pub(super) fn departure_received(&mut self, connection: ClientId, bytes: &[u8]) {
-        if self.departures.parting.contains(&connection) {
-            self.departures.parting.retain(|parting| *parting != connection);
-            return self.out.push(Output::Connection(Action::Close(connection)));
+    /// The other node has answered.
+    pub(super) fn departure_received(&mut self, connection: ClientId, mut bytes: &[u8]) {
+        if self.departures.parting.contains_key(&connection) {
+            return;
         }
-        self.departures.way.iter_mut().for_each(|way| way.received.extend_from_slice(bytes));
         let now = self.now;
         self.departures.current_mut().into_iter().for_each(|job| job.heard_ms = now);
         while let Some(way) = self.departures.way.as_mut().filter(|way| way.connection == connection)
-            && let Some(end) = memchr::memchr(b'\n', &way.received)
+            && let Some(answer) = way.answers.next(&mut bytes)
         {
-            let line: Vec<u8> = way.received.drain(..=end).collect();
             let Some(awaited) = way.awaited.pop_front() else {
                 return self.end_departure(Outcome::Failed, "The target node says too much");
             };
-            if let Some(error) = line.strip_prefix(b"-") {
-                let error = String::from_utf8_lossy(error).trim_end().to_owned();
+            if let Err(error) = answer {
                 self.departure_refused(&error);
                 continue;
             }
-            // The lines of an array's elements follow.
-            let elements = line.strip_prefix(b"*").and_then(|count| std::str::from_utf8(count).ok()?.trim_end().parse().ok());
             match awaited {
-                Awaited::Keys(core, more) if elements.unwrap_or(0) > 0 || more > 1 => {
-                    way.awaited.push_front(Awaited::Keys(core, more.saturating_add(elements.unwrap_or(0)) - 1));
-                }
+                Awaited::Keys(core, more @ 2..) => way.awaited.push_front(Awaited::Keys(core, more - 1)),
                 Awaited::Keys(core, _) => self.keys_were_taken(core),
                 Awaited::Order if way.awaited.is_empty() => self.order_was_obeyed(),
                 Awaited::Order => {}
@@ -620,8 +618,9 @@ impl Cluster {
 
     fn ask_for_keys(&mut self, core: usize) {
         let Some(way) = &mut self.departures.way else { return };
-        way.cores[core].asked = Some(way.step == Step::Drains);
-        self.out.push(Output::Export(Some(core), Export::Next));
+        let is_last = way.step == Step::Drains;
+        way.cores[core].asked = Some(is_last);
+        self.out.push(Output::Export(Some(core), Export::Next { is_last }));
     }
 
     /// Whether the next step can be taken.
@@ -687,7 +686,7 @@ impl Cluster {
             let words: [&[u8]; 5] = [b"CLUSTER", b"SYNCSLOTS", b"CANCEL", own.as_bytes(), name.as_bytes()];
             write_command(&mut bytes, words.into_iter());
             self.out.push(Output::Connection(Action::Send { connection: way.connection, bytes }));
-            self.departures.parting.push(way.connection);
+            self.departures.parting.insert(way.connection, now + PATIENCE_MS);
         } else {
             self.out.push(Output::Connection(Action::Close(way.connection)));
         }

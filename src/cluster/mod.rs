@@ -10,6 +10,7 @@
 //! - [`departure`], `arrival`, `migration`: slots that move as a whole
 //! - [`requests`], `show`: the CLUSTER command; [`slot_map`]: what the node's cores have to know
 
+mod answers;
 mod arrival;
 mod beat;
 mod claims;
@@ -177,9 +178,9 @@ impl Cluster {
     pub fn new(now: i64, seed: u64, config: Arc<Config>, stored: Option<Stored>) -> Cluster {
         let mut random = Random::new(seed);
         let is_new = stored.is_none();
-        let Stored { mut topology, current_epoch, last_vote_epoch, arriving } = stored.unwrap_or_else(|| {
+        let Stored { mut topology, current_epoch, last_vote_epoch, in_transit } = stored.unwrap_or_else(|| {
             let own = Node::new(now, random_id(&mut random), Flags::MYSELF.with(Flags::PRIMARY));
-            Stored { topology: Topology::new(own), current_epoch: 0, last_vote_epoch: 0, arriving: SlotSet::default() }
+            Stored { topology: Topology::new(own), current_epoch: 0, last_vote_epoch: 0, in_transit: SlotSet::default() }
         });
         // A file of redis-server 7.0 has none.
         let lacks_shard = topology.own().shard_id.is_none();
@@ -199,7 +200,7 @@ impl Cluster {
             manual: Manual::default(),
             departures: Departures::default(),
             arrivals: Vec::new(),
-            abandoned: arriving,
+            abandoned: in_transit,
             wanted: None,
             cores: 1,
             progress: Progress::default(),
@@ -256,11 +257,11 @@ impl Cluster {
 
     /// The content of nodes.conf.
     pub fn stored(&self) -> String {
-        let mut arriving = self.abandoned.clone();
-        self.arrivals.iter().filter(|job| job.outcome.is_none()).for_each(|job| arriving.extend(job.slots.iter()));
+        let mut in_transit = self.abandoned.clone();
+        self.arrivals.iter().filter(|job| job.outcome.is_none()).for_each(|job| in_transit.extend(job.slots.iter()));
         // The bus may tell that they have arrived before their new owner answers.
-        self.departures.closed().filter(|_| !self.is_replica()).into_iter().for_each(|slots| arriving.extend(slots.iter()));
-        config_file::write(&self.topology, self.current_epoch, self.last_vote_epoch, &arriving)
+        self.departures.closed().filter(|_| !self.is_replica()).into_iter().for_each(|slots| in_transit.extend(slots.iter()));
+        config_file::write(&self.topology, self.current_epoch, self.last_vote_epoch, &in_transit)
     }
 
     /// The node that this one is to replicate from at its start; `None`: it is a primary.

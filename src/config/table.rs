@@ -28,6 +28,9 @@ const PACKED_SETS: &str = "small sets are always packed";
 const ALL_ACCEPTED: &str = "the kernel accepts connections as they come";
 const NO_TLS: &str = "TLS is not available in this version";
 const GOES_ON: &str = "a replica logs the error and continues";
+const ONE_LINK: &str = "a replica has one connection to its primary";
+const PREFETCHES: &str = "the keys of up to 64 commands are always prefetched";
+const LOG_OF_REDIS: &str = "the log has the format of redis-server";
 const PIN_BY_CORES: &str = "threads are pinned to the CPUs of the process's affinity mask, see cores and coordinator-cpu";
 
 directives! {
@@ -282,6 +285,17 @@ directives! {
     tls_session_caching: bool = true, "tls-session-caching", value().accepted(NO_TLS);
     tls_session_cache_size: u32 = 20_480, "tls-session-cache-size", number(0, I32_MAX).accepted(NO_TLS);
     tls_session_cache_timeout: u32 = 300, "tls-session-cache-timeout", number(0, I32_MAX).accepted(NO_TLS);
+
+    // What else the files of Redis 7.4 to 8.6 and Valkey often have.
+    hide_user_data_from_log: bool = false, "hide-user-data-from-log", value().own().accepted("the log has no values, but a few warnings name a key or a client");
+    dual_channel_replication_enabled: bool = false, "dual-channel-replication-enabled", value().own().accepted(ONE_LINK);
+    replica_full_sync_buffer_limit: u64 = 0, "replica-full-sync-buffer-limit", memory(0, I64_MAX).own().accepted(ONE_LINK);
+    extended_redis_compatibility: bool = false, "extended-redis-compatibility", value().own().accepted("kvcore always answers as Redis");
+    lookahead: u32 = 16, "lookahead", number(1, I32_MAX).own().accepted(PREFETCHES);
+    prefetch_batch_max_size: u32 = 16, "prefetch-batch-max-size", number(0, 128).own().accepted(PREFETCHES);
+    rdb_version_check: Text = Text::new("strict"), "rdb-version-check", value().own().accepted("files of unknown versions are always refused");
+    log_format: Text = Text::new("legacy"), "log-format", value().own().accepted(LOG_OF_REDIS);
+    log_timestamp_format: Text = Text::new("legacy"), "log-timestamp-format", value().own().accepted(LOG_OF_REDIS);
 }
 
 /// One row of the table.

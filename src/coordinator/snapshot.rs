@@ -209,6 +209,8 @@ impl Coordinator {
             (Ok(()), Some(changes)) => {
                 persistence.last_save.store(clock::wall_ms() / 1000, Ordering::Relaxed);
                 persistence.saved_changes.store(changes, Ordering::Relaxed);
+                // Whatever the file was for: no save point is due any more whose save could say so.
+                persistence.rdb_failed.store(false, Ordering::Relaxed);
                 log::notice("DB saved on disk");
             }
             (Ok(()), None) => {}
@@ -221,18 +223,15 @@ impl Coordinator {
         self.note_outcome(Some(changes), result);
         // What became of it is known before it counts as ended: whoever sees the end may ask for the outcome.
         match (saving, result) {
-            (Saving::Background, Ok(_)) => {
-                log::notice("Background saving terminated with success");
-                persistence.rdb_failed.store(false, Ordering::Relaxed);
-            }
+            (Saving::Background, Ok(_)) => log::notice("Background saving terminated with success"),
             // As Redis: a save that was stopped on purpose is no failure.
             (Saving::Background, Err(SaveError::GivenUp)) => log::warning("Background saving terminated by signal 10"),
             (Saving::Background, Err(_)) => {
                 log::warning("Background saving error");
                 persistence.rdb_failed.store(true, Ordering::Relaxed);
             }
-            // As Redis: the status is about background saves, which another that works puts right and one that fails leaves.
-            _ => drop(persistence.rdb_failed.fetch_and(result.is_err(), Ordering::Relaxed)),
+            // As Redis: the status is about background saves, and another one that fails leaves it.
+            _ => {}
         }
         // Not if SHUTDOWN ABORT has come, or a primary's data set: the first core sees then whether the node is still to end.
         let ends_node = persistence.phase().is_last_save();

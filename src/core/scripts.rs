@@ -21,6 +21,8 @@ const EVALS_MAX: usize = 500;
 const MEMORY_MAX: usize = 1 << 30;
 /// Scripts that a core remembers beyond those of the node, before it looks which are gone.
 const FORGOTTEN_MAX: usize = 100;
+/// Bytes of memory for replies that an interpreter keeps.
+const REPLY_KEPT_MAX: usize = 16 << 10;
 
 pub const NO_SCRIPT: Error = Error::Text("NOSCRIPT No matching script. Please use EVAL.");
 
@@ -240,6 +242,7 @@ impl Scripts {
         let mut interpreter = self.interpreter(seed)?;
         let ready = match program {
             Program::Script(script) => compile(script, &mut interpreter),
+            Program::Function { library, .. } if interpreter.has_library(&library.digest) => Ok(()),
             Program::Function { library, .. } => interpreter
                 .load(&library.digest, library.source(), &mut || true)
                 .map(|_functions| ())
@@ -277,6 +280,13 @@ impl Scripts {
     /// Bytes that interpreters at rest use.
     pub fn memory(&self) -> usize {
         self.idle.iter().map(|interpreter| interpreter.memory()).sum()
+    }
+
+    /// Gives the memory of a script's reply to the next one.
+    pub fn recycle(&mut self, reply: Vec<u8>) {
+        if let Some(interpreter) = self.idle.last_mut().filter(|_| reply.capacity() <= REPLY_KEPT_MAX) {
+            *interpreter.output() = reply;
+        }
     }
 
     pub fn give_back(&mut self, interpreter: Box<Interpreter>) {

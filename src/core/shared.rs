@@ -608,6 +608,10 @@ pub fn shard_settings(config: &Config) -> Settings {
         removed: super::witness::removed,
         #[cfg(not(test))]
         removed: |_, _, _| {},
+        #[cfg(test)]
+        fields_removed: super::witness::fields_removed,
+        #[cfg(not(test))]
+        fields_removed: |_, _, _| {},
     }
 }
 

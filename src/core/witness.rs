@@ -1,11 +1,11 @@
 //! Tells the checks of the simulated node (`simulation/oracle.rs`) what the shards do, in the order in which they do it.
 
 use super::session::Session;
-use kvshard::Args;
 use kvshard::exec::ShardCommand;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::Waiter;
-use kvshard::settings::Removal;
+use kvshard::settings::{Names, Removal};
+use kvshard::{Args, Shard};
 use std::cell::RefCell;
 
 /// Something that a shard does at one moment, so that no client sees a part of it. `now`: milliseconds since 1970.
@@ -36,6 +36,7 @@ pub enum Event<'a> {
     /// A client that has waited for a key is served.
     Served {
         waiter: &'a Waiter,
+        key: &'a [u8],
         now: i64,
     },
     Watched {
@@ -64,11 +65,31 @@ pub enum Event<'a> {
         db: usize,
         key: &'a [u8],
     },
+    /// The same for fields of a hash.
+    FieldsRemoved(ExpiredFields),
     /// A turn of a core's loop: what it has under way.
     Turn {
         core: usize,
         under_way: Vec<&'static str>,
+        shard: Option<&'a Shard>,
     },
+}
+
+/// Fields that were removed from a hash together, as they had expired.
+#[derive(PartialEq, Eq, Debug)]
+pub struct ExpiredFields {
+    pub db: usize,
+    pub key: Box<[u8]>,
+    /// Sorted.
+    pub names: Vec<Vec<u8>>,
+}
+
+impl ExpiredFields {
+    pub fn new(db: usize, key: &[u8], names: Names<'_, '_>) -> Self {
+        let mut names: Vec<_> = names.map(<[u8]>::to_vec).collect();
+        names.sort_unstable();
+        ExpiredFields { db, key: key.into(), names }
+    }
 }
 
 type Witness = Box<dyn FnMut(Event<'_>)>;
@@ -119,4 +140,9 @@ impl Drop for ScriptTurn {
 /// For [`Settings::removed`](kvshard::Settings::removed).
 pub fn removed(why: Removal, db: usize, key: &[u8]) {
     tell(Event::Removed { why, db, key });
+}
+
+/// For [`Settings::fields_removed`](kvshard::Settings::fields_removed).
+pub fn fields_removed(db: usize, key: &[u8], names: Names<'_, '_>) {
+    tell(Event::FieldsRemoved(ExpiredFields::new(db, key, names)));
 }

@@ -2,43 +2,126 @@
 //!
 //! First come all keys, then again those that have changed meanwhile. The executor for other nodes asks for the next ones when the other node has taken
 //! the last.
+//!
+//! A large value goes in parts, once; afterwards the other node gets the commands that change it ([`kvshard::keyspace::journal`]), and at the very end its
+//! expiry. If it changes between two parts, another thread makes a snapshot of it while its key is locked, and the parts are taken from that.
 
 use super::Engine;
+use super::lending::locks::Decision;
+use super::lending::{Keys, LockRequest, Release, Returned, Scope};
+use super::mesh::OperationId;
 use crate::cluster::departure::{Export, Exported};
 use crate::exchange::peers::ToPeers;
+use crossbeam_channel::{Receiver, bounded};
 use kvshard::Shard;
-use kvshard::codec::commands::{PartStart, write_part};
-use kvshard::effects::write_command;
-use kvshard::family::generic::dump_payload;
-use kvshard::keyspace::Value;
+use kvshard::codec::commands::{PartStart, write_expiry, write_part};
+use kvshard::effects::{select, write_command};
+use kvshard::family::generic::{copy_of, dump_payload};
 use kvshard::keyspace::departing::Departing;
+use kvshard::keyspace::journal::Journals;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::DbKey;
+use kvshard::keyspace::{OwnedEntry, Value};
 
 /// Bytes of commands that are made in a row. A single key may have more.
 const BATCH_BYTES: usize = 32 << 10;
 /// The [weight](kvshard::keyspace::Value::weight) from which on a value is copied in parts.
 const LARGE_WEIGHT: usize = 1000;
+/// The end does not wait for a value whose copy was begun so often: it is copied while no client writes.
+const COPIES_MAX: u32 = 4;
+/// So many bytes of commands on their way count as a key that is left.
+const BYTES_A_KEY: usize = 1 << 10;
 
 /// How far this core is.
 #[derive(Default)]
 pub struct Exporting {
+    /// Slots whose keys were not looked at yet.
     slots: Vec<SlotId>,
-    /// Of the slot that was looked at last, with their databases.
+    /// The keys that are next.
     keys: Vec<DbKey>,
-    /// A large value of which a part was copied: its key, and where the next part begins.
-    partly: Option<(DbKey, PartStart)>,
+    partly: Option<Partly>,
+    /// The shard notes changes for this migration, and no more for an earlier one.
+    has_begun: bool,
+    /// Each key was copied once.
+    has_all: bool,
     is_wanted: bool,
+    /// No client writes any more.
+    is_last: bool,
     has_ended: bool,
 }
 
+/// A large value that is being copied.
+struct Partly {
+    key: DbKey,
+    next: PartStart,
+    /// The value as it was when its journal began. `None`: the shard's own is read.
+    snapshot: Option<OwnedEntry>,
+}
+
+/// A key that is locked while another thread makes a snapshot of its value.
+pub struct Snapshotting {
+    ticket: u64,
+    key: DbKey,
+    /// The entry, and its snapshot.
+    done: Receiver<(OwnedEntry, OwnedEntry)>,
+}
+
+/// Commands for the other node.
+#[derive(Default)]
+struct Batch {
+    commands: Vec<u8>,
+    replies: usize,
+    selected: Option<usize>,
+}
+
+impl Batch {
+    fn select(&mut self, db: usize) {
+        self.replies += usize::from(self.selected != Some(db));
+        select(db, &mut self.selected, &mut self.commands);
+    }
+
+    /// Adds the command that `write` appends, if it appends one, behind ASKING.
+    fn ask<T>(&mut self, db: usize, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        self.select(db);
+        write_command(&mut self.commands, [&b"ASKING"[..]].into_iter());
+        let (start, result) = (self.commands.len(), write(&mut self.commands));
+        self.replies += 1 + usize::from(self.commands.len() > start);
+        result
+    }
+
+    fn delete(&mut self, (db, key): &DbKey) {
+        self.ask(*db, |out| write_command(out, [&b"DEL"[..], key].into_iter()));
+    }
+
+    fn restore(&mut self, (db, key): &DbKey, value: Value<'_>, expiry: Option<i64>) {
+        self.select(*db);
+        let (at_ms, payload) = (expiry.unwrap_or(0).to_string(), dump_payload(value));
+        write_command(
+            &mut self.commands,
+            [b"RESTORE-ASKING", &**key, at_ms.as_bytes(), &payload, b"REPLACE", b"ABSTTL"].into_iter(),
+        );
+        self.replies += 1;
+    }
+}
+
 impl Exporting {
-    /// The next key, and where to go on with its value.
-    fn next(&mut self, shard: &mut Shard) -> Option<(DbKey, PartStart)> {
-        // One that has changed since is copied once more, from the beginning.
-        let is_same =
-            |((db, key), _): &(DbKey, PartStart)| shard.departing.as_ref().is_some_and(|departing| !departing.has(*db, key));
-        self.partly.take().filter(is_same).or_else(|| Some((self.next_key(shard)?, PartStart::First)))
+    /// Makes the next commands. Returns the key of a value that has changed between two parts.
+    fn fill(&mut self, shard: &mut Shard, now: i64, batch: &mut Batch) -> Option<DbKey> {
+        while batch.commands.len() < BATCH_BYTES {
+            if let Some(partly) = self.partly.take() {
+                if let Some(changed) = self.write_part(shard, partly, batch) {
+                    return Some(changed);
+                }
+            } else if let Some(key) = self.next_key(shard) {
+                self.write_key(shard, key, now, batch);
+            } else {
+                if self.is_last {
+                    write_expiries(shard, batch);
+                }
+                break;
+            }
+        }
+        None
     }
 
     fn next_key(&mut self, shard: &mut Shard) -> Option<DbKey> {
@@ -52,7 +135,83 @@ impl Exporting {
                 });
             }
         }
-        self.keys.pop().or_else(|| shard.departing.as_mut()?.take())
+        if self.keys.is_empty() {
+            (self.keys, self.has_all) = (shard.departing.as_mut()?.take_some(), true);
+        }
+        self.keys.pop()
+    }
+
+    /// Makes a key there what it is here, or begins with that.
+    fn write_key(&mut self, shard: &mut Shard, key: DbKey, now: i64, batch: &mut Batch) {
+        if let Some(commands) = shard.journals.get(key.0, &key.1).and_then(|journal| journal.commands.as_mut()) {
+            return commands.take().iter().for_each(|command| batch.ask(key.0, |out| out.extend_from_slice(command.resp)));
+        }
+        match shard.living(key.0, &key.1, now) {
+            None => batch.delete(&key),
+            Some((value, expiry)) if value.weight() < LARGE_WEIGHT || matches!(value, Value::Short(_)) => {
+                batch.restore(&key, value, expiry)
+            }
+            Some(_) => {
+                shard.journals.begin(&key);
+                self.partly = Some(Partly { key, next: PartStart::First, snapshot: None });
+                return;
+            }
+        }
+        shard.journals.take(key.0, &key.1);
+    }
+
+    /// Writes the next part of a large value. Returns its key instead if that needs a snapshot.
+    fn write_part(&mut self, shard: &mut Shard, partly: Partly, batch: &mut Batch) -> Option<DbKey> {
+        let (db, key) = (partly.key.0, &*partly.key.1);
+        let changes = shard.journals.get(db, key).and_then(|journal| Some(journal.commands.as_ref()?.len()));
+        let value = match &partly.snapshot {
+            Some(snapshot) => Some(snapshot.value()),
+            None => shard.dbs[db].value(&shard.hasher.key(key)),
+        };
+        let next = match (value, changes) {
+            (Some(Value::Integer(_) | Value::Short(_)) | None, _) | (_, None) => {
+                // The key is among the changed ones, and comes again.
+                shard.journals.get(db, key).into_iter().for_each(|journal| journal.commands = None);
+                None
+            }
+            (_, Some(1..)) if partly.snapshot.is_none() => return Some(partly.key),
+            (Some(value), _) => {
+                if partly.next == PartStart::First {
+                    batch.delete(&partly.key);
+                }
+                batch.ask(db, |out| write_part(key, value, partly.next, out))
+            }
+        };
+        match next {
+            Some(next) => self.partly = Some(Partly { next, ..partly }),
+            None => partly.snapshot.into_iter().for_each(|snapshot| shard.trash.discard(snapshot)),
+        }
+        None
+    }
+
+    /// As [`Exported::left`].
+    fn left(&self, shard: &mut Shard, batch: &Batch) -> usize {
+        let journal = self.partly.as_ref().and_then(|partly| shard.journals.get(partly.key.0, &partly.key.1));
+        if !self.has_all || journal.is_some_and(|journal| journal.copies < COPIES_MAX) {
+            return usize::MAX;
+        }
+        let changed = shard.departing.as_ref().map_or(0, |departing| departing.len());
+        self.keys.len() + usize::from(self.partly.is_some()) + changed + batch.commands.len() / BYTES_A_KEY
+    }
+
+    /// Makes the shard forget a migration, and this core the value that it was copying.
+    fn clear(&mut self, shard: &mut Shard) {
+        (shard.departing, shard.journals) = (None, Journals::default());
+        self.partly.take().and_then(|partly| partly.snapshot).into_iter().for_each(|snapshot| shard.trash.discard(snapshot));
+    }
+}
+
+/// Ends all journals, which are empty: their keys get their expiries.
+fn write_expiries(shard: &mut Shard, batch: &mut Batch) {
+    for (db, key) in std::mem::take(&mut shard.journals).into_keys() {
+        if let Some(Some(at_ms)) = shard.dbs[db].expiry(&shard.hasher.key(&key)) {
+            batch.ask(db, |out| write_expiry(&key, at_ms, out));
+        }
     }
 }
 
@@ -60,16 +219,11 @@ impl Engine {
     pub(super) fn export(&mut self, what: Export) {
         match (what, &mut self.exporting) {
             (Export::Begin(slots), exporting) => {
-                let own = |slot: &SlotId| self.core.scratch.hasher.shard_of(*slot) == self.core.id;
-                *exporting = Some(Exporting {
-                    slots: slots.iter().copied().filter(own).collect(),
-                    is_wanted: true,
-                    ..Exporting::default()
-                });
-                // What an earlier export has noted is void.
-                self.core.shard.iter_mut().for_each(|shard| shard.departing = None);
+                let (slots, partly) =
+                    (self.core.own_slots(slots.iter().copied()), exporting.take().and_then(|earlier| earlier.partly));
+                *exporting = Some(Exporting { slots, partly, is_wanted: true, ..Exporting::default() });
             }
-            (Export::Next, Some(exporting)) => exporting.is_wanted = true,
+            (Export::Next { is_last }, Some(exporting)) => (exporting.is_wanted, exporting.is_last) = (true, is_last),
             (Export::End, Some(exporting)) => exporting.has_ended = true,
             (_, None) => {}
         }
@@ -77,85 +231,64 @@ impl Engine {
 
     /// Goes on with that. True if there is more to do.
     pub(super) fn go_on_exporting(&mut self) -> bool {
+        if self.snapshotting.is_some() && !self.take_snapshot_over() {
+            return false;
+        }
         let Some(exporting) = self.exporting.as_mut().filter(|exporting| exporting.is_wanted || exporting.has_ended) else {
             return false;
         };
         // A key that is lent would be missed.
         let Some(shard) = self.core.shard.as_mut().filter(|_| self.locks.is_quiet()) else { return true };
         if exporting.has_ended {
-            (shard.departing, self.exporting) = (None, None);
+            exporting.clear(shard);
+            self.exporting = None;
             return false;
         }
-        let departing = || Box::new(Departing::new(exporting.slots.iter().copied(), shard.dbs.len()));
-        shard.departing.get_or_insert_with(departing);
-        // Commands of other cores stand between two batches.
-        let (mut commands, mut replies, mut selected) = (Vec::new(), 0, None);
-        while commands.len() < BATCH_BYTES
-            && let Some(((db, key), from)) = exporting.next(shard)
-        {
-            if selected.replace(db) != Some(db) {
-                write_command(&mut commands, [b"SELECT", db.to_string().as_bytes()].into_iter());
-                replies += 1;
-            }
-            let (written, next) = write_key(shard, db, &key, from, self.core.now, &mut commands);
-            replies += written;
-            exporting.partly = next.map(|from| ((db, key), from));
+        if !std::mem::replace(&mut exporting.has_begun, true) {
+            exporting.clear(shard);
+            shard.departing = Some(Box::new(Departing::new(exporting.slots.iter().copied(), shard.dbs.len())));
+        }
+        let (mut batch, is_flushed) = (Batch::default(), shard.departing.as_ref().is_some_and(|departing| departing.is_flushed));
+        if !is_flushed && let Some(key) = exporting.fill(shard, self.core.now, &mut batch) {
+            debug_assert_eq!(batch.replies, 0, "values change between batches");
+            self.begin_snapshot_of(key);
+            return false;
         }
         exporting.is_wanted = false;
-        let changed = shard.departing.as_ref().map_or(0, |departing| departing.len());
-        let left = if exporting.slots.is_empty() {
-            exporting.keys.len() + usize::from(exporting.partly.is_some()) + changed
-        } else {
-            usize::MAX
-        };
-        let is_flushed = shard.departing.as_ref().is_some_and(|departing| departing.is_flushed);
+        let (left, Batch { commands, replies, .. }) = (exporting.left(shard, &batch), batch);
         self.core.tell_peers(ToPeers::Exported(Exported { core: self.core.id, commands, replies, left, is_flushed }));
         false
     }
-}
 
-/// The commands that make a key there what it is here, for a large value only the next of them, with those before it: see [`write_part`]. Returns how
-/// many there are, and where the next ones begin.
-fn write_key(shard: &Shard, db: usize, key: &[u8], from: PartStart, now: i64, out: &mut Vec<u8>) -> (usize, Option<PartStart>) {
-    let mut commands = 0;
-    let mut ask = |out: &mut Vec<u8>, words: &[&[u8]]| {
-        write_command(out, [&b"ASKING"[..]].into_iter());
-        write_command(out, words.iter().copied());
-        commands += 2;
-    };
-    let Some((value, expiry)) = shard.living(db, key, now) else {
-        ask(out, &[b"DEL", key]);
-        return (commands, None);
-    };
-    let at_ms = expiry.unwrap_or(0).to_string();
-    if value.weight() < LARGE_WEIGHT {
-        let payload = dump_payload(value);
-        write_command(out, [b"RESTORE-ASKING", key, at_ms.as_bytes(), &payload, b"REPLACE", b"ABSTTL"].into_iter());
-        return (1, None);
+    /// Has another thread copy a value. Only the clients of its key wait meanwhile.
+    fn begin_snapshot_of(&mut self, key: DbKey) {
+        let (node, core) = (self.core.node.clone(), self.core.id);
+        let (ticket, from) = (node.take_ticket(), OperationId::nobody(core));
+        let scope = Scope::Keys { keys: Keys::from([key.1.clone()]), db: Some(key.0) };
+        let decision = self.locks.request(LockRequest { from, ticket, scope, lends: true, check_watch: None });
+        assert!(matches!(decision, Decision::Granted(_)), "the locks are quiet");
+        let shard = self.core.shard.as_mut().expect("the locks are quiet");
+        let entry = shard.dbs[key.0].take(&shard.hasher.key(&key.1)).expect("its value was just looked at");
+        shard.journals.begin(&key);
+        let (made, done) = bounded(1);
+        self.snapshotting = Some(Snapshotting { ticket, key, done });
+        self.core.tell_peers(ToPeers::Aside(Box::new(move || {
+            let snapshot = copy_of(entry.value(), b"", None);
+            // The node ends if nobody waits for it.
+            let _gone = made.send((entry, snapshot));
+            node.replication.tell(ToPeers::wake(core));
+        })));
     }
-    let next = match value {
-        Value::Long(bytes) => {
-            ask(out, &[b"SET", key, bytes]);
-            None
-        }
-        _ => {
-            if from == PartStart::First {
-                ask(out, &[b"DEL", key]);
-            }
-            let mut part = Vec::new();
-            let next = write_part(key, value, from, &mut part);
-            if !part.is_empty() {
-                write_command(out, [&b"ASKING"[..]].into_iter());
-                out.append(&mut part);
-                commands += 2;
-            }
-            next
-        }
-    };
-    if next.is_none() && expiry.is_some() {
-        write_command(out, [&b"ASKING"[..]].into_iter());
-        write_command(out, [b"PEXPIREAT", key, at_ms.as_bytes()].into_iter());
-        commands += 2;
+
+    /// Unlocks that key if its snapshot is there. False: it is not.
+    fn take_snapshot_over(&mut self) -> bool {
+        let Some((entry, snapshot)) = self.snapshotting.as_ref().and_then(|awaited| awaited.done.try_recv().ok()) else {
+            return false;
+        };
+        let Snapshotting { ticket, key, .. } = self.snapshotting.take().expect("it was just looked at");
+        self.release(Release::new(ticket, Returned::untouched(Keys::from([key.1.clone()]), vec![(key.0, entry)], Vec::new())));
+        let exporting = self.exporting.as_mut().expect("a migration ends only when the locks are quiet");
+        exporting.partly = Some(Partly { key, next: PartStart::First, snapshot: Some(snapshot) });
+        true
     }
-    (commands, next)
 }

@@ -130,7 +130,7 @@ impl Engine {
     }
 
     /// The executor for other nodes' connections has published how things are, or has an answer.
-    pub(super) fn peers_have_published(&mut self, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
+    pub fn peers_have_published(&mut self, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
         let id = OperationId { core: self.core.id as u16, index, generation };
         if self.operations.spanning(id).is_some() {
             return self.continue_block(id);

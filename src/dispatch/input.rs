@@ -26,8 +26,8 @@ use kvshard::{Args, Error, Flags, Reply};
 
 /// Commands that are parsed ahead of the first one's execution.
 const PIPELINE_MAX: usize = 64;
-/// The same behind a script on several cores: the next one may stall the connection, and all behind it are then parsed again.
-const SCRIPTS_AHEAD_MAX: usize = 2;
+/// The same behind a script on several cores, after a stall: the next one may stall the connection, and all behind it are then parsed again.
+const SCRIPTS_AHEAD_MIN: usize = 2;
 /// Output, and time, that one connection's commands may take in a row. Then what they have answered is sent and others get their turn.
 const TURN_OUTPUT_MAX: usize = 256 << 10;
 const TURN_NANOS_MAX: u64 = 1_000_000;
@@ -35,6 +35,8 @@ const TURN_NANOS_MAX: u64 = 1_000_000;
 const TAKEN_BYTES_MIN: usize = 1 << 20;
 /// Argument positions that the pipeline's memory may keep from one cron to the next.
 const RANGES_KEPT_MAX: usize = 4096;
+/// Room for what follows a long argument, bytes.
+const BEHIND_LONG_MAX: usize = 64 << 10;
 /// Unused input buffer that an idle connection keeps, bytes.
 const QUERY_KEPT_MAX: usize = 0;
 
@@ -47,9 +49,21 @@ pub struct Pipeline {
     uses: Vec<KeyUse>,
     /// Commands whose field or member is being fetched, and its place where the value is large.
     members: Vec<(usize, Option<Place>)>,
+    /// Bytes that the last argument of the input still lacks, if these are more than its request has so far.
+    missing: usize,
+    /// Commands that are parsed ahead behind a script: the more, the longer no connection has stalled.
+    scripts_ahead: usize,
 }
 
 impl Pipeline {
+    /// Makes room for the rest of a long argument, and for the read that ends it. A buffer that grows later is copied as a whole.
+    fn make_room(&mut self, query: &mut Vec<u8>) {
+        let missing = std::mem::take(&mut self.missing);
+        if missing > query.capacity() - query.len() {
+            query.reserve(missing + (missing / 8).min(BEHIND_LONG_MAX));
+        }
+    }
+
     /// Gives back what unusually long requests made this grow by.
     pub fn trim(&mut self) {
         if self.ranges.capacity() > RANGES_KEPT_MAX {
@@ -111,6 +125,7 @@ impl Engine {
                 connection.link.query.clear();
                 connection.link.query_at = 0;
                 connection.link.query.extend_from_slice(&bytes[used..]);
+                self.pipeline.make_room(&mut connection.link.query);
             }
         } else {
             connection.link.query.extend_from_slice(bytes);
@@ -159,9 +174,9 @@ impl Engine {
             }
             return;
         }
-        let query = std::mem::take(&mut connection.link.query);
+        let mut query = std::mem::take(&mut connection.link.query);
         let start = std::mem::take(&mut connection.link.query_at);
-        let used = start + self.consume(index, &query[start..]);
+        let used = self.consume_kept(index, &mut query, start);
         let Some(connection) = self.core.connections.get_mut(index) else { return };
         if !connection.link.receiving {
             self.core.to_receive.push(index);
@@ -181,6 +196,7 @@ impl Engine {
             link.query.drain(..used);
             link.query_at = 0;
         }
+        self.pipeline.make_room(&mut link.query);
         if is_over {
             self.core.close(index, true);
         }
@@ -198,9 +214,11 @@ impl Engine {
     }
 
     /// Runs the commands at the beginning of `input`; says how many bytes are done with.
-    fn consume(&mut self, index: usize, input: &[u8]) -> usize {
+    pub(super) fn consume(&mut self, index: usize, input: &[u8]) -> usize {
         let mut used = 0;
         let mut pipeline = std::mem::take(&mut self.pipeline);
+        // What was answered before the client has sent this may have changed the map, also within this turn.
+        self.follow_slots();
         let mut turn_ends = None;
         while used < input.len() {
             let (parsed_to, rest) = self.parse(index, input, used, &mut pipeline);
@@ -212,9 +230,9 @@ impl Engine {
             for at in 0..pipeline.commands.len() {
                 let parcel = pipeline.commands[at];
                 let args = parcel.args(input, &pipeline.inline_text, &pipeline.ranges);
-                let done = match self.core.slots {
-                    None => self.command(index, parcel.command, args, parcel.key, &mut pipeline.uses),
-                    Some(_) => self.command_in_cluster(index, parcel.command, args, parcel.key, &mut pipeline.uses),
+                let done = match self.is_plainly_here(index, parcel.key) {
+                    true => self.command(index, parcel.command, args, parcel.key, &mut pipeline.uses),
+                    false => self.command_in_cluster(index, parcel.command, args, parcel.key, &mut pipeline.uses),
                 };
                 let Some(connection) = self.core.connections.get_mut(index) else {
                     self.pipeline = pipeline;
@@ -235,6 +253,7 @@ impl Engine {
                     break;
                 }
             }
+            pipeline.scripts_ahead = if interrupted { 0 } else { (pipeline.scripts_ahead + 1).min(PIPELINE_MAX) };
             if interrupted {
                 self.core.connections[index].link.parser.reset();
                 break;
@@ -243,10 +262,7 @@ impl Engine {
             match rest {
                 Rest::Nothing => {}
                 Rest::Partial(need) => {
-                    let connection = &mut self.core.connections[index];
-                    if need > input.len() - used {
-                        connection.link.query.reserve(need);
-                    }
+                    pipeline.missing = if need > input.len() - used { need } else { 0 };
                     break;
                 }
                 Rest::Error(error) => {
@@ -283,7 +299,7 @@ impl Engine {
         let most = match connection.client.last_command {
             // What a client may send changes with AUTH, so before it commands are taken one by one.
             _ if !authenticated => 1,
-            Some(last) if self.core.node.cores > 1 && last.is_script() => SCRIPTS_AHEAD_MAX,
+            Some(last) if self.core.node.cores > 1 && last.is_script() => SCRIPTS_AHEAD_MIN.max(pipeline.scripts_ahead),
             _ => PIPELINE_MAX,
         };
         let mut at = from;
@@ -451,6 +467,14 @@ impl Engine {
             None => route::target(command, args, &self.core.scratch.hasher, self.core.id, uses),
         };
         let connection = &mut self.core.connections[index];
+        // Another core that runs a script again, with all shards, would overtake what this core has sent to a third one.
+        if command.is_script()
+            && !connection.link.reorder.is_empty()
+            && matches!(target, Target::One(shard) if shard != self.core.id)
+        {
+            self.stalled.add(index, connection, WaitsFor::Replies);
+            return false;
+        }
         connection.client.last_command = Some(command);
         connection.client.total_commands += 1;
         if command.is_script() {
@@ -578,7 +602,8 @@ impl Engine {
             self.core.pass_caching(index, self.core.connections[index].client.last_command);
         }
         let verdict = gate::check(&self.core.connections[index], command, args, self.special);
-        if matches!(verdict, Verdict::Run | Verdict::Queue)
+        if self.is_special
+            && matches!(verdict, Verdict::Run | Verdict::Queue)
             && let Some(error) = self.refusal_in_transaction(index, command, args)
         {
             return Verdict::Refuse(error);

@@ -82,7 +82,7 @@ impl Engine {
     }
 
     /// Whether changes of a shard concern nobody but those who look at it, and nothing has to be evicted for them.
-    fn leaves_nothing(&self, shard: &Shard) -> bool {
+    pub(super) fn leaves_nothing(&self, shard: &Shard) -> bool {
         let is_special = NodeSpecial { memory_limited: false, ..self.special }.any();
         let has_room = !self.special.memory_limited || memory::used() <= self.core.config.maxmemory;
         let is_heard_of = !shard.waiters.is_empty() || shard.tracking.is_used();

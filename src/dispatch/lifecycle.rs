@@ -148,7 +148,11 @@ impl Engine {
             busy |= shard.tracking.free_some();
         }
         #[cfg(test)]
-        crate::core::witness::tell(crate::core::witness::Event::Turn { core: self.core.id, under_way: self.under_way() });
+        crate::core::witness::tell(crate::core::witness::Event::Turn {
+            core: self.core.id,
+            under_way: self.under_way(),
+            shard: self.core.shard.as_deref(),
+        });
         busy
     }
 
@@ -269,7 +273,10 @@ impl Engine {
 
     /// Whether connections, or a script, go on in the next turn, whatever comes.
     pub fn has_turns_due(&self) -> bool {
-        self.stalled.has(WaitsFor::NextTurn) || !self.core.to_resume.is_empty() || self.has_long_script()
+        self.stalled.has(WaitsFor::NextTurn)
+            || !self.core.to_resume.is_empty()
+            || self.has_long_script()
+            || self.migrations.has_news()
     }
 
     /// Lets connections go on whose stall has ended.
@@ -304,7 +311,7 @@ impl Engine {
         let deadline = self.blocked.next_deadline().map_or(cron, |deadline| deadline.saturating_sub(self.core.now).max(0) as u64);
         let pause_until = self.core.node.pause.until_ms.load(Ordering::Relaxed);
         // A pause that does not end by the clock is looked at again soon, and so is the memory that clients wait for.
-        let pause_end = if self.stalled.has(WaitsFor::Room) {
+        let pause_end = if self.stalled.has(WaitsFor::Room) || self.stalled.has(WaitsFor::Replies) {
             1
         } else if !self.stalled.has(WaitsFor::PauseEnd) && !self.operations.has_held_back() {
             cron
@@ -324,6 +331,7 @@ impl Engine {
             shard.waiters.look_for_claims();
         }
         self.tell_of_newer_forms();
+        self.migrations.tick(self.core.now);
         self.check_clients();
         self.evict_clients();
         self.balance();

@@ -16,6 +16,7 @@ use kvshard::codec::ValueLimits;
 use kvshard::codec::rdb::file::{Record, Records};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::load::{LoadFault, LoadRules, Taken};
+use kvshard::value::stream::Log;
 use std::sync::atomic::Ordering;
 
 /// Bytes of records that a turn takes, about.
@@ -78,9 +79,15 @@ impl Engine {
         }
         match load {
             Load::Begin(begin) => self.begin_load(begin),
-            Load::Records { db, batch } => {
+            Load::Records { db, batch, earlier } => {
                 budget.spend(batch.len());
-                self.load_records(db, &batch);
+                self.load_records(db, &batch, earlier);
+            }
+            Load::StreamNodes(nodes, decoded) => {
+                budget.spend(nodes.bytes_len());
+                // A coordinator that has given up hears nothing.
+                self.loader.begun.iter().for_each(|begun| _ = decoded.send(nodes.decode(&begun.limits.stream)));
+                self.core.node.persistence.load.applied_bytes.fetch_add(nodes.bytes_len() as u64, Ordering::Relaxed);
             }
             Load::File => self.begin_file(),
             Load::Commands(bytes) => {
@@ -107,7 +114,7 @@ impl Engine {
                 // What is to be loaded may be just what the log has still to write. And an operation that is called off gives back the keys that it has
                 // of this shard: not into the loaded data.
                 Load::Begin(_) => !self.locks.lends_keys() && self.log_is_written(),
-                Load::Records { .. } => true,
+                Load::Records { .. } | Load::StreamNodes(..) => true,
                 _ => self.client_is_idle(load),
             }
     }
@@ -156,7 +163,7 @@ impl Engine {
         }
     }
 
-    fn load_records(&mut self, db: usize, batch: &[u8]) {
+    fn load_records(&mut self, db: usize, batch: &[u8], mut earlier: Vec<Log>) {
         let Some(begun) = self.loader.begun.as_mut().filter(|begun| !begun.faulty) else { return };
         let shard = self.core.shard.as_mut().expect("looked at before every step");
         let progress = &self.core.node.persistence.load;
@@ -175,7 +182,7 @@ impl Engine {
                 }
             }
             let taken = group.drain(..).try_for_each(|record| {
-                let taken = shard.load(db, &record, &begun.limits, begun.rules, self.core.now)?;
+                let taken = shard.load(db, &record, std::mem::take(&mut earlier), &begun.limits, begun.rules, self.core.now)?;
                 counts[taken as usize] += 1;
                 if taken == Taken::Empty && progress.empty_skipped.fetch_add(1, Ordering::Relaxed) < EMPTY_KEYS_NAMED {
                     log::notice(&format!("rdbLoadObject skipping empty key: {}", String::from_utf8_lossy(&record.key)));

@@ -80,6 +80,11 @@ impl BlockLog {
         self.parts.iter_mut().for_each(Effects::end);
     }
 
+    /// Forgets the effects so far, as they were taken back.
+    pub fn clear(&mut self) {
+        self.parts.iter_mut().for_each(Effects::clear);
+    }
+
     /// Says who is not to get the effects that follow.
     pub fn hide(&mut self, hidden: Hidden) {
         self.parts.iter_mut().for_each(|part| part.hidden = hidden);
@@ -162,7 +167,7 @@ impl Engine {
             self.order_segments(AwaitingSegments::Rewrite { begins: !logging }, why);
         } else {
             // Nothing is appended: the base alone is the file.
-            self.core.to_save.push(Saving::Rewrite { first_kept: i64::MAX });
+            self.begin_cut(Saving::Rewrite { first_kept: i64::MAX });
         }
     }
 

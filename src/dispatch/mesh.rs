@@ -47,6 +47,13 @@ pub struct OperationId {
     pub generation: u32,
 }
 
+impl OperationId {
+    /// For work of a core whose end no operation waits for.
+    pub fn nobody(core: usize) -> OperationId {
+        OperationId { core: core as u16, index: u32::MAX, generation: u32::MAX }
+    }
+}
+
 /// One command for another core's shard; its arguments are ranges of the batch.
 #[derive(Clone, Copy)]
 pub struct Item {

@@ -12,6 +12,7 @@ use crossbeam_channel::{Receiver, bounded};
 use kvshard::Reply;
 use kvshard::command::ArgsBuf;
 use kvshard::family::generic::DEL;
+use kvshard::keyspace::ClientId;
 
 /// Keys on their way to another node. The operation's place does not have them meanwhile.
 pub struct OnTheirWay {
@@ -20,8 +21,8 @@ pub struct OnTheirWay {
     outcome: Receiver<Moved>,
 }
 
-/// The sum of [`Value::weight`] from which on values are encoded outside of this core, which has other clients: 2 to 5 ms.
-const WEIGHT_MAX: usize = 10_000;
+/// The sum of [`Value::weight`] from which on values are encoded and sent outside of this core, which has other clients: about a millisecond.
+const WEIGHT_MAX: usize = 4000;
 
 impl Engine {
     /// Sends the keys of a block to another node. False: the block goes on when that has answered.
@@ -59,14 +60,19 @@ impl Engine {
     pub(super) fn transfer(&mut self, mut transfer: Box<Transfer>, operation: (u32, u32)) {
         let (now, core, node) = (self.core.now, self.core.id, self.core.node.clone());
         let weight: usize = transfer.entries.iter().map(|entry| entry.value().weight()).sum();
-        let encode = move || {
+        if weight < WEIGHT_MAX {
             transfer.encode(now);
-            ToPeers::Migrate { transfer, core, operation }
-        };
-        self.core.tell_peers(match weight {
-            ..WEIGHT_MAX => encode(),
-            _ => ToPeers::Aside(Box::new(move || node.replication.tell(encode()))),
-        });
+            return self.migrations.begin(now, *transfer, (core, operation), || node.new_client_id());
+        }
+        self.core.tell_peers(ToPeers::Aside(Box::new(move || {
+            transfer.encode(now);
+            node.replication.tell(ToPeers::Migrate { transfer, core, operation });
+        })));
+    }
+
+    /// One of this core's connections to other nodes has ended, or could not be made.
+    pub fn transfers_are_cut(&mut self, connection: ClientId, was_connected: bool) {
+        self.migrations.closed(self.core.now, connection, was_connected, || self.core.node.new_client_id());
     }
 
     /// The other node has answered, or will not.

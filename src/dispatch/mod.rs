@@ -43,6 +43,7 @@ pub mod whole;
 use crate::core::Core;
 use crate::core::command::Needs;
 use crate::observe::clock::Clock;
+use crate::peers::migration::Migrations;
 use crate::protocol;
 use departure::Exporting;
 use kvshard::keyspace::slot::SlotId;
@@ -106,6 +107,12 @@ pub struct Engine {
     slots_to_drop: Vec<SlotId>,
     /// Keys that another node gets.
     exporting: Option<Exporting>,
+    snapshotting: Option<departure::Snapshotting>,
+    long_request: prepare::LongRequest,
+    /// The keys that MIGRATE sends by this core's own connections.
+    pub migrations: Migrations,
+    /// Until then no script runs on the shard of a core that sleeps, nanoseconds; see [`script`].
+    sends_scripts_until: u64,
     rest: Rest,
 }
 
@@ -160,6 +167,10 @@ impl Engine {
             slots_are_new: false,
             slots_to_drop: Vec::new(),
             exporting: None,
+            snapshotting: None,
+            long_request: prepare::LongRequest::default(),
+            migrations: Migrations::default(),
+            sends_scripts_until: 0,
         }
     }
 }

@@ -115,6 +115,13 @@ impl Engine {
         }
     }
 
+    /// Whether a client's command runs as if there were no cluster.
+    #[inline]
+    pub(super) fn is_plainly_here(&self, index: usize, key: Option<KeyHint>) -> bool {
+        let Some(map) = &self.core.slots else { return true };
+        key.is_some_and(|key| map.is_plain(key.slot)) && !self.core.connections[index].client.special.has(Special::ASKS)
+    }
+
     /// As [`Engine::command`], in a cluster: it may be for another node, or follow ASKING.
     pub(super) fn command_in_cluster(
         &mut self,
@@ -124,8 +131,6 @@ impl Engine {
         key: Option<KeyHint>,
         uses: &mut Vec<KeyUse>,
     ) -> bool {
-        // What was answered before the client has sent this may have changed the map, also within this turn.
-        self.follow_slots();
         let asks = self.core.connections[index].client.special.has(Special::ASKS);
         if asks {
             self.core.connections[index].client.begin_asked();
@@ -153,6 +158,8 @@ impl Engine {
     /// Where a client's command has to go instead. What only the shard's own core can decide is left to that.
     #[cold]
     fn redirection(&mut self, index: usize, command: &'static Registered, args: Args<'_>) -> Option<Error> {
+        let reads_replica = self.core.connections[index].client.session.reads_replica;
+        let script_writes = reads_replica && command.is_script() && self.script_declares_writes(command, args);
         let (client, map) = (&self.core.connections[index].client, self.core.slots.clone()?);
         let is_stranger = client.special.has(Special::UNAUTHENTICATED) && !command.flags().has(Flags::NO_AUTH);
         let is_denied = client.special.has(Special::RESTRICTED) && command.is_allowed(&client.user, args).is_err();
@@ -161,12 +168,13 @@ impl Engine {
             return None;
         }
         let queue = client.transaction.as_deref().filter(|transaction| transaction.open).map(|transaction| &transaction.queue);
-        let needed = match queue.filter(|_| command.flags().has(Flags::RUNS_QUEUE)) {
+        let mut needed = match queue.filter(|_| command.flags().has(Flags::RUNS_QUEUE)) {
             Some(queue) => {
                 Needed::of(&self.core.config, client.session, queue.iter().map(|(command, args)| (*command, args.args())))
             }
             None => Needed::of(&self.core.config, client.session, [(command, args)].into_iter()),
         };
+        needed.wanted.writes |= script_writes;
         let own = |key: &NeededKey<'_>| self.core.scratch.hasher.shard_of(SlotId::of_key(key.name)) == self.core.id;
         match &self.core.shard {
             // MIGRATE may hold others. A command that has to wait for its keys is judged again afterwards.

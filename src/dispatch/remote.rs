@@ -100,7 +100,7 @@ impl Engine {
         if let Some(shard) = &mut self.core.shard {
             return act(shard);
         }
-        let nobody = super::mesh::OperationId { core: self.core.id as u16, index: u32::MAX, generation: u32::MAX };
+        let nobody = super::mesh::OperationId::nobody(self.core.id);
         let job: super::mesh::Job = Arc::new(move |core| {
             if let Some(shard) = &mut core.shard {
                 act(shard);
@@ -190,6 +190,7 @@ impl Engine {
             if let Some(reply) = self.run_script(caller, item.command, args) {
                 replies.bytes.extend_from_slice(&reply);
                 replies.items.push(ReplyItem::of_script(item.origin, &reply, replies.bytes.len()));
+                self.core.scripts.recycle(reply);
             }
             return;
         }

@@ -90,9 +90,13 @@ impl Engine {
     /// What the core of a served client is told. Serving it has taken `nanos`.
     fn answer_of(&mut self, served: Served, nanos: u64) -> (usize, Answer) {
         match served {
-            Served::Done { waiter, reply } => {
+            Served::Done { waiter, key: _key, reply } => {
                 #[cfg(test)]
-                crate::core::witness::tell(crate::core::witness::Event::Served { waiter: &waiter, now: self.core.now });
+                crate::core::witness::tell(crate::core::witness::Event::Served {
+                    waiter: &waiter,
+                    key: &_key,
+                    now: self.core.now,
+                });
                 let slow = self.count_served(&waiter, nanos, &reply);
                 (usize::from(waiter.core), Answer::Served { client: waiter.client, reply, slow })
             }

@@ -63,12 +63,14 @@ impl Engine {
         if std::mem::take(&mut self.core.to_rewrite) {
             self.begin_rewrite("background rewrite");
         }
-        for saving in std::mem::take(&mut self.core.to_save) {
-            let needs = self.whole_shards();
-            let mut block = Block::new(Vec::new(), false);
-            block.on_all_shards = Some(Box::new(move |core, shards| cut(core, shards, saving)));
-            self.begin_for_nobody(needs, block);
-        }
+        std::mem::take(&mut self.core.to_save).into_iter().for_each(|saving| self.begin_cut(saving));
+    }
+
+    /// Begins the operation that makes a save's cut. On a replica the save holds the primary's stream already, and the cut ends that.
+    pub(super) fn begin_cut(&mut self, saving: Saving) {
+        let mut block = Block::new(Vec::new(), false);
+        block.on_all_shards = Some(Box::new(move |core, shards| cut(core, shards, saving)));
+        self.begin_for_nobody(self.whole_shards(), block);
     }
 
     /// Whether the shards are at a known place of the primary's stream, if there is one, and stay there until the cut.

@@ -9,6 +9,8 @@ use slab::Slab;
 pub enum WaitsFor {
     /// Queues to other cores are to drain, replies of other cores are to come, or other cores are to evict keys.
     Room,
+    /// All of the connection's earlier commands are to be answered.
+    Replies,
     /// The connection has had much of the core's time, or of its memory.
     NextTurn,
     /// CLIENT PAUSE, and what else holds commands back for a while.
@@ -18,7 +20,7 @@ pub enum WaitsFor {
 impl WaitsFor {
     fn stall(self) -> Stall {
         match self {
-            WaitsFor::Room | WaitsFor::NextTurn => Stall::BackPressure,
+            WaitsFor::Room | WaitsFor::Replies | WaitsFor::NextTurn => Stall::BackPressure,
             WaitsFor::PauseEnd => Stall::Paused,
         }
     }
@@ -74,6 +76,7 @@ impl Engine {
         let (is_paused, is_congested) = (self.special.is_still(), self.mesh.has_backlog());
         let resumed = self.stalled.end(&mut self.core.connections, |connection, what| match what {
             WaitsFor::Room => !is_congested && !connection.link.awaits_enough(),
+            WaitsFor::Replies => connection.link.reorder.is_empty(),
             WaitsFor::NextTurn => true,
             WaitsFor::PauseEnd => !is_paused,
         });

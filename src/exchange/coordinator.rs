@@ -14,8 +14,10 @@ use crate::replication::history::Standing;
 use crate::wait;
 use crossbeam_channel::{Receiver, Sender};
 use kvshard::codec::rdb::Compression;
+use kvshard::codec::rdb::{CodecError, StreamNodes};
 use kvshard::keyspace::load::{LoadFault, LoadRules};
 use kvshard::keyspace::slot::SlotId;
+use kvshard::value::stream::Log;
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -135,8 +137,10 @@ pub enum ToCore {
 pub enum Load {
     /// From now on this core only loads.
     Begin(BeginLoad),
-    /// Records of keys that are this core's, of one database.
-    Records { db: usize, batch: Vec<u8> },
+    /// Records of keys that are this core's, of one database. `earlier`: the entries that the first record lacks, if it is a huge stream's.
+    Records { db: usize, batch: Vec<u8>, earlier: Vec<Log> },
+    /// A part of a huge stream, for any core to decode.
+    StreamNodes(StreamNodes, Sender<Result<Log, CodecError>>),
     /// A file of commands begins, or commands of no file follow. For the first core only, as the next.
     File,
     /// Whole commands, as in an append-only file.

@@ -60,7 +60,7 @@ impl Library {
 pub struct Functions {
     libraries: BTreeMap<String, Arc<Library>>,
     /// Each with its place in its library, by their names in lower case: as in Redis they are found however they are written.
-    by_name: HashMap<String, (Arc<Library>, usize)>,
+    by_name: HashMap<Vec<u8>, (Arc<Library>, usize)>,
 }
 
 impl Functions {
@@ -74,7 +74,7 @@ impl Functions {
 
     /// The library that has a function, and the function's place there.
     pub fn find(&self, function: &[u8]) -> Option<&(Arc<Library>, usize)> {
-        self.by_name.get(&std::str::from_utf8(function).ok()?.to_ascii_lowercase())
+        self.by_name.get(function).or_else(|| self.by_name.get(&function.to_ascii_lowercase()))
     }
 
     /// Adds a library. `replaces`: in the place of one with the same name.
@@ -84,8 +84,9 @@ impl Functions {
             return Err(Error::Owned(format!("ERR Library '{}' already exists", library.name)));
         }
         let is_old = |of: &Arc<Library>| old.is_some_and(|old| Arc::ptr_eq(of, old));
-        let taken =
-            |function: &&Function| self.by_name.get(&function.name.to_ascii_lowercase()).is_some_and(|(of, _)| !is_old(of));
+        let taken = |function: &&Function| {
+            self.by_name.get(&function.name.as_bytes().to_ascii_lowercase()).is_some_and(|(of, _)| !is_old(of))
+        };
         if let Some(function) = library.functions.iter().find(taken) {
             return Err(Error::Owned(format!("ERR Function {} already exists", function.name)));
         }
@@ -96,7 +97,7 @@ impl Functions {
 
     fn insert(&mut self, library: Arc<Library>) {
         for (at, function) in library.functions.iter().enumerate() {
-            self.by_name.insert(function.name.to_ascii_lowercase(), (library.clone(), at));
+            self.by_name.insert(function.name.as_bytes().to_ascii_lowercase(), (library.clone(), at));
         }
         self.libraries.insert(library.name.clone(), library);
     }
@@ -111,7 +112,7 @@ impl Functions {
     /// Removes a library; false: there is none of this name.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.libraries.remove(name) else { return false };
-        library.functions.iter().for_each(|function| _ = self.by_name.remove(&function.name.to_ascii_lowercase()));
+        library.functions.iter().for_each(|function| _ = self.by_name.remove(&function.name.as_bytes().to_ascii_lowercase()));
         true
     }
 

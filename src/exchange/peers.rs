@@ -97,6 +97,8 @@ pub enum ToPeers {
     Migrate { transfer: Box<Transfer>, core: usize, operation: (u32, u32) },
     /// Work that would keep a core from its clients for too long. It says by itself that it is done.
     Aside(Box<dyn FnOnce() + Send>),
+    /// A core wants a connection of its own to another node. It is woken when `socket` has it, or is dropped.
+    Connect { to: Address, core: usize, socket: Sender<OwnedFd> },
     /// PUBLISH in a cluster: other nodes have subscribers, too.
     Broadcast { is_shard: bool, channel: Box<[u8]>, message: Box<[u8]> },
     /// One core's answer to [`ToCore::TellSlots`](super::coordinator::ToCore::TellSlots).
@@ -153,6 +155,13 @@ pub struct ClusterQuestion {
     /// The client speaks RESP3.
     pub resp3: bool,
     pub known: cluster::requests::Known,
+}
+
+impl ToPeers {
+    /// Has a core woken, which then looks for itself what has happened.
+    pub fn wake(core: usize) -> ToPeers {
+        ToPeers::Publish { core, operation: (u32::MAX, u32::MAX) }
+    }
 }
 
 /// What MIGRATE is to do.

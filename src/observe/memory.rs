@@ -221,6 +221,12 @@ pub fn purge() {
     unsafe { mi_collect(true) }
 }
 
+/// Has this thread use again what others have freed of its memory. The allocator looks for that only after a hundred new pages, however large.
+pub fn reclaim() {
+    // SAFETY: as in `purge`.
+    unsafe { mi_collect(false) }
+}
+
 /// Runs `free`, and gives each page that becomes free meanwhile back to the system at once. The allocator would do that later, for all in one go: 130 ms a GiB.
 pub fn purging(free: impl FnOnce()) {
     /// `mi_option_purge_delay`, for which the crate has no name.

@@ -6,7 +6,7 @@
 use super::Peers;
 use super::cluster::Member;
 use super::sentinel::Driver;
-use super::sockets::{Bell, Sockets};
+use super::sockets::{self, Bell, Sockets};
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
 use crate::exchange::peers::ToPeers;
@@ -112,7 +112,7 @@ pub fn run_sentinel(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCo
 
 /// Hands over the messages of the queue as they come, and says when it is empty. Only here may the thread block, for DEBUG SLEEP.
 async fn serve(
-    node: &Node,
+    node: &Arc<Node>,
     mut first: Option<ToPeers>,
     messages: &Receiver<ToPeers>,
     take: impl Fn(ToPeers),
@@ -133,6 +133,7 @@ async fn serve(
                 ToPeers::Aside(work) => {
                     glommio::spawn_local(async { glommio::executor().spawn_blocking(work).await }).detach();
                 }
+                ToPeers::Connect { to, core, socket } => sockets::connect_for(node.clone(), to, core, socket),
                 message => take(message),
             }
         }

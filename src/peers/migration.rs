@@ -1,6 +1,7 @@
 //! The connections by which MIGRATE sends keys to other nodes. They are kept for a while, as there are often more.
 //!
-//! A state machine: [`Migrations`] gets events, and says what is to be done with connections.
+//! A state machine: [`Migrations`] gets events, and says what is to be done with connections. Each core has one for small values, the executor
+//! for other nodes one for large ones.
 
 use crate::exchange::peers::{Moved, Transfer};
 use crate::replication::link::Address;
@@ -54,6 +55,16 @@ impl Migrations {
     /// What is to be done with connections, and who is to be told that the outcome is there.
     pub fn take(&mut self) -> (Vec<Action>, Vec<Asker>) {
         (std::mem::take(&mut self.actions), std::mem::take(&mut self.done))
+    }
+
+    /// Whether [`Migrations::take`] has anything.
+    pub fn has_news(&self) -> bool {
+        !self.actions.is_empty() || !self.done.is_empty()
+    }
+
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.ways.is_empty() && !self.has_news()
     }
 
     pub fn has(&self, connection: ClientId) -> bool {

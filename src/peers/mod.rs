@@ -17,7 +17,7 @@ pub mod cluster;
 pub mod executor;
 mod fencing;
 mod following;
-mod migration;
+pub mod migration;
 mod replicas;
 pub mod sentinel;
 mod sockets;
@@ -215,6 +215,8 @@ impl<T: Transport> Peers<T> {
             ToPeers::Exported(exported) => self.exported(exported),
             ToPeers::SlotsWithKeys(slots) => self.slots_with_keys(slots),
             // Only simulated nodes have no other thread for it.
+            // Only an executor has sockets to give away.
+            ToPeers::Connect { .. } => {}
             ToPeers::Aside(work) => work(),
             ToPeers::Durable | ToPeers::Sleep(_) | ToPeers::Exit | ToPeers::AskSentinel { .. } => {}
         }

@@ -4,6 +4,7 @@ use super::transport::{Ends, Owner, Post, Transport};
 use crate::config::Config;
 use crate::config::structures::os_reason;
 use crate::core::shared::Node;
+use crate::exchange::peers::ToPeers;
 use crate::observe::clock;
 use crate::replication::link::Address;
 use futures_lite::{AsyncReadExt, AsyncWriteExt, future, io};
@@ -178,6 +179,20 @@ async fn connect(line: Line, to: Address, node: Arc<Node>, posted: LocalReceiver
             tell(Err(os_reason(&error)));
         }
     }
+}
+
+/// Makes a connection that a core is to have: see [`ToPeers::Connect`].
+pub fn connect_for(node: Arc<Node>, to: Address, core: usize, connected: crossbeam_channel::Sender<OwnedFd>) {
+    spawn(async move {
+        // A ring waits only for sockets that would block.
+        if let Ok((_, socket)) = connect_to(to, &node.current_config()).await
+            && socket.set_nonblocking(false).is_ok()
+        {
+            let _given_up = connected.send(socket.into());
+        }
+        drop(connected);
+        node.replication.tell(ToPeers::wake(core));
+    });
 }
 
 fn ends(socket: &Socket) -> Ends {

@@ -19,6 +19,7 @@ pub mod features;
 mod kernel;
 pub mod listener;
 pub mod listening;
+mod outgoing;
 pub mod ring;
 pub mod runtime;
 pub mod wake;

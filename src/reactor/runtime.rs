@@ -6,6 +6,7 @@
 use super::coalesce::Coalescer;
 use super::listener::{self, Listener};
 use super::listening::Listening;
+use super::outgoing::{self, Outgoing};
 use super::{Completion, Errno, Kernel, Token};
 use crate::core::connection::{Connection, Stall};
 use crate::core::log::{How, LogOperation};
@@ -48,6 +49,7 @@ pub struct Runtime<K> {
     paused_listeners: Vec<usize>,
     accept_again_ms: i64,
     coalescer: Coalescer,
+    outgoing: Outgoing,
     last_cron_ms: i64,
 }
 
@@ -91,6 +93,7 @@ impl<K: Kernel> Runtime<K> {
             paused_listeners: Vec::new(),
             accept_again_ms: 0,
             coalescer: Coalescer::new(),
+            outgoing: Outgoing::default(),
             last_cron_ms: 0,
         }
     }
@@ -109,6 +112,7 @@ impl<K: Kernel> Runtime<K> {
             busy |= self.engine.apply_stream();
             self.engine.begin_saves();
             busy |= self.engine.take_own_answers();
+            busy |= self.outgoing.serve(&mut self.ring, &mut self.engine);
             self.arm_receives();
             self.end_turn();
             if self.engine.core.node.shutdown.is_requested() {
@@ -207,6 +211,8 @@ impl<K: Kernel> Runtime<K> {
         if now - self.last_cron_ms >= period {
             self.last_cron_ms = now;
             self.engine.cron();
+            // Replicas, subscribers and the log hear of expired keys before the core sleeps.
+            self.end_turn();
         }
         if !self.paused_listeners.is_empty() && now >= self.accept_again_ms {
             for index in std::mem::take(&mut self.paused_listeners) {
@@ -221,6 +227,7 @@ impl<K: Kernel> Runtime<K> {
             kind::RECEIVE => self.received(completion),
             kind::SEND => self.sent(completion),
             kind::LOG => self.logged(completion),
+            outgoing::RECEIVE | outgoing::SEND => self.outgoing.complete(completion, &mut self.ring, &mut self.engine),
             other => debug_assert!(false, "a completion of unknown kind {other}"),
         }
     }

@@ -4,33 +4,8 @@
 //! completed from another core's log may come in front of a command for other keys that is lost. But what one operation has done to several keys,
 //! and a transaction, is there as a whole or not at all; and whatever was promised to be safe is there.
 
+use super::state::State;
 use std::collections::BTreeSet;
-
-/// What a key has.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct State {
-    /// As DEBUG DIGEST-VALUE has it; all zeros: there is no such key.
-    pub digest: String,
-    /// Milliseconds since 1970.
-    pub expiry: Option<i64>,
-}
-
-impl State {
-    /// There is no such key.
-    pub fn none() -> State {
-        State { digest: "0".repeat(40), expiry: None }
-    }
-
-    pub fn exists(&self) -> bool {
-        self.digest.bytes().any(|digit| digit != b'0')
-    }
-
-    /// Whether a node may have `found` by the time `now`, if this is right. A key whose time has run out may still be there, or not.
-    pub fn allows(&self, found: &State, now: i64) -> bool {
-        let is_gone = |state: &State| !state.exists() || state.expiry.is_some_and(|expiry| expiry < now);
-        self == found || (is_gone(self) && is_gone(found))
-    }
-}
 
 /// A command that has changed something.
 pub struct Effect {
@@ -183,7 +158,7 @@ mod tests {
     use super::*;
 
     fn state(digest: &str) -> State {
-        State { digest: digest.to_owned(), expiry: None }
+        State { parts: vec![(digest.parse().expect("a number"), None)], expiry: None }
     }
 
     /// Two keys. First one is set, then both by one operation, then the other one.

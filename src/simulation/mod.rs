@@ -11,6 +11,7 @@
 mod channels;
 mod client;
 mod disk;
+mod families;
 mod history;
 mod kernel;
 mod memory;
@@ -25,6 +26,7 @@ mod roles;
 mod runs;
 mod session;
 mod speech;
+mod state;
 mod threads;
 mod watch;
 
@@ -34,14 +36,14 @@ use crate::core::witness;
 use crate::observe::{clock, story};
 use crate::wait;
 use client::Client;
-use history::State;
 use kernel::{Act, World};
 use node::Life;
 use oracle::Oracle;
 use random::Random;
 use replica::Replica;
-use runs::Plan;
+use runs::{Plan, Tally};
 use speech::Grammar;
+use state::State;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -76,6 +78,7 @@ struct Simulation {
     /// The node was a replica: what it had then need not be safe from a power cut.
     has_taken_over: bool,
     steps: u64,
+    tally: Tally,
     /// Steps in which clients have done something.
     acted: Vec<u64>,
 }
@@ -114,6 +117,7 @@ impl Simulation {
             changes_roles: false,
             has_taken_over: false,
             steps: 0,
+            tally: Tally::default(),
             acted: Vec::new(),
         }
     }
@@ -123,7 +127,8 @@ impl Simulation {
     }
 
     fn begin(&mut self) {
-        let cores = 1 + self.world.borrow_mut().random.below(4);
+        let cores = 1 + self.world.borrow_mut().random.below(5);
+        self.tally.add(&format!("starts on {cores} cores"), 1);
         self.config.dir = crate::config::structures::Directory(self.world.borrow().disk.root());
         let config = &self.config;
         story::note(|| {
@@ -196,6 +201,7 @@ impl Simulation {
         // What waits in a core for the end of a write will meet the fault.
         self.first_fault.get_or_insert(world.written_answers());
         world.disk.change_fault(&mut world.random);
+        self.tally.add("disk faults", world.disk.fault.is_some().into());
     }
 
     fn read_all(&mut self) -> Result<(), String> {
@@ -315,10 +321,16 @@ impl Simulation {
         let socket = socket.expect("waited for");
         world.borrow_mut().sockets[socket].is_quiet = true;
         lines.iter().for_each(|line| world.borrow_mut().client_sends(socket, format!("{line}\r\n").as_bytes()));
-        let replies = || speech::replies(&world.borrow().sockets[socket].to_client);
-        let is_done = |_: &mut Self| world.borrow().sockets[socket].is_closed || replies().len() >= lines.len();
+        let (mut count, mut read) = (0, 0);
+        let is_done = |_: &mut Self| {
+            let socket = &world.borrow().sockets[socket];
+            while let Some(len) = speech::reply_len(&socket.to_client[read..]) {
+                (count, read) = (count + 1, read + len);
+            }
+            socket.is_closed || count >= lines.len()
+        };
         self.wait_for(is_done, |_| format!("nobody answers {}", lines.join("; ")))?;
-        let replies = replies();
+        let replies = speech::replies(&world.borrow().sockets[socket].to_client);
         world.borrow_mut().client_leaves(socket);
         // A client that has gone may have had this connection killed.
         if replies.len() < lines.len() { self.ask(world, lines) } else { Ok(replies) }
@@ -346,20 +358,13 @@ impl Simulation {
 
     /// What a node has: the state of each key, and its value as DUMP gives it.
     fn data_set(&mut self, world: &RefCell<World>) -> Result<(Vec<State>, Vec<Dump>), String> {
-        let each = |(db, key): (usize, &str)| {
-            // DEBUG is answered while the node loads, what comes behind PEXPIRETIME is not.
-            [format!("SELECT {db}"), format!("PEXPIRETIME {key}"), format!("DUMP {key}"), format!("DEBUG DIGEST-VALUE {key}")]
-        };
+        let each = |(db, key): (usize, &str)| [format!("SELECT {db}"), format!("PEXPIRETIME {key}"), format!("DUMP {key}")];
         let lines: Vec<String> = speech::all_keys().flat_map(each).collect();
         let since = clock::wall_ms();
         let replies = self.ask_until_heard(world, &lines)?;
-        let of_keys = replies.chunks(4).map(|replies| {
-            let (expiry, dump) = (speech::number(&replies[1]), speech::bulk(&replies[2]).map(<[u8]>::to_vec));
-            if expiry == Some(-2) || dump.is_none() {
-                // If the key has expired, it may be there for DEBUG.
-                return (State::none(), None);
-            }
-            (State { expiry: expiry.filter(|&expiry| expiry >= 0), ..digest(&replies[3]) }, dump)
+        let of_keys = replies.chunks(3).map(|replies| match (speech::number(&replies[1]), speech::bulk(&replies[2])) {
+            (Some(-2), _) | (_, None) => (State::default(), None),
+            (expiry, Some(dump)) => (State::of_dump(dump, expiry.filter(|&expiry| expiry >= 0)), Some(dump.to_vec())),
         });
         let (states, dumps): (Vec<State>, Vec<Dump>) = of_keys.unzip();
         match states.iter().zip(speech::all_keys()).find(|(state, _)| state.expiry.is_some_and(|expiry| expiry < since)) {
@@ -407,6 +412,7 @@ impl Simulation {
                 return Ok(());
             }
         }
+        self.tally.add(&format!("ends: {end:?}"), 1);
         // The start that follows may be cut off as well, and the next one.
         let mut random = Random::new(self.world.borrow_mut().random.next());
         let mut cut_off = Vec::new();
@@ -442,6 +448,7 @@ impl Simulation {
             self.begin_again();
             (0..steps).try_for_each(|_| self.step(true))?;
             story::note(|| format!("the node ends amid its start, power cut: {cuts_power}"));
+            self.tally.add("ends amid a start", 1);
             self.life = None;
             network::end(&self.worlds(), port);
             self.world.borrow_mut().end();
@@ -457,11 +464,6 @@ impl Simulation {
         }
         self.oracle.borrow_mut().take_over(&found, dumps)
     }
-}
-
-/// The state of a key without an expiry, as DEBUG DIGEST-VALUE has it.
-fn digest(reply: &[u8]) -> State {
-    State { digest: speech::text(reply).trim_start_matches("*1 +").trim().to_owned(), expiry: None }
 }
 
 /// Names a key by its place among those of all databases.

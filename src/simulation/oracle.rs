@@ -5,26 +5,35 @@
 //! restart adds to or takes away from a command shows as another reply, or as another data set.
 
 use super::channels::Channels;
-use super::history::{Effect, History, State};
+use super::families;
+use super::history::{Effect, History};
 use super::memory::{self, Memory};
 use super::session::{Command, Does, Session as Known};
 use super::speech::{self, KEYS, is_key};
-use crate::commands::debug::digest;
+use super::state::State;
 use crate::config::Config;
 use crate::core::session::Session;
 use crate::core::shared::shard_settings;
-use crate::core::witness::Event;
+use crate::core::witness::{Event, ExpiredFields};
 use crate::observe::{clock, story};
 use kvshard::command::{ArgsBuf, key_uses};
 use kvshard::exec::ShardCommand;
 use kvshard::family::blocking_command;
-use kvshard::keyspace::{ClientId, KeyHasher};
-use kvshard::settings::{NotifyFlags, Removal};
-use kvshard::{Args, Flags, Request, Settings, Shard, shard};
+use kvshard::keyspace::waiters::Waiter;
+use kvshard::keyspace::{ClientId, KeyHasher, Value};
+use kvshard::settings::{Names, NotifyFlags, Removal};
+use kvshard::value::timed::is_past;
+use kvshard::{Args, Flags, Outcome, Request, Settings, Shard, shard};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 /// How long a shard may go by the time at which its core's turn has begun, milliseconds.
 const LATE_MS: i64 = 1;
+
+thread_local! {
+    /// Fields that the oracle's own shard has just removed.
+    static REMOVED_HERE: RefCell<Vec<ExpiredFields>> = const { RefCell::new(Vec::new()) };
+}
 
 pub struct Oracle {
     shard: Shard,
@@ -44,6 +53,8 @@ pub struct Oracle {
     pub changes: Changes,
     /// Keys that a command has found expired here, with their databases. The node tells of each, too, when its shard comes to it.
     expired: Vec<(usize, Box<[u8]>)>,
+    /// The same for fields of hashes.
+    expired_fields: Vec<ExpiredFields>,
     /// Keys that an MSET has overwritten: each with its database, when it would have expired, and how many keyspace events there were before. The
     /// shards run their shares of an MSET later, and may find that the key has expired meanwhile.
     overwritten: Vec<(usize, Box<[u8]>, i64, usize)>,
@@ -95,11 +106,14 @@ struct Ran {
 enum Step {
     Command { session: Session, command: &'static ShardCommand, args: ArgsBuf, now: i64 },
     Removed(Removal, usize, Box<[u8]>),
+    FieldsRemoved(ExpiredFields),
 }
 
 /// What a client's command is to be answered.
 pub enum Expected {
     Reply(Vec<u8>),
+    /// The lines of this reply, in any order.
+    Unordered(Vec<u8>),
     /// A number: keys whose time has run out are there until somebody notices.
     Between(usize, usize),
     /// It has waited, and nobody has served it.
@@ -118,6 +132,7 @@ impl Expected {
         let is_null = matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
         match self {
             Expected::Reply(expected) => expected == reply,
+            Expected::Unordered(expected) => sorted_lines(expected) == sorted_lines(reply),
             Expected::Between(least, most) => {
                 speech::number(reply).is_some_and(|count| (*least..=*most).contains(&(count as usize)))
             }
@@ -129,10 +144,16 @@ impl Expected {
     }
 }
 
+fn sorted_lines(reply: &[u8]) -> Vec<&[u8]> {
+    let mut lines: Vec<&[u8]> = reply.split(|byte| *byte == b'\n').collect();
+    lines.sort_unstable();
+    lines
+}
+
 impl std::fmt::Display for Expected {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Expected::Reply(reply) => out.write_str(&speech::text(reply)),
+            Expected::Reply(reply) | Expected::Unordered(reply) => out.write_str(&speech::text(reply)),
             Expected::Between(least, most) => write!(out, "{least} to {most}"),
             Expected::Waits => out.write_str("nothing, as it waits"),
             Expected::Null => out.write_str("null, as it does not wait"),
@@ -159,6 +180,7 @@ impl Oracle {
             under_way: BTreeMap::new(),
             changes: Changes::default(),
             expired: Vec::new(),
+            expired_fields: Vec::new(),
             overwritten: Vec::new(),
             in_turn: None,
             of_scripts: Vec::new(),
@@ -186,6 +208,7 @@ impl Oracle {
         self.channels = Channels::default();
         let _of_the_load = self.shard.take_events();
         self.expired.clear();
+        self.expired_fields.clear();
         self.overwritten.clear();
         (self.in_turn, self.of_scripts) = (None, Vec::new());
         self.ran.clear();
@@ -246,16 +269,7 @@ impl Oracle {
                 self.run(Request { may_block: true, ..session.request(command, args, now) }, again);
             }
             Event::Script { session, args } => self.script_has_ended(session, args),
-            Event::Served { waiter, now } => {
-                let waits = self.ran.get(&waiter.client).and_then(|ran| ran.iter().rposition(|ran| ran.reply.is_none()));
-                let Some(waits) = waits else {
-                    return self.faults.push(format!("client {} is served, and does not wait", waiter.client.0));
-                };
-                let session = Session { client: waiter.client, db: waiter.db as u32, resp3: waiter.resp3, ..Session::NOBODY };
-                let (reply, _, effect) = self.execute(session.request(blocking_command(waiter.spec), waiter.args.args(), now));
-                let ran = &mut self.ran.get_mut(&waiter.client).expect("found above")[waits];
-                (ran.reply, ran.effect) = (Some(reply), effect);
-            }
+            Event::Served { waiter, key, now } => self.serve(waiter, key, now),
             Event::Watched { client, db, key, now } => {
                 story::note(|| format!("client {} watches {} in database {db}", client.0, String::from_utf8_lossy(key)));
                 self.shard.watch_key(client, db, key, now);
@@ -287,11 +301,18 @@ impl Oracle {
                 Some(client) => self.of_scripts.push((client, Step::Removed(why, db, key.into()))),
                 None => self.is_removed(why, db, key),
             },
+            Event::FieldsRemoved(fields) => match self.in_turn {
+                Some(client) => self.of_scripts.push((client, Step::FieldsRemoved(fields))),
+                None => self.fields_are_removed(fields),
+            },
             Event::ScriptTurn { client, rests } => self.in_turn = (!rests).then_some(client),
             Event::ScriptBreaksOff { client, undone: true } => self.of_scripts.retain(|(of, ..)| *of != client),
             Event::ScriptBreaksOff { client, undone: false } => _ = self.take_over_script(client),
-            Event::Turn { core, under_way } => {
-                self.under_way.insert(core, under_way);
+            Event::Turn { core, under_way, shard } => {
+                // The first turn since the clients have come to rest.
+                if self.under_way.insert(core, under_way).is_none() {
+                    shard.iter().flat_map(|shard| &shard.dbs).for_each(|db| db.check_invariants());
+                }
                 return;
             }
         }
@@ -299,6 +320,20 @@ impl Oracle {
         if !self.learns {
             self.memory.look(&self.shard, self.channels.moment);
         }
+    }
+
+    fn serve(&mut self, waiter: &Waiter, key: &[u8], now: i64) {
+        let waits = self.ran.get(&waiter.client).and_then(|ran| ran.iter().rposition(|ran| ran.reply.is_none()));
+        let Some(waits) = waits else {
+            return self.faults.push(format!("client {} is served, and does not wait", waiter.client.0));
+        };
+        let session = Session { client: waiter.client, db: waiter.db as u32, ..Session::NOBODY };
+        let mut reply = Vec::new();
+        // As in Redis, not all that a served client takes is counted as a change.
+        let outcome = Outcome { dirty: 1, ..self.shard.serve(waiter, key, now, &mut reply) };
+        let effect = self.has_run(session.request(blocking_command(waiter.spec), waiter.args.args(), now), &outcome, &reply);
+        let ran = &mut self.ran.get_mut(&waiter.client).expect("found above")[waits];
+        (ran.reply, ran.effect) = (Some(reply), effect);
     }
 
     /// What the node has is not known, until [`Self::take_over`]. It evicts nothing meanwhile.
@@ -346,15 +381,46 @@ impl Oracle {
         }
         let events = self.shard.take_events();
         self.publish(events);
-        self.note_removal(db, key);
+        self.note_removal(db, key, State::default());
     }
 
-    fn note_removal(&mut self, db: usize, key: &[u8]) {
+    /// The node has removed expired fields.
+    fn fields_are_removed(&mut self, fields: ExpiredFields) {
+        if self.learns {
+            return self.expired_fields.push(fields);
+        }
+        if self.expired_fields.extract_if(.., |known| *known == fields).next().is_some() {
+            return;
+        }
+        let (db, key) = (fields.db, self.shard.hasher.key(&fields.key));
+        let shown = format!("{} in database {db} loses the fields {}", speech::text(key.bytes), speech::shown(&fields.names));
+        story::note(|| shown.clone());
+        let has_expired = |name: &Vec<u8>| match self.shard.dbs[db].value(&key) {
+            Some(Value::Hash(hash)) => is_past(hash.time_of(name).flatten(), clock::wall_ms()),
+            _ => false,
+        };
+        if self.is_still() || !fields.names.iter().all(has_expired) {
+            self.faults.push(format!("{shown} during a pause, or before their time"));
+        }
+        self.remove_fields(&fields);
+        let events = self.shard.take_events();
+        self.publish(events);
+        self.note_removal(db, key.bytes, self.state(db, &speech::text(key.bytes)));
+    }
+
+    fn remove_fields(&mut self, ExpiredFields { db, key, names }: &ExpiredFields) {
+        let names = ArgsBuf::from_slices(&names.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        self.shard.remove_expired_fields(*db, &self.shard.hasher.key(key), names.args());
+        REMOVED_HERE.take();
+    }
+
+    /// The key, or a part of it, is removed. `left`: what it has now.
+    fn note_removal(&mut self, db: usize, key: &[u8], left: State) {
         let at = speech::all_keys().position(|(of, name)| of == db && name.as_bytes() == key).expect("a key of the simulation");
         self.groups += 1;
         let what = format!("{} is removed", String::from_utf8_lossy(key));
         let effect = Effect { group: self.groups, keys: 1 << at, is_answered: false, is_blind: false, what };
-        self.history.push(effect, vec![(at, State::none())]);
+        self.history.push(effect, vec![(at, left)]);
     }
 
     fn publish(&mut self, mut events: Vec<shard::Event>) {
@@ -370,7 +436,7 @@ impl Oracle {
 
     fn run(&mut self, request: Request<'_>, again: bool) {
         let Request { client, db, resp3, .. } = request;
-        let args = request.args.to_buf();
+        let mut args = request.args.to_buf();
         let writes = request.command.spec.flags.has(Flags::WRITE);
         if writes && self.is_still() {
             self.faults.push(format!("client {} writes during a pause: {}", client.0, shown(args.args())));
@@ -389,7 +455,8 @@ impl Oracle {
         self.commands += 1;
         let ran = self.ran.entry(client).or_default();
         if again && let Some(waits) = ran.iter().rposition(|ran| ran.reply.is_none()) {
-            ran.remove(waits);
+            // The client knows the command in its first form: that of a second try has ids in the place of `$`.
+            args = ran.remove(waits).expect("just found").args;
         }
         ran.push_back(Ran { args, reply: (!waits).then_some(reply), effect, living, db, resp3 });
     }
@@ -411,6 +478,7 @@ impl Oracle {
         for (_, step) in steps {
             match step {
                 Step::Removed(why, db, key) => self.is_removed(why, db, &key),
+                Step::FieldsRemoved(fields) => self.fields_are_removed(fields),
                 Step::Command { session, command, args, now } => {
                     let (reply, _, effect) = self.execute(session.request(command, args.args(), now));
                     replies.push(reply);
@@ -455,23 +523,30 @@ impl Oracle {
 
     /// Runs a command: its reply, whether it waits, and its place in the history.
     fn execute(&mut self, request: Request<'_>) -> (Vec<u8>, bool, Option<usize>) {
-        let (client, command, args, db) = (request.client, request.command, request.args, request.db);
         let mut reply = Vec::new();
         let outcome = self.shard.execute(request, &mut reply);
+        let effect = self.has_run(request, &outcome, &reply);
+        (reply, outcome.wait.is_some(), effect)
+    }
+
+    /// Notes what a command has done. Returns its place in the history, if it has changed anything.
+    fn has_run(&mut self, request: Request<'_>, outcome: &Outcome, reply: &[u8]) -> Option<usize> {
+        let Request { client, command, args, db, .. } = request;
+        let expired_fields = REMOVED_HERE.take();
+        let changes = outcome.dirty > 0 || outcome.flushed_all || !expired_fields.is_empty();
+        self.expired_fields.extend(expired_fields);
         let events = self.shard.take_events();
         for event in events.iter().filter(|event| event.class == NotifyFlags::EXPIRED) {
             story::note(|| format!("{} in database {} has expired", String::from_utf8_lossy(&event.key), event.db));
             self.expired.push((event.db, event.key.clone()));
-            self.note_removal(event.db, &event.key);
+            self.note_removal(event.db, &event.key, State::default());
         }
         self.publish(events);
         // Who compares the data set asks the same of all keys.
         if !matches!(&args[0], b"DUMP" | b"PEXPIRETIME") {
-            story::note(|| format!("client {} in database {db}: {} -> {}", client.0, shown(args), speech::text(&reply)));
+            story::note(|| format!("client {} in database {db}: {} -> {}", client.0, shown(args), speech::text(reply)));
         }
-        let changes = outcome.dirty > 0 || outcome.flushed_all;
-        let effect = changes.then(|| self.note_effect(client, db, command, args));
-        (reply, outcome.wait.is_some(), effect)
+        changes.then(|| self.note_effect(client, db, command, args))
     }
 
     fn note_effect(&mut self, client: ClientId, db: usize, command: &ShardCommand, args: Args<'_>) -> usize {
@@ -490,7 +565,8 @@ impl Oracle {
 
     /// What a key has. Whether its time has run out is not looked at.
     fn state(&self, db: usize, key: &str) -> State {
-        State { digest: digest::shown(&self.shard, db, key.as_bytes()), expiry: self.expiry(db, key) }
+        let value = self.shard.dbs[db].value(&self.shard.hasher.key(key.as_bytes()));
+        value.map(|value| State::of(value, self.expiry(db, key))).unwrap_or_default()
     }
 
     fn expiry(&self, db: usize, key: &str) -> Option<i64> {
@@ -530,6 +606,7 @@ impl Oracle {
         match reply {
             Some(reply) if args[0] == b"DBSIZE" => Expected::Between(living, speech::number(&reply).unwrap_or_default() as usize),
             Some(reply) if reply.is_empty() => Expected::Success,
+            Some(reply) if args.iter().any(|word| families::is_unordered(word)) => Expected::Unordered(reply),
             Some(reply) => Expected::Reply(reply),
             None => Expected::Waits,
         }
@@ -548,8 +625,11 @@ impl Oracle {
         if let Some((db, key)) = self.expired.first() {
             return Some(format!("{} in database {db} has expired, and is not removed", String::from_utf8_lossy(key)));
         }
+        if let Some(fields) = self.expired_fields.first() {
+            return Some(format!("fields have expired, and are not removed: {fields:?}"));
+        }
         let now = clock::wall_ms();
-        let is_past = |&(db, key): &(usize, &str)| self.expiry(db, key).is_some_and(|at| at < now);
+        let is_past = |&(db, key): &(usize, &str)| self.shard.is_overdue(db, &self.shard.hasher.key(key.as_bytes()), now);
         if let Some((db, key)) = speech::all_keys().find(is_past).filter(|_| !self.changes.expiry) {
             return Some(format!("{key} in database {db} lives on after its time"));
         }
@@ -581,6 +661,7 @@ impl Oracle {
         for (db, key) in std::mem::take(&mut self.expired) {
             self.shard.dbs[db].take(&self.shard.hasher.key(&key));
         }
+        std::mem::take(&mut self.expired_fields).iter().for_each(|fields| self.remove_fields(fields));
         self.learns = false;
         self.begin();
         self.memory.look(&self.shard, self.channels.moment);
@@ -592,8 +673,10 @@ impl Oracle {
 fn settings(config: &Config) -> (Settings, NotifyFlags) {
     let settings = shard_settings(config);
     let notify = NotifyFlags(settings.notify.0 | NotifyFlags::EXPIRED.0);
+    let fields_removed =
+        |db, key: &[u8], names: Names<'_, '_>| REMOVED_HERE.with_borrow_mut(|all| all.push(ExpiredFields::new(db, key, names)));
     // Who only reads an expired key removes it when the node says that it has done so: it does not during a pause.
-    (Settings { removed: |_, _, _| {}, paused: true, notify, ..settings }, settings.notify)
+    (Settings { removed: |_, _, _| {}, fields_removed, paused: true, notify, ..settings }, settings.notify)
 }
 
 fn command_of(name: &[u8]) -> &'static ShardCommand {

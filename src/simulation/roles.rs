@@ -179,6 +179,7 @@ impl Simulation {
 
     /// The oracle has what the clients' new node has.
     fn take_over(&mut self, found: &[State], dumps: Vec<Dump>) -> Result<(), String> {
+        self.tally.add("failovers", 1);
         let mut oracle = self.oracle.borrow_mut();
         let changes = oracle.changes;
         oracle.take_over(found, dumps)?;
@@ -194,7 +195,7 @@ impl Simulation {
         let replies = self.ask(replica, &lines.collect::<Vec<_>>())?;
         let now = self.oracle.borrow().present();
         for (at, ((db, key), reply)) in speech::all_keys().zip(replies.chunks(2)).enumerate() {
-            let is_there = digest(&reply[1]).exists();
+            let is_there = !speech::text(&reply[1]).contains(&"0".repeat(40));
             if is_there && !before[at] || !is_there && now[at] {
                 return Err(format!("{key} in database {db} is there: {is_there}; its primary has it: {}", now[at]));
             }

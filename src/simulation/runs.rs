@@ -7,7 +7,7 @@ use super::{End, Simulation};
 use crate::config::values::AppendFsync;
 use crate::observe::{clock, story};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 use std::time::{Duration, Instant};
@@ -56,10 +56,20 @@ impl Plan {
     }
 }
 
+/// How often things have happened, by their names.
+#[derive(Default)]
+pub struct Tally(BTreeMap<String, u64>);
+
+impl Tally {
+    pub fn add(&mut self, name: &str, count: u64) {
+        *self.0.entry(name.to_owned()).or_default() += count;
+    }
+}
+
 /// What has happened from one seed.
 struct Run {
     commands: u64,
-    ends: u64,
+    tally: Tally,
     /// Steps in which clients have done something.
     acted: Vec<u64>,
     failure: Option<String>,
@@ -103,7 +113,7 @@ fn choose(world: &mut World, steps: u64) -> usize {
 }
 
 fn run(plan: &Plan) -> Run {
-    let (mut simulation, mut ends) = (Simulation::new(plan.clone()), 0);
+    let mut simulation = Simulation::new(plan.clone());
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| {
         simulation.begin();
         simulation.begin_others();
@@ -118,9 +128,8 @@ fn run(plan: &Plan) -> Run {
                     3 | 4 => simulation.rest()?,
                     5 | 6 => simulation.hand_over()?,
                     7 | 8 => simulation.depose()?,
-                    _ => continue,
+                    _ => {}
                 }
-                ends += 1;
             }
             simulation.rest()
         })();
@@ -132,14 +141,17 @@ fn run(plan: &Plan) -> Run {
         })
     }));
     let commands = simulation.oracle.borrow().commands;
-    let acted = std::mem::take(&mut simulation.acted);
+    let (acted, mut tally) = (std::mem::take(&mut simulation.acted), std::mem::take(&mut simulation.tally));
+    [("seeds", 1), ("steps", simulation.steps), ("commands", commands)]
+        .into_iter()
+        .for_each(|(name, count)| tally.add(name, count));
     let outcome = outcome.and_then(|result| panic::catch_unwind(AssertUnwindSafe(|| drop(simulation))).map(|()| result));
     let failure = match outcome {
         Ok(result) => result.err(),
         Err(_) => Some(PANIC.take().unwrap_or_default()),
     };
     super::leave();
-    Run { commands, ends, acted, failure }
+    Run { commands, tally, acted, failure }
 }
 
 /// What kind of failure it is: its text without the numbers. All wrong replies are of one kind.
@@ -229,11 +241,12 @@ fn whatever_happens_the_node_is_what_one_shard_would_be() {
     let first = given.unwrap_or_else(|| {
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
     });
-    let (mut commands, mut ends, mut seeds) = (0, 0, 0);
+    let (mut commands, mut seeds, mut tally) = (0, 0, Tally::default());
     for seed in first.. {
         let plan = Plan::new(seed);
         let run = run(&plan);
-        (commands, ends, seeds) = (commands + run.commands, ends + run.ends, seeds + 1);
+        (commands, seeds) = (commands + run.commands, seeds + 1);
+        run.tally.0.iter().for_each(|(name, count)| tally.add(name, *count));
         if let Some(failure) = run.failure {
             panic!("{}\nFound after {seeds} seeds, {commands} commands", tell(&plan, &failure));
         }
@@ -241,10 +254,11 @@ fn whatever_happens_the_node_is_what_one_shard_would_be() {
             break;
         }
     }
-    println!(
-        "{seeds} seeds from {first}, {ends} ends, {commands} commands, {:.0} a second",
-        commands as f64 / began.elapsed().as_secs_f64()
-    );
+    let cpu = Duration::from_nanos(clock::thread_cpu_nanos());
+    println!("{seeds} seeds from {first}, {commands} commands, {:.0} a second of CPU", commands as f64 / cpu.as_secs_f64());
+    tally.add("CPU seconds", cpu.as_secs());
+    // `tests/simulate` adds these lines up.
+    tally.0.iter().for_each(|(name, count)| println!("{count}\t{name}"));
 }
 
 #[test]
@@ -270,7 +284,7 @@ fn what_is_answered_until_the_end_is_logged() {
     for seed in 1..=40 {
         let plan = Plan { clients: 10, pipeline: 1, disk_fails: false, has_replica: false, ..Plan::new(seed) };
         let mut simulation = Simulation::new(plan);
-        simulation.grammar = Grammar::of("SET k u");
+        simulation.grammar = Grammar::of("SET k u", 0);
         let config = &mut simulation.config;
         (config.appendonly, config.appendfsync, config.maxmemory) = (true, AppendFsync::No, 0);
         simulation.begin();
@@ -278,6 +292,21 @@ fn what_is_answered_until_the_end_is_logged() {
             (0..100).try_for_each(|_| simulation.step(false))?;
             simulation.end(End::Shutdown)
         });
+        drop(simulation);
+        super::leave();
+        assert_eq!(outcome, Ok(()), "seed {seed}");
+    }
+}
+
+/// Other histories rarely have a script begin anew on one core while an earlier command of its client is on its way to a third.
+#[test]
+fn no_script_overtakes_its_client_s_commands() {
+    for seed in 1..=10 {
+        let mut simulation =
+            Simulation::new(Plan { clients: 4, pipeline: 8, disk_fails: false, has_replica: false, ..Plan::new(seed) });
+        simulation.grammar = Grammar::of("GETSET k u", 30);
+        simulation.begin();
+        let outcome = (0..STEPS).try_for_each(|_| simulation.step(false));
         drop(simulation);
         super::leave();
         assert_eq!(outcome, Ok(()), "seed {seed}");

@@ -1,5 +1,6 @@
 //! What clients say, and how they understand the replies.
 
+use super::families::{self, FAMILIES};
 use super::memory;
 use super::random::Random;
 use super::session::{Command, Does, Kind, Replies, Session};
@@ -31,7 +32,8 @@ const TYPED: &[(&str, &[&str])] = &[
     ("x", &["d", "{t}2"]),
 ];
 
-/// `k` stands for any key, other letters for one of a type; `n` for a small number, `v` for a value, `d` for a database.
+/// `k` stands for any key, other letters for one of a type; `n` for a small number, `v` for a value, `d` for a database, `id` for that of a
+/// stream's entry.
 const COMMANDS: &[&str] = &[
     "GET s",
     "GET s",
@@ -155,8 +157,20 @@ return replies";
 /// Where the keys of a script begin in its command.
 const KEYS_AT: usize = 3;
 /// Clients wait with these, outside of transactions.
-const BLOCKING: &[&str] =
-    &["BLPOP l 0.01", "BRPOP l 0.05", "BLMOVE l l LEFT RIGHT 0.02", "BZPOPMIN z 0.01", "BLMPOP 0.01 1 l LEFT"];
+const BLOCKING: &[&str] = &[
+    "BLPOP l 0.01",
+    "BRPOP l 0.05",
+    "BLPOP l l l 0.03",
+    "BLMOVE l l LEFT RIGHT 0.02",
+    "BRPOPLPUSH l l 0.02",
+    "BLMPOP 0.01 2 l l LEFT",
+    "BZPOPMIN z 0.01",
+    "BZPOPMAX z z 0.02",
+    "BZMPOP 0.01 2 z z MIN COUNT 2",
+    "XREAD BLOCK 20 STREAMS x x $ $",
+    "XREADGROUP GROUP workers me BLOCK 20 STREAMS x >",
+    "XREADGROUP GROUP workers me COUNT 1 BLOCK 20 STREAMS x x > >",
+];
 const RARE: &[&str] = &["FLUSHALL", "BGREWRITEAOF", "BGSAVE", "INFO keyspace", "INFO replication", "CLIENT LIST"];
 /// What an administrator does, outside of transactions. `nothing` stands for an empty word, `often` for a save after each second
 /// with a change, `room` for the memory of some keys.
@@ -264,6 +278,11 @@ impl Grammar {
         if random.chance(60) {
             all.extend(EXPIRING.repeat(1 + random.below(4)).iter().map(|line| (*line, Does::Nothing)));
         }
+        for _ in 0..random.below(3) {
+            let lines: Vec<_> =
+                families::lines(FAMILIES[random.below(FAMILIES.len())]).map(|line| (line, Does::Nothing)).collect();
+            all.extend(lines.repeat(1 + random.below(4)));
+        }
         let mut administration = some(random, ADMINISTRATION, 1);
         administration.push(LOGGING[usize::from(may_load && random.chance(50))]);
         Grammar {
@@ -280,8 +299,8 @@ impl Grammar {
         }
     }
 
-    /// Clients say nothing but this, about a few keys.
-    pub fn of(line: &'static str) -> Grammar {
+    /// Clients say nothing but this, about a few keys; so many percent of it in scripts.
+    pub fn of(line: &'static str, scripts: usize) -> Grammar {
         Grammar {
             commands: vec![(line, Does::Nothing)],
             connections: Vec::new(),
@@ -291,7 +310,7 @@ impl Grammar {
             blocking: 0,
             about_connections: 0,
             subscribing: 0,
-            scripts: 0,
+            scripts,
             administrating: 0,
         }
     }
@@ -375,6 +394,8 @@ impl Grammar {
             "ev" => format!("__keyspace@{}__:{}", random.below(DATABASES), random.pick(&self.keys)).into_bytes(),
             "ms" => random.below(30).to_string().into_bytes(),
             "at" => (clock::wall_ms() - 5 + random.below(30) as i64).to_string().into_bytes(),
+            "id" if random.chance(50) => random.below(30).to_string().into_bytes(),
+            "id" => (clock::wall_ms() - random.below(5) as i64).to_string().into_bytes(),
             "dump" => dump_payload(Value::Integer(random.below(30) as i64)),
             "n" => random.below(9).to_string().into_bytes(),
             "v" => random.below(30).to_string().into_bytes(),
@@ -455,7 +476,7 @@ pub fn is_not_saved(reply: &[u8]) -> bool {
 
 /// The length of the reply that `bytes` begin with, if it is whole.
 pub fn reply_len(bytes: &[u8]) -> Option<usize> {
-    let line = bytes.windows(2).position(|pair| pair == b"\r\n")? + 2;
+    let line = bytes.iter().position(|byte| *byte == b'\n')? + 1;
     let number = || std::str::from_utf8(&bytes[1..line - 2]).ok()?.parse::<i64>().ok();
     let items = |count: i64| (0..count).try_fold(line, |at, _| Some(at + reply_len(bytes.get(at..)?)?));
     match bytes[0] {
@@ -509,4 +530,15 @@ pub fn field(info: &[u8], name: &str) -> u64 {
 /// The number that a reply is.
 pub fn number(reply: &[u8]) -> Option<i64> {
     text(reply).trim().strip_prefix(':')?.parse().ok()
+}
+
+#[test]
+fn clients_know_all_commands_on_keys() {
+    // These show what two nodes with the same data need not have in common: encodings, cursors, chance, clocks of keys and consumers.
+    const OTHERS: [&str; 9] = ["dump", "memory", "object", "pfdebug", "pfselftest", "randomkey", "scan", "xinfo", "cluster"];
+    let lines = [COMMANDS, EXPIRING, BLOCKING, RARE].concat().into_iter().chain(FAMILIES.into_iter().flat_map(families::lines));
+    let known: Vec<&str> = lines.filter_map(|line| line.split(' ').next()).chain(OTHERS).collect();
+    let names = kvshard::family::commands().filter_map(|command| command.spec.name.split('|').next());
+    let missing: Vec<&str> = names.filter(|name| !known.iter().any(|known| known.eq_ignore_ascii_case(name))).collect();
+    assert!(missing.is_empty(), "no simulated client says {missing:?}");
 }

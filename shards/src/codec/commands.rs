@@ -107,6 +107,8 @@ fn write_times(key: &[u8], timed: &Timed, rank: usize, out: &mut Vec<u8>) -> Opt
 
 /// Elements in one part.
 const PART_ELEMENTS: usize = 256;
+/// Bytes in one part of a string.
+const PART_BYTES: usize = 32 << 10;
 
 /// Where a part of a collection begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,7 +120,7 @@ pub enum PartStart {
     Stream(StreamPart),
 }
 
-/// Appends a command that adds the next elements of a collection, from `from` on, if there are any. Returns where the following ones begin; `None`: these
+/// Appends a command that adds the next elements of a collection, or bytes of a long string, from `from` on, if there are any. Returns where the following ones begin; `None`: these
 /// were the last.
 /// The collection must not change between two parts.
 pub fn write_part(key: &[u8], value: Value<'_>, from: PartStart, out: &mut Vec<u8>) -> Option<PartStart> {
@@ -135,8 +137,12 @@ pub fn write_part(key: &[u8], value: Value<'_>, from: PartStart, out: &mut Vec<u
     let mut push = |word: Item<'_>| word.with_bytes(|bytes| words.push(bytes));
     let mut begin = |command: &[u8]| [command, key].into_iter().for_each(|word| push(Item::Bytes(word)));
     let next = match value {
-        Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Stream(_) => {
-            unreachable!("strings have no parts, streams others")
+        Value::Integer(_) | Value::Short(_) | Value::Stream(_) => unreachable!("short strings have no parts, streams others"),
+        Value::Long(bytes) => {
+            begin(b"APPEND");
+            let end = bytes.len().min(from.position as usize + PART_BYTES);
+            push(Item::Bytes(&bytes[from.position as usize..end]));
+            (end < bytes.len()).then_some(Cursor { position: end as u64, order: 0 })
         }
         Value::List(list) => {
             begin(b"RPUSH");
@@ -249,6 +255,19 @@ mod tests {
             s.run("DEL k");
             s.run(make);
             assert_eq!(written(&s, "k"), wanted, "{make}");
+        }
+    }
+
+    #[test]
+    fn entries_stay_pending_although_they_are_gone() {
+        for removal in ["XDEL k 3 5", "XDEL k 1", "XTRIM k MAXLEN 2", "XTRIM k MAXLEN 0"] {
+            let (mut s, mut copy) = (Session::new(), Session::new());
+            (1..=5).for_each(|id| _ = s.run(&format!("XADD k {id} f v")));
+            for line in ["XGROUP CREATE k g 0", "XREADGROUP GROUP g me STREAMS k >", "XACK k g 2", removal] {
+                s.run(line);
+            }
+            written(&s, "k").iter().for_each(|line| assert!(!copy.run(line).starts_with('-'), "{line}"));
+            assert_eq!(copy.run("XINFO STREAM k FULL"), s.run("XINFO STREAM k FULL"), "{removal}");
         }
     }
 

@@ -82,7 +82,9 @@ pub fn decompress(data: &[u8], len: usize) -> Option<Vec<u8>> {
     while let [control, tail @ ..] = rest {
         rest = tail;
         if out.len() < len && at + MATCH_MAX > out.len() {
-            out.resize(len.min(2 * at + MATCH_MAX), 0);
+            let size = len.min(2 * at + MATCH_MAX);
+            out.reserve_exact(size - out.len());
+            out.resize(size, 0);
         }
         let control = usize::from(*control);
         if control < LITERALS_MAX {

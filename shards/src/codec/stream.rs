@@ -1,9 +1,11 @@
 //! Writes a stream as the commands that create it, one at a time: as redis-server 7.0's rewrite, XADD for each entry, XSETID, then the groups with XGROUP
 //! and, for each pending entry, XCLAIM. What it knows of producers follows as in Redis 8.6: XCFGSET and XIDMPRECORD.
+//!
+//! An entry can be pending although it was removed, and XCLAIM ignores such an id. So a stand-in is added for it, and removed when the groups are complete.
 
 use crate::effects::write_command;
 use crate::value::Stream;
-use crate::value::stream::{Group, StreamId};
+use crate::value::stream::{Entry, Group, StreamId};
 
 /// The next command for a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,6 +19,12 @@ pub enum StreamPart {
     Consumer(usize, usize),
     /// For the group's first pending entry that is not before this id.
     Pending(usize, StreamId),
+    /// Removes the stand-ins before the first entry.
+    Trimmed,
+    /// Removes the first stand-in that is not before this id.
+    Deleted(StreamId),
+    /// The figures once more, without the stand-ins.
+    LastFigures,
     /// Sets how long messages of producers are remembered.
     Window,
     /// For the message with the second number of the producer with the first.
@@ -35,12 +43,21 @@ pub fn write_stream_part(key: &[u8], stream: &Stream, part: StreamPart, out: &mu
         let next = match part {
             StreamPart::Entry(id) => write_entry(key, stream, id, out),
             StreamPart::Figures => {
-                let log = &stream.log;
-                let (last, deleted) = (log.last_id.text(), log.max_deleted_id.text());
-                write(out, &[b"XSETID", key, &last, b"ENTRIESADDED", &decimal(log.added), b"MAXDELETEDID", &deleted]);
+                write_figures(key, stream, has_stand_ins(stream), out);
                 StreamPart::Group(0)
             }
+            StreamPart::Group(number) if number == stream.groups.len() && has_stand_ins(stream) => StreamPart::Trimmed,
             StreamPart::Group(number) if number == stream.groups.len() => StreamPart::Window,
+            StreamPart::Trimmed => {
+                let first = if stream.log.is_empty() { StreamId::MAX } else { stream.log.first() };
+                write(out, &[b"XTRIM", key, b"MINID", &first.text()]);
+                StreamPart::Deleted(first)
+            }
+            StreamPart::Deleted(from) => write_deletion(key, stream, from, out),
+            StreamPart::LastFigures => {
+                write_figures(key, stream, false, out);
+                StreamPart::Window
+            }
             StreamPart::Group(number) => {
                 let (name, group) = stream.groups.iter().nth(number)?;
                 let read = group.entries_read.map_or(b"-1".to_vec(), decimal);
@@ -87,8 +104,13 @@ pub fn write_stream_part(key: &[u8], stream: &Stream, part: StreamPart, out: &mu
 }
 
 fn write_entry(key: &[u8], stream: &Stream, id: StreamId, out: &mut Vec<u8>) -> StreamPart {
-    let Some(entry) = stream.log.range(id, StreamId::MAX).next() else {
-        if stream.log.is_empty() {
+    let entry = stream.log.range(id, StreamId::MAX).next();
+    if let Some(gone) = pending_from(stream, id).next().filter(|pending| entry.is_none_or(|entry| *pending < entry.id)) {
+        write(out, &[b"XADD", key, &gone.text(), b"x", b"y"]);
+        return gone.next().map_or(StreamPart::Figures, StreamPart::Entry);
+    }
+    let Some(entry) = entry else {
+        if id == StreamId::MIN {
             write(out, &[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"x", b"y"]);
         }
         return StreamPart::Figures;
@@ -98,6 +120,45 @@ fn write_entry(key: &[u8], stream: &Stream, id: StreamId, out: &mut Vec<u8>) -> 
     fields.for_each(|(name, value)| words.extend([name.to_vec(), value.to_vec()]));
     write_command(out, words.iter().map(Vec::as_slice));
     entry.id.next().map_or(StreamPart::Figures, StreamPart::Entry)
+}
+
+/// The ids that any group has pending, from `from` on, in order.
+fn pending_from(stream: &Stream, from: StreamId) -> impl Iterator<Item = StreamId> {
+    let first = |from| stream.groups.values().filter_map(|group| Some(group.pending_from(from, None).next()?.id)).min();
+    std::iter::successors(first(from.max(StreamId::new(0, 1))), move |id| first(id.next()?))
+}
+
+/// The first of these ids whose entry is gone.
+fn first_stand_in(stream: &Stream, from: StreamId) -> Option<StreamId> {
+    let mut entries = stream.log.range(from, StreamId::MAX).map(id_of);
+    pending_from(stream, from).find(|id| {
+        // Mostly it is the next entry, which costs no search.
+        entries.next() != Some(*id) && {
+            entries = stream.log.range(*id, StreamId::MAX).map(id_of);
+            entries.next() != Some(*id)
+        }
+    })
+}
+
+fn id_of(entry: Entry<'_>) -> StreamId {
+    entry.id
+}
+
+fn has_stand_ins(stream: &Stream) -> bool {
+    first_stand_in(stream, StreamId::MIN).is_some()
+}
+
+/// XSETID. `with_stand_ins`: the figures have to allow for these, until they are removed.
+fn write_figures(key: &[u8], stream: &Stream, with_stand_ins: bool, out: &mut Vec<u8>) {
+    let log = &stream.log;
+    let (last, added) = if with_stand_ins { (StreamId::MAX, i64::MAX as u64) } else { (log.last_id, log.added) };
+    write(out, &[b"XSETID", key, &last.text(), b"ENTRIESADDED", &decimal(added), b"MAXDELETEDID", &log.max_deleted_id.text()]);
+}
+
+fn write_deletion(key: &[u8], stream: &Stream, from: StreamId, out: &mut Vec<u8>) -> StreamPart {
+    let Some(id) = first_stand_in(stream, from) else { return StreamPart::LastFigures };
+    write(out, &[b"XDEL", key, &id.text()]);
+    id.next().map_or(StreamPart::LastFigures, StreamPart::Deleted)
 }
 
 /// Returns the entry's id; `None`: there is none.

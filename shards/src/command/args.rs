@@ -63,6 +63,13 @@ impl<'a> Args<'a> {
         self.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
 
+    /// Where the arguments are in the buffer with these addresses, for [`ArgsBuf::new`]. `None`: they are elsewhere.
+    pub fn ranges_in(&self, buffer: &std::ops::Range<usize>) -> Option<Vec<(u32, u32)>> {
+        let start = Some(self.bytes.as_ptr().addr()).filter(|start| buffer.contains(start))?;
+        let shift = u32::try_from(start - buffer.start).ok()?;
+        self.ranges.iter().map(|(start, end)| Some((start.checked_add(shift)?, end.checked_add(shift)?))).collect()
+    }
+
     /// An owned copy, for commands that outlive the buffer they came in (queued, blocked, sent to another core).
     pub fn to_buf(&self) -> ArgsBuf {
         ArgsBuf::of(self.iter())
@@ -85,6 +92,11 @@ pub struct ArgsBuf {
 }
 
 impl ArgsBuf {
+    /// As [`Args::new`].
+    pub fn new(bytes: Vec<u8>, ranges: Vec<(u32, u32)>) -> Self {
+        ArgsBuf { bytes, ranges }
+    }
+
     /// Removes all arguments; their memory stays for the next ones.
     pub fn clear(&mut self) {
         self.bytes.clear();

@@ -126,7 +126,7 @@ impl Session {
             db.check_invariants();
         }
         let show = |served| match served {
-            Served::Done { waiter, reply } => format!("{}: {}", waiter.client.0, shown(&reply)),
+            Served::Done { waiter, reply, .. } => format!("{}: {}", waiter.client.0, shown(&reply)),
             Served::Remote { waiter } => format!("{}: remote", waiter.client.0),
         };
         served.into_iter().map(show).collect()

@@ -1,7 +1,11 @@
 //! Slots that are being copied to another node while clients go on writing: which of their keys have changed since.
 
 use super::slot::SlotId;
+use super::waiters::DbKey;
 use hashbrown::HashSet;
+
+/// Keys that are taken at once. The search for the first one passes the places of all that were taken before.
+const TAKEN_MAX: usize = 1000;
 
 pub struct Departing {
     slots: HashSet<SlotId>,
@@ -28,19 +32,13 @@ impl Departing {
         self.changed.iter().map(HashSet::len).sum()
     }
 
-    /// Whether a key has changed since it was taken.
-    pub fn has(&self, db: usize, key: &[u8]) -> bool {
-        self.changed[db].contains(key)
-    }
-
     pub fn is_empty(&self) -> bool {
         self.changed.iter().all(HashSet::is_empty)
     }
 
-    /// One of these with its database. It counts as copied from now on.
-    pub fn take(&mut self) -> Option<(usize, Box<[u8]>)> {
-        let (db, changed) = self.changed.iter_mut().enumerate().find(|(_, changed)| !changed.is_empty())?;
-        let key = changed.iter().next()?.clone();
-        Some((db, changed.take(&key)?))
+    /// Some of these, with their databases. They count as copied from now on.
+    pub fn take_some(&mut self) -> Vec<DbKey> {
+        let by_db = self.changed.iter_mut().enumerate();
+        by_db.flat_map(|(db, changed)| changed.extract_if(|_| true).map(move |key| (db, key))).take(TAKEN_MAX).collect()
     }
 }

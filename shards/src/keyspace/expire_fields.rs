@@ -7,7 +7,7 @@
 
 use super::{IsLocked, Key, ValueMut};
 use crate::command::{Args, ArgsBuf};
-use crate::settings::{NotifyFlags, Removal, Replica};
+use crate::settings::{NotifyFlags, Replica};
 use crate::shard::Shard;
 use crate::value::Hash;
 
@@ -47,7 +47,7 @@ impl Shard {
     }
 
     /// Removes these fields of a hash, which have expired. Returns how many were there.
-    pub(crate) fn remove_expired_fields(&mut self, db: usize, key: &Key<'_>, fields: Args<'_>) -> usize {
+    pub fn remove_expired_fields(&mut self, db: usize, key: &Key<'_>, fields: Args<'_>) -> usize {
         let Some(ValueMut::Hash(hash)) = self.dbs[db].value_mut(key) else { return 0 };
         let mut removed = 0;
         for field in fields.iter().filter(|field| hash.remove(field)) {
@@ -60,13 +60,13 @@ impl Shard {
         if removed == 0 {
             return 0;
         }
+        (self.settings.fields_removed)(db, key.bytes, &mut fields.iter());
         self.dbs[db].list_fields(key);
         self.stats.expired_fields += removed as u64;
         if self.notifies(NotifyFlags::HASH) {
             self.push_event(NotifyFlags::HASH, "hexpired", db, key.bytes);
         }
         if is_empty && let Some(entry) = self.dbs[db].take(key) {
-            (self.settings.removed)(Removal::Expired, db, key.bytes);
             self.trash.discard(entry);
             if self.notifies(NotifyFlags::GENERIC) {
                 self.push_event(NotifyFlags::GENERIC, "del", db, key.bytes);

@@ -8,6 +8,7 @@ use crate::codec::rdb::{CodecError, ValueLimits};
 use crate::keyspace::Db;
 use crate::settings::Removal;
 use crate::shard::Shard;
+use crate::value::stream::Log;
 
 /// How records are loaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -75,16 +76,17 @@ impl Shard {
     }
 
     /// Loads one key into database `db`, or into the second data set if one is being loaded. There are no signals to clients that
-    /// watch the key or are blocked on it, no keyspace events and no effects.
+    /// watch the key or are blocked on it, no keyspace events and no effects. `earlier`: as for [`Record::entry_behind`].
     pub fn load(
         &mut self,
         db: usize,
         record: &Record<'_>,
+        earlier: Vec<Log>,
         limits: &ValueLimits,
         rules: LoadRules,
         now: i64,
     ) -> Result<Taken, LoadFault> {
-        let mut entry = match record.entry(limits) {
+        let mut entry = match record.entry_behind(earlier, limits) {
             Ok(entry) => entry,
             Err(FileError { cause: Cause::Value(CodecError::Empty), .. }) => return Ok(Taken::Empty),
             Err(error) => return Err(LoadFault::Record(error)),
@@ -137,7 +139,7 @@ mod tests {
     fn load(shard: &mut Shard, batch: &[u8], rules: LoadRules) -> Result<Taken, LoadFault> {
         let limits = ValueLimits::new(&shard.settings, shard.hasher.state());
         let record = Records::new(batch).next().expect("a record").expect("a sound one");
-        shard.load(1, &record, &limits, rules, NOW)
+        shard.load(1, &record, Vec::new(), &limits, rules, NOW)
     }
 
     fn shard(policy: EvictionPolicy) -> Shard {

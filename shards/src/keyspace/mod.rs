@@ -8,6 +8,7 @@ pub mod entry;
 pub mod evict;
 pub mod expire;
 pub mod expire_fields;
+pub mod journal;
 pub mod load;
 pub mod owed;
 pub(crate) mod pool;

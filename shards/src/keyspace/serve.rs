@@ -13,7 +13,7 @@ use super::Key;
 use super::entry::Value;
 use super::waiters::{Awaited, Waiter};
 use crate::command::{Args, ArgsBuf};
-use crate::exec::Exec;
+use crate::exec::{Exec, Outcome};
 use crate::family::{blocking_command, stream};
 use crate::reply::Reply;
 use crate::shard::Shard;
@@ -24,9 +24,9 @@ use std::sync::atomic::Ordering;
 /// What happened to a blocked client.
 #[derive(Clone)]
 pub enum Served {
-    /// The client was served; `reply` is to be sent to it. The client may still be in the queues of other shards, which skip it
+    /// The client was served from `key`; `reply` is to be sent to it. The client may still be in the queues of other shards, which skip it
     /// until they are told to remove it.
-    Done { waiter: Arc<Waiter>, reply: Vec<u8> },
+    Done { waiter: Arc<Waiter>, key: Box<[u8]>, reply: Vec<u8> },
     /// One of the client's keys has received elements. The client's core must lock its keys, claim the client, run its command,
     /// and have the client removed from this shard's queues.
     Remote { waiter: Arc<Waiter> },
@@ -73,7 +73,9 @@ impl Shard {
             } else {
                 self.waiters.remove(waiter.client);
                 if waiter.claim() {
-                    changes += self.serve(&waiter, bytes, now, served);
+                    let mut reply = Vec::new();
+                    changes += self.serve(&waiter, bytes, now, &mut reply).dirty;
+                    served.push(Served::Done { waiter, key: bytes.into(), reply });
                 }
             }
         }
@@ -109,12 +111,10 @@ impl Shard {
 
     /// Runs a claimed client's command for a key that has elements. The command may not block again: if it found no element,
     /// which is a bug, the client would get the reply of a timeout.
-    fn serve(&mut self, waiter: &Arc<Waiter>, filled: &[u8], now: i64, served: &mut Vec<Served>) -> u64 {
-        let mut reply = Vec::new();
+    pub fn serve(&mut self, waiter: &Waiter, filled: &[u8], now: i64, reply: &mut Vec<u8>) -> Outcome {
         let exec = Exec::new(self, waiter.spec, waiter.db, now, waiter.client).serving(filled);
-        let outcome = exec.run(blocking_command(waiter.spec).run, waiter.args.args(), &mut Reply::new(&mut reply, waiter.resp3));
+        let outcome = exec.run(blocking_command(waiter.spec).run, waiter.args.args(), &mut Reply::new(reply, waiter.resp3));
         debug_assert!(outcome.wait.is_none() && !reply.is_empty(), "{} was not served", waiter.spec.name);
-        served.push(Served::Done { waiter: waiter.clone(), reply });
-        outcome.dirty
+        outcome
     }
 }

@@ -44,7 +44,7 @@ impl Data {
     pub fn export(&mut self, order: &Export) {
         match order {
             Export::Begin(slots) => self.leaving = slots.iter().map(|slot| (slot.0, None)).collect(),
-            Export::Next => {}
+            Export::Next { .. } => {}
             Export::End => self.leaving.clear(),
         }
     }

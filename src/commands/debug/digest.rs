@@ -135,10 +135,12 @@ fn of_key(shard: &Shard, db: usize, key: &[u8]) -> Digest {
     digest
 }
 
-/// What DEBUG DIGEST-VALUE says of a key, with all keys in one shard.
+/// What DEBUG DIGEST-VALUE says of a value that does not expire.
 #[cfg(test)]
-pub fn shown(shard: &Shard, db: usize, key: &[u8]) -> String {
-    of_key(shard, db, key).hex()
+pub fn of_value(value: Value<'_>) -> [u8; BYTES] {
+    let mut digest = Digest::default();
+    add_value(&mut digest, value, false);
+    digest.0
 }
 
 fn joined(parts: &[Vec<(bool, Digest)>]) -> Digest {

@@ -33,6 +33,7 @@ pub fn stats(f: &Figures, text: &mut String) {
         "sync_partial_ok" => syncs.sync_partial_ok,
         "sync_partial_err" => syncs.sync_partial_err,
         "expired_subkeys" => stats.expired_fields,
+        "expired_fields" => stats.expired_fields,
         "expired_keys" => stats.expired_keys,
         "expired_stale_perc" => "0.00",
         "expired_time_cap_reached_count" => stats.expired_time_cap_reached,

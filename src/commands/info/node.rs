@@ -114,6 +114,7 @@ fn operating_system() -> String {
 }
 
 pub fn clients(f: &Figures, text: &mut String) {
+    let (paused_reason, paused_actions, paused_until_ms) = pause(f);
     text.push_str("# Clients\r\n");
     lines!(text,
         "connected_clients" => f.clients.connected,
@@ -129,7 +130,23 @@ pub fn clients(f: &Figures, text: &mut String) {
         "total_watched_keys" => f.clients.watched_keys,
         "total_blocking_keys" => f.cores.iter().map(|core| core.awaited_keys.0).sum::<usize>(),
         "total_blocking_keys_on_nokey" => f.cores.iter().map(|core| core.awaited_keys.1).sum::<usize>(),
+        "paused_reason" => paused_reason,
+        "paused_actions" => paused_actions,
+        "paused_timeout_milliseconds" => (paused_until_ms - f.now).max(0),
     );
+}
+
+/// Why clients are paused, and which, in the words of Valkey 8.1; and until when, if that is known.
+fn pause(f: &Figures) -> (&'static str, &'static str, i64) {
+    let node = &f.node;
+    match node.pause.active(f.now) {
+        Some(writes_only) => {
+            ("client_pause", if writes_only { "write" } else { "all" }, node.pause.until_ms.load(Ordering::Relaxed))
+        }
+        None if node.shutdown.until_ms() != 0 => ("shutdown_in_progress", "write", node.shutdown.until_ms()),
+        None if node.replication.pauses_writes.load(Ordering::Relaxed) => ("failover_in_progress", "write", 0),
+        None => ("none", "none", 0),
+    }
 }
 
 pub fn memory(f: &Figures, text: &mut String) {

@@ -8,11 +8,14 @@ use crate::exchange::coordinator::{Load, LoadTo};
 use crate::exchange::functions::Library;
 use crate::observe::{clock, log};
 use crate::replication::history::{Standing, StoredStanding};
+use crossbeam_channel::{Receiver, bounded};
 use kvscript::Interpreter;
 use kvshard::codec::SKIPS_CHECKSUMS;
 use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Record};
+use kvshard::codec::rdb::{CodecError, StreamNodes};
 use kvshard::keyspace::load::LoadRules;
 use kvshard::keyspace::slot::{Partition, SlotId};
+use kvshard::value::stream::Log;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,6 +23,8 @@ use std::sync::atomic::Ordering;
 
 /// Bytes of records that are sent at once.
 const BATCH_BYTES: usize = 64 << 10;
+/// A stream of so many bytes is decoded by all cores, while it is read.
+const HUGE_STREAM_BYTES: usize = 3 << 19;
 
 impl Coordinator {
     /// Loads a file by itself, and says what it has said of replication; `None`: there is no file.
@@ -71,6 +76,7 @@ impl Session<'_> {
             let mut rest = None;
             while let Some(event) = reader.next(chunk).map_err(|error| unreadable(&path, &error))? {
                 match event {
+                    Event::Key(record) if !batches.stream.is_empty() => self.end_stream(&mut batches, &record, &path)?,
                     Event::Key(record) => {
                         if let Some(core) = batches.add(&record) {
                             self.send_batch(&mut batches, core)?;
@@ -102,6 +108,10 @@ impl Session<'_> {
             self.read(offset - rest.unwrap_or(0) as u64)?;
             if let Some(rest) = rest {
                 break rest;
+            }
+            if let Some(nodes) = reader.take_stream_nodes(if batches.stream.is_empty() { HUGE_STREAM_BYTES } else { BATCH_BYTES })
+            {
+                self.send_stream_nodes(&mut batches, nodes)?;
             }
         };
         source.keep(rest);
@@ -148,7 +158,25 @@ impl Session<'_> {
         }
         let batch = std::mem::replace(batch, Vec::with_capacity(BATCH_BYTES + BATCH_BYTES / 8));
         let bytes = batch.len();
-        self.send(core, Load::Records { db: batches.db, batch }, bytes)
+        self.send(core, Load::Records { db: batches.db, batch, earlier: Vec::new() }, bytes)
+    }
+
+    fn send_stream_nodes(&mut self, batches: &mut Batches, nodes: StreamNodes) -> Result<(), LoadError> {
+        let ((decoded, awaited), bytes) = (bounded(1), nodes.bytes_len());
+        batches.stream.push(awaited);
+        self.send(batches.stream.len() % self.to_cores.cores(), Load::StreamNodes(nodes, decoded), bytes)
+    }
+
+    /// Sends the owner of a huge stream what the cores have decoded, and the record with the rest.
+    fn end_stream(&mut self, batches: &mut Batches, record: &Record<'_>, path: &Path) -> Result<(), LoadError> {
+        self.flush()?;
+        let earlier: Result<_, _> =
+            batches.stream.drain(..).map(|part| part.try_recv().expect("the cores are through")).collect();
+        let earlier = earlier.map_err(|error| unreadable(path, &record.error(0, Cause::Value(error))))?;
+        let mut batch = Vec::new();
+        record.append_to(&mut batch);
+        let (owner, bytes) = (batches.partition.shard_of(SlotId::of_key(&record.key)), batch.len());
+        self.send(owner, Load::Records { db: batches.db, batch, earlier }, bytes)
     }
 
     /// What the file says about itself, in Redis's words.
@@ -187,11 +215,13 @@ struct Batches {
     db: usize,
     by_core: Vec<Vec<u8>>,
     partition: Partition,
+    /// The parts of the huge stream that is being read, in their order.
+    stream: Vec<Receiver<Result<Log, CodecError>>>,
 }
 
 impl Batches {
     fn new(partition: Partition) -> Self {
-        Batches { db: 0, by_core: vec![Vec::new(); usize::from(partition.shards())], partition }
+        Batches { db: 0, by_core: vec![Vec::new(); usize::from(partition.shards())], partition, stream: Vec::new() }
     }
 
     /// Adds a record; says whose batch is to be sent now.

@@ -82,10 +82,10 @@ impl Source {
             return Ok(&self.chunk[std::mem::replace(&mut self.used, self.chunk.len())..]);
         }
         let Input::File(file) = &mut self.input else { return Ok(&[]) };
-        self.chunk.resize(CHUNK_BYTES, 0);
         let want = usize::try_from(self.len - self.at).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
+        self.chunk.resize(want, 0);
         let len = loop {
-            match file.read(&mut self.chunk[..want]) {
+            match file.read(&mut self.chunk) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Ok(len) => break len,
                 Err(error) => {

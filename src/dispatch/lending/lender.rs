@@ -93,10 +93,12 @@ impl Engine {
             }
             // An operation that needs no key here has not kept others from claiming the shard.
             Returned::Entries { keys, .. } if keys.is_empty() => {}
-            Returned::Entries { keys, entries, changed, notes, wait } => {
+            Returned::Entries { keys, entries, journals, changed, notes, wait } => {
                 let shard = self.core.shard.as_mut().expect("a shard with locked keys is in place");
                 entries.into_iter().for_each(|(db, entry)| shard.install(db, entry));
                 changed.iter().for_each(|change| shard.changed_elsewhere(change));
+                // Only now: they have these changes already.
+                shard.journals.install(journals);
                 notes.iter().for_each(|note| shard.tracking.repeat(&shard.hasher, note));
                 if let Some((waiter, keys)) = wait.filter(|(waiter, _)| !waiter.is_claimed()) {
                     shard.waiters.add(waiter, keys.iter().map(|key| &**key));
@@ -122,17 +124,19 @@ impl Engine {
 fn lend_entries(shard: &mut Shard, keys: &[Box<[u8]>], db: Option<usize>) -> Lent {
     let dbs = db.map_or(0..shard.dbs.len(), |db| db..db + 1);
     let (mut entries, mut waiters): (Vec<MovedEntry>, _) = (Vec::with_capacity(keys.len()), Vec::new());
+    let mut journals = Vec::new();
     let placed: Vec<Key<'_>> = keys.iter().map(|key| shard.hasher.key(key)).collect();
     dbs.clone().for_each(|db| shard.dbs[db].prefetch_all(placed.iter()));
     for key in &placed {
         for db in dbs.clone() {
             entries.extend(shard.dbs[db].take(key).map(|entry| (db, entry)));
+            journals.extend(shard.journals.take(db, key.bytes));
             if !shard.waiters.is_empty() {
                 shard.waiters.lend(db, key.bytes, &mut waiters);
             }
         }
     }
-    Lent::Entries { entries, waiters }
+    Lent::Entries { entries, waiters, journals }
 }
 
 #[cfg(test)]

@@ -32,8 +32,9 @@ use super::mesh::OperationId;
 use crate::exchange::durability::Segment;
 use apart::Share;
 use kvshard::Shard;
+use kvshard::keyspace::journal::Journal;
 use kvshard::keyspace::tracking::Note;
-use kvshard::keyspace::waiters::{LentWaiters, Waiter};
+use kvshard::keyspace::waiters::{DbKey, LentWaiters, Waiter};
 use kvshard::keyspace::{ClientId, OwnedEntry};
 use kvshard::shard::Change;
 use std::sync::Arc;
@@ -94,6 +95,7 @@ pub enum Lent {
         entries: Vec<MovedEntry>,
         /// The clients that wait for the locked keys.
         waiters: Vec<LentWaiters>,
+        journals: Vec<(DbKey, Journal)>,
     },
     Shard(Box<Shard>),
     /// The keys are locked, and their entries are where they were.
@@ -118,6 +120,7 @@ pub enum Returned {
     Entries {
         keys: Keys,
         entries: Vec<MovedEntry>,
+        journals: Vec<(DbKey, Journal)>,
         /// Keys that were changed, with their databases, in the order of their first change.
         changed: Vec<Change>,
         /// What clients that cache have read and what was changed of it. Empty if there are none.
@@ -137,6 +140,13 @@ pub enum Returned {
         /// What the shard is to run before it unlocks the keys. `None`: the operation was called off, or has to ask anew.
         share: Option<Share>,
     },
+}
+
+impl Returned {
+    /// Entries that nobody has read or changed.
+    pub fn untouched(keys: Keys, entries: Vec<MovedEntry>, journals: Vec<(DbKey, Journal)>) -> Returned {
+        Returned::Entries { keys, entries, journals, changed: Vec::new(), notes: Vec::new(), wait: None }
+    }
 }
 
 /// Where a shard's effects are logged from now on.

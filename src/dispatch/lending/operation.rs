@@ -26,6 +26,7 @@ use crate::dispatch::operations::{Caller, Operation};
 use crate::dispatch::resume::Standing;
 use crate::dispatch::{Engine, route};
 use crate::exchange::durability::Undurable;
+use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Note;
@@ -80,8 +81,15 @@ impl Engine {
             self.core.connections[index].stall = Stall::Operation;
             return self.begin_on_all(self.caller(index), command, args);
         }
-        let needs = self.needs_of([(command, args)].into_iter(), self.core.connections[index].client.db(), &[]);
-        self.begin(index, needs, Block::new(vec![(command, args.to_buf())], false), None);
+        if !self.wants_input_buffer(index, command, args) {
+            self.begin_on_keys(index, command, args.to_buf());
+        }
+    }
+
+    /// Begins one command to which its keys are lent.
+    pub(in crate::dispatch) fn begin_on_keys(&mut self, index: usize, command: &'static Registered, args: ArgsBuf) {
+        let needs = self.needs_of([(command, args.args())].into_iter(), self.core.connections[index].client.db(), &[]);
+        self.begin(index, needs, Block::new(vec![(command, args)], false), None);
     }
 
     /// Begins one command that has all shards, and new segments of the log if it needs these.
@@ -225,9 +233,7 @@ impl Engine {
         for ((shard, grant), scope) in grants.into_iter().zip(scopes) {
             let returned = match grant.lent {
                 Lent::Shard(shard) => Returned::Shard { shard, freeze: None, log_switch: None },
-                Lent::Entries { entries, .. } => {
-                    Returned::Entries { keys: scope.into_keys(), entries, changed: Vec::new(), notes: Vec::new(), wait: None }
-                }
+                Lent::Entries { entries, journals, .. } => Returned::untouched(scope.into_keys(), entries, journals),
                 Lent::Locks => Returned::Locks { keys: scope.into_keys(), share: None },
             };
             self.send_release(shard, Release::new(ticket, returned));
@@ -340,9 +346,12 @@ impl Engine {
         }
         scratch.effects.enabled = self.keeps_effects();
         for (_, grant) in grants {
-            let Lent::Entries { entries, waiters } = grant.lent else { unreachable!("all shards or none are lent whole") };
+            let Lent::Entries { entries, waiters, journals } = grant.lent else {
+                unreachable!("all shards or none are lent whole")
+            };
             entries.into_iter().for_each(|(db, entry)| scratch.install(db, entry));
             waiters.into_iter().for_each(|waiters| scratch.waiters.borrow(waiters));
+            scratch.journals.install(journals);
         }
         Workplace::Scratch(scratch)
     }
@@ -423,7 +432,7 @@ impl Engine {
                 }
                 Run::Script(_) => self.run_script_in_block(*caller, block, (command, args.args()), parent),
             };
-            block.commands[at].1 = args;
+            block.commands[at].1 = self.without_long_value(command, args);
             if !has_ended {
                 return false;
             }
@@ -508,11 +517,8 @@ impl Engine {
                         (shard_id, Release { ticket, returned, logged: logged.clone(), confirm, unwatch: check_watch })
                     })
                     .collect();
-                assert!(scratch.dbs.iter().all(|db| db.is_empty()), "an operation keeps to its keys");
                 self.publish_all(scratch.take_events(), until);
-                scratch.waiters = Waiters::default();
-                self.core.scratch.take_over(&mut scratch);
-                self.operations.spare.push(scratch);
+                self.keep_scratch(scratch);
                 // The own part last: it may serve the client at once, and that news must not overtake the others' parts.
                 let (own, others): (Vec<_>, Vec<_>) = releases.into_iter().partition(|(shard_id, _)| *shard_id == self.core.id);
                 for (shard_id, release) in others.into_iter().chain(own) {
@@ -527,6 +533,15 @@ impl Engine {
         if let Some(block) = begins_anew {
             self.begin_block_on_all(caller, block, None);
         }
+    }
+
+    /// Keeps the emptied shard of an operation for the next one.
+    fn keep_scratch(&mut self, mut scratch: Box<Shard>) {
+        assert!(scratch.dbs.iter().all(|db| db.is_empty()), "an operation keeps to its keys");
+        debug_assert!(scratch.effects.is_empty(), "all that an operation has done is in its log");
+        scratch.waiters = Waiters::default();
+        self.core.scratch.take_over(&mut scratch);
+        self.operations.spare.push(scratch);
     }
 
     /// Marks the caller as blocked, and gives the waiter that the shards are to know.
@@ -575,11 +590,12 @@ impl Engine {
     ) -> Returned {
         let Scope::Keys { keys, db } = scope else { unreachable!("whole shards are not in a scratch shard") };
         let dbs = db.map_or(0..scratch.dbs.len(), |db| db..db + 1);
-        let mut entries = Vec::with_capacity(keys.len());
+        let (mut entries, mut journals) = (Vec::with_capacity(keys.len()), Vec::new());
         for key in keys.iter() {
             let placed = scratch.hasher.key(key);
             for db in dbs.clone() {
                 entries.extend(scratch.dbs[db].take(&placed).map(|entry| (db, entry)));
+                journals.extend(scratch.journals.take(db, key));
             }
         }
         let changed = changed.extract_if(.., |change| keys.binary_search(&change.key).is_ok()).collect();
@@ -590,7 +606,7 @@ impl Engine {
             let here = keys.iter().filter(|key| awaited.contains(&&***key)).cloned().collect();
             (waiter.clone(), here)
         });
-        Returned::Entries { keys, entries, changed, notes, wait }
+        Returned::Entries { keys, entries, journals, changed, notes, wait }
     }
 
     pub(super) fn send_release(&mut self, shard_id: usize, release: Release) {

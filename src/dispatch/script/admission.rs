@@ -81,8 +81,11 @@ impl Engine {
             true => queue.iter().filter(|(queued, _)| queued.is_script()).cloned().collect(),
             false => Vec::from_iter(command.is_script().then(|| (command, args.to_buf()))),
         };
-        let mut found = scripts.iter().filter_map(|(command, args)| self.wanted_script(command, args.args()).ok());
-        found.any(|wanted| declares_writes(wanted.program.flags())).then_some(error)
+        scripts.iter().any(|(command, args)| self.script_declares_writes(command, args.args())).then_some(error)
+    }
+
+    pub(in crate::dispatch) fn script_declares_writes(&mut self, command: &'static Registered, args: Args<'_>) -> bool {
+        self.wanted_script(command, args).is_ok_and(|wanted| declares_writes(wanted.program.flags()))
     }
 
     /// The command that a script may run, or why not.

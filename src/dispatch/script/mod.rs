@@ -11,6 +11,7 @@
 //! A script that has used up its time, or asks other cores, goes on as an operation that holds whole shards: see [`long`].
 
 mod admission;
+mod asleep;
 mod follow;
 mod long;
 
@@ -24,7 +25,7 @@ use super::lending::program::{Block, Workplace};
 use super::mesh::OperationId;
 use super::operations::Caller;
 use super::route::{self, KeyHint, Target};
-use crate::acl::User;
+use crate::acl::{Keys, User};
 use crate::core::client::Special;
 use crate::core::command::{Action, Gather};
 use crate::core::connection::Stall;
@@ -34,7 +35,7 @@ use crate::core::scripts::{KEYS_AT, NO_FUNCTION, Program, Wanted, log_line};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
 use kvscript::{Interpreter, ScriptFlags, Start, Step};
-use kvshard::command::{ArgsBuf, key_uses};
+use kvshard::command::ArgsBuf;
 use kvshard::effects::{Beginning, Hidden};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
@@ -81,6 +82,8 @@ struct Rules {
     /// In a cluster, the slot of the keys that the script has declared or used. `None`: there were none.
     slot: Option<SlotId>,
     is_read_only: bool,
+    /// The shard on which the script runs, if it runs on one.
+    shard: usize,
     /// The script has run a command that writes: it is not refused any other, and can't be killed.
     has_written: bool,
     is_out_of_memory: bool,
@@ -126,7 +129,13 @@ impl Engine {
             if let Some(reply) = self.run_script(caller, command, args) {
                 self.core.connections[index].stall = Stall::None;
                 self.append_reply(index, &reply);
+                self.core.scripts.recycle(reply);
             }
+            return true;
+        }
+        if let Target::One(owner) = target
+            && self.run_script_asleep(caller, owner, (command, args), key)
+        {
             return true;
         }
         let needs_all = self.wanted_script(command, args).is_ok_and(|wanted| wanted.program.needs_all());
@@ -162,17 +171,7 @@ impl Engine {
         let shard = self.core.shard.as_mut().expect("the script is parked otherwise");
         running.effects = shard.effects.begin_removable();
         match self.drive(&mut block, &mut running, args, step) {
-            Progress::Ended => {
-                if let Some(shard) = &mut self.core.shard {
-                    shard.effects.end();
-                }
-                let reply = self.end_script(running, command, args);
-                if self.core.shard.as_ref().is_some_and(|shard| shard.has_events()) {
-                    self.publish_events();
-                }
-                self.serve_left();
-                Some(reply)
-            }
+            Progress::Ended => Some(self.end_script_in_place(running, command, args)),
             progress @ (Progress::Slice | Progress::Asks(_)) if !self.locks.lends_keys() => {
                 self.take_away(caller, (command, args.to_buf()), block, running, progress);
                 None
@@ -184,6 +183,15 @@ impl Engine {
                 None
             }
         }
+    }
+
+    /// As [`Engine::end_script`], for one that has run on the shard in place: events and blocked clients have their turn.
+    fn end_script_in_place(&mut self, running: Running, command: &'static Registered, args: Args<'_>) -> Vec<u8> {
+        self.core.shard.iter_mut().for_each(|shard| shard.effects.end());
+        let reply = self.end_script(running, command, args);
+        self.after_upkeep();
+        self.serve_left();
+        reply
     }
 
     pub(super) fn wanted_script(&mut self, command: &'static Registered, args: Args<'_>) -> Result<Wanted, Error> {
@@ -217,6 +225,7 @@ impl Engine {
             flags: program.flags(),
             slot: (keys > 0 && self.core.slots.is_some()).then(|| SlotId::of_key(args.at(KEYS_AT))),
             is_read_only: is_read_only || program.flags().has(ScriptFlags::NO_WRITES),
+            shard: self.core.id,
             has_written: false,
             is_out_of_memory,
         };
@@ -379,16 +388,14 @@ impl Engine {
         if route::is_about_all(command, args) || command.spec.spans_databases {
             return AtHand::Never;
         }
-        let (db, now, mut uses) = (rules.session.db, block.now.unwrap_or(self.core.now), Vec::new());
-        // A command that names no keys fails, and changes nothing.
-        let _fails = key_uses(command.spec, args, &mut uses);
-        for used in uses {
+        let (db, now) = (rules.session.db, block.now.unwrap_or(self.core.now));
+        for &used in Keys::of(command.spec, args).uses() {
             let key = args.at(used.index);
             let is_declared = || declared.iter().any(|other| other == key);
             let is_here = match block.place {
                 Workplace::Scratch(_) => db == rules.caller.session.db && is_declared(),
                 Workplace::Own if !self.locks.are_free([key].into_iter()) && !is_declared() => return AtHand::NotNow,
-                _ => self.core.scratch.hasher.shard_of(SlotId::of_key(key)) == self.core.id,
+                _ => self.core.scratch.hasher.shard_of(SlotId::of_key(key)) == rules.shard,
             };
             if !is_here || !undo.keep(block.only_shard(&mut self.core.shard), db as usize, (command.spec, args), used, now) {
                 return AtHand::Never;
@@ -548,7 +555,8 @@ impl Running {
             Workplace::Scratch(scratch) => {
                 // The keys' own shards are to hear of no change.
                 scratch.begin_recording();
-                block.log = None;
+                // The log stays: the operation may still remove an expired key when it looks after blocked clients.
+                block.log.iter_mut().for_each(super::log::BlockLog::clear);
             }
             _ => drop(block.only_shard(own).effects.split_off(self.effects)),
         }

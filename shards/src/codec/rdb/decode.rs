@@ -21,13 +21,16 @@ use ahash::RandomState;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+/// A longer string keeps the buffer into which it was read.
+const MOVED_BYTES_MIN: usize = 64 << 10;
+
 /// The settings that decide which encodings the values get in memory.
 pub struct ValueLimits {
     list: ListLimit,
     hash: HashLimits,
     set: SetLimits,
     sorted_set: SortedSetLimits,
-    stream: BlockLimits,
+    pub stream: BlockLimits,
 }
 
 impl ValueLimits {
@@ -69,6 +72,9 @@ impl Decoded<'_> {
     pub fn into_entry(self, key: &[u8], expiry: Option<i64>) -> OwnedEntry {
         match self {
             Decoded::Integer(number) => OwnedEntry::new(key, NewValue::Integer(number), expiry),
+            Decoded::Bytes(Cow::Owned(bytes)) if bytes.len() > MOVED_BYTES_MIN => {
+                OwnedEntry::new(key, NewValue::Object(Object::String(Box::new(bytes))), expiry)
+            }
             Decoded::Bytes(bytes) => OwnedEntry::new(key, NewValue::Bytes(&bytes), expiry),
             Decoded::Object(object) => OwnedEntry::new(key, NewValue::Object(object), expiry),
         }
@@ -90,7 +96,7 @@ pub fn decode_value<'a>(kind: u8, reader: &mut Reader<'a>, limits: &ValueLimits)
         }
         // A stream may be without entries.
         kind::STREAM_LISTPACKS | kind::STREAM_LISTPACKS_2 | kind::STREAM_LISTPACKS_3 | kind::STREAM_LISTPACKS_4 => {
-            return Ok(Decoded::Object(Object::Stream(Box::new(decode_stream(kind, reader, &limits.stream)?))));
+            return Ok(Decoded::Object(Object::Stream(Box::new(decode_stream(kind, Vec::new(), reader, &limits.stream)?))));
         }
         kind::SET => Object::Set(set(reader, limits)?),
         kind::SET_INTSET => Object::Set(intset(&blob(reader)?, limits)?),

@@ -20,6 +20,7 @@ mod stream;
 pub use decode::{Decoded, Prepared, ValueLimits, decode_value};
 pub use encode::{Compression, encode_stream, encode_value, value_type, version_of, write_length, write_string};
 pub use functions::{PayloadError, libraries_payload, read_payload, write_library};
+pub use stream::StreamNodes;
 
 use super::lzf;
 use std::borrow::Cow;
@@ -171,6 +172,15 @@ impl<'a> Reader<'a> {
 
     fn size(&mut self) -> Result<usize, CodecError> {
         usize::try_from(self.length()?).map_err(|_| CodecError::Truncated)
+    }
+
+    /// Passes a string without decompressing it.
+    fn skip_string(&mut self) -> Result<(), CodecError> {
+        if self.data.get(self.at) != Some(&STRING_LZF) {
+            return self.string().map(drop);
+        }
+        let (_, packed_len, _) = (self.byte()?, self.size()?, self.size()?);
+        self.bytes(packed_len).map(drop)
     }
 
     pub fn string(&mut self) -> Result<Text<'a>, CodecError> {

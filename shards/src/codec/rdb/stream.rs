@@ -20,20 +20,68 @@
 //! (XADD IDMP) needs type 26.
 
 use super::super::listpack::Elements;
+use super::encode::write_length;
 use super::{CodecError, Reader, STREAM_DELETED, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES, kind};
 use crate::value::Stream;
 use crate::value::item::Item;
-use crate::value::stream::{BlockLimits, Group, Pending, Producers, StreamId, Window};
+use crate::value::stream::{BlockLimits, Group, Log, Pending, Producers, StreamId, Window};
 use std::ops::RangeInclusive;
 
 const DAMAGED: CodecError = CodecError::Damaged("a damaged stream");
 
-pub fn decode_stream(kind: u8, reader: &mut Reader<'_>, limits: &BlockLimits) -> Result<Stream, CodecError> {
-    let mut stream = Stream::default();
-    for _ in 0..reader.length()? {
+/// Some nodes of a stream, as a file has them. Each core can decode a part of a huge stream.
+pub struct StreamNodes {
+    bytes: Vec<u8>,
+    /// Where the first node begins.
+    start: usize,
+    count: u64,
+}
+
+impl StreamNodes {
+    /// Removes the whole nodes from the beginning of a record (type, key, value). `None`: it has none, or is no stream's.
+    pub(super) fn take(record: &mut Vec<u8>) -> Option<StreamNodes> {
+        const STREAMS: [u8; 4] =
+            [kind::STREAM_LISTPACKS, kind::STREAM_LISTPACKS_2, kind::STREAM_LISTPACKS_3, kind::STREAM_LISTPACKS_4];
+        let mut reader = Reader::new(record);
+        reader.byte().ok().filter(|kind| STREAMS.contains(kind))?;
+        reader.skip_string().ok()?;
+        let (key_end, all, start) = (reader.position(), reader.length().ok()?, reader.position());
+        let ends = (1..=all).map_while(|count| {
+            reader.skip_string().and_then(|()| reader.skip_string()).ok().map(|()| (count, reader.position()))
+        });
+        let (count, end) = ends.last()?;
+        let mut rest = Vec::with_capacity(record.len() + record.len() / 16);
+        rest.extend_from_slice(&record[..key_end]);
+        write_length(all - count, &mut rest);
+        rest.extend_from_slice(&record[end..]);
+        Some(StreamNodes { bytes: std::mem::replace(record, rest), start, count })
+    }
+
+    pub fn bytes_len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn decode(&self, limits: &BlockLimits) -> Result<Log, CodecError> {
+        read_nodes(self.count, &mut Reader::new(&self.bytes[self.start..]), limits)
+    }
+}
+
+fn read_nodes(count: u64, reader: &mut Reader<'_>, limits: &BlockLimits) -> Result<Log, CodecError> {
+    let mut log = Log::default();
+    for _ in 0..count {
         let id = reader.string()?.with_bytes(|bytes| bytes.try_into().map(StreamId::from_bytes)).map_err(|_| DAMAGED)?;
         let listpack = reader.string()?.into_bytes();
-        read_entries(&mut stream, id, &listpack, limits)?;
+        read_entries(&mut log, id, &listpack, limits)?;
+    }
+    Ok(log)
+}
+
+/// `earlier`: the entries of the [`StreamNodes`] that were taken out of the value, in their order.
+pub fn decode_stream(kind: u8, earlier: Vec<Log>, reader: &mut Reader<'_>, limits: &BlockLimits) -> Result<Stream, CodecError> {
+    let mut stream = Stream::default();
+    let last = read_nodes(reader.length()?, reader, limits)?;
+    if !earlier.into_iter().chain([last]).all(|entries| stream.log.append(entries)) {
+        return Err(DAMAGED);
     }
     let log = &mut stream.log;
     // As in redis-server no number of entries has to be right; here those that are there have been counted.
@@ -86,7 +134,7 @@ fn read_id(reader: &mut Reader<'_>) -> Result<StreamId, CodecError> {
     Ok(StreamId::new(reader.length()?, reader.length()?))
 }
 
-fn read_entries(stream: &mut Stream, first: StreamId, listpack: &[u8], limits: &BlockLimits) -> Result<(), CodecError> {
+fn read_entries(log: &mut Log, first: StreamId, listpack: &[u8], limits: &BlockLimits) -> Result<(), CodecError> {
     let mut elements = Elements::new(listpack).ok_or(DAMAGED)?;
     let (_living, _deleted) = (number(&mut elements)?, number(&mut elements)?);
     let mut names = Vec::new();
@@ -119,12 +167,12 @@ fn read_entries(stream: &mut Stream, first: StreamId, listpack: &[u8], limits: &
         if flags & STREAM_DELETED != 0 {
             continue;
         }
-        if id <= stream.log.last_id || values.is_empty() {
+        if id <= log.last_id || values.is_empty() {
             return Err(DAMAGED);
         }
-        if has_names || !follows_same || !stream.log.push_like(id, &values, limits) {
+        if has_names || !follows_same || !log.push_like(id, &values, limits) {
             let names = if has_names { &own_names } else { &names };
-            stream.log.push(id, names.iter().copied().zip(values.iter().copied()), limits);
+            log.push(id, names.iter().copied().zip(values.iter().copied()), limits);
         }
         follows_same = !has_names;
     }

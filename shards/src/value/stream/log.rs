@@ -91,6 +91,16 @@ impl Log {
         is_in
     }
 
+    /// Adds the entries of a log from which none was removed. False, and nothing is changed, if they are not all behind `last_id`.
+    pub fn append(&mut self, later: Log) -> bool {
+        if later.is_empty() || later.first() <= self.last_id {
+            return later.is_empty();
+        }
+        (self.len, self.added, self.last_id) = (self.len + later.len, self.added + later.added, later.last_id);
+        self.blocks.append(later.blocks);
+        true
+    }
+
     fn count_new(&mut self, id: StreamId) {
         self.len += 1;
         self.added = self.added.wrapping_add(1);

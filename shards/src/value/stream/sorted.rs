@@ -47,6 +47,12 @@ impl<T: HasId + Clone> Sorted<T> {
         self.len == 0
     }
 
+    /// Adds elements that are all behind the last one.
+    pub fn append(&mut self, later: Sorted<T>) {
+        self.len += later.len;
+        self.runs.extend(later.runs);
+    }
+
     pub fn run_count(&self) -> usize {
         self.runs.len()
     }

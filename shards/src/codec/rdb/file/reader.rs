@@ -4,16 +4,19 @@
 //! Only a token that continues in the next chunk is copied, once, into a buffer that grows with the data received, not by the
 //! length that the file claims. The [`Skipper`] remembers its position in such a token.
 
-use super::super::{CodecError, Reader, VALKEY_VERSION, VERSIONS_READ, ValueLimits, decode_value};
+use super::super::stream::{StreamNodes, decode_stream};
+use super::super::{CodecError, Decoded, Reader, VALKEY_VERSION, VERSIONS_READ, ValueLimits, decode_value};
 use super::skip::{Skipper, Step, form, short_record};
 use super::writer::{Access, attributes};
 use super::{CHECKSUM_BYTES, CHECKSUM_SINCE, Cause, Checksum, FileError, HEADER_BYTES, MAGIC, Reading, VALKEY_MAGIC, opcode};
-use crate::codec::crc64::{CRC_BLOCK, crc64};
+use crate::codec::crc64::crc64;
 use crate::keyspace::OwnedEntry;
+use crate::value::Object;
+use crate::value::stream::Log;
 use std::borrow::Cow;
 
-/// The checksum is computed in steps of this many bytes, which are still in the cache. A multiple of [`CRC_BLOCK`].
-const CHECKSUM_STRIDE: usize = 4 * CRC_BLOCK;
+/// The checksum is computed in steps of this many bytes, which are still in the cache.
+const CHECKSUM_STRIDE: usize = 48 << 10;
 /// At least this many bytes are copied for a token that continues in the next chunk. Bytes behind the token are read again from
 /// the chunk.
 const GATHER_MIN: usize = 4096;
@@ -82,11 +85,20 @@ pub struct Record<'a> {
 impl Record<'_> {
     /// Decodes the value. The error `Cause::Value(CodecError::Empty)` means that redis-server would skip the key.
     pub fn entry(&self, limits: &ValueLimits) -> Result<OwnedEntry, FileError> {
+        self.entry_behind(Vec::new(), limits)
+    }
+
+    /// The same for a record that lacks the `earlier` entries of its stream: see [`FileReader::take_stream_nodes`].
+    pub fn entry_behind(&self, earlier: Vec<Log>, limits: &ValueLimits) -> Result<OwnedEntry, FileError> {
         if let Some(what) = self.unsupported() {
             return Err(self.error(0, Cause::Unsupported(what)));
         }
         let mut reader = Reader::new(self.value);
-        let decoded = decode_value(self.value_type, &mut reader, limits);
+        let decoded = match earlier.is_empty() {
+            true => decode_value(self.value_type, &mut reader, limits),
+            false => decode_stream(self.value_type, earlier, &mut reader, &limits.stream)
+                .map(|stream| Decoded::Object(Object::Stream(Box::new(stream)))),
+        };
         let at = reader.position();
         match decoded {
             Ok(decoded) if reader.remaining() == 0 => Ok(decoded.into_entry(&self.key, self.expiry_ms)),
@@ -107,7 +119,8 @@ impl Record<'_> {
         batch.extend_from_slice(self.raw);
     }
 
-    fn error(&self, at: usize, cause: Cause) -> FileError {
+    /// An error at so many bytes into the value.
+    pub fn error(&self, at: usize, cause: Cause) -> FileError {
         FileError {
             value_type: Some(self.value_type),
             key: Some(self.key.to_vec()),
@@ -406,6 +419,22 @@ impl FileReader {
             return Ok(Some(Event::End(end_of(token, self.crc, self.checksum))));
         }
         self.cutter.event(token, began)
+    }
+
+    /// Between two chunks: if a stream has begun and not ended, removes the nodes that have come, provided that it has `bytes_min` bytes so far. The
+    /// stream's [`Record`] will lack their entries.
+    pub fn take_stream_nodes(&mut self, bytes_min: usize) -> Option<StreamNodes> {
+        self.cutter.inside.filter(|_| self.gathered.len() >= bytes_min)?;
+        let before = self.gathered.len();
+        let nodes = StreamNodes::take(&mut self.gathered)?;
+        self.offset += (before - self.gathered.len()) as u64;
+        self.cutter.inside = None;
+        // The skipper begins anew. Should it meet damage, the next chunk brings it there again.
+        (self.need, self.cutter.inside) = match self.cutter.cut(&self.gathered, self.offset) {
+            Ok(Step::Need(need)) => (need, self.cutter.inside),
+            _ => (0, None),
+        };
+        Some(nodes)
     }
 
     /// The bytes that follow the end of the RDB file in the same chunk: an append-only file after its preamble. To be called

@@ -1,0 +1,174 @@
+//! What commands have done to a large value since it was copied to another node, so that the copy can follow without being made again.
+//!
+//! A journal has effects on its key alone. It has nothing of the key's expiry: the other node must not remove its copy while commands are on their way.
+//! A change that cannot be said so *breaks* the journal. The journal of a key that is lent goes with it; where it does not, a change breaks it, too.
+
+use super::waiters::{DbKey, Sought};
+use super::{Db, KeyHasher, Value};
+use crate::command::{Divide, Group, KeyAccess, Spec, Split, key_uses};
+use crate::effects::{Effect, Effects};
+use hashbrown::HashMap;
+
+/// A journal that nobody takes breaks at this size.
+const BYTES_MAX: usize = 64 << 20;
+
+#[derive(Default)]
+pub struct Journal {
+    /// Commands that the other node has not got yet. `None`: the journal is broken, and the value is to be copied again.
+    pub commands: Option<Effects>,
+    /// How often a copy of the value was begun.
+    pub copies: u32,
+}
+
+/// The journals of a shard.
+#[derive(Default)]
+pub struct Journals {
+    by_key: HashMap<DbKey, Journal>,
+    /// A command runs whose effects go to [`Journals::add`]: its changes break nothing.
+    pub(crate) awaits_effects: bool,
+}
+
+impl Journals {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
+    /// A copy of the key's present value begins.
+    pub fn begin(&mut self, key: &DbKey) {
+        let journal = self.by_key.entry(key.clone()).or_default();
+        *journal = Journal { commands: Some(Effects::default()), copies: journal.copies + 1 };
+    }
+
+    pub fn get(&mut self, db: usize, key: &[u8]) -> Option<&mut Journal> {
+        self.by_key.get_mut(&Sought(db, key))
+    }
+
+    pub fn take(&mut self, db: usize, key: &[u8]) -> Option<(DbKey, Journal)> {
+        if self.is_empty() { None } else { self.by_key.remove_entry(&Sought(db, key)) }
+    }
+
+    /// Puts in journals that were [taken](Journals::take).
+    pub fn install(&mut self, journals: Vec<(DbKey, Journal)>) {
+        self.by_key.extend(journals);
+    }
+
+    pub fn into_keys(self) -> impl Iterator<Item = DbKey> {
+        self.by_key.into_keys()
+    }
+
+    #[inline]
+    pub(crate) fn changed(&mut self, db: usize, key: &[u8]) {
+        if !self.is_empty() && !self.awaits_effects {
+            self.break_off(db, key);
+        }
+    }
+
+    #[cold]
+    fn break_off(&mut self, db: usize, key: &[u8]) {
+        self.get(db, key).into_iter().for_each(|journal| journal.commands = None);
+    }
+
+    /// Whether a command changes values in place, if it changes any.
+    pub(crate) fn can_follow(spec: &Spec) -> bool {
+        let is_in_place = |access: KeyAccess| access.has(KeyAccess::RW) || access.has(KeyAccess::RO);
+        !spec.spans_databases && !spec.keys.is_empty() && spec.keys.iter().all(|key| is_in_place(key.access))
+    }
+
+    /// Adds an effect of the command `by`, which has just run on `db`.
+    pub(crate) fn add(&mut self, by: &Spec, effect: Effect<'_>, db: &Db, hasher: &KeyHasher) {
+        let (mut ranges, mut uses) = (Vec::new(), Vec::new());
+        let args = effect.args(&mut ranges);
+        let mut writer = Writer { journals: self, group: by.group, number: effect.db, db, hasher };
+        match effect.spec.filter(|spec| key_uses(spec, args, &mut uses).is_ok() && uses.len() > 1) {
+            None => writer.write(args.at(uses.first().map_or(1, |used| used.index)), &args.iter().collect::<Vec<_>>()),
+            Some(Spec { split: Split::By(divide), .. }) => divide(&mut writer, args),
+            Some(_) => uses.iter().for_each(|used| self.break_off(effect.db, args.at(used.index))),
+        }
+    }
+}
+
+/// Writes what one command has done to the journals of its keys.
+struct Writer<'a> {
+    journals: &'a mut Journals,
+    group: Group,
+    /// That of `db`.
+    number: usize,
+    db: &'a Db,
+    hasher: &'a KeyHasher,
+}
+
+impl Writer<'_> {
+    fn write(&mut self, key: &[u8], command: &[&[u8]]) {
+        let Some(Journal { commands: Some(commands), .. }) = self.journals.get(self.number, key) else { return };
+        let entry = self.db.find(&self.hasher.key(key));
+        // SET and HSETEX say a value and its time in one command.
+        let may_have_times = entry.is_some_and(|entry| match entry.value() {
+            Value::Hash(hash) => hash.is_timed(),
+            _ => self.group == Group::String && entry.has_expiry(),
+        });
+        if may_have_times || commands.bytes_len() > BYTES_MAX {
+            return self.journals.break_off(self.number, key);
+        }
+        // Commands for all types that leave a key in place change nothing but its expiry.
+        if self.group != Group::Generic || entry.is_none() {
+            commands.push(self.number, None, command.iter().copied());
+        }
+    }
+}
+
+impl Divide for Writer<'_> {
+    /// A command that has not changed the value does not change its copy.
+    fn has_changed(&self, _name: &[u8]) -> bool {
+        true
+    }
+
+    fn held(&self, name: &[u8]) -> Option<Value<'_>> {
+        self.db.value(&self.hasher.key(name))
+    }
+
+    fn push(&mut self, args: &[&[u8]]) {
+        self.write(args[1], args);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::family::testing::{Session, shown_effects};
+
+    /// What the journal of the key "k" has after `change`; `None`: it is broken.
+    fn journal(before: &[&str], change: &str) -> Option<String> {
+        let mut s = Session::new();
+        before.iter().for_each(|line| _ = s.run(line));
+        s.shard.journals.begin(&(0, b"k"[..].into()));
+        assert!(!s.run(change).starts_with('-'), "{change}");
+        Some(shown_effects(s.shard.journals.get(0, b"k")?.commands.as_ref()?).join("; "))
+    }
+
+    #[test]
+    fn changes_in_place_are_followed() {
+        let lists = &["RPUSH k a b", "RPUSH other c"][..];
+        for (before, change, wanted) in [
+            (lists, "BLPOP none k 0", "LPOP k"),
+            (lists, "LMOVE other k LEFT RIGHT", "RPUSH k c"),
+            (lists, "RPOPLPUSH k other", "RPOP k"),
+            (lists, "SORT k ALPHA STORE other", ""),
+            (lists, "EXPIRE k 100", ""),
+            (lists, "EXPIRE k -1", "DEL k"),
+            (&["SADD k 1"], "SPOP k", "SREM k 1"),
+            (&["SET k v EX 100"], "SETBIT k 100 1", "SETBIT k 100 1"),
+            (&["XADD k 1 f v", "XGROUP CREATE k g 0"], "XGROUP DESTROY k g", "XGROUP DESTROY k g"),
+        ] {
+            assert_eq!(journal(before, change).as_deref(), Some(wanted), "{change}");
+        }
+        let read = journal(&["XADD k 1 f v", "XGROUP CREATE k g 0"], "XREADGROUP GROUP g me NOACK STREAMS k >");
+        assert!(read.is_some_and(|read| read.contains("XGROUP SETID k g 1-0")));
+    }
+
+    #[test]
+    fn other_changes_break_the_journal() {
+        for change in ["RENAME other k", "RENAME k other", "MOVE k 1", "DEL k", "SET k v EX 9", "HEXPIRE k 9 FIELDS 1 f"] {
+            assert_eq!(journal(&["HSET k f v", "SET other 1"], change), None, "{change}");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! A script on the shard of a core that sleeps, as [`lend`](crate::dispatch::lend) has it for commands.
+//!
+//! Also in a long pipeline: a script that is sent to another core stalls its connection, so that no two cores work for it anyway. One that does not end
+//! at once is taken back, and goes the usual way.
+
+use super::Progress;
+use crate::core::registry::Registered;
+use crate::dispatch::Engine;
+use crate::dispatch::lending::program::Block;
+use crate::dispatch::operations::Caller;
+use crate::dispatch::route::KeyHint;
+use kvshard::Args;
+use kvshard::undo::Undo;
+
+/// After a script that was taken back none is tried for so long: such attempts take a hundredth of the core's time at most.
+const PAUSE_NANOS: u64 = 100 * super::SLICE_NANOS;
+
+impl Engine {
+    /// Runs a script whose declared keys are those of core `owner`, and answers. The client's earlier commands have ended. False: nothing has happened.
+    pub(super) fn run_script_asleep(
+        &mut self,
+        caller: Caller,
+        owner: usize,
+        (command, args): (&'static Registered, Args<'_>),
+        key: Option<KeyHint>,
+    ) -> bool {
+        if owner == self.core.id || self.last_stamp < self.sends_scripts_until || self.may_be_elsewhere(command, key) {
+            return false;
+        }
+        let Some(mut shard) = self.mesh.borrow(owner) else { return false };
+        let mut reply = None;
+        // A script makes room before it begins, which is for a shard's own core to do.
+        if !self.special.memory_limited && self.leaves_nothing(&shard) {
+            let own = self.core.shard.replace(shard);
+            reply = self.try_script(caller, owner, command, args);
+            shard = std::mem::replace(&mut self.core.shard, own).expect("it was put there above");
+        }
+        self.mesh.put_back(owner, shard);
+        let Some(reply) = reply else { return false };
+        self.core.counters.on_sleeping_cores += 1;
+        self.append_reply(caller.index, &reply);
+        self.core.scripts.recycle(reply);
+        true
+    }
+
+    /// The reply of a script that runs on the shard in place, which is that of core `owner`.
+    fn try_script(&mut self, caller: Caller, owner: usize, command: &'static Registered, args: Args<'_>) -> Option<Vec<u8>> {
+        let wanted = self.wanted_script(command, args).ok().filter(|wanted| !wanted.program.needs_all())?;
+        let ((mut running, step), mut block) = (self.begin_script(caller, wanted, args).ok()?, Block::new(Vec::new(), false));
+        (running.undo, running.rules.shard) = (Some(Undo::default()), owner);
+        running.effects = block.only_shard(&mut self.core.shard).effects.begin_removable();
+        if let Progress::Ended = self.drive(&mut block, &mut running, args, step) {
+            return Some(self.end_script_in_place(running, command, args));
+        }
+        running.take_back(&mut block, &mut self.core.shard);
+        self.core.scripts.give_back(running.abandon());
+        self.sends_scripts_until = self.last_stamp + PAUSE_NANOS;
+        None
+    }
+}
