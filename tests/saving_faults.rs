@@ -141,6 +141,23 @@ fn a_file_that_cannot_be_replaced() {
     );
 }
 
+/// Regression: writes were refused for good, as nothing was left to be saved.
+#[test]
+fn a_file_for_a_replica_ends_the_refusal_of_writes() {
+    for program in [Program::Redis, Program::Kvcore { cores: 2 }] {
+        let server = Server::start(program, &[&OPTIONS[..], &["--repl-diskless-sync", "no", "--save", "9999 1"]].concat());
+        let mut client = server.client();
+        ["blocked", "blocked/x"].into_iter().for_each(|name| make_directory(&server.dir.path().join(name)));
+        ok(&mut client, "CONFIG SET dbfilename blocked");
+        bgsave(&mut client);
+        wait_until("writes are refused", || client.run("SET a 1").is_error());
+        ok(&mut client, "CONFIG SET dbfilename dump.rdb");
+        let replica = Server::redis(&[]);
+        replica.follow(server.port);
+        wait_until("writes are taken", || !client.run("SET a 1").is_error());
+    }
+}
+
 #[test]
 fn a_full_disk() {
     // Each server's small disk lies in its own directory, and lives until the disk is repaired by leaving it.
