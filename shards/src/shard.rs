@@ -156,10 +156,13 @@ impl Shard {
     #[inline]
     pub(crate) fn signal_changed(&mut self, db: usize, key: &[u8], by: Option<ClientId>) {
         self.tracking.changed(&self.hasher, key, by);
-        self.tell_watchers(db, key);
+        // Journals exist only where keys depart or are recorded.
+        if !self.watch.is_empty() || !self.waiters.is_empty() || self.departing.is_some() || self.recorded.is_some() {
+            self.tell_watchers(db, key);
+        }
     }
 
-    #[inline]
+    #[inline(never)]
     fn tell_watchers(&mut self, db: usize, key: &[u8]) {
         if !self.watch.is_empty() {
             // Who has watched an expired key does not mind that it is removed.

@@ -120,7 +120,7 @@ impl Counters {
     }
 
     /// A call that is counted already has come to this ending, and has taken so much more time.
-    #[inline]
+    #[inline(always)]
     pub fn took(&mut self, command: usize, nanos: u64, ending: Ending) {
         let counters = &mut self.commands[command];
         counters.nanos += nanos;

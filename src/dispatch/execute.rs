@@ -47,7 +47,7 @@ pub(super) enum Counted {
 
 impl<'a> Execution<'a> {
     /// Runs the command by `on`, which says where, and appends the reply to `out`.
-    #[inline]
+    #[inline(always)]
     pub fn run(
         &self,
         now: i64,
@@ -79,7 +79,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Runs the command on `shard`, which is the one with the number `id`.
-    #[inline]
+    #[inline(always)]
     pub fn run_on(&self, id: usize, shard: &mut Shard, now: i64, counters: &mut Counters, out: &mut Vec<u8>) -> Outcome {
         self.run(now, counters, out, |request, out| on_one(id, shard, self.command, request, out))
     }

@@ -301,10 +301,10 @@ fn what_is_answered_until_the_end_is_logged() {
 /// Other histories rarely have a script begin anew on one core while an earlier command of its client is on its way to a third.
 #[test]
 fn no_script_overtakes_its_client_s_commands() {
-    for seed in 1..=20 {
+    for seed in 1..=80 {
         let mut simulation =
             Simulation::new(Plan { clients: 4, pipeline: 8, disk_fails: false, has_replica: false, ..Plan::new(seed) });
-        simulation.grammar = Grammar::of("GETSET k u", 30);
+        simulation.grammar = Grammar::of("GETSET k u", 10);
         (simulation.config.spread_connections, simulation.config.appendonly) = (true, true);
         simulation.begin();
         let outcome = (0..STEPS).try_for_each(|_| simulation.step(false));

@@ -140,6 +140,7 @@ mod tests {
     fn journal(before: &[&str], change: &str) -> Option<String> {
         let mut s = Session::new();
         before.iter().for_each(|line| _ = s.run(line));
+        s.shard.begin_recording();
         s.shard.journals.begin(&(0, b"k"[..].into()));
         assert!(!s.run(change).starts_with('-'), "{change}");
         Some(shown_effects(s.shard.journals.get(0, b"k")?.commands.as_ref()?).join("; "))

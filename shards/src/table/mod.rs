@@ -182,7 +182,7 @@ impl Table {
         if self.depth == 0 { 0 } else { self.directory[(shifted >> (64 - self.depth)) as usize] as usize }
     }
 
-    #[inline]
+    #[inline(always)]
     fn node(&self, place: Place) -> &Node {
         let mut node = &self.pages[self.index_of(place.position)];
         while let Some(nested) = &node.nested {
