@@ -498,3 +498,16 @@ fn a_key_that_expires_under_a_reader_while_a_script_begins_anew_is_logged() {
         &[(&format!("EVAL {script} 5 s a b c d"), ":0"), ("RPUSH s new", ":1"), ("DEBUG LOADAOF", "+OK"), ("LLEN s", ":1")],
     );
 }
+
+/// Regression: the removal of the expired key was logged behind its new value.
+#[test]
+fn what_is_stored_over_an_expired_key_survives() {
+    let server = Server::following(ONE, &["--appendonly", "yes"]);
+    let mut client = server.client();
+    for line in ["DEBUG SET-ACTIVE-EXPIRE 0", "SET bits a", "GEOADD places 1 1 here", "MSETEX 2 a 1 b 1 PX 1"] {
+        assert!(!client.run(line).is_error(), "{line}");
+    }
+    std::thread::sleep(Duration::from_millis(5));
+    check(&mut client, &[("BITOP ONE a bits", ":1"), ("GEOSEARCHSTORE b places BYPOLYGON 3 0 0 9 0 0 9", ":1")]);
+    check(&mut client, &[("DEBUG LOADAOF", "+OK"), ("EXISTS a b", ":2")]);
+}

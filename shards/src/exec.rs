@@ -670,6 +670,12 @@ impl<'s> Exec<'s> {
         self.give_effect(None, args);
     }
 
+    /// As [`Exec::effect`], for a key that the handler is about to overwrite and has not looked up. If that has expired, its removal must come first.
+    pub fn effect_before_storing(&mut self, key: &Key<'_>, args: &[&[u8]]) {
+        self.exists(key);
+        self.effect(args);
+    }
+
     /// As [`Exec::effect`], for a command with several keys; `spec` is that command's description.
     pub fn effect_of(&mut self, spec: &'static Spec, args: &[&[u8]]) {
         self.give_effect(Some(spec), args);

@@ -148,16 +148,24 @@ impl<'a> Elements<'a> {
         // Nearly all elements are small integers or short strings.
         let (item, len) = match *self.rest {
             [int @ 0..0x80, 1, ..] => (Item::Int(int.into()), 2),
+            [first @ 0xC0..0xE0, low, 2, ..] => (Item::Int((i16::from_be_bytes([first, low]) << 3 >> 3).into()), 3),
             [first @ 0x80..0xC0, ref rest @ ..] if rest.get(usize::from(first & 0x3F)) == Some(&((first & 0x3F) + 1)) => {
                 let len = usize::from(first & 0x3F);
                 (Item::Bytes(&rest[..len]), len + 2)
             }
-            _ => return self.next_of_any_size(),
+            _ => {
+                // By way of a copy, so that the caller's position can stay in registers.
+                let mut copy = Elements { ..*self };
+                let next = copy.next_of_any_size();
+                *self = copy;
+                return next;
+            }
         };
         (self.rest, self.read) = (&self.rest[len..], self.read + 1);
         Ok(Some(item))
     }
 
+    #[inline(never)]
     fn next_of_any_size(&mut self) -> Result<Option<Item<'a>>, Damaged> {
         if self.rest.is_empty() {
             let right = self.count == COUNT_UNKNOWN || usize::from(self.count) == self.read;

@@ -79,7 +79,9 @@ pub fn decompress(data: &[u8], len: usize) -> Option<Vec<u8>> {
     }
     let mut out = vec![0; len.min(data.len().saturating_mul(CLAIM_TRUSTED))];
     let (mut rest, mut at) = (data, 0);
-    while let [control, tail @ ..] = rest {
+    loop {
+        (rest, at) = copy_short_runs(rest, &mut out, at);
+        let [control, tail @ ..] = rest else { break };
         rest = tail;
         if out.len() < len && at + MATCH_MAX > out.len() {
             let size = len.min(2 * at + MATCH_MAX);
@@ -106,6 +108,34 @@ pub fn decompress(data: &[u8], len: usize) -> Option<Vec<u8>> {
         }
     }
     (at == len).then_some(out)
+}
+
+/// Decompresses into `out` from `at` on, up to a long or overlapping run, or to near the end of either buffer. Returns what is left of `data`, and how far
+/// `out` is filled.
+///
+/// Mostly a few literals and a short match take turns. Each is a copy of a fixed size; the next one overwrites what is too much.
+#[inline(never)]
+fn copy_short_runs<'a>(mut data: &'a [u8], out: &mut [u8], mut at: usize) -> (&'a [u8], usize) {
+    const LITERALS: usize = 16;
+    const MATCH: usize = 8;
+    while let Some(next) = data.first_chunk::<{ 2 * LITERALS_MAX }>()
+        && let Some(to) = out[at..].first_chunk_mut::<{ LITERALS + MATCH }>()
+    {
+        // Whether there are literals is a matter of chance: no branch asks for it.
+        let has_literals = usize::from(usize::from(next[0]) < LITERALS);
+        let literals = has_literals * (usize::from(next[0]) % LITERALS + 1);
+        to[..LITERALS].copy_from_slice(&next[1..=LITERALS]);
+        let used = literals + has_literals;
+        let control = usize::from(next[used]);
+        let (run, back) = ((control >> 5) + 2, ((control & 0x1F) << 8 | usize::from(next[used + 1])) + 1);
+        at += literals;
+        if !(MATCH_MIN..=MATCH).contains(&run) || run > back || back > at {
+            return (&data[used..], at);
+        }
+        out.copy_within(at - back..at - back + MATCH, at);
+        (data, at) = (&data[used + 2..], at + run);
+    }
+    (data, at)
 }
 
 /// Copies `run` bytes to a later place; may change the bytes behind that. `None`: they do not fit.

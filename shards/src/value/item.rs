@@ -168,6 +168,25 @@ pub fn is_short_string(data: &[u8]) -> bool {
     data.first().is_some_and(|&first| first <= SHORT_MAX)
 }
 
+/// Appends an element without its form, if that is the form of the element at `other`. Returns the size of the whole encoding.
+#[inline(always)]
+pub fn append_like(item: Item<'_>, other: usize, data: &mut Vec<u8>) -> Option<usize> {
+    // Most are short strings, whose form is their length.
+    if let Item::Bytes(bytes) = item
+        && bytes.len() < STR8_MIN
+        && usize::from(data[other]) == bytes.len()
+        && parse_int(bytes).is_none()
+    {
+        data.extend_from_slice(bytes);
+        return Some(1 + bytes.len());
+    }
+    let encoded = Encoded::of(item);
+    encoded.has_form(&data[other..]).then(|| {
+        encoded.append(encoded.form().len(), data);
+        encoded.size()
+    })
+}
+
 /// A string ready to be written or searched for.
 pub struct Encoded<'a> {
     head: [u8; HEAD_MAX],

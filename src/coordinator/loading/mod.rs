@@ -170,13 +170,20 @@ impl Coordinator {
             persistence.is_founded.store(false, Ordering::Release);
             persistence.aof().begins_anew = true;
         }
-        persistence.open();
+        self.open();
         self.node.replication.tell(ToPeers::Loaded(loaded));
+    }
+
+    /// Lets clients at the data set again; not at the part of one whose load the node's end has cut off.
+    fn open(&self) {
+        if !self.node.shutdown.is_requested() {
+            self.node.persistence.open();
+        }
     }
 
     /// Opens the node again, and answers.
     pub(super) fn reopen(&self, to: Asker, reply: &[u8]) {
-        self.node.persistence.open();
+        self.open();
         self.to_cores.tell(to.core, ToCore::Reply { to, reply: reply.to_vec() });
     }
 }

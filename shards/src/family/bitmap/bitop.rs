@@ -134,7 +134,7 @@ fn store(x: &mut Exec<'_>, a: Args<'_>, result: Vec<u8>, operation: Operation, r
     let (key, len) = (x.key(a.at(2)), result.len());
     if len > 0 {
         if operation.is_new() {
-            x.effect(&[b"SET", key.bytes, &result]);
+            x.effect_before_storing(&key, &[b"SET", key.bytes, &result]);
         }
         x.store(&key, NewValue::Object(Object::String(Box::new(result))), Expiry::Clear);
         x.changed(&key);

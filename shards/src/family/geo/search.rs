@@ -293,7 +293,7 @@ fn search(x: &mut Exec<'_>, a: Args<'_>, form: Form, r: &mut Reply<'_>) -> Comma
     let event = if matches!(form, Form::Search | Form::SearchStore) { "geosearchstore" } else { "georadiusstore" };
     let changes = result.len() as u64;
     let target = x.key(target);
-    if query.polygon.is_some() && x.wants_effects() {
+    if query.polygon.is_some() {
         effects_of_result(x, target.bytes, &result);
     }
     store_result(x, &target, result, event, r);
@@ -304,7 +304,7 @@ fn search(x: &mut Exec<'_>, a: Args<'_>, form: Form, r: &mut Reply<'_>) -> Comma
 
 /// No redis-server knows polygons: replicas and files get what was found.
 fn effects_of_result(x: &mut Exec<'_>, target: &[u8], result: &SortedSet) {
-    x.effect(&[b"DEL", target]);
+    x.effect_before_storing(&x.key(target), &[b"DEL", target]);
     let mut text = Vec::new();
     for (member, score) in result.range(0..result.len(), Direction::Ascending) {
         text.clear();

@@ -22,7 +22,7 @@
 use super::id::StreamId;
 use super::sorted::HasId;
 use crate::settings::Settings;
-use crate::value::item::{Encoded, Item, encoded_size, form_len};
+use crate::value::item::{Encoded, Item, append_like, encoded_size, form_len};
 
 const FULL: u8 = 0;
 const NAMED: u8 = 1;
@@ -154,13 +154,11 @@ impl Block {
         head[..head_len].iter().for_each(|byte| self.data.push(*byte));
         let mut form_at = self.shared.values as usize;
         for value in values {
-            let value = Encoded::of(*value);
-            if !value.has_form(&self.data[form_at..]) {
+            let Some(size) = append_like(*value, form_at, &mut self.data) else {
                 self.data.truncate(start);
                 return false;
-            }
-            value.append(value.form().len(), &mut self.data);
-            form_at += value.size();
+            };
+            form_at += size;
         }
         (self.last, self.count, self.added) = (id, self.count + 1, self.added + 1);
         true
@@ -376,6 +374,7 @@ impl<'a> Iterator for Entries<'a> {
 const HEAD_MAX: usize = 1 + 2 * 10;
 
 /// Writes an entry's head, and its id if that does not fit in there. Returns their size.
+#[inline]
 fn write_head(out: &mut [u8; HEAD_MAX], form: u8, last: StreamId, id: StreamId) -> usize {
     let ms = id.ms - last.ms;
     let code = match (ms, id.seq) {
