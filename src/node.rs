@@ -320,6 +320,7 @@ pub fn new_node(
         per_core: (0..cores).map(|_| PerCore::default()).collect(),
         monitors: AtomicUsize::new(0),
         tracking_clients: AtomicUsize::new(0),
+        migrate_sockets: AtomicUsize::new(0),
         gatherings: AtomicUsize::new(0),
         pause: Pause::default(),
         shutdown: Shutdown::default(),

@@ -231,6 +231,42 @@ fn large_values_move_while_they_change() {
     assert!(calls.is_some_and(|calls| calls <= 2 * (ELEMENTS / 256 + 2)), "{statistics}");
 }
 
+/// Effects on streams have forms that are refused if a client sends them.
+#[test]
+fn a_large_stream_moves_while_it_is_trimmed_and_producers_add_to_it() {
+    let clustered = Clustered::with(&[KVCORE; 3], 0, &[]);
+    let fill = "for i = 1, 50000 do redis.call('xadd', KEYS[1], i, 'f', i) end";
+    clustered.nodes[0].client().command(&["EVAL", fill, "1", "{la2}x"]);
+    let mut client = clustered.client();
+    let mut add = |number: usize| client.run(&format!("XADD {{la2}}x IDMP me {number} MINID ~ {number} LIMIT 200 * f v")).text();
+    let ids: Vec<String> = thread::scope(|scope| {
+        let migration = scope.spawn(|| migrate(&clustered.nodes[0], &clustered.nodes[1], 5000));
+        let ids = (0..).take_while(|number| *number == 0 || !migration.is_finished()).map(&mut add).collect();
+        assert_eq!(migration.join().expect("it has ended"), "success");
+        ids
+    });
+    assert_eq!(Some(&add(ids.len() - 1)), ids.last());
+    let added = clustered.nodes[1].client().run("XRANGE {la2}x 50001 +").items();
+    assert_eq!(added.iter().map(|entry| entry.items()[0].text()).collect::<Vec<_>>(), ids);
+}
+
+/// Such a command begins only when it has its connection's buffer. What stands before and behind it holds all the same.
+#[test]
+fn a_long_value_is_restored_behind_asking() {
+    let clustered = Clustered::with(&[KVCORE; 3], 0, &[]);
+    let (mut source, mut target, mut random) = (clustered.nodes[0].client(), clustered.nodes[1].client(), Random::new(1));
+    let value: Vec<u8> = (0..300_000).map(|_| random.below(256) as u8).collect();
+    source.command(&[&b"SET"[..], b"{la2}", &value]);
+    let Value::Bulk(payload) = source.run("DUMP {la2}") else { panic!("it is there") };
+    ok(&mut target, &format!("CLUSTER SETSLOT 0 IMPORTING {}", id(&clustered.nodes[0])));
+    let asking = vec![&b"ASKING"[..]];
+    let replies = target.pipeline(&[asking.clone(), vec![b"RESTORE", b"{la2}", b"0", &payload], asking, vec![b"GET", b"{la2}"]]);
+    assert!(replies == [Value::ok(), Value::ok(), Value::ok(), Value::bulk(value)], "{}", replies[1]);
+    assert_eq!(source.info("stats", "migrate_cached_sockets"), "0");
+    ok(&mut source, &format!("MIGRATE 127.0.0.1 {} {{la2}} 0 9000 REPLACE", clustered.nodes[1].port));
+    assert_eq!(source.info("stats", "migrate_cached_sockets"), "1");
+}
+
 /// Either node dies at any moment of a migration: the slots have one owner, which has all that was acknowledged.
 #[test]
 fn a_migration_that_is_cut_off_loses_nothing() {

@@ -522,6 +522,8 @@ fn sync_slots(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     let mut question = question(c, Cluster::sync_slots)?;
     let slots = ranges_named(c.args, 5)?;
+    // What follows on this connection has happened on the other node.
+    c.client().session.imports = true;
     let count = move |core: &mut Core| core.keys_in_slots(slots.iter().copied());
     let next = move |counts: Vec<usize>| {
         question.known.keys_in_slot = counts.iter().sum();

@@ -16,7 +16,7 @@ pub struct Session {
     pub resp3: bool,
     /// CLIENT NO-TOUCH: reads leave the access clocks alone.
     pub no_touch: bool,
-    /// CLIENT IMPORT-SOURCE: with `import-mode` the client finds keys that have expired.
+    /// CLIENT IMPORT-SOURCE, CLUSTER SYNCSLOTS: the client repeats another node's effects. With `import-mode` it finds keys that have expired.
     pub imports: bool,
     /// The client's user may read every key.
     pub reads_all_keys: bool,

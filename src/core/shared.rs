@@ -54,6 +54,8 @@ pub struct Node {
     pub monitors: AtomicUsize,
     /// Clients with CLIENT TRACKING.
     pub tracking_clients: AtomicUsize,
+    /// Connections that MIGRATE keeps to other nodes.
+    pub migrate_sockets: AtomicUsize,
     /// Questions to several cores that are not answered yet.
     pub gatherings: AtomicUsize,
     pub pause: Pause,

@@ -5,8 +5,8 @@
 use super::Engine;
 use super::lending::program::{Block, Workplace};
 use super::mesh::OperationId;
+use super::operations::Caller;
 use super::route;
-use crate::core::connection::Stall;
 use crate::core::registry::Registered;
 use crate::exchange::peers::ToPeers;
 use crossbeam_channel::bounded;
@@ -20,8 +20,8 @@ use std::ops::Range;
 pub struct LongRequest {
     /// Addresses of the buffer whose commands are being run. Empty: the input is not in a buffer of a connection.
     buffer: Range<usize>,
-    /// The command that begins when it has the buffer.
-    command: Option<&'static Registered>,
+    /// The command that begins when it has the buffer, and its client as it was when the command was accepted.
+    command: Option<(&'static Registered, Caller)>,
     /// Where its arguments are in the buffer.
     ranges: Vec<(u32, u32)>,
 }
@@ -31,19 +31,20 @@ impl Engine {
     pub(super) fn consume_kept(&mut self, index: usize, query: &mut Vec<u8>, start: usize) -> usize {
         self.long_request.buffer = query.as_ptr().addr()..query.as_ptr().addr() + query.len();
         let used = start + self.consume(index, &query[start..]);
-        let LongRequest { command: Some(command), ranges, .. } = std::mem::take(&mut self.long_request) else { return used };
+        let LongRequest { command: Some((command, caller)), ranges, .. } = std::mem::take(&mut self.long_request) else {
+            return used;
+        };
         let rest = query.split_off(used);
-        self.begin_on_keys(index, command, ArgsBuf::new(std::mem::replace(query, rest), ranges));
+        self.begin_on_keys(caller, command, ArgsBuf::new(std::mem::replace(query, rest), ranges));
         0
     }
 
-    /// Whether a command is to begin only when it has its connection's input buffer. The connection waits then.
-    pub(super) fn wants_input_buffer(&mut self, index: usize, command: &'static Registered, args: Args<'_>) -> bool {
+    /// Whether a command is to begin only when it has its connection's input buffer.
+    pub(super) fn wants_input_buffer(&mut self, caller: Caller, command: &'static Registered, args: Args<'_>) -> bool {
         let request = &mut self.long_request;
         let is_long = route::prepares(command, args) && args.extent() > request.buffer.len() / 2;
         let Some(ranges) = is_long.then(|| args.ranges_in(&request.buffer)).flatten() else { return false };
-        (request.command, request.ranges) = (Some(command), ranges);
-        self.core.connections[index].stall = Stall::Operation;
+        (request.command, request.ranges) = (Some((command, caller)), ranges);
         true
     }
 

@@ -113,9 +113,8 @@ impl Engine {
             // Only a command that is run in an operation moves keys.
             Action::Done | Action::NotYet | Action::Move(_) => {}
             Action::HoldKeys => {
-                let Measured { command, args, .. } = measured;
-                let needs = self.needs_of([(command, args)].into_iter(), self.core.connections[index].client.db(), &[]);
-                self.begin(index, needs, Block::new(vec![(command, args.to_buf())], false), None);
+                self.core.connections[index].stall = Stall::Operation;
+                self.begin_on_keys(self.caller(index), measured.command, measured.args.to_buf());
             }
             Action::HoldAll => self.begin_spanning(index, measured.command, measured.args, true),
             Action::Gather(gather) => self.gather(index, gather, measured, None),

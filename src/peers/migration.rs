@@ -9,6 +9,7 @@ use crate::sentinel::Action;
 use kvshard::effects::write_command;
 use kvshard::keyspace::ClientId;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// An unused connection is closed after so long, milliseconds.
 const KEPT_MS: i64 = 10_000;
@@ -49,12 +50,22 @@ pub struct Migrations {
     actions: Vec<Action>,
     /// Those whose transfers have ended.
     done: Vec<Asker>,
+    /// The number of ways as the node's count has it.
+    counted: usize,
 }
 
 impl Migrations {
     /// What is to be done with connections, and who is to be told that the outcome is there.
     pub fn take(&mut self) -> (Vec<Action>, Vec<Asker>) {
         (std::mem::take(&mut self.actions), std::mem::take(&mut self.done))
+    }
+
+    /// Brings the node's count of such connections up to date.
+    pub fn count_in(&mut self, sockets: &AtomicUsize) {
+        let before = std::mem::replace(&mut self.counted, self.ways.len());
+        if before != self.counted {
+            sockets.fetch_add(self.counted.wrapping_sub(before), Ordering::Relaxed);
+        }
     }
 
     /// Whether [`Migrations::take`] has anything.
@@ -64,7 +75,7 @@ impl Migrations {
 
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.ways.is_empty() && !self.has_news()
+        self.counted == 0 && !self.has_news()
     }
 
     pub fn has(&self, connection: ClientId) -> bool {

@@ -278,6 +278,7 @@ impl<T: Transport> Peers<T> {
 
     fn perform_for_migrations(&mut self) {
         let (actions, done) = self.migrations.take();
+        self.migrations.count_in(&self.node.migrate_sockets);
         actions.into_iter().for_each(|action| sentinel::act(&mut self.transport, action));
         done.into_iter().for_each(|(core, operation)| self.to_cores.tell(core, ToCore::Published { operation, reply: None }));
     }

@@ -79,6 +79,7 @@ impl Outgoing {
 
     fn perform(&mut self, ring: &mut impl Kernel, engine: &mut Engine) -> bool {
         let (actions, done) = engine.migrations.take();
+        engine.migrations.count_in(&engine.core.node.migrate_sockets);
         let now = engine.clock.nanos();
         if !actions.is_empty() || !done.is_empty() {
             self.awake_until = now + AWAKE_NANOS;

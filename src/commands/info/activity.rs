@@ -50,7 +50,7 @@ pub fn stats(f: &Figures, text: &mut String) {
         "pubsubshard_channels" => f.shard_channels,
         "latest_fork_usec" => 0,
         "total_forks" => 0,
-        "migrate_cached_sockets" => 0,
+        "migrate_cached_sockets" => f.node.migrate_sockets.load(Ordering::Relaxed),
         "slave_expires_tracked_keys" => 0,
         "active_defrag_hits" => 0,
         "active_defrag_misses" => 0,

@@ -77,19 +77,19 @@ impl Engine {
         if !all && self.begin_apart(index, command, args) {
             return;
         }
+        self.core.connections[index].stall = Stall::Operation;
+        let caller = self.caller(index);
         if all {
-            self.core.connections[index].stall = Stall::Operation;
-            return self.begin_on_all(self.caller(index), command, args);
-        }
-        if !self.wants_input_buffer(index, command, args) {
-            self.begin_on_keys(index, command, args.to_buf());
+            self.begin_on_all(caller, command, args);
+        } else if !self.wants_input_buffer(caller, command, args) {
+            self.begin_on_keys(caller, command, args.to_buf());
         }
     }
 
     /// Begins one command to which its keys are lent.
-    pub(in crate::dispatch) fn begin_on_keys(&mut self, index: usize, command: &'static Registered, args: ArgsBuf) {
-        let needs = self.needs_of([(command, args.args())].into_iter(), self.core.connections[index].client.db(), &[]);
-        self.begin(index, needs, Block::new(vec![(command, args)], false), None);
+    pub(in crate::dispatch) fn begin_on_keys(&mut self, caller: Caller, command: &'static Registered, args: ArgsBuf) {
+        let needs = self.needs_of([(command, args.args())].into_iter(), caller.session.db as usize, &[]);
+        self.begin_for(caller, needs, Block::new(vec![(command, args)], false), None, None);
     }
 
     /// Begins one command that has all shards, and new segments of the log if it needs these.

@@ -121,9 +121,9 @@ fn at_most(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
 }
 
-/// Whether the command comes from a primary or from a file: it is to have the effect that it had there.
+/// Whether the command comes from a primary, a file, or a node whose data is imported: it is to have the effect that it had there.
 fn is_replayed(x: &Exec<'_>) -> bool {
-    x.client == ClientId::PRIMARY || x.settings().loading
+    x.client == ClientId::PRIMARY || x.settings().loading || x.imports
 }
 
 /// Whether streams behave as since Redis 7.2: a consumer is made when it first asks for entries, not when it first gets some; and a client that has waited is
