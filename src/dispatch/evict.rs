@@ -99,11 +99,16 @@ impl Engine {
         node.evictions.exceeded.note(is_above, || node.uptime_micros());
     }
 
+    /// The data set stays as it is while clients are paused. The role is asked anew: the shard may have come back in this very turn from
+    /// becoming a replica's, and what it evicted then would be in no replication stream.
+    fn may_evict(&self) -> bool {
+        !self.special.is_still() && !self.ignores_maxmemory()
+    }
+
     /// Has the cores with the best keys evict some, this one or others.
     #[cold]
     fn evict(&mut self) -> Room {
-        // The data set stays as it is while clients are paused.
-        if self.special.is_still() {
+        if !self.may_evict() {
             return Room::Enough;
         }
         let began = self.clock.nanos();
@@ -232,7 +237,7 @@ impl Engine {
         }
         let bytes = self.core.node.take_asked(self.core.id);
         let due = bytes.min(self.excess_bytes());
-        if due > 0 && !self.special.is_still() {
+        if due > 0 && self.may_evict() {
             self.evict_here(due, time_limit_nanos(self.core.config.maxmemory_eviction_tenacity));
         }
         self.core.node.evictions.owed_bytes.fetch_sub(bytes, Ordering::Relaxed);

@@ -226,7 +226,7 @@ impl Engine {
     }
 
     /// A replica leaves it to its primary what is evicted.
-    fn ignores_maxmemory(&self) -> bool {
+    pub(super) fn ignores_maxmemory(&self) -> bool {
         self.core.node.replication.is_replica() && self.core.config.replica_ignore_maxmemory
     }
 
