@@ -287,6 +287,10 @@ impl Simulation {
         self.wait_for(is_done, |_| "the node uses more memory than it may, and does not evict".to_owned())?;
         let is_full = self.oracle.borrow().memory.is_full();
         let replies = self.ask(&self.world.clone(), &lines)?;
+        if is_full && !self.oracle.borrow().memory.is_full() {
+            // A key has expired meanwhile.
+            return self.make_room();
+        }
         match replies.iter().zip(&lines).find(|(reply, _)| reply.starts_with(b"-OOM") != is_full) {
             Some((reply, line)) => Err(format!("{line} is answered {}; memory is full: {is_full}", speech::text(reply))),
             None => Ok(()),
