@@ -12,7 +12,6 @@ use crate::config::load::{Declaration, LoadError};
 use crate::config::structures::os_reason;
 use crate::config::{Config, Mode};
 use crate::coordinator::Coordinator;
-use crate::coordinator::loading;
 use crate::core::counters::Counters;
 use crate::core::durability::{AwaitedElsewhere, LaterMessages};
 use crate::core::feed::Feed;
@@ -30,7 +29,6 @@ use crate::exchange::coordinator::{Order, ToCore, ToCores};
 use crate::exchange::functions::NewestFunctions;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Persistence;
-use crate::exchange::phase::Phase;
 use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
 use crate::observe::clock::Moment;
@@ -331,7 +329,7 @@ pub fn new_node(
         slots: None,
         sentinel_info: Mutex::default(),
         to_coordinator,
-        peak_memory: AtomicU64::new(0),
+        peak_memory: memory::Peak::default(),
         evictions: Evictions::default(),
         startup_memory: AtomicU64::new(0),
         relisten: OnceLock::new(),
@@ -483,13 +481,6 @@ fn run_cores(
     all.sort_by_key(|&(id, _)| id);
     let bells = Arc::new(all.into_iter().map(|(_, wake)| Doorbell::new(wake)).collect::<Vec<_>>());
     node.startup_memory.store(memory::used(), Ordering::Relaxed);
-    if node.mode.has_data() && loading::is_expected(&node.current_config()) {
-        node.persistence.close(Phase::Loading);
-    }
-    for (core, mesh) in meshes(node.cores, bells.clone()).into_iter().enumerate() {
-        let assignment = Assignment { mesh, entrances: entrances.of_core(core) };
-        assignments[core].send(assignment).map_err(|_| "a core ended before it began".to_owned())?;
-    }
     if !node.is_embedded() {
         log::notice(&format!("Server initialized: {} cores, {} commands", node.cores, node.registry.len()));
     }
@@ -497,9 +488,13 @@ fn run_cores(
         let to_ring = bells.clone();
         ToCores::new(inboxes, Box::new(move |core: usize| to_ring[core].ring_from_outside()))
     };
-    let peers = peers.start(node.clone(), to_cores(inboxes.clone()), cpus.own)?;
-    let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(inboxes), aof: None };
+    let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(inboxes.clone()), aof: None };
     let coordinator = start_coordinator(coordinator, features, cpus.own)?;
+    for (core, mesh) in meshes(node.cores, bells.clone()).into_iter().enumerate() {
+        let assignment = Assignment { mesh, entrances: entrances.of_core(core) };
+        assignments[core].send(assignment).map_err(|_| "a core ended before it began".to_owned())?;
+    }
+    let peers = peers.start(node.clone(), to_cores(inboxes), cpus.own)?;
     let to_wake = bells.clone();
     started(Box::new(move || to_wake.iter().for_each(Doorbell::ring_from_outside)));
     let mut result = Ok(());
@@ -515,12 +510,16 @@ fn run_cores(
     result.and(coordinator.join().unwrap_or_else(|_| Err("the coordinator panicked".to_owned())))
 }
 
+/// Returns when the other threads may begin.
 fn start_coordinator(coordinator: Coordinator, features: Features, cpu: Option<CoreId>) -> Result<Thread, String> {
-    start(thread_name(&coordinator.node, "coord"), cpu, move || {
+    let (barrier, passed) = crossbeam_channel::bounded(0);
+    let thread = start(thread_name(&coordinator.node, "coord"), cpu, move || {
         let mut disk = RingDisk::new(&features).map_err(|error| format!("coordinator: {error}"))?;
         // While it loads nobody is served. Afterwards it must not delay those who serve.
-        coordinator.run(&mut disk, process::yield_to_others)
-    })
+        coordinator.run(&mut disk, barrier, process::yield_to_others)
+    })?;
+    let _dropped = passed.recv();
+    Ok(thread)
 }
 
 pub fn new_core(id: usize, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox: Receiver<ToCore>) -> Core {

@@ -3,7 +3,10 @@
 //! A seam: in the simulated node every thread is a coroutine of one, and one that waits has to let the others go on.
 
 use crossbeam_channel::{Receiver, RecvError, RecvTimeoutError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// How long a thread in the background works before it offers its CPU to others.
+pub const SLICE: Duration = Duration::from_micros(200);
 
 /// The next message, however long it takes.
 pub fn receive<T>(from: &Receiver<T>) -> Result<T, RecvError> {
@@ -29,6 +32,18 @@ pub fn sleep(pause: Duration) {
         return simulated::sleep(pause);
     }
     std::thread::sleep(pause);
+}
+
+/// A function for long computations to call often: it yields the CPU once a [`SLICE`]. Otherwise a core that wakes on the same CPU may wait for the
+/// scheduler's next tick, 4 ms on most kernels.
+pub fn yielding() -> impl FnMut() {
+    let mut began = Instant::now();
+    move || {
+        if began.elapsed() >= SLICE {
+            std::thread::yield_now();
+            began = Instant::now();
+        }
+    }
 }
 
 /// How many threads can work side by side: one on each CPU of the process's affinity mask, or fewer if its control group has a quota of time.

@@ -393,6 +393,95 @@ fn a_slot_can_be_emptied() {
 }
 
 #[test]
+fn a_replica_drops_the_slots_that_redis_8_has_given_away() {
+    let start = || {
+        Server::later_redis(&[
+            "--cluster-enabled",
+            "yes",
+            "--repl-diskless-sync-delay",
+            "0",
+            "--cluster-port",
+            &harness::free_port().to_string(),
+        ])
+    };
+    let (Some(source), Some(target)) = (start(), start()) else { return };
+    let replica = harness::clusters::lone(TWO, &[]);
+    let mut client = source.client();
+    ok(&mut client, "CLUSTER ADDSLOTSRANGE 0 16383");
+    let bus_port = client.run("CONFIG GET cluster-port").items()[1].text();
+    [&target, &replica]
+        .into_iter()
+        .for_each(|node| ok(&mut node.client(), &format!("CLUSTER MEET 127.0.0.1 {} {bus_port}", source.port)));
+    let accepted = |node: &Server, line: &str| wait_until(line, || !node.client().run(line).is_error());
+    accepted(&replica, &format!("CLUSTER REPLICATE {}", harness::clusters::id(&source)));
+    accepted(&source, "SET 0 v");
+    (1..1000).for_each(|number| ok(&mut client, &format!("SET {number} v")));
+    let keys = |node: &Server| node.client().run("KEYS *").sorted();
+    wait_until("the replica has all keys", || keys(&replica) == keys(&source));
+    accepted(&target, "CLUSTER MIGRATION IMPORT 0 5000 9000 9999");
+    wait_until("both have dropped them", || client.run("DBSIZE").integer() < 700 && keys(&replica) == keys(&source));
+    assert_eq!(source.info("sync_full"), "1");
+    assert!(!replica.log().contains("CRITICAL"), "{}", replica.log());
+    assert!(Server::start(TWO, &[]).client().run("TRIMSLOTS RANGES 1 0 1").text().contains("from a primary only"));
+}
+
+#[test]
+fn key_sizes_are_those_of_redis_8() {
+    let fill = "for n = 1, 9000 do redis.call('set', n, ('x'):rep(n % 1100)) redis.call('incrby', 'i' .. n % 7, -n) end redis.call('select', 3)
+        for n = 1, 3000 do local k = math.floor(math.log(n))
+        redis.call('rpush', 'l' .. k, n) redis.call('sadd', 's' .. k, n) redis.call('zadd', 'z' .. k, n, n) redis.call('hset', 'h' .. k, n, n) end
+        redis.call('xadd', 'x', '*', 1, 1) return redis.call('setrange', 'long', 3000000, 'x')";
+    let servers = [ONE, TWO].map(|program| Server::start(program, &[])).into_iter().chain(Server::later_redis(&[]));
+    let sizes = servers.map(|server| {
+        let mut client = server.client();
+        assert_eq!(client.command(&["EVAL", fill, "0"]).integer(), 3_000_001);
+        client.run("INFO keysizes").text()
+    });
+    let sizes: Vec<String> = sizes.collect();
+    assert!(sizes[0].contains("db3_distrib_strings_sizes:2M=1\r\n") && sizes.iter().all(|text| *text == sizes[0]), "{sizes:#?}");
+}
+
+#[test]
+fn overwriting_has_the_events_of_redis_8() {
+    let writes = "SET k v; SET k v NX; SET k v EX 99; GETSET k v; SETEX k 99 v; MSET k 1 k 2; MSETEX 1 k v EX 99; APPEND k v; INCR k; INCRBYFLOAT k 0.5;
+        SETRANGE k 1 v; SETBIT k 1 1; SPOP k 1; BITOP NOT k text; SORT set STORE k; SUNIONSTORE k set; SINTERSTORE k set none; ZUNIONSTORE k 1 set;
+        ZRANGESTORE k geo 0 -1; GEOSEARCHSTORE k geo FROMMEMBER a BYRADIUS 1 km; RENAME text k; COPY set k REPLACE; COPY set k; PFMERGE k;
+        EVAL \"redis.call('restore', 'k', 0, redis.call('dump', 'set'), 'replace')\" 2 k set";
+    let options = ["--notify-keyspace-events", "KAoc"];
+    let servers = [ONE, TWO].map(|program| Server::start(program, &options)).into_iter().chain(Server::later_redis(&options));
+    let servers: Vec<Server> = servers.collect();
+    for (before, write) in
+        writes.split(';').flat_map(|write| ["PING", "SET k 1", "SADD k 1 2"].map(|before| (before, write.trim())))
+    {
+        let events = servers.iter().map(|server| {
+            let [mut client, mut listener] = [(); 2].map(|()| server.client());
+            listener.run("SUBSCRIBE __keyspace@0__:k");
+            for line in ["FLUSHALL", "SET text v", "SADD set 1", "GEOADD geo 1 1 a", before, write, "DEL k", "HSET k last 1"] {
+                client.run(line);
+            }
+            std::iter::repeat_with(|| listener.message().items()[2].text()).take_while(|event| event != "hset").collect()
+        });
+        let events: Vec<Vec<String>> = events.collect();
+        assert!(events.iter().all(|seen| *seen == events[0]), "{before}; {write}: {events:?}");
+        if (before, write) == ("SADD k 1 2", "SET k v") {
+            assert_eq!(events[0], ["sadd", "overwritten", "type_changed", "set", "del"]);
+        }
+    }
+}
+
+#[test]
+fn the_active_cycle_and_the_peak_are_told_as_in_redis_8() {
+    let server = Server::start(TWO, &[]);
+    check(&mut server.client(), &[("SET a 1 PX 20", "+OK"), ("HSETEX h PX 20 FIELDS 2 a 1 b 2", ":1")]);
+    wait_until("all has expired", || {
+        ["expired_keys_active", "expired_subkeys_active"].map(|name| server.info(name)) == ["1", "2"]
+    });
+    let [peak, now] =
+        ["used_memory_peak_time", "server_time_usec"].map(|name| server.info(name).parse::<i64>().expect("a number"));
+    assert!((0..300).contains(&(now / 1_000_000 - peak)));
+}
+
+#[test]
 fn refusals_and_awaited_keys_are_counted_as_in_redis_7_2() {
     let server = Server::start(TWO, &["--redis-version", "7.4.0"]);
     let [mut client, mut pops, mut reads] = [(); 3].map(|()| server.client());

@@ -156,7 +156,33 @@ fn a_file_for_a_replica_ends_the_refusal_of_writes() {
         let mut replica = server.client();
         replica.send(&["SYNC"]);
         wait_until("writes are taken", || !client.run("SET a 1").is_error());
+        if program != Program::Redis {
+            wait_for_bgsave(&mut client);
+            ok(&mut client, "CONFIG SET dbfilename blocked");
+            bgsave(&mut client);
+            assert_eq!(server.info("rdb_saves_consecutive_failures"), "1");
+        }
     }
+}
+
+/// Regression: an early client could name or write the file that the start then loaded. A named pipe in place of the manifest holds the start up.
+#[test]
+fn a_node_without_files_serves_nobody_before_its_start_is_over() {
+    let mut server = Server::kvcore(2, &OPTIONS);
+    server.kill();
+    let manifest = server.dir.path().join("appendonlydir/appendonly.aof.manifest");
+    make_directory(manifest.parent().expect("a directory"));
+    assert!(Command::new("mkfifo").arg(&manifest).status().expect("mkfifo runs").success());
+    let is_released = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(Duration::from_millis(500));
+            is_released.store(true, Ordering::SeqCst);
+            std::fs::write(&manifest, "file appendonly.aof.1.incr.aof seq 1 type i\n").expect("the node reads");
+        });
+        server.start_again();
+        assert!(is_released.load(Ordering::SeqCst), "PING was answered before");
+    });
 }
 
 #[test]

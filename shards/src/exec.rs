@@ -428,6 +428,32 @@ impl<'s> Exec<'s> {
         self.filled(key, awaited);
     }
 
+    /// As [`Exec::store`], for a value that is not made from the old one.
+    #[inline]
+    pub fn overwrite(&mut self, key: &Key<'_>, value: NewValue<'_>, expiry: Expiry) {
+        let old_type = self.type_to_overwrite(key);
+        self.store(key, value, expiry);
+        self.overwritten(key, old_type);
+    }
+
+    /// The type of a value that is about to be replaced, for [`Exec::overwritten`]. `None`: the key does not exist, or those events are off.
+    #[inline]
+    pub fn type_to_overwrite(&self, key: &Key<'_>) -> Option<&'static str> {
+        let is_told = self.settings().notify.any(NotifyFlags(NotifyFlags::OVERWRITTEN.0 | NotifyFlags::TYPE_CHANGED.0));
+        if is_told { self.looked_up(key).map(Value::type_name) } else { None }
+    }
+
+    /// Publishes the events of Redis 8.2 for a key whose value has been replaced.
+    #[inline]
+    pub fn overwritten(&mut self, key: &Key<'_>, old_type: Option<&'static str>) {
+        if old_type.is_some() {
+            self.event(NotifyFlags::OVERWRITTEN, "overwritten", key);
+            if self.shard.dbs[self.db].value(key).map(Value::type_name) != old_type {
+                self.event(NotifyFlags::TYPE_CHANGED, "type_changed", key);
+            }
+        }
+    }
+
     /// Puts an entry (taken elsewhere, restored, renamed) under `key`, which must be its own key.
     pub fn put(&mut self, key: &Key<'_>, entry: OwnedEntry) {
         let awaited = match entry.value() {

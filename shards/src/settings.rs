@@ -178,6 +178,8 @@ impl NotifyFlags {
     pub const KEY_MISS: Self = Self(1 << 11); // m (excluded from A)
     pub const MODULE: Self = Self(1 << 13); // d
     pub const NEW: Self = Self(1 << 14); // n (excluded from A)
+    pub const OVERWRITTEN: Self = Self(1 << 15); // o (excluded from A)
+    pub const TYPE_CHANGED: Self = Self(1 << 16); // c (excluded from A)
 
     pub fn any(self, other: Self) -> bool {
         self.0 & other.0 != 0

@@ -59,6 +59,10 @@ pub struct Stats {
     pub expired_keys: u64,
     /// Fields of hashes that have expired (INFO's expired_subkeys).
     pub expired_fields: u64,
+    /// Those of the expired keys and fields that the active cycle has found, and the time that it has taken.
+    pub expired_keys_active: u64,
+    pub expired_fields_active: u64,
+    pub expire_cycle_nanos: u64,
     pub evicted_keys: u64,
     pub expired_time_cap_reached: u64,
     /// Running average of the share of expired keys among the keys that the active expiry cycle examines, 0 to 1 (INFO's
@@ -73,6 +77,9 @@ impl Stats {
         self.keyspace_misses += other.keyspace_misses;
         self.expired_keys += other.expired_keys;
         self.expired_fields += other.expired_fields;
+        self.expired_keys_active += other.expired_keys_active;
+        self.expired_fields_active += other.expired_fields_active;
+        self.expire_cycle_nanos += other.expire_cycle_nanos;
         self.evicted_keys += other.evicted_keys;
         self.expired_time_cap_reached += other.expired_time_cap_reached;
     }

@@ -513,9 +513,14 @@ static SYNCSLOTS: NodeCommand = Command {
     run: sync_slots,
 };
 
-fn sync_slots(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+fn sync_slots(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.args.len() < 5 {
         return Err(Error::Syntax);
+    }
+    if c.args.is(2, "conf") {
+        // A primary of Redis 8.4 tells its replicas how far its own migrations are.
+        r.ok();
+        return Ok(Action::Done);
     }
     if !c.args.is(2, "begin") {
         return tell(c, Cluster::sync_slots);

@@ -69,7 +69,7 @@ struct Usage {
 impl Usage {
     fn new(core: &Core, parts: &[Part]) -> Usage {
         let used = memory::used();
-        let earlier_peak = core.node.peak_memory.fetch_max(used, Ordering::Relaxed);
+        let peak = core.node.peak_memory.note(used, core.now);
         let mut databases = vec![(0, 0); core.config.database_count() as usize];
         for (all, one) in parts.iter().flat_map(|part| databases_with(&part.databases)) {
             let (keys, bytes): &mut (u64, u64) = &mut databases[all];
@@ -78,7 +78,7 @@ impl Usage {
         }
         Usage {
             used,
-            peak: earlier_peak.max(used),
+            peak,
             startup: core.node.startup_memory.load(Ordering::Relaxed),
             resident: memory::resident().unwrap_or(0),
             clients: parts.iter().map(|part| part.clients as u64).sum(),

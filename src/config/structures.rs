@@ -183,6 +183,8 @@ impl KeyspaceEvents {
     pub const KEYEVENT: u16 = 1 << 11;
     pub const KEY_MISS: u16 = 1 << 12;
     pub const NEW_KEY: u16 = 1 << 13;
+    pub const OVERWRITTEN: u16 = 1 << 14;
+    pub const TYPE_CHANGED: u16 = 1 << 15;
     /// What the letter A stands for.
     pub const ALL: u16 = Self::KEYSPACE - 1;
 
@@ -199,6 +201,8 @@ impl KeyspaceEvents {
         (b't', Self::STREAM),
         (b'd', Self::MODULE),
         (b'n', Self::NEW_KEY),
+        (b'o', Self::OVERWRITTEN),
+        (b'c', Self::TYPE_CHANGED),
         (b'K', Self::KEYSPACE),
         (b'E', Self::KEYEVENT),
         (b'm', Self::KEY_MISS),
@@ -213,7 +217,7 @@ impl KeyspaceEvents {
 impl Setting for KeyspaceEvents {
     fn text(&self, _: &Spec) -> Vec<u8> {
         let all = self.0 & Self::ALL == Self::ALL;
-        // Redis shows neither the classes nor `n` beside an A.
+        // Redis shows neither the classes nor `n` beside an A. It hides `o` and `c` too, and so loses them in CONFIG REWRITE: here they are shown.
         let covered = if all { Self::ALL | Self::NEW_KEY } else { 0 };
         let letters = Self::LETTERS.iter().filter(|(_, bit)| self.0 & !covered & bit != 0).map(|(letter, _)| *letter);
         all.then_some(b'A').into_iter().chain(letters).collect()

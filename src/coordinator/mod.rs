@@ -10,14 +10,16 @@ mod body;
 pub mod loading;
 pub mod snapshot;
 
+use crate::config::Config;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{Order, ToCores};
 use crate::exchange::peers::ToPeers;
+use crate::exchange::phase::Phase;
 use crate::observe::{log, supervisor};
 use crate::persistence::disk::FileLayer;
 use crate::wait;
 use aof::Aof;
-use crossbeam_channel::Receiver;
+use crossbeam_channel::{Receiver, Sender};
 use loading::{LoadError, Loaded};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,12 +35,22 @@ pub struct Coordinator {
 impl Coordinator {
     /// Loads the data set, then carries out orders until the node ends. An error, a sentence for the user, ends the node.
     /// `loaded` is called in between.
-    pub fn run(mut self, disk: &mut impl FileLayer, loaded: impl FnOnce()) -> Result<(), String> {
-        let started = self.start(disk);
+    ///
+    /// The node's other threads must wait until `barrier` is dropped. By then clients are answered -LOADING or, if there is nothing to load, the start
+    /// is over: no client writes keys or files that the start would meet.
+    pub fn run(mut self, disk: &mut impl FileLayer, barrier: Sender<()>, loaded: impl FnOnce()) -> Result<(), String> {
+        let config = self.node.current_config();
+        let loads = self.node.mode.has_data() && (config.appendonly || config.dbfilename.path().exists());
+        if loads {
+            self.node.persistence.close(Phase::Loading);
+        }
+        let barrier = (!loads).then_some(barrier);
+        let started = self.start(disk, &config, loads);
         if started.is_err() {
             self.node.shutdown.request();
             self.to_cores.wake_all();
         }
+        drop(barrier);
         match started {
             Ok(()) => loaded(),
             Err(LoadError::NodeEnds) => return Ok(()),
@@ -59,9 +71,9 @@ impl Coordinator {
     }
 
     /// What comes before the first order.
-    fn start(&mut self, disk: &mut impl FileLayer) -> Result<(), LoadError> {
+    fn start(&mut self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<(), LoadError> {
         if self.node.mode.has_data() {
-            self.bring_data(disk)?;
+            self.bring_data(disk, config, loads)?;
         }
         self.node.persistence.open();
         if !self.node.is_embedded() {
@@ -71,8 +83,8 @@ impl Coordinator {
     }
 
     /// Loads the data set, and begins to append to it.
-    fn bring_data(&mut self, disk: &mut impl FileLayer) -> Result<(), LoadError> {
-        let Loaded { manifest, next_operation, stored } = self.load(disk)?;
+    fn bring_data(&mut self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<(), LoadError> {
+        let Loaded { manifest, next_operation, stored } = self.load(disk, config, loads)?;
         self.node.persistence.next_operation.store(next_operation.0, Ordering::Relaxed);
         if self.node.current_config().appendonly {
             self.begin_appending(disk, manifest).map_err(LoadError::Fatal)?;

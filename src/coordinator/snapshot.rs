@@ -211,6 +211,7 @@ impl Coordinator {
                 persistence.saved_changes.store(changes, Ordering::Relaxed);
                 // Whatever the file was for: no save point is due any more whose save could say so.
                 persistence.rdb_failed.store(false, Ordering::Relaxed);
+                persistence.rdb().consecutive_failures = 0;
                 log::notice("DB saved on disk");
             }
             (Ok(()), None) => {}
@@ -229,6 +230,7 @@ impl Coordinator {
             (Saving::Background, Err(_)) => {
                 log::warning("Background saving error");
                 persistence.rdb_failed.store(true, Ordering::Relaxed);
+                persistence.rdb().consecutive_failures += 1;
             }
             // As Redis: the status is about background saves, and another one that fails leaves it.
             _ => {}
@@ -319,6 +321,11 @@ fn collect(
     written: impl Fn(usize, u64),
     mut send: impl FnMut(&mut Vec<u8>) -> Result<(), SaveError>,
 ) -> Result<(), SaveError> {
+    let mut offer_cpu = wait::yielding();
+    let mut send = |buffer: &mut Vec<u8>| {
+        offer_cpu();
+        send(buffer)
+    };
     let (mut cores_left, mut large) = (snapshot.cores, Vec::new());
     while cores_left > 0 {
         if given_up() {

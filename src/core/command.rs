@@ -94,8 +94,7 @@ pub struct Gather {
     pub needs: Needs,
     /// What the executor for other nodes has to do before `finish` runs.
     pub asks: AsksPeers,
-    /// Send the job to the other cores before this core runs its own part: for jobs that take long.
-    pub together: bool,
+    pub own_part: OwnPart,
     pub job: Arc<dyn Fn(&mut Core) -> Part + Send + Sync>,
     /// Gets the parts in the order of the cores asked. Not called if the connection has gone.
     pub finish: Finish,
@@ -124,6 +123,15 @@ pub enum Needs {
     AllKeys,
 }
 
+/// When the core that asks runs its own part of a job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OwnPart {
+    AtOnce,
+    /// As soon as the job has been sent to the other cores: for jobs that take long.
+    Together,
+    NextTurn,
+}
+
 pub enum On {
     AllCores,
     Cores(Vec<usize>),
@@ -139,7 +147,7 @@ impl Gather {
             on: On::AllCores,
             needs: Needs::Nothing,
             asks: AsksPeers::Nothing,
-            together: false,
+            own_part: OwnPart::AtOnce,
             job: Arc::new(move |core| Box::new(job(core))),
             finish: Box::new(move |core, connection, parts, reply| {
                 finish(core, connection, parts_of(parts), reply)?;
@@ -201,7 +209,13 @@ impl Gather {
     }
 
     pub fn together(mut self) -> Gather {
-        self.together = true;
+        self.own_part = OwnPart::Together;
+        self
+    }
+
+    /// For one of many slices of work, between which clients are served. Not inside EXEC.
+    pub fn in_next_turn(mut self) -> Gather {
+        self.own_part = OwnPart::NextTurn;
         self
     }
 }

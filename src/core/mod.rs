@@ -42,6 +42,7 @@ use counters::Counters;
 use crossbeam_channel::Receiver;
 use hashbrown::HashMap;
 use hot_keys::HotKeys;
+use kvshard::keyspace::evict::NOT_LOOKED;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::Waiter;
 use kvshard::keyspace::{ClientId, Db};
@@ -383,7 +384,7 @@ impl Core {
             published.keys.store(shard.key_count(), Ordering::Relaxed);
         }
         if self.id == 0 {
-            self.node.peak_memory.fetch_max(memory::used(), Ordering::Relaxed);
+            self.node.peak_memory.note(memory::used(), self.now);
         }
     }
 
@@ -441,6 +442,10 @@ impl Core {
         self.counters.tracking = config.latency_tracking;
         self.log.set_timestamps(config.aof_timestamp_enabled);
         self.prepare_policy(config.appendfsync);
+        if config.maxmemory == 0 {
+            // Nothing is published without a limit. A core that hears of one first has to ask this one, not to refuse writes.
+            self.node.per_core[self.id].publish_candidate(NOT_LOOKED, 0);
+        }
         self.config = config;
         self.choose_notable();
         // `requirepass` is the default user's password.

@@ -69,8 +69,7 @@ pub struct Node {
     /// The fields of INFO's section `sentinel`. Empty in a node with data.
     pub sentinel_info: Mutex<String>,
     pub to_coordinator: Sender<Order>,
-    /// Most memory in use seen so far, bytes.
-    pub peak_memory: AtomicU64,
+    pub peak_memory: crate::observe::memory::Peak,
     /// Memory in use when the node had started, bytes.
     pub startup_memory: AtomicU64,
     pub evictions: Evictions,
@@ -633,7 +632,7 @@ fn eviction_policy(policy: MaxmemoryPolicy) -> EvictionPolicy {
 }
 
 fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
-    const PAIRS: [(u16, NotifyFlags); 14] = [
+    const PAIRS: [(u16, NotifyFlags); 16] = [
         (KeyspaceEvents::GENERIC, NotifyFlags::GENERIC),
         (KeyspaceEvents::STRING, NotifyFlags::STRING),
         (KeyspaceEvents::LIST, NotifyFlags::LIST),
@@ -648,6 +647,8 @@ fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
         (KeyspaceEvents::KEYEVENT, NotifyFlags::KEYEVENT),
         (KeyspaceEvents::KEY_MISS, NotifyFlags::KEY_MISS),
         (KeyspaceEvents::NEW_KEY, NotifyFlags::NEW),
+        (KeyspaceEvents::OVERWRITTEN, NotifyFlags::OVERWRITTEN),
+        (KeyspaceEvents::TYPE_CHANGED, NotifyFlags::TYPE_CHANGED),
     ];
     NotifyFlags(PAIRS.iter().filter(|(from, _)| events.any(*from)).fold(0, |bits, (_, to)| bits | to.0))
 }

@@ -67,6 +67,12 @@ pub enum Event<'a> {
     },
     /// The same for fields of a hash.
     FieldsRemoved(ExpiredFields),
+    /// A core has lent so many entries to the operation with this ticket; 0: they are back.
+    Lent {
+        core: usize,
+        ticket: u64,
+        entries: usize,
+    },
     /// A turn of a core's loop: what it has under way.
     Turn {
         core: usize,

@@ -10,7 +10,7 @@
 //!
 //! Nobody waits for another core while holding anything. A command is admitted although other cores still owe memory, as long as that is
 //! little ([`OWED_BYTES_MAX`]). Beyond that a client's next command waits at the gate, where it holds nothing, until some core has
-//! evicted something. A command is refused only when no core has anything to evict or to free.
+//! evicted something. A command is refused only when no core has anything to evict or to free; keys that operations hold do not count.
 //!
 //! Cost while memory suffices: a look at the memory in use for each command that may need more, and a few figures published a turn.
 
@@ -29,6 +29,8 @@ const KEYS_A_LOOK: u64 = 16;
 const LEFT_BYTES_MAX: u64 = 2 << 10;
 /// Memory that cores may owe when a command is admitted, bytes.
 const OWED_BYTES_MAX: u64 = 256 << 10;
+/// Memory that one core is drawn to free under a random policy, bytes. More than this is shared out among all.
+const DRAWN_BYTES_MAX: u64 = 8 << 10;
 /// How often a core draws candidates in one turn for the evictions of others.
 const DRAWS_A_TURN: u64 = 64;
 
@@ -41,6 +43,17 @@ pub(super) enum Room {
     Coming,
     /// No core has anything to evict.
     Nowhere,
+}
+
+/// Why a core has stopped evicting its keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stopped {
+    /// The memory is free, or another core has better keys.
+    Done,
+    /// The time is over, and so many bytes are still to be freed.
+    Late(u64),
+    /// The keys that are left are locked.
+    Stuck,
 }
 
 /// How long one command may have to evict keys, in nanoseconds: up to a `maxmemory-eviction-tenacity` of 10 it grows to 500 µs, then by
@@ -123,12 +136,16 @@ impl Engine {
             if due == 0 || due <= LEFT_BYTES_MAX && self.core.node.cores > 1 {
                 break Room::Coming;
             }
+            if due > DRAWN_BYTES_MAX && self.are_all_keys_alike(core) {
+                self.share_out(due);
+                break Room::Coming;
+            }
             let is_in_time = self.clock.nanos() - began <= limit_nanos;
             if core != self.core.id || !is_in_time || self.core.shard.is_none() {
                 self.ask_core(core, due);
                 break Room::Coming;
             }
-            if !self.evict_here(due, limit_nanos) {
+            if self.evict_here(due, limit_nanos) == Stopped::Stuck {
                 self.ask_core(core, due);
                 break Room::Coming;
             }
@@ -144,17 +161,17 @@ impl Engine {
         room
     }
 
-    /// Evicts keys of this core until so many bytes are free, another core has a better key, or the time is over. False: the keys that are left are
-    /// locked.
-    fn evict_here(&mut self, bytes: u64, limit_nanos: u64) -> bool {
+    /// Evicts keys of this core until so many bytes are free, another core has a better key, or the time is over.
+    fn evict_here(&mut self, bytes: u64, limit_nanos: u64) -> Stopped {
         let (began, before, mut evicted) = (self.clock.nanos(), memory::of_this_thread(), 0u64);
-        let mut is_stuck = false;
-        let is_freed = || before - memory::of_this_thread() >= bytes as i64;
-        while !is_freed() {
+        let mut stopped = Stopped::Done;
+        let left = || bytes.saturating_add_signed(memory::of_this_thread() - before);
+        while left() > 0 {
             // What was evicted or deleted before counts only when it is freed.
             let frees = self.free_some();
             let looks = frees || evicted.is_multiple_of(KEYS_A_LOOK) && evicted > 0;
             if looks && self.clock.nanos() - began > limit_nanos {
+                stopped = Stopped::Late(left());
                 break;
             }
             if frees {
@@ -167,8 +184,8 @@ impl Engine {
             if score == 0 || score < best {
                 break;
             }
-            is_stuck = !shard.evict_one(self.core.now, &|key| self.locks.holds(key));
-            if is_stuck {
+            if !shard.evict_one(self.core.now, &|key| self.locks.holds(key)) {
+                stopped = Stopped::Stuck;
                 break;
             }
             evicted += 1;
@@ -177,7 +194,7 @@ impl Engine {
         let progress = evicted.max(1);
         self.core.node.evictions.keys.fetch_add(progress, Ordering::Relaxed);
         self.evictions_seen += progress;
-        !is_stuck
+        stopped
     }
 
     /// Frees a part of what was evicted or deleted; false if there is nothing.
@@ -213,6 +230,22 @@ impl Engine {
         chosen
     }
 
+    /// Whether the best core is so by chance alone: there are several, the policy is a random one, and none has values to free.
+    fn are_all_keys_alike(&self, best: usize) -> bool {
+        let node = &self.core.node;
+        let is_random = self.core.scratch.settings.maxmemory_policy.is_random();
+        is_random && node.cores > 1 && node.per_core[best].candidate_score.load(Ordering::Relaxed) != NOT_LOOKED
+    }
+
+    /// Has each core free a share of `bytes`, by its number of keys.
+    fn share_out(&mut self, bytes: u64) {
+        let keys: Vec<usize> = self.core.node.per_core.iter().map(|core| core.evictable.load(Ordering::Relaxed)).collect();
+        let bytes_a_key = bytes as f64 / keys.iter().sum::<usize>() as f64;
+        for (core, keys) in keys.into_iter().enumerate().filter(|&(_, keys)| keys > 0) {
+            self.ask_core(core, (bytes_a_key * keys as f64).ceil() as u64);
+        }
+    }
+
     /// Has a core free memory as soon as it can.
     fn ask_core(&mut self, core: usize, bytes: u64) {
         let is_first = self.core.node.ask_for_room(core, bytes);
@@ -237,8 +270,13 @@ impl Engine {
         }
         let bytes = self.core.node.take_asked(self.core.id);
         let due = bytes.min(self.excess_bytes());
-        if due > 0 && self.may_evict() {
-            self.evict_here(due, time_limit_nanos(self.core.config.maxmemory_eviction_tenacity));
+        if due > 0
+            && self.may_evict()
+            && let Stopped::Late(left) = self.evict_here(due, time_limit_nanos(self.core.config.maxmemory_eviction_tenacity))
+            && self.are_all_keys_alike(self.core.id)
+        {
+            // The others have given their share already.
+            self.ask_core(self.core.id, left);
         }
         self.core.node.evictions.owed_bytes.fetch_sub(bytes, Ordering::Relaxed);
         // Whatever is left of it is to be freed by the core that has the best keys now.
@@ -278,6 +316,23 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::exchange::replication::Mode;
+    use crate::simulation::node::lone_engine;
+
+    #[test]
+    fn a_core_that_knows_of_no_limit_does_not_say_that_it_has_nothing() {
+        let (engine, _to_peers) = lone_engine();
+        engine.publish_candidate();
+        assert_eq!(engine.core.node.per_core[0].candidate_score.load(Ordering::Relaxed), NOT_LOOKED);
+    }
+
+    #[test]
+    fn a_node_evicts_nothing_from_the_moment_it_is_a_replica() {
+        let (engine, _to_peers) = lone_engine();
+        assert!(engine.may_evict());
+        engine.core.node.replication.set_mode(Mode { feeds: false, is_replica: true });
+        assert!(!engine.may_evict(), "also before the core's next turn");
+    }
 
     #[test]
     fn the_time_for_evictions_grows_with_the_tenacity() {

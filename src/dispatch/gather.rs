@@ -4,7 +4,7 @@ use super::Engine;
 use super::lending::locks::Parked;
 use super::mesh::{Answer, Job, OperationId, Request};
 use super::operations::{Caller, Operation};
-use crate::core::command::{AsksPeers, Finish, Gather, Needs, On, Part};
+use crate::core::command::{AsksPeers, Finish, Gather, Needs, On, OwnPart, Part};
 use crate::core::connection::Stall;
 use crate::core::registry::Registered;
 use crate::exchange::peers::ToPeers;
@@ -80,13 +80,25 @@ impl Engine {
             let request = Request::Job { operation: id, position, needs, job: gather.job.clone() };
             self.mesh.request(core, request);
         }
-        if gather.together {
+        if gather.own_part == OwnPart::Together {
             // Answers that wait to leave go with it.
             self.send_feed();
             self.mesh.flush_now();
         }
         if let Some(position) = cores.iter().position(|&core| core == self.core.id) {
-            self.run_job_or_park(id, position, needs, gather.job);
+            match gather.own_part {
+                OwnPart::AtOnce | OwnPart::Together => self.run_job_or_park(id, position, needs, gather.job),
+                OwnPart::NextTurn => self.later_jobs.push((id, position, needs, gather.job)),
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn run_later_jobs(&mut self) {
+        if !self.later_jobs.is_empty() {
+            for (operation, position, needs, job) in std::mem::take(&mut self.later_jobs) {
+                self.run_job_or_park(operation, position, needs, job);
+            }
         }
     }
 

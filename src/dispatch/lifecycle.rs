@@ -139,6 +139,7 @@ impl Engine {
             self.look_at_shutdown();
             self.look_at_replication();
         }
+        self.run_later_jobs();
         let retried = self.retry_refused() | self.go_on_with_script();
         self.resume_stalled();
         let mut busy =
@@ -276,6 +277,7 @@ impl Engine {
         self.stalled.has(WaitsFor::NextTurn)
             || !self.core.to_resume.is_empty()
             || self.has_long_script()
+            || !self.later_jobs.is_empty()
             || self.migrations.has_news()
     }
 
@@ -382,6 +384,7 @@ impl Engine {
         let share = EXPIRE_SHARE_PERCENT + 2 * (u64::from(effort) - 1);
         let budget_nanos = 10_000_000 * share / u64::from(self.core.config.hz.max(1));
         let is_locked = |key: &[u8]| self.locks.holds(key);
+        let before = shard.stats;
         while shard.expire_cycle(self.core.now, CycleBudget::of_effort(effort), &is_locked).more {
             if self.clock.nanos() - began > budget_nanos {
                 shard.stats.expired_time_cap_reached += 1;
@@ -389,6 +392,9 @@ impl Engine {
             }
         }
         let nanos = self.clock.nanos() - began;
+        shard.stats.expired_keys_active += shard.stats.expired_keys - before.expired_keys;
+        shard.stats.expired_fields_active += shard.stats.expired_fields - before.expired_fields;
+        shard.stats.expire_cycle_nanos += nanos;
         if self.core.latency.wants(nanos) {
             self.core.latency.add("expire-cycle", self.core.now / 1000, nanos / 1_000_000);
         }

@@ -83,6 +83,8 @@ pub struct Engine {
     pub load: balance::Load,
     /// Jobs for several cores that wait for a connection which is on its way here.
     awaiting_arrivals: Vec<(OperationId, usize, Needs, Job)>,
+    /// Jobs that this core has given itself for its next turn.
+    later_jobs: Vec<(OperationId, usize, Needs, Job)>,
     /// When the log last told of a client that talks HTTP, milliseconds since 1970.
     http_warned_ms: i64,
     /// The connection's place that the clients' check has come to.
@@ -152,6 +154,7 @@ impl Engine {
             next_generation: 0,
             load: balance::Load::default(),
             awaiting_arrivals: Vec::new(),
+            later_jobs: Vec::new(),
             http_warned_ms: 0,
             checked_to: 0,
             evictions_seen: 0,

@@ -130,6 +130,8 @@ pub struct RdbStatus {
     pub last_duration_s: i64,
     /// Saves that clients and save points have begun.
     pub saves: u64,
+    /// Background saves that have failed since the last file was written.
+    pub consecutive_failures: u64,
     /// Last saves that have begun, each before an end of the node.
     last_saves: u32,
     /// Where the cores send their pieces, while a save runs.
@@ -196,6 +198,7 @@ impl Persistence {
             last_try_s: 0,
             last_duration_s: -1,
             saves: 0,
+            consecutive_failures: 0,
             last_saves: 0,
             pieces: None,
         };

@@ -12,7 +12,7 @@ use libmimalloc_sys::{
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_long, c_void};
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 pub struct CountingAllocator;
@@ -45,6 +45,29 @@ fn add(bytes: i64) {
     } else {
         // Only this thread writes here: a plain addition, visible to readers.
         count.store(count.load(Ordering::Relaxed) + bytes, Ordering::Relaxed);
+    }
+}
+
+/// The most memory in use that has been seen, and when.
+#[derive(Default)]
+pub struct Peak {
+    bytes: AtomicU64,
+    at_ms: AtomicI64,
+}
+
+impl Peak {
+    /// Takes note of the bytes in use at `now` (milliseconds since 1970); returns the peak.
+    pub fn note(&self, used: u64, now: i64) -> u64 {
+        let earlier = self.bytes.fetch_max(used, Ordering::Relaxed);
+        if used > earlier {
+            self.at_ms.store(now, Ordering::Relaxed);
+        }
+        earlier.max(used)
+    }
+
+    /// Seconds since 1970.
+    pub fn at_seconds(&self) -> i64 {
+        self.at_ms.load(Ordering::Relaxed) / 1000
     }
 }
 

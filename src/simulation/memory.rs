@@ -11,7 +11,7 @@ use kvshard::settings::EvictionPolicy;
 
 /// What a key takes, bytes: a core frees that much by itself, and does not leave it to others; some keys are more than cores may owe.
 const KEY_BYTES: u64 = 80 << 10;
-/// Keys that operations may hold, which cannot be evicted then: a node with few others refuses commands.
+/// Keys that may be locked, or so new that other cores do not know of them: a node with few others refuses commands.
 const HELD_MAX: usize = 8;
 const POLICIES: [&str; 8] = [
     "noeviction",
@@ -50,12 +50,20 @@ pub struct Memory {
     may_refuse: bool,
     /// When commands could be refused for the last time, as [`Channels`](super::channels::Channels) counts.
     last_refusal: usize,
+    /// Entries that operations hold, which cannot be evicted either: core, ticket, number.
+    lent: Vec<(usize, u64, usize)>,
 }
 
 impl Memory {
     /// The node goes by this configuration.
     pub fn settle(&mut self, config: &Config) {
         (self.limits, self.policies) = (vec![config.maxmemory], vec![shard_settings(config).maxmemory_policy]);
+        self.lent.clear();
+    }
+
+    pub fn lent(&mut self, core: usize, ticket: u64, entries: usize) {
+        self.lent.retain(|lent| (lent.0, lent.1) != (core, ticket));
+        self.lent.extend((entries > 0).then_some((core, ticket, entries)));
     }
 
     /// A client has sent a CONFIG SET of one of them.
@@ -75,7 +83,7 @@ impl Memory {
         USED.set(WITHOUT_KEYS + keys as u64 * KEY_BYTES);
         let least = self.policies.iter().map(|policy| evictable(shard, *policy)).min().unwrap_or(0);
         self.is_full = self.is_exceeded() && least == 0;
-        let may_refuse = self.is_exceeded() && least <= HELD_MAX;
+        let may_refuse = self.is_exceeded() && least <= HELD_MAX.max(self.lent.iter().map(|lent| lent.2).sum());
         if may_refuse || self.may_refuse {
             self.last_refusal = moment;
         }

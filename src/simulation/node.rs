@@ -7,14 +7,12 @@ use super::threads::{self, Thread, Wait, pause};
 use crate::commands;
 use crate::config::{Config, Mode};
 use crate::coordinator::Coordinator;
-use crate::coordinator::loading;
 use crate::core::shared::Node;
 use crate::core::witness;
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::{Doorbell, meshes};
 use crate::exchange::coordinator::{Order, ToCores};
 use crate::exchange::peers::ToPeers;
-use crate::exchange::phase::Phase;
 use crate::exchange::replication::Replication;
 use crate::node::{new_core, new_node};
 use crate::observe::clock;
@@ -85,15 +83,15 @@ impl Life {
         let mut entrances = vec![Entrance::common(Arc::new(Listening::new(0, listeners)))];
         let wakes: Vec<Wake> = (0..cores).map(|_| Wake::simulated()).collect();
         let bells = Arc::new(wakes.iter().cloned().map(Doorbell::new).collect::<Vec<_>>());
-        if loading::is_expected(&node.current_config()) {
-            node.persistence.close(Phase::Loading);
-        }
+        let (barrier, passed) = crossbeam_channel::bounded(0);
         let (hasher, mut inboxes, mut threads) = (KeyHasher::new(seeds, node.partition), Vec::new(), Vec::new());
         for (id, mesh) in meshes(cores, bells.clone()).into_iter().enumerate() {
             let (to_core, inbox) = crossbeam_channel::unbounded();
             inboxes.push(to_core);
             let (node, hasher, world, entrances) = (node.clone(), hasher.clone(), world.clone(), std::mem::take(&mut entrances));
+            let passed = passed.clone();
             threads.push(Thread::new(move || {
+                let _dropped = crate::wait::receive(&passed);
                 let engine = Engine::new(new_core(id, &node, hasher, seeds[0], inbox), mesh);
                 let ran = Runtime::new(SimulatedKernel::new(id, world), engine, entrances).run();
                 ran.expect("the simulated kernel refuses nothing");
@@ -105,11 +103,14 @@ impl Life {
             ToCores::new(inboxes, Box::new(move |core: usize| bells[core].ring_from_outside()))
         };
         let (of_node, to_all, outside) = (node.clone(), to_cores(inboxes.clone()), world.clone());
-        threads.push(Thread::new(move || run_peers(of_node, &to_peers, to_all, &outside)));
+        threads.push(Thread::new(move || {
+            let _dropped = crate::wait::receive(&passed);
+            run_peers(of_node, &to_peers, to_all, &outside)
+        }));
         let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(inboxes), aof: None };
         let (mut disk, failure) = (SlowDisk { world: world.clone() }, Rc::new(RefCell::new(None)));
         let why = failure.clone();
-        threads.push(Thread::new(move || *why.borrow_mut() = coordinator.run(&mut disk, || {}).err()));
+        threads.push(Thread::new(move || *why.borrow_mut() = coordinator.run(&mut disk, barrier, || {}).err()));
         let worked = vec![(Duration::ZERO, false); cores];
         Life { node, threads, worked, wakes, cores, is_witnessed: false, first_actor, starved: None, folder, failure }
     }

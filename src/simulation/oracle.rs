@@ -308,6 +308,7 @@ impl Oracle {
             Event::ScriptTurn { client, rests } => self.in_turn = (!rests).then_some(client),
             Event::ScriptBreaksOff { client, undone: true } => self.of_scripts.retain(|(of, ..)| *of != client),
             Event::ScriptBreaksOff { client, undone: false } => _ = self.take_over_script(client),
+            Event::Lent { core, ticket, entries } => self.memory.lent(core, ticket, entries),
             Event::Turn { core, under_way, shard } => {
                 // The first turn since the clients have come to rest.
                 if self.under_way.insert(core, under_way).is_none() {

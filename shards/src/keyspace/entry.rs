@@ -68,6 +68,18 @@ pub enum Value<'a> {
 }
 
 impl Value<'_> {
+    /// As TYPE says it.
+    pub fn type_name(self) -> &'static str {
+        match self {
+            Value::Integer(_) | Value::Short(_) | Value::Long(_) => "string",
+            Value::List(_) => "list",
+            Value::Hash(_) => "hash",
+            Value::Set(_) => "set",
+            Value::SortedSet(_) => "zset",
+            Value::Stream(_) => "stream",
+        }
+    }
+
     /// How long it takes to encode the value, in elements of a collection.
     pub fn weight(self) -> usize {
         match self {

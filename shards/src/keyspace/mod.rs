@@ -13,6 +13,7 @@ pub mod load;
 pub mod owed;
 pub(crate) mod pool;
 pub mod serve;
+pub mod sizes;
 pub mod slot;
 pub mod tracking;
 pub mod waiters;

@@ -2,7 +2,7 @@
 
 use super::{OWN, SPEC};
 use crate::core::Core;
-use crate::core::command::{Action, AsksPeers, Call, Gather, Needs, NodeCommand, On, Part};
+use crate::core::command::{Action, AsksPeers, Call, Gather, Needs, NodeCommand, On, OwnPart, Part};
 use crate::core::tracking::{Mode, Redirect, Tracking};
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::ClientId;
@@ -177,8 +177,14 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         switch(core, index, options, Some(Redirect { client: id, core: found }), reply)
     };
     let asks = AsksPeers::Nothing;
-    let gather =
-        Gather { on: On::AllCores, needs: Needs::Nothing, asks, together: false, job: Arc::new(find), finish: Box::new(finish) };
+    let gather = Gather {
+        on: On::AllCores,
+        needs: Needs::Nothing,
+        asks,
+        own_part: OwnPart::AtOnce,
+        job: Arc::new(find),
+        finish: Box::new(finish),
+    };
     Ok(Action::Gather(gather))
 }
 

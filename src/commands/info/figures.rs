@@ -8,9 +8,9 @@ use crate::core::{Core, DatabaseFacts, KeyspaceFacts};
 use crate::observe::cpu::CpuTime;
 use crate::observe::memory;
 use hashbrown::HashSet;
+use kvshard::keyspace::sizes::KeySizes;
 use kvshard::shard::Stats;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Figures that are expensive to collect and that only some sections show.
 #[derive(Clone, Copy)]
@@ -132,6 +132,8 @@ pub struct Figures {
     pub tracked_prefixes: usize,
     pub memory_used: u64,
     pub memory_peak: u64,
+    /// Empty unless its section is asked for.
+    pub key_sizes: KeySizes,
 }
 
 impl Figures {
@@ -141,7 +143,7 @@ impl Figures {
         if memory_used <= core.config.maxmemory {
             core.node.evictions.exceeded.note(false, || core.node.uptime_micros());
         }
-        let earlier_peak = core.node.peak_memory.fetch_max(memory_used, Ordering::Relaxed);
+        let memory_peak = core.node.peak_memory.note(memory_used, core.now);
         let mut counters = Counters::new(core.node.registry.all().len());
         let (mut stats, mut clients, mut rates) = (Stats::default(), ClientFigures::default(), [0; 5]);
         let mut databases = vec![DatabaseFacts::default(); core.config.database_count() as usize];
@@ -173,7 +175,8 @@ impl Figures {
             patterns: distinct(|part| &part.patterns),
             tracked_prefixes: core.caches.prefixes(),
             memory_used,
-            memory_peak: earlier_peak.max(memory_used),
+            memory_peak,
+            key_sizes: KeySizes::default(),
             cores,
         }
     }

@@ -6,12 +6,14 @@
 
 mod activity;
 mod figures;
+mod key_sizes;
 mod node;
 
 use crate::config::Mode;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use figures::{CoreFigures, Figures, Wanted};
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
+use kvshard::keyspace::sizes::KeySizes;
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 
 pub static COMMANDS: &[&NodeCommand] = &[&INFO];
@@ -36,50 +38,60 @@ pub static INFO: NodeCommand = Command {
 /// A section, in the order in which they are shown.
 struct Section {
     name: &'static str,
-    /// Shown by INFO without arguments.
-    by_default: bool,
+    shown: Shown,
     write: fn(&Figures, &mut String),
 }
 
-const fn section(name: &'static str, by_default: bool, write: fn(&Figures, &mut String)) -> Section {
-    Section { name, by_default, write }
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shown {
+    /// By INFO without arguments.
+    ByDefault,
+    /// By INFO ALL.
+    WithAll,
+    /// Only if it is named: it takes a look at every key, and monitoring tools ask for all sections every few seconds.
+    ByName,
+}
+
+const fn section(name: &'static str, shown: Shown, write: fn(&Figures, &mut String)) -> Section {
+    Section { name, shown, write }
 }
 
 static SECTIONS: &[Section] = &[
-    section("server", true, node::server),
-    section("clients", true, node::clients),
-    section("memory", true, node::memory),
-    section("persistence", true, node::persistence),
-    section("stats", true, activity::stats),
-    section("replication", true, node::replication),
-    section("cpu", true, node::cpu),
-    section("modules", true, node::modules),
-    section("commandstats", false, activity::command_stats),
-    section("errorstats", true, activity::error_stats),
-    section("latencystats", false, activity::latency_stats),
-    section("cluster", true, node::cluster),
-    section("keyspace", true, activity::keyspace),
-    section("cores", false, activity::cores),
+    section("server", Shown::ByDefault, node::server),
+    section("clients", Shown::ByDefault, node::clients),
+    section("memory", Shown::ByDefault, node::memory),
+    section("persistence", Shown::ByDefault, node::persistence),
+    section("stats", Shown::ByDefault, activity::stats),
+    section("replication", Shown::ByDefault, node::replication),
+    section("cpu", Shown::ByDefault, node::cpu),
+    section("modules", Shown::ByDefault, node::modules),
+    section("commandstats", Shown::WithAll, activity::command_stats),
+    section("errorstats", Shown::ByDefault, activity::error_stats),
+    section("latencystats", Shown::WithAll, activity::latency_stats),
+    section("cluster", Shown::ByDefault, node::cluster),
+    section("keyspace", Shown::ByDefault, activity::keyspace),
+    section("keysizes", Shown::ByName, key_sizes::write),
+    section("cores", Shown::WithAll, activity::cores),
 ];
 
 static SENTINEL_SECTIONS: &[Section] = &[
-    section("server", true, node::server),
-    section("clients", true, node::clients),
-    section("stats", true, activity::stats),
-    section("cpu", true, node::cpu),
-    section("sentinel", true, node::sentinel),
+    section("server", Shown::ByDefault, node::server),
+    section("clients", Shown::ByDefault, node::clients),
+    section("stats", Shown::ByDefault, activity::stats),
+    section("cpu", Shown::ByDefault, node::cpu),
+    section("sentinel", Shown::ByDefault, node::sentinel),
 ];
 
 /// The sections that the arguments name: `default`, `all`, `everything` or names, in any case. Unknown names are ignored.
 fn chosen(sections: &'static [Section], words: Args<'_>) -> Vec<&'static Section> {
     let names = |word: &[u8], section: &Section| match word.to_ascii_lowercase().as_slice() {
-        b"default" => section.by_default,
-        b"all" | b"everything" => true,
+        b"default" => section.shown == Shown::ByDefault,
+        b"all" | b"everything" => section.shown != Shown::ByName,
         b"module_list" => section.name == "modules",
         word => section.name.as_bytes() == word,
     };
     let is_chosen = |section: &&Section| match words.len() {
-        0 => section.by_default,
+        0 => section.shown == Shown::ByDefault,
         _ => words.iter().any(|word| names(word, section)),
     };
     sections.iter().filter(is_chosen).collect()
@@ -93,9 +105,18 @@ fn info(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let chosen = chosen(sections, c.args.from(1));
     let has = |name| chosen.iter().any(|section| section.name == name);
     let wanted = Wanted { per_command: has("commandstats") || has("latencystats"), channels: has("stats") };
+    Ok(Action::Gather(match (has("keysizes"), c.in_exec) {
+        (false, _) => written(chosen, wanted, KeySizes::default()),
+        (true, false) => key_sizes::counted(c.core.node.cores, move |sizes| written(chosen, wanted, sizes)),
+        (true, true) => return Err(Error::Text("ERR INFO keysizes is not available inside a transaction or a script")),
+    }))
+}
+
+/// Asks all cores for their figures, and writes the sections.
+fn written(chosen: Vec<&'static Section>, wanted: Wanted, key_sizes: KeySizes) -> Gather {
     let job = move |core: &mut crate::core::Core| CoreFigures::take(core, wanted);
     let gather = Gather::all(job, move |core, _, parts, reply| {
-        let figures = Figures::of(core, parts);
+        let figures = Figures { key_sizes, ..Figures::of(core, parts) };
         let mut text = String::with_capacity(8 << 10);
         for section in chosen {
             if !text.is_empty() {
@@ -110,7 +131,7 @@ fn info(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         }
         Ok(())
     });
-    Ok(Action::Gather(gather.up_to_date()))
+    gather.up_to_date()
 }
 
 /// Appends `name:value` lines: `lines!(text, "name" => value, …)`; values implement `Display`.
@@ -157,7 +178,7 @@ mod tests {
         let default = [&default[..], &["cluster", "keyspace"]].concat();
         assert_eq!(names(&[]), default);
         assert_eq!(names(&["DEFAULT"]), default);
-        assert_eq!(names(&["all"]).len(), SECTIONS.len());
+        assert_eq!(names(&["all"]).len(), SECTIONS.len() - 1);
         assert_eq!(names(&["keyspace", "Server", "nosuch", "server"]), ["server", "keyspace"]);
         assert_eq!(names(&["default", "cores"]).len(), default.len() + 1);
     }

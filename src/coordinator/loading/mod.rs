@@ -71,20 +71,17 @@ pub enum LoadError {
     Fatal(String),
 }
 
-/// Whether clients are to be told from the first moment that the node loads.
-pub fn is_expected(config: &Config) -> bool {
-    config.appendonly || config.dbfilename.path().exists()
-}
-
 impl Coordinator {
-    /// Loads what the configuration says.
-    pub(super) fn load(&self, disk: &mut impl FileLayer) -> Result<Loaded, LoadError> {
-        let config = self.node.current_config();
+    /// Loads what `config` says: the configuration with which the node was started. `loads`: there was a file then, and the cores are running.
+    pub(super) fn load(&self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<Loaded, LoadError> {
         leftovers::remove(disk, Path::new("."));
         if config.appendonly {
             return self.load_append_only(disk, LoadTo::Shards);
         }
-        let manifest = aof::manifest(&config)?;
+        let manifest = aof::manifest(config)?;
+        if !loads {
+            return Ok(Loaded { manifest, ..Loaded::default() });
+        }
         let began = Moment::now();
         let path = config.dbfilename.path();
         let (is_replica, stored) = (self.node.replication.is_replica(), rdb::standing_of(path));
@@ -93,8 +90,7 @@ impl Coordinator {
         if let Some(stored) = stored
             && !is_replica
         {
-            // Before anything is loaded: of the first key that expires replicas are to hear. Without a file nobody waits for it to
-            // be loaded: a replica may be here already, and have changed the mode.
+            // Before anything is loaded: of the first key that expires replicas are to hear.
             self.node.replication.set_mode(Mode { feeds: true, is_replica: false });
             self.node.replication.tell(ToPeers::Restore(stored));
         }

@@ -4,6 +4,8 @@
 
 use super::locks::Decision;
 use super::{Grant, Lent, LockRequest, LogSwitch, MovedEntry, Release, Returned, Scope};
+#[cfg(test)]
+use crate::core::witness::{Event, tell};
 use crate::dispatch::Engine;
 use crate::dispatch::execute::Counted;
 use crate::dispatch::mesh::Answer;
@@ -45,6 +47,10 @@ impl Engine {
             Scope::Keys { keys, db } if lends => lend_entries(shard, &keys, db),
             Scope::Keys { .. } => Lent::Locks,
         };
+        #[cfg(test)]
+        if let Lent::Entries { entries, .. } = &lent {
+            tell(Event::Lent { core: self.core.id, ticket: request.ticket, entries: entries.len() });
+        }
         self.send_feed();
         let (to, shows) = (usize::from(operation.core), !matches!(lent, Lent::Locks));
         let mut grant = Grant { operation, shard_id: self.core.id, lent, watch_holds_until, log_bytes: 0 };
@@ -103,6 +109,8 @@ impl Engine {
                 if let Some((waiter, keys)) = wait.filter(|(waiter, _)| !waiter.is_claimed()) {
                     shard.waiters.add(waiter, keys.iter().map(|key| &**key));
                 }
+                #[cfg(test)]
+                tell(Event::Lent { core: self.core.id, ticket, entries: 0 });
                 self.locks.release_keys(ticket, &keys);
             }
             Returned::Locks { keys, share } => {

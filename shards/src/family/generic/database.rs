@@ -8,7 +8,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::slot::{SLOTS, SlotId};
 use crate::keyspace::waiters::Awaited;
-use crate::keyspace::{Db, Value};
+use crate::keyspace::{ClientId, Db, Value};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::shard::Shard;
@@ -91,15 +91,56 @@ fn flush_slot(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
     if !x.settings().cluster_enabled {
         return Err(Error::Text("ERR This instance has cluster support disabled"));
     }
-    let slot = parse_i64(a.at(2))
-        .filter(|slot| (0..SLOTS as i64).contains(slot))
-        .ok_or(Error::Text("ERR Invalid or out of range slot"))?;
+    let slot = parse_slot(a.at(2))?;
     check_mode(a.from(2))?;
-    let removed = x.shard.drop_slot(SlotId(slot as u16), usize::MAX);
+    drop_slots(x, slot..=slot, r);
+    Ok(())
+}
+
+/// Of Redis 8.4, whose primaries send it to replicas and files when slots have moved away. kvcore removes such keys by itself, with a DEL for each.
+pub static TRIMSLOTS: ShardCommand = Command {
+    spec: Spec {
+        name: "trimslots",
+        group: Group::Server,
+        since: "8.4.0",
+        summary: "For a primary: deletes the keys of slots that it has given away.",
+        complexity: "O(N) for N keys in the slots",
+        arity: -5,
+        flags: Flags::WRITE,
+        acl: AclCategory::KEYSPACE.with(AclCategory::DANGEROUS),
+        args: &[
+            Arg::new("numranges", ArgKind::Integer).token("RANGES"),
+            Arg::new("slot", ArgKind::Integer).flags(ArgFlags::MULTIPLE),
+        ],
+        route: Route::AllShards(Merge::First),
+        ..Spec::DEFAULT
+    },
+    run: trim_slots,
+};
+
+fn trim_slots(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    if x.client != ClientId::PRIMARY && !x.settings().loading {
+        return Err(Error::Text("ERR TRIMSLOTS is taken from a primary only, use CLUSTER FLUSHSLOT"));
+    }
+    let bounds = a.from(3).iter().map(parse_slot).collect::<Result<Vec<_>, _>>()?;
+    let (ranges, odd) = bounds.as_chunks();
+    if !a.is(1, "ranges") || !odd.is_empty() || parse_i64(a.at(2)) != Some(ranges.len() as i64) {
+        return Err(Error::Text("ERR invalid number of ranges"));
+    }
+    drop_slots(x, ranges.iter().flat_map(|&[first, last]| first..=last), r);
+    Ok(())
+}
+
+fn parse_slot(text: &[u8]) -> Result<u16, Error> {
+    let slot = parse_i64(text).filter(|slot| (0..SLOTS as i64).contains(slot));
+    slot.map(|slot| slot as u16).ok_or(Error::Text("ERR Invalid or out of range slot"))
+}
+
+fn drop_slots(x: &mut Exec<'_>, slots: impl Iterator<Item = u16>, r: &mut Reply<'_>) {
+    let removed: usize = slots.map(|slot| x.shard.drop_slot(SlotId(slot), usize::MAX)).sum();
     x.count_changes(removed as u64);
     x.effect_is_not_own_text();
     r.ok();
-    Ok(())
 }
 
 pub static FLUSHALL: ShardCommand = Command {

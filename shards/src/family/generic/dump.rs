@@ -173,6 +173,7 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let base_ms = if options.absolute { 0 } else { x.now };
     // As in Redis, a time beyond the range of an i64 wraps around.
     let expiry = (ttl_ms != 0).then(|| ttl_ms.wrapping_add(base_ms));
+    let old_type = x.type_to_overwrite(&key);
     let replaced = options.replace && x.delete_even_expired(&key);
     r.ok();
     if expiry.is_some_and(|at_ms| x.is_past(at_ms)) {
@@ -198,6 +199,7 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     x.changed(&key);
     x.event(NotifyFlags::GENERIC, "restore", &key);
+    x.overwritten(&key, old_type);
     Ok(())
 }
 

@@ -1,7 +1,6 @@
 //! KEYS, SCAN and RANDOMKEY.
 
 use super::super::scan::{ScanOptions, ScanReply, Scanned, parse_cursor};
-use super::keys::type_name;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, Merge, Route, Spec};
 use crate::error::CommandResult;
 use crate::exec::{Exec, ShardCommand};
@@ -122,7 +121,7 @@ fn scan(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         if let Some(name) = options.type_name {
             // With TYPE each key counts as looked up, as in Redis.
             hits += 1;
-            if !name.eq_ignore_ascii_case(type_name(entry.value()).as_bytes()) {
+            if !name.eq_ignore_ascii_case(entry.value().type_name().as_bytes()) {
                 return;
             }
         }
@@ -152,7 +151,7 @@ pub fn scan_slots(shard: &Shard, db: usize, from: (SlotId, u64), end: u16, optio
     let mut found = Vec::new();
     let (slot, cursor) = (from.0, Cursor::from_number(from.1, Cursor::BITS));
     let next = shard.dbs[db].scan_slots((slot, cursor), end, options.count, &mut |slot, entry| {
-        let has_type = options.type_name.is_none_or(|name| name.eq_ignore_ascii_case(type_name(entry.value()).as_bytes()));
+        let has_type = options.type_name.is_none_or(|name| name.eq_ignore_ascii_case(entry.value().type_name().as_bytes()));
         if has_type && options.matches(entry.key()) && !shard.is_expired(entry.expiry(), now) {
             found.push((slot, entry.key().into()));
         }

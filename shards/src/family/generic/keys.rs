@@ -126,20 +126,8 @@ pub static TYPE: ShardCommand = Command {
 };
 
 fn key_type(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    r.simple(x.look(&x.key(a.at(1))).map_or("none", type_name));
+    r.simple(x.look(&x.key(a.at(1))).map_or("none", Value::type_name));
     Ok(())
-}
-
-/// The name of a type in TYPE and in SCAN's option TYPE.
-pub(super) fn type_name(value: Value<'_>) -> &'static str {
-    match value {
-        Value::Integer(_) | Value::Short(_) | Value::Long(_) => "string",
-        Value::List(_) => "list",
-        Value::Hash(_) => "hash",
-        Value::Set(_) => "set",
-        Value::SortedSet(_) => "zset",
-        Value::Stream(_) => "stream",
-    }
 }
 
 pub static RENAME: ShardCommand = Command {
@@ -200,12 +188,14 @@ fn rename_to(x: &mut Exec<'_>, a: Args<'_>, only_if_free: bool) -> Result<bool, 
         return Ok(false);
     }
     let Some(entry) = x.take(&from) else { return Err(Error::NoSuchKey) };
+    let old_type = x.type_to_overwrite(&to);
     x.delete(&to);
     x.put(&to, entry.renamed(to.bytes));
     x.changed(&from);
     x.changed_by(&to, 0);
     x.event(NotifyFlags::GENERIC, "rename_from", &from);
     x.event(NotifyFlags::GENERIC, "rename_to", &to);
+    x.overwritten(&to, old_type);
     Ok(true)
 }
 
@@ -285,10 +275,12 @@ fn copy(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     x.db = to_db;
     let free = replace || !x.exists(&to);
     if free {
+        let old_type = x.type_to_overwrite(&to);
         x.delete(&to);
         x.put(&to, entry);
         x.changed(&to);
         x.event(NotifyFlags::GENERIC, "copy_to", &to);
+        x.overwritten(&to, old_type);
     }
     x.db = from_db;
     r.integer(i64::from(free));

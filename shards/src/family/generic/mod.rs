@@ -55,5 +55,6 @@ pub static COMMANDS: &[&ShardCommand] = &[
     &database::FLUSHDB,
     &database::FLUSHALL,
     &database::CLUSTER_FLUSHSLOT,
+    &database::TRIMSLOTS,
     &database::SWAPDB,
 ];

@@ -389,7 +389,7 @@ fn store(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], na
     }
     let (key, len) = (x.key(name), list.len());
     if len > 0 {
-        x.store(&key, NewValue::Object(Object::List(Box::new(list))), Expiry::Clear);
+        x.overwrite(&key, NewValue::Object(Object::List(Box::new(list))), Expiry::Clear);
         x.changed_by(&key, len as u64);
         x.event(NotifyFlags::LIST, "sortstore", &key);
     } else if x.delete_even_expired(&key) {

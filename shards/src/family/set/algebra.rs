@@ -256,7 +256,7 @@ fn store(x: &mut Exec<'_>, destination: &[u8], result: Set, event: &'static str,
     let key = x.key(destination);
     r.integer(result.len() as i64);
     if !result.is_empty() {
-        x.store(&key, NewValue::Object(Object::Set(result)), Expiry::Clear);
+        x.overwrite(&key, NewValue::Object(Object::Set(result)), Expiry::Clear);
         x.changed(&key);
         x.event(NotifyFlags::SET, event, &key);
     } else if x.delete_even_expired(&key) {

@@ -296,7 +296,7 @@ pub(in crate::family) fn store_result(
 ) {
     r.integer(result.len() as i64);
     if !result.is_empty() {
-        x.store(target, NewValue::Object(Object::SortedSet(result)), Expiry::Clear);
+        x.overwrite(target, NewValue::Object(Object::SortedSet(result)), Expiry::Clear);
         x.changed(target);
         x.event(NotifyFlags::ZSET, event, target);
     } else if x.delete_even_expired(target) {

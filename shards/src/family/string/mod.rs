@@ -108,7 +108,7 @@ fn store_string(x: &mut Exec<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
         Some(number) => NewValue::Integer(number),
         None => NewValue::Bytes(bytes),
     };
-    x.store(key, value, expiry);
+    x.overwrite(key, value, expiry);
     x.changed(key);
 }
 
