@@ -2,6 +2,7 @@
 
 use super::Coordinator;
 use super::aof::{Aof, temporary_base};
+use super::loading::LoadError;
 use super::snapshot::{Form, SaveError, Target};
 use crate::config::Config;
 use crate::exchange::coordinator::{Snapshot, ToCore};
@@ -18,11 +19,14 @@ use std::time::Duration;
 
 impl Coordinator {
     /// Has every core append to its segment, before the first client is served. `manifest` is what was loaded.
-    pub(super) fn begin_appending(&mut self, disk: &mut impl FileLayer, manifest: Manifest) -> Result<(), String> {
+    pub(super) fn begin_appending(&mut self, disk: &mut impl FileLayer, manifest: Manifest) -> Result<(), LoadError> {
         let config = self.node.current_config();
         let cores = self.to_cores.cores();
         let mut aof = Aof::new(&config, manifest);
-        let segments = self.first_segments(disk, &mut aof, &config).map_err(|error| error.to_string())?;
+        let segments = self.first_segments(disk, &mut aof, &config).map_err(|error| match error {
+            SaveError::GivenUp if self.node.shutdown.is_requested() => LoadError::NodeEnds,
+            error => LoadError::Fatal(error.to_string()),
+        })?;
         let persistence = &self.node.persistence;
         persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
         let appended: u64 = segments.iter().map(|segment| segment.bytes.get()).sum();
@@ -111,8 +115,9 @@ impl Coordinator {
         if first_kept < i64::MAX {
             self.node.persistence.first_kept.store(first_kept, Ordering::Release);
         }
-        self.node.persistence.is_founded.store(true, Ordering::Release);
         let mut status = self.node.persistence.aof();
+        // Not if the log is about to be switched off and begun anew: nobody may rely on it until then.
+        self.node.persistence.is_founded.store(!status.begins_anew, Ordering::Release);
         (status.settled_bytes, status.base_bytes) = (settled, settled);
         Ok(())
     }

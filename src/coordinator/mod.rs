@@ -87,7 +87,7 @@ impl Coordinator {
         let Loaded { manifest, next_operation, stored } = self.load(disk, config, loads)?;
         self.node.persistence.next_operation.store(next_operation.0, Ordering::Relaxed);
         if self.node.current_config().appendonly {
-            self.begin_appending(disk, manifest).map_err(LoadError::Fatal)?;
+            self.begin_appending(disk, manifest)?;
         }
         if self.node.replication.is_replica() {
             self.node.replication.tell(ToPeers::Started { stored });

@@ -222,6 +222,8 @@ impl Engine {
                 connection.stall = Stall::None;
                 self.core.to_resume.push(index);
                 self.core.want_flush(index);
+                // If an operation has served it, its shard still knows of it. Which shard that is, only the news would tell.
+                (0..self.core.node.cores).for_each(|shard| self.end_wait_on(shard, client));
             }
             _ => self.unblock(index, Some(reply)),
         }

@@ -28,6 +28,8 @@ use std::fmt;
 use kvshard::Args;
 use memchr::memchr;
 
+/// How all annotations begin that redis-server does not write.
+const OWN_ANNOTATION: &[u8] = b"#KV";
 /// Longest annotation line, its CR LF included: redis-server 7 reads lines with a buffer of 1024 bytes, and takes what does not
 /// fit for a command.
 pub const LINE_BYTES_MAX: usize = 1023;
@@ -154,9 +156,10 @@ pub struct AofReader {
     with_annotations: bool,
     /// The file is known not to begin with an RDB.
     is_text: bool,
-    /// The end of the last whole command.
-    command_end: u64,
-    /// The MULTI of the block in progress: its own offset, and the end of the command before it.
+    /// Where a torn tail is cut: behind the last whole command, or behind a line of kvcore's own that follows it outside a block. Such a line may
+    /// have been synced, and other segments count on the length that the file had with it.
+    kept_end: u64,
+    /// The MULTI of the block in progress: its own offset, and `kept_end` before it.
     transaction: Option<(u64, u64)>,
 }
 
@@ -195,14 +198,14 @@ impl AofReader {
             ranges: Vec::new(),
             with_annotations: false,
             is_text: false,
-            command_end: 0,
+            kept_end: 0,
             transaction: None,
         }
     }
 
     /// Reads what follows an RDB that ends at `offset` of the file.
     pub fn at(offset: u64) -> AofReader {
-        AofReader { buffer_offset: offset, command_end: offset, is_text: true, ..AofReader::new() }
+        AofReader { buffer_offset: offset, kept_end: offset, is_text: true, ..AofReader::new() }
     }
 
     /// Annotations are given too, instead of being skipped.
@@ -258,7 +261,7 @@ impl AofReader {
             // Shorter than what an RDB begins with.
             (false, Some(&byte)) => Err(Corrupt { offset, fault: Fault::Start(byte) }),
             _ => Ok(End::Truncated {
-                offset: self.transaction.map_or(self.command_end, |(_, before)| before),
+                offset: self.transaction.map_or(self.kept_end, |(_, before)| before),
                 in_transaction: self.transaction.is_some(),
             }),
         }
@@ -285,6 +288,9 @@ impl AofReader {
                         Some(len) => self.start += len + 1,
                         None if window.len() < LINE_BYTES_MAX => return Ok(Found::NeedMore),
                         None => return self.corrupt(start, Fault::AnnotationTooLong),
+                    }
+                    if self.transaction.is_none() && window.starts_with(OWN_ANNOTATION) {
+                        self.kept_end = self.offset(self.start);
                     }
                     if self.with_annotations {
                         let end = self.start - 1;
@@ -355,7 +361,7 @@ impl AofReader {
         let name = Args::new(&self.buffer[start..start + len], &self.ranges).at(0);
         // A MULTI inside a block is returned like any other command; whether it is an error is the caller's decision.
         if name.len() == 5 && name.eq_ignore_ascii_case(b"multi") {
-            self.transaction.get_or_insert((offset, self.command_end));
+            self.transaction.get_or_insert((offset, self.kept_end));
         }
         let transaction = self.transaction.map(|(offset, _)| offset);
         if name.len() == 4 && name.eq_ignore_ascii_case(b"exec") {
@@ -363,7 +369,7 @@ impl AofReader {
         }
         self.progress = Progress::default();
         self.start += len;
-        self.command_end = offset + len as u64;
+        self.kept_end = offset + len as u64;
         Found::Command { start, transaction }
     }
 }
@@ -642,5 +648,21 @@ mod tests {
             )
             .prop_map(|text| text.as_bytes().to_vec()),
         ]
+    }
+
+    #[test]
+    fn own_lines_before_a_torn_tail_stay() {
+        let tail = "#TS:1\r\n*1\r\n$5\r\nMULTI\r\n#KV:0\r\n*1\r\n$4\r\nEXEC\r\n";
+        for kept in ["#KVSEGMENT:1/2\r\n", "#KVSEGMENT:1/2\r\n#KVAFTER:@1^16\r\n", "*1\r\n$4\r\nPING\r\n#KVSETTLED\r\n"] {
+            for len in (1..tail.len()).filter(|&len| len != "#TS:1\r\n".len()) {
+                let mut reader = AofReader::new();
+                reader.feed([kept, &tail[..len]].concat().as_bytes());
+                while !matches!(reader.next().unwrap(), Step::NeedMore) {}
+                assert!(
+                    matches!(reader.finish(), Ok(End::Truncated { offset, .. }) if offset == kept.len() as u64),
+                    "{kept} {len}"
+                );
+            }
+        }
     }
 }

@@ -83,7 +83,7 @@ impl Memory {
         USED.set(WITHOUT_KEYS + keys as u64 * KEY_BYTES);
         let least = self.policies.iter().map(|policy| evictable(shard, *policy)).min().unwrap_or(0);
         self.is_full = self.is_exceeded() && least == 0;
-        let may_refuse = self.is_exceeded() && least <= HELD_MAX.max(self.lent.iter().map(|lent| lent.2).sum());
+        let may_refuse = self.is_exceeded() && least <= HELD_MAX + self.lent.iter().map(|lent| lent.2).sum::<usize>();
         if may_refuse || self.may_refuse {
             self.last_refusal = moment;
         }

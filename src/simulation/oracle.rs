@@ -451,7 +451,14 @@ impl Oracle {
                 self.overwritten.extend(expiry.map(|expiry| (db, Box::from(key), expiry, self.channels.events.len())));
             }
         }
-        let living = if &request.args[0] == b"DBSIZE" { self.living(request.db, request.now) } else { 0 };
+        let living = match &request.args[0] {
+            b"DBSIZE" => self.living(request.db, request.now),
+            b"HLEN" => match self.shard.dbs[request.db].value(&self.shard.hasher.key(&request.args[1])) {
+                Some(kvshard::keyspace::Value::Hash(hash)) => kvshard::value::Fields::new(hash, request.now).len(),
+                _ => 0,
+            },
+            _ => 0,
+        };
         let (reply, waits, effect) = self.execute(request);
         self.commands += 1;
         let ran = self.ran.entry(client).or_default();
@@ -606,6 +613,11 @@ impl Oracle {
         }
         match reply {
             Some(reply) if args[0] == b"DBSIZE" => Expected::Between(living, speech::number(&reply).unwrap_or_default() as usize),
+            // After a change of roles the new primary removes expired fields, which nobody tells the oracle.
+            Some(reply) if args[0] == b"HLEN" && reply.starts_with(b":") && self.has_paused && self.may_close => {
+                let fields = speech::number(&reply).unwrap_or_default() as usize;
+                Expected::Between(living.min(fields), fields)
+            }
             Some(reply) if reply.is_empty() => Expected::Success,
             Some(reply) if args.iter().any(|word| families::is_unordered(word)) => Expected::Unordered(reply),
             Some(reply) => Expected::Reply(reply),

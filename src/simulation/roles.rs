@@ -341,7 +341,8 @@ impl Simulation {
                 _ if !self.replica(heir).is_ordered() && is_replica(self) => self.replica(heir).tell("REPLICAOF NO ONE"),
                 _ => {}
             }
-            if self.steps > until {
+            // It applies first what it has fetched, which may be hundreds of commands that each begin new files.
+            if self.steps > until + 9 * ROLE_STEPS {
                 return Err(format!("the replica does not become a primary: {}", self.replica(heir).shown()));
             }
             self.step(is_first)?;
