@@ -478,6 +478,21 @@ fn together(client: &mut Client, writer: usize, round: u64) -> u64 {
     values[0]
 }
 
+/// Regression: the segment's header was cut off with the torn write, and so was everything in other segments that had seen the header.
+#[test]
+fn a_torn_first_write_of_a_segment_is_completed_from_the_others() {
+    for (torn, bytes) in [(1, 3), (1, 20), (2, 3), (2, 20)] {
+        let mut server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always"]);
+        assert_eq!(server.client().run("MSETNX a 1 b 1 c 1 d 1").integer(), 1);
+        server.kill();
+        let path = server.dir.path().join(format!("appendonlydir/appendonly.aof.{torn}.incr.aof"));
+        let whole = std::fs::read(&path).expect("a segment");
+        std::fs::write(&path, &whole[.."#KVSEGMENT:1/2\r\n".len() + bytes]).expect("written");
+        server.start_again();
+        assert_eq!(server.client().run("EXISTS a b c d").integer(), 4, "{}", server.log());
+    }
+}
+
 #[test]
 fn nothing_acknowledged_is_lost_and_nothing_torn_with_always() {
     crash("always", 50);

@@ -24,8 +24,8 @@ use std::time::Duration;
 /// Bytes that are written at once.
 const WRITE_BYTES: usize = 256 << 10;
 /// Bytes after which the file's data is sent to the disk, so that the end has little left to wait for
-/// (`rdb-save-incremental-fsync`).
-const SYNC_BYTES: u64 = 32 << 20;
+/// (`rdb-save-incremental-fsync`). As in Redis 7; a sync of 32 MiB stopped a whole virtual machine for 9 ms.
+const SYNC_BYTES: u64 = 4 << 20;
 /// How often a save looks whether it is to be given up, while no piece comes.
 const LOOK: Duration = Duration::from_millis(20);
 /// Bytes of a snapshot that go to replicas at once, and those that may be on their way there.

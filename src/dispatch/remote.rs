@@ -187,7 +187,7 @@ impl Engine {
         }
         if item.command.is_script() {
             let caller = Caller::elsewhere(item.origin, item.session);
-            if let Some(reply) = self.run_script(caller, item.command, args) {
+            if let Some(reply) = self.run_script(caller, item.command, args, item.key) {
                 replies.bytes.extend_from_slice(&reply);
                 replies.items.push(ReplyItem::of_script(item.origin, &reply, replies.bytes.len()));
                 self.core.scripts.recycle(reply);

@@ -246,6 +246,10 @@ pub fn purge() {
 
 /// Has this thread use again what others have freed of its memory. The allocator looks for that only after a hundred new pages, however large.
 pub fn reclaim() {
+    #[cfg(test)]
+    if super::clock::simulated::is_on() {
+        return;
+    }
     // SAFETY: as in `purge`.
     unsafe { mi_collect(false) }
 }

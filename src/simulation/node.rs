@@ -164,8 +164,10 @@ impl Life {
         if thread < self.cores {
             self.wakes[thread].take_rung();
             WORKED.set(self.worked[thread].0);
+        } else {
+            // Cores open no files.
+            threads::enter(&self.folder);
         }
-        threads::enter(&self.folder);
         let oracle = if self.is_witnessed { None } else { witness::set(None) };
         story::acts(Some(self.first_actor + thread));
         self.threads[thread].run();

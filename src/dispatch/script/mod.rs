@@ -30,16 +30,16 @@ use crate::core::client::Special;
 use crate::core::command::{Action, Gather};
 use crate::core::connection::Stall;
 use crate::core::counters::Ending;
-use crate::core::registry::{Registered, Run};
+use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::{KEYS_AT, NO_FUNCTION, Program, Wanted, log_line};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
 use kvscript::{Interpreter, ScriptFlags, Start, Step};
 use kvshard::command::ArgsBuf;
 use kvshard::effects::{Beginning, Hidden};
-use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
+use kvshard::keyspace::{ClientId, Db, Key};
 use kvshard::undo::Undo;
 use kvshard::{Args, Error, Flags, Outcome, Reply, Shard};
 use std::sync::Arc;
@@ -59,6 +59,8 @@ pub struct Running {
     program: Program,
     /// How many keys the script has declared.
     keys: usize,
+    /// The place of the first of them, if it is computed already.
+    first_key: Option<KeyHint>,
     /// What the script has changed. `None`: it has all keys of the node at hand, and is never taken back.
     undo: Option<Undo>,
     effects: Beginning,
@@ -126,7 +128,7 @@ impl Engine {
         if target == Target::One(self.core.id) && !self.locks.blocks(command, args) {
             // An answer that comes later may come before this call returns.
             self.core.connections[index].stall = Stall::Operation;
-            if let Some(reply) = self.run_script(caller, command, args) {
+            if let Some(reply) = self.run_script(caller, command, args, key) {
                 self.core.connections[index].stall = Stall::None;
                 self.append_reply(index, &reply);
                 self.core.scripts.recycle(reply);
@@ -155,7 +157,20 @@ impl Engine {
     }
 
     /// Runs a script on this core's shard, which is in place with the declared keys. `None`: the reply comes later.
-    pub(super) fn run_script(&mut self, caller: Caller, command: &'static Registered, args: Args<'_>) -> Option<Vec<u8>> {
+    pub(super) fn run_script(
+        &mut self,
+        caller: Caller,
+        command: &'static Registered,
+        args: Args<'_>,
+        key: Option<KeyHint>,
+    ) -> Option<Vec<u8>> {
+        // The key's memory comes while the script is found and started.
+        let fetch = |engine: &Engine, step: fn(&Db, &Key<'_>)| {
+            if let Some((shard, key)) = engine.core.shard.as_ref().zip(key) {
+                step(&shard.dbs[caller.session.db as usize], &key.key(args));
+            }
+        };
+        fetch(self, Db::prefetch);
         let mut block = Block::new(Vec::new(), false);
         let is_one_of_several = self.core.node.cores > 1;
         let wanted = self.wanted_script(command, args);
@@ -163,10 +178,12 @@ impl Engine {
             self.begin_on_all(caller, command, args);
             return None;
         }
+        fetch(self, Db::prefetch_entry);
         let (mut running, step) = match wanted.and_then(|wanted| self.begin_script(caller, wanted, args)) {
             Ok(begun) => begun,
             Err(error) => return Some(self.refuse_script(caller, command, &error)),
         };
+        running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
         running.undo = (is_one_of_several || !self.locks.is_quiet()).then(Undo::default);
         let shard = self.core.shard.as_mut().expect("the script is parked otherwise");
         running.effects = shard.effects.begin_removable();
@@ -234,6 +251,7 @@ impl Engine {
             rules,
             program,
             keys,
+            first_key: None,
             undo: None,
             effects: Beginning::default(),
             outcome: Outcome::default(),
@@ -348,8 +366,11 @@ impl Engine {
         rules.has_written |= command.flags().has(Flags::WRITE);
         self.last_stamp = self.clock.nanos();
         let session = rules.session;
-        let run =
-            Execution { command, args, session, may_block: false, key: None, reply_max: usize::MAX, counted: Counted::Call };
+        let key = running
+            .first_key
+            .filter(|_| command.plan == Plan::OneKey(1) && args.get(1) == declared.get(0))
+            .map(|key| KeyHint { at: 1, ..key });
+        let run = Execution { command, args, session, may_block: false, key, reply_max: usize::MAX, counted: Counted::Call };
         // All have to hear of expired keys that a read removes.
         let hides = hidden != Hidden::default() && command.flags().has(Flags::WRITE);
         if hides {
