@@ -32,7 +32,7 @@ use kvshard::keyspace::{ClientId, KeyHasher};
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -58,7 +58,7 @@ pub struct Life {
     /// A thread that gets no time while others have something to do.
     starved: Option<usize>,
     /// The folder that the process is in.
-    folder: PathBuf,
+    folder: Rc<File>,
     /// Why the coordinator has ended the node.
     failure: Rc<RefCell<Option<String>>>,
 }
@@ -67,6 +67,7 @@ impl Life {
     /// A node begins on what is on the disk.
     pub fn begin(world: &Rc<RefCell<World>>, config: Config, cores: usize) -> Life {
         let (folder, first_actor) = (world.borrow().disk.root(), ACTORS * usize::from(world.borrow().port - 1));
+        let folder = Rc::new(File::open(folder).expect("a folder"));
         threads::enter(&folder);
         world.borrow_mut().begin(cores);
         let seeds = [(); 4].map(|()| world.borrow_mut().random.next());

@@ -147,9 +147,10 @@ impl Simulation {
                 ("keeps too much of the stream", backlog > backlog_max),
                 ("has commands for the stream", node.replication.queued_bytes.load(Ordering::Relaxed) > 0),
                 ("holds the stream", node.replication.stream_holds.load(Ordering::Relaxed) > 0 && !saves),
-                ("has a temporary file", !saves && temporary().any(|name| name.as_encoded_bytes().starts_with(b"temp-"))),
             ];
-            let wrong = wrong.iter().find(|(_, is_so)| *is_so)?.0;
+            let has_temporary = || !saves && temporary().any(|name| name.as_encoded_bytes().starts_with(b"temp-"));
+            let wrong = wrong.iter().find(|(_, is_so)| *is_so).map(|(what, _)| *what);
+            let wrong = wrong.or_else(|| has_temporary().then_some("has a temporary file"))?;
             Some(format!("node {port} {wrong}: {followers} follow it, backlog {backlog}, {facts:?}"))
         })
     }

@@ -5,7 +5,8 @@
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use std::cell::{Cell, RefCell};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ type Way = *const Yielder<(), Wait>;
 thread_local! {
     /// The way out of the coroutine that runs.
     static RUNNING: Cell<Way> = const { Cell::new(std::ptr::null()) };
-    static FOLDER: RefCell<PathBuf> = const { RefCell::new(PathBuf::new()) };
+    static FOLDER: RefCell<Option<Rc<File>>> = const { RefCell::new(None) };
 }
 
 /// Has the others go on.
@@ -52,13 +53,11 @@ pub fn have_own_folder() {
 }
 
 /// Goes to a folder of a simulated process, unless the real thread is there.
-pub fn enter(folder: &Path) {
-    FOLDER.with_borrow_mut(|current| {
-        if current != folder {
-            std::env::set_current_dir(folder).expect("a folder");
-            folder.clone_into(current);
-        }
-    });
+pub fn enter(folder: &Rc<File>) {
+    if FOLDER.replace(Some(folder.clone())).is_none_or(|before| !Rc::ptr_eq(&before, folder)) {
+        // SAFETY: no memory is involved.
+        assert_eq!(unsafe { libc::fchdir(folder.as_raw_fd()) }, 0, "a folder");
+    }
 }
 
 pub struct Thread {
