@@ -22,6 +22,7 @@ use kvshard::family::blocking_command;
 use kvshard::keyspace::waiters::Waiter;
 use kvshard::keyspace::{ClientId, KeyHasher, Value};
 use kvshard::settings::{Names, NotifyFlags, Removal};
+use kvshard::value::Fields;
 use kvshard::value::timed::is_past;
 use kvshard::{Args, Flags, Outcome, Request, Settings, Shard, shard};
 use std::cell::RefCell;
@@ -431,7 +432,11 @@ impl Oracle {
 
     fn living(&self, db: usize, now: i64) -> usize {
         let mut count = 0;
-        self.shard.dbs[db].for_each(|_, _, expiry| count += usize::from(expiry.is_none_or(|expiry| expiry >= now)));
+        self.shard.dbs[db].for_each(|_, value, expiry| {
+            // A hash goes with its last field.
+            let is_emptied = matches!(value, Value::Hash(hash) if Fields::new(hash, now).is_empty());
+            count += usize::from(!is_emptied && expiry.is_none_or(|expiry| expiry >= now));
+        });
         count
     }
 
@@ -454,7 +459,7 @@ impl Oracle {
         let living = match &request.args[0] {
             b"DBSIZE" => self.living(request.db, request.now),
             b"HLEN" => match self.shard.dbs[request.db].value(&self.shard.hasher.key(&request.args[1])) {
-                Some(kvshard::keyspace::Value::Hash(hash)) => kvshard::value::Fields::new(hash, request.now).len(),
+                Some(Value::Hash(hash)) => Fields::new(hash, request.now).len(),
                 _ => 0,
             },
             _ => 0,

@@ -535,7 +535,9 @@ pub fn number(reply: &[u8]) -> Option<i64> {
 #[test]
 fn clients_know_all_commands_on_keys() {
     // These show what two nodes with the same data need not have in common: encodings, cursors, chance, clocks of keys and consumers.
-    const OTHERS: [&str; 9] = ["dump", "memory", "object", "pfdebug", "pfselftest", "randomkey", "scan", "xinfo", "cluster"];
+    // The last two are about slots, and only a primary may send TRIMSLOTS.
+    const OTHERS: [&str; 10] =
+        ["dump", "memory", "object", "pfdebug", "pfselftest", "randomkey", "scan", "xinfo", "cluster", "trimslots"];
     let lines = [COMMANDS, EXPIRING, BLOCKING, RARE].concat().into_iter().chain(FAMILIES.into_iter().flat_map(families::lines));
     let known: Vec<&str> = lines.filter_map(|line| line.split(' ').next()).chain(OTHERS).collect();
     let names = kvshard::family::commands().filter_map(|command| command.spec.name.split('|').next());
