@@ -115,7 +115,9 @@ const OF_ALL_TYPES: [(&str, &str); 11] = [
 #[test]
 fn slots_move_as_a_whole() {
     let nodes = [KVCORE, Program::Kvcore { cores: 1 }, Program::Kvcore { cores: 3 }];
-    let clustered = Clustered::with(&nodes, 0, &["--cluster-allow-cross-slot", "yes", "--enable-debug-command", "yes"]);
+    // A node that waits for a busy disk to take its nodes.conf is not to count as failed here.
+    let options = ["--cluster-allow-cross-slot", "yes", "--enable-debug-command", "yes", "--cluster-node-timeout", "15000"];
+    let clustered = Clustered::with(&nodes, 0, &options);
     let mut client = clustered.client();
     OF_ALL_TYPES.iter().for_each(|(_, line)| assert!(!client.run(line).is_error(), "{line}"));
     // Whoever adds a type adds it here.
