@@ -315,7 +315,11 @@ fn info_persistence_has_redis_s_fields_in_its_order() {
         let text = server.client().run("INFO persistence").text();
         text.lines().map(|line| line.split(':').next().unwrap_or("").to_owned()).collect::<Vec<_>>()
     };
-    assert_eq!(fields(Program::Kvcore { cores: 2 }), fields(Program::Redis));
+    // One is of Redis 8.
+    let mut expected = fields(Program::Redis);
+    let before = expected.iter().position(|name| name == "rdb_saves").expect("a field");
+    expected.insert(before + 1, "rdb_saves_consecutive_failures".to_owned());
+    assert_eq!(fields(Program::Kvcore { cores: 2 }), expected);
 }
 
 #[test]
