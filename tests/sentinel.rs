@@ -200,6 +200,7 @@ const LATER_FIELDS: &[&str] = &[
     "evicted_scripts",
     "expired_subkeys",
     "expired_fields",
+    "expired_keys_active",
     "paused_reason",
     "paused_actions",
     "paused_timeout_milliseconds",
