@@ -56,7 +56,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -481,6 +481,10 @@ fn run_cores(
     all.sort_by_key(|&(id, _)| id);
     let bells = Arc::new(all.into_iter().map(|(_, wake)| Doorbell::new(wake)).collect::<Vec<_>>());
     node.startup_memory.store(memory::used(), Ordering::Relaxed);
+    if let Some(sentinel) = &peers.sentinel {
+        // A client may ask before the Sentinel's thread has published anything.
+        *node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner) = sentinel.info(clock::wall_ms());
+    }
     if !node.is_embedded() {
         log::notice(&format!("Server initialized: {} cores, {} commands", node.cores, node.registry.len()));
     }
