@@ -240,18 +240,22 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
 /// Gives memory that is free back to the system, as far as this thread can (MEMORY PURGE).
 pub fn purge() {
-    // SAFETY: collects this thread's free pages; no allocation in use is touched.
-    unsafe { mi_collect(true) }
+    collect(true);
 }
 
 /// Has this thread use again what others have freed of its memory. The allocator looks for that only after a hundred new pages, however large.
 pub fn reclaim() {
+    collect(false);
+}
+
+fn collect(force: bool) {
+    // All threads of all simulated nodes share one heap.
     #[cfg(test)]
     if super::clock::simulated::is_on() {
         return;
     }
-    // SAFETY: as in `purge`.
-    unsafe { mi_collect(false) }
+    // SAFETY: collects this thread's free pages; no allocation in use is touched.
+    unsafe { mi_collect(force) }
 }
 
 /// Runs `free`, and gives each page that becomes free meanwhile back to the system at once. The allocator would do that later, for all in one go: 130 ms a GiB.

@@ -113,7 +113,8 @@ impl Simulation {
             }
         }
         let wrong = |simulation: &Self| simulation.wrong_between_nodes(offset as i64);
-        self.wait_for(|simulation| wrong(simulation).is_none(), |simulation| wrong(simulation).unwrap_or_default())?;
+        let shown = |simulation: &Self| wrong(simulation).map(|describe| describe()).unwrap_or_default();
+        self.wait_for(|simulation| wrong(simulation).is_none(), shown)?;
         let counts = self.lives().map(|(_, life)| life.node.replication.facts().counts.sync_full);
         let count = counts.sum();
         match self.full_syncs.replace(count) {
@@ -129,7 +130,8 @@ impl Simulation {
     }
 
     /// What a node knows wrong of the others, or has left over, when all have the stream up to `offset` and nobody writes.
-    fn wrong_between_nodes(&self, offset: i64) -> Option<String> {
+    /// This is polled after every step, so the description is only formatted on demand.
+    fn wrong_between_nodes(&self, offset: i64) -> Option<impl Fn() -> String + use<>> {
         let id = self.life.as_ref()?.node.replication.facts().id;
         self.lives().find_map(|(port, life)| {
             let (node, facts) = (&life.node, life.node.replication.facts());
@@ -151,7 +153,7 @@ impl Simulation {
             let has_temporary = || !saves && temporary().any(|name| name.as_encoded_bytes().starts_with(b"temp-"));
             let wrong = wrong.iter().find(|(_, is_so)| *is_so).map(|(what, _)| *what);
             let wrong = wrong.or_else(|| has_temporary().then_some("has a temporary file"))?;
-            Some(format!("node {port} {wrong}: {followers} follow it, backlog {backlog}, {facts:?}"))
+            Some(move || format!("node {port} {wrong}: {followers} follow it, backlog {backlog}, {facts:?}"))
         })
     }
 
