@@ -161,10 +161,8 @@ impl ShutdownRequest {
 fn shutdown(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let shutdown = &c.core.node.shutdown;
     match ShutdownRequest::parse(c.args.from(1))? {
-        ShutdownRequest::Abort if shutdown.wanted().is_none() => Err(Error::Text("ERR No shutdown in progress.")),
-        ShutdownRequest::Abort => {
+        ShutdownRequest::Abort if shutdown.abort() => {
             log::notice("Shutdown manually aborted.");
-            shutdown.abort();
             if c.core.node.persistence.phase().is_last_save() {
                 c.core.node.persistence.give_up.store(true, Ordering::Relaxed);
             }
@@ -173,6 +171,9 @@ fn shutdown(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
             r.ok();
             Ok(Action::Done)
         }
+        // Too late: this connection closes with all others.
+        ShutdownRequest::Abort if shutdown.is_requested() => Ok(Action::Await),
+        ShutdownRequest::Abort => Err(Error::Text("ERR No shutdown in progress.")),
         ShutdownRequest::Begin(options) => {
             shutdown.want(options, Some(c.asker()));
             Ok(Action::Await)

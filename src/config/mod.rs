@@ -13,7 +13,7 @@ mod availability;
 mod change;
 mod checks;
 pub mod command_line;
-mod directive;
+pub mod directive;
 pub mod load;
 pub mod rewrite;
 #[cfg(test)]

@@ -311,9 +311,22 @@ impl Shutdown {
         self.wanted.load(Ordering::Relaxed).then(|| self.wish().options)
     }
 
-    /// Nothing more is done for the end. Whoever calls this has the coordinator call it off too.
-    pub fn abort(&self) {
-        self.aborted.store(true, Ordering::SeqCst);
+    /// Runs `step` if the end is wanted, and neither aborted nor decided; that cannot change meanwhile. Every step towards the end goes through here, so
+    /// none follows a SHUTDOWN ABORT that was acknowledged.
+    pub fn if_pending<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
+        let _unchanged = self.wish();
+        (self.wanted.load(Ordering::SeqCst) && !self.is_aborted() && !self.is_requested()).then(step)
+    }
+
+    /// Stops a pending end. If this returns true, the caller has to see to [`Node::call_off_shutdown`].
+    #[must_use]
+    pub fn abort(&self) -> bool {
+        self.if_pending(|| self.aborted.store(true, Ordering::SeqCst)).is_some()
+    }
+
+    /// Makes a pending end final.
+    pub fn decide(&self) {
+        self.if_pending(|| self.request());
     }
 
     #[inline]
@@ -328,7 +341,7 @@ impl Shutdown {
 
     /// From now on writes wait, until the node ends or [`Node::call_off_shutdown`].
     pub fn wait_for_replicas(&self, until_ms: i64) {
-        self.until_ms.store(until_ms, Ordering::SeqCst);
+        self.if_pending(|| self.until_ms.store(until_ms, Ordering::SeqCst));
     }
 
     /// Until when replicas are waited for, or were; 0: the end has not begun.
@@ -435,13 +448,13 @@ impl Node {
     /// Takes the wish for the end back, and tells those who had it.
     pub fn call_off_shutdown(&self, to_cores: &ToCores) {
         let shutdown = &self.shutdown;
+        let mut wish = shutdown.wish();
         shutdown.wanted.store(false, Ordering::SeqCst);
         self.persistence.release_data();
         shutdown.until_ms.store(0, Ordering::SeqCst);
         shutdown.replicas_done.store(false, Ordering::SeqCst);
         shutdown.aborted.store(false, Ordering::SeqCst);
-        let askers = std::mem::take(&mut shutdown.wish().askers);
-        for to in askers {
+        for to in wish.askers.drain(..) {
             let reply = b"-ERR Errors trying to SHUTDOWN. Check logs.\r\n".to_vec();
             to_cores.tell(to.core, ToCore::Reply { to, reply });
         }
@@ -456,12 +469,15 @@ impl Node {
         if !is_whole && !self.shutdown.wish().options.force {
             supervisor::tell("STATUS=Error trying to save the DB, can't exit.");
             tell_end_failed("Error trying to save the DB, can't exit.");
-            return self.call_off_shutdown(to_cores);
+            if self.shutdown.abort() {
+                self.call_off_shutdown(to_cores);
+            }
+            return;
         }
         if !is_whole {
             log::warning("Error trying to save the DB. Exit anyway.");
         }
-        self.shutdown.request();
+        self.shutdown.decide();
         to_cores.wake_all();
     }
 

@@ -150,6 +150,17 @@ mod tests {
     }
 
     #[test]
+    fn a_reply_behind_another_core_s_waits_for_the_log() {
+        let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
+        let (mut holding, place) = (Holding::default(), connection.link.reorder.await_reply());
+        connection.link.reorder.held().extend_from_slice(b"own");
+        connection.link.reorder.held_reply(0);
+        holding.hold_output(5, 3, &mut connection);
+        connection.link.reorder.fill(place, b"other", &mut connection.link.out);
+        assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, 3, &mut connection)), [0, 8]);
+    }
+
+    #[test]
     fn what_follows_a_dropped_reply_waits_for_it() {
         let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
         let mut holding = Holding::default();

@@ -158,9 +158,12 @@ impl Engine {
         if is_first && !options.force {
             // A start would find nothing but what was appended since.
             tell_end_failed("Writing initial AOF, can't exit");
-            node.shutdown.abort();
-            // The coordinator is at work on it.
-            node.replication.tell(ToPeers::CallOffShutdown);
+            // The shutdown's lock comes before this one.
+            drop(rdb);
+            if node.shutdown.abort() {
+                // The coordinator is at work on it.
+                node.replication.tell(ToPeers::CallOffShutdown);
+            }
             return true;
         }
         let Some(running) = rdb.running else { return false };
@@ -190,7 +193,8 @@ impl Engine {
         }
         let is_wanted = options.save || !(options.no_save || self.core.config.save.is_empty());
         let saves = is_wanted && node.mode.has_data();
-        let begun = saves.then(|| node.persistence.begin_save(Saving::Shutdown, self.core.now / 1000));
+        let begin = || saves.then(|| node.persistence.begin_save(Saving::Shutdown, self.core.now / 1000));
+        let Some(begun) = node.shutdown.if_pending(begin) else { return };
         match begun {
             Some(Ok(())) => {
                 log::notice("Saving the final RDB snapshot before exiting.");
@@ -201,7 +205,7 @@ impl Engine {
             Some(Err(Busy::Saving(_))) => {}
             // What has been loaded so far must not take the place of the whole.
             None | Some(Err(Busy::Loading)) => {
-                node.shutdown.request();
+                node.shutdown.decide();
                 self.mesh.ring_all();
             }
         }

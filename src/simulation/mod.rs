@@ -10,6 +10,7 @@
 
 mod channels;
 mod client;
+mod directives;
 mod disk;
 mod families;
 mod history;
@@ -54,6 +55,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The port of the node that clients talk to at first.
 const PORT: u16 = 1;
+
+/// One of each list is drawn.
+const SHUTDOWN_OPTIONS: [&[&str]; 3] = [&["", "SAVE", "NOSAVE"], &["", "", "NOW"], &["", "", "FORCE"]];
 
 /// A key's value as DUMP gives it; `None`: there is no such key.
 type Dump = Option<Vec<u8>>;
@@ -279,7 +283,7 @@ impl Simulation {
         // As in Redis, writes stay refused after a save that has failed if no change makes another one due.
         let node = &self.life().node;
         let stays_refused = node.persistence.rdb_failed.load(std::sync::atomic::Ordering::Relaxed) && node.unsaved_changes() == 0;
-        if config.maxmemory == 0 || stays_refused {
+        if config.maxmemory == 0 || config.min_replicas_to_write > 0 || stays_refused {
             return Ok(());
         }
         // These need memory, and change nothing.
@@ -386,38 +390,50 @@ impl Simulation {
         self.has_taken_over || self.world.borrow().disk.has_dropped()
     }
 
+    /// Sends SHUTDOWN with these options, and sometimes SHUTDOWN ABORT from another connection. Returns whether the node has ended.
+    fn shut_down(&mut self, options: &str) -> Result<bool, String> {
+        self.oracle.borrow_mut().is_ending = true;
+        let socket = self.world.borrow_mut().connect();
+        let Some(socket) = socket else { return Ok(false) };
+        let mut random = Random::new(self.world.borrow_mut().random.next());
+        self.world.borrow_mut().client_sends(socket, format!("SHUTDOWN {options}\r\n").as_bytes());
+        // Somebody may kill the connection before it is heard.
+        let is_refused = |simulation: &Self| {
+            let (socket, life) = (&simulation.world.borrow().sockets[socket], simulation.life.as_ref());
+            let is_heard = life.is_some_and(|life| life.node.shutdown.wanted().is_some());
+            !socket.to_client.is_empty() || (socket.is_closed && !is_heard)
+        };
+        let has_ended = |simulation: &mut Self| simulation.life().end().is_some() || is_refused(simulation);
+        let reply = |simulation: &Self| speech::text(&simulation.world.borrow().sockets[socket].to_client);
+        let why = |simulation: &Self| format!("SHUTDOWN does not end the node: {}", reply(simulation));
+        // Clients go on: what is answered until the end is safe, too.
+        let until = self.steps + random.below(1000) as u64;
+        let abort_at = random.chance(20).then(|| self.steps + random.below(200) as u64);
+        let mut aborting = None;
+        while self.steps < until && !has_ended(self) {
+            if abort_at == Some(self.steps) {
+                aborting = self.world.borrow_mut().connect();
+                aborting.into_iter().for_each(|socket| self.world.borrow_mut().client_sends(socket, b"SHUTDOWN ABORT\r\n"));
+            }
+            self.step(false)?;
+        }
+        self.world.borrow_mut().disk.fault = None;
+        self.wait_for(has_ended, why)?;
+        let stays = is_refused(self);
+        aborting.into_iter().chain([socket]).for_each(|socket| self.world.borrow_mut().client_leaves(socket));
+        Ok(!stays)
+    }
+
     /// The node ends, and another one begins on what it has left.
     fn end(&mut self, end: End) -> Result<(), String> {
         let end = if end == End::PowerCut && self.keeps_power() { End::Killed } else { end };
         story::note(|| format!("the node ends: {end:?}"));
         self.world.borrow_mut().disk.fault = None;
         self.oracle.borrow_mut().may_close = true;
-        if end == End::Shutdown {
-            self.oracle.borrow_mut().is_ending = true;
-            let socket = self.world.borrow_mut().connect();
-            let Some(socket) = socket else { return Ok(()) };
-            self.world.borrow_mut().client_sends(socket, b"SHUTDOWN\r\n");
-            // Somebody may kill the connection before it is heard.
-            let is_refused = |simulation: &Self| {
-                let (socket, life) = (&simulation.world.borrow().sockets[socket], simulation.life.as_ref());
-                let is_heard = life.is_some_and(|life| life.node.shutdown.wanted().is_some());
-                !socket.to_client.is_empty() || (socket.is_closed && !is_heard)
-            };
-            let has_ended = |simulation: &mut Self| simulation.life().end().is_some() || is_refused(simulation);
-            let reply = |simulation: &Self| speech::text(&simulation.world.borrow().sockets[socket].to_client);
-            let why = |simulation: &Self| format!("SHUTDOWN does not end the node: {}", reply(simulation));
-            // Clients go on: what is answered until the end is safe, too.
-            let until = self.steps + self.world.borrow_mut().random.below(1000) as u64;
-            while self.steps < until && !has_ended(self) {
-                self.step(false)?;
-            }
-            self.world.borrow_mut().disk.fault = None;
-            self.wait_for(has_ended, why)?;
-            let stays = is_refused(self);
-            self.world.borrow_mut().client_leaves(socket);
-            if stays {
-                return Ok(());
-            }
+        let [save, now, force] = SHUTDOWN_OPTIONS.map(|options| *self.world.borrow_mut().random.pick(options));
+        let has_last_save = end == End::Shutdown && (save, force) == ("SAVE", "") && !self.config.appendonly;
+        if end == End::Shutdown && !self.shut_down(&format!("{save} {now} {force}"))? {
+            return Ok(());
         }
         self.tally.add(&format!("ends: {end:?}"), 1);
         // The start that follows may be cut off as well, and the next one.
@@ -437,6 +453,7 @@ impl Simulation {
         let (all, changes) = (self.oracle.borrow().history.answers(), self.oracle.borrow().changes);
         let waits_for_disk = self.config.appendfsync == AppendFsync::Always && !changes.syncs;
         let safe = match (end, self.first_fault.take()) {
+            _ if has_last_save => all,
             _ if changes.log => 0,
             _ if waits_for_disk => all,
             // What a disk refuses is lost with the process, as with Redis, and no write is accepted meanwhile.
@@ -466,7 +483,7 @@ impl Simulation {
         self.begin_again();
         let (found, dumps) = self.data_set(&self.world.clone())?;
         // If nothing was appended since the node was a replica, its files have what it had before that.
-        if self.config.appendonly && !(changes.log && had_taken_over) {
+        if has_last_save || (self.config.appendonly && !(changes.log && had_taken_over)) {
             before.check(&found, clock::wall_ms(), safe, key_name).map_err(|why| format!("after {end:?}: {why}"))?;
         }
         self.oracle.borrow_mut().take_over(&found, dumps)

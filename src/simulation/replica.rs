@@ -161,6 +161,10 @@ impl Replica {
         self.life().looking(&mut looking);
         looking.into_iter().for_each(|thread| self.run(thread));
         self.read_answers();
+        let persistence = &self.life().node.persistence;
+        if persistence.aof().begins_anew && persistence.is_founded.load(std::sync::atomic::Ordering::Relaxed) {
+            return Err("a replica relies on a log that it is about to begin anew".to_owned());
+        }
         match self.life().end() {
             None => {}
             Some(Err(why)) if self.world.borrow().disk.fault.is_none() => return Err(format!("a replica has given up: {why}")),

@@ -118,7 +118,9 @@ impl Simulation {
         let counts = self.lives().map(|(_, life)| life.node.replication.facts().counts.sync_full);
         let count = counts.sum();
         match self.full_syncs.replace(count) {
-            Some(before) if before != count => Err("a replica got a whole data set, and could have continued".to_owned()),
+            Some(before) if before != count && !self.grammar.changes_backlog() => {
+                Err("a replica got a whole data set, and could have continued".to_owned())
+            }
             _ => Ok(()),
         }
     }

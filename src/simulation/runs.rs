@@ -241,16 +241,14 @@ fn whatever_happens_the_node_is_what_one_shard_would_be() {
     let first = given.unwrap_or_else(|| {
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
     });
-    let (mut commands, mut seeds, mut tally) = (0, 0, Tally::default());
+    let (mut commands, mut seeds, mut tally, mut failed) = (0, 0, Tally::default(), None);
     for seed in first.. {
         let plan = Plan::new(seed);
         let run = run(&plan);
         (commands, seeds) = (commands + run.commands, seeds + 1);
         run.tally.0.iter().for_each(|(name, count)| tally.add(name, *count));
-        if let Some(failure) = run.failure {
-            panic!("{}\nFound after {seeds} seeds, {commands} commands", tell(&plan, &failure));
-        }
-        if began.elapsed() > length || (given.is_some() && seconds.is_none()) {
+        failed = run.failure.map(|failure| (plan, failure));
+        if failed.is_some() || began.elapsed() > length || (given.is_some() && seconds.is_none()) {
             break;
         }
     }
@@ -259,6 +257,9 @@ fn whatever_happens_the_node_is_what_one_shard_would_be() {
     tally.add("CPU seconds", cpu.as_secs());
     // `tests/simulate` adds these lines up.
     tally.0.iter().for_each(|(name, count)| println!("{count}\t{name}"));
+    if let Some((plan, failure)) = failed {
+        panic!("{}\nFound after {seeds} seeds, {commands} commands", tell(&plan, &failure));
+    }
 }
 
 #[test]
@@ -278,38 +279,78 @@ fn a_seed_repeats_everything() {
     }
 }
 
-/// Other histories rarely have somebody write in the last milliseconds of a node. An end that misses the log of that shows in one of 17 ends here.
-#[test]
-fn what_is_answered_until_the_end_is_logged() {
-    for seed in 1..=40 {
-        let plan = Plan { clients: 10, pipeline: 1, disk_fails: false, has_replica: false, ..Plan::new(seed) };
-        let mut simulation = Simulation::new(plan);
-        simulation.grammar = Grammar::of("SET k u", 0);
-        let config = &mut simulation.config;
-        (config.appendonly, config.appendfsync, config.maxmemory) = (true, AppendFsync::No, 0);
-        simulation.begin();
-        let outcome = (0..2).try_for_each(|_| {
-            (0..100).try_for_each(|_| simulation.step(false))?;
-            simulation.end(End::Shutdown)
-        });
+/// Runs `history` from the first `seeds` seeds, on a node without replicas and with a sound disk, which `history` has to begin.
+fn scripted(seeds: u64, clients: usize, pipeline: usize, history: impl Fn(&mut Simulation) -> Result<(), String>) {
+    for seed in 1..=seeds {
+        let mut simulation =
+            Simulation::new(Plan { clients, pipeline, disk_fails: false, has_replica: false, ..Plan::new(seed) });
+        let outcome = history(&mut simulation);
         drop(simulation);
         super::leave();
         assert_eq!(outcome, Ok(()), "seed {seed}");
     }
 }
 
+/// Begins a node and shuts it down, so many times, while clients write.
+fn shut_down_under_writes(simulation: &mut Simulation, appendonly: bool, times: usize) -> Result<(), String> {
+    simulation.grammar = Grammar::of(&["SET k u", "SET k u", "MSET k u k u"]);
+    let config = &mut simulation.config;
+    (config.appendonly, config.appendfsync, config.maxmemory) = (appendonly, AppendFsync::No, 0);
+    simulation.begin();
+    for _ in 0..times {
+        (0..100).try_for_each(|_| simulation.step(false))?;
+        simulation.end(End::Shutdown)?;
+    }
+    simulation.rest()
+}
+
+/// Other histories rarely have somebody write in the last milliseconds of a node.
+#[test]
+fn what_is_answered_until_the_end_is_logged() {
+    scripted(60, 10, 1, |simulation| shut_down_under_writes(simulation, true, 3));
+}
+
+/// The same without a log. Now and then SHUTDOWN ABORT comes just when the end is decided.
+#[test]
+fn what_is_answered_until_the_end_is_in_the_last_save() {
+    scripted(100, 10, 4, |simulation| shut_down_under_writes(simulation, false, 8));
+}
+
+/// Other histories rarely end a node while its start writes the first base.
+#[test]
+fn a_node_can_be_shut_down_at_any_step_of_its_first_start() {
+    scripted(200, 0, 1, |simulation| {
+        simulation.config.appendonly = true;
+        simulation.begin();
+        (0..simulation.plan.seed % 50).try_for_each(|_| simulation.step(true))?;
+        simulation.shut_down("FORCE")?;
+        simulation.life().end().unwrap_or(Ok(()))
+    });
+}
+
 /// Other histories rarely have a script begin anew on one core while an earlier command of its client is on its way to a third.
 #[test]
 fn no_script_overtakes_its_client_s_commands() {
-    for seed in 1..=80 {
-        let mut simulation =
-            Simulation::new(Plan { clients: 4, pipeline: 8, disk_fails: false, has_replica: false, ..Plan::new(seed) });
-        simulation.grammar = Grammar::of("GETSET k u", 10);
+    scripted(80, 4, 8, |simulation| {
+        simulation.grammar = Grammar::of(&["GETSET k u"]);
+        simulation.grammar.scripts = 10;
         (simulation.config.spread_connections, simulation.config.appendonly) = (true, true);
         simulation.begin();
-        let outcome = (0..STEPS).try_for_each(|_| simulation.step(false));
-        drop(simulation);
-        super::leave();
-        assert_eq!(outcome, Ok(()), "seed {seed}");
-    }
+        (0..STEPS).try_for_each(|_| simulation.step(false))
+    });
+}
+
+/// Other histories rarely serve a client in the moment in which it begins to wait, and rest before its next wait.
+#[test]
+fn no_served_client_stays_in_a_queue() {
+    scripted(100, 8, 3, |simulation| {
+        simulation.grammar = Grammar::of(&["LPUSH l v", "LMOVE l l LEFT RIGHT", "DEL l"]);
+        simulation.grammar.blocking = 40;
+        (simulation.config.spread_connections, simulation.config.maxmemory) = (true, 0);
+        simulation.begin();
+        (0..20).try_for_each(|_| {
+            (0..100).try_for_each(|_| simulation.step(false))?;
+            simulation.rest()
+        })
+    });
 }

@@ -1,5 +1,6 @@
 //! What clients say, and how they understand the replies.
 
+use super::directives;
 use super::families::{self, FAMILIES};
 use super::memory;
 use super::random::Random;
@@ -178,17 +179,11 @@ const ADMINISTRATION: &[(&str, Does)] = &[
     ("SAVE", Does::Nothing),
     ("CONFIG SET save nothing", Does::Nothing),
     ("CONFIG SET save often", Does::Nothing),
-    ("CONFIG SET hz 100", Does::Nothing),
-    ("CONFIG SET hz 5", Does::Nothing),
     ("DEBUG SET-ACTIVE-EXPIRE 0", Does::ChangesExpiry),
     ("DEBUG SET-ACTIVE-EXPIRE 1", Does::Nothing),
     ("CONFIG SET maxmemory room", Does::ChangesMemory),
     ("CONFIG SET maxmemory 0", Does::ChangesMemory),
     ("CONFIG SET maxmemory-policy policy", Does::ChangesMemory),
-    ("CONFIG SET lazyfree-lazy-eviction yes", Does::Nothing),
-    ("CONFIG SET lazyfree-lazy-user-del yes", Does::Nothing),
-    ("CONFIG SET lazyfree-lazy-user-flush yes", Does::Nothing),
-    ("CONFIG SET lazyfree-lazy-server-del yes", Does::Nothing),
     ("DEBUG RELOAD", Does::Reloads),
     ("DEBUG RELOAD", Does::Reloads),
     ("CONFIG SET appendfsync always", Does::ChangesSyncs),
@@ -249,13 +244,15 @@ pub struct Grammar {
     commands: Vec<(&'static str, Does)>,
     connections: Vec<(&'static str, Does)>,
     administration: Vec<(&'static str, Does)>,
+    /// CONFIG SET of other directives than those of `administration`.
+    directives: Vec<&'static Command>,
     keys: Vec<&'static str>,
     /// In percent of all commands: transactions, those that wait, those about connections, subscriptions, and scripts.
     transactions: usize,
-    blocking: usize,
+    pub blocking: usize,
     about_connections: usize,
     subscribing: usize,
-    scripts: usize,
+    pub scripts: usize,
     /// In a thousandth of all commands.
     administrating: usize,
 }
@@ -287,7 +284,8 @@ impl Grammar {
         administration.push(LOGGING[usize::from(may_load && random.chance(50))]);
         Grammar {
             administration,
-            administrating: [0, 0, 3, 20][random.below(4)],
+            directives: directives::some(random, 12),
+            administrating: [0, 0, 6, 40][random.below(4)],
             commands: some(random, &all, 3),
             connections: some(random, CONNECTIONS, 1),
             keys: some(random, &KEYS, 2),
@@ -299,20 +297,26 @@ impl Grammar {
         }
     }
 
-    /// Clients say nothing but this, about a few keys; so many percent of it in scripts.
-    pub fn of(line: &'static str, scripts: usize) -> Grammar {
+    /// Clients say nothing but these lines, about a few keys.
+    pub fn of(lines: &[&'static str]) -> Grammar {
         Grammar {
-            commands: vec![(line, Does::Nothing)],
+            commands: lines.iter().map(|line| (*line, Does::Nothing)).collect(),
             connections: Vec::new(),
             administration: Vec::new(),
+            directives: Vec::new(),
             keys: KEYS[..4].to_vec(),
             transactions: 0,
             blocking: 0,
             about_connections: 0,
             subscribing: 0,
-            scripts,
+            scripts: 0,
             administrating: 0,
         }
+    }
+
+    /// Whether clients may shrink or drop a node's backlog.
+    pub fn changes_backlog(&self) -> bool {
+        self.administrating > 0 && self.directives.iter().any(|command| command.words[2].starts_with(b"repl-backlog"))
     }
 
     /// Whether clients have a node load its append-only file.
@@ -343,6 +347,9 @@ impl Grammar {
         } else if !in_multi && random.chance(self.about_connections) {
             *random.pick(&self.connections)
         } else if !in_multi && random.below(1000) < self.administrating {
+            if random.chance(50) {
+                return (*random.pick(&self.directives)).clone();
+            }
             *random.pick(&self.administration)
         } else if !in_multi && random.below(500) == 0 {
             (*random.pick(RARE), Does::Nothing)

@@ -1,0 +1,59 @@
+//! What simulated clients change with CONFIG SET: every modifiable row of the table of directives, so a new directive takes part by itself.
+
+use super::random::Random;
+use super::session::{Command, Does};
+use crate::config::directive::RunTime;
+use crate::config::{Config, DIRECTIVES, Directive};
+use std::sync::LazyLock;
+
+/// A directive gets those of these values that it accepts, and its default.
+const VALUES: &[&str] = &["yes", "no", "0", "1", "2", "8", "2mb", "swapdb", "on-empty-db"];
+
+/// Directives that are not drawn here; `*` stands for any ending.
+const LEFT_OUT: &[&str] = &[
+    // The grammar has lines for them, as the oracle has to know.
+    "appendonly appendfsync maxmemory maxmemory-policy save",
+    // They act on the real process, which all simulated nodes and other tests share.
+    "port bind maxclients oom-score-adj* loglevel crash-log-enabled tls-* rdb-key-save-delay key-load-delay",
+    // They keep clients, replicas or the Sentinel from a node for good.
+    "requirepass masterauth masteruser replica-announce* replica-priority replica-refuse-empty-master sentinel-fencing* repl-timeout",
+    // They change replies or data, and the oracle is not told when each core takes them over.
+    "notify-keyspace-events stream-* hll-sparse-max-bytes import-mode replica-read-only replica-ignore-maxmemory replica-serve-stale-data",
+];
+
+/// What the checks have to allow for after a change.
+const CONSEQUENCES: &[(&str, Does)] =
+    &[("timeout", Does::Kills), ("maxmemory-clients", Does::Kills), ("no-appendfsync-on-rewrite", Does::ChangesSyncs)];
+
+fn matches(pattern: &str, directive: &Directive) -> bool {
+    pattern.strip_suffix('*').map_or(directive.name == pattern, |start| directive.name.starts_with(start))
+}
+
+fn left_out() -> impl Iterator<Item = &'static str> {
+    LEFT_OUT.iter().flat_map(|line| line.split(' '))
+}
+
+/// CONFIG SET commands for one directive, one for each value that it accepts.
+fn commands(directive: &Directive) -> Vec<Command> {
+    let (name, mut config) = (directive.name.as_bytes(), Config::default());
+    let does = CONSEQUENCES.iter().find(|(name, _)| *name == directive.name).map_or(Does::Nothing, |(_, does)| *does);
+    let values = VALUES.iter().map(|value| value.as_bytes().to_vec()).chain([directive.text(&config)]);
+    let accepted = values.filter(|value| config.set(&[(name, value)], Default::default()).is_ok());
+    accepted.map(|value| Command { words: vec![b"CONFIG".to_vec(), b"SET".to_vec(), name.to_vec(), value], does }).collect()
+}
+
+/// CONFIG SET commands for `count` random directives.
+pub fn some(random: &mut Random, count: usize) -> Vec<&'static Command> {
+    static ALL: LazyLock<Vec<Vec<Command>>> = LazyLock::new(|| {
+        let drawn = DIRECTIVES.iter().filter(|directive| directive.spec.run_time == RunTime::Modifiable);
+        drawn.filter(|directive| !left_out().any(|pattern| matches(pattern, directive))).map(commands).collect()
+    });
+    (0..count).flat_map(|_| random.pick(&ALL)).collect()
+}
+
+#[test]
+fn the_exceptions_name_directives() {
+    for pattern in left_out().chain(CONSEQUENCES.iter().map(|(name, _)| *name)) {
+        assert!(DIRECTIVES.iter().any(|directive| matches(pattern, directive)), "{pattern}");
+    }
+}
