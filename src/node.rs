@@ -567,6 +567,7 @@ pub fn new_core(id: usize, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox
         rates: Rates::new(clock::wall_ms()),
         log: Log::default(),
         flush_sleep: Duration::ZERO,
+        is_cron_paused: false,
         flush_due_ms: None,
         feed: Feed::default(),
         awaited_elsewhere: AwaitedElsewhere::default(),

@@ -50,6 +50,20 @@ fn going_over_expired_keys_ends() {
     }
 }
 
+#[test]
+fn nothing_expires_by_itself_while_the_cron_is_paused() {
+    for program in [ONE, TWO, REDIS] {
+        let server = Server::following(program, &["--hz", "500"]);
+        let mut client = server.client();
+        client.run("DEBUG PAUSE-CRON 1");
+        (0..20).for_each(|number| _ = client.run(&format!("SET key:{number} v PX 1")));
+        client.run("BLPOP none 0.2");
+        assert_eq!(client.run("DBSIZE"), Value::Integer(20), "{program:?}");
+        client.run("DEBUG PAUSE-CRON 0");
+        wait_until("they go", || client.run("DBSIZE") == Value::Integer(0));
+    }
+}
+
 fn check_all_expired(server: &Server, is_redis: bool) {
     let mut client = server.client();
     wait_until("all have expired", || client.run("KEYS *") == Value::Array(Vec::new()));

@@ -118,6 +118,8 @@ pub struct Core {
     pub log: Log,
     /// DEBUG AOF-FLUSH-SLEEP: each write to this core's segment comes so much later. Only without `always` the core sleeps meanwhile.
     pub flush_sleep: Duration,
+    /// DEBUG PAUSE-CRON: the periodic work is left out.
+    pub is_cron_paused: bool,
     /// When the next write is to be begun then, milliseconds since 1970.
     pub flush_due_ms: Option<i64>,
     /// What goes into the replication stream.

@@ -326,6 +326,9 @@ impl Engine {
 
     /// Work of every tenth of a second: expiry, limits, figures for others.
     pub fn cron(&mut self) {
+        if self.core.is_cron_paused {
+            return;
+        }
         self.core.sample_figures();
         self.core.show_later_messages();
         self.expire_cycle();

@@ -1,4 +1,4 @@
-//! The subcommands of DEBUG about keys: OBJECT, HTSTATS, HTSTATS-KEY, POPULATE, RELOAD, LOADAOF.
+//! The subcommands of DEBUG about keys: OBJECT, HTSTATS, HTSTATS-KEY, LISTPACK, POPULATE, RELOAD, LOADAOF.
 
 use super::on_shards;
 use crate::commands::persistence::refusal;
@@ -15,20 +15,50 @@ use kvshard::keyspace::{Db, NewValue, Value, ValueMut};
 use kvshard::number::parse_i64;
 use kvshard::shard::Change;
 use kvshard::{Args, Error, Reply, Shard};
+use std::io::Write;
+
+/// Describes a key from its shard, database, name and the time. `None`: there is no such key.
+type Look<T> = fn(&mut Shard, usize, &[u8], i64) -> Option<T>;
+
+/// Has the core that owns a key `look` at it, and replies with `answer`.
+fn about_key<T: Send + 'static>(
+    c: &mut Call<'_>,
+    name: &[u8],
+    look: Look<T>,
+    answer: fn(T, &mut Reply<'_>) -> Result<(), Error>,
+) -> Result<Action, Error> {
+    let (db, name) = (c.client().db(), name.to_vec());
+    let owner = c.core.scratch.hasher.shard_of(SlotId::of_key(&name));
+    let job = move |core: &mut Core| look(core.shard.as_mut().expect("the job waits for the shard"), db, &name, core.now);
+    let gather = Gather::all(job, move |_, _, parts, r| answer(parts.into_iter().next().flatten().ok_or(Error::NoSuchKey)?, r));
+    on_shards(c, gather.on(vec![owner]))
+}
 
 pub fn object(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    let (db, name) = (c.client().db(), args.at(0).to_vec());
-    let owner = c.core.scratch.hasher.shard_of(SlotId::of_key(&name));
-    let job = move |core: &mut Core| {
-        let now = core.now;
-        describe(core.shard.as_mut().expect("the job waits for the shard"), db, &name, now)
-    };
-    let gather = Gather::all(job, |_, _, parts, r| {
-        let description = parts.into_iter().next().flatten().ok_or(Error::NoSuchKey)?;
+    about_key(c, args.at(0), describe, |description, r| {
         r.simple(&description);
         Ok(())
-    });
-    on_shards(c, gather.on(vec![owner]))
+    })
+}
+
+/// LISTPACK. Small values are no listpacks in memory here, so their serialized form is printed.
+pub fn print_packed(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+    let look: Look<_> = |shard, db, name, _| {
+        let value = shard.dbs[db].value(&shard.hasher.key(name))?;
+        Some(encoding(value).starts_with("listpack").then(|| serialized(value, Compression::None)))
+    };
+    about_key(c, args.at(0), look, |bytes, r| {
+        let bytes = bytes.ok_or(Error::Text("ERR Not a listpack encoded object."))?;
+        let _may_be_closed = writeln!(std::io::stdout(), "{{total bytes {}}} {}", bytes.len(), bytes.escape_ascii());
+        r.simple("Listpack structure printed on stdout");
+        Ok(())
+    })
+}
+
+fn serialized(value: Value<'_>, compression: Compression) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode_value(value, compression, &mut bytes);
+    bytes
 }
 
 /// `now`: milliseconds since 1970.
@@ -39,12 +69,10 @@ fn describe(shard: &mut Shard, db: usize, name: &[u8], now: i64) -> Option<Strin
     let access = shard.dbs[db].access(&key)?;
     // Under an LFU policy the access field is a counter of uses, not a time.
     let idle = if shard.policy().is_lfu() { 0 } else { lru_idle_seconds(access, now) };
-    let mut serialized = Vec::new();
-    encode_value(value, Compression::Lzf, &mut serialized);
     let mut text = format!(
         "Value at:{address:#x} refcount:1 encoding:{} serializedlength:{} lru:{access} lru_seconds_idle:{idle}",
         encoding(value),
-        serialized.len()
+        serialized(value, Compression::Lzf).len()
     );
     if let Value::List(list) = value {
         let (nodes, limit) = (list.chunks(), shard.settings.list_max_listpack_size);
@@ -97,11 +125,8 @@ pub fn table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Resu
 
 /// The elements and the table of a value.
 pub fn value_table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    let (db, name) = (c.client().db(), args.at(0).to_vec());
-    let owner = c.core.scratch.hasher.shard_of(SlotId::of_key(&name));
-    let job = move |core: &mut Core| {
-        let shard = core.shard.as_ref().expect("the job waits for the shard");
-        let value = shard.dbs[db].value(&shard.hasher.key(&name))?;
+    let look: Look<_> = |shard, db, name, _| {
+        let value = shard.dbs[db].value(&shard.hasher.key(name))?;
         let elements = match value {
             Value::Hash(hash) => hash.len(),
             Value::Set(set) => set.len(),
@@ -111,13 +136,11 @@ pub fn value_table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -
         let has_table = matches!(encoding(value), "hashtable" | "skiplist");
         Some(has_table.then(|| format!("Hash table 0 stats (main hash table):\n number of elements: {elements}\n")))
     };
-    let gather = Gather::all(job, |_, _, parts, r| {
-        let stats = parts.into_iter().next().flatten().ok_or(Error::NoSuchKey)?;
+    about_key(c, args.at(0), look, |stats, r| {
         let no_table = Error::Text("ERR The value stored at the specified key is not represented using an hash table");
         r.verbatim("txt", stats.ok_or(no_table)?.as_bytes());
         Ok(())
-    });
-    on_shards(c, gather.on(vec![owner]))
+    })
 }
 
 /// Longest key that POPULATE makes, bytes; longer ones are cut, as in redis-server.

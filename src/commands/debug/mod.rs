@@ -67,9 +67,11 @@ const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand { name: "help", args: 0..=0, run: help },
     Subcommand { name: "htstats", args: 1..=1, run: keys::table_stats },
     Subcommand { name: "htstats-key", args: 1..=1, run: keys::value_table_stats },
+    Subcommand { name: "listpack", args: 1..=1, run: keys::print_packed },
     Subcommand { name: "loadaof", args: 0..=0, run: keys::load_append_only },
     Subcommand { name: "log", args: 1..=1, run: log_message },
     Subcommand { name: "object", args: 1..=1, run: keys::object },
+    Subcommand { name: "pause-cron", args: 1..=1, run: pause_cron },
     Subcommand { name: "populate", args: 1..=3, run: keys::populate },
     Subcommand { name: "protocol", args: 1..=1, run: protocol },
     Subcommand { name: "quicklist-packed-threshold", args: 1..=1, run: packed_threshold },
@@ -119,6 +121,11 @@ fn leading_number(word: &[u8]) -> i64 {
 fn sleep_before_writes(_c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let pause = Duration::from_micros(leading_number(args.at(0)).max(0) as u64);
     Ok(Action::Gather(Gather::all_ok(move |core| core.flush_sleep = pause)))
+}
+
+fn pause_cron(_c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+    let is_paused = leading_number(args.at(0)) != 0;
+    Ok(Action::Gather(Gather::all_ok(move |core| core.is_cron_paused = is_paused)))
 }
 
 fn rewrite_whole_file(c: &mut Call<'_>, _args: Args<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
@@ -286,12 +293,16 @@ fn help(_c: &mut Call<'_>, _args: Args<'_>, r: &mut Reply<'_>) -> Result<Action,
         "    The keys and the table of a database, shard by shard.",
         "HTSTATS-KEY <key>",
         "    The elements and the table of a key's value.",
+        "LISTPACK <key>",
+        "    Print a small value on the standard output, in the form that it has in an RDB file.",
         "LOADAOF",
         "    Empty the memory and load the append-only file.",
         "LOG <message>",
         "    Write a line into the log.",
         "OBJECT <key>",
         "    How a key's value is stored.",
+        "PAUSE-CRON <0|1>",
+        "    Whether the cores leave out their periodic work: expiry, timeouts, save points.",
         "POPULATE <count> [<prefix>] [<size>]",
         "    Make <count> string keys <prefix>:<number> (default: key), filled up to <size> bytes.",
         "PROTOCOL <type>",
