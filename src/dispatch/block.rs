@@ -383,4 +383,17 @@ mod tests {
         clients.forget(ClientId(2));
         assert!(clients.is_at_rest());
     }
+
+    #[test]
+    fn a_client_that_is_served_before_its_wait_is_known_leaves_the_queue() {
+        let (mut engine, _to_peers) = crate::simulation::node::lone_engine();
+        let mut connection = connection(9, Stall::None);
+        connection.stall = Stall::AwaitingBlock(connection.link.reorder.await_reply());
+        let index = engine.core.connections.insert(connection);
+        engine.core.by_client.insert(ClientId(9), index);
+        engine.core.shard.as_mut().expect("nothing is lent").waiters.add(blpop(9, 0).0, [&b"key"[..]].into_iter());
+        engine.served(ClientId(9), b"reply", None);
+        assert_eq!(engine.core.connections[index].link.out, b"reply");
+        assert!(engine.core.shard.expect("nothing is lent").waiters.is_empty());
+    }
 }

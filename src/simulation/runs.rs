@@ -293,7 +293,7 @@ fn scripted(seeds: u64, clients: usize, pipeline: usize, history: impl Fn(&mut S
 
 /// Begins a node and shuts it down, so many times, while clients write.
 fn shut_down_under_writes(simulation: &mut Simulation, appendonly: bool, times: usize) -> Result<(), String> {
-    simulation.grammar = Grammar::of(&["SET k u", "SET k u", "MSET k u k u"]);
+    simulation.grammar = Grammar::of(&["SET k u", "SET k u", "MSET k u k u"], 0);
     let config = &mut simulation.config;
     (config.appendonly, config.appendfsync, config.maxmemory) = (appendonly, AppendFsync::No, 0);
     simulation.begin();
@@ -319,11 +319,15 @@ fn what_is_answered_until_the_end_is_in_the_last_save() {
 /// Other histories rarely end a node while its start writes the first base.
 #[test]
 fn a_node_can_be_shut_down_at_any_step_of_its_first_start() {
-    scripted(200, 0, 1, |simulation| {
+    scripted(100, 0, 1, |simulation| {
         simulation.config.appendonly = true;
         simulation.begin();
-        (0..simulation.plan.seed % 50).try_for_each(|_| simulation.step(true))?;
-        simulation.shut_down("FORCE")?;
+        (0..simulation.plan.seed).try_for_each(|_| simulation.step(true))?;
+        // As when all cores have ended before the coordinator's next step.
+        let node = &simulation.life().node;
+        node.shutdown.request();
+        node.persistence.give_up.store(true, std::sync::atomic::Ordering::Relaxed);
+        simulation.wait_for(|simulation| simulation.life().end().is_some(), |_| "the node does not end".to_owned())?;
         simulation.life().end().unwrap_or(Ok(()))
     });
 }
@@ -332,25 +336,9 @@ fn a_node_can_be_shut_down_at_any_step_of_its_first_start() {
 #[test]
 fn no_script_overtakes_its_client_s_commands() {
     scripted(80, 4, 8, |simulation| {
-        simulation.grammar = Grammar::of(&["GETSET k u"]);
-        simulation.grammar.scripts = 10;
+        simulation.grammar = Grammar::of(&["GETSET k u"], 10);
         (simulation.config.spread_connections, simulation.config.appendonly) = (true, true);
         simulation.begin();
         (0..STEPS).try_for_each(|_| simulation.step(false))
-    });
-}
-
-/// Other histories rarely serve a client in the moment in which it begins to wait, and rest before its next wait.
-#[test]
-fn no_served_client_stays_in_a_queue() {
-    scripted(100, 8, 3, |simulation| {
-        simulation.grammar = Grammar::of(&["LPUSH l v", "LMOVE l l LEFT RIGHT", "DEL l"]);
-        simulation.grammar.blocking = 40;
-        (simulation.config.spread_connections, simulation.config.maxmemory) = (true, 0);
-        simulation.begin();
-        (0..20).try_for_each(|_| {
-            (0..100).try_for_each(|_| simulation.step(false))?;
-            simulation.rest()
-        })
     });
 }

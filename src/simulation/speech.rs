@@ -249,10 +249,10 @@ pub struct Grammar {
     keys: Vec<&'static str>,
     /// In percent of all commands: transactions, those that wait, those about connections, subscriptions, and scripts.
     transactions: usize,
-    pub blocking: usize,
+    blocking: usize,
     about_connections: usize,
     subscribing: usize,
-    pub scripts: usize,
+    scripts: usize,
     /// In a thousandth of all commands.
     administrating: usize,
 }
@@ -297,8 +297,8 @@ impl Grammar {
         }
     }
 
-    /// Clients say nothing but these lines, about a few keys.
-    pub fn of(lines: &[&'static str]) -> Grammar {
+    /// Clients say nothing but these lines, about a few keys; `scripts` percent of it in scripts.
+    pub fn of(lines: &[&'static str], scripts: usize) -> Grammar {
         Grammar {
             commands: lines.iter().map(|line| (*line, Does::Nothing)).collect(),
             connections: Vec::new(),
@@ -309,7 +309,7 @@ impl Grammar {
             blocking: 0,
             about_connections: 0,
             subscribing: 0,
-            scripts: 0,
+            scripts,
             administrating: 0,
         }
     }
