@@ -15,4 +15,4 @@ pub mod spanning;
 #[cfg(test)]
 mod loading_tests;
 #[cfg(test)]
-mod testing;
+pub mod testing;

@@ -25,7 +25,7 @@ use crate::observe::{clock, log};
 use crate::persistence::aof_reader::{AofReader, End, Step};
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::{Entry, Manifest};
-use crate::persistence::recovery::{Completion, Contents, Survey, recover};
+use crate::persistence::recovery::{Completion, Contents, Recovery, Survey, recover};
 use crate::persistence::segment::{SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{OperationId, SegmentSeq};
 use std::fs::File;
@@ -63,7 +63,8 @@ pub(super) fn mend(
         subjects.push(file.subject);
     }
     for (at, (bytes, end)) in ends.into_iter().enumerate() {
-        cut_tail(disk, config, &subjects[at], bytes, end, contents[at].may_be_cut(&contents[at + 1..]))?;
+        let was_being_settled = contents[at].after.is_some() && bytes - contents[at].bytes <= SETTLED.len() as u64;
+        cut_tail(disk, config, &subjects[at], bytes, end, was_being_settled || contents[at].may_be_cut(&contents[at + 1..]))?;
     }
     let recovery = recover(&contents).or_else(|disagreement| {
         fatal(format!("{disagreement}: one of the append only files of {} is not what was written", place.manifest.display()))
@@ -84,7 +85,22 @@ pub(super) fn mend(
         let fails = |error| fatal(format!("Fail to fsync AOF directory {}: {}", directory.display(), os_reason(&error)));
         disk.sync_directory(directory).or_else(fails)?;
     }
-    for (contents, subject) in contents.iter().zip(&subjects) {
+    repair(disk, config, &recovery, &contents, &subjects)?;
+    Ok(recovery.next_operation)
+}
+
+/// Cuts and completes the files, in an order that lets the next start come to the same result if this one is interrupted.
+///
+/// Cuts come first, since a completed file looks as if it had lost less. They go from the last file to the first, since the reason to cut a core's
+/// later file may be a block in its earlier one.
+fn repair(
+    disk: &mut impl FileLayer,
+    config: &Config,
+    recovery: &Recovery,
+    contents: &[Contents],
+    subjects: &[Subject<'_>],
+) -> Result<(), LoadError> {
+    for (contents, subject) in contents.iter().zip(subjects).rev() {
         if let Some(&offset) = recovery.cuts.get(&contents.segment) {
             let name = &subject.name;
             if !config.aof_load_truncated {
@@ -99,6 +115,8 @@ pub(super) fn mend(
             ));
             truncate(disk, subject, offset)?;
         }
+    }
+    for (contents, subject) in contents.iter().zip(subjects) {
         let completions: Vec<&Completion> =
             recovery.completions.iter().filter(|completion| completion.segment == contents.segment).collect();
         if !completions.is_empty() {
@@ -110,11 +128,12 @@ pub(super) fn mend(
             log::warning(&format!("AOF {name}: completed {count} operations from the files of other cores"));
         }
     }
-    let is_unsettled = |contents: &Contents| contents.after.is_some() && !recovery.cuts.contains_key(&contents.segment);
-    for (_, subject) in contents.iter().zip(&subjects).filter(|(contents, _)| is_unsettled(contents)) {
+    let is_emptied = |contents: &Contents| recovery.cuts.get(&contents.segment) == Some(&contents.head_bytes);
+    let is_unsettled = |contents: &Contents| contents.after.is_some() && !is_emptied(contents);
+    for (_, subject) in contents.iter().zip(subjects).filter(|(contents, _)| is_unsettled(contents)) {
         append(disk, subject, SETTLED.to_vec())?;
     }
-    Ok(recovery.next_operation)
+    Ok(())
 }
 
 /// Reads all files through, as many at once as there are CPUs.
@@ -265,7 +284,9 @@ mod tests {
     use super::super::tests::Noting;
     use super::*;
     use crate::persistence::segment::Line;
+    use crate::persistence::testing::Owned;
     use crate::simulation::node::lone_engine;
+    use crate::simulation::random::Random;
 
     #[test]
     fn zeros_at_the_end_are_no_part_of_a_file() {
@@ -309,6 +330,102 @@ mod tests {
         for _start in 0..2 {
             assert!(mend(&mut Noting::default(), &node, &Config::default(), &place, &files).is_ok());
             assert_eq!(std::fs::read(path(&second)).expect("read"), [&text, SETTLED].concat());
+        }
+    }
+
+    /// A disk of a process that dies after so many writes and syncs. The last write is torn.
+    struct Dying(usize);
+
+    impl Dying {
+        fn step(&mut self) -> io::Result<()> {
+            self.0 = self.0.checked_sub(1).ok_or(io::ErrorKind::Other)?;
+            Ok(())
+        }
+    }
+
+    impl FileLayer for Dying {
+        fn write(&mut self, file: &File, bytes: Vec<u8>, offset: u64) -> (Vec<u8>, io::Result<()>) {
+            let outcome = self.step();
+            let written = file.write_all_at(&bytes[..if outcome.is_ok() { bytes.len() } else { bytes.len() / 2 }], offset);
+            (bytes, outcome.and(written))
+        }
+
+        fn sync(&mut self, _: &File) -> io::Result<()> {
+            self.step()
+        }
+
+        fn sync_directory(&mut self, _: &Path) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn create(&mut self, _: &Path) -> io::Result<File> {
+            unreachable!("files are mended in place")
+        }
+
+        fn rename(&mut self, _: &Path, _: &Path) -> io::Result<()> {
+            unreachable!("files are mended in place")
+        }
+    }
+
+    /// What a power cut leaves of three cores that have written three segments each, by sequence number from 1 on.
+    fn after_a_power_cut(random: &mut Random) -> Vec<Vec<u8>> {
+        let (mut texts, mut is_synced) = (Vec::<Vec<u8>>::new(), [false; 9]);
+        for first in [0, 3, 6] {
+            for (core, at) in (first..first + 3).enumerate() {
+                let mut text = Line { core, cores: 3 }.head();
+                if first > 0 && random.chance(30) {
+                    text.extend(Line::after(SegmentSeq(at as i64 - 2), texts[at - 3].len() as u64));
+                } else {
+                    (core..at).step_by(3).for_each(|earlier| is_synced[earlier] = true);
+                }
+                texts.push(text);
+            }
+            for id in 2 * first..2 * first + 6 {
+                let set = format!("SET key {id}");
+                let parts: Vec<_> = (first..first + 3).filter(|_| random.chance(60)).map(|at| (at as i64 + 1, &*set)).collect();
+                let mut operation = Owned::new(id as u64, &parts);
+                // The others depend on nothing, as MSET.
+                if random.chance(50) {
+                    operation.seen_bytes = [0].into_iter().chain(texts.iter().map(|text| text.len() as u64)).collect();
+                }
+                for (seq, _) in parts {
+                    let text = &mut texts[seq as usize - 1];
+                    operation.with(|operation| SegmentEncoder::new(false).operation(0, operation, SegmentSeq(seq), text));
+                }
+            }
+        }
+        let head = Line { core: 0, cores: 3 }.head().len();
+        for (text, _) in texts.iter_mut().zip(is_synced).filter(|(_, is_synced)| !is_synced) {
+            text.truncate(head + random.below(2 * text.len()));
+        }
+        texts
+    }
+
+    #[test]
+    fn an_interrupted_start_makes_no_difference_to_the_next() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let (stem, directory, mut files) = ("file".to_owned(), folder.path().to_owned(), Manifest::default());
+        let entries = files.open_segments(&stem, 9).expect("there are numbers left");
+        let paths: Vec<_> = entries.iter().map(|entry| entry.path(&directory)).collect();
+        let place = Place { manifest: directory.join("file.manifest"), directory, stem };
+        let (node, config) = (lone_engine().0.core.node.clone(), Config::default());
+        for seed in 0..60 {
+            let texts = after_a_power_cut(&mut Random::new(seed));
+            // Whether the first of two starts gets through, and the files after the second.
+            let starts = |steps| {
+                for (path, text) in paths.iter().zip(&texts) {
+                    let _none_at_first = std::fs::remove_file(path);
+                    std::fs::write(path, text).expect("written");
+                }
+                let [first, second] =
+                    [steps, usize::MAX].map(|steps| mend(&mut Dying(steps), &node, &config, &place, &files).is_ok());
+                assert!(second, "seed {seed}, after {steps} steps");
+                (first, paths.iter().map(|path| std::fs::read_to_string(path).expect("read")).collect::<Vec<_>>())
+            };
+            let (_, expected) = starts(usize::MAX);
+            for (steps, (_, found)) in (0..).map(starts).take_while(|(got_through, _)| !got_through).enumerate() {
+                assert_eq!(found, expected, "seed {seed}, after {steps} steps");
+            }
         }
     }
 }
