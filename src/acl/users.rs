@@ -31,8 +31,8 @@ pub struct Users {
 
 impl Users {
     /// The default user alone, who may do everything. `password`: `requirepass`; empty: none.
-    pub fn new(commands: Commands, password: &[u8], unknown: Unknown) -> Users {
-        let mut users = Users { commands: Arc::new(commands), by_name: BTreeMap::new(), next_id: 1, unknown };
+    pub fn new(commands: Arc<Commands>, password: &[u8], unknown: Unknown) -> Users {
+        let mut users = Users { commands, by_name: BTreeMap::new(), next_id: 1, unknown };
         users.add_default();
         users.set_default_password(password);
         users

@@ -9,6 +9,7 @@ use crate::config::Mode;
 use kvshard::command::{ArgsBuf, BeginSearch, FindKeys, Merge};
 use kvshard::exec::ShardCommand;
 use kvshard::{Args, Flags, Route, Spec};
+use std::sync::Arc;
 
 mod by_name;
 use by_name::ByName;
@@ -41,12 +42,14 @@ pub enum Plan {
     Node,
 }
 
+#[derive(Clone)]
 pub struct Registry {
     by_name: ByName,
     /// Every command under the name of its definition, whatever `rename-command` says.
     by_own_name: ByName,
     /// Commands and subcommands by their index.
     all: Vec<&'static Registered>,
+    for_rules: Arc<acl::Commands>,
 }
 
 /// Why `rename-command` was refused.
@@ -63,7 +66,13 @@ impl Registry {
         node_commands: impl Iterator<Item = &'static NodeCommand>,
         script_commands: &[&'static ScriptCommand],
     ) -> Self {
-        let mut registry = Registry { by_name: ByName::default(), by_own_name: ByName::default(), all: Vec::new() };
+        let (mut by_name, mut all) = (ByName::default(), Vec::new());
+        let mut register = |spec, run, subcommands| {
+            let registered: &'static Registered =
+                Box::leak(Box::new(Registered { spec, run, index: all.len(), plan: plan(spec), subcommands }));
+            all.push(registered);
+            registered
+        };
         let mut specs: Vec<(&'static Spec, Run)> = kvshard::family::commands().map(|c| (&c.spec, Run::Shard(c))).collect();
         specs.extend(node_commands.map(|c| (&c.spec, Run::Node(c))));
         specs.extend(script_commands.iter().map(|c| (&c.spec, Run::Script(c))));
@@ -75,20 +84,13 @@ impl Registry {
         for (spec, run) in commands {
             let prefix = format!("{}|", spec.name);
             let own = subcommands.iter().filter(|(sub, _)| sub.name.starts_with(&prefix));
-            let own = own.map(|&(sub, run)| registry.register(sub, run, Vec::new())).collect();
-            let registered = registry.register(spec, run, own);
-            assert!(registry.by_name.get(spec.name.as_bytes()).is_none(), "{} is defined twice", spec.name);
-            registry.by_name.insert(spec.name.as_bytes(), registered);
-            registry.by_own_name.insert(spec.name.as_bytes(), registered);
+            let own = own.map(|&(sub, run)| register(sub, run, Vec::new())).collect();
+            let registered = register(spec, run, own);
+            assert!(by_name.get(spec.name.as_bytes()).is_none(), "{} is defined twice", spec.name);
+            by_name.insert(spec.name.as_bytes(), registered);
         }
-        registry
-    }
-
-    fn register(&mut self, spec: &'static Spec, run: Run, subcommands: Vec<&'static Registered>) -> &'static Registered {
-        let index = self.all.len();
-        let registered: &'static Registered = Box::leak(Box::new(Registered { spec, run, index, plan: plan(spec), subcommands }));
-        self.all.push(registered);
-        registered
+        let for_rules = Arc::new(acl::Commands::new(&all.iter().map(|command| command.spec).collect::<Vec<_>>()));
+        Registry { by_own_name: by_name.clone(), by_name, all, for_rules }
     }
 
     /// The command or subcommand that the arguments name. If the subcommand is unknown: its container.
@@ -148,8 +150,8 @@ impl Registry {
     }
 
     /// The commands as ACL rules name them.
-    pub fn for_rules(&self) -> acl::Commands {
-        acl::Commands::new(&self.all.iter().map(|command| command.spec).collect::<Vec<_>>())
+    pub fn for_rules(&self) -> Arc<acl::Commands> {
+        self.for_rules.clone()
     }
 
     /// Commands and subcommands, by index.

@@ -9,7 +9,7 @@
 
 use super::random::Random;
 use crate::observe::story;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
@@ -236,41 +236,37 @@ impl Disk {
     pub fn cut_power(&mut self, random: &mut Random) {
         let survive = random.up_to(self.changes.len());
         self.changes.drain(..).take(survive).for_each(|change| change.apply(&mut self.names));
-        let files = self.every_file();
         self.cuts += 1;
-        let root = self.root();
+        let (root, files) = (self.root(), self.every_file());
         fs::create_dir(&root).expect("a folder");
-        let mut left = BTreeMap::new();
-        for (path, inode) in std::mem::take(&mut self.names) {
-            let mut bytes = fs::read(files.join(inode.to_string())).expect("every file is kept");
-            for (_, range) in self.dropped.iter().filter(|(of, _)| *of == inode) {
-                let end = bytes.len().min(range.end as usize);
-                bytes[end.min(range.start as usize)..end].fill(0);
-            }
-            // A start may have cut the file, and not synced it yet.
-            let safe = bytes.len().min(self.safe_bytes[&inode] as usize);
-            let kept = safe + random.up_to(bytes.len().saturating_sub(safe));
-            if random.chance(20) {
-                // The file has grown, and what was to be in it has not come.
-                bytes[kept..].fill(0);
-            } else {
-                bytes.truncate(kept);
-            }
-            let to = root.join(&path);
-            to.parent().map_or(Ok(()), fs::create_dir_all).expect("a folder");
-            fs::write(&to, &bytes).expect("a file");
-            left.insert(path, (to, bytes.len()));
+        let folders: BTreeSet<&Path> = self.names.keys().map(|path| folder_of(path)).collect();
+        folders.into_iter().for_each(|folder| fs::create_dir_all(root.join(folder)).expect("a folder"));
+        for (path, inode) in self.names.clone() {
+            let file = files.join(inode.to_string());
+            self.lose_unsynced(random, &file, inode).expect("every file is kept");
+            fs::hard_link(file, root.join(path)).expect("a second name");
         }
-        fs::remove_dir_all(&files).expect("the files of before");
-        fs::create_dir(&files).expect("a folder");
-        self.safe_bytes.clear();
         self.dropped.clear();
-        for (path, (to, len)) in left {
-            let inode = fs::metadata(&to).expect("written above").ino();
-            fs::hard_link(&to, files.join(inode.to_string())).expect("a second name");
-            self.safe_bytes.insert(inode, len as u64);
-            self.names.insert(path, inode);
+    }
+
+    /// Does to one file what a power cut may do.
+    fn lose_unsynced(&mut self, random: &mut Random, path: &Path, inode: Inode) -> io::Result<()> {
+        let (len, open) = (fs::metadata(path)?.len(), || File::options().write(true).open(path));
+        for (_, range) in self.dropped.iter().filter(|(of, _)| *of == inode) {
+            open()?.write_all_at(&vec![0; len.min(range.end).saturating_sub(range.start) as usize], range.start)?;
         }
+        // A start may have cut the file, and not synced it yet.
+        let safe = len.min(self.safe_bytes[&inode]);
+        let kept = safe + random.up_to((len - safe) as usize) as u64;
+        // The file may have grown without its contents: zeros follow.
+        let left = if random.chance(20) { len } else { kept };
+        if kept < len {
+            let file = open()?;
+            file.set_len(kept)?;
+            file.set_len(left)?;
+        }
+        self.safe_bytes.insert(inode, left);
+        Ok(())
     }
 }
 
@@ -280,7 +276,7 @@ mod tests {
 
     #[test]
     fn what_was_synced_survives_and_the_rest_may_not() {
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         for seed in 0..200 {
             let (mut disk, mut random) = (Disk::new(), Random::new(seed));
             let path = disk.root().join("file");

@@ -73,7 +73,7 @@ pub struct Socket {
     /// The node has closed it.
     pub is_closed: bool,
     /// The client knows nothing of it any more.
-    is_left: bool,
+    pub is_left: bool,
     /// What is said here is no part of the story.
     pub is_quiet: bool,
 }

@@ -85,6 +85,9 @@ struct Simulation {
     tally: Tally,
     /// Steps in which clients have done something.
     acted: Vec<u64>,
+    /// What the current step chooses from: threads that can go on, and what the kernel can do.
+    ready: Vec<usize>,
+    acts: Vec<Act>,
 }
 
 /// How a node ends.
@@ -123,6 +126,8 @@ impl Simulation {
             steps: 0,
             tally: Tally::default(),
             acted: Vec::new(),
+            ready: Vec::new(),
+            acts: Vec::new(),
         }
     }
 
@@ -162,28 +167,29 @@ impl Simulation {
         if self.step_others(rests) {
             return Ok(());
         }
-        let (mut ready, mut acts) = (Vec::new(), Vec::new());
+        self.ready.clear();
+        self.acts.clear();
         let chosen = {
             let mut world = self.world.borrow_mut();
-            self.life.as_ref().expect("a node runs").ready(&world, &mut ready);
-            world.acts(&mut acts);
+            self.life.as_ref().expect("a node runs").ready(&world, &mut self.ready);
+            world.acts(&mut self.acts);
             let clients = if rests { 0 } else { self.clients.len() };
-            let all = ready.len() + acts.len() + clients;
+            let all = self.ready.len() + self.acts.len() + clients;
             if all == 0 || world.random.chance(2) {
                 drop(world);
-                return self.pass_time(ready.is_empty());
+                return self.pass_time(self.ready.is_empty());
             }
             world.random.below(all)
         };
-        if let Some(&thread) = ready.get(chosen) {
+        if let Some(&thread) = self.ready.get(chosen) {
             self.life().run(thread);
-        } else if let Some(&act) = acts.get(chosen - ready.len()) {
+        } else if let Some(&act) = self.acts.get(chosen - self.ready.len()) {
             self.world.borrow_mut().act(act);
             if let Act::Send(_) = act {
                 self.read_all()?;
             }
         } else {
-            let client = chosen - ready.len() - acts.len();
+            let client = chosen - self.ready.len() - self.acts.len();
             let (world, oracle) = (&mut self.world.borrow_mut(), &mut self.oracle.borrow_mut());
             self.clients[client].read(world, oracle)?;
             if !self.plan.skipped.contains(&self.steps) {

@@ -7,6 +7,7 @@ use super::threads::{self, Thread, Wait, pause};
 use crate::commands;
 use crate::config::{Config, Mode};
 use crate::coordinator::Coordinator;
+use crate::core::registry::Registry;
 use crate::core::shared::Node;
 use crate::core::witness;
 use crate::dispatch::Engine;
@@ -34,14 +35,17 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// How often the peers' side is told the time.
 const TICK: Duration = Duration::from_millis(100);
 /// In stories the threads of each node are numbered from a multiple of this on.
 const ACTORS: usize = 10;
+
+/// Built once: that takes longer than the rest of a simulated start.
+pub static REGISTRY: LazyLock<Registry> = LazyLock::new(|| commands::registry(Mode::Standalone));
 
 pub struct Life {
     pub node: Arc<Node>,
@@ -73,7 +77,7 @@ impl Life {
         let seeds = [(); 4].map(|()| world.borrow_mut().random.next());
         let (to_coordinator, orders) = crossbeam_channel::unbounded();
         let (replication, to_peers) = Replication::new(new_id(&mut world.borrow_mut().random), &config);
-        let (mode, registry) = (Mode::Standalone, commands::registry(Mode::Standalone));
+        let (mode, registry) = (Mode::Standalone, REGISTRY.clone());
         let node = Arc::new(new_node(mode, config, None, cores, registry, to_coordinator, replication));
         // Its name shows in CLIENT LIST, and is to be the same each time.
         let socket = Path::new("socket");
@@ -205,7 +209,7 @@ impl Life {
 
 /// The only core of a node, for tests of single steps; and what it tells the peers' side.
 pub fn lone_engine() -> (Engine, Receiver<ToPeers>) {
-    let (mode, config, registry) = (Mode::Standalone, Config::default(), commands::registry(Mode::Standalone));
+    let (mode, config, registry) = (Mode::Standalone, Config::default(), REGISTRY.clone());
     let (replication, to_peers) = Replication::new(new_id(&mut Random::new(1)), &config);
     let node = Arc::new(new_node(mode, config, None, 1, registry, crossbeam_channel::unbounded().0, replication));
     let mesh = meshes(1, Arc::new(vec![Doorbell::new(Wake::simulated())])).remove(0);

@@ -112,6 +112,11 @@ impl Replica {
         !self.orders.is_empty()
     }
 
+    /// Whether it may still run commands of clients that it had as a primary. The oracle would not see them.
+    pub fn has_clients(&self) -> bool {
+        self.world.borrow().sockets.iter().any(|(_, socket)| socket.is_left && !socket.is_closed)
+    }
+
     /// Whether it has more of its primary's history than the primary itself: somebody counts wrong.
     pub fn is_ahead_of(&self, primary: &Life) -> bool {
         let (own, primary) = (&self.life().node.replication, &primary.node.replication);

@@ -3,6 +3,7 @@
 use super::replica::Replica;
 use super::watch::Watch;
 use super::*;
+use crate::replication::backlog::BACKLOG_BYTES_MIN;
 use crate::replication::primary::facts::ReplicaFacts;
 use std::sync::atomic::Ordering;
 
@@ -78,8 +79,9 @@ impl Simulation {
     /// Everybody follows whom they are to follow.
     fn gather_replicas(&mut self) -> Result<(), String> {
         self.replicas.iter().for_each(|replica| replica.world.borrow_mut().disk.fault = None);
-        let is_told = |simulation: &mut Self| !simulation.replicas.iter().any(Replica::is_ordered);
-        self.wait_for(is_told, |_| "a replica does not answer".to_owned())?;
+        let is_told =
+            |simulation: &mut Self| !simulation.replicas.iter().any(|replica| replica.is_ordered() || replica.has_clients());
+        self.wait_for(is_told, |_| "a replica does not answer, or keeps a client that has gone".to_owned())?;
         for at in 0..self.replicas.len() {
             if self.replicas[at].is_astray {
                 let (world, follows) = (self.replicas[at].world.clone(), self.replicas[at].follows());
@@ -140,7 +142,7 @@ impl Simulation {
             let followers = self.replicas.iter().filter(|replica| replica.follows() == port).count();
             let is_current = |replica: &ReplicaFacts| replica.is_online && replica.offset.0 as i64 >= offset;
             let config = node.current_config();
-            let backlog_max = config.repl_backlog_size + (config.repl_backlog_size / 16).max(16 << 10);
+            let backlog_max = config.repl_backlog_size.max(BACKLOG_BYTES_MIN) + (config.repl_backlog_size / 16).max(16 << 10);
             let backlog = node.replication.place().1.map_or(0, |(_, bytes)| bytes);
             let saves = node.persistence.rdb().running.is_some();
             let temporary = || std::fs::read_dir(&config.dir.0).expect("its folder").flatten().map(|entry| entry.file_name());

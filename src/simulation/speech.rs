@@ -3,15 +3,14 @@
 use super::directives;
 use super::families::{self, FAMILIES};
 use super::memory;
+use super::node::REGISTRY;
 use super::random::Random;
 use super::session::{Command, Does, Kind, Replies, Session};
-use crate::config::Mode;
-use crate::core::registry::{Registry, Run};
+use crate::core::registry::Run;
 use crate::observe::clock;
 use kvshard::Args;
 use kvshard::family::generic::dump_payload;
 use kvshard::keyspace::{ClientId, Value};
-use std::sync::LazyLock;
 
 /// Few keys, so that commands meet. Those with the same tag are always on one core.
 pub const KEYS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "{t}1", "{t}2", "{u}1", "{u}2"];
@@ -465,7 +464,6 @@ pub fn text(reply: &[u8]) -> String {
 
 /// Whether the node runs this command by itself, without a shard.
 pub fn is_the_nodes(words: &[Vec<u8>]) -> bool {
-    static REGISTRY: LazyLock<Registry> = LazyLock::new(|| crate::commands::registry(Mode::Standalone));
     REGISTRY.by_word(&words[0]).is_none_or(|command| matches!(command.run, Run::Node(_)))
 }
 

@@ -307,7 +307,12 @@ mod tests {
     fn parsed(words: &[&str]) -> Result<Filter, Error> {
         let words: Vec<&[u8]> = ["client", "list"].iter().chain(words).map(|word| word.as_bytes()).collect();
         let read_id = |word: &[u8]| parse_i64(word).map(|id| id as u64).ok_or(Error::Text("no number"));
-        Filter::parse(ArgsBuf::from_slices(&words).args(), &Users::new(Commands::new(&[]), b"", Unknown::Refused), 16, read_id)
+        Filter::parse(
+            ArgsBuf::from_slices(&words).args(),
+            &Users::new(Commands::new(&[]).into(), b"", Unknown::Refused),
+            16,
+            read_id,
+        )
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use super::Registered;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ByName {
     /// A power of two in size, at most half full.
     slots: Vec<Option<Slot>>,
