@@ -104,7 +104,12 @@ impl Outgoing {
             }
         });
         done.iter().for_each(|(_, operation)| engine.peers_have_published(*operation, None));
-        now < self.awake_until
+        let stays_awake = now < self.awake_until;
+        if stays_awake && done.is_empty() {
+            // The process that is waited for may need this very CPU.
+            std::thread::yield_now();
+        }
+        stays_awake
     }
 
     fn find(&self, connection: ClientId) -> Option<usize> {
