@@ -138,6 +138,11 @@ impl Link {
         (self.out.len() + self.reorder.held_bytes()).saturating_sub(self.unsent)
     }
 
+    /// Whether commands have run whose replies are not in `out`: dropped ones, or ones behind another core's.
+    pub fn has_replies_beside_output(&self) -> bool {
+        self.has_dropped || self.reorder.held_bytes() > 0
+    }
+
     /// Bytes of output that the client has not read: written, waiting for other replies, and in the kernel's hands.
     pub fn pending_output(&self) -> usize {
         self.out.len() + self.sending + self.queued_bytes() + self.reorder.held_bytes()

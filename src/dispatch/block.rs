@@ -325,7 +325,7 @@ pub(super) fn new_waiter(
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
     use crate::commands;
     use crate::config::Mode;
@@ -338,7 +338,7 @@ mod tests {
     }
 
     /// A client in BLPOP, as its shard and its core know it.
-    fn blpop(client: u64, deadline_ms: i64) -> (Arc<Waiter>, Blocked) {
+    pub fn blpop(client: u64, deadline_ms: i64) -> (Arc<Waiter>, Blocked) {
         let args = ArgsBuf::from_slices(&[b"blpop", b"key", b"0"]);
         let command = commands::registry(Mode::Standalone).find(args.args()).expect("exists");
         let wait = Wait { awaited: Awaited::List, timeout_ms: 0, on_timeout: TimeoutReply::NullArray };

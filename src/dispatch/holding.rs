@@ -36,7 +36,7 @@ impl Holding {
     /// Holds all of a connection's output, which could not leave now anyway, and what comes after a dropped reply.
     pub fn hold_output(&mut self, position: u64, index: usize, connection: &mut Connection) {
         let link = &mut connection.link;
-        let has_output = !link.out.is_empty() || link.reorder.held_bytes() > 0 || link.has_dropped;
+        let has_output = !link.out.is_empty() || link.has_replies_beside_output();
         if has_output && link.held.is_none_or(|(held, _)| held < position) {
             link.held = Some((position, 0));
             self.hold(position, Held::Connection { index, generation: connection.generation });
@@ -53,8 +53,9 @@ impl Holding {
             None => 0,
         };
         let len = link.out.len();
+        let has_new_replies = len > free || link.has_replies_beside_output();
         match position {
-            Some(position) if len > free => {
+            Some(position) if has_new_replies => {
                 link.held = Some((position, len - free));
                 self.hold(position, Held::Connection { index, generation: connection.generation });
                 free
@@ -158,6 +159,18 @@ mod tests {
         holding.hold_output(5, 3, &mut connection);
         connection.link.reorder.fill(place, b"other", &mut connection.link.out);
         assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, 3, &mut connection)), [0, 8]);
+    }
+
+    #[test]
+    fn a_dropped_reply_is_waited_for_although_earlier_ones_leave_in_its_turn() {
+        let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
+        let mut holding = Holding::default();
+        connection.link.out = b"earlier".to_vec();
+        assert_eq!(holding.sendable(Some(4), 3, 3, &mut connection), 0);
+        connection.link.has_dropped = true;
+        assert_eq!(holding.sendable(Some(5), 4, 3, &mut connection), 7);
+        connection.link.out = b"later".to_vec();
+        assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, 3, &mut connection)), [0, 5]);
     }
 
     #[test]

@@ -27,7 +27,9 @@ impl Engine {
         if self.mesh.cores() == 1 || !self.locks.is_quiet() || self.core.loading || self.hold().is_some() {
             return false;
         }
-        let shard = self.core.shard.take().expect("quiet locks: the shard is in place");
+        // So does work that is left for this core, such as serving clients after a pause: a borrower would do it, and log it in the wrong segment.
+        let is_done = |shard: &mut Box<Shard>| !shard.waiters.has_ready() && shard.effects.is_empty();
+        let Some(shard) = self.core.shard.take_if(is_done) else { return false };
         self.mesh.leave(shard);
         true
     }
@@ -87,5 +89,33 @@ impl Engine {
         let has_room = !self.special.memory_limited || memory::used() <= self.core.config.maxmemory;
         let is_heard_of = !shard.waiters.is_empty() || shard.tracking.is_used();
         !shard.effects.enabled && !shard.is_cutting() && !is_heard_of && !is_special && has_room
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::dispatch::block::tests::blpop;
+    use crate::dispatch::mesh::{Doorbell, meshes};
+    use crate::persistence::segment::testing::groups;
+    use crate::reactor::Wake;
+    use crate::simulation::node::lone_engine;
+    use kvshard::Shard;
+    use std::sync::Arc;
+
+    fn is_left_after(change: impl FnOnce(&mut Shard)) -> bool {
+        let (mut engine, _to_peers) = lone_engine();
+        engine.mesh = meshes(2, Arc::new([(); 2].map(|()| Doorbell::new(Wake::simulated())).into())).remove(0);
+        change(engine.core.shard.as_mut().expect("nothing is lent"));
+        engine.leave_shard()
+    }
+
+    #[test]
+    fn a_shard_stays_with_its_core_while_that_has_work_left_on_it() {
+        assert!(is_left_after(|_| {}));
+        assert!(!is_left_after(|shard| {
+            shard.waiters.add(blpop(1, 0).0, [&b"key"[..]].into_iter());
+            shard.waiters.put_ready((0, b"key"[..].into()));
+        }));
+        assert!(!is_left_after(|shard| shard.effects = groups(&[&[(0, "DEL key")]])));
     }
 }

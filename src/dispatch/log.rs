@@ -366,7 +366,9 @@ impl Engine {
         let has_seen = |core: usize, effects: &Effects| if together || effects.is_empty() { 0 } else { seen_bytes[core] };
         let parts = parts.map(|(core, (&segment, effects))| (segment, has_seen(core, &effects), effects));
         let before = before.iter().zip(&seen_bytes).map(|(&segment, &bytes)| (segment, bytes, Effects::default()));
-        let parts = parts.chain(before).collect();
+        // The own shard may still be on its way back from an operation that has begun new segments: until then this core writes to its old one.
+        let outgoing = self.core.log.segment().filter(|segment| own.is_some() && !together && !segments.contains(segment));
+        let parts = parts.chain(before).chain(outgoing.map(|segment| (segment, 0, Effects::default()))).collect();
         let id = spanning::OperationId(persistence.next_operation.fetch_add(1, Ordering::Relaxed));
         Some(LoggedOperation { id, parts })
     }
@@ -627,5 +629,20 @@ mod tests {
         let logged = engine.logged(log).expect("it has changed something");
         let seen: Vec<_> = logged.parts.iter().map(|(segment, bytes, _)| (segment.0, *bytes)).collect();
         assert_eq!(seen, [(2, 0), (1, 70)]);
+    }
+
+    /// Otherwise it is answered while no file has it.
+    #[test]
+    fn an_operation_is_logged_by_a_core_that_has_yet_to_change_its_segment() {
+        let (mut engine, _to_peers) = lone_engine();
+        let file = tempfile::tempfile().expect("a temporary file");
+        engine.core.log.switch(Some(Segment { file, seq: SegmentSeq(1), bytes: Default::default() }), false);
+        engine.core.node.persistence.logging.store(true, Ordering::Release);
+        engine.core.node.persistence.set_segments([SegmentSeq(3), SegmentSeq(4)].into());
+        let mut log = BlockLog::new(vec![0, 70], false);
+        log.push(1, 0, ArgsBuf::from_slices(&[b"SET", b"a", b"1"]).args());
+        let logged = engine.logged(log).expect("it has changed something");
+        engine.log_operation(&logged);
+        assert!(engine.core.log.waiting_bytes() > 0);
     }
 }

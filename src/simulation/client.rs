@@ -156,7 +156,8 @@ impl Client {
         }
         self.unread.drain(..used);
         if is_closed {
-            let is_right = oracle.may_close || (self.said.is_over && self.has_its_answers(oracle));
+            let is_right =
+                oracle.may_close || oracle.changes.client_limits || (self.said.is_over && self.has_its_answers(oracle));
             let shown = self.shown();
             self.leave(world);
             return if is_right { Ok(()) } else { Err(format!("the node has closed a connection: {shown}")) };

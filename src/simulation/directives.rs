@@ -22,8 +22,11 @@ const LEFT_OUT: &[&str] = &[
 ];
 
 /// What the checks have to allow for after a change.
-const CONSEQUENCES: &[(&str, Does)] =
-    &[("timeout", Does::Kills), ("maxmemory-clients", Does::Kills), ("no-appendfsync-on-rewrite", Does::ChangesSyncs)];
+const CONSEQUENCES: &[(&str, Does)] = &[
+    ("timeout", Does::LimitsClients),
+    ("maxmemory-clients", Does::LimitsClients),
+    ("no-appendfsync-on-rewrite", Does::ChangesSyncs),
+];
 
 fn matches(pattern: &str, directive: &Directive) -> bool {
     pattern.strip_suffix('*').map_or(directive.name == pattern, |start| directive.name.starts_with(start))

@@ -73,7 +73,7 @@ pub struct Socket {
     /// The node has closed it.
     pub is_closed: bool,
     /// The client knows nothing of it any more.
-    pub is_left: bool,
+    is_left: bool,
     /// What is said here is no part of the story.
     pub is_quiet: bool,
 }
@@ -160,7 +160,7 @@ impl World {
     pub fn safe_answers(&self) -> usize {
         let of_core = |(core, log): (usize, &CoreLog)| {
             let is_safe = !self.is_writing(core) && log.files.iter().all(|file| self.disk.is_safe(file));
-            if is_safe { self.answers } else { log.safe_answers }
+            if is_safe { log.writes_beside.unwrap_or(self.answers) } else { log.safe_answers }
         };
         self.logs.iter().enumerate().map(of_core).min().unwrap_or_default()
     }

@@ -88,6 +88,8 @@ pub struct Changes {
     pub log: bool,
     /// Whether keys expire that nobody asks for.
     pub expiry: bool,
+    /// Whether idle or large clients are closed.
+    pub client_limits: bool,
 }
 
 struct Ran {
@@ -230,6 +232,7 @@ impl Oracle {
             Does::Kills => self.may_close = true,
             Does::Reloads => self.reloads = true,
             Does::ChangesSyncs => self.changes.syncs = true,
+            Does::LimitsClients => self.changes.client_limits = true,
             Does::ChangesLog => self.changes.log = true,
             Does::ChangesExpiry => self.changes.expiry = true,
             Does::ChangesMemory => {

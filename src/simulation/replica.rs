@@ -1,6 +1,6 @@
 //! A node that clients do not talk to: it follows the one that they talk to, or another replica.
 
-use super::kernel::World;
+use super::kernel::{ClientEnd, World};
 use super::network::{self, Worlds};
 use super::node::Life;
 use super::oracle::Changes;
@@ -107,14 +107,14 @@ impl Replica {
         self.life().node.replication.is_link_down()
     }
 
-    /// Whether an order was given that is not answered.
+    /// Whether an order was given that is not carried out. SHUTDOWN closes its connection before the node has ended.
     pub fn is_ordered(&self) -> bool {
-        !self.orders.is_empty()
+        !self.orders.is_empty() || self.life().node.shutdown.is_requested()
     }
 
     /// Whether it may still run commands of clients that it had as a primary. The oracle would not see them.
     pub fn has_clients(&self) -> bool {
-        self.world.borrow().sockets.iter().any(|(_, socket)| socket.is_left && !socket.is_closed)
+        self.world.borrow().sockets.iter().any(|(_, socket)| socket.client_end == Some(ClientEnd::Reset) && !socket.is_closed)
     }
 
     /// Whether it has more of its primary's history than the primary itself: somebody counts wrong.

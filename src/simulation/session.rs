@@ -49,6 +49,8 @@ pub enum Does {
     /// Changes what a crash may take.
     ChangesSyncs,
     ChangesLog,
+    /// Sets a limit by which the node closes connections from then on.
+    LimitsClients,
     /// Changes whether keys expire that nobody asks for.
     ChangesExpiry,
     /// Changes how much memory the node may use, or what it evicts.
