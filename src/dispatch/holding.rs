@@ -54,6 +54,7 @@ impl Holding {
         };
         let len = link.out.len();
         let has_new_replies = len > free || link.has_replies_beside_output();
+        link.has_dropped = false;
         match position {
             Some(position) if has_new_replies => {
                 link.held = Some((position, len - free));
@@ -71,6 +72,11 @@ impl Holding {
     pub fn let_go(&mut self, durable: u64) -> Option<Held> {
         self.queue.front().filter(|(position, _)| *position <= durable)?;
         self.queue.pop_front().map(|(_, held)| held)
+    }
+
+    /// Ends a connection's hold if it covers no bytes and the log is durable up to its position. Other holds end when their bytes are sent.
+    pub fn end_empty_hold(durable: u64, connection: &mut Connection) {
+        connection.link.held.take_if(|&mut (position, len)| position <= durable && len == 0);
     }
 
     /// The next answer that brings an operation keys or a whole shard, with the core that gets it. To be called when the disk refuses: until the
@@ -108,38 +114,44 @@ mod tests {
         /// Something is changed before the reply.
         changes: bool,
         replies: bool,
+        /// The reply is dropped, as after CLIENT REPLY OFF.
+        drops: bool,
         /// Earlier output is still being sent.
         is_sending: bool,
     }
 
     fn turn() -> impl Strategy<Value = Turn> {
-        (proptest::option::weighted(0.8, 0u64..3), any::<bool>(), any::<bool>(), any::<bool>())
-            .prop_map(|(synced, changes, replies, is_sending)| Turn { synced, changes, replies, is_sending })
+        (proptest::option::weighted(0.8, 0u64..3), any::<[bool; 4]>())
+            .prop_map(|(synced, [changes, replies, drops, is_sending])| Turn { synced, changes, replies, drops, is_sending })
     }
 
     proptest! {
-        /// No reply leaves before the position is durable that its turn has to wait for, and in the end all have left.
+        /// No reply leaves before the position is durable that its turn has to wait for, and in the end all have left and no hold remains.
         #[test]
         fn replies_leave_when_what_they_show_is_durable(turns in proptest::collection::vec(turn(), 1..30)) {
             let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
             let (mut holding, mut awaited) = (Holding::default(), VecDeque::new());
             let (mut newest, mut durable, mut is_due) = (0u64, 0u64, false);
-            let end = Turn { synced: Some(u64::MAX), changes: false, replies: false, is_sending: false };
-            for Turn { synced, changes, replies, is_sending } in turns.into_iter().chain([end]) {
+            let end = Turn { synced: Some(u64::MAX), changes: false, replies: false, drops: false, is_sending: false };
+            for Turn { synced, changes, replies, drops, is_sending } in turns.into_iter().chain([end]) {
                 let refused_at = if synced.is_some() { 0 } else { newest };
                 durable = newest.min(durable.saturating_add(synced.unwrap_or(0)));
                 while let Some(held) = holding.let_go(durable) {
                     is_due |= matches!(held, Held::Connection { index: 3, generation: 7 });
+                    Holding::end_empty_hold(durable, &mut connection);
                 }
                 newest += u64::from(changes);
                 let position = (newest > durable.max(refused_at)).then_some(newest);
-                if replies {
+                if replies && drops {
+                    connection.link.has_dropped = true;
+                } else if replies {
                     connection.link.out.push(b'.');
                     awaited.push_back(position.unwrap_or(0));
-                    is_due = true;
                 }
-                if is_sending {
+                is_due |= replies;
+                if is_sending || connection.link.out.is_empty() {
                     position.into_iter().for_each(|position| holding.hold_output(position, 3, &mut connection));
+                    connection.link.has_dropped = false;
                 } else if std::mem::take(&mut is_due) {
                     let sendable = holding.sendable(position, durable, 3, &mut connection);
                     connection.link.out.drain(..sendable);

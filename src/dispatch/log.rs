@@ -8,7 +8,7 @@
 //! Also decides when appending begins and ends, and when the file is rewritten.
 
 use super::Engine;
-use super::holding::Held;
+use super::holding::{Held, Holding};
 use super::lending::Scope;
 use super::lending::operation::Spanning;
 use super::lending::program::Block;
@@ -472,7 +472,9 @@ impl Engine {
             match held {
                 Held::Answer { to, answer } => self.send_answer(to, answer),
                 Held::Connection { index, generation } => {
-                    if self.core.connections.get(index).is_some_and(|connection| connection.generation == generation) {
+                    if let Some(connection) = self.core.connections.get_mut(index).filter(|found| found.generation == generation)
+                    {
+                        Holding::end_empty_hold(durable, connection);
                         self.core.want_flush(index);
                     }
                 }
