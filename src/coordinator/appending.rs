@@ -122,10 +122,13 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Appending was to be switched on, and its base did not come about: what was made for it goes.
+    /// A rewrite has failed. If it was to write the log's first base, the segments that were made for it go, and the log begins anew. It also does if
+    /// only the last sync has failed: a power cut would bring the old manifest back.
     pub(super) fn forget_unstored(&mut self, disk: &mut impl FileLayer) {
-        if self.aof().forget_unstored(disk) {
-            self.node.persistence.aof().begins_anew = true;
+        let was_unstored = self.aof().forget_unstored(disk);
+        let persistence = &self.node.persistence;
+        if was_unstored || (persistence.logging.load(Ordering::Acquire) && !persistence.is_founded.load(Ordering::Acquire)) {
+            persistence.aof().begins_anew = true;
         }
     }
 }

@@ -254,7 +254,7 @@ impl Simulation {
     }
 
     /// A replica's log begins anew some time after it has got its primary's data set. As with Redis, a death before that loses what comes.
-    fn wait_for_log(&mut self) -> Result<(), String> {
+    pub(super) fn wait_for_log(&mut self) -> Result<(), String> {
         let is_logged = |simulation: &mut Self| {
             let node = &simulation.life().node;
             !node.current_config().appendonly || (node.persistence.is_appended() && node.persistence.aof_error().is_none())
@@ -263,7 +263,7 @@ impl Simulation {
             let persistence = &simulation.life.as_ref().expect("it runs").node.persistence;
             format!("{:?}, {:?}, {:?}", persistence.phase(), *persistence.rdb(), *persistence.aof())
         };
-        self.wait_for(is_logged, |simulation| format!("the new primary's log does not begin: {}", state(simulation)))?;
+        self.wait_for(is_logged, |simulation| format!("the log does not begin: {}", state(simulation)))?;
         // What it did as a replica may still be on the way to a disk that has failed. Nobody was promised that.
         let config = self.life().node.current_config();
         if config.appendonly && config.appendfsync != AppendFsync::No {

@@ -1,5 +1,6 @@
 //! Simulations from many seeds, and the shortest story of one that fails.
 
+use super::disk::Fault;
 use super::kernel::World;
 use super::random::Random;
 use super::speech::Grammar;
@@ -329,6 +330,24 @@ fn a_node_can_be_shut_down_at_any_step_of_its_first_start() {
         node.persistence.give_up.store(true, std::sync::atomic::Ordering::Relaxed);
         simulation.wait_for(|simulation| simulation.life().end().is_some(), |_| "the node does not end".to_owned())?;
         simulation.life().end().unwrap_or(Ok(()))
+    });
+}
+
+/// The first base was in place, its directory could not be synced, and the node never tried again: a power cut could take the whole log.
+#[test]
+fn a_first_base_is_written_again_wherever_the_disk_fails() {
+    scripted(40, 0, 1, |simulation| {
+        simulation.config.appendonly = false;
+        simulation.begin();
+        simulation.ask_until_heard(&simulation.world.clone(), &["CONFIG SET appendonly yes".to_owned()])?;
+        let manifest = simulation.world.borrow().disk.root().join("appendonlydir/appendonly.aof.manifest");
+        let fails_at = simulation.steps + simulation.plan.seed.pow(3);
+        let is_time = |simulation: &mut Simulation| simulation.steps >= fails_at || manifest.exists();
+        simulation.wait_for(is_time, |_| "there is no manifest".to_owned())?;
+        simulation.world.borrow_mut().disk.fault = Some(Fault::Broken);
+        (0..200).try_for_each(|_| simulation.step(true))?;
+        simulation.world.borrow_mut().disk.fault = None;
+        simulation.wait_for_log()
     });
 }
 
