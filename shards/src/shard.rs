@@ -322,11 +322,7 @@ impl Shard {
     pub fn drop_slot(&mut self, slot: SlotId, most: usize) -> usize {
         let mut keys: Vec<(usize, Box<[u8]>)> = Vec::new();
         for (number, db) in self.dbs.iter().enumerate() {
-            db.for_each_in_slot(slot, &mut |key| {
-                let is_wanted = keys.len() < most;
-                keys.extend(is_wanted.then(|| (number, key.into())));
-                is_wanted
-            });
+            keys.extend(db.keys_in_slot(slot, most - keys.len()).into_iter().map(|key| (number, key)));
         }
         for (db, key) in &keys {
             let placed = self.hasher.key(key);

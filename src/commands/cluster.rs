@@ -322,16 +322,7 @@ fn keys_in_slot(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(Error::Text("ERR Invalid slot or number of keys"));
     };
     let db = c.client().db();
-    let find = move |core: &mut Core| {
-        let mut keys: Vec<Box<[u8]>> = Vec::new();
-        if let Some(shard) = core.shard.as_ref().filter(|_| most > 0) {
-            shard.dbs[db].for_each_in_slot(slot, &mut |key| {
-                keys.push(key.into());
-                keys.len() < most
-            });
-        }
-        keys
-    };
+    let find = move |core: &mut Core| core.shard.as_ref().map_or_else(Vec::new, |shard| shard.dbs[db].keys_in_slot(slot, most));
     let finish = |_: &mut Core, _: usize, keys: Vec<Vec<Box<[u8]>>>, r: &mut Reply<'_>| {
         r.array(keys.iter().map(Vec::len).sum());
         keys.iter().flatten().for_each(|key| r.bulk(key));

@@ -22,9 +22,12 @@ use kvshard::keyspace::journal::Journals;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::DbKey;
 use kvshard::keyspace::{OwnedEntry, Value};
+use kvshard::table::Cursor;
 
 /// Bytes of commands that are made in a row. A single key may have more.
 const BATCH_BYTES: usize = 32 << 10;
+/// Keys of a slot that are listed at once: with hash tags one slot may have millions.
+const SCANNED_KEYS: usize = 256;
 /// The [weight](kvshard::keyspace::Value::weight) from which on a value is copied in parts.
 const LARGE_WEIGHT: usize = 1000;
 /// The end does not wait for a value whose copy was begun so often: it is copied while no client writes.
@@ -35,8 +38,10 @@ const BYTES_A_KEY: usize = 1 << 10;
 /// How far this core is.
 #[derive(Default)]
 pub struct Exporting {
-    /// Slots whose keys were not looked at yet.
+    /// Slots that are not scanned to their end. The last one is next.
     slots: Vec<SlotId>,
+    /// The database, and the place in it, at which the scan of that slot goes on. `None`: at its beginning.
+    scanned: Option<(usize, Cursor)>,
     /// The keys that are next.
     keys: Vec<DbKey>,
     partly: Option<Partly>,
@@ -126,13 +131,13 @@ impl Exporting {
 
     fn next_key(&mut self, shard: &mut Shard) -> Option<DbKey> {
         while self.keys.is_empty()
-            && let Some(slot) = self.slots.pop()
+            && let Some(&slot) = self.slots.last()
         {
-            for (number, db) in shard.dbs.iter().enumerate() {
-                db.for_each_in_slot(slot, &mut |key| {
-                    self.keys.push((number, key.into()));
-                    true
-                });
+            let (db, cursor) = self.scanned.take().unwrap_or((0, Cursor::START));
+            match shard.dbs[db].scan_slot(slot, cursor, SCANNED_KEYS, &mut |entry| self.keys.push((db, entry.key().into()))) {
+                Some(next) => self.scanned = Some((db, next)),
+                None if db + 1 < shard.dbs.len() => self.scanned = Some((db + 1, Cursor::START)),
+                None => _ = self.slots.pop(),
             }
         }
         if self.keys.is_empty() {
@@ -290,5 +295,28 @@ impl Engine {
         let exporting = self.exporting.as_mut().expect("a migration ends only when the locks are quiet");
         exporting.partly = Some(Partly { key, next: PartStart::First, snapshot: Some(snapshot) });
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulation::node::lone_engine;
+    use kvshard::keyspace::NewValue;
+    use std::collections::BTreeSet;
+
+    /// All keys of a slot were listed in one turn, during which the core served nobody.
+    #[test]
+    fn the_keys_of_a_crowded_slot_are_listed_a_few_at_a_time() {
+        let (mut engine, _to_peers) = lone_engine();
+        let shard = engine.core.shard.as_mut().expect("nothing is lent");
+        let name = |number: usize| format!("{{tag}}{number}").into_bytes().into();
+        let mut left: BTreeSet<DbKey> = (0..10_000).map(|number| (number % 2, name(number))).collect();
+        left.iter().for_each(|(db, key)| shard.install(*db, OwnedEntry::new(key, NewValue::Integer(1), None)));
+        let mut exporting = Exporting { slots: vec![SlotId::of_key(b"tag")], ..Exporting::default() };
+        while let Some(key) = exporting.next_key(shard) {
+            assert!(left.remove(&key) && exporting.keys.len() < 2 * SCANNED_KEYS);
+        }
+        assert!(left.is_empty());
     }
 }

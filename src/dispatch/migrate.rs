@@ -49,8 +49,7 @@ impl Engine {
         let (told, outcome) = bounded(1);
         let MovedKeys { to, db, auth, timeout_ms, copies, replaces, .. } = wanted;
         let restore: &[u8] = if self.core.slots.is_some() { b"RESTORE-ASKING" } else { b"RESTORE" };
-        let options: &[&[u8]] = if replaces { &[b"REPLACE"] } else { &[] };
-        let transfer = Transfer { to, db, auth, entries, commands: Vec::new(), restore, options, timeout_ms, outcome: told };
+        let transfer = Transfer { to, db, auth, entries, commands: Vec::new(), restore, replaces, timeout_ms, outcome: told };
         block.moving = Some(OnTheirWay { copies, outcome });
         self.gather(caller.index, Gather::of_transfer(transfer), measured, Some(parent));
         false

@@ -188,9 +188,10 @@ pub struct Transfer {
     pub entries: Vec<OwnedEntry>,
     /// One RESTORE for each key, as they are sent. Empty until [`Transfer::encode`] is called.
     pub commands: Vec<u8>,
-    /// The words of RESTORE before the key and behind the value.
+    /// The command's name: RESTORE, or RESTORE-ASKING.
     pub restore: &'static [u8],
-    pub options: &'static [&'static [u8]],
+    /// The command has the option REPLACE.
+    pub replaces: bool,
     /// How long an answer may take, milliseconds.
     pub timeout_ms: i64,
     pub outcome: Sender<Moved>,
@@ -200,10 +201,10 @@ impl Transfer {
     /// Makes the commands. `now`: milliseconds since 1970.
     pub fn encode(&mut self, now: i64) {
         for entry in &self.entries {
-            let left_ms = entry.expiry().map_or(0, |at_ms| (at_ms - now).max(1)).to_string();
-            let payload = dump_payload(entry.value());
-            let words = [&[self.restore, entry.key(), left_ms.as_bytes(), &payload], self.options].concat();
-            write_command(&mut self.commands, words.into_iter());
+            let (mut digits, payload) = (itoa::Buffer::new(), dump_payload(entry.value()));
+            let left_ms = digits.format(entry.expiry().map_or(0, |at_ms| (at_ms - now).max(1)));
+            let words = [self.restore, entry.key(), left_ms.as_bytes(), &payload, b"REPLACE"];
+            write_command(&mut self.commands, words[..words.len() - usize::from(!self.replaces)].iter().copied());
         }
     }
 }

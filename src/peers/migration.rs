@@ -121,8 +121,10 @@ impl Migrations {
         let Some(way) = self.ways.get_mut(&connection) else { return };
         way.received.extend_from_slice(bytes);
         way.used_ms = now;
-        while let Some(end) = way.received.windows(2).position(|pair| pair == b"\r\n") {
-            let line: Vec<u8> = way.received.drain(..end + 2).take(end).collect();
+        let mut read = 0;
+        while let Some(len) = way.received[read..].windows(2).position(|pair| pair == b"\r\n") {
+            let line = &way.received[read..read + len];
+            read += len + 2;
             let Some(sent) = way.sent.front_mut() else { break };
             let error = line.strip_prefix(b"-").map(|text| String::from_utf8_lossy(text).into_owned());
             sent.ends_ms = now + sent.transfer.timeout_ms;
@@ -143,6 +145,7 @@ impl Migrations {
                 ended.into_iter().for_each(|sent| sent.end(None, &mut self.done));
             }
         }
+        way.received.drain(..read);
         if way.received.len() > LINE_MAX {
             self.give_up(connection, READING);
         }
@@ -203,7 +206,7 @@ mod tests {
         let to = Address { host: "h".to_owned(), port: 1 };
         let entries = (0..keys).map(|_| OwnedEntry::new(b"k", NewValue::Integer(1), None)).collect();
         let (auth, commands) = (vec![b"pw".to_vec()], Vec::new());
-        (Transfer { to, db, auth, entries, commands, restore: b"RESTORE", options: &[], timeout_ms: 50, outcome }, heard)
+        (Transfer { to, db, auth, entries, commands, restore: b"RESTORE", replaces: false, timeout_ms: 50, outcome }, heard)
     }
 
     fn moved(heard: &Receiver<Moved>) -> (Vec<bool>, Option<String>) {

@@ -532,17 +532,11 @@ impl Db {
     ) -> Option<(SlotId, Cursor)> {
         let mut visited = 0;
         while visited < want {
-            let (first, last) = self.hasher.slot_positions(slot);
-            if !(first..=last).contains(&cursor.position) {
-                cursor = Cursor { position: first, order: 0 };
-            }
-            let next = self.table.scan_below(cursor, want - visited, last, &mut |entry| {
-                if SlotId::of_key(entry.key()) == slot {
-                    visited += 1;
-                    visit(slot, entry);
-                }
+            let next = self.scan_slot(slot, cursor, want - visited, &mut |entry| {
+                visited += 1;
+                visit(slot, entry);
             });
-            match next.filter(|next| next.position <= last) {
+            match next {
                 Some(next) => cursor = next,
                 None => {
                     slot = self.next_slot(self.hasher.partition.number_in_shard(slot) + 1).filter(|slot| slot.0 < end)?;
@@ -576,23 +570,33 @@ impl Db {
         found.get()
     }
 
-    /// Visits the keys of a slot until `visit` returns false.
-    pub fn for_each_in_slot(&self, slot: SlotId, visit: &mut dyn FnMut(&[u8]) -> bool) {
+    /// Reads about `want` entries from `cursor` on, and visits those of `slot`. A cursor outside of the slot, as [`Cursor::START`], stands for the slot's
+    /// beginning. Returns where to go on, or `None` at the slot's end. A key that is there during a whole run of such scans is visited at least once.
+    pub fn scan_slot<'a>(
+        &'a self,
+        slot: SlotId,
+        cursor: Cursor,
+        want: usize,
+        visit: &mut dyn FnMut(Entry<'a>),
+    ) -> Option<Cursor> {
         let (first, last) = self.hasher.slot_positions(slot);
-        let mut cursor = Cursor { position: first, order: 0 };
-        let mut go_on = true;
-        while go_on {
-            let next = self.table.scan_below(cursor, 64, last, &mut |entry| {
-                let key = entry.key();
-                if go_on && SlotId::of_key(key) == slot {
-                    go_on = visit(key);
-                }
-            });
-            match next {
-                Some(next) if next.position <= last => cursor = next,
-                _ => return,
+        let cursor = if (first..=last).contains(&cursor.position) { cursor } else { Cursor { position: first, order: 0 } };
+        let next = self.table.scan_below(cursor, want, last, &mut |entry| {
+            if SlotId::of_key(entry.key()) == slot {
+                visit(entry);
             }
+        });
+        next.filter(|next| next.position <= last)
+    }
+
+    /// Up to `most` keys of a slot.
+    pub fn keys_in_slot(&self, slot: SlotId, most: usize) -> Vec<Box<[u8]>> {
+        let (mut keys, mut cursor) = (Vec::new(), Some(Cursor::START));
+        while let Some(from) = cursor.filter(|_| keys.len() < most) {
+            cursor = self.scan_slot(slot, from, most - keys.len(), &mut |entry| keys.push(entry.key().into()));
         }
+        keys.truncate(most);
+        keys
     }
 
     /// Visits every key.
@@ -691,12 +695,8 @@ mod tests {
         }
         for slot in [0, 1, 500, 16383].map(SlotId) {
             let want = (0..20_000).filter(|&i| SlotId::of_key(&name(i)) == slot).count();
-            let mut got = 0;
-            db.for_each_in_slot(slot, &mut |_| {
-                got += 1;
-                true
-            });
-            assert_eq!((got, db.count_in_slot(slot)), (want, want));
+            assert_eq!((db.keys_in_slot(slot, usize::MAX).len(), db.count_in_slot(slot)), (want, want));
+            assert_eq!(db.keys_in_slot(slot, 1).len(), want.min(1));
         }
     }
 

@@ -45,10 +45,13 @@ fn dump(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 const FOOTER: usize = 10;
+/// Room that a payload has from the start, so that a short one is allocated once.
+const SHORT_PAYLOAD_BYTES: usize = 128;
 
 /// A value in the form that DUMP returns and RESTORE accepts. MIGRATE sends the same.
 pub fn dump_payload(value: Value<'_>) -> Vec<u8> {
-    let mut payload = vec![value_type(value)];
+    let mut payload = Vec::with_capacity(SHORT_PAYLOAD_BYTES);
+    payload.push(value_type(value));
     encode_value(value, Compression::Lzf, &mut payload);
     payload.extend_from_slice(&version_of(payload[0]).to_le_bytes());
     let crc = crc64(0, &payload);
