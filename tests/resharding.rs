@@ -409,8 +409,8 @@ fn redis_cli_manages_nodes() {
     let primary = &clustered.nodes[3];
     assert!(cluster(&["add-node", &address(primary), &first]).contains("[OK] New node added correctly."));
     clustered.settle();
-    cluster(&["rebalance", &first, "--cluster-use-empty-masters"]);
-    wait_until("it has a quarter", || primary.client().run("CLUSTER NODES").text().contains("myself") && slots(primary) >= 4096);
+    cluster(&["rebalance", &first, "--cluster-use-empty-masters", "--cluster-weight", &format!("{}=0.2", id(primary))]);
+    wait_until("it has a sixteenth", || slots(primary) >= 1020);
     clustered.nodes.push(lone(KVCORE, &[]));
     let [primary, replica] = [3, 4].map(|node| &clustered.nodes[node]);
     // As it was typed before Redis 5.

@@ -51,6 +51,18 @@ pub(crate) fn run(script: &str) -> String {
     run_with(&mut interpreter(), script, &[], 0, |words| format!("-ERR unexpected {words:?}\r\n"))
 }
 
+/// Checks that a script stops for its host again and again, and ends when it is killed.
+pub(crate) fn check_killable(script: &str) {
+    let (mut interpreter, digest, args) = (interpreter(), Digest::default(), ArgsBuf::default());
+    interpreter.prepare(&digest, script.as_bytes()).expect("it compiles");
+    let start = Start { name: b"sha", args: args.args(), keys: 0, resp3: false, reply_max: usize::MAX };
+    assert_eq!(interpreter.start(&digest, &start), Step::Slice, "{script}");
+    assert!((0..100).all(|_| interpreter.go_on() == Step::Slice), "{script}");
+    interpreter.kill();
+    assert_eq!(interpreter.go_on(), Step::Ended, "{script}");
+    assert!(interpreter.output().starts_with(b"-ERR Script killed"), "{script}");
+}
+
 /// Runs scripts, each with the text that it returns, with its whole reply, or with a part of its error.
 pub(crate) fn check(scripts: &[(&str, &str)]) {
     for (script, expected) in scripts {

@@ -117,7 +117,7 @@ unsafe extern "C-unwind" fn is_less(lua: *mut lua_State) -> c_int {
 
 #[cfg(test)]
 mod tests {
-    use crate::interpreter::tests::check;
+    use crate::interpreter::tests::{check, check_killable};
 
     #[test]
     fn they_do_what_luas_own_do() {
@@ -140,9 +140,9 @@ mod tests {
         check(&[
             ("return {unpack({1, 2, 3}, -2147483648, 2147483647)}", "too many results to unpack"),
             ("return {unpack({1, 2, 3}, 0, 2147483647)}", "too many results to unpack"),
-            ("table.insert({}, -2147483647, 1)", "Script killed"),
-            (&format!("{sparse} table.remove(t, 1)"), "Script killed"),
-            (&format!("{sparse} table.sort(t, rawequal)"), "Script killed"),
         ]);
+        check_killable("table.insert({}, -2147483647, 1)");
+        check_killable(&format!("{sparse} table.remove(t, 1)"));
+        check_killable(&format!("{sparse} table.sort(t, rawequal)"));
     }
 }
