@@ -51,7 +51,7 @@ fn one_kvcore_among_redis_sentinels() {
 /// The events of a failover come in Redis's order, by the log and to subscribers.
 #[test]
 fn events_are_those_of_redis_sentinel() {
-    let found = [REDIS, ONE].map(|program| {
+    let events_of = |program| {
         let mut watched = Watched::start(&[ONE, ONE], &[program], 1);
         let mut listener = watched.sentinels[0].client();
         listener.run("PSUBSCRIBE *");
@@ -75,8 +75,11 @@ fn events_are_those_of_redis_sentinel() {
             events.push((name, text));
         }
         events
-    });
-    assert_eq!(found[1], found[0]);
+    };
+    // Now and then redis-sentinel finds no replica fit in its first attempt, and needs a second one.
+    let is_one_attempt = |events: &Vec<(String, String)>| !events.iter().any(|(name, _)| name.starts_with("-failover-abort"));
+    let expected = (0..5).map(|_| events_of(REDIS)).find(is_one_attempt).expect("redis-sentinel fails over in one attempt");
+    assert_eq!(events_of(ONE), expected);
 }
 
 #[test]
