@@ -9,7 +9,7 @@ use crate::core::counters::Ending;
 use crate::core::slot_use::SlotUse;
 use crate::observe::clock::wall_ms;
 use crate::observe::slowlog::SlowEntry;
-use kvshard::keyspace::serve::Served;
+use kvshard::keyspace::serve::{IsLocked, Served};
 use kvshard::keyspace::waiters::Waiter;
 
 impl Engine {
@@ -33,7 +33,8 @@ impl Engine {
         self.core.now = wall_ms();
         let Some(shard) = &mut self.core.shard else { return };
         let began = self.clock.nanos();
-        let changes = shard.serve_ready(self.core.now, !self.locks.is_quiet(), &mut served);
+        let is_locked: IsLocked<'_> = &|key| self.locks.holds(key);
+        let changes = shard.serve_ready(self.core.now, (!self.locks.is_quiet()).then_some(is_locked), &mut served);
         self.core.count_dirty(changes);
         self.publish_events();
         let nanos = (self.clock.nanos() - began) / served.len().max(1) as u64;
@@ -68,14 +69,14 @@ impl Engine {
         match &mut block.place {
             Workplace::Scratch(scratch) => {
                 // Those who need more than the keys that are here are announced by their shard, when it has its keys back.
-                changes = scratch.serve_ready(now, true, &mut served);
+                changes = scratch.serve_ready(now, Some(&|_| false), &mut served);
                 served.retain(|one| matches!(one, Served::Done { .. }));
                 block.log.iter_mut().for_each(|log| log.take_from_scratch(scratch));
             }
             Workplace::Shards(shards) => {
                 for (shard, key) in std::mem::take(&mut block.filled) {
                     shards[shard].waiters.put_ready(key);
-                    changes += shards[shard].serve_ready(now, false, &mut served);
+                    changes += shards[shard].serve_ready(now, None, &mut served);
                 }
                 block.log.iter_mut().for_each(|log| log.take_from_shards(shards));
                 block.events.extend(shards.iter_mut().flat_map(|shard| shard.take_events()));

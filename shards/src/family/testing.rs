@@ -121,7 +121,7 @@ impl Session {
     /// Serves blocked clients as at the end of a command. Returns `client: reply` for each that was served, in order.
     pub fn serve(&mut self) -> Vec<String> {
         let mut served = Vec::new();
-        self.shard.serve_ready(self.now, false, &mut served);
+        self.shard.serve_ready(self.now, None, &mut served);
         for db in &self.shard.dbs {
             db.check_invariants();
         }

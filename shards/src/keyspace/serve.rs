@@ -32,18 +32,27 @@ pub enum Served {
     Remote { waiter: Arc<Waiter> },
 }
 
+/// Says whether an operation over several shards has locked a key.
+pub type IsLocked<'a> = &'a dyn Fn(&[u8]) -> bool;
+
 impl Shard {
     /// Serves clients that are blocked on keys that have received elements, and appends the results to `served`. Returns the
     /// number of changes, as [`Outcome::dirty`](crate::Outcome) counts them; effects and events are recorded as for any command.
-    /// `has_locks` says that some keys of the shard may be lent. Clients with a destination key (BLMOVE) are then left to their
-    /// own core, as the destination may be lent.
-    pub fn serve_ready(&mut self, now: i64, has_locks: bool, served: &mut Vec<Served>) -> u64 {
-        let mut changes = 0;
+    ///
+    /// `locks` is `None` if no key of the shard is locked. Locked keys stay ready for a later call. Clients with a destination key
+    /// (BLMOVE) are left to their own core while there are locks, as the destination may be locked.
+    pub fn serve_ready(&mut self, now: i64, locks: Option<IsLocked<'_>>, served: &mut Vec<Served>) -> u64 {
+        let (mut changes, mut locked) = (0, Vec::new());
         while self.waiters.has_ready() {
             for (db, key) in self.waiters.take_ready() {
-                changes += self.serve_key(db, &key, now, has_locks, served);
+                if locks.is_some_and(|is_locked| is_locked(&key)) {
+                    locked.push((db, key));
+                } else {
+                    changes += self.serve_key(db, &key, now, locks.is_some(), served);
+                }
             }
         }
+        locked.into_iter().for_each(|key| self.waiters.put_ready(key));
         changes
     }
 

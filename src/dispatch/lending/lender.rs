@@ -215,6 +215,23 @@ mod tests {
         assert!(matches!(refused, Some(Answer::Refused { operation }) if operation.index == 5));
     }
 
+    /// A key that was filled during a pause is still ready when an MSET locks it. Replicas may have that MSET already.
+    #[test]
+    fn nobody_is_served_from_a_locked_key() {
+        let (mut engine, _to_peers) = lone_engine();
+        let (waiter, _) = crate::dispatch::block::tests::blpop(1, 0);
+        waiter.remote.store(false, std::sync::atomic::Ordering::Relaxed);
+        let shard = engine.core.shard.as_mut().expect("nothing is lent");
+        shard.waiters.add(waiter.clone(), [&b"a"[..]].into_iter());
+        let rpush = family::commands().find(|command| command.spec.name == "rpush").expect("exists");
+        let args = ArgsBuf::from_slices(&[b"RPUSH", b"a", b"1"]);
+        shard.execute(crate::core::session::Session::NOBODY.request(rpush, args.args(), 0), &mut Vec::new());
+        engine.lock(LockRequest { lends: false, ..wants_a(9) });
+        engine.serve_left();
+        assert!(!waiter.is_claimed());
+        assert!(engine.core.shard.as_ref().is_some_and(|shard| shard.waiters.has_ready()), "it is looked at again");
+    }
+
     #[test]
     fn with_always_a_key_leaves_when_its_changes_are_on_disk() {
         assert!(asked(AppendFsync::Always).operations.own_answers.is_empty());
