@@ -24,7 +24,7 @@ impl Cluster {
         let slots: SlotSet = ranges_named(args, 5)?.into_iter().collect();
         let at = self.arrivals.iter().position(|job| job.name == name && job.outcome.is_none());
         match (args.at(2).to_ascii_lowercase().as_slice(), at) {
-            (b"begin", _) => self.begin_arrival(source, name, slots, question.known.keys_in_slot)?,
+            (b"begin", _) => self.begin_arrival(source, name, slots, question.known.count_in_slot)?,
             (b"keep", Some(at)) => self.arrivals[at].heard_ms = self.now,
             // Among a minority nobody can know whether the others have replaced the source node. It asks again.
             (b"end", Some(_)) if !self.health.is_up => return Err(Error::Text("CLUSTERDOWN The cluster is down")),

@@ -27,7 +27,7 @@ pub struct Known {
     /// Keys in database 0.
     pub keys: usize,
     /// Keys in the slot that the command is about, if there is one.
-    pub keys_in_slot: usize,
+    pub count_in_slot: usize,
     /// The client has called this core by its own port.
     pub asked_core: Option<usize>,
     /// This node's address, as the client sees it; empty: it has come by a Unix socket.
@@ -323,7 +323,7 @@ impl Cluster {
             }
             (b"node", 5) => {
                 let to = self.other_primary(args.at(4), "Unknown node ")?;
-                self.give_slot(slot, to, question.known.keys_in_slot)?;
+                self.give_slot(slot, to, question.known.count_in_slot)?;
             }
             _ => {
                 return Err(Error::Text("ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"));

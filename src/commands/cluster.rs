@@ -171,11 +171,11 @@ fn ask_with_keys(c: &mut Call<'_>, request: Request, slot: Option<SlotId>) -> Re
         if let (Some(slot), Some(map)) = (slot, &core.slots) {
             core.slots = Some(Arc::new(slot_map::SlotMap::closing(map, slot)));
         }
-        (core.shard.as_ref().map_or(0, |shard| shard.key_count()), core.keys_in_slots(slot.into_iter()))
+        (core.shard.as_ref().map_or(0, |shard| shard.key_count()), core.count_in_slots(slot.into_iter()))
     };
     let next = move |counts: Vec<(usize, usize)>| {
         let (keys, in_slot): (Vec<usize>, Vec<usize>) = counts.into_iter().unzip();
-        (question.known.keys, question.known.keys_in_slot) = (keys.iter().sum(), in_slot.iter().sum());
+        (question.known.keys, question.known.count_in_slot) = (keys.iter().sum(), in_slot.iter().sum());
         Gather::of_cluster(question)
     };
     Ok(Action::Gather(Gather::all_then(count, next).needing_all_keys()))
@@ -520,9 +520,9 @@ fn sync_slots(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let slots = ranges_named(c.args, 5)?;
     // What follows on this connection has happened on the other node.
     c.client().session.imports = true;
-    let count = move |core: &mut Core| core.keys_in_slots(slots.iter().copied());
+    let count = move |core: &mut Core| core.count_in_slots(slots.iter().copied());
     let next = move |counts: Vec<usize>| {
-        question.known.keys_in_slot = counts.iter().sum();
+        question.known.count_in_slot = counts.iter().sum();
         Gather::of_cluster(question)
     };
     Ok(Action::Gather(Gather::all_then(count, next).needing_all_keys()))

@@ -222,7 +222,7 @@ impl Core {
     }
 
     /// How many keys of these slots this core has, in all databases.
-    pub fn keys_in_slots(&self, slots: impl Iterator<Item = SlotId>) -> usize {
+    pub fn count_in_slots(&self, slots: impl Iterator<Item = SlotId>) -> usize {
         let own = self.own_slots(slots);
         self.shard.as_ref().map_or(0, |shard| shard.count_in_slots(&own).iter().sum())
     }

@@ -243,7 +243,7 @@ impl World {
         let words: Vec<&[u8]> = ["CLUSTER"].into_iter().chain(words.split(' ')).map(str::as_bytes).collect();
         let (args, mut out) = (ArgsBuf::from_slices(&words), Vec::new());
         let values = &self.members[host].data.values;
-        let known = Known { keys: values.len(), keys_in_slot: keys_in(args.args(), values), ..Known::default() };
+        let known = Known { keys: values.len(), count_in_slot: keys_in(args.args(), values), ..Known::default() };
         let question = Question { args: args.args(), known: &known };
         self.tell_progress(host);
         let machine = self.members[host].machine.as_mut().expect("it runs");
