@@ -18,8 +18,14 @@ const STARS_MAX: usize = 1000;
 #[inline]
 pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     // Most patterns begin with plain bytes, and most texts differ there.
-    let mut plain = pattern.iter().take_while(|byte| !matches!(byte, b'*' | b'?' | b'[' | b'\\')).zip(text);
+    let mut plain = plain_beginning(pattern).zip(text);
     (nocase || plain.all(|(wanted, found)| wanted == found)) && matches_all(pattern, text, nocase)
+}
+
+/// The bytes of a pattern before its first special one: every text that matches begins with them.
+#[inline]
+pub fn plain_beginning(pattern: &[u8]) -> impl Iterator<Item = &u8> {
+    pattern.iter().take_while(|byte| !matches!(byte, b'*' | b'?' | b'[' | b'\\'))
 }
 
 fn matches_all(pattern: &[u8], text: &[u8], nocase: bool) -> bool {

@@ -162,7 +162,7 @@ impl Selector {
         }
         match self.keys.iter_mut().find(|known| *known.pattern == *pattern) {
             Some(known) => known.access = known.access.with(access),
-            None => self.keys.push(KeyPattern { pattern: pattern.into(), access }),
+            None => self.keys.push(KeyPattern::new(pattern, access)),
         }
         Ok(())
     }

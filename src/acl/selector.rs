@@ -79,6 +79,22 @@ impl Access {
 pub struct KeyPattern {
     pub pattern: Box<[u8]>,
     pub access: Access,
+    /// The bytes before the first special one, as [`head`] gives them, and the bits that they take. Most keys that don't match differ there.
+    head: (u64, u64),
+}
+
+impl KeyPattern {
+    pub fn new(pattern: &[u8], access: Access) -> KeyPattern {
+        let plain: Vec<u8> = glob::plain_beginning(pattern).copied().collect();
+        KeyPattern { pattern: pattern.into(), access, head: (head(&plain), head(&vec![0xFF; plain.len()])) }
+    }
+}
+
+/// The first eight bytes as a number; zeros stand for those that are missing.
+#[inline]
+fn head(bytes: &[u8]) -> u64 {
+    let short = || bytes.iter().rev().fold(0, |head, &byte| head << 8 | u64::from(byte));
+    bytes.first_chunk().map_or_else(short, |first| u64::from_le_bytes(*first))
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -145,7 +161,9 @@ impl Selector {
     }
 
     fn allows_key(&self, key: &[u8], access: Access) -> bool {
-        self.keys.iter().any(|allowed| allowed.access.has(access) && glob::matches(&allowed.pattern, key, false))
+        let found = head(key);
+        let mut likely = self.keys.iter().filter(|KeyPattern { head: (wanted, bits), .. }| found & bits == *wanted);
+        likely.any(|allowed| allowed.access.has(access) && glob::matches(&allowed.pattern, key, false))
     }
 }
 

@@ -83,6 +83,21 @@ fn a_user_may_do_what_a_selector_allows() {
 }
 
 #[test]
+fn keys_are_allowed_as_their_patterns_match_at_any_length() {
+    let registry = commands::registry(Mode::Standalone);
+    let patterns = ["*", "a", "ab*", "a?c*", "\\a*", "[ab]b*", "abcdefg*", "abcdefgh", "abcdefgh*", "abcdefghi*", "abcdefghx*"];
+    for pattern in patterns {
+        let mut users = users();
+        set(&mut users, "u", &format!("+get ~other ~{pattern}")).expect("good rules");
+        for key in (1..=10).map(|len| &b"abcdefghij"[..len]).chain([&b"a\0"[..], b"bb"]) {
+            let words = ArgsBuf::from_slices(&[b"get", key]);
+            let allowed = registry.find(words.args()).expect("GET").is_allowed(users.get(b"u").expect("a user"), words.args());
+            assert_eq!(allowed.is_ok(), kvshard::glob::matches(pattern.as_bytes(), key, false), "{pattern} {key:?}");
+        }
+    }
+}
+
+#[test]
 fn passwords_open_enabled_users_only() {
     let mut users = users();
     set(&mut users, "u", "on >one >two").expect("good rules");
