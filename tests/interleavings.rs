@@ -677,3 +677,23 @@ fn figures_have_all_that_was_answered() {
         }
     }
 }
+
+/// A second send wakes the client a second time, and costs more than the whole operation.
+#[test]
+fn replies_before_an_operation_leave_with_its_own() {
+    const ROUNDS: usize = 100;
+    let requests = ["MULTI", "INCR a", "INCR b", "EXEC", "MSET a 1 b 2 c 3", "MGET a b c"].map(words);
+    for program in [REDIS, ONE, TWO, THREE] {
+        let server = Server::following(program, &[]);
+        let mut client = server.client();
+        let sends = |client: &mut Client| client.info("stats", "total_writes_processed").parse::<usize>().expect("a number");
+        let before = sends(&mut client);
+        (0..ROUNDS).for_each(|_| assert_eq!(client.pipeline(&requests)[4], Value::ok()));
+        // A connection that has had a millisecond of a busy machine's core is answered so far.
+        let sends = sends(&mut client) - before;
+        assert!(sends < 2 * ROUNDS, "{program:?}: {sends} sends");
+        // Nothing waits for a client that is blocked.
+        client.send_raw(&[encode(&words("PING")), encode(&words("BLPOP none1 none2 none3 0"))].concat());
+        assert_eq!(client.reply().text(), "PONG", "{program:?}");
+    }
+}

@@ -4,17 +4,19 @@
 
 use super::client::{Client, Special};
 use super::link::Link;
-use super::registry::Registered;
+use super::registry::{Registered, Run};
 use super::reorder::Place;
 use crate::replication::primary::request::About;
+use kvshard::Flags;
 use kvshard::keyspace::ClientId;
 use std::os::fd::RawFd;
 
 /// Unconsumed input of a connection that is stalled for a short while, bytes, above which no more is received until it goes on.
 pub const STALLED_INPUT_MAX: usize = 1 << 20;
 
-/// Output that waits for the reply of a script, bytes. In a pipeline each script that runs elsewhere would otherwise cost a send.
-const BEFORE_SCRIPT_MAX: usize = 2 << 10;
+/// Output that waits for the reply of an operation or a script, bytes. Each of these in a pipeline would otherwise cost a send, and
+/// a transaction two.
+const BEFORE_OPERATION_MAX: usize = 2 << 10;
 
 pub struct Connection {
     /// Distinguishes this connection from earlier ones in the same place of the slab.
@@ -79,11 +81,21 @@ impl Connection {
             && self.client.last_command.is_some_and(Registered::is_script)
     }
 
+    /// The client's last command is EXEC or one on keys, and runs as an operation. Redis, too, would send nothing before it has ended.
+    fn awaits_keys(&self) -> bool {
+        let ends_soon = |command: &Registered| match command.run {
+            Run::Shard(_) => !command.flags().has(Flags::BLOCKING),
+            _ => command.flags().has(Flags::RUNS_QUEUE),
+        };
+        self.stall == Stall::Operation && self.client.last_command.is_some_and(ends_soon)
+    }
+
     /// Whether the output is to wait for replies of other cores, to leave with them in one send.
     pub fn holds_output(&mut self) -> bool {
         let awaits_long = self.may_wait_long();
-        let is_amid_scripts = self.awaits_script() && self.link.pending_input() > 0 && !self.link.closing;
-        self.link.waits_for_replies(awaits_long) || (is_amid_scripts && self.link.out.len() < BEFORE_SCRIPT_MAX)
+        let has_more_soon = self.awaits_keys() || (self.awaits_script() && self.link.pending_input() > 0);
+        let is_little = self.link.out.len() < BEFORE_OPERATION_MAX;
+        self.link.waits_for_replies(awaits_long) || (has_more_soon && is_little && !self.link.closing)
     }
 
     /// Appends an out-of-band message to the output. It waits for the replies that are due before it: it would overtake, say, the confirmation

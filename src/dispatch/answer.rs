@@ -99,6 +99,8 @@ impl Engine {
         }
         self.core.connections[caller.index].stall = Stall::None;
         self.core.to_resume.push(caller.index);
+        // Earlier replies may have waited for this one, even if it is not shown.
+        self.core.want_flush(caller.index);
         self.take_reply(caller.index, reply);
     }
 }
