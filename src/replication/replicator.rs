@@ -96,6 +96,9 @@ pub struct Replicator {
     feeds: bool,
     /// FAILOVER is over: its pause ends as soon as the shards have the mode that was ordered.
     ends_pause: bool,
+    /// The old primary, and what is sent to it when the shards take writes: it sends its clients here as soon as its PSYNC is answered.
+    /// `None` unless the node is taking over by FAILOVER.
+    withheld: Option<(primary::ReplicaId, Vec<primary::Output>)>,
 }
 
 impl Replicator {
@@ -116,6 +119,7 @@ impl Replicator {
             is_changing: false,
             feeds: false,
             ends_pause: false,
+            withheld: None,
         }
     }
 
@@ -193,7 +197,14 @@ impl Replicator {
 
     /// An event on the side of the replicas.
     pub fn step_replicas(&mut self, now: i64, input: primary::Input<'_>, out: &mut Vec<Output>) {
-        self.act(now, out, |endpoint, said| endpoint.step_replicas(now, input, said));
+        let asker = if let primary::Input::Sync { replica, .. } = input { Some(replica) } else { None };
+        let was_replica = self.endpoint.is_replica();
+        self.endpoint.step_replicas(now, input, &mut self.outputs);
+        if was_replica && !self.endpoint.is_replica() {
+            self.withheld = asker.map(|old_primary| (old_primary, Vec::new()));
+        }
+        self.settle(now, out);
+        self.go_on_changing(now, out);
     }
 
     /// An event of the connection to the primary.
@@ -228,7 +239,10 @@ impl Replicator {
         let mut outputs = std::mem::take(&mut self.outputs);
         for output in outputs.drain(..) {
             match output {
-                endpoint::Output::Replicas(output) => out.push(Output::Replicas(output)),
+                endpoint::Output::Replicas(output) => match (&output, &mut self.withheld) {
+                    (primary::Output::Send { to, .. }, Some((old_primary, sends))) if to == old_primary => sends.push(output),
+                    _ => out.push(Output::Replicas(output)),
+                },
                 endpoint::Output::Link(output) => self.pass_on_for_link(output, out),
                 endpoint::Output::PauseWrites(true) => {
                     self.ends_pause = false;
@@ -444,6 +458,7 @@ impl Replicator {
             return;
         }
         self.ordered = None;
+        out.extend(self.withheld.take().into_iter().flat_map(|(_, sends)| sends).map(Output::Replicas));
         if self.ends_pause {
             self.end_pause(out);
         }
@@ -526,6 +541,21 @@ mod tests {
         assert!(!ends(&out));
         node.applied(2000, 1, Offset(120), &mut out);
         assert!(ends(&out), "{out:?}");
+    }
+
+    #[test]
+    fn the_old_primary_is_answered_when_the_shards_take_writes() {
+        let (mut node, mut out) = (Replicator::new(node()), Vec::new());
+        let stored = Standing { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };
+        node.start_as_replica(0, address(), Some(stored), &mut out);
+        node.step_link(0, link::Input::Connected, &mut out);
+        received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n", &mut out);
+        let request = primary::request::Request::Psync { id: stored.id.to_string().into_bytes(), offset: 101, failover: true };
+        node.step_replicas(0, primary::Input::Sync { replica: ReplicaId(1), about: about(7001), request }, &mut out);
+        let answers = |out: &[Output]| out.iter().any(|output| matches!(output, Output::Replicas(primary::Output::Send { .. })));
+        assert!(!node.endpoint().is_replica() && !answers(&out), "{out:?}");
+        node.switched(0, Mode { feeds: true, is_replica: false }, &mut out);
+        assert!(answers(&out), "{out:?}");
     }
 
     #[test]

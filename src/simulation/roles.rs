@@ -175,6 +175,9 @@ impl Simulation {
         let has_new = self.fail_over();
         self.changes_roles = false;
         let Some(port) = has_new? else { return Ok(()) };
+        if self.replica(port).life().node.replication.is_replica() {
+            return Err("FAILOVER is over, and the new primary refuses writes".to_owned());
+        }
         self.move_to(port);
         // Since it is the primary, keys have expired.
         self.oracle.borrow_mut().forget();
