@@ -1,9 +1,10 @@
 //! A client of a simulated node: what it sends, how it reads, and what it makes of the replies.
 
 use super::channels::Listener;
-use super::kernel::{ClientEnd, UNREAD_MAX, World};
+use super::kernel::{ClientEnd, Socket, UNREAD_MAX, World};
 use super::oracle::{Expected, Oracle};
 use super::random::Random;
+use super::runs::Plan;
 use super::session::{Command, Does, Session};
 use super::speech::{self, Grammar};
 use crate::observe::{clock, story};
@@ -58,8 +59,8 @@ impl Client {
         format!("client {:?} waits for {} replies, the first to: {first}", self.id.map(|id| id.0), self.sent.len())
     }
 
-    /// Does something: connects, sends up to `pipeline` commands, or goes. `clients`: the numbers of all.
-    pub fn act(&mut self, world: &mut World, oracle: &mut Oracle, grammar: &Grammar, pipeline: usize, clients: &[ClientId]) {
+    /// Does something: connects, sends commands, or goes. `clients`: the numbers of all.
+    pub fn act(&mut self, world: &mut World, oracle: &mut Oracle, grammar: &Grammar, plan: &Plan, clients: &[ClientId]) {
         let Some(socket) = self.socket else {
             if let Some(socket) = world.connect() {
                 *self = Client { socket: Some(socket), goes_after: 20 + world.random.below(400), ..Client::default() };
@@ -71,7 +72,7 @@ impl Client {
         if self.id.is_none() || self.said.is_over {
             return;
         }
-        if self.sent.len() > pipeline {
+        if self.sent.len() > plan.pipeline {
             return self.listen(world, oracle);
         }
         if self.commands > self.goes_after {
@@ -80,7 +81,7 @@ impl Client {
         if world.random.chance(2) {
             self.dozes_until = clock::simulated::now() + Duration::from_micros(world.random.below(30_000) as u64);
         }
-        let count = if world.random.chance(60) { 1 } else { 1 + world.random.below(pipeline) };
+        let count = if world.random.chance(100 - plan.pipelining) { 1 } else { 1 + world.random.below(plan.pipeline) };
         self.send(world, oracle, count, |random, said| grammar.command(random, said, clients));
     }
 
@@ -146,16 +147,18 @@ impl Client {
     /// Reads what has come. An error says which reply is wrong.
     pub fn read(&mut self, world: &mut World, oracle: &mut Oracle) -> Result<(), String> {
         let Some(socket) = self.socket.filter(|_| self.dozes_until <= clock::simulated::now()) else { return Ok(()) };
-        let (bytes, is_closed) = (std::mem::take(&mut world.sockets[socket].to_client), world.sockets[socket].is_closed);
-        self.unread.extend(bytes);
-        let mut used = 0;
-        while let Some(len) = speech::reply_len(&self.unread[used..]) {
-            let reply = self.unread[used..used + len].to_vec();
-            used += len;
-            self.answered(&reply, oracle)?;
+        let Socket { to_client, is_closed, .. } = &mut world.sockets[socket];
+        if !to_client.is_empty() {
+            let (mut unread, mut used) = (std::mem::take(&mut self.unread), 0);
+            unread.append(to_client);
+            while let Some(len) = speech::reply_len(&unread[used..]) {
+                self.answered(&unread[used..used + len], oracle)?;
+                used += len;
+            }
+            unread.drain(..used);
+            self.unread = unread;
         }
-        self.unread.drain(..used);
-        if is_closed {
+        if *is_closed {
             let is_right =
                 oracle.may_close || oracle.changes.client_limits || (self.said.is_over && self.has_its_answers(oracle));
             let shown = self.shown();
@@ -201,6 +204,7 @@ impl Client {
         let Some(Sent { command, moment, at, .. }) = self.sent.pop_front() else {
             return Err(format!("nobody has asked for {}", speech::text(reply)));
         };
+        oracle.answered += 1;
         let Some(id) = self.id else {
             let number = speech::text(reply).trim_start_matches(':').trim_end().parse();
             self.id = Some(ClientId(number.map_err(|_| format!("CLIENT ID: {}", speech::text(reply)))?));

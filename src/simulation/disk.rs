@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// A file, whatever it is called: its inode.
-type Inode = u64;
+pub type Inode = u64;
 
 pub struct Disk {
     folder: TempDir,
@@ -85,7 +85,7 @@ impl Change {
     }
 }
 
-fn inode(file: &File) -> io::Result<Inode> {
+pub fn inode(file: &File) -> io::Result<Inode> {
     Ok(file.metadata()?.ino())
 }
 
@@ -167,7 +167,7 @@ impl Disk {
 
     /// The first `bytes` of a file are safe, or all of it.
     pub fn sync(&mut self, file: &File, bytes: Option<u64>) -> io::Result<()> {
-        let (inode, len) = (inode(file)?, file.metadata()?.len());
+        let (inode, len) = file.metadata().map(|metadata| (metadata.ino(), metadata.len()))?;
         if self.fault == Some(Fault::Broken) {
             let safe = self.safe_bytes.get(&inode).copied().unwrap_or_default();
             self.dropped.push((inode, safe..len.max(safe)));
@@ -183,8 +183,8 @@ impl Disk {
 
     /// Whether a power cut leaves the whole file.
     pub fn is_safe(&self, file: &File) -> bool {
-        let inode = inode(file).expect("an open file");
-        self.safe_bytes.get(&inode).copied().unwrap_or_default() >= file.metadata().expect("an open file").len()
+        let metadata = file.metadata().expect("an open file");
+        self.safe_bytes.get(&metadata.ino()).copied().unwrap_or_default() >= metadata.len()
     }
 
     /// Whether a sync has failed, and bytes that were written are nowhere but in the system's memory.

@@ -41,8 +41,11 @@ const STREAMS: &str = "XADD x id v v; XADD x MAXLEN n * v v; XADD x NOMKSTREAM *
 pub const FAMILIES: [&str; 8] = [STRINGS, KEYS, LISTS, SETS, SORTED_SETS, GEO, HASHES, STREAMS];
 
 /// The order within the replies of these commands depends on a node's keyed hash.
-const UNORDERED: &str =
-    "KEYS SDIFF SINTER SUNION SMEMBERS SPOP SRANDMEMBER SSCAN ZRANDMEMBER ZSCAN HGETALL HKEYS HVALS HRANDFIELD HSCAN";
+#[rustfmt::skip]
+const UNORDERED: &[&str] = &[
+    "KEYS", "SDIFF", "SINTER", "SUNION", "SMEMBERS", "SPOP", "SRANDMEMBER", "SSCAN", "ZRANDMEMBER", "ZSCAN", "HGETALL", "HKEYS", "HVALS",
+    "HRANDFIELD", "HSCAN",
+];
 
 /// The commands of a family.
 pub fn lines(family: &'static str) -> impl Iterator<Item = &'static str> {
@@ -50,5 +53,5 @@ pub fn lines(family: &'static str) -> impl Iterator<Item = &'static str> {
 }
 
 pub fn is_unordered(name: &[u8]) -> bool {
-    name.len() >= "KEYS".len() && UNORDERED.split(' ').any(|known| known.as_bytes() == name)
+    UNORDERED.iter().any(|known| known.as_bytes() == name)
 }

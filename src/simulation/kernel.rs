@@ -2,7 +2,7 @@
 //!
 //! An operation is only noted when a core wants it; the simulation decides when it is done, how much of it at once, and how it ends.
 
-use super::disk::Disk;
+use super::disk::{Disk, Inode, inode};
 use super::network::Network;
 use super::random::Random;
 use super::threads::{Wait, pause};
@@ -15,7 +15,6 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -49,8 +48,8 @@ pub struct World {
 /// What is known of a core's part of the log.
 #[derive(Default)]
 struct CoreLog {
-    /// The files that it has written.
-    files: Vec<File>,
+    /// The files that it has written, the newest last.
+    files: Vec<(Inode, Rc<File>)>,
     /// So many answers are safe from a power cut.
     safe_answers: usize,
     /// A write goes on beside a sync or with one, and the core keeps what comes after it: so many answers had been read when that began.
@@ -109,7 +108,7 @@ impl Event {
 struct Operation {
     core: usize,
     token: Token,
-    file: File,
+    file: Rc<File>,
     task: Task,
 }
 
@@ -159,7 +158,7 @@ impl World {
     /// How many answers a power cut leaves as they are, without `always`.
     pub fn safe_answers(&self) -> usize {
         let of_core = |(core, log): (usize, &CoreLog)| {
-            let is_safe = !self.is_writing(core) && log.files.iter().all(|file| self.disk.is_safe(file));
+            let is_safe = !self.is_writing(core) && log.files.iter().all(|(_, file)| self.disk.is_safe(file));
             if is_safe { log.writes_beside.unwrap_or(self.answers) } else { log.safe_answers }
         };
         self.logs.iter().enumerate().map(of_core).min().unwrap_or_default()
@@ -189,11 +188,13 @@ impl World {
         self.operations.iter().any(|operation| operation.core == core && matches!(operation.task, Task::Write { .. }))
     }
 
-    fn writes(&mut self, core: usize, file: &File) {
-        let files = &mut self.logs[core].files;
-        if files.last().is_none_or(|last| !is_same(last, file)) {
-            files.push(file.try_clone().expect("a descriptor"));
+    /// Notes that a core writes to a file. Returns a descriptor of it that outlives the core's.
+    fn writes(&mut self, core: usize, file: &File) -> Rc<File> {
+        let (files, inode) = (&mut self.logs[core].files, inode(file).expect("an open file"));
+        if files.last().is_none_or(|(last, _)| *last != inode) {
+            files.push((inode, Rc::new(file.try_clone().expect("a descriptor"))));
         }
+        files[files.len() - 1].1.clone()
     }
 
     /// The node is gone, and with it its connections. What its kernel was about to write is written.
@@ -339,7 +340,7 @@ impl World {
             Task::Sync { bytes, answers } => {
                 let synced = self.disk.sync(&file, Some(bytes));
                 let log = &mut self.logs[core];
-                if synced.is_ok() && log.files.iter().all(|other| is_same(other, &file) || self.disk.is_safe(other)) {
+                if synced.is_ok() && log.files.iter().all(|(_, other)| Rc::ptr_eq(other, &file) || self.disk.is_safe(other)) {
                     log.safe_answers = answers;
                 }
                 Event::ended(token, synced.map(|()| 0).map_err(errno))
@@ -368,15 +369,9 @@ impl SimulatedKernel {
     }
 
     fn begin(&mut self, file: &File, token: Token, task: Task) {
-        let file = file.try_clone().expect("a descriptor");
-        self.world.borrow_mut().writes(self.core, &file);
+        let file = self.world.borrow_mut().writes(self.core, file);
         self.world.borrow_mut().operations.push(Operation { core: self.core, token, file, task });
     }
-}
-
-fn is_same(file: &File, other: &File) -> bool {
-    let inode = |file: &File| file.metadata().expect("an open file").ino();
-    inode(file) == inode(other)
 }
 
 fn index_of(fd: RawFd) -> usize {

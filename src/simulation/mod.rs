@@ -194,7 +194,7 @@ impl Simulation {
             self.clients[client].read(world, oracle)?;
             if !self.plan.skipped.contains(&self.steps) {
                 let known: Vec<_> = self.clients.iter().filter_map(Client::id).collect();
-                self.clients[client].act(world, oracle, &self.grammar, self.plan.pipeline, &known);
+                self.clients[client].act(world, oracle, &self.grammar, &self.plan, &known);
                 self.acted.push(self.steps);
             }
         }
@@ -337,6 +337,8 @@ impl Simulation {
         self.wait_for(connect, |_| "nobody listens".to_owned())?;
         let socket = socket.expect("waited for");
         world.borrow_mut().sockets[socket].is_quiet = true;
+        // The replies stay in the socket until all are there.
+        world.borrow_mut().sockets[socket].room = usize::MAX;
         lines.iter().for_each(|line| world.borrow_mut().client_sends(socket, format!("{line}\r\n").as_bytes()));
         let (mut count, mut read) = (0, 0);
         let is_done = |_: &mut Self| {

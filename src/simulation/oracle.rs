@@ -47,7 +47,10 @@ pub struct Oracle {
     pub history: History,
     pub channels: Channels,
     pub memory: Memory,
+    /// Commands that shards have run, and scripts.
     pub commands: u64,
+    /// Commands of all kinds whose replies clients have read and checked.
+    pub answered: u64,
     pub faults: Vec<String>,
     /// What each core has under way, as of its last turn.
     pub under_way: BTreeMap<usize, Vec<&'static str>>,
@@ -179,6 +182,7 @@ impl Oracle {
             channels: Channels::default(),
             memory: Memory::default(),
             commands: 0,
+            answered: 0,
             faults: Vec::new(),
             under_way: BTreeMap::new(),
             changes: Changes::default(),

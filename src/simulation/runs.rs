@@ -16,6 +16,9 @@ use std::time::{Duration, Instant};
 /// Steps from each seed.
 const STEPS: u64 = 20_000;
 
+/// Histories in which clients send long pipelines to a node that is rarely ended, unless `KVCORE_SIMULATE_LOADED` gives another percentage.
+const LOADED_PERCENT: u64 = 50;
+
 /// How long a shorter story is looked for in small histories of other seeds, for each length; and how long the shortest one is reduced then.
 const LOOKING: Duration = Duration::from_secs(8);
 const REDUCING: Duration = Duration::from_secs(15);
@@ -33,6 +36,10 @@ pub struct Plan {
     pub clients: usize,
     /// Commands that a client sends at once, at most.
     pub pipeline: usize,
+    /// Percent of a client's sends that are pipelines.
+    pub pipelining: usize,
+    /// Mean number of steps between two things of the same kind that happen to the whole node, such as power cuts.
+    calm: u64,
     /// Now and then the disk refuses what is asked of it.
     pub disk_fails: bool,
     /// Another node follows the one that clients talk to.
@@ -44,16 +51,21 @@ pub struct Plan {
 impl Plan {
     fn new(seed: u64) -> Plan {
         let mut random = Random::new(seed);
-        Plan {
+        let plan = Plan {
             seed,
             grammar: seed,
             steps: STEPS,
             clients: 2 + random.below(6),
             pipeline: 1 + random.below(12),
+            pipelining: 40,
+            calm: 4000,
             disk_fails: random.chance(25),
             has_replica: random.chance(30),
             skipped: BTreeSet::new(),
-        }
+        };
+        // Under load queues fill, values outgrow their compact forms, and the log and the backlog reach their limits.
+        let is_loaded = random.chance(number("KVCORE_SIMULATE_LOADED").unwrap_or(LOADED_PERCENT) as usize);
+        if is_loaded { Plan { pipeline: 8 * plan.pipeline, pipelining: 90, calm: STEPS, ..plan } } else { plan }
     }
 }
 
@@ -105,12 +117,12 @@ fn own_calls(calls: &str) -> String {
 }
 
 /// What happens to the whole node after a step; mostly nothing. Each of these things comes in each history, however short it is.
-fn choose(world: &mut World, steps: u64) -> usize {
+fn choose(world: &mut World, plan: &Plan) -> usize {
     // A death hurts most while the changes of names are not safe yet.
     if world.disk.has_unsafe_names() && world.random.below(200) == 0 {
         return 1 + world.random.below(2);
     }
-    world.random.below(steps.min(4000) as usize)
+    world.random.below(plan.steps.min(plan.calm) as usize)
 }
 
 fn run(plan: &Plan) -> Run {
@@ -121,7 +133,7 @@ fn run(plan: &Plan) -> Run {
         let result = (|| {
             while simulation.steps < plan.steps {
                 simulation.step(false)?;
-                let chosen = choose(&mut simulation.world.borrow_mut(), plan.steps);
+                let chosen = choose(&mut simulation.world.borrow_mut(), plan);
                 match chosen {
                     0 => simulation.end(End::Shutdown)?,
                     1 => simulation.end(End::Killed)?,
@@ -141,9 +153,9 @@ fn run(plan: &Plan) -> Run {
             format!("{why}\nThe data set then: {:?}", calmed.and_then(|()| simulation.compare()))
         })
     }));
-    let commands = simulation.oracle.borrow().commands;
+    let (commands, answered) = (simulation.oracle.borrow().commands, simulation.oracle.borrow().answered);
     let (acted, mut tally) = (std::mem::take(&mut simulation.acted), std::mem::take(&mut simulation.tally));
-    [("seeds", 1), ("steps", simulation.steps), ("commands", commands)]
+    [("seeds", 1), ("steps", simulation.steps), ("commands", commands), ("commands answered", answered)]
         .into_iter()
         .for_each(|(name, count)| tally.add(name, count));
     let outcome = outcome.and_then(|result| panic::catch_unwind(AssertUnwindSafe(|| drop(simulation))).map(|()| result));
@@ -173,16 +185,7 @@ fn shorten(first: &Plan, failure: &str) -> Plan {
     let small = [(60, 2, 2), (120, 2, 3), (250, 3, 4), (500, 3, 6), (1000, 4, 6), (3000, 5, 8)].into_iter().find_map(
         |(steps, clients, pipeline)| {
             let began = Instant::now();
-            let plans = (first.seed..).map(|seed| Plan {
-                seed,
-                grammar: first.grammar,
-                steps,
-                clients,
-                pipeline,
-                disk_fails: first.disk_fails,
-                has_replica: first.has_replica,
-                skipped: BTreeSet::new(),
-            });
+            let plans = (first.seed..).map(|seed| Plan { seed, steps, clients, pipeline, ..first.clone() });
             plans.take_while(|_| began.elapsed() < LOOKING).find(|plan| is_it(&run(plan)))
         },
     );
