@@ -179,12 +179,19 @@ impl Simulation {
             return Err("FAILOVER is over, and the new primary refuses writes".to_owned());
         }
         self.move_to(port);
-        // Since it is the primary, keys have expired.
-        self.oracle.borrow_mut().forget();
-        let (found, dumps) = self.data_set(&self.world.clone())?;
+        let (found, dumps) = self.data_set_of_heir()?;
         self.is_right(&found).map_err(|why| format!("after FAILOVER: {why}"))?;
         self.take_over(&found, dumps)?;
         self.wait_for_log()
+    }
+
+    /// What the clients' new node has: since it is the primary, keys have expired.
+    fn data_set_of_heir(&mut self) -> Result<(Vec<State>, Vec<Dump>), String> {
+        self.oracle.borrow_mut().forget();
+        // A pause from its last time as a primary would hide expired keys, and leave them to be removed later.
+        let goes_on = |simulation: &mut Self| simulation.life().node.pause.active(clock::wall_ms()).is_none();
+        self.wait_for(goes_on, |_| "a pause does not end".to_owned())?;
+        self.data_set(&self.world.clone())
     }
 
     /// The oracle has what the clients' new node has.
@@ -315,8 +322,7 @@ impl Simulation {
         // A Sentinel may have told others, too.
         self.replicas.iter_mut().for_each(|replica| replica.is_astray = true);
         self.replica(deposed).tell("REPLICAOF node #");
-        self.oracle.borrow_mut().forget();
-        let (found, dumps) = self.data_set(&self.world.clone())?;
+        let (found, dumps) = self.data_set_of_heir()?;
         if let Some(safe) = safe {
             before.check(&found, clock::wall_ms(), safe, key_name).map_err(|why| format!("after REPLICAOF: {why}"))?;
         }
