@@ -64,6 +64,8 @@ enum Load {
     Whole,
     /// All of it was received, and loading it was ordered.
     Loading,
+    /// The link has given it up after loading was ordered. It is counted in `loads_given_up`.
+    GivenUp,
 }
 
 pub struct Replicator {
@@ -276,7 +278,7 @@ impl Replicator {
             link::Output::LoadAborted => {
                 let is_loading = matches!(self.load, Load::Streamed | Load::Whole | Load::Loading);
                 self.loads_given_up += usize::from(is_loading);
-                self.load = Load::None;
+                self.load = if is_loading { Load::GivenUp } else { Load::None };
             }
             _ => {}
         }
@@ -324,8 +326,10 @@ impl Replicator {
         out.push(Output::ForgetStream);
     }
 
-    /// The data set of the primary can't be written to its file.
+    /// The data set of the primary can't be written to its file, or is refused: [`Replicator::loaded`] is not called for it.
     pub fn load_failed(&mut self, now: i64, why: String, out: &mut Vec<Output>) {
+        // One step may put out the file's last bytes, the order to load it, and its abortion by a REPLICAOF that has waited.
+        self.loads_given_up -= usize::from(self.load == Load::GivenUp);
         self.load = Load::None;
         self.step_link(now, link::Input::LoadFailed(why), out);
     }
@@ -541,6 +545,22 @@ mod tests {
         assert!(!ends(&out));
         node.applied(2000, 1, Offset(120), &mut out);
         assert!(ends(&out), "{out:?}");
+    }
+
+    /// Regression: the end of the next load was taken for that of the one that never began, and the replica stayed in the state `sync`.
+    #[test]
+    fn a_data_set_is_taken_after_one_that_was_given_up_and_could_not_be_written() {
+        let (mut node, mut out) = (Replicator::new(node()), Vec::new());
+        let full_sync = format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$3\r\nrdb", "7".repeat(40));
+        node.start_as_replica(0, address(), None, &mut out);
+        node.step_link(0, link::Input::Connected, &mut out);
+        received(&mut node, &full_sync, &mut out);
+        node.replica_of(0, Some(Address { port: 1, ..address() }), &mut out).expect("accepted");
+        node.load_failed(0, "No space left on device".to_owned(), &mut out);
+        node.step_link(0, link::Input::Connected, &mut out);
+        received(&mut node, &full_sync, &mut out);
+        node.loaded(0, Ok(None), &mut out);
+        assert!(node.endpoint().link().is_up(), "{out:?}");
     }
 
     #[test]
