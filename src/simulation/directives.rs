@@ -8,6 +8,8 @@ use std::sync::LazyLock;
 
 /// A directive gets those of these values that it accepts, and its default.
 const VALUES: &[&str] = &["yes", "no", "0", "1", "2", "8", "2mb", "swapdb", "on-empty-db"];
+/// The largest size in `VALUES`.
+pub const BYTES_MAX: u64 = 2 << 20;
 
 /// Directives that are not drawn here; `*` stands for any ending.
 const LEFT_OUT: &[&str] = &[

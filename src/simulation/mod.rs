@@ -286,10 +286,7 @@ impl Simulation {
     fn make_room(&mut self) -> Result<(), String> {
         let config = self.life().node.current_config();
         self.oracle.borrow_mut().goes_by(&config);
-        // As in Redis, writes stay refused after a save that has failed if no change makes another one due.
-        let node = &self.life().node;
-        let stays_refused = node.persistence.rdb_failed.load(std::sync::atomic::Ordering::Relaxed) && node.unsaved_changes() == 0;
-        if config.maxmemory == 0 || config.min_replicas_to_write > 0 || stays_refused {
+        if config.maxmemory == 0 || config.min_replicas_to_write > 0 || self.life().needs_a_save() {
             return Ok(());
         }
         // These need memory, and change nothing.

@@ -200,6 +200,11 @@ impl Life {
         running.map(|(number, thread)| format!("thread {number}: {:?}", thread.wait)).collect::<Vec<_>>().join("\n")
     }
 
+    /// Whether the last save has failed, and no change makes another one due. As in Redis, the node then answers -MISCONF until a client saves.
+    pub fn needs_a_save(&self) -> bool {
+        self.node.persistence.rdb_failed.load(Ordering::Relaxed) && self.node.unsaved_changes() == 0
+    }
+
     /// Whether the node has come to its end; an error says why it could not go on.
     pub fn end(&self) -> Option<Result<(), String>> {
         let has_ended = self.threads.iter().all(Thread::has_ended);

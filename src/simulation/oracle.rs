@@ -78,6 +78,8 @@ pub struct Oracle {
     pub may_close: bool,
     /// Somebody has paused this node.
     pub has_paused: bool,
+    /// This node was told to follow another one, or is about to be.
+    may_follow: bool,
     /// Nothing is written before this time, milliseconds since 1970. `None`: somebody ends pauses.
     paused_until: Option<i64>,
 }
@@ -103,6 +105,8 @@ struct Ran {
     effect: Option<usize>,
     /// Keys of its database whose time had not run out.
     living: usize,
+    /// See [`Oracle::is_unsure`].
+    is_unsure: bool,
     /// What the node took the client's database and protocol for.
     db: usize,
     resp3: bool,
@@ -128,6 +132,8 @@ pub enum Expected {
     Null,
     /// It is the node's: anything but an error.
     Success,
+    /// It has run, and its reply is not known.
+    Anything,
     /// It has not run.
     Nothing,
 }
@@ -145,6 +151,7 @@ impl Expected {
             Expected::Waits => is_null || reply.starts_with(b"-UNBLOCKED"),
             Expected::Null => is_null,
             Expected::Success => !reply.starts_with(b"-") || speech::is_not_saved(reply),
+            Expected::Anything => true,
             Expected::Nothing => false,
         }
     }
@@ -164,6 +171,7 @@ impl std::fmt::Display for Expected {
             Expected::Waits => out.write_str("nothing, as it waits"),
             Expected::Null => out.write_str("null, as it does not wait"),
             Expected::Success => out.write_str("anything but an error"),
+            Expected::Anything => out.write_str("anything"),
             Expected::Nothing => out.write_str("a refusal, as it has not run"),
         }
     }
@@ -197,6 +205,7 @@ impl Oracle {
             is_ending: false,
             may_close: false,
             has_paused: false,
+            may_follow: false,
             paused_until: Some(0),
         }
     }
@@ -210,7 +219,7 @@ impl Oracle {
     pub fn begin(&mut self) {
         // Nobody who was connected is any more.
         self.shard.watch = Default::default();
-        (self.changes, self.reloads) = (Changes::default(), false);
+        (self.changes, self.reloads, self.may_follow) = (Changes::default(), false, false);
         (self.is_ending, self.may_close, self.has_paused, self.paused_until) = (false, false, false, Some(0));
         self.channels = Channels::default();
         let _of_the_load = self.shard.take_events();
@@ -247,6 +256,11 @@ impl Oracle {
             Does::Unpauses => self.paused_until = None,
             _ => {}
         }
+    }
+
+    /// Another node is to become the primary: writes are paused, and clients that wait for a key are sent away.
+    pub fn roles_change(&mut self) {
+        (self.has_paused, self.may_close, self.may_follow) = (true, true, true);
     }
 
     /// A client was told that nothing is written any more, until this time.
@@ -463,14 +477,8 @@ impl Oracle {
                 self.overwritten.extend(expiry.map(|expiry| (db, Box::from(key), expiry, self.channels.events.len())));
             }
         }
-        let living = match &request.args[0] {
-            b"DBSIZE" => self.living(request.db, request.now),
-            b"HLEN" => match self.shard.dbs[request.db].value(&self.shard.hasher.key(&request.args[1])) {
-                Some(Value::Hash(hash)) => Fields::new(hash, request.now).len(),
-                _ => 0,
-            },
-            _ => 0,
-        };
+        let living = if &request.args[0] == b"DBSIZE" { self.living(request.db, request.now) } else { 0 };
+        let is_unsure = self.is_unsure(request.command, db, request.args);
         let (reply, waits, effect) = self.execute(request);
         self.commands += 1;
         let ran = self.ran.entry(client).or_default();
@@ -478,7 +486,15 @@ impl Oracle {
             // The client knows the command in its first form: that of a second try has ids in the place of `$`.
             args = ran.remove(waits).expect("just found").args;
         }
-        ran.push_back(Ran { args, reply: (!waits).then_some(reply), effect, living, db, resp3 });
+        ran.push_back(Ran { args, reply: (!waits).then_some(reply), effect, living, is_unsure, db, resp3 });
+    }
+
+    /// Whether a command reads a hash with expired fields while the node may follow another one. That one removes the fields, and with the last one
+    /// the key; the oracle is not told what a node applies of its primary's stream.
+    fn is_unsure(&self, command: &ShardCommand, db: usize, args: Args<'_>) -> bool {
+        let value = |key| self.shard.dbs[db].value(&self.shard.hasher.key(key));
+        let is_overdue = |key| matches!(value(key), Some(Value::Hash(hash)) if Fields::new(hash, clock::wall_ms()).is_overdue());
+        self.may_follow && !command.spec.flags.has(Flags::WRITE) && args.iter().skip(1).any(is_overdue)
     }
 
     /// Takes over what a script has done. What survives a crash has all of it, or nothing. Returns the replies of its commands, and the last place in the history.
@@ -523,6 +539,9 @@ impl Oracle {
         if !ran.iter().all(|args| left.any(|other| other == args)) {
             self.faults.push(format!("client {} has had other commands run than those of {}", client.0, shown(args)));
         }
+        let is_unsure = self.of_scripts.iter().any(|(of, step)| {
+            matches!(step, Step::Command { session, command, args, .. } if *of == client && self.is_unsure(command, session.db as usize, args.args()))
+        });
         let (replies, effect) = self.take_over_script(client);
         let head = format!("*{}\r\n", replies.len()).into_bytes();
         let replies = replies.iter().flat_map(|reply| speech::as_of_script(reply, session.resp3));
@@ -530,7 +549,7 @@ impl Oracle {
         let (reply, args) = (Some(reply), args.to_buf());
         self.commands += 1;
         let (db, resp3) = (session.db as usize, session.resp3);
-        self.ran.entry(client).or_default().push_back(Ran { args, reply, effect, living: 0, db, resp3 });
+        self.ran.entry(client).or_default().push_back(Ran { args, reply, effect, living: 0, is_unsure, db, resp3 });
     }
 
     /// Until its share of an MSET has run, nothing else is done to a key: this command comes after that.
@@ -614,7 +633,7 @@ impl Oracle {
             let (earlier, later) = (shown(earlier.args.args()), speech::shown(args));
             self.faults.push(format!("client {}: {earlier} has run before {later}, and was sent after it", client.0));
         }
-        let Some(Ran { reply, effect, living, db, resp3, .. }) = ran.remove(at) else { return Expected::Nothing };
+        let Some(Ran { reply, effect, living, is_unsure, db, resp3, .. }) = ran.remove(at) else { return Expected::Nothing };
         if (db, resp3) != (session.db, session.resp3) {
             let command = speech::shown(args);
             self.faults
@@ -625,11 +644,7 @@ impl Oracle {
         }
         match reply {
             Some(reply) if args[0] == b"DBSIZE" => Expected::Between(living, speech::number(&reply).unwrap_or_default() as usize),
-            // After a change of roles the new primary removes expired fields, which nobody tells the oracle.
-            Some(reply) if args[0] == b"HLEN" && reply.starts_with(b":") && self.has_paused && self.may_close => {
-                let fields = speech::number(&reply).unwrap_or_default() as usize;
-                Expected::Between(living.min(fields), fields)
-            }
+            Some(_) if is_unsure => Expected::Anything,
             Some(reply) if reply.is_empty() => Expected::Success,
             Some(reply) if args.iter().any(|word| families::is_unordered(word)) => Expected::Unordered(reply),
             Some(reply) => Expected::Reply(reply),

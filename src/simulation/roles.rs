@@ -89,6 +89,12 @@ impl Simulation {
                 self.replicas[at].is_astray = false;
             }
         }
+        // A replica gives its handshake up if PING is refused.
+        let is_followed = |port| self.replicas.iter().any(|replica| replica.follows() == port);
+        let refusing = self.lives().zip(self.worlds()).filter(|((port, life), _)| is_followed(*port) && life.needs_a_save());
+        for world in refusing.map(|(_, world)| world).collect::<Vec<_>>() {
+            self.ask_until_heard(&world, &["SAVE".to_owned()])?;
+        }
         Ok(())
     }
 
@@ -142,7 +148,9 @@ impl Simulation {
             let followers = self.replicas.iter().filter(|replica| replica.follows() == port).count();
             let is_current = |replica: &ReplicaFacts| replica.is_online && replica.offset.0 as i64 >= offset;
             let config = node.current_config();
-            let backlog_max = config.repl_backlog_size.max(BACKLOG_BYTES_MIN) + (config.repl_backlog_size / 16).max(16 << 10);
+            // The oldest block may be from a time when `repl-backlog-size` was larger.
+            let largest = if self.grammar.changes_backlog() { directives::BYTES_MAX } else { config.repl_backlog_size };
+            let backlog_max = config.repl_backlog_size.max(BACKLOG_BYTES_MIN) + (largest / 16).max(16 << 10);
             let backlog = node.replication.place().1.map_or(0, |(_, bytes)| bytes);
             let saves = node.persistence.rdb().running.is_some();
             let temporary = || std::fs::read_dir(&config.dir.0).expect("its folder").flatten().map(|entry| entry.file_name());
@@ -222,8 +230,7 @@ impl Simulation {
 
     /// The port of the node that has taken over; `None`: nobody has.
     fn fail_over(&mut self) -> Result<Option<u16>, String> {
-        // Writes are paused, and clients that wait for a key are sent away.
-        (self.oracle.borrow_mut().has_paused, self.oracle.borrow_mut().may_close) = (true, true);
+        self.oracle.borrow_mut().roles_change();
         let (world, connected) = (self.world.clone(), self.world.borrow_mut().connect());
         let Some(socket) = connected else { return Ok(None) };
         world.borrow_mut().client_sends(socket, b"FAILOVER TIMEOUT 3000\r\n");
@@ -334,7 +341,7 @@ impl Simulation {
     /// of the nodes had begun anew, and the heir has what it had at some time before. `watch`: it promotes the heir.
     fn promote(&mut self, heir: u16, mut watch: Option<&mut Watch>) -> Result<Option<usize>, String> {
         let history = self.life().node.replication.facts().id;
-        (self.oracle.borrow_mut().has_paused, self.oracle.borrow_mut().may_close) = (true, true);
+        self.oracle.borrow_mut().roles_change();
         let mut random = Random::new(self.world.borrow_mut().random.next());
         let is_first = watch.is_none() && random.chance(50);
         // Places in the stream, and how many answers had been read when all that was done was in the stream up to there.
