@@ -55,7 +55,7 @@ impl BlockedClients {
         Some(blocked)
     }
 
-    /// A client has gone.
+    /// A client has gone, or was served before this core has heard that it waits.
     pub(super) fn forget(&mut self, client: ClientId) {
         self.ready_early.retain(|early| early.client != client);
     }
@@ -75,7 +75,8 @@ impl BlockedClients {
     fn ready(&mut self, connection: &mut Connection, waiter: &Arc<Waiter>) -> Option<&'static Registered> {
         if matches!(connection.stall, Stall::AwaitingBlock(_)) {
             // The news of the wait is still on its way: the key was filled within the very batch, or the disk is waited for.
-            self.ready_early.push(waiter.clone());
+            // A claimed waiter is of a wait that is over: no news of it will come.
+            self.ready_early.extend((!waiter.is_claimed()).then(|| waiter.clone()));
             return None;
         }
         let blocked = connection.client.blocked.as_mut()?;
@@ -220,6 +221,7 @@ impl Engine {
             Stall::AwaitingBlock(place) if connection.client.blocked.is_none() => {
                 connection.link.reorder.fill(place, reply, &mut connection.link.out);
                 connection.stall = Stall::None;
+                self.blocked.forget(client);
                 self.core.to_resume.push(index);
                 self.core.want_flush(index);
                 // If an operation has served it, its shard still knows of it. Which shard that is, only the news would tell.
@@ -385,6 +387,14 @@ pub mod tests {
     }
 
     #[test]
+    fn late_news_of_an_earlier_wait_is_not_kept() {
+        let (mut clients, mut connection) = (BlockedClients::default(), connection(1, Stall::AwaitingBlock(0)));
+        let (earlier, _) = blpop(1, 0);
+        assert!(earlier.claim() && clients.ready(&mut connection, &earlier).is_none());
+        assert!(clients.is_at_rest());
+    }
+
+    #[test]
     fn a_client_that_is_served_before_its_wait_is_known_leaves_the_queue() {
         let (mut engine, _to_peers) = crate::simulation::node::lone_engine();
         let mut connection = connection(9, Stall::None);
@@ -392,8 +402,10 @@ pub mod tests {
         let index = engine.core.connections.insert(connection);
         engine.core.by_client.insert(ClientId(9), index);
         engine.core.shard.as_mut().expect("nothing is lent").waiters.add(blpop(9, 0).0, [&b"key"[..]].into_iter());
+        engine.ready(&blpop(9, 0).0);
         engine.served(ClientId(9), b"reply", None);
         assert_eq!(engine.core.connections[index].link.out, b"reply");
+        assert!(engine.blocked.is_at_rest());
         assert!(engine.core.shard.expect("nothing is lent").waiters.is_empty());
     }
 }
