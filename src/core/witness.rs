@@ -59,6 +59,11 @@ pub enum Event<'a> {
         client: ClientId,
         ends: bool,
     },
+    /// A transaction's commands are run now, or (`rests`) not for a while. While it rests, earlier commands of its client may run.
+    BlockTurn {
+        client: ClientId,
+        rests: bool,
+    },
     /// A shard removes a key by itself: in a command that was told before, or in its upkeep.
     Removed {
         why: Removal,
@@ -127,19 +132,24 @@ pub fn runs(session: Session, command: &'static ShardCommand, args: Args<'_>, no
     }
 }
 
-/// Tells that a client's script runs commands until this is dropped.
-pub struct ScriptTurn(ClientId);
+/// Tells that a client's script or transaction runs commands until this is dropped. Holds the event that is told then.
+pub struct Running(Option<Event<'static>>);
 
-impl ScriptTurn {
-    pub fn begin(client: ClientId) -> ScriptTurn {
+impl Running {
+    pub fn script(client: ClientId) -> Running {
         tell(Event::ScriptTurn { client, rests: false });
-        ScriptTurn(client)
+        Running(Some(Event::ScriptTurn { client, rests: true }))
+    }
+
+    pub fn block(client: ClientId) -> Running {
+        tell(Event::BlockTurn { client, rests: false });
+        Running(Some(Event::BlockTurn { client, rests: true }))
     }
 }
 
-impl Drop for ScriptTurn {
+impl Drop for Running {
     fn drop(&mut self) {
-        tell(Event::ScriptTurn { client: self.0, rests: true });
+        self.0.take().into_iter().for_each(tell);
     }
 }
 

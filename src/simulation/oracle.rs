@@ -42,6 +42,8 @@ pub struct Oracle {
     ran: HashMap<ClientId, VecDeque<Ran>>,
     /// The transactions that run, each with the group of its effects: what survives a crash has all of it or nothing.
     blocks: HashMap<ClientId, usize>,
+    /// The same for transactions that have begun, and wait for other cores.
+    resting_blocks: HashMap<ClientId, usize>,
     /// Groups of effects so far.
     groups: usize,
     pub history: History,
@@ -185,6 +187,7 @@ impl Oracle {
             shard: Shard::new(hasher, config.databases as usize, settings, 1),
             ran: HashMap::new(),
             blocks: HashMap::new(),
+            resting_blocks: HashMap::new(),
             groups: 0,
             history: History::default(),
             channels: Channels::default(),
@@ -229,6 +232,7 @@ impl Oracle {
         (self.in_turn, self.of_scripts) = (None, Vec::new());
         self.ran.clear();
         self.blocks.clear();
+        self.resting_blocks.clear();
         let states = speech::all_keys().map(|(db, key)| self.state(db, key)).collect();
         self.history = History::new(states);
     }
@@ -273,16 +277,20 @@ impl Oracle {
         self.paused_until.is_some_and(|until| clock::wall_ms() < until)
     }
 
-    pub fn see(&mut self, event: Event<'_>) {
-        // The time stands still for a script and for a transaction.
+    /// A shard goes by the present time, which stands still for a script and for a transaction.
+    fn check_time(&mut self, event: &Event<'_>) {
         let is_in_block = matches!(event, Event::Command { session, .. } if self.in_turn.is_some() || self.blocks.contains_key(&session.client));
         if let Event::Command { now, .. } | Event::Served { now, .. } | Event::Watched { now, .. } | Event::Exec { now, .. } =
-            event
+            *event
             && !is_in_block
             && !(clock::wall_ms() - LATE_MS..=clock::wall_ms()).contains(&now)
         {
             self.faults.push(format!("a shard works {} ms after the time that it goes by", clock::wall_ms() - now));
         }
+    }
+
+    pub fn see(&mut self, event: Event<'_>) {
+        self.check_time(&event);
         match event {
             Event::Command { session, command, args, now, .. } if self.in_turn.is_some() => {
                 self.of_scripts.push((session.client, Step::Command { session, command, args: args.to_buf(), now }));
@@ -319,6 +327,8 @@ impl Oracle {
                 self.blocks.insert(client, self.groups);
             }
             Event::Block { client, ends: true } => _ = self.blocks.remove(&client),
+            Event::BlockTurn { client, rests: true } => return self.resting_blocks.extend(self.blocks.remove_entry(&client)),
+            Event::BlockTurn { client, rests: false } => return self.blocks.extend(self.resting_blocks.remove_entry(&client)),
             Event::Removed { why, db, key } => match self.in_turn {
                 Some(client) => self.of_scripts.push((client, Step::Removed(why, db, key.into()))),
                 None => self.is_removed(why, db, key),
