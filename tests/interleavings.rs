@@ -11,7 +11,7 @@ use harness::{Client, PATIENCE, Server, Value, encode, ok, wait_until, words};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 const MOMENT: Duration = Duration::from_millis(50);
 
@@ -695,5 +695,31 @@ fn replies_before_an_operation_leave_with_its_own() {
         // Nothing waits for a client that is blocked.
         client.send_raw(&[encode(&words("PING")), encode(&words("BLPOP none1 none2 none3 0"))].concat());
         assert_eq!(client.reply().text(), "PONG", "{program:?}");
+    }
+}
+
+/// Regression: a command that came during a slow one went by the time at which that had begun, so its key expired early. And in a pipeline
+/// `DEL key; PUBLISH changed key`, subscribers could get the message and still read the key.
+#[test]
+fn a_write_happens_after_it_is_sent_and_before_the_message_behind_it() {
+    let now_ms = || SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_millis();
+    for program in [REDIS, ONE, TWO] {
+        let server = Server::start(program, &[]);
+        // Connections are dealt to the cores in turn: these two are on the same one.
+        let [mut publisher, _other, mut subscriber] = [(); 3].map(|()| server.client());
+        subscriber.send(&["SUBSCRIBE", "changed"]);
+        subscriber.message();
+        for core in [0, 1, 1, 0] {
+            let requests = [&format!("XADD {} * field value", key_of(core, 2, "log")), "PUBLISH changed log"];
+            let (busy, sent_ms) = (Busy::core(&server, (core, 2), 2), now_ms());
+            publisher.send_raw(&requests.map(|line| encode(&words(line))).concat());
+            subscriber.message();
+            // An entry's id begins with the time at which it was added.
+            let (heard_ms, id) = (now_ms(), publisher.reply().text());
+            let added_ms: u128 = id.split('-').next().and_then(|ms| ms.parse().ok()).expect("an id");
+            assert!((sent_ms - 2..=heard_ms).contains(&added_ms), "{program:?}: {id}, sent at {sent_ms}, heard of at {heard_ms}");
+            assert_eq!(publisher.reply(), Value::Integer(1));
+            busy.ends();
+        }
     }
 }

@@ -2,7 +2,6 @@
 //! their counts.
 
 use super::help;
-use crate::config::values::AppendFsync;
 use crate::core::Core;
 use crate::core::client::{ReplyMode, Special};
 use crate::core::command::{Action, Call, Gather, NodeCommand};
@@ -218,9 +217,8 @@ pub static SPUBLISH: NodeCommand = Command {
 
 /// As in Redis, a publisher that is subscribed to the channel gets the message before its reply.
 fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, Error> {
-    let waits_for_disk = c.core.config.appendfsync == AppendFsync::Always && !c.in_exec;
-    if waits_for_disk && !c.connection().link.reorder.is_empty() && !c.client().special.has(Special::LOADER) {
-        // The client's earlier writes on other cores must be on disk before subscribers get the message.
+    if !c.in_exec && !c.connection().link.reorder.is_empty() && !c.client().special.has(Special::LOADER) {
+        // Subscribers may rely on the client's earlier writes on other cores: those must have run and, with `always`, be on disk.
         return Ok(Action::NotYet);
     }
     let (channel, message) = (c.args.at(1), c.args.at(2));

@@ -89,7 +89,7 @@ pub struct Core {
     pub hot_keys: Option<Box<HotKeys>>,
     pub slot_uses: slot_use::SlotUses,
     pub latency: LatencyMonitor,
-    /// Milliseconds since 1970, as of this turn of the loop.
+    /// Milliseconds since 1970, as of this turn of the loop; read again within a turn that takes long.
     pub now: i64,
     pub spare_output: SpareBuffers,
     /// Connections with output that is not being sent yet.

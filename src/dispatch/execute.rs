@@ -10,12 +10,16 @@ use crate::core::counters::{Counters, Ending};
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
+use crate::observe::clock::wall_ms;
 use crate::observe::slowlog::{Reason, SlowEntry, shortened};
 use kvshard::Request;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Flags, Outcome, Shard};
 use std::sync::atomic::Ordering;
+
+/// How old the time may be by which newly received commands go.
+const NOW_NANOS_MAX: u64 = 500_000;
 
 /// One run of a shard command.
 pub(super) struct Execution<'a> {
@@ -118,6 +122,16 @@ impl Engine {
             }
         }
         slow
+    }
+
+    /// Begins to measure commands that have just been received. They may have been sent after the turn began, while a slow command ran: by the
+    /// turn's time their keys would expire early, and a lock would end before its holder expects it.
+    #[inline]
+    pub(super) fn begin_commands(&mut self) {
+        self.last_stamp = self.clock.nanos();
+        if self.last_stamp >= self.now_is_old_at {
+            (self.core.now, self.now_is_old_at) = (wall_ms(), self.last_stamp + NOW_NANOS_MAX);
+        }
     }
 
     /// Counts a run that has just ended: its time, its ending, its changes. The time runs from `last_stamp` on. `shown`: the arguments for the

@@ -224,7 +224,7 @@ impl Engine {
             let (parsed_to, rest) = self.parse(index, input, used, &mut pipeline);
             self.fetch_ahead(index, input, &mut pipeline);
             self.pipeline_is_short = pipeline.commands.len() <= FEW_COMMANDS;
-            self.last_stamp = self.clock.nanos();
+            self.begin_commands();
             let turn_ends = *turn_ends.get_or_insert(self.last_stamp + TURN_NANOS_MAX);
             let mut interrupted = false;
             for at in 0..pipeline.commands.len() {

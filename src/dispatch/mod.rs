@@ -77,6 +77,8 @@ pub struct Engine {
     pauses: pause::Pauses,
     /// End of the last measured command, nanoseconds.
     last_stamp: u64,
+    /// From this `last_stamp` on, [`Engine::begin_commands`] reads the wall clock again.
+    now_is_old_at: u64,
     /// Requests sent to other cores whose answers are outstanding; with some, the core looks at its inbox before it sleeps.
     pub hops_outstanding: usize,
     next_generation: u32,
@@ -150,6 +152,7 @@ impl Engine {
             stalled: stalled::Stalled::default(),
             pauses: pause::Pauses::default(),
             last_stamp: 0,
+            now_is_old_at: 0,
             hops_outstanding: 0,
             next_generation: 0,
             load: balance::Load::default(),

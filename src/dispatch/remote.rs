@@ -119,7 +119,7 @@ impl Engine {
     fn run_from(&mut self, from: usize, mut batch: Box<Batch>, first: usize) {
         let mut replies = batch.spent.take().unwrap_or_default();
         replies.items.reserve(batch.items.len() - first);
-        self.last_stamp = self.clock.nanos();
+        self.begin_commands();
         let mut next = first;
         while next < batch.items.len() && replies.bytes.len() < REPLIES_BYTES_MAX {
             let item = &batch.items[next];
