@@ -24,6 +24,8 @@ pub struct Channels {
     pub events: Vec<(Vec<u8>, &'static str)>,
     /// Counts what clients say and hear, so that it is known what was before what.
     pub moment: usize,
+    /// Events that are not compared, as a new primary causes them too when it removes what has expired.
+    pub uncertain: &'static [&'static [u8]],
 }
 
 struct Published {
@@ -122,16 +124,17 @@ impl Subscription {
                     .filter(|(other, _)| other == channel)
                     .flat_map(|(_, name)| name.split(' '))
                     .map(str::as_bytes)
+                    .filter(|name| !channels.uncertain.contains(name))
                     .collect()
             };
             let (all, due) = (of_key(&channels.events), of_key(&channels.events[self.events_since..]).len());
-            let got = self.events.get(channel).map_or(&[][..], Vec::as_slice);
+            let got = self.events.get(channel).into_iter().flatten().map(Vec::as_slice);
+            let got: Vec<&[u8]> = got.filter(|name| !channels.uncertain.contains(name)).collect();
             let is_right = match ends {
                 true => got.is_empty() || all.windows(got.len()).any(|part| part == got),
-                false => got.len() >= due && got.len() <= all.len() && all[all.len() - got.len()..] == *got,
+                false => got.len() >= due && got.len() <= all.len() && all[all.len() - got.len()..] == got,
             };
             let shown = |events: &[&[u8]]| events.iter().map(|name| speech::text(name)).collect::<Vec<_>>().join(" ");
-            let got: Vec<&[u8]> = got.iter().map(Vec::as_slice).collect();
             (!is_right).then(|| {
                 let (channel, got, all) = (speech::text(channel), shown(&got), shown(&all));
                 format!("events on {channel}: {got}\n  instead of the last {due} of {all}")

@@ -265,6 +265,7 @@ impl Oracle {
     /// Another node is to become the primary: writes are paused, and clients that wait for a key are sent away.
     pub fn roles_change(&mut self) {
         (self.has_paused, self.may_close, self.may_follow) = (true, true, true);
+        self.channels.uncertain = &[b"del", b"hdel"];
     }
 
     /// A client was told that nothing is written any more, until this time.
@@ -315,7 +316,9 @@ impl Oracle {
                 story::note(|| format!("client {} begins a transaction; what it watches has changed: {broken}", client.0));
                 // While a node loads, no key of it has expired; and what it loads changes all keys.
                 let is_touched = self.shard.watch_holds_until(client) == i64::MIN;
-                let is_wrong = if self.reloads { is_touched && !broken } else { changed != broken };
+                // A new primary's removal of what has expired changes keys too.
+                let is_wrong =
+                    if self.reloads { is_touched && !broken } else { changed != broken && !(broken && self.may_follow) };
                 if is_wrong {
                     self.faults
                         .push(format!("client {}: a watched key has changed: {changed}; the node says {broken}", client.0));
