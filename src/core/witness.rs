@@ -133,21 +133,21 @@ pub fn runs(session: Session, command: &'static ShardCommand, args: Args<'_>, no
 }
 
 /// Tells that a client's script or transaction runs commands until this is dropped. Holds the event that is told then.
-pub struct Running(Option<Event<'static>>);
+pub struct TurnGuard(Option<Event<'static>>);
 
-impl Running {
-    pub fn script(client: ClientId) -> Running {
+impl TurnGuard {
+    pub fn script(client: ClientId) -> TurnGuard {
         tell(Event::ScriptTurn { client, rests: false });
-        Running(Some(Event::ScriptTurn { client, rests: true }))
+        TurnGuard(Some(Event::ScriptTurn { client, rests: true }))
     }
 
-    pub fn block(client: ClientId) -> Running {
+    pub fn block(client: ClientId) -> TurnGuard {
         tell(Event::BlockTurn { client, rests: false });
-        Running(Some(Event::BlockTurn { client, rests: true }))
+        TurnGuard(Some(Event::BlockTurn { client, rests: true }))
     }
 }
 
-impl Drop for Running {
+impl Drop for TurnGuard {
     fn drop(&mut self) {
         self.0.take().into_iter().for_each(tell);
     }

@@ -18,7 +18,7 @@ use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Flags, Outcome, Shard};
 use std::sync::atomic::Ordering;
 
-/// How old the time may be by which newly received commands go.
+/// Greatest age of `Core::now` when newly received commands begin, nanoseconds.
 const NOW_NANOS_MAX: u64 = 500_000;
 
 /// One run of a shard command.

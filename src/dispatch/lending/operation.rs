@@ -389,7 +389,7 @@ impl Engine {
     /// Runs a block's commands in its workplace. False: a command asks other cores, and the block goes on when they have answered.
     pub(in crate::dispatch) fn run_block(&mut self, caller: &mut Caller, block: &mut Block, parent: Option<OperationId>) -> bool {
         #[cfg(test)]
-        let _turn = crate::core::witness::Running::block(caller.session.client);
+        let _turn = crate::core::witness::TurnGuard::block(caller.session.client);
         if let Some((exec, args)) = block.unshown.take().filter(|_| self.is_alive(*caller)) {
             block.commands.iter().for_each(|(command, args)| self.feed_monitors(caller.index, command, args.args()));
             self.feed_monitors(caller.index, exec, args.args());

@@ -304,7 +304,7 @@ impl Engine {
     /// Lets a script run until it ends, or has to wait. `args`: those of the command that runs it.
     fn drive(&mut self, block: &mut Block, running: &mut Running, args: Args<'_>, mut step: Step) -> Progress {
         #[cfg(test)]
-        let _turn = crate::core::witness::Running::script(running.rules.session.client);
+        let _turn = crate::core::witness::TurnGuard::script(running.rules.session.client);
         block.now.get_or_insert(self.core.now);
         let until = *running.until_nanos.get_or_insert_with(|| self.clock.nanos() + SLICE_NANOS);
         let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);
