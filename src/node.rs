@@ -60,7 +60,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// How often a port is tried that is taken, and how long in between.
+/// Number of attempts to listen on a port that is in use, and the pause between attempts.
 const LISTEN_ATTEMPTS: u32 = 10;
 const LISTEN_PAUSE: Duration = Duration::from_millis(50);
 
@@ -82,15 +82,15 @@ pub fn serve(mut launch: Launch) -> ExitCode {
     }
 }
 
-/// What is made before the process has a log.
+/// The state that is built before the log is opened.
 struct Prepared {
     registry: Registry,
     users: Users,
-    /// Is the node itself, or is to run beside its data.
+    /// The Sentinel to run: the node itself in Sentinel mode, or one embedded in a data node. `None`: there is neither.
     sentinel: Option<Sentinel>,
 }
 
-/// All that comes before the log. An error is a sentence that says what is missing.
+/// Does the setup that may fail before there is a log, then opens the log. An error is a message for the user.
 fn prepare(launch: &mut Launch) -> Result<Prepared, String> {
     let config = &mut launch.config;
     std::env::set_current_dir(&config.dir.0).map_err(|error| format!("Can't chdir to '{}': {error}", config.dir.0.display()))?;
@@ -113,14 +113,14 @@ fn prepare(launch: &mut Launch) -> Result<Prepared, String> {
         log::open_system_log(&config.syslog_ident, config.syslog_facility.number());
     }
     let is_supervised = process::meet_supervisor(&mut config.supervised);
-    // A service manager has made a daemon of it already.
+    // Under a service manager the process is already a daemon.
     if config.daemonize && !is_supervised {
         process::daemonize().map_err(|error| format!("Can't become a daemon: {}", os_reason(&error)))?;
     }
     Ok(Prepared { registry, users, sentinel })
 }
 
-/// The commands, under the names that the lines `rename-command` give them.
+/// Builds the command registry and applies the `rename-command` lines.
 fn named_commands(mode: Mode, renamed: &[Declaration]) -> Result<Registry, LoadError> {
     let mut registry = commands::registry(mode);
     for line in renamed {
@@ -163,7 +163,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
         .transpose()?;
     let files = [write_pidfile(&config), socket_file(&config)];
     greeting::show_place(mode, &config);
-    // A score that cannot be had is in the log, and no reason not to run.
+    // A failure to set the OOM score is logged, and is not fatal.
     let _refused = oom_score::adjust(&config);
     let (to_coordinator, orders) = crossbeam_channel::unbounded();
     let (replication, to_peers) = Replication::new(peers::executor::new_id(), &config);
@@ -198,7 +198,7 @@ fn listen_options(config: &Config) -> ListenOptions<'_> {
     }
 }
 
-/// A cluster's node as nodes.conf has it, and the sockets of its bus.
+/// Loads the node's cluster state from nodes.conf and opens the listening sockets of the cluster bus.
 fn open_bus(config: &Config, cores: usize, core_ports: Option<CorePorts>) -> Result<Bus, String> {
     let member = Member::configured(clock::wall_ms(), config, cores, core_ports)?;
     let port = cluster::bus_port(config);
@@ -208,8 +208,8 @@ fn open_bus(config: &Config, cores: usize, core_ports: Option<CorePorts>) -> Res
 }
 
 fn listen(options: &ListenOptions<'_>) -> Result<Vec<Listener>, ListenError> {
-    // The kernel closes the sockets of a process that was killed only when its rings are gone: a node that is started again at once
-    // meets them.
+    // The kernel closes a killed process's sockets only after it has torn down its rings, so an immediate restart can find the
+    // port still in use.
     let mut attempts = LISTEN_ATTEMPTS;
     loop {
         let mut warnings = Vec::new();
@@ -224,11 +224,11 @@ fn listen(options: &ListenOptions<'_>) -> Result<Vec<Listener>, ListenError> {
     }
 }
 
-/// Where a node's clients come in.
+/// The sockets on which a node accepts clients.
 #[derive(Clone)]
 struct Entrances {
     common: Arc<Listening>,
-    /// By core, with the port; none unless `core-ports` is on.
+    /// Each core's own port and sockets, indexed by core. Empty unless `core-ports` is on.
     direct: Vec<(u16, Arc<Listening>)>,
 }
 
@@ -247,14 +247,14 @@ impl Entrances {
         Ok(Entrances { common, direct: direct.collect::<Result<_, String>>()? })
     }
 
-    /// Those of one core.
+    /// The entrances at which `core` accepts. Core 0 also has the common one.
     fn of_core(&self, core: usize) -> Vec<Entrance> {
         let common = (core == 0).then(|| Entrance::common(self.common.clone()));
         common.into_iter().chain(self.direct.get(core).map(|(_, listening)| Entrance::direct(listening.clone()))).collect()
     }
 }
 
-/// What CONFIG SET of `port` and `bind` does. The cores' ports stay.
+/// Builds the callback that reopens the sockets for CONFIG SET of `port` or `bind`. The cores' port numbers do not change.
 fn relisten(entrances: Entrances) -> Relisten {
     Box::new(move |config| {
         let of_cores = entrances.direct.iter().map(|(port, listening)| (*port, listening));
@@ -265,7 +265,7 @@ fn relisten(entrances: Entrances) -> Relisten {
     })
 }
 
-/// A file that goes when the node ends, by a path that CONFIG SET of `dir` does not change, and what the log calls it.
+/// A file to remove at shutdown: its path, resolved so that CONFIG SET of `dir` does not affect it, and its name in log messages.
 type OwnFile = (PathBuf, &'static str);
 
 fn write_pidfile(config: &Config) -> Option<OwnFile> {
@@ -352,20 +352,21 @@ impl Cpus {
             log::warning(&format!("coordinator-cpu {cpu} is none of the CPUs that this process may use."));
         }
         if cores >= cpus.len() {
-            // With no CPU to spare, other processes' work would delay whichever core it meets: the scheduler is left to place them.
+            // With no CPU to spare, a pinned core could be delayed by other processes on its CPU, so leave placement to the
+            // scheduler.
             cpus.clear();
         }
         Cpus { own, cores: cpus }
     }
 }
 
-/// What a core's thread waits for after it has made its ring.
+/// The resources that a core's thread receives after it has created its ring.
 struct Assignment {
     mesh: Mesh,
     entrances: Vec<Entrance>,
 }
 
-/// What a core's thread begins with.
+/// The arguments of a core's thread.
 struct CoreThread {
     id: usize,
     node: Arc<Node>,
@@ -373,7 +374,7 @@ struct CoreThread {
     hasher: KeyHasher,
     seed: u64,
     inbox: Receiver<ToCore>,
-    /// Gets the core's number, and what wakes its ring, or why it has none.
+    /// The thread sends its core number here, with its ring's wake handle or the error from creating the ring.
     made: mpsc::Sender<(usize, Result<Wake, String>)>,
     assigned: mpsc::Receiver<Assignment>,
 }
@@ -398,10 +399,10 @@ impl CoreThread {
     }
 }
 
-/// What the thread for other nodes' connections begins with.
+/// The arguments of the thread that serves connections to other nodes.
 struct PeersThread {
     messages: Receiver<ToPeers>,
-    /// `None`: the process has data.
+    /// `None`: this is a data node.
     sentinel: Option<Sentinel>,
     /// `None`: the node is not in a cluster.
     bus: Option<Bus>,
@@ -412,11 +413,11 @@ impl PeersThread {
         start(thread_name(&node, "peers"), cpu, move || match self.sentinel {
             Some(sentinel) => {
                 let ran = peers::executor::run_sentinel(node.clone(), self.messages, to_cores, sentinel);
-                // Without it there is nothing left to do.
+                // A Sentinel node is useless without this thread, so shut down if it fails.
                 ran.inspect_err(|_| node.shutdown.request())
             }
             None => {
-                // A node whose peers cannot be served goes on for its clients.
+                // If the peers' executor fails, a data node keeps serving its clients.
                 peers::executor::run(node, self.messages, to_cores, self.bus).unwrap_or_else(|message| log::warning(&message));
                 Ok(())
             }
@@ -426,13 +427,13 @@ impl PeersThread {
 
 type Thread = JoinHandle<Result<(), String>>;
 
-/// As tools like top show it.
+/// The thread name that tools like top show.
 fn thread_name(node: &Node, part: impl Display) -> String {
     let program = if node.is_embedded() { "sentinel" } else { "kvcore" };
     format!("{program}-{part}")
 }
 
-/// Starts a thread; `cpu`: pinned to this one.
+/// Starts a thread, pinned to `cpu` if that is given.
 fn start(
     name: String,
     cpu: Option<CoreId>,
@@ -447,7 +448,7 @@ fn start(
     thread::Builder::new().name(name).spawn(pinned).map_err(|error| error.to_string())
 }
 
-/// Wakes all cores of a node, so that they see that it is to end.
+/// Wakes all cores of a node, so that they notice a shutdown request.
 type WakeCores = Box<dyn Fn() + Send>;
 
 /// Runs a node's threads until it ends. `started` is called once they run.
@@ -514,12 +515,12 @@ fn run_cores(
     result.and(coordinator.join().unwrap_or_else(|_| Err("the coordinator panicked".to_owned())))
 }
 
-/// Returns when the other threads may begin.
+/// Starts the coordinator's thread and blocks until it allows the other threads to begin.
 fn start_coordinator(coordinator: Coordinator, features: Features, cpu: Option<CoreId>) -> Result<Thread, String> {
     let (barrier, passed) = crossbeam_channel::bounded(0);
     let thread = start(thread_name(&coordinator.node, "coord"), cpu, move || {
         let mut disk = RingDisk::new(&features).map_err(|error| format!("coordinator: {error}"))?;
-        // While it loads nobody is served. Afterwards it must not delay those who serve.
+        // No client is served during the initial load. After it, the coordinator must not delay the cores.
         coordinator.run(&mut disk, barrier, process::yield_to_others)
     })?;
     let _dropped = passed.recv();

@@ -1,14 +1,15 @@
-//! Waiting for a message or for time to pass, by threads that may do so: the coordinator's, mostly.
+//! Blocking receives and sleeps, for threads that may block (mostly the coordinator).
 //!
-//! A seam: in the simulated node every thread is a coroutine of one, and one that waits has to let the others go on.
+//! This is a seam: in the simulated node all threads are coroutines on one real thread, so a thread that waits must yield to the
+//! others.
 
 use crossbeam_channel::{Receiver, RecvError, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// How long a thread in the background works before it offers its CPU to others.
+/// How long a background thread works before it yields the CPU.
 pub const SLICE: Duration = Duration::from_micros(200);
 
-/// The next message, however long it takes.
+/// Blocks until the next message arrives.
 pub fn receive<T>(from: &Receiver<T>) -> Result<T, RecvError> {
     #[cfg(test)]
     if simulated::is_on() {
@@ -17,7 +18,7 @@ pub fn receive<T>(from: &Receiver<T>) -> Result<T, RecvError> {
     from.recv()
 }
 
-/// The next message, unless none comes within `patience`.
+/// Blocks until the next message arrives, for at most `patience`.
 pub fn receive_within<T>(from: &Receiver<T>, patience: Duration) -> Result<T, RecvTimeoutError> {
     #[cfg(test)]
     if simulated::is_on() {
@@ -55,7 +56,7 @@ pub fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// The same in the simulated node.
+/// The simulated node's versions of these functions.
 #[cfg(test)]
 pub mod simulated {
     use super::*;
@@ -63,15 +64,15 @@ pub mod simulated {
     use crossbeam_channel::TryRecvError;
     use std::cell::Cell;
 
-    /// Lets the other threads go on, until the time that it is given or any moment before.
+    /// Yields to the other threads. Returns at the given time or earlier.
     type Pause = fn(Option<Duration>);
 
     thread_local! {
         static PAUSE: Cell<Option<Pause>> = const { Cell::new(None) };
     }
 
-    /// From now on `pause` lets the other threads of this simulation go on; it comes back at the latest at the simulated time that it is given,
-    /// and possibly at any moment before. `None`: threads are real ones again.
+    /// Installs the function by which a simulated thread yields. `pause` returns no later than the simulated time it is given,
+    /// and may return at any moment before. `None` switches back to real threads.
     pub fn set(pause: Option<Pause>) {
         PAUSE.set(pause);
     }

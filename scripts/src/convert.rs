@@ -11,7 +11,7 @@ use std::ffi::{CStr, c_int};
 /// So many bytes of a reply take as long to write as an instruction takes to run.
 const BYTES_A_STEP: usize = 64;
 
-/// Pushes the value of the reply that begins at `at`; says where the next one begins. The reply is this server's own.
+/// Pushes the value of the reply that begins at `at`, and returns the offset of the next one. The reply comes from this server.
 ///
 /// # Safety
 /// `lua` is a live state; called on the interpreter's stack.
@@ -70,7 +70,7 @@ pub(crate) unsafe fn push_reply(lua: *mut lua_State, reply: &[u8], at: usize) ->
     next
 }
 
-/// The field of an error that is counted already, as a command has replied it.
+/// The field that marks a command's error as already counted in the error statistics.
 pub(crate) const COUNTED: &CStr = c"ignore_error_stats_update";
 
 unsafe fn push_named(lua: *mut lua_State, name: &CStr, text: &[u8]) {
@@ -120,7 +120,7 @@ unsafe fn push_map(lua: *mut lua_State, reply: &[u8], mut at: usize, len: i64, n
 pub(crate) unsafe fn write_reply(lua: *mut lua_State, host: *mut Host, reply: &mut Reply<'_>) {
     // SAFETY: the caller's promise; every branch leaves the stack as it was, without the value.
     unsafe {
-        // A few tables that contain each other twice stand for a reply of any length.
+        // A few tables that each contain the next one twice can expand to a reply of any length.
         if reply.is_dropped() {
             return lua_pop(lua, 1);
         }
@@ -148,7 +148,7 @@ pub(crate) unsafe fn write_reply(lua: *mut lua_State, host: *mut Host, reply: &m
     }
 }
 
-/// The integer part of a number, as a conversion in C gives it on x86: the least one if the number is beyond all integers.
+/// Truncates a number as C's conversion does on x86: an out-of-range number gives the minimum integer.
 pub(crate) fn integer_of(number: f64) -> i64 {
     const END: f64 = 9_223_372_036_854_775_808.0;
     if (-END..END).contains(&number) { number as i64 } else { i64::MIN }

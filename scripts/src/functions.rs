@@ -1,7 +1,7 @@
 //! Libraries of functions: code that registers functions when it is loaded, for FCALL.
 //!
-//! While a library is loaded it sees little more than `redis.register_function`; its functions see what scripts see when they are called. They have one table of
-//! globals, whose real table is exchanged.
+//! While a library loads, it sees little more than `redis.register_function`; when called, its functions see the same globals as
+//! scripts. Both use one proxy table of globals, whose underlying table is swapped.
 
 use crate::host::{Host, begin_slices, end_slices};
 use crate::sandbox::{missing_global, seal};
@@ -17,7 +17,7 @@ pub struct Function {
     pub name: String,
     pub description: Option<String>,
     pub flags: ScriptFlags,
-    /// Where the interpreter has it.
+    /// The function's reference in the Lua registry.
     pub(crate) reference: c_int,
 }
 
@@ -32,7 +32,8 @@ pub(crate) const BAD_NAME: &str =
 /// Makes the table of globals for libraries.
 ///
 /// # Safety
-/// `lua` is a live state whose sandbox is ready, with what `getmetatable` shows of sealed tables at `shown`; `host` is its host.
+/// `lua` is a live state whose sandbox is ready, and `host` is its host. `shown` is the index of the table that `getmetatable`
+/// returns for sealed tables.
 pub(crate) unsafe fn open(lua: *mut lua_State, host: *mut Host, shown: c_int) {
     // SAFETY: the caller's promise. The stack is as before afterwards.
     unsafe {
@@ -51,7 +52,7 @@ pub(crate) unsafe fn open(lua: *mut lua_State, host: *mut Host, shown: c_int) {
     }
 }
 
-/// Has reads of what the table on top of the stack does not have fail.
+/// Makes reading a missing key of the table on top of the stack an error.
 unsafe fn refuse_missing(lua: *mut lua_State) {
     // SAFETY: as for `open`.
     unsafe {
@@ -61,7 +62,7 @@ unsafe fn refuse_missing(lua: *mut lua_State) {
     }
 }
 
-/// Has libraries see the globals that are at `reference` of the registry.
+/// Points the libraries' globals at the table with registry reference `reference`.
 unsafe fn show(lua: *mut lua_State, host: *mut Host, reference: c_int) {
     // SAFETY: as for `open`. The metatable is the one that `seal` has made.
     unsafe {
@@ -73,7 +74,7 @@ unsafe fn show(lua: *mut lua_State, host: *mut Host, reference: c_int) {
     }
 }
 
-/// Runs a library's code, which registers its functions; what goes wrong becomes the output.
+/// Runs a library's code, which registers its functions. Any error is written to the output.
 ///
 /// # Safety
 /// As for [`open`], in protected mode.
@@ -108,7 +109,7 @@ pub(crate) unsafe fn load(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
 }
 
 unsafe extern "C-unwind" fn register_function(lua: *mut lua_State) -> c_int {
-    // SAFETY: called by Lua. Texts are copied into `String`s when no function of Lua follows that could raise an error.
+    // SAFETY: called by Lua. Texts are copied into `String`s only after the last Lua call that could raise an error.
     unsafe {
         let host = Host::of(lua);
         if !(*host).registers {
@@ -220,7 +221,7 @@ unsafe fn read_flags(lua: *mut lua_State) -> ScriptFlags {
     }
 }
 
-/// Pushes what a function gets: its keys, and its other arguments.
+/// Pushes a function's parameters: its keys, and its other arguments.
 ///
 /// # Safety
 /// As for [`load`].

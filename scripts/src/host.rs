@@ -1,7 +1,7 @@
-//! What the interpreter and its host share, and how a script stops.
+//! The state shared by the interpreter and its host, and how a script is suspended.
 //!
-//! The host's side reads and writes a [`Host`] only while the script stands still, and Lua's side only while it runs: both through the same raw pointer, which
-//! Lua hands to every function as its allocator's.
+//! The host accesses a [`Host`] only while the script is suspended, and Lua only while it runs. Both use the same raw pointer,
+//! which every function can get from Lua as the allocator's user data.
 
 use crate::functions::Function;
 use crate::stack;
@@ -14,10 +14,11 @@ use std::ffi::{c_int, c_void};
 
 /// Instructions between two stops.
 const SLICE_INSTRUCTIONS: c_int = 10_000;
-/// The same once the script has a value of [`LARGE_BYTES`]: a single instruction may then take milliseconds.
+/// Instructions between two stops once the script has allocated [`LARGE_BYTES`] in one block: a single instruction may then take
+/// milliseconds.
 const SLOW_SLICE_INSTRUCTIONS: c_int = 16;
 const LARGE_BYTES: usize = 256 << 10;
-/// Bytes of the stack that a function of Lua's libraries may need without asking.
+/// Bytes of stack reserved for Lua library functions, which do not check the depth.
 const STACK_RESERVE_BYTES: usize = 512 << 10;
 /// Lua's own alignment: that of doubles and pointers.
 const ALIGNMENT: usize = align_of::<f64>();
@@ -41,13 +42,13 @@ pub enum Step {
     MayRun,
     /// Log the text in [`Interpreter::reply`](crate::Interpreter::reply).
     Log(Log),
-    /// Nothing: some time has passed.
+    /// Nothing to do: a time slice has ended.
     Slice,
     /// The script has ended, and its reply is complete.
     Ended,
 }
 
-/// How much a line of `redis.log` matters.
+/// The log level of a `redis.log` line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Log {
     Debug,
@@ -59,29 +60,29 @@ pub enum Log {
 pub(crate) type Way = Yielder<Turn, Step>;
 
 pub(crate) struct Host {
-    /// Bytes that Lua has, and may have.
+    /// Bytes that Lua has allocated, and the limit.
     pub memory_used: usize,
     pub memory_max: usize,
-    /// The way out of the interpreter's stack; `None` before it has run for the first time.
+    /// The handle for suspending the interpreter's coroutine; `None` before its first run.
     pub way: Option<*const Way>,
     /// The lowest address of the interpreter's stack.
     pub stack_limit: usize,
     /// The arguments of `redis.call`.
     pub call: ArgsBuf,
-    /// The reply to that command; a function's text for `redis.log`.
+    /// The reply to that command, or the message of `redis.log`.
     pub reply: Vec<u8>,
-    /// The script's reply; or, when a script is compiled, what is wrong with it.
+    /// The script's reply, or the error message when compiling.
     pub out: Vec<u8>,
-    /// For functions of the libraries that build text.
+    /// Scratch buffer for library functions that build text.
     pub text: Vec<u8>,
     /// RESP3 for replies of commands to the script, and for the script's reply to its client.
     pub call_resp3: bool,
     pub out_resp3: bool,
     /// Bytes that the script's reply may have.
     pub out_max: usize,
-    /// The script as errors name it.
+    /// The script's name in error messages.
     pub name: Vec<u8>,
-    /// Where a compiled function is.
+    /// Registry reference of the function just compiled.
     pub compiled: Option<c_int>,
     /// Instructions between two stops of the running script, and the steps of libraries' loops since the last stop.
     slice_instructions: c_int,
@@ -90,9 +91,9 @@ pub(crate) struct Host {
     counted: *mut lua_State,
     pub runs: bool,
     pub killed: bool,
-    /// The script has ended with an error that was counted when a command replied it.
+    /// The script ended with a command's error reply, which the error statistics have already counted.
     pub is_counted: bool,
-    /// Pieces of work done.
+    /// Number of completed tasks; schedules garbage collection.
     pub works: u32,
     /// For `math.random`.
     pub random: u64,
@@ -100,19 +101,19 @@ pub(crate) struct Host {
     pub replicates: u8,
     /// Tables that scripts may not change.
     pub sealed: Vec<*const c_void>,
-    /// The interpreter's own functions: what runs in protected mode, and what describes errors.
+    /// Registry references of the interpreter's own functions: the protected-mode entry point, and the error handler.
     pub protected: c_int,
     pub describe_error: c_int,
     /// The table of the real globals, and the one that scripts see.
     pub globals: c_int,
     pub seen_globals: c_int,
-    /// The globals that libraries of functions see, and what stands behind these while a library is loaded.
+    /// The globals that function libraries see, and the table behind them while a library loads.
     pub library_globals: c_int,
     pub library_api: c_int,
-    /// A library is being loaded, and what it has registered so far.
+    /// Whether a library is being loaded, and the functions that it has registered so far.
     pub registers: bool,
     pub functions: Vec<Function>,
-    /// What a killed script, or library, ends with.
+    /// The error with which a killed script or library ends.
     pub end: &'static [u8],
 }
 
@@ -170,7 +171,7 @@ impl Host {
     }
 }
 
-/// Lua's memory: counted, and limited.
+/// Lua's allocator, which counts and limits memory.
 ///
 /// # Safety
 /// Called by Lua alone, with the host as `host`.
@@ -194,7 +195,7 @@ pub(crate) unsafe extern "C" fn allocate(host: *mut c_void, old: *mut c_void, ol
         if new_len >= LARGE_BYTES {
             (*host).slice_instructions = SLOW_SLICE_INSTRUCTIONS;
             if !(*host).counted.is_null() {
-                // Lua allows this at any moment, even in a handler of signals.
+                // Lua allows this at any time, even in a signal handler.
                 lua_sethook((*host).counted, Some(slice_ends), LUA_MASKCOUNT, 1);
             }
         }
@@ -206,12 +207,12 @@ pub(crate) unsafe extern "C" fn allocate(host: *mut c_void, old: *mut c_void, ol
     }
 }
 
-/// Stops the script until its host lets it go on.
+/// Suspends the script until its host resumes it.
 ///
 /// # Safety
 /// Called on the interpreter's stack.
 pub(crate) unsafe fn stop(host: *mut Host, why: Step) {
-    // SAFETY: the way is there once the interpreter has begun, and lives as long as its stack.
+    // SAFETY: `way` is set once the interpreter has started, and lives as long as its stack.
     unsafe {
         let way = (*host).way.expect("the interpreter has begun");
         let turn = (*way).suspend(why);
@@ -219,7 +220,7 @@ pub(crate) unsafe fn stop(host: *mut Host, why: Step) {
     }
 }
 
-/// Has Lua stop from time to time.
+/// Installs the hook that suspends the script periodically.
 ///
 /// # Safety
 /// `lua` is a live state.
@@ -252,7 +253,8 @@ unsafe extern "C-unwind" fn slice_ends(lua: *mut lua_State, _: *mut lua_Debug) {
     }
 }
 
-/// Lets the host look at the clock. Raises an error if the script is to end. For loops within functions of the libraries, too.
+/// Yields to the host so that it can check the clock. Raises an error if the script was killed. Also used by loops in library
+/// functions.
 ///
 /// # Safety
 /// As for [`stack::raise`].
@@ -267,7 +269,7 @@ pub(crate) unsafe fn look_up(lua: *mut lua_State) {
     }
 }
 
-/// Raises an error if the host has ended the script while it stood still.
+/// Raises an error if the host killed the script while it was suspended.
 ///
 /// # Safety
 /// As for [`stack::raise`].
@@ -282,7 +284,7 @@ pub(crate) unsafe fn end_if_killed(lua: *mut lua_State) {
     }
 }
 
-/// Counts steps of a loop within a function of the libraries, and [looks up](look_up) as often as between instructions.
+/// Counts loop steps in a library function, and [yields](look_up) at the same interval as for instructions.
 ///
 /// # Safety
 /// As for [`stack::raise`].

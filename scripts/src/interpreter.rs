@@ -15,9 +15,10 @@ use std::mem::ManuallyDrop;
 /// Address space for the interpreter's stack. Memory is used as far as the stack has ever been filled.
 const STACK_BYTES: usize = 4 << 20;
 
-/// How often garbage is looked for: after so many scripts, as in Redis.
+/// A garbage collection step runs after this many scripts, as in Redis.
 const GC_PERIOD: u32 = 50;
-/// Up to so many bytes that is left to Lua: each such step would go through all of them, an eighth of a short script's time.
+/// Up to this heap size, collection is left to Lua: each step would traverse the whole heap, costing an eighth of a short
+/// script's time.
 const SMALL_HEAP_BYTES: usize = 256 << 10;
 
 /// SHA-1 of a script's text: its name.
@@ -34,7 +35,7 @@ pub fn digest_of_hex(text: &[u8]) -> Option<Digest> {
 
 /// How a script is started.
 pub struct Start<'a> {
-    /// The script, as errors name it.
+    /// The script's name in error messages.
     pub name: &'a [u8],
     /// The keys, and behind them the other arguments.
     pub args: Args<'a>,
@@ -64,7 +65,7 @@ impl Interpreter {
         // SAFETY: the host lives until `drop` has closed the state.
         let lua = unsafe { lua_newstate(allocate, host.cast::<c_void>()) };
         if lua.is_null() {
-            // SAFETY: nobody has seen the host.
+            // SAFETY: no other pointer to the host exists.
             drop(unsafe { Box::from_raw(host) });
             return None;
         }
@@ -91,7 +92,7 @@ impl Interpreter {
     }
 
     fn host(&mut self) -> &mut Host {
-        // SAFETY: the interpreter stands still, so nobody else uses the host.
+        // SAFETY: the interpreter is suspended, so nothing else uses the host.
         unsafe { &mut *self.host }
     }
 
@@ -102,8 +103,8 @@ impl Interpreter {
         }
     }
 
-    /// Compiles a script, unless it is compiled already. `source`: its text without a shebang, but with the end of that line.
-    /// The error is Lua's.
+    /// Compiles a script, unless it is compiled already. `source`: its text without the shebang, but with that line's newline.
+    /// The error is Lua's message.
     pub fn prepare(&mut self, digest: &Digest, source: &[u8]) -> Result<(), String> {
         if self.scripts.contains_key(digest) {
             return Ok(());
@@ -120,8 +121,9 @@ impl Interpreter {
         }
     }
 
-    /// Loads a library of functions, unless it is loaded already, and gives its functions. `source` as for [`Interpreter::prepare`]. `has_time` is
-    /// asked from time to time whether the library may go on. The error is the client's.
+    /// Loads a function library, unless it is loaded already, and returns its functions. `source` as for
+    /// [`Interpreter::prepare`]. `has_time` is polled to decide whether loading may continue. The error is the text for the
+    /// client.
     pub fn load(&mut self, digest: &Digest, source: &[u8], has_time: &mut dyn FnMut() -> bool) -> Result<&[Function], String> {
         if !self.libraries.contains_key(digest) {
             let host = self.host();
@@ -156,7 +158,7 @@ impl Interpreter {
         self.libraries.contains_key(digest)
     }
 
-    /// Forgets the libraries of which `stays` says no.
+    /// Unloads the libraries for which `stays` returns false.
     pub fn keep_libraries(&mut self, stays: impl Fn(&Digest) -> bool) {
         let gone: Vec<Function> =
             self.libraries.extract_if(|digest, _| !stays(digest)).flat_map(|(_, functions)| functions).collect();
@@ -199,17 +201,17 @@ impl Interpreter {
         self.resume(Turn::Run { function, args: args.cast(), keys: *keys, is_script })
     }
 
-    /// Lets the script go on; after [`Step::Command`] with the reply that is in [`Interpreter::reply`].
+    /// Resumes the script. After [`Step::Command`], the reply must be in [`Interpreter::reply`].
     pub fn go_on(&mut self) -> Step {
         self.resume(Turn::GoOn)
     }
 
-    /// The script is to end with an error when it goes on.
+    /// Makes the script end with an error when it is resumed.
     pub fn kill(&mut self) {
         self.host().killed = true;
     }
 
-    /// Ends a script that is not to go on, as if it had never begun.
+    /// Discards a suspended script, as if it had never started.
     pub fn abandon(&mut self) {
         self.kill();
         while self.go_on() != Step::Ended {}
@@ -220,7 +222,7 @@ impl Interpreter {
         self.host().call.args()
     }
 
-    /// Where the reply to the script's command goes; empty before. Also the text that it wants logged.
+    /// The buffer for the reply to the script's command, initially empty. Also holds the message of `redis.log`.
     pub fn reply(&mut self) -> &mut Vec<u8> {
         &mut self.host().reply
     }
@@ -236,7 +238,7 @@ impl Interpreter {
         self.host().call_resp3
     }
 
-    /// Who is not to get the effects of the next command (`redis.set_repl`).
+    /// The destinations from which the next command's effects are withheld (`redis.set_repl`).
     pub fn hidden(&mut self) -> Hidden {
         let flags = self.host().replicates;
         Hidden { from_files: flags & 1 == 0, from_replicas: flags & 2 == 0 }
@@ -247,14 +249,14 @@ impl Interpreter {
         &mut self.host().out
     }
 
-    /// Whether the script's reply is an error that was counted when a command replied it.
+    /// Whether the script's reply is a command's error that the error statistics have already counted.
     pub fn error_is_counted(&mut self) -> bool {
         self.host().is_counted
     }
 
-    /// Bytes that Lua has.
+    /// Bytes that Lua has allocated.
     pub fn memory(&self) -> usize {
-        // SAFETY: the interpreter stands still.
+        // SAFETY: the interpreter is suspended.
         unsafe { (*self.host).memory_used }
     }
 }
@@ -277,7 +279,7 @@ struct Task {
     turn: Turn,
 }
 
-/// Does one piece of work; whatever goes wrong becomes the output.
+/// Runs one task. Any error is written to the output.
 ///
 /// # Safety
 /// `lua` and `host` belong together and live; called on the interpreter's stack.
@@ -304,12 +306,12 @@ unsafe fn work(lua: *mut lua_State, host: *mut Host, turn: Turn) {
         end_slices(lua, host);
         (*host).runs = false;
         lua_settop(lua, 0);
-        // By small steps: what Lua would do by itself comes late, and much at once.
+        // Collect in small steps: Lua's own collection starts late and does much at once.
         (*host).works = (*host).works.wrapping_add(1);
         if (*host).works.is_multiple_of(GC_PERIOD) && (*host).memory_used > SMALL_HEAP_BYTES {
             lua_gc(lua, LUA_GCSTEP, GC_PERIOD as c_int);
         }
-        // Lua 5.1 does not look for garbage when an allocation fails: the next script must find room.
+        // Lua 5.1 does not collect garbage when an allocation fails, so make room for the next script.
         if (*host).memory_used > (*host).memory_max / 2 {
             lua_gc(lua, LUA_GCCOLLECT, 0);
         }
@@ -317,7 +319,7 @@ unsafe fn work(lua: *mut lua_State, host: *mut Host, turn: Turn) {
 }
 
 unsafe extern "C-unwind" fn protected(lua: *mut lua_State) -> c_int {
-    // SAFETY: `lua_cpcall` hands on what `work` gave it. What the task points to lives until the script stops for the first time.
+    // SAFETY: `lua_cpcall` passes on the pointer from `work`. The task's data lives until the script stops for the first time.
     unsafe {
         let task = lua_touserdata(lua, 1).cast::<Task>();
         let host = (*task).host;
@@ -353,7 +355,7 @@ unsafe fn compile(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
     }
 }
 
-/// Runs a script, which finds its arguments in globals, or a function, which gets them.
+/// Runs a script (arguments in globals) or a function (arguments as parameters).
 unsafe fn run(lua: *mut lua_State, host: *mut Host, function: c_int, args: &Args<'_>, keys: usize, is_script: bool) {
     // SAFETY: as for `protected`.
     unsafe {
@@ -424,13 +426,13 @@ unsafe fn error_text(lua: *mut lua_State, host: *mut Host) -> Vec<u8> {
     }
 }
 
-/// Makes an error a table that says what happened, and where.
+/// Error handler: converts an error to a table with its message and location.
 unsafe extern "C-unwind" fn describe_error(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua with the error as the only argument. `lua_Debug` is filled by Lua before it is read, and needs no destructor.
     unsafe {
         let mut place: lua_Debug = std::mem::zeroed();
         let mut is_known = lua_getstack(lua, 1, &raw mut place) != 0 && lua_getinfo(lua, c"nSl".as_ptr(), &raw mut place) != 0;
-        // A function of the libraries has raised it: the script that has called that is meant.
+        // A library function raised the error: report the location of its caller.
         if is_known && *place.what == b'C' as _ {
             is_known = lua_getstack(lua, 2, &raw mut place) != 0 && lua_getinfo(lua, c"nSl".as_ptr(), &raw mut place) != 0;
         }

@@ -1,8 +1,8 @@
 //! Redis's Lua scripts as a library.
 //!
-//! Owns the interpreter: Lua 5.1 in Redis's sandbox, with the libraries that Redis has. Refuses to know keys, commands, clients and clocks: a
-//! script that wants a command run *stops*, and whoever runs the [`Interpreter`] runs the command and lets the script go on. It stops from time to
-//! time anyway, so that its host can look at the clock, serve others, and end it.
+//! Owns the interpreter: Lua 5.1 in Redis's sandbox, with Redis's libraries. Knows nothing of keys, commands, clients or clocks:
+//! a script that calls a command *stops*, and the host of the [`Interpreter`] runs the command and resumes the script. A script
+//! also stops periodically, so that its host can check the clock, serve other clients, or kill it.
 //!
 //! ```text
 //! host                                    interpreter (on a stack of its own)
@@ -15,9 +15,9 @@
 //!   | <-- Step::Ended --------------------- |  the reply is complete
 //! ```
 //!
-//! Lua raises errors by `longjmp`, which leaves Rust functions without running destructors. So in a function that Lua calls, nothing that needs to be
-//! dropped may live while a function of Lua runs that can raise an error, and whatever allocates can. Buffers that have to outlive such calls
-//! belong to the `Host`.
+//! Lua raises errors by `longjmp`, which exits Rust functions without running destructors. So a function that Lua calls must hold
+//! nothing that needs to be dropped across a Lua call that can raise an error, which includes any call that allocates. Buffers
+//! that have to outlive such calls belong to the `Host`.
 
 mod convert;
 mod functions;

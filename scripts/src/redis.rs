@@ -16,10 +16,11 @@ const LOGGED_BYTES_MAX: usize = 64 << 10;
 const REPLICATION: [(&CStr, u8); 5] =
     [(c"REPL_NONE", 0), (c"REPL_AOF", 1), (c"REPL_SLAVE", 2), (c"REPL_REPLICA", 2), (c"REPL_ALL", 3)];
 
-/// `REDIS_VERSION` as scripts see it: one for the process, which is said before the first script runs.
+/// `REDIS_VERSION` as scripts see it. Process-wide, and set before the first script runs.
 static VERSION: OnceLock<CString> = OnceLock::new();
 
-/// Says which version scripts see, as `major.minor.patch`. Only the first call has an effect, and none if a script has run already.
+/// Sets the version that scripts see, as `major.minor.patch`. Only the first call has an effect, and none if a script has run
+/// already.
 pub fn tell_version(version: &str) {
     let _told_before = CString::new(version).map(|version| VERSION.set(version));
 }
@@ -57,7 +58,7 @@ pub(crate) unsafe fn push_table(lua: *mut lua_State) {
     }
 }
 
-/// Adds what libraries have already while they are loaded to the table on top of the stack.
+/// Adds the members that are also available while a library loads to the table on top of the stack.
 ///
 /// # Safety
 /// As for [`set_function`].
@@ -86,7 +87,7 @@ unsafe extern "C-unwind" fn pcall(lua: *mut lua_State) -> c_int {
 unsafe fn take_words(lua: *mut lua_State, host: *mut Host) -> bool {
     // SAFETY: called by Lua.
     let count = unsafe { lua_gettop(lua) };
-    // SAFETY: called by Lua. The host's buffers are nobody else's while a script runs; `lua_tolstring` may allocate, but not
+    // SAFETY: called by Lua. Nothing else uses the host's buffers while a script runs; `lua_tolstring` may allocate, but not
     // while the buffer is borrowed.
     unsafe {
         (*host).call.clear();
@@ -105,7 +106,7 @@ unsafe fn take_words(lua: *mut lua_State, host: *mut Host) -> bool {
                 push_error(lua, b"ERR Lua redis lib command arguments must be strings or integers");
                 return false;
             };
-            // One string may be thousands of arguments.
+            // The same string may be passed as thousands of arguments.
             total += word.len();
             if total > (*host).memory_max {
                 (*host).call = Default::default();
@@ -211,7 +212,7 @@ unsafe extern "C-unwind" fn error_reply(lua: *mut lua_State) -> c_int {
         let end = text.iter().rposition(|byte| !matches!(byte, b'\r' | b'\n')).map_or(0, |last| last + 1);
         let built = &mut (*Host::of(lua)).text;
         built.clear();
-        // Without a blank there is no code.
+        // A text without a space has no error code.
         if !text.contains(&b' ') {
             built.extend_from_slice(b"ERR ");
         }

@@ -1,7 +1,8 @@
 //! What scripts see: Lua's libraries without those that reach the system, Redis's own, and no way to change any of it.
 //!
-//! Redis has patched its Lua so that tables can be read-only. Here a script sees an empty table in front of each real one, whose metatable reads from that and
-//! refuses writes. Functions that would go past a metatable look whether they have such a *sealed* table before them.
+//! Redis patches its Lua to support read-only tables. Here a script instead sees an empty proxy for each real table, whose
+//! metatable forwards reads and refuses writes. Functions that bypass metatables check whether their argument is such a *sealed*
+//! table.
 
 use crate::host::{Host, check_depth};
 use crate::libraries::{LIBRARIES, patterns, tables};
@@ -71,7 +72,7 @@ pub(crate) unsafe fn open(lua: *mut lua_State, host: *mut Host) {
     }
 }
 
-/// Replaces functions of Lua that would go past the sandbox, or that could use up the stack. The real globals are on top of the stack.
+/// Replaces Lua functions that could bypass the sandbox or overflow the stack. The real globals are on top of the stack.
 unsafe fn replace_functions(lua: *mut lua_State) {
     // SAFETY: as for `open`.
     unsafe {
@@ -109,7 +110,7 @@ unsafe fn replace_functions(lua: *mut lua_State) {
     }
 }
 
-/// Puts `by` in the place of a function of the table on top of the stack, which becomes its only upvalue.
+/// Replaces the function `name` in the table on top of the stack with `by`. The original becomes `by`'s only upvalue.
 unsafe fn wrap(lua: *mut lua_State, name: &CStr, by: lua_CFunction) {
     // SAFETY: as for `open`.
     unsafe {
@@ -137,7 +138,8 @@ unsafe fn call_wrapped(lua: *mut lua_State) -> c_int {
     }
 }
 
-/// Replaces the table on top of the stack by one that reads from it. `shown`: where the table is that `getmetatable` gives; `None`: the new one itself.
+/// Replaces the table on top of the stack with a read-only proxy. `shown`: stack index of the table that `getmetatable` returns;
+/// `None`: the proxy itself.
 ///
 /// # Safety
 /// As for [`open`], with a table on top of the stack.
@@ -263,7 +265,7 @@ unsafe extern "C-unwind" fn getfenv(lua: *mut lua_State) -> c_int {
     1
 }
 
-/// As Lua's, but the error is the text of an error reply, as scripts knew it before errors became tables.
+/// As Lua's `pcall`, but returns an error reply as its text, as scripts expected before errors became tables.
 unsafe extern "C-unwind" fn pcall(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua.
     unsafe {
@@ -303,7 +305,7 @@ unsafe extern "C-unwind" fn load_text(lua: *mut lua_State) -> c_int {
 
 /// `load`: the text comes in pieces from a function.
 unsafe extern "C-unwind" fn load(lua: *mut lua_State) -> c_int {
-    // SAFETY: called by Lua. The pieces are above the name, which is there by then.
+    // SAFETY: called by Lua. The pieces are pushed above the name, which is already on the stack.
     unsafe {
         luaL_checktype(lua, 1, LUA_TFUNCTION);
         let name = luaL_optlstring(lua, 2, c"=(load)".as_ptr(), std::ptr::null_mut());
@@ -336,7 +338,7 @@ unsafe extern "C-unwind" fn load(lua: *mut lua_State) -> c_int {
     2
 }
 
-/// `string.rep`, which looks first whether there is memory for the result.
+/// `string.rep`, which first checks that the result fits the memory limit.
 unsafe extern "C-unwind" fn rep(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua. The text is in the host's buffer until Lua has copied it.
     unsafe {
@@ -373,7 +375,8 @@ unsafe extern "C-unwind" fn resume(lua: *mut lua_State) -> c_int {
     }
 }
 
-/// `coroutine.wrap`, with the same check in the function that it gives. That function and its only upvalue, the coroutine, become upvalues.
+/// `coroutine.wrap`, with the same depth check in the function that it returns. The original function and its only upvalue, the
+/// coroutine, become the wrapper's upvalues.
 unsafe extern "C-unwind" fn wrap_coroutine(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua; the wrapped function leaves one value.
     unsafe {
@@ -386,7 +389,8 @@ unsafe extern "C-unwind" fn wrap_coroutine(lua: *mut lua_State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn resume_wrapped(lua: *mut lua_State) -> c_int {
-    // SAFETY: called by Lua. The function finds the coroutine where it expects it, and errors name the script that has called.
+    // SAFETY: called by Lua. The original function finds the coroutine in upvalue 1, as it expects, and errors name the calling
+    // script.
     unsafe {
         check_depth(lua);
         let resume = lua_tocfunction(lua, lua_upvalueindex(2)).expect("`coroutine.wrap` gives a function in C");

@@ -24,7 +24,7 @@ impl ScriptFlags {
         ("allow-cross-slot-keys", ScriptFlags::ALLOW_CROSS_SLOT_KEYS),
     ];
 
-    /// Whether it has one of the flags.
+    /// Whether any of `flags` is set.
     pub fn has(self, flags: ScriptFlags) -> bool {
         self.0 & flags.0 != 0
     }
@@ -42,18 +42,20 @@ impl ScriptFlags {
     }
 }
 
-/// A script's first line, and where the script goes on.
+/// A script's parsed first line, and where the code begins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shebang {
     pub flags: ScriptFlags,
-    /// Of a library of functions; `None`: the line names none.
+    /// The name of a function library; `None` if the line gives none.
     pub name: Option<String>,
-    /// Length of the line without its end, which stays: errors then name the lines of the whole text. 0: there is no such line.
+    /// Length of the line without its newline, which is kept so that line numbers in errors match the full text. 0: there is no
+    /// shebang.
     pub len: usize,
 }
 
 impl Shebang {
-    /// That of a script for EVAL; an error is in Redis's words. Without such a line the script is [`ScriptFlags::COMPATIBLE`].
+    /// Parses the shebang of an EVAL script; errors use Redis's wording. Without a shebang the script is
+    /// [`ScriptFlags::COMPATIBLE`].
     pub fn of_script(text: &[u8]) -> Result<Shebang, String> {
         if !text.starts_with(b"#!") {
             return Ok(Shebang { flags: ScriptFlags::COMPATIBLE, name: None, len: 0 });
@@ -74,7 +76,7 @@ impl Shebang {
         Ok(Shebang { flags, name: None, len })
     }
 
-    /// That of a library of functions, which must have one with a name.
+    /// Parses the shebang of a function library, which is required and must give a name.
     pub fn of_library(text: &[u8]) -> Result<Shebang, String> {
         if !text.starts_with(b"#!") {
             return Err("Missing library metadata".into());

@@ -25,10 +25,10 @@ pub(crate) unsafe fn push(lua: *mut lua_State, bytes: &[u8]) {
     unsafe { lua_pushlstring_(lua, bytes.as_ptr().cast::<c_char>(), bytes.len()) }
 }
 
-/// Raises an error with the place of the script that has called, as `error` does.
+/// Raises an error with the calling script's source position, as `error` does.
 ///
 /// # Safety
-/// Called by Lua, and nothing that needs to be dropped lives in the functions that are left.
+/// Called by Lua, and the Rust frames that the error skips hold nothing that needs to be dropped.
 pub(crate) unsafe fn raise(lua: *mut lua_State, text: &'static CStr) -> ! {
     // SAFETY: the caller's promise. The stack may be full, and nobody needs the arguments any more.
     unsafe {
@@ -62,12 +62,12 @@ pub(crate) unsafe fn check_text<'a>(lua: *mut lua_State, index: c_int) -> &'a [u
     until_nul(unsafe { check_bytes(lua, index) })
 }
 
-/// Makes room on Lua's stack. False: a function may not have as much.
+/// Makes room on Lua's stack. False if that would exceed Lua's limit for one function.
 ///
 /// # Safety
 /// `lua` is a live state.
 pub(crate) unsafe fn has_room(lua: *mut lua_State, slots: c_int) -> bool {
-    /// What an error needs that is raised before there is more room.
+    /// Spare slots for raising an error before the stack is grown again.
     const ERROR_SLOTS: c_int = 4;
     // SAFETY: the caller's promise.
     unsafe { lua_checkstack(lua, slots + ERROR_SLOTS) != 0 || lua_checkstack(lua, slots) != 0 }

@@ -22,7 +22,7 @@ use crate::reply::Reply;
 pub struct Effects {
     /// Whether effects are recorded. False when there is neither a replica nor an append-only file.
     pub enabled: bool,
-    /// Who is not to get the effects that are added from now on.
+    /// Destinations (append-only file, replicas) from which newly added effects are withheld.
     pub hidden: Hidden,
     bytes: Vec<u8>,
     index: Vec<Mark>,
@@ -32,7 +32,7 @@ pub struct Effects {
     fresh: bool,
 }
 
-/// Who does not get an effect, as a script has said by `redis.set_repl`.
+/// The destinations from which an effect is withheld, as set by a script's `redis.set_repl`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Hidden {
     pub from_files: bool,
@@ -72,7 +72,7 @@ pub struct Effect<'a> {
 pub const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 pub const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// [`Effects::clear`] frees what a buffer has beyond this size.
+/// [`Effects::clear`] frees buffer capacity beyond this size.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 const KEPT_EFFECTS_MAX: usize = 1 << 14;
 
@@ -96,7 +96,7 @@ impl Effects {
         self.depth > 0
     }
 
-    /// As [`Effects::begin`]; the group can be taken away again.
+    /// As [`Effects::begin`], but the group can be removed again with [`Effects::split_off`].
     pub fn begin_removable(&mut self) -> Beginning {
         self.begin();
         Beginning { effects: self.index.len(), bytes: self.bytes.len() }
@@ -221,8 +221,8 @@ impl Effects {
         }
     }
 
-    /// Appends the effects for a place between MULTI and EXEC: with SELECT where the database changes, without regard to groups.
-    /// `selected` as for [`Effects::write_log`].
+    /// Appends the effects for use inside a MULTI/EXEC block: with SELECT where the database changes, ignoring groups. `selected`
+    /// as for [`Effects::write_log`].
     pub fn write_block(&self, selected: &mut Option<usize>, out: &mut Vec<u8>) {
         debug_assert_eq!(self.depth, 0, "a group is written whole");
         for effect in self.iter() {

@@ -25,7 +25,7 @@ pub enum Error {
     Bytes(Vec<u8>),
 }
 
-/// What redis-server sees of a word where it takes it for a string of C: up to its first NUL.
+/// The word up to its first NUL, as redis-server sees it when treating it as a C string.
 pub fn until_nul(word: &[u8]) -> &[u8] {
     word.split(|&byte| byte == 0).next().unwrap_or_default()
 }

@@ -43,7 +43,7 @@ pub struct Exec<'s> {
     pub may_block: bool,
     /// Reads leave the access clocks of keys as they are (CLIENT NO-TOUCH).
     pub no_touch: bool,
-    /// CLIENT IMPORT-SOURCE: with `import-mode` the client finds keys that have expired.
+    /// CLIENT IMPORT-SOURCE: with `import-mode`, expired keys remain visible to this client.
     pub imports: bool,
     /// The client may read every key: SORT may use those that its patterns name.
     pub reads_all_keys: bool,
@@ -258,15 +258,16 @@ impl<'s> Exec<'s> {
         self.live(key, Counted::No).map(|live| live.entry.into_value())
     }
 
-    /// The value of a key that was looked up before, for commands that read several keys side by side. An expired key may still be there, on a
-    /// replica or while writes are paused, and is hidden as it is from a lookup.
+    /// The value of a key that was already looked up, for commands that read several keys at once. An expired key may still be
+    /// stored (on a replica, or while writes are paused); it is hidden, as in a lookup.
     pub fn looked_up(&self, key: &Key<'_>) -> Option<Value<'_>> {
         let entry = self.shard.dbs[self.db].find(key)?;
         let is_hidden = self.shard.is_expired(entry.expiry(), self.now) && !self.uses_expired();
         (!is_hidden).then(|| entry.value())
     }
 
-    /// Whether expired keys are there for this client: a replica leaves them to its primary, whose commands find them.
+    /// Whether expired keys are visible to this client. True for the primary's commands on a replica, and for an import source in
+    /// `import-mode`.
     fn uses_expired(&self) -> bool {
         match self.settings().replica {
             Replica::No => self.imports && self.settings().import_mode,
@@ -327,8 +328,8 @@ impl<'s> Exec<'s> {
         }
     }
 
-    /// Counts a hit or a miss and records the access, for a command that then changes the value. Not for a client that was blocked, which
-    /// has been counted before.
+    /// Counts a hit or a miss and records the access, for a command that then changes the value. Does nothing when a blocked
+    /// client is served, as its first attempt was already counted.
     pub fn count_reading(&mut self, key: &Key<'_>) {
         if !self.is_served() {
             self.get(key);
@@ -601,9 +602,9 @@ impl<'s> Exec<'s> {
         self.missed(key, counted)
     }
 
-    /// Whether the command removes what has expired. A primary does. A replica keeps a key until its primary deletes it: commands
-    /// of the primary still find the key, commands of clients do not. While CLIENT PAUSE stops writes, a primary keeps the key too,
-    /// and hides it. The same holds for fields of hashes.
+    /// Whether this command removes the expired keys that it finds. A primary does. A replica keeps a key until its primary
+    /// deletes it: commands of the primary still find the key, commands of clients do not. While CLIENT PAUSE stops writes, a
+    /// primary keeps the key too, and hides it. The same holds for hash fields.
     fn removes_expired(&self) -> bool {
         let writes = self.spec.flags.has(Flags::WRITE);
         match self.settings().replica {
@@ -615,13 +616,13 @@ impl<'s> Exec<'s> {
         }
     }
 
-    /// The time by which [`Fields`] of hashes have expired for this command.
+    /// The time against which this command checks the expiry of hash [`Fields`].
     #[inline]
     pub fn fields_now(&self) -> i64 {
         if self.settings().loading || self.uses_expired() { i64::MIN } else { self.now }
     }
 
-    /// Removes those of these fields of a hash that have expired, if the command may.
+    /// Removes the expired ones among `fields`, if this command is allowed to remove expired data.
     #[cold]
     pub fn expire_fields<'f>(&mut self, key: &Key<'_>, fields: impl Iterator<Item = &'f [u8]>) {
         let now = self.fields_now();
@@ -634,7 +635,7 @@ impl<'s> Exec<'s> {
         }
     }
 
-    /// Removes expired fields of a hash, if the command may; up to a bound all of them.
+    /// Removes up to [`EXPIRED_AT_ONCE`] expired fields of a hash, if this command is allowed to remove expired data.
     #[cold]
     pub fn expire_all_fields(&mut self, key: &Key<'_>) {
         let now = self.fields_now();
@@ -643,7 +644,7 @@ impl<'s> Exec<'s> {
         }
     }
 
-    // ---- what was done ----
+    // ---- reporting changes ----
 
     /// Reports a change of `key`: counts it, and breaks the transactions of clients that watch the key.
     #[inline]
@@ -658,7 +659,7 @@ impl<'s> Exec<'s> {
         self.shard.signal_changed(self.db, key.bytes, Some(self.client));
     }
 
-    /// Reports changes that do not concern clients who watch `key` or wait for it: those of a stream's groups.
+    /// Reports changes to a stream's consumer groups, which do not affect clients that watch `key` or are blocked on it.
     pub fn changed_quietly(&mut self, key: &Key<'_>, changes: u64) {
         if changes > 0 {
             self.outcome.dirty += changes;
@@ -696,7 +697,8 @@ impl<'s> Exec<'s> {
         self.give_effect(None, args);
     }
 
-    /// As [`Exec::effect`], for a key that the handler is about to overwrite and has not looked up. If that has expired, its removal must come first.
+    /// As [`Exec::effect`], for a key that the handler is about to overwrite and has not looked up. If the key has expired, its
+    /// deletion must be logged first.
     pub fn effect_before_storing(&mut self, key: &Key<'_>, args: &[&[u8]]) {
         self.exists(key);
         self.effect(args);

@@ -11,7 +11,7 @@
 //! Cost: O(pattern × text) at worst, no recursion and no allocation. Every element but `*` takes exactly one byte, so
 //! on a mismatch only the latest `*` needs to take one byte more; earlier ones can never help.
 
-/// Runs of stars that a text may need before the end of a pattern.
+/// Maximum number of star runs that a match may use before the end of the pattern.
 const STARS_MAX: usize = 1000;
 
 /// Whether `text` as a whole matches `pattern`; `nocase` compares ASCII letters without regard to case.
@@ -65,7 +65,8 @@ fn matches_all(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     pattern[p..].iter().all(|&byte| byte == b'*')
 }
 
-/// Matches the one element at `pattern[p]` (never a star) against `byte`: where the pattern goes on, or no match.
+/// Matches the single element at `pattern[p]` (never a star) against `byte`. Returns the next pattern position, or `None` on a
+/// mismatch.
 fn match_one(pattern: &[u8], p: usize, byte: u8, nocase: bool) -> Option<usize> {
     let (wanted, next) = match *pattern.get(p)? {
         b'?' => return Some(p + 1),

@@ -1,8 +1,9 @@
-//! The HELP replies of container commands, in Redis's layout, and the error for a subcommand that there is not.
+//! The HELP replies of container commands, in Redis's layout, and the error for an unknown subcommand.
 
 use crate::{Args, Error, Reply};
 
-/// The head line of `container`'s help, `lines` (a form of a subcommand, then indented sentences), and the line of HELP itself.
+/// Writes `container`'s help: the heading, `lines` (each subcommand's syntax, then its indented description), and the entry for
+/// HELP itself.
 pub fn write_help(r: &mut Reply<'_>, container: &str, lines: &[&str]) {
     r.array(lines.len() + 3);
     r.simple(&format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));

@@ -1,7 +1,7 @@
 //! One keyspace shard as a plain synchronous library.
 //!
-//! Owns the data structures, the commands that act on keys, and their replies. Refuses to know sockets, threads, clocks,
-//! files and random sources: `now` and seeds are arguments, so every run can be replayed.
+//! Owns the data structures, the commands that act on keys, and their replies. Uses no sockets, threads, clocks, files or random
+//! sources: `now` and seeds are arguments, so every run can be replayed.
 //!
 //! Where to look: a command lives in [`family`], its description's form in [`command`], what a handler may do in [`exec`],
 //! the keys themselves in [`keyspace`], and what a key can hold in [`value`].

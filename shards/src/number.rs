@@ -42,8 +42,8 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     }
 }
 
-/// The integer that `text` begins with, as strtol reads it: blanks, a sign, digits; beyond 64 bits the nearest one, as an error.
-/// And how many bytes it takes, none if there is no digit.
+/// Parses the integer at the start of `text` as strtol does: whitespace, sign, digits. On overflow, `Err` holds the saturated
+/// value. Also returns the number of bytes consumed, 0 if there is no digit.
 pub fn leading_integer(text: &[u8]) -> (Result<i64, i64>, usize) {
     let blanks = text.iter().take_while(|byte| byte.is_ascii_whitespace() || **byte == 0x0b).count();
     let negative = text.get(blanks) == Some(&b'-');
@@ -59,8 +59,8 @@ pub fn leading_integer(text: &[u8]) -> (Result<i64, i64>, usize) {
     (value.ok_or(if negative { i64::MIN } else { i64::MAX }), start + digits)
 }
 
-/// A float as strtod reads it, taking all of `text`: decimal, exponent, hexadecimal, `inf`, `infinity`. `None` for anything
-/// else, for NaN, and for what overflows or vanishes.
+/// Parses all of `text` as strtod does: decimal, exponent, hexadecimal, `inf`, `infinity`. `None` for anything else, for NaN, and
+/// on overflow or underflow to zero.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     let (negative, magnitude) = match text {
         [b'-', rest @ ..] => (true, rest),

@@ -1,7 +1,7 @@
 //! Borrowing a part of a value, or getting the whole value back if it does not have the part.
 //!
-//! Rust's borrow checker refuses the plain form, `match whole.find() { Some(part) => return part, None => whole.change() }`: it
-//! takes a borrow that one path returns to last on the other path, too. Without this file every GET would need a second lookup.
+//! Rust's borrow checker rejects the plain form, `match whole.find() { Some(part) => return part, None => whole.change() }`: it
+//! extends a borrow returned on one path to the other path too. Without this file every GET would need a second lookup.
 
 /// Names a type that borrows, without its lifetime.
 pub trait Borrowed {

@@ -284,7 +284,7 @@ mod tests {
         }
     }
 
-    /// The limit once held for bulk strings only.
+    /// Regression: the limit was checked for bulk strings only.
     #[test]
     fn every_kind_of_element_is_looked_at() {
         type Write = fn(&mut Reply<'_>);

@@ -22,7 +22,7 @@ pub struct Request<'a> {
     pub no_touch: bool,
     pub imports: bool,
     pub reads_all_keys: bool,
-    /// The core of the client, if that caches what it reads; see [`tracking`](crate::keyspace::tracking).
+    /// The client's core, if the client uses client-side caching; see [`tracking`](crate::keyspace::tracking).
     pub caches: Option<u16>,
     /// The command's first key with its hash, if the caller has computed it already.
     pub first_key: Option<Key<'a>>,
@@ -61,14 +61,14 @@ impl Shard {
         outcome
     }
 
-    /// The client has read the command's keys, and may keep what it has got.
+    /// Tracks the command's keys for the client, which may cache the reply.
     #[inline(never)]
     fn note_read(&mut self, request: &Request<'_>) {
         let Request { command, args, client, caches, first_key, .. } = *request;
         let Some(core) = caches.filter(|_| command.spec.flags.has(Flags::READONLY)) else { return };
         let reader = Reader { client, core };
         if let Some(key) = first_key {
-            // Known beforehand only if it is the only one.
+            // `first_key` is set only if it is the command's only key.
             return self.was_read(key.bytes, reader);
         }
         let mut uses = Vec::new();
@@ -76,10 +76,11 @@ impl Shard {
         uses.iter().for_each(|used| self.was_read(args.at(used.index), reader));
     }
 
-    /// A client that caches has read a key.
+    /// Records that a caching client has read a key.
     pub fn was_read(&mut self, key: &[u8], reader: Reader) {
         if self.recorded.is_some() {
-            // The key was lent. If nobody has cached before, nobody had to hear of what was changed so far.
+            // This is a scratch shard with a lent key. Notes can start here: if no client cached the key before, earlier changes
+            // needed no invalidation.
             self.tracking.begin_notes();
         }
         self.tracking.read(&self.hasher, key, reader);

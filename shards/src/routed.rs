@@ -1,9 +1,9 @@
 //! A check that a command uses only the keys by which it was routed to its shard.
 //!
-//! The node sends a command to the shards of the keys that [`key_uses`](crate::command::key_uses) finds. A handler that took
-//! another key would read and write it on a shard that does not own it: the client would hear of success, and nobody would find
-//! the key again. Debug builds, and with them all tests, therefore compare each key that a handler asks for with the keys that
-//! routing finds. Release builds do not check.
+//! The node sends a command to the shards of the keys that [`key_uses`](crate::command::key_uses) finds. A handler that used
+//! another key would read and write it on a shard that does not own it: the command would succeed, but no later lookup would find
+//! the key. Debug builds, and with them all tests, therefore compare each key that a handler asks for with the keys that routing
+//! finds. Release builds do not check.
 
 use crate::command::{Args, Spec};
 

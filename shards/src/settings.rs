@@ -46,9 +46,9 @@ pub struct Settings {
     pub lazyfree_lazy_user_del: bool,
     /// Cluster mode is on: SORT refuses patterns of keys in BY and GET.
     pub cluster_enabled: bool,
-    /// Is told of each key that a shard removes by itself, with the index of its database. Tests listen.
+    /// Test hook, called with the database index for each key that a shard removes by itself.
     pub removed: fn(Removal, usize, &[u8]),
-    /// The same for expired fields of a hash, which goes with the last one.
+    /// The same hook for expired hash fields. The hash is deleted with its last field.
     pub fields_removed: fn(usize, &[u8], Names<'_, '_>),
 }
 
@@ -60,7 +60,7 @@ pub type Names<'a, 'b> = &'a mut dyn Iterator<Item = &'b [u8]>;
 pub enum Removal {
     Expired,
     Evicted,
-    /// A file has the key, and it had expired when the file was loaded.
+    /// The key was in a file, but had already expired when the file was loaded.
     NotLoaded,
 }
 

@@ -40,11 +40,12 @@ pub struct Shard {
     /// How many elements of `recorded` belong to effects that [`Shard::split_effects`] has divided already.
     pub(crate) split_until: usize,
     pub(crate) cutting: Option<Cutting>,
-    /// Slots of this shard are being copied to another node.
+    /// Set while slots of this shard are being copied to another node.
     pub departing: Option<Box<Departing>>,
-    /// Of the large values among these that the other node has, or is getting.
+    /// Journals of the departing large values that the other node has received or is receiving.
     pub journals: Journals,
-    /// What the next command finds in its arguments: see [`Spec::prepare`](crate::Spec::prepare). `None`: it has to look itself.
+    /// The value already decoded from the next command's arguments; see [`Spec::prepare`](crate::Spec::prepare). `None`: the
+    /// handler decodes it itself.
     pub prepared: Option<Prepared>,
     /// The databases of a second data set that is being loaded and then replaces `dbs`. Clients do not see it before. `None`: no
     /// such load is under way.
@@ -59,7 +60,7 @@ pub struct Stats {
     pub expired_keys: u64,
     /// Fields of hashes that have expired (INFO's expired_subkeys).
     pub expired_fields: u64,
-    /// Those of the expired keys and fields that the active cycle has found, and the time that it has taken.
+    /// Expired keys and fields found by the active expiry cycle, and the time spent in that cycle.
     pub expired_keys_active: u64,
     pub expired_fields_active: u64,
     pub expire_cycle_nanos: u64,
@@ -90,7 +91,7 @@ impl Stats {
 pub struct Change {
     pub db: usize,
     pub key: Box<[u8]>,
-    /// It does not concern clients that watch the key.
+    /// The change does not affect clients that watch the key.
     pub is_quiet: bool,
 }
 
@@ -172,7 +173,7 @@ impl Shard {
     #[inline(never)]
     fn tell_watchers(&mut self, db: usize, key: &[u8]) {
         if !self.watch.is_empty() {
-            // Who has watched an expired key does not mind that it is removed.
+            // Removing a key that had already expired at WATCH does not break the transaction.
             match self.dbs[db].contains(&self.hasher.key(key)) {
                 true => self.watch.changed(db, key),
                 false => self.watch.expired(db, key),
@@ -221,7 +222,7 @@ impl Shard {
         assert!(replaced.is_none(), "a lent key is nowhere else");
     }
 
-    /// A command has ended: what it has not taken is nobody's.
+    /// Discards a prepared value that the finished command did not use.
     pub fn forget_prepared(&mut self) {
         if let Some(Ok(value)) = self.prepared.take() {
             self.trash.discard(value.into_entry(b"", None));
@@ -229,10 +230,10 @@ impl Shard {
     }
 
     /// Signals that a key of this shard was changed while it was lent, to clients that watch the key and to clients that are
-    /// blocked on it. Those who have it in a cache hear by [`Tracking::repeat`].
+    /// blocked on it. Caching clients are notified through [`Tracking::repeat`].
     pub fn changed_elsewhere(&mut self, &Change { db, ref key, is_quiet }: &Change) {
         if is_quiet {
-            // The group of a consumer that waits may be gone.
+            // A blocked consumer's group may have been destroyed.
             self.waiters.changed(db, key);
             return self.record(db, key, true);
         }
@@ -243,7 +244,7 @@ impl Shard {
         let awaited = match self.dbs[db].value(&self.hasher.key(key)) {
             Some(Value::List(_)) => Awaited::List,
             Some(Value::SortedSet(_)) => Awaited::SortedSet,
-            // Who waits for a stream has heard of the change.
+            // Clients blocked on a stream were already signalled above.
             _ => return,
         };
         self.waiters.filled(db, key, awaited);
@@ -254,8 +255,8 @@ impl Shard {
         now > self.watch_holds_until(client)
     }
 
-    /// The last moment (milliseconds since 1970) at which no key that the client watches on this shard has expired since WATCH, unless one changes.
-    /// `i64::MIN`: one has changed.
+    /// The last time (milliseconds since 1970) at which the client's WATCH on this shard still holds if no key changes: the
+    /// earliest expiry among its watched keys. `i64::MIN`: a key has already changed.
     pub fn watch_holds_until(&self, client: ClientId) -> i64 {
         if self.watch.is_dirty(client) {
             return i64::MIN;
@@ -277,7 +278,7 @@ impl Shard {
         self.settings.is_expired(expiry, now)
     }
 
-    /// Whether a command that reads the key may remove something: the key or fields of its hash, as they have expired.
+    /// Whether the key, or a field of its hash, has expired, so that even a read may remove data.
     pub fn is_overdue(&self, db: usize, key: &Key<'_>, now: i64) -> bool {
         let Some(entry) = self.dbs[db].find(key) else { return false };
         let has_overdue_fields = || matches!(entry.value(), Value::Hash(hash) if Fields::new(hash, now).is_overdue());
@@ -318,7 +319,8 @@ impl Shard {
         counts
     }
 
-    /// Removes up to `most` keys of a slot that another node has now. Returns their number: if it is less than `most`, none is left.
+    /// Removes up to `most` keys of a slot that has moved to another node. Returns their number; fewer than `most` means that the
+    /// slot is empty.
     pub fn drop_slot(&mut self, slot: SlotId, most: usize) -> usize {
         let mut keys: Vec<(usize, Box<[u8]>)> = Vec::new();
         for (number, db) in self.dbs.iter().enumerate() {

@@ -1,9 +1,8 @@
 //! Dividing the effects of a command whose keys are on several shards: each shard logs what concerns its own keys.
 //!
 //! Such a command runs on a scratch shard that holds all its keys. An effect whose keys belong to one shard goes to that shard
-//! unchanged. Any other effect is divided as the command's [`Split`] says, as it would name keys that a single shard does not
-//! have: either into commands on one key each, or, if there are none that say the same, into commands that write the whole new
-//! value of each changed key.
+//! unchanged. Any other effect names keys that no single shard has, so it is divided according to the command's [`Split`]: into
+//! equivalent single-key commands or, if there are none, into commands that write the whole new value of each changed key.
 //!
 //! Dividing reads the present values, so it must follow the command directly, before the next command runs.
 

@@ -1,8 +1,8 @@
-//! Taking back what commands have done to a shard.
+//! Rolling back the changes that commands have made to a shard.
 //!
-//! A script can turn out to need what its shard does not have, when it has changed keys already. Before each of its commands the keys that the command may change are
-//! copied; [`Undo::take_back`] puts them back as they were. Cost: a copy of each key's value, once for a script. Values that are too large
-//! to be copied by the way are refused.
+//! A script may turn out to need a key of another shard after it has already changed keys. So before each of its commands, the
+//! keys that the command may change are copied; [`Undo::take_back`] restores them. Cost: one copy of each key's value per script
+//! run. Values too large to copy cheaply are refused.
 
 use crate::command::{Args, Flags, KeyAccess, KeyUse, Spec};
 use crate::family::generic::copy_of;
@@ -21,7 +21,7 @@ struct Kept {
     watchers: Vec<Mark>,
 }
 
-/// What keys were before they were changed.
+/// The original state of the changed keys.
 #[derive(Default)]
 pub struct Undo {
     kept: HashMap<DbKey, Kept>,
@@ -49,7 +49,7 @@ impl Undo {
         true
     }
 
-    /// Puts all keys back. For those who watch them they have not changed.
+    /// Restores all keys. For WATCH they count as unchanged.
     pub fn take_back(self, shard: &mut Shard) {
         for ((db, name), before) in self.kept {
             let key = shard.hasher.key(&name);
@@ -142,7 +142,8 @@ mod tests {
         s.shard.dbs[0].check_invariants();
     }
 
-    /// EXEC was refused, as a script had changed the key, was taken back, and did something else when it ran again.
+    /// Regression: EXEC was refused because a script had changed the key, although the script was rolled back and did something
+    /// else on its retry.
     #[test]
     fn who_watches_a_key_does_not_hear_of_it() {
         let mut s = Session::new();

@@ -1,6 +1,7 @@
-//! The node's commands as rules name them, and sets of them.
+//! The node's commands as ACL rules name them, and sets of commands.
 //!
-//! Rules know a command by the name of its definition, whatever `rename-command` says. A command's number is its index in the node's registry.
+//! Rules refer to a command by its original name, regardless of `rename-command`. A command's number is its index in the node's
+//! registry.
 
 use kvshard::Spec;
 use kvshard::command::AclCategory;
@@ -42,7 +43,7 @@ impl CommandSet {
 pub struct Category {
     pub name: &'static str,
     pub members: CommandSet,
-    /// The members, and the subcommands of those that are containers: what a rule about the category changes.
+    /// The members, plus the subcommands of members that are containers. A rule about the category changes this set.
     pub covered: CommandSet,
 }
 
@@ -55,7 +56,7 @@ pub struct Commands {
     pub categories: Vec<Category>,
     pub all: CommandSet,
     pub none: CommandSet,
-    /// Commands that find keys by the data (SORT).
+    /// Commands whose keys depend on the data (SORT).
     pub with_dynamic_keys: CommandSet,
 }
 

@@ -1,13 +1,13 @@
-//! The log of what users were refused: ACL LOG.
+//! ACL LOG: the log of denied commands and logins.
 
 use super::selector::Denied;
 use std::collections::VecDeque;
 
-/// Equal refusals within this time are one entry.
+/// Identical denials within this time are merged into one entry.
 const MERGED_MS: i64 = 60_000;
-/// Entries that are looked at for an equal one.
+/// How many recent entries are searched for one to merge with.
 const COMPARED_MAX: usize = 10;
-/// Bytes that are kept of a key's name or a user's; those who are refused may send long ones.
+/// Bytes kept of a key name or user name; denied clients may send long ones.
 const SHOWN_MAX: usize = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,7 +40,7 @@ impl From<Denied> for Reason {
     }
 }
 
-/// Where the command was that was refused.
+/// The context in which the denied command was issued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Context {
     TopLevel,
@@ -72,10 +72,10 @@ pub struct Entry {
     /// The command, the key or the channel.
     pub object: Vec<u8>,
     pub user: Vec<u8>,
-    /// Of the first time and of the last, milliseconds since 1970.
+    /// Times of the first and the latest occurrence, milliseconds since 1970.
     pub first_ms: i64,
     pub at_ms: i64,
-    /// The client's line in CLIENT LIST, as of the last time.
+    /// The client's CLIENT LIST line at the latest occurrence.
     pub client: Vec<u8>,
 }
 

@@ -1,11 +1,11 @@
 //! Users, and what each of them may do.
 //!
-//! Pure: no socket, clock or file. A user has passwords and selectors; a selector allows commands, keys and channels. Rules (`+get`, `~key:*`) change a
-//! user and describe it. All users of a node are one value ([`Users`]) that never changes: a change makes a new one, and every core takes that over before
-//! the client that has asked for the change is answered.
+//! Pure: no socket, clock or file. A user has passwords and selectors; a selector allows commands, keys and channels. Rules
+//! (`+get`, `~key:*`) change a user and describe it. All users of a node form one immutable value ([`Users`]): a change creates a
+//! new value, which every core adopts before the requesting client gets its reply.
 //!
-//! A user who may do everything costs nothing: the gate looks only at clients of other users ([`User::is_free`]). Which keys a command uses is asked of
-//! `key_uses`, as for routing.
+//! An unrestricted user costs nothing: the gate checks only the clients of other users ([`User::is_free`]). A command's keys come
+//! from `key_uses`, as for routing.
 
 mod commands;
 mod log;

@@ -43,7 +43,7 @@ pub fn has_spaces(word: &[u8]) -> bool {
     word.iter().any(|byte| matches!(byte, b' ' | b'\t'..=b'\r' | 0))
 }
 
-/// Joins the words of selectors that were given as several: `(+get`, `~x)`. `Err`: the word with a parenthesis that nothing closes.
+/// Joins selectors that were given as several words: `(+get`, `~x)`. `Err` holds the word with an unclosed parenthesis.
 pub fn join_selectors<'a>(words: &[&'a [u8]]) -> Result<Vec<Vec<u8>>, &'a [u8]> {
     let mut rules: Vec<Vec<u8>> = Vec::with_capacity(words.len());
     let mut open: Option<(&[u8], Vec<u8>)> = None;
@@ -156,7 +156,7 @@ impl Selector {
                 (access, pattern) = (access.with(kind), rest);
             }
         }
-        // redis-server accepts `%~x`, and crashes when it is to show the user.
+        // redis-server accepts `%~x`, and crashes when it shows the user.
         if access == Access::default() || has_spaces(pattern) {
             return Err(RuleError::Syntax);
         }
@@ -216,7 +216,7 @@ impl Selector {
         // What the rules so far allow.
         let mut told = Selector::new(commands, false);
         told.begin_with(!adds, commands);
-        // The selector's commands, without what the categories so far have settled.
+        // The selector's commands, except those that the categories chosen so far cover.
         let mut left = self.commands.clone();
         let mut categories: Vec<_> = commands.categories.iter().collect();
         loop {

@@ -5,7 +5,7 @@ use kvshard::command::{BeginSearch, Channels, FindKeys, KeyAccess, KeyUse, key_u
 use kvshard::{Args, Error, Flags, Spec, glob};
 use std::collections::BTreeMap;
 
-/// Why a user may not run a command. Of several selectors' reasons the greatest is told.
+/// Why a user may not run a command. If selectors give different reasons, the greatest is reported.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Denied {
     Command,
@@ -50,7 +50,7 @@ impl Denied {
     }
 }
 
-/// What may be done with keys: bits.
+/// Key permissions, as a bit set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Access(u8);
 
@@ -59,7 +59,7 @@ impl Access {
     pub const WRITE: Access = Access(2);
     pub const ALL: Access = Access(3);
 
-    /// What a command needs that uses a key so.
+    /// The permissions that a command needs to use a key in this way.
     fn needed(used: KeyAccess) -> Access {
         const WRITES: KeyAccess = KeyAccess::INSERT.with(KeyAccess::DELETE).with(KeyAccess::UPDATE);
         let reads = if used.has(KeyAccess::ACCESS) { Access::READ.0 } else { 0 };
@@ -79,7 +79,7 @@ impl Access {
 pub struct KeyPattern {
     pub pattern: Box<[u8]>,
     pub access: Access,
-    /// The bytes before the first special one, as [`head`] gives them, and the bits that they take. Most keys that don't match differ there.
+    /// The pattern's literal prefix as packed by [`head`], and its bit mask. Rejects most non-matching keys quickly.
     head: (u64, u64),
 }
 
@@ -90,7 +90,7 @@ impl KeyPattern {
     }
 }
 
-/// The first eight bytes as a number; zeros stand for those that are missing.
+/// The first eight bytes as a number, padded with zeros.
 #[inline]
 fn head(bytes: &[u8]) -> u64 {
     let short = || bytes.iter().rev().fold(0, |head, &byte| head << 8 | u64::from(byte));
@@ -100,9 +100,9 @@ fn head(bytes: &[u8]) -> u64 {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Selector {
     pub commands: CommandSet,
-    /// `+@all` was given, and no `-@all` since: the rules are shown as what they take from all commands.
+    /// `+@all` was given, and no `-@all` since: the rules are displayed as removals from all commands.
     pub begins_with_all: bool,
-    /// For commands that are not allowed otherwise: first arguments with which they are.
+    /// For otherwise forbidden commands: the first arguments with which they are allowed.
     pub first_args: BTreeMap<usize, Vec<Box<[u8]>>>,
     pub all_keys: bool,
     pub keys: Vec<KeyPattern>,
@@ -133,7 +133,7 @@ impl Selector {
         self.all_keys || self.keys.iter().any(|key| key.access.has(Access::READ) && *key.pattern == *b"*")
     }
 
-    /// `keys`: what the command does to which keys.
+    /// `keys` lists the command's keys and how it accesses them.
     pub fn check(&self, command: usize, spec: &Spec, args: Args<'_>, keys: &Keys) -> Result<(), Denied> {
         if !self.commands.has(command) && !spec.flags.has(Flags::NO_AUTH) && !self.allows_by_first_arg(command, args) {
             return Err(Denied::Command);
@@ -167,13 +167,13 @@ impl Selector {
     }
 }
 
-/// Whether one of these patterns allows a channel. A pattern of channels is allowed only as it stands there.
+/// Whether one of the `allowed` patterns permits a channel. A channel pattern must equal one of them literally.
 pub fn allows_channel(allowed: &[Box<[u8]>], channel: &[u8], is_pattern: bool) -> bool {
     let allows = |allowed: &[u8]| if is_pattern { allowed == channel } else { glob::matches(allowed, channel, false) };
     allowed.iter().any(|allowed| allows(allowed))
 }
 
-/// The keys of a command. Most have one, for which no memory is taken.
+/// The keys of a command. Most commands have one key, which needs no allocation.
 pub enum Keys {
     One([KeyUse; 1]),
     Several(Vec<KeyUse>),

@@ -1,4 +1,4 @@
-//! Rules and permissions, as redis-server 7.0.15 has them (asked of it on a live server).
+//! Rules and permissions as in redis-server 7.0.15 (checked against a live server).
 
 use super::*;
 use crate::commands;
@@ -39,7 +39,7 @@ fn rules_are_shown_in_their_shortest_form() {
         let mut users = users();
         assert_eq!(set(&mut users, "u", rules), Ok(()), "{rules}");
         assert_eq!(shown(&users, "u"), expected, "{rules}");
-        // What is shown makes the same user again.
+        // The displayed rules recreate the same user.
         assert_eq!(set(&mut users, "v", expected), Ok(()), "{expected}");
         assert_eq!(shown(&users, "v"), expected);
     }
@@ -51,7 +51,7 @@ fn of_refused_rules_none_is_applied() {
     let error = set(&mut users, "u", "on +nosuch").expect_err("no such command");
     assert_eq!(error, "ERR Error in ACL SETUSER modifier '+nosuch': Unknown command or category name in ACL");
     assert!(users.get(b"u").is_none());
-    // redis-server takes these two, and crashes when it shows the user.
+    // redis-server accepts these two, and crashes when it shows the user.
     for rule in ["%~x", "%"] {
         assert!(set(&mut users, "u", rule).is_err(), "{rule}");
     }

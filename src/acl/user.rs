@@ -15,17 +15,17 @@ type Hash = [u8; 32];
 #[derive(Clone, Debug)]
 pub struct User {
     pub name: Box<[u8]>,
-    /// Tells a user from an earlier one of the same name. It stays the same when the user changes.
+    /// Distinguishes this user from a deleted one of the same name. Stays the same when the user is modified.
     pub id: u64,
     pub is_enabled: bool,
-    /// Any password fits.
+    /// Any password is accepted.
     pub needs_no_password: bool,
-    /// `Some(false)`: `skip-sanitize-payload`. kvcore checks the payloads of RESTORE of every user, and only shows this.
+    /// `Some(false)` is `skip-sanitize-payload`. For display only: kvcore checks RESTORE payloads for every user.
     sanitizes: Option<bool>,
     passwords: Vec<Hash>,
-    /// The first one has the rules outside of parentheses.
+    /// The first selector holds the rules outside of parentheses.
     selectors: Vec<Selector>,
-    /// The user may do everything: its clients pass the gate unseen.
+    /// The user may do everything, so the gate skips permission checks for its clients.
     is_free: bool,
     /// Whether SORT may use whatever keys its patterns name.
     reads_all_keys: bool,
@@ -47,7 +47,7 @@ impl User {
         }
     }
 
-    /// The user of connections that nobody has to log in for: it may do everything.
+    /// The user of connections that need no authentication; it may do everything.
     pub fn unlimited() -> &'static Arc<User> {
         static UNLIMITED: LazyLock<Arc<User>> = LazyLock::new(|| {
             let none = Selector::new(&Commands::new(&[]), true);
@@ -61,7 +61,7 @@ impl User {
         self.is_free
     }
 
-    /// Whether clients are the default user, if this is it, without logging in.
+    /// For the default user: whether clients may act as this user without authenticating.
     pub fn admits_strangers(&self) -> bool {
         self.is_enabled && self.needs_no_password
     }
@@ -86,14 +86,14 @@ impl User {
         Err(reason)
     }
 
-    /// Whether the password is one of the user's, and the user may log in. How long this takes tells nothing of the passwords.
+    /// Whether the password is one of the user's, and the user may log in. The running time reveals nothing about the passwords.
     pub fn admits(&self, password: &[u8]) -> bool {
         let given = hash(password);
         let fits = self.passwords.iter().fold(false, |fits, known| fits | is_same(known, &given));
         self.is_enabled && (self.needs_no_password || fits)
     }
 
-    /// Whether subscriptions that `before`, the same user earlier, could have may still be there.
+    /// Whether this user still allows every subscription that `before`, its earlier version, allowed.
     pub fn keeps_channels_of(&self, before: &User) -> bool {
         let allowed: Vec<&[u8]> = self.channels().map(|pattern| &**pattern).collect();
         let has_all = |user: &User| user.selectors.iter().any(|selector| selector.all_channels);
@@ -139,7 +139,7 @@ impl User {
         Ok(())
     }
 
-    /// To be called when rules have been applied.
+    /// Recomputes the cached flags. Call after applying rules.
     pub(super) fn settle(&mut self, commands: &Commands) {
         let sorts = |selector: &Selector| selector.commands.shared(&commands.with_dynamic_keys) > 0;
         self.is_free = self.selectors.iter().any(|selector| selector.allows_everything(commands));
@@ -159,7 +159,7 @@ impl User {
         Ok(())
     }
 
-    /// As ACL GETUSER lists them.
+    /// The flags as ACL GETUSER lists them.
     pub fn flags(&self) -> Vec<&'static str> {
         let sanitizes = self.sanitizes.map(|on| if on { "sanitize-payload" } else { "skip-sanitize-payload" });
         let enabled = if self.is_enabled { "on" } else { "off" };
@@ -175,7 +175,7 @@ impl User {
         &self.selectors
     }
 
-    /// All rules that make this user out of a new one.
+    /// The rules that turn a new user into this one.
     pub fn rules(&self, commands: &Commands) -> Vec<u8> {
         let flags = self.flags().into_iter().map(|flag| flag.as_bytes().to_vec());
         let passwords = self.passwords().map(|digits| format!("#{digits}").into_bytes());
@@ -198,7 +198,7 @@ fn parse_hash(digits: &[u8]) -> Result<Hash, RuleError> {
     decoded.map(|()| hash).ok_or(RuleError::BadHash)
 }
 
-/// Takes the same time for any two hashes.
+/// Compares two hashes in constant time.
 fn is_same(one: &Hash, other: &Hash) -> bool {
     std::hint::black_box(one.iter().zip(other).fold(0, |difference, (one, other)| difference | (one ^ other))) == 0
 }

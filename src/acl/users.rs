@@ -11,15 +11,15 @@ use std::sync::Arc;
 
 const DEFAULT: &[u8] = b"default";
 
-/// What becomes of rules about commands that the node does not have.
+/// How to treat rules about commands that the node does not have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unknown {
     Refused,
-    /// For a Sentinel beside a node with data, which has that node's users and few of its commands.
+    /// For an embedded Sentinel, which has the data node's users but few of its commands.
     LeftOut,
 }
 
-/// Copied when it changes; the users themselves are shared with the copy.
+/// Copied on every change; the copies share the individual users.
 #[derive(Clone)]
 pub struct Users {
     commands: Arc<Commands>,
@@ -30,7 +30,7 @@ pub struct Users {
 }
 
 impl Users {
-    /// The default user alone, who may do everything. `password`: `requirepass`; empty: none.
+    /// Creates a set with only the default user, who may do everything. `password` is `requirepass`; empty means none.
     pub fn new(commands: Arc<Commands>, password: &[u8], unknown: Unknown) -> Users {
         let mut users = Users { commands, by_name: BTreeMap::new(), next_id: 1, unknown };
         users.add_default();
@@ -43,7 +43,7 @@ impl Users {
         self.set(DEFAULT, &rules, false).expect("good rules");
     }
 
-    /// `requirepass`: the default user's only password; empty: it needs none.
+    /// Applies `requirepass`: sets the default user's only password. Empty means that none is needed.
     pub fn set_default_password(&mut self, password: &[u8]) {
         let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
         self.set(DEFAULT, &[b"resetpass", &rule], false).expect("good rules");
@@ -57,12 +57,12 @@ impl Users {
         self.by_name.get(name)
     }
 
-    /// The present form of a user who was here before. `None`: it was deleted, perhaps to make room for another one of this name.
+    /// The current version of `user`. `None` if it was deleted, even if a new user has the same name.
     pub fn same(&self, user: &User) -> Option<&Arc<User>> {
         self.get(&user.name).filter(|found| found.id == user.id)
     }
 
-    /// Whose clients are who have not logged in.
+    /// The user of clients that have not authenticated.
     pub fn default_user(&self) -> &Arc<User> {
         self.get(DEFAULT).expect("the default user is never removed")
     }
@@ -77,7 +77,7 @@ impl Users {
         self.iter().map(|user| [&*user.name, b" ", &user.rules(&self.commands)].concat())
     }
 
-    /// ACL SETUSER: changes a user by all of the rules or none; one who is not there yet is made. `all_channels`: `acl-pubsub-default`.
+    /// ACL SETUSER: applies all of the rules or none, creating the user if needed. `all_channels` is `acl-pubsub-default`.
     pub fn set(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), Error> {
         if has_spaces(name) {
             return Err(Error::Text("ERR Usernames can't contain spaces or null characters"));
@@ -116,7 +116,7 @@ impl Users {
         name != DEFAULT && self.by_name.remove(name).is_some()
     }
 
-    /// A line `user` of the configuration. The default user begins anew, and every other one may have one line only.
+    /// Applies a `user` line of the configuration. The default user is reset first; every other user may have only one line.
     pub fn declare(&mut self, words: &[Vec<u8>], all_channels: bool) -> Result<(), String> {
         let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
         let [name, rules @ ..] = &words[..] else { return Err("wrong number of arguments".to_owned()) };
@@ -127,8 +127,8 @@ impl Users {
         self.set(name, &rules, all_channels).map_err(|error| error.text().trim_start_matches("ERR ").to_owned())
     }
 
-    /// ACL LOAD: the users that the text of a file describes, in place of these. All but the default one are new users, whose name only is known.
-    /// `Err`: what is wrong with which lines.
+    /// ACL LOAD: builds the replacement users from the text of an ACL file. All but the default user count as new users, even if
+    /// the name existed before. `Err` describes the invalid lines.
     pub fn loaded(&self, text: &[u8], file: &str, all_channels: bool) -> Result<Users, String> {
         let mut users = Users { by_name: BTreeMap::new(), ..self.clone() };
         let mut errors = String::new();
@@ -150,7 +150,7 @@ impl Users {
         Ok(users)
     }
 
-    /// `place`: file and number of the line.
+    /// `place` is the file name and line number.
     fn load_line(&mut self, line: &[u8], place: &str, all_channels: bool) -> Result<(), String> {
         if line.is_empty() {
             return Ok(());
@@ -177,7 +177,7 @@ impl Users {
                     let rule = String::from_utf8_lossy(until_nul(rule));
                     errors.push_str(&format!("{place}: Error in applying operation '{rule}': {}. ", error.text()));
                 }
-                // Other rules may hold a password, and are not repeated.
+                // Other rules may contain a password, so the error does not quote them.
                 Err(error) if !has_told => {
                     has_told = true;
                     errors.push_str(&format!("{place}: {}. ", error.text()));

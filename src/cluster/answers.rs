@@ -1,22 +1,22 @@
-//! Counts the replies (RESP2) of a node that takes keys. Of a reply only the text of an error is kept.
+//! Counts the RESP2 replies from the target of a slot migration. Only error texts are kept.
 
 use kvshard::number::parse_u64;
 
-/// Bytes that are kept of a line.
+/// Longer lines are truncated to this many bytes.
 const LINE_MAX: usize = 1 << 10;
 
 #[derive(Default)]
 pub struct Answers {
-    /// The beginning of a line.
+    /// The part of the current line received so far.
     line: Vec<u8>,
-    /// Bytes of a string that are yet to come. Its end reads as an empty line.
+    /// Bytes of the current bulk string still to skip. Its trailing CRLF is read as an empty line.
     string: usize,
-    /// Lines of the present reply that come behind the next one.
+    /// Lines still expected for the current reply, not counting the next one.
     lines: usize,
 }
 
 impl Answers {
-    /// Takes bytes from the front of `bytes` until a reply has ended. `None`: they are used up.
+    /// Consumes `bytes` up to the end of the next reply. Returns `None` if the input runs out first.
     pub fn next(&mut self, bytes: &mut &[u8]) -> Option<Result<(), String>> {
         loop {
             let skipped = self.string.min(bytes.len());

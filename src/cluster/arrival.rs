@@ -1,6 +1,7 @@
-//! Slots that come here as a whole (CLUSTER MIGRATESLOTS on another node): this node takes their keys, and at the end the slots.
+//! The target side of atomic slot migration (CLUSTER MIGRATESLOTS on another node): this node receives the keys, and finally
+//! takes over the slots.
 //!
-//! The other node says what happens with CLUSTER SYNCSLOTS. It serves the slots until the end.
+//! The source drives the migration with CLUSTER SYNCSLOTS, and serves the slots until the end.
 
 use super::departure::{Job, NO_SUCH_MIGRATION, Outcome, forget_old};
 use super::node::NodeId;
@@ -12,11 +13,11 @@ use crate::observe::log::Level;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Error, Reply};
 
-/// If the other node says nothing for so long, what has come is removed.
+/// If the source is silent for this long, the import is aborted and its keys are deleted.
 const SILENCE_MAX_MS: i64 = 30_000;
 
 impl Cluster {
-    /// SYNCSLOTS BEGIN, KEEP, END or CANCEL, with the name of the other node, that of the migration, and its slots as ranges.
+    /// SYNCSLOTS BEGIN, KEEP, END or CANCEL, followed by the source node's id, the migration id and the slot ranges.
     pub fn sync_slots(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let args = question.args;
         let source = self.named(question, 3)?;
@@ -26,7 +27,7 @@ impl Cluster {
         match (args.at(2).to_ascii_lowercase().as_slice(), at) {
             (b"begin", _) => self.begin_arrival(source, name, slots, question.known.count_in_slot)?,
             (b"keep", Some(at)) => self.arrivals[at].heard_ms = self.now,
-            // Among a minority nobody can know whether the others have replaced the source node. It asks again.
+            // In a minority partition this node cannot know whether the source has been replaced. The source retries.
             (b"end", Some(_)) if !self.health.is_up => return Err(Error::Text("CLUSTERDOWN The cluster is down")),
             (b"end", Some(at)) => self.take_arrived(at),
             // The answer to the first END was lost.
@@ -47,11 +48,11 @@ impl Cluster {
             return Err(Error::Text("ERR Slots are not served by the source node, as this one sees it"));
         }
         if self.arrivals.iter().any(|job| job.name == name) {
-            // It was asked for here, and called off.
+            // The import was requested on this node and then cancelled.
             return Err(Error::Text(NO_SUCH_MIGRATION));
         }
         if keys > 0 {
-            // Of an attempt that ended with one of the nodes.
+            // Left over from an attempt during which one of the nodes stopped.
             self.out.push(Output::DropKeys(slots.iter().collect()));
             return Err(Error::Text("TRYAGAIN Keys of an earlier migration are being removed"));
         }
@@ -62,13 +63,13 @@ impl Cluster {
         let created_ms = asked.map_or(self.now, |job| job.created_ms);
         self.arrivals.push(Job { created_ms, started_ms: self.now, ..Job::new(self.now, name, source_id, slots) });
         forget_old(&mut self.arrivals);
-        // A start has to know which keys are not its own.
+        // After a restart the node must know which keys belong to an unfinished import.
         self.must_sync = true;
         self.changed();
         Ok(())
     }
 
-    /// The other node serves the slots no more: this one does.
+    /// Takes over the slots of a completed import, which the source has stopped serving.
     fn take_arrived(&mut self, at: usize) {
         let own = self.topology.own_key();
         let slots: Vec<SlotId> = self.arrivals[at].slots.iter().collect();
@@ -93,7 +94,7 @@ impl Cluster {
         self.changed();
     }
 
-    /// Gives up what nobody goes on with.
+    /// Aborts an import whose source has gone silent, or if this node has become a replica.
     pub(super) fn watch_arrivals(&mut self) {
         let is_over = |job: &Job| job.outcome.is_none() && (self.is_replica() || self.now - job.heard_ms > SILENCE_MAX_MS);
         if let Some(at) = self.arrivals.iter().position(is_over) {

@@ -1,4 +1,4 @@
-//! PING and PONG: by them nodes see that others work, and tell each other who there is.
+//! Heartbeats: nodes use PING and PONG to check each other's liveness and to gossip about membership.
 
 use super::node::{Flags, Node, NodeId, Place};
 use super::packet::{Body, Extensions, Gossip, Head, Kind};
@@ -8,9 +8,9 @@ use super::{Cluster, Output, random_id};
 use crate::observe::log::Level;
 use kvshard::keyspace::ClientId;
 
-/// A packet tells of a tenth of the nodes, and at least of so many.
+/// Minimum number of gossip entries per packet; otherwise a packet covers a tenth of the nodes.
 const GOSSIP_MIN: usize = 3;
-/// How many nodes are drawn each second, of which the one that was silent longest is pinged.
+/// Number of nodes sampled each second; the one with the oldest PONG is pinged.
 const DRAWN: usize = 5;
 
 impl Cluster {
@@ -38,16 +38,16 @@ impl Cluster {
         self.send(connection, kind, Body::Beat { gossip, extensions });
     }
 
-    /// What this node says of others: of some that were drawn, and of all that do not answer.
+    /// Builds the gossip section: a random sample of nodes, plus all suspected nodes.
     fn gossip(&mut self) -> Vec<Gossip> {
         let count = self.topology.len();
         let mut others = self.topology.others();
-        // Neither this node nor the one that gets the packet.
+        // The 2 stands for this node and the receiver.
         let wanted = (count / 10).max(GOSSIP_MIN).min(count.saturating_sub(2));
         let mut told = Vec::with_capacity(wanted);
         while told.len() < wanted && !others.is_empty() {
             let node = self.topology.get(others.swap_remove(self.random.below(others.len() as u64) as usize));
-            // Of a node that has lost its address others have to hear only that it has failed.
+            // Gossip about a node without an address only if it has failed.
             let is_known = !node.flags.any(Flags::NO_ADDRESS) || node.has_failed();
             if is_known
                 && !node.flags.any(Flags::HANDSHAKE.with(Flags::SUSPECTED))
@@ -56,7 +56,7 @@ impl Cluster {
                 told.push(about(node));
             }
         }
-        // They are looked for only if there are any: this is done for each packet.
+        // This runs for every packet, so skip the scan if there are no suspects.
         if self.health.has_suspects {
             let suspects = self.topology.iter().filter(|(_, node)| node.flags.any(Flags::SUSPECTED) && !node.is_in_handshake());
             told.extend(suspects.map(|(_, node)| about(node)));
@@ -64,7 +64,7 @@ impl Cluster {
         told
     }
 
-    /// Once a second: pings the one that has been silent longest of a few.
+    /// Called once a second: samples a few nodes and pings the one with the oldest PONG.
     pub(super) fn ping_somebody(&mut self) {
         let others = self.topology.others();
         let drawn = (0..DRAWN.min(others.len())).map(|_| others[self.random.below(others.len() as u64) as usize]);
@@ -78,7 +78,7 @@ impl Cluster {
         }
     }
 
-    /// Tells all nodes what has changed, or only the replicas of the same primary.
+    /// Announces this node's state with a PONG to all nodes, or only to the replicas of the same primary.
     pub(super) fn broadcast_pong(&mut self, only_siblings: bool) {
         let own = self.topology.own();
         let shard = own.primary.unwrap_or(self.topology.own_key());
@@ -120,7 +120,7 @@ impl Cluster {
         if let Some(node) = to.filter(|_| kind == Kind::Pong) {
             self.has_answered(node);
         }
-        // A node that was told to meet itself has nothing to learn.
+        // Ignore this node's own packets, which arrive after a MEET with its own address.
         let Some(sender) = sender.filter(|sender| *sender != self.topology.own_key()) else { return };
         self.take_role(sender, head);
         self.compare_slots(sender, head);
@@ -131,7 +131,7 @@ impl Cluster {
 
     fn take_extensions(&mut self, sender: NodeKey, head: &Head, said: Extensions) {
         let node = self.topology.get_mut(sender);
-        // redis-server 7.0 speaks of extensions only when it sends its host name.
+        // redis-server 7.0 sets the extension flag only when it sends its host name.
         let is_later = head.is_extended && (said.hostname.is_empty() || said.shard_id.is_some());
         (node.is_kvcore, node.takes_extensions) = (head.is_of_kvcore, head.is_of_kvcore || is_later);
         node.shard_id = said.shard_id.or(node.shard_id);
@@ -145,10 +145,10 @@ impl Cluster {
         said.forgotten.into_iter().for_each(|(id, left_s)| self.forget_as_told(id, left_s));
     }
 
-    /// A replica's shard is that of its primary.
+    /// Adopts the primary's shard id if this node is a replica.
     pub(super) fn join_shard(&mut self) {
         let Some(primary) = self.topology.own().primary.map(|primary| self.topology.get(primary)) else { return };
-        // redis-server 7.0 has no shards: its own name stands for it.
+        // redis-server 7.0 has no shard ids, so use the primary's node id instead.
         let is_without = primary.heard_ms != 0 && !primary.takes_extensions;
         let shard_id = primary.shard_id.or(Some(primary.id).filter(|_| is_without));
         if shard_id.is_some() && self.topology.own().shard_id != shard_id {
@@ -157,7 +157,7 @@ impl Cluster {
         }
     }
 
-    /// Another node has forgotten one: this node does so, too, unless that has come back since.
+    /// Applies a CLUSTER FORGET gossiped by another node, unless the forgotten node has rejoined since.
     fn forget_as_told(&mut self, id: NodeId, left_s: u64) {
         let until = self.now + i64::try_from(left_s).map_or(BAN_MS, |left_s| left_s.saturating_mul(1000).min(BAN_MS));
         let Some(key) = self.topology.find(id) else { return };
@@ -168,7 +168,7 @@ impl Cluster {
         }
     }
 
-    /// Others know this node's address better than itself: it is the one by which they have reached it.
+    /// Learns this node's IP from the local address of a connection on which another node reached it.
     fn learn_own_ip(&mut self, connection: ClientId, kind: Kind) {
         let Some(link) = self.links.get(&connection).filter(|_| self.config.cluster_announce_ip.is_empty()) else { return };
         let (ip, own) = (link.own_ip.clone(), &mut self.topology.own_mut().place.ip);
@@ -179,14 +179,14 @@ impl Cluster {
         }
     }
 
-    /// An unknown node has introduced itself. It is called back, to hear its name on a connection of this node's own.
+    /// Handles MEET from an unknown node: starts a handshake to learn its id over an outbound link.
     fn greet(&mut self, connection: ClientId, head: &Head) {
         let Some(link) = self.links.get(&connection) else { return };
         let place = seen_place(head, &link.peer_ip);
         self.begin_handshake(place, Flags::HANDSHAKE);
     }
 
-    /// Adds a node whose name is not known yet.
+    /// Adds a node under a temporary random id until its real id is known.
     pub(super) fn begin_handshake(&mut self, place: Place, flags: Flags) {
         let id = random_id(&mut self.random);
         let node = Node { place, ..Node::new(self.now, id, flags) };
@@ -194,7 +194,8 @@ impl Cluster {
         self.changed();
     }
 
-    /// An answer has come on a connection to `node`. False: that is over, as another node has answered.
+    /// Checks the sender of a reply on the outbound link to `node`. Returns false if a different node answered and the packet
+    /// must be ignored.
     fn is_who_was_called(&mut self, connection: ClientId, node: NodeKey, sender: Option<NodeKey>, head: &Head) -> bool {
         let Some(name) = head.sender else { return false };
         if self.topology.get(node).is_in_handshake() {
@@ -224,7 +225,7 @@ impl Cluster {
         true
     }
 
-    /// A node has moved, if a packet that it has sent on a connection of its own comes from elsewhere.
+    /// Updates a node's address if a packet that it sent on an inbound link shows a different one.
     fn update_place(&mut self, key: NodeKey, connection: ClientId, head: &Head) {
         let Some(link) = self.links.get(&connection) else { return };
         let (place, node) = (seen_place(head, &link.peer_ip), self.topology.get(key));
@@ -244,7 +245,7 @@ impl Cluster {
         self.changed();
     }
 
-    /// What another node says of a third one.
+    /// Applies one gossip entry about a third node.
     fn take_gossip(&mut self, sender: NodeKey, entry: &Gossip) {
         let says_failing = entry.flags.any(Flags::SUSPECTED.with(Flags::FAILED));
         let Some(key) = self.topology.find(entry.node) else { return self.hear_of(entry) };
@@ -254,11 +255,11 @@ impl Cluster {
         let now = self.now;
         let node = self.topology.get_mut(key);
         let pong_ms = i64::from(entry.pong_received_s) * 1000;
-        // If it has answered others, this node need not ask it so soon.
+        // The node has answered other nodes, so this node can postpone its own PING.
         if !says_failing && node.ping_sent_ms == 0 && node.reports.is_empty() && pong_ms <= now + 500 {
             node.pong_received_ms = node.pong_received_ms.max(pong_ms);
         }
-        // It has failed at the address that is known here, and works at another one.
+        // The node fails at the address recorded here, but the sender reaches it at another one.
         let is_elsewhere = node.flags.any(Flags::SUSPECTED.with(Flags::FAILED)) && node.place != entry.place;
         if is_elsewhere && !says_failing && !entry.flags.any(Flags::NO_ADDRESS) {
             let link = node.link;
@@ -269,7 +270,7 @@ impl Cluster {
         }
     }
 
-    /// Another node knows one that this node does not.
+    /// Adds a previously unknown node from a gossip entry.
     fn hear_of(&mut self, entry: &Gossip) {
         if entry.flags.any(Flags::NO_ADDRESS.with(Flags::HANDSHAKE)) || entry.place.ip.is_empty() || self.is_banned(entry.node) {
             return;
@@ -297,7 +298,7 @@ fn about(node: &Node) -> Gossip {
     }
 }
 
-/// Where a node is that has sent this: the address that it announces, or the one from which it has connected.
+/// The sender's address: the IP that it announces, or else the IP from which it connected.
 fn seen_place(head: &Head, peer_ip: &str) -> Place {
     let mut place = head.place.clone();
     if place.ip.is_empty() {

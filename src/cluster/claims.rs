@@ -1,4 +1,4 @@
-//! Which of two nodes has a slot: the one whose claim has the higher epoch. And what follows for this node when it loses slots.
+//! Resolves conflicting slot claims (the higher config epoch wins), and reconfigures this node when it loses slots.
 
 use super::node::{Flags, NodeId};
 use super::packet::{Body, Head, Kind};
@@ -9,7 +9,7 @@ use crate::observe::log::Level;
 use kvshard::keyspace::slot::SlotId;
 
 impl Cluster {
-    /// A node says whether it is a primary, or whom it follows.
+    /// Updates the sender's role and primary from a packet header.
     pub(super) fn take_role(&mut self, sender: NodeKey, head: &Head) {
         let Some(primary) = head.primary else {
             if self.topology.promote(sender) {
@@ -34,7 +34,7 @@ impl Cluster {
         self.changed();
     }
 
-    /// A node says which slots it has, or those of its primary.
+    /// Reconciles the topology with the slots that the sender advertises (its own, or its primary's).
     pub(super) fn compare_slots(&mut self, sender: NodeKey, head: &Head) {
         let with_slots = self.topology.primary_of(sender);
         if with_slots.is_none_or(|primary| self.topology.get(primary).slots == head.slots) {
@@ -43,7 +43,7 @@ impl Cluster {
         if self.topology.get(sender).is_primary() {
             self.take_claim(sender, head.config_epoch, &head.slots);
         }
-        // It may lack news: somebody has taken over slots while it was away.
+        // The sender's view may be stale: another node may have taken over slots while it was away.
         let newer = head.slots.iter().filter(|slot| !self.topology.is_free(*slot)).find_map(|slot| {
             let owner = self.topology.owner(slot).filter(|owner| *owner != sender)?;
             (self.topology.get(owner).config_epoch > head.config_epoch).then_some(owner)
@@ -60,13 +60,13 @@ impl Cluster {
 
     fn send_update(&mut self, connection: kvshard::keyspace::ClientId, about: NodeKey) {
         let node = self.topology.get(about);
-        // Not those that it has given away.
+        // Leave out slots that the node has stopped claiming.
         let slots = node.slots.iter().filter(|slot| !self.topology.unclaimed.contains(*slot)).collect();
         let body = Body::Update { node: Some(node.id), config_epoch: node.config_epoch, slots };
         self.send(connection, Kind::Update, body);
     }
 
-    /// Somebody tells which slots a third node has.
+    /// Handles an UPDATE message, which lists the slots of a third node.
     pub(super) fn take_update(&mut self, id: NodeId, config_epoch: u64, claimed: &SlotSet) {
         let Some(key) = self.topology.find(id) else { return };
         if self.topology.get(key).config_epoch >= config_epoch {
@@ -95,7 +95,7 @@ impl Cluster {
                 (true, false) => {
                     let is_older = owner.is_none_or(|owner| self.topology.get(owner).config_epoch < config_epoch);
                     let is_given = self.topology.is_free(slot) || is_older;
-                    // The administrator decides on slots that are on their way here.
+                    // The administrator decides who owns a slot that is being imported.
                     if !is_given || self.topology.importing.contains_key(&slot) {
                         continue;
                     }
@@ -109,7 +109,8 @@ impl Cluster {
         self.adapt_to_loss(sender, claimed.len(), lost_by_shard, lost);
     }
 
-    /// The slots of this node's primary, or its own, have gone to `new`: with the last one the node follows it.
+    /// Called after `new` may have taken slots from this node or its primary. If it took the last one, this node becomes its
+    /// replica.
     fn adapt_to_loss(&mut self, new: NodeKey, claimed: usize, lost_by_shard: usize, lost: Vec<SlotId>) {
         let own = self.topology.own();
         let shard = self.topology.primary_of(self.topology.own_key());
@@ -135,7 +136,7 @@ impl Cluster {
         self.follow(new);
     }
 
-    /// Makes this node a replica, which has no slots.
+    /// Makes this node a replica of `primary` and gives up its own slots.
     pub(super) fn follow(&mut self, primary: NodeKey) {
         self.topology.give_up_slots(self.topology.own_key());
         self.topology.migrating.clear();
@@ -149,7 +150,7 @@ impl Cluster {
 
     // ---- epochs ----
 
-    /// Two primaries have the same epoch: the one with the smaller name takes the next one.
+    /// Resolves a config epoch collision between two primaries: the one with the smaller id takes a new epoch.
     pub(super) fn avoid_collision(&mut self, sender: NodeKey, head: &Head) {
         let (own, other) = (self.topology.own(), self.topology.get(sender));
         let collide = own.is_primary() && other.is_primary() && own.config_epoch == head.config_epoch;
@@ -164,7 +165,7 @@ impl Cluster {
         self.changed();
     }
 
-    /// Gives this node the highest epoch without asking anybody. False: it had it.
+    /// Gives this node the highest config epoch without an election. Returns false if it already had it.
     pub(super) fn bump_epoch(&mut self) -> bool {
         let highest = self.topology.iter().map(|(_, node)| node.config_epoch).max().unwrap_or_default().max(self.current_epoch);
         let own = self.topology.own().config_epoch;
@@ -188,7 +189,8 @@ impl Cluster {
         }
     }
 
-    /// At the start this node has keys in a slot: it answers for them, unless another node has the slot.
+    /// Handles a slot in which keys were found at startup: claims it if unassigned, or marks it as importing if another node owns
+    /// it.
     pub(super) fn answer_for(&mut self, slot: SlotId) {
         let (own, owner) = (self.topology.own_key(), self.topology.owner(slot));
         if owner == Some(own) || self.topology.importing.contains_key(&slot) {

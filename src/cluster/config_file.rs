@@ -5,10 +5,12 @@
 //! vars currentEpoch <epoch> lastVoteEpoch <epoch> [slotsInTransit <slot or range>,…]
 //! ```
 //!
-//! The last variable is kvcore's own, and stands there only while CLUSTER MIGRATESLOTS brings slots. redis-server skips it.
+//! `slotsInTransit` is specific to kvcore and is written only while atomic slot migration leaves slots in transit. redis-server
+//! skips it.
 //!
-//! The shard's name stands behind the host name, as `,shard-id=<name>`, where Redis 7.2 has it, but only in this node's own line: redis-server 7.0 takes it
-//! for a part of the host name, and corrects that at once for itself, but for others only when it hears them. Other nodes tell their shards' names again.
+//! The shard id follows the host name as `,shard-id=<name>`, as in Redis 7.2, but only in this node's own line. redis-server 7.0
+//! reads it as part of the host name; it corrects its own line at once, but other lines only when it hears from those nodes.
+//! Other nodes resend their shard ids anyway.
 
 use super::node::{Flags, Node, NodeId, Place};
 use super::slots::{self, SlotSet};
@@ -18,33 +20,33 @@ use kvshard::keyspace::slot::{SLOTS, SlotId};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// What the file says.
+/// The parsed contents of nodes.conf.
 pub struct Stored {
     pub(super) topology: Topology,
     pub(super) current_epoch: u64,
     pub(super) last_vote_epoch: u64,
-    /// Slots that were coming as a whole, or had left so, when the file was written.
+    /// Slots that were being imported, or had been migrated away, by atomic migration when the file was written.
     pub(super) in_transit: SlotSet,
 }
 
-/// What a line is about: a whole node, or a core of it.
+/// The subject of a line: a whole node, or one of its cores.
 pub(super) struct Shown<'a> {
     pub id: NodeId,
     pub port: u16,
     pub flags: Flags,
-    /// The first and the last slots of runs.
+    /// Slot ranges as (first, last).
     pub ranges: &'a [(u16, u16)],
-    /// `None`: it is not shown. It stands in the file only.
+    /// `None`: omit the shard id. Only nodes.conf includes it.
     pub shard_id: Option<NodeId>,
 }
 
-/// The line of a node without its end. `ranges`: its slots.
+/// Formats a node's line, without the newline. `ranges`: the node's slots.
 pub(super) fn line(topology: &Topology, key: NodeKey, ranges: &[(u16, u16)]) -> String {
     let node = topology.get(key);
     line_of(topology, key, &Shown { id: node.id, port: node.place.port, flags: node.flags, ranges, shard_id: None })
 }
 
-/// The line that shows a node, or one core of it, without its end.
+/// Formats the line of a node or of one of its cores, without the newline.
 pub(super) fn line_of(topology: &Topology, key: NodeKey, shown: &Shown<'_>) -> String {
     let node = topology.get(key);
     let Shown { id, port, flags, ranges, shard_id } = shown;
@@ -86,18 +88,18 @@ pub(super) fn write(topology: &Topology, current_epoch: u64, last_vote_epoch: u6
     text + "\n"
 }
 
-/// What a line says, with the names of other nodes.
+/// A parsed node line, which still refers to other nodes by id.
 struct Line {
     node: Node,
     is_own: bool,
     primary: Option<NodeId>,
     slots: Vec<SlotId>,
-    /// Slots on their way, with the other node: to it, or from it.
+    /// Migrating (`true`) and importing (`false`) slots, each with the other node.
     moving: Vec<(SlotId, bool, NodeId)>,
 }
 
-/// Reads the file. `Ok(None)`: it is empty, as a node leaves it that was stopped during its first start. An error says which line makes no sense,
-/// and why.
+/// Parses nodes.conf. `Ok(None)`: the file is empty, as happens if the node was stopped during its first start. An error names
+/// the invalid line and the reason.
 pub fn read(now: i64, text: &str) -> Result<Option<Stored>, String> {
     let (mut nodes, mut epochs, mut in_transit) = (Vec::new(), [0, 0], SlotSet::default());
     for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
@@ -154,7 +156,7 @@ fn read_variables(words: &[&str], epochs: &mut [u64; 2], in_transit: &mut SlotSe
                 }
                 continue;
             }
-            // Of a later version.
+            // Ignore unknown variables, which later versions may write.
             _ => continue,
         };
         epochs[at] = value.parse().map_err(|_| format!("'{value}' is no epoch"))?;
@@ -171,7 +173,7 @@ fn read_node(now: i64, words: &[&str]) -> Result<Line, String> {
         return Err("a node has at least 8 fields".to_owned());
     };
     let mut node = Node::new(now, read_id(id)?, Flags::default());
-    // Later versions have more behind the host name, each with a name of its own.
+    // Later versions append `name=value` fields after the host name.
     let mut parts = place.split(',');
     node.place = read_place(parts.next().unwrap_or_default())?;
     node.hostname = parts.next().filter(|name| !name.contains('=')).unwrap_or_default().to_owned();

@@ -1,4 +1,5 @@
-//! Slots that go to another node as a whole (CLUSTER MIGRATESLOTS). This node serves them until the other one has everything.
+//! The source side of atomic slot migration (CLUSTER MIGRATESLOTS). This node serves the slots until the target has all their
+//! data.
 //!
 //! ```text
 //! this node                                                                      the other one
@@ -9,8 +10,9 @@
 //! clients are sent there ◀───────────────────────────────────────────────── +OK
 //! ```
 //!
-//! Until END is sent everything can be given up without a trace. Afterwards this node does not serve the slots before it knows who has them: it asks again
-//! until it is answered or told by the bus, or until the other node has been away for so long that this one may claim them anew.
+//! Until END is sent, the migration can be aborted without a trace. After that, this node does not serve the slots until it knows
+//! who owns them: it repeats END until it gets a reply or learns the owner from the bus, or until the target has been gone long
+//! enough for this node to reclaim the slots.
 
 use super::answers::Answers;
 use super::node::{Flags, NodeId};
@@ -27,40 +29,40 @@ use kvshard::{Args, Error, Reply};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// So many changed keys are copied while no client writes.
+/// Writes are paused for the final copy once every core has at most this many keys left.
 const FEW_KEYS: usize = 200;
-/// Clients do not wait longer than this for the last changes.
+/// Longest write pause for copying the last changes.
 const PAUSE_MAX_MS: i64 = 2000;
-/// The other node has so long to answer.
+/// How long the target has to reply.
 const PATIENCE_MS: i64 = 30_000;
 const KEEP_PERIOD_MS: i64 = 1000;
 pub(super) const NO_SUCH_MIGRATION: &str = "ERR No such slot migration";
-/// Migrations that have ended and are still shown.
+/// Maximum number of finished migrations kept for status replies.
 const SHOWN_MAX: usize = 100;
 
 /// What a core is to do.
 #[derive(Clone, Debug)]
 pub enum Export {
-    /// Begin with those of these slots that it has. The first keys are wanted, too.
+    /// Start exporting the core's share of these slots, and return the first batch of keys.
     Begin(Arc<[SlotId]>),
-    /// More keys are wanted. `is_last`: no client writes any more.
+    /// Return the next batch of keys. `is_last`: client writes are paused.
     Next {
         is_last: bool,
     },
     End,
 }
 
-/// What a core has for the other node.
+/// A batch of exported keys from one core.
 #[derive(Debug)]
 pub struct Exported {
     pub core: usize,
-    /// They make some of its keys there what they are here.
+    /// Encoded commands that bring the batch's keys up to date on the target.
     pub commands: Vec<u8>,
-    /// How many answers there will be.
+    /// Number of replies that `commands` will produce.
     pub replies: usize,
     /// Keys that are yet to be copied, or to be copied again; `usize::MAX`: many.
     pub left: usize,
-    /// The data set was emptied at once: this can't be copied.
+    /// The data set was flushed, which the migration cannot copy.
     pub is_flushed: bool,
 }
 
@@ -78,13 +80,13 @@ pub(super) struct Job {
     pub other: NodeId,
     pub slots: SlotSet,
     pub created_ms: i64,
-    /// -1: it has not begun.
+    /// When the migration started; -1: not yet.
     pub started_ms: i64,
-    /// Since when no client could write any more; 0: that has not come.
+    /// When client writes were paused; 0: not yet.
     pub paused_ms: i64,
     pub updated_ms: i64,
     pub heard_ms: i64,
-    /// `None`: it has not ended.
+    /// `None` while the migration is queued or running.
     pub outcome: Option<Outcome>,
     pub message: String,
 }
@@ -122,33 +124,33 @@ impl Job {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
-    /// The other node gets ready.
+    /// The target is preparing for the import.
     Begins,
     Copies,
-    /// No client is to write.
+    /// Waiting for the write pause to take effect.
     Pauses,
-    /// None does. The last changes are copied.
+    /// Writes are paused, and the last changes are being copied.
     Drains,
-    /// The other node has everything, and is to take over.
+    /// The target has all data and is told to take over.
     Ends,
 }
 
-/// What was sent and is not answered.
+/// A request sent to the target whose replies are pending.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Awaited {
     Order,
-    /// So many answers to the keys of a core.
+    /// A batch of keys: the core, and the number of replies still expected.
     Keys(usize, usize),
 }
 
-/// A core on the way.
+/// The export progress of one core.
 #[derive(Clone, Copy, Default)]
 struct Source {
-    /// Keys that it has yet to copy.
+    /// Number of keys that the core has yet to copy.
     left: usize,
-    /// It was asked for keys; `true`: when no client wrote any more.
+    /// `Some` while a request for keys is pending; `true` if it was made with writes paused.
     asked: Option<bool>,
-    /// It has nothing more, and nothing comes.
+    /// The core has exported everything, and no more changes can occur.
     is_empty: bool,
 }
 
@@ -158,7 +160,7 @@ struct Way {
     since_ms: i64,
     connection: ClientId,
     is_connected: bool,
-    /// The connection has gone in the last step: the next tick makes another one.
+    /// The connection was lost in the last step; the next tick reconnects.
     is_lost: bool,
     answers: Answers,
     awaited: VecDeque<Awaited>,
@@ -177,7 +179,7 @@ pub(super) fn forget_old(jobs: &mut Vec<Job>) {
 }
 
 impl Way {
-    /// The cores that were asked for nothing, and have nothing on the way.
+    /// The cores with no pending request for keys and no batch in flight.
     fn idle(&self) -> Vec<usize> {
         let has_sent = |core: usize| self.awaited.iter().any(|awaited| matches!(awaited, Awaited::Keys(of, _) if *of == core));
         (0..self.cores.len()).filter(|core| self.cores[*core].asked.is_none() && !has_sent(*core)).collect()
@@ -186,10 +188,11 @@ impl Way {
 
 #[derive(Default)]
 pub(super) struct Departures {
-    /// In the order in which they were wanted. Of those that have not ended the first is under way.
+    /// In request order. The first unfinished job is the running one.
     jobs: Vec<Job>,
     way: Option<Way>,
-    /// Connections on which CANCEL may still wait behind keys, with the times at which they are closed.
+    /// Connections of aborted migrations, on which CANCEL may still be queued behind keys, each with the time at which to close
+    /// it.
     parting: BTreeMap<ClientId, i64>,
 }
 
@@ -198,7 +201,7 @@ impl Departures {
         self.parting.contains_key(&connection) || self.way.as_ref().is_some_and(|way| way.connection == connection)
     }
 
-    /// Slots that nobody serves for a moment.
+    /// The slots being handed over, which this node does not serve until the outcome is known.
     pub fn closed(&self) -> Option<&SlotSet> {
         self.way.as_ref().filter(|way| way.step == Step::Ends)?;
         self.current().map(|job| &job.slots)
@@ -221,12 +224,12 @@ impl Departures {
         forget_old(&mut self.jobs);
     }
 
-    /// Whether one is under way, or waits.
+    /// Whether any migration is running or queued.
     pub fn is_any(&self) -> bool {
         self.current().is_some()
     }
 
-    /// In the words of Valkey, and in those of Redis.
+    /// The job's state name in Valkey and in Redis, in that order.
     pub fn state(&self, job: &Job) -> [&'static str; 2] {
         let is_current = self.current().is_some_and(|current| current.name == job.name);
         match (job.outcome, self.way.as_ref().filter(|_| is_current).map(|way| way.step)) {
@@ -275,7 +278,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The slots from this argument on, and where the next word stands.
+    /// Parses slot ranges starting at argument `at`. Returns the slots and the index of the next argument.
     fn departing_slots(&self, args: Args<'_>, mut at: usize) -> Result<(SlotSet, usize), Error> {
         let (mut slots, mut ranges, mut owner) = (SlotSet::default(), Vec::new(), None);
         while at < args.len() && kvshard::number::parse_i64(args.at(at)).is_some() {
@@ -339,7 +342,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Calls off those that are chosen, but for one whose slots the other node may have taken over. Says how many.
+    /// Cancels the chosen migrations, except one whose slots the target may already have taken over. Returns the number
+    /// cancelled.
     pub(super) fn cancel_departures(&mut self, is_chosen: impl Fn(&Job) -> bool, why: &str) -> usize {
         let (now, current) = (self.now, self.departures.current().map(|job| job.name));
         let mut cancelled = 0;
@@ -380,9 +384,9 @@ impl Cluster {
                 ("create_time", job.created_ms / 1000),
                 ("last_update_time", job.updated_ms / 1000),
                 ("last_ack_time", job.heard_ms / 1000),
-                // There is no other process whose memory would grow.
+                // There is no forked child, so no copy-on-write memory.
                 ("cow_size", 0),
-                // Keys, as far as they are known.
+                // Counted in keys, as far as the number is known.
                 ("remaining_repl_size", if is_current { left as i64 } else { 0 }),
             ] {
                 r.integer_entry(name, value);
@@ -391,9 +395,9 @@ impl Cluster {
         Ok(())
     }
 
-    // ---- the way ----
+    // ---- the running migration ----
 
-    /// Does what is due. To be called ten times a second.
+    /// Starts, advances or times out the current migration. Call this ten times a second.
     pub(super) fn go_on_departing(&mut self) {
         if let Some(over) = self.departures.parting.first_entry().filter(|oldest| *oldest.get() < self.now) {
             self.out.push(Output::Connection(Action::Close(over.remove_entry().0)));
@@ -411,11 +415,12 @@ impl Cluster {
         };
         let passed_ms = self.now - way.since_ms;
         match way.step {
-            // The bus has told it.
+            // The bus has already reported the new owner.
             Step::Ends if has_none => self.end_departure(Outcome::Success, ""),
-            // Not among a minority: the others may have replaced this node, and a newer claim would take the slots from the new one.
+            // Do not reclaim in a minority partition: this node may have been replaced, and a newer claim would take the slots
+            // from its successor.
             Step::Ends if passed_ms > 2 * self.timeout_ms().max(PAUSE_MAX_MS) && self.health.is_up => {
-                // It may have claimed them, and was not heard by anybody: this claim is newer.
+                // The target may have claimed the slots without any node hearing of it; bump the epoch to supersede that claim.
                 self.bump_epoch();
                 self.end_departure(Outcome::Failed, "The target node has gone at the end");
             }
@@ -461,7 +466,7 @@ impl Cluster {
         self.log(Level::Notice, text);
     }
 
-    /// Connects to the port for clients.
+    /// Connects to the target's client port.
     fn call_for_departure(&mut self, to: NodeKey) -> ClientId {
         let connection = ClientId(self.next_connection);
         self.next_connection += 1;
@@ -470,7 +475,7 @@ impl Cluster {
         connection
     }
 
-    /// Sends an order about the slots.
+    /// Sends CLUSTER SYNCSLOTS `word` for the current migration.
     fn order(&mut self, word: &str) {
         let own = self.topology.own().id;
         let Some(job) = self.departures.current() else { return };
@@ -495,14 +500,14 @@ impl Cluster {
         if let Some(way) = self.departures.way.as_mut().filter(|way| way.is_connected && now - way.kept_ms > KEEP_PERIOD_MS) {
             way.kept_ms = now;
             match way.step {
-                // It was refused for the moment.
+                // BEGIN was refused with TRYAGAIN; retry.
                 Step::Begins if way.awaited.is_empty() => self.order("BEGIN"),
                 Step::Begins => {}
                 Step::Copies | Step::Pauses | Step::Drains => self.order("KEEP"),
                 Step::Ends => self.order("END"),
             }
         }
-        // One that had nothing may have something now.
+        // Idle cores may have new changes to export.
         if let Some(way) = self.departures.way.as_ref().filter(|way| way.step == Step::Copies) {
             way.idle().into_iter().for_each(|core| self.ask_for_keys(core));
         }
@@ -528,13 +533,13 @@ impl Cluster {
         if way.step != Step::Ends {
             return self.end_departure(Outcome::Failed, "The connection to the target node was lost");
         }
-        // Whether it has taken over is not known.
+        // It is unknown whether the target has taken over the slots.
         (way.is_connected, way.is_lost) = (false, true);
         way.answers = Answers::default();
         way.awaited.clear();
     }
 
-    /// The other node has answered.
+    /// Handles replies from the target.
     pub(super) fn departure_received(&mut self, connection: ClientId, mut bytes: &[u8]) {
         if self.departures.parting.contains_key(&connection) {
             return;
@@ -563,10 +568,10 @@ impl Cluster {
     fn departure_refused(&mut self, error: &str) {
         let step = self.departures.way.as_ref().map(|way| way.step);
         if step == Some(Step::Begins) && error.starts_with("TRYAGAIN") {
-            // Keys of an earlier attempt go first. It is asked again.
+            // The target is still deleting keys of an earlier attempt. BEGIN is retried.
             return;
         }
-        // Any other error leaves open whether it has taken over.
+        // After END, any other error leaves it unknown whether the target has taken over.
         if step != Some(Step::Ends) || error == NO_SUCH_MIGRATION {
             self.end_departure(Outcome::Failed, &format!("The target node replied with error: {error}"));
         }
@@ -586,7 +591,7 @@ impl Cluster {
         }
     }
 
-    /// A core has made commands for its next keys.
+    /// Handles a batch of exported keys from a core.
     pub fn exported(&mut self, now: i64, exported: Exported) {
         self.now = now;
         let Exported { core, commands, replies, left, is_flushed } = exported;
@@ -623,7 +628,7 @@ impl Cluster {
         self.out.push(Output::Export(Some(core), Export::Next { is_last }));
     }
 
-    /// Whether the next step can be taken.
+    /// Advances to the next step if all cores are ready for it.
     fn conclude_departure(&mut self) {
         let has_other_pause = self.manual.replica.is_some();
         let Some(way) = &mut self.departures.way else { return };
@@ -634,7 +639,7 @@ impl Cluster {
             }
             Step::Drains if way.cores.iter().all(|core| core.is_empty) => {
                 (way.step, way.since_ms, way.kept_ms) = (Step::Ends, self.now, self.now);
-                // With the next map clients wait for these slots. It is in effect before others may write again.
+                // The next map makes clients of these slots wait. It takes effect before writes resume.
                 self.is_map_old = true;
                 self.out.push(Output::PauseWrites(false));
                 self.order("END");
@@ -643,7 +648,7 @@ impl Cluster {
         }
     }
 
-    /// No client writes any more.
+    /// Called when the write pause is in effect; starts copying the last changes.
     pub(super) fn departure_is_paused(&mut self) {
         let Some(way) = self.departures.way.as_mut().filter(|way| way.step == Step::Pauses) else { return };
         way.step = Step::Drains;
@@ -652,7 +657,7 @@ impl Cluster {
         idle.into_iter().for_each(|core| self.ask_for_keys(core));
     }
 
-    /// Another pause is wanted.
+    /// Aborts a migration that holds the write pause, because a manual failover needs the pause.
     pub(super) fn give_up_departure_in_pause(&mut self) {
         if self.departures.way.as_ref().is_some_and(|way| matches!(way.step, Step::Pauses | Step::Drains)) {
             self.end_departure(Outcome::Failed, "A manual failover has begun");
@@ -681,7 +686,7 @@ impl Cluster {
         }
         let Some(way) = way else { return };
         if way.is_connected && outcome != Outcome::Success {
-            // The other node need not wait until it notices.
+            // Send CANCEL so that the target need not wait for its timeout.
             let (own, mut bytes) = (self.topology.own().id, Vec::new());
             let words: [&[u8]; 5] = [b"CLUSTER", b"SYNCSLOTS", b"CANCEL", own.as_bytes(), name.as_bytes()];
             write_command(&mut bytes, words.into_iter());
@@ -694,7 +699,7 @@ impl Cluster {
 
     fn hand_slots_over(&mut self, slots: Vec<SlotId>, target: NodeKey) {
         let own = self.topology.own_key();
-        // The node may end before its files know that the keys are removed.
+        // The process may stop before the deletion of the keys is persisted.
         self.abandoned.extend(slots.iter().copied());
         let still_own: Vec<SlotId> = slots.into_iter().filter(|slot| self.topology.owner(*slot) == Some(own)).collect();
         if still_own.is_empty() {

@@ -6,7 +6,7 @@
 //!                                          └─────────────────────────────────────────────────┘
 //! ```
 //!
-//! A primary votes once an epoch, and for another replica of the same primary after two timeouts.
+//! A primary votes once per epoch, and waits two node timeouts before voting for a different replica of the same primary.
 
 use super::node::NodeId;
 use super::packet::{Body, Head, Kind};
@@ -15,22 +15,23 @@ use super::{Cluster, Output};
 use crate::observe::log::Level;
 use std::collections::BTreeSet;
 
-/// The delay before a replica with siblings asks for votes: fixed, drawn, and for each sibling that has more of the primary's data.
+/// The delay before a replica with siblings requests votes: a fixed part, a random part, and a part per sibling with a higher
+/// offset.
 const DELAY_MS: i64 = 500;
 const DRAWN_DELAY_MS: u64 = 500;
 const RANK_DELAY_MS: i64 = 1000;
-/// If several primaries have failed, their replicas ask one after the other.
+/// If several primaries have failed, their replicas request votes this far apart.
 const TURN_MS: i64 = 100;
-/// Votes are waited for as long as two timeouts, and at least so long. After as much time again there is another election.
+/// Minimum wait for votes, which is otherwise two node timeouts. A new election starts after twice the wait.
 const VOTES_MIN_MS: i64 = 2000;
-/// For so many timeouts after its vote a primary votes for no other replica of the same primary.
+/// After voting, a primary refuses other replicas of the same primary for this many node timeouts.
 const VOTE_TIMEOUTS: i64 = 2;
-/// The reason why there is no failover is logged so often.
+/// Minimum interval between log lines that repeat why a failover cannot proceed.
 const REASON_PAUSE_MS: i64 = 5 * 60 * 1000;
-/// It is not logged at all while the primary has failed for less than a timeout and so much.
+/// No such reason is logged until the primary has been failed for one node timeout plus this delay.
 const REASON_DELAY_MS: i64 = 5000;
 
-/// Why this replica does not take over. In Redis's words.
+/// Why this replica cannot fail over. The messages match Redis's.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Hindrance {
     OldData,
@@ -55,16 +56,16 @@ impl Hindrance {
 /// The last election in which this replica was a candidate, or the next one.
 #[derive(Default)]
 pub(super) struct Election {
-    /// When votes are asked for, milliseconds since 1970; 0: never so far.
+    /// When to request votes, milliseconds since 1970; 0: no election has been scheduled.
     begins_ms: i64,
     /// How many siblings had more of the primary's data.
     rank: usize,
-    /// `None`: votes were not asked for yet.
+    /// The epoch in which votes were requested; `None` before the request.
     epoch: Option<u64>,
     voters: BTreeSet<NodeId>,
     /// When votes were last asked for, milliseconds since 1970.
     asked_ms: i64,
-    /// Another primary's replica has asked since then, and taken votes.
+    /// A replica of another primary has requested votes since `asked_ms`, and may have taken some.
     has_rival: bool,
     told: Option<(Hindrance, i64)>,
 }
@@ -106,7 +107,7 @@ impl Cluster {
                 }
                 self.replace_primary();
             }
-            // All votes are there by now. Asking once more takes less than waiting for the next election.
+            // All votes should have arrived. Asking again is faster than waiting for the next election.
             Some(_) if self.lost_to_rival(primary) => self.ask_for_votes(primary),
             Some(_) => self.tell_hindrance(Hindrance::TooFewVotes),
         }
@@ -115,7 +116,7 @@ impl Cluster {
     /// Whether this replica has not heard its primary for longer than `cluster-replica-validity-factor` allows.
     fn has_old_data(&self) -> bool {
         let (factor, timeout_ms) = (i64::from(self.config.cluster_replica_validity_factor), self.timeout_ms());
-        // The time in which the primary was not known to have failed does not count.
+        // Discount the node timeout that it took to detect the primary's failure.
         let age_ms = self.progress.silence_ms - if self.progress.silence_ms > timeout_ms { timeout_ms } else { 0 };
         factor > 0 && age_ms > i64::from(self.config.repl_ping_replica_period) * 1000 + timeout_ms.saturating_mul(factor)
     }
@@ -132,7 +133,7 @@ impl Cluster {
 
     fn schedule_election(&mut self, primary: NodeKey) {
         let rank = if self.manual.can_start { 0 } else { self.rank(primary) };
-        // So that elections in several shards do not take each other's votes, as primaries vote once an epoch.
+        // Stagger the elections of different shards: primaries vote once per epoch, so they would compete for votes.
         let turn = self.failed_before(primary);
         let is_alone = self.topology.replicas(primary).filter(|(_, node)| !node.has_failed()).count() <= 1;
         // The delay lets the best replica be the first. Without siblings there is nobody to wait for.
@@ -158,7 +159,7 @@ impl Cluster {
         self.election.has_rival && self.now - self.election.asked_ms > (1 + self.failed_before(primary)) as i64 * TURN_MS
     }
 
-    /// How many primaries have failed that come before this one by their names.
+    /// Number of failed primaries with slots whose ids sort before that of `primary`.
     fn failed_before(&self, primary: NodeKey) -> usize {
         let others = self.topology.iter().take_while(|(key, _)| *key != primary);
         others.filter(|(_, node)| node.has_failed() && !node.slots.is_empty()).count()
@@ -183,7 +184,7 @@ impl Cluster {
         self.log(Level::Warning, format!("Starting a failover election for epoch {}.", self.current_epoch));
         let failed = self.topology.get(primary);
         if failed.has_failed() {
-            // Those who have not heard of it would refuse their vote. This comes first, by the same connection.
+            // Primaries that do not know of the failure would refuse to vote. FAIL precedes the request on the same link.
             self.tell_failure(failed.id);
         }
         let head = Head { is_forced: self.manual.ends_ms != 0, ..self.head() };
@@ -254,7 +255,7 @@ impl Cluster {
         newer.map(|(slot, epoch)| format!("slot {} epoch ({epoch}) > reqEpoch ({})", slot.0, head.config_epoch))
     }
 
-    /// This replica is the primary from now on, with all slots of the one that it has followed.
+    /// Promotes this replica and takes over all slots of its former primary.
     pub(super) fn replace_primary(&mut self) {
         let own = self.topology.own_key();
         let Some(old) = self.topology.own().primary else { return };

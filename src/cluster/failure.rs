@@ -1,7 +1,9 @@
-//! Who does not answer: each node finds that out for itself, and a majority of the primaries makes it a fact for all.
+//! Failure detection: each node detects unresponsive nodes on its own, and a majority of the primaries confirms the failure for
+//! all.
 //!
-//! A node that this one has pinged in vain for `cluster-node-timeout` is *suspected*. Packets tell of suspected nodes; once a majority of the primaries
-//! has said so, a node has *failed*, and whoever sees that first tells all others.
+//! A node that leaves a PING unanswered for `cluster-node-timeout` is *suspected* (PFAIL). Gossip reports suspected nodes. Once a
+//! majority of the primaries has reported a node, it has *failed* (FAIL), and the first node to see that majority broadcasts the
+//! failure.
 
 use super::Cluster;
 use super::node::{Flags, NodeId};
@@ -9,9 +11,9 @@ use super::packet::{Body, Head, Kind};
 use super::topology::NodeKey;
 use crate::observe::log::Level;
 
-/// What a primary has said of another node counts for so many timeouts.
+/// A primary's failure report is valid for this many node timeouts.
 const REPORT_TIMEOUTS: i64 = 2;
-/// A primary with slots that works again, and that nobody has replaced, counts as working after so many timeouts.
+/// A failed primary that is reachable again and still has its slots is cleared this many node timeouts after it failed.
 const UNDO_TIMEOUTS: i64 = 2;
 
 impl Cluster {
@@ -27,11 +29,11 @@ impl Cluster {
             let waits_ms = if node.ping_sent_ms == 0 { 0 } else { now - node.ping_sent_ms };
             let silent_ms = waits_ms.min(now - node.heard_ms);
             let is_new_suspect = silent_ms > timeout_ms && !node.flags.any(Flags::SUSPECTED.with(Flags::FAILED));
-            // There is none if another node has answered at its address, as after a restart without nodes.conf.
+            // The node has no link if a different node answered at its address, e.g. after a restart without nodes.conf.
             if let Some(link) = node.link {
                 let state = &self.links[&link];
                 let is_idle = waits_ms == 0 && now - node.pong_received_ms > timeout_ms / 2;
-                // One that is to take over waits for the offset at which writes are paused.
+                // In a manual failover, keep pinging the replica: it waits for the offset at which writes are paused.
                 if state.is_established && (is_idle || self.manual.replica == Some(key)) {
                     self.beat(link, Kind::Ping);
                     continue;
@@ -56,7 +58,8 @@ impl Cluster {
         }
     }
 
-    /// Tells the replicas of suspected primaries at once: they count the votes, and take over. The next pings tell all others, perhaps only after a second.
+    /// Notifies the replicas of suspected primaries immediately, since they count the votes and take over. Other nodes learn from
+    /// the next pings, which may take a second.
     fn report_to_replicas(&mut self, suspects: &[NodeKey]) {
         for (connection, node) in self.established() {
             if self.topology.get(node).primary.is_some_and(|primary| suspects.contains(&primary)) {
@@ -65,7 +68,7 @@ impl Cluster {
         }
     }
 
-    /// A primary says whether it finds that a node does not answer.
+    /// Records or clears the failure report of primary `from` about node `about`.
     pub(super) fn take_report(&mut self, from: NodeKey, about: NodeKey, is_failing: bool) {
         let now = self.now;
         let reports = &mut self.topology.get_mut(about).reports;
@@ -80,7 +83,7 @@ impl Cluster {
         }
     }
 
-    /// How many primaries say that a node does not answer.
+    /// Drops expired failure reports about a node and returns the number left.
     pub(super) fn reports(&mut self, key: NodeKey) -> usize {
         let oldest = self.now - REPORT_TIMEOUTS * self.timeout_ms();
         let reports = &mut self.topology.get_mut(key).reports;
@@ -103,7 +106,7 @@ impl Cluster {
         self.tell_failure(id);
     }
 
-    /// Tells all nodes that this one has failed.
+    /// Broadcasts a FAIL message about node `id`.
     pub(super) fn tell_failure(&mut self, id: NodeId) {
         self.broadcast(Kind::Fail, self.head(), Body::Fail(Some(id)));
     }

@@ -1,26 +1,26 @@
-//! Whether the cluster works, as this node sees it: if not, it refuses clients.
+//! The cluster state (ok or fail) as this node sees it. While the cluster is down, the node refuses clients.
 
 use super::Cluster;
 use super::node::Flags;
 use crate::observe::log::Level;
 use kvshard::keyspace::slot::SLOTS;
 
-/// A primary that has just started refuses clients for so long: it may have been replaced meanwhile, and others will say so.
+/// How long a primary refuses clients after startup, so that other nodes can tell it if it was replaced in the meantime.
 const START_MS: i64 = 2000;
-/// One that was among a minority waits for a timeout, within these bounds, before it accepts writes again.
+/// Bounds on the delay (one node timeout) before a primary that was in a minority partition accepts writes again.
 const REJOIN_MIN_MS: i64 = 500;
 const REJOIN_MAX_MS: i64 = 5000;
 
 #[derive(Default)]
 pub(super) struct Health {
     pub is_up: bool,
-    /// It is to be looked at with the end of this event.
+    /// The state must be recomputed at the end of the current event.
     pub is_due: bool,
-    /// Primaries that have slots.
+    /// Number of primaries that have slots.
     pub size: usize,
-    /// This node finds that some do not answer.
+    /// At least one node is flagged as suspected (PFAIL).
     pub has_suspects: bool,
-    /// When this was first looked at, and when most primaries were last out of reach, milliseconds since 1970.
+    /// When the state was first computed, and when a majority of the primaries was last unreachable; milliseconds since 1970.
     since_ms: Option<i64>,
     minority_ms: i64,
 }

@@ -10,26 +10,26 @@ use super::topology::NodeKey;
 use super::{Cluster, Output};
 use crate::observe::log::Level;
 
-/// Afterwards both sides go on as before.
+/// After this time both sides abort the manual failover and resume normal operation.
 const TIMEOUT_MS: i64 = 5000;
 
 /// A manual failover under way, on either side.
 #[derive(Default)]
 pub(super) struct Manual {
-    /// When it is given up, milliseconds since 1970; 0: there is none.
+    /// The deadline, milliseconds since 1970; 0: no manual failover is in progress.
     pub ends_ms: i64,
-    /// Of the primary: who is to take over.
+    /// On the primary: the replica that will take over.
     pub replica: Option<NodeKey>,
-    /// Of the primary: no client writes any more, and the offset is final.
+    /// On the primary: client writes are paused, and the offset is final.
     pub is_paused: bool,
-    /// Of the replica: the offset at which its primary has paused.
+    /// On the replica: the offset at which the primary paused writes.
     pause_offset: Option<u64>,
-    /// Of the replica: it may ask for votes.
+    /// On the replica: the election may start.
     pub can_start: bool,
 }
 
 impl Manual {
-    /// Ends it. Clients may write again.
+    /// Ends the manual failover and resumes client writes.
     pub fn reset(&mut self, out: &mut Vec<Output>) {
         if self.replica.is_some() {
             out.push(Output::PauseWrites(false));
@@ -37,7 +37,7 @@ impl Manual {
         *self = Manual::default();
     }
 
-    /// The node is about to be forgotten.
+    /// Aborts the manual failover if `key`, a node about to be removed, is the replica taking over.
     pub fn forget(&mut self, key: NodeKey, out: &mut Vec<Output>) {
         if self.replica == Some(key) {
             self.reset(out);
@@ -60,7 +60,7 @@ impl Cluster {
         }
     }
 
-    /// Begins it, on the side of the replica. `is_forced`: without the primary.
+    /// Starts a manual failover on the replica. `is_forced`: do not coordinate with the primary.
     pub(super) fn begin_manually(&mut self, primary: NodeKey, is_forced: bool) {
         self.manual.reset(&mut self.out);
         (self.manual.ends_ms, self.manual.can_start) = (self.now + TIMEOUT_MS, is_forced);
@@ -80,7 +80,7 @@ impl Cluster {
             return;
         }
         self.give_up_departure_in_pause();
-        // If another replica has asked before, it may still win: nobody may write in between, either.
+        // If another replica asked earlier, it may still win, so writes stay paused without a gap.
         if self.manual.replica.is_none() {
             self.out.push(Output::PauseWrites(true));
         }
@@ -89,7 +89,7 @@ impl Cluster {
         self.log(Level::Warning, format!("Manual failover requested by replica {id}."));
     }
 
-    /// The pause of [`Output::PauseWrites`] is in effect, and [`Cluster::progressed`] was told the final offset.
+    /// Called once the pause of [`Output::PauseWrites`] is in effect and [`Cluster::progressed`] has the final offset.
     pub fn writes_are_paused(&mut self, now: i64) {
         self.now = now;
         self.departure_is_paused();
@@ -100,7 +100,7 @@ impl Cluster {
         }
     }
 
-    /// A packet of the primary may say at which offset it has paused.
+    /// Records the offset at which the primary paused writes, if the packet reports it.
     pub(super) fn take_paused_offset(&mut self, sender: NodeKey, head: &Head) {
         let own = self.topology.own();
         let is_awaited = self.manual.ends_ms != 0 && self.manual.pause_offset.is_none();

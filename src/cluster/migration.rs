@@ -1,7 +1,7 @@
-//! CLUSTER MIGRATION, as in Redis 8.4: slots that move as a whole, asked for at the node that is to have them.
+//! CLUSTER MIGRATION, as in Redis 8.4: atomic slot migration, requested on the target node.
 //!
-//! This node asks the one that has the slots to begin, once a second in a PONG, until that does so with CLUSTER SYNCSLOTS BEGIN, by the migration's name.
-//! From then on it is as if CLUSTER MIGRATESLOTS had been asked for there.
+//! The target repeats its request to the source once a second in a PONG, until the source sends CLUSTER SYNCSLOTS BEGIN with the
+//! migration's id. From then on the migration proceeds as if CLUSTER MIGRATESLOTS had been run on the source.
 
 use super::Cluster;
 use super::departure::{Job, Outcome, forget_old};
@@ -15,7 +15,7 @@ use crate::observe::log::Level;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Error, Reply};
 
-/// The other node has so long to begin.
+/// How long the source node has to start the migration.
 const PATIENCE_MS: i64 = 30_000;
 const UNKNOWN_ARGUMENT: Error = Error::Text("ERR unknown argument");
 const WRONG_NUMBER: Error = Error::Text("ERR wrong number of arguments for 'cluster|migration' command");
@@ -46,7 +46,7 @@ impl Cluster {
         }
     }
 
-    // ---- at the node that is to have the slots ----
+    // ---- on the target node ----
 
     fn import_slots(&mut self, args: Args<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         if args.len().is_multiple_of(2) {
@@ -67,7 +67,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The node that has all of these slots, if they can come from there. The errors are Redis's, but for the last one.
+    /// The node that owns all of these slots, if they can be imported from it. All errors except the last match Redis's.
     fn source_of(&self, slots: &SlotSet) -> Result<NodeKey, Error> {
         if self.is_replica() {
             return Err(Error::Text("ERR slot migration not allowed on replica."));
@@ -97,7 +97,7 @@ impl Cluster {
         }
     }
 
-    /// Asks again for slots that were asked for, and gives up at last. To be called once a second.
+    /// Repeats the pending import request, or gives up if the source does not start. Call this once a second.
     pub(super) fn ask_for_slots(&mut self) {
         let Some(job) = &self.wanted else { return };
         let source = self.topology.find(job.other);
@@ -118,11 +118,11 @@ impl Cluster {
         forget_old(&mut self.arrivals);
     }
 
-    // ---- at the node that has them ----
+    // ---- on the source node ----
 
-    /// Another node wants slots of this one.
+    /// Handles another node's request to import slots from this node.
     pub(super) fn depart_as_asked(&mut self, to: NodeKey, name: NodeId, slots: SlotSet) {
-        // It asks again while another migration is under way, and before it hears that this one has begun.
+        // The target repeats its request while another migration is running, and until it learns that this one has started.
         if self.departures.is_any() || self.departures.jobs().iter().any(|job| job.name == name) {
             return;
         }
@@ -138,9 +138,9 @@ impl Cluster {
         self.departures.add(job);
     }
 
-    // ---- at both ----
+    // ---- on both nodes ----
 
-    /// How many were called off.
+    /// Cancels the chosen migration (`None`: all). Returns the number cancelled.
     fn cancel_migration(&mut self, chosen: Option<&[u8]>) -> usize {
         const WHY: &str = "Cancelled due to user request";
         let is_chosen = |job: &Job| job.outcome.is_none() && chosen.is_none_or(|name| name == job.name.as_bytes());
@@ -150,7 +150,7 @@ impl Cluster {
             cancelled += 1;
         }
         while let Some(at) = self.arrivals.iter().position(is_chosen) {
-            // The other node hears of it with its next order.
+            // The source finds out when its next SYNCSLOTS command is refused.
             self.drop_arrival(at, Outcome::Cancelled, WHY);
             cancelled += 1;
         }
@@ -162,7 +162,7 @@ impl Cluster {
         let come = self.wanted.iter().chain(&self.arrivals).map(|job| (job, true));
         let all = come.chain(self.departures.jobs().iter().map(|job| (job, false)));
         let mut jobs: Vec<(&Job, bool)> = all.filter(|(job, _)| chosen.is_none_or(|name| name == job.name.as_bytes())).collect();
-        // Those under way, then the others, the latest first.
+        // Running migrations first, then finished ones; most recently updated first.
         jobs.sort_by_key(|(job, _)| (job.outcome.is_some(), -job.updated_ms));
         r.array(jobs.len());
         for (job, comes) in jobs {
@@ -185,7 +185,7 @@ impl Cluster {
             let ended_ms = job.outcome.map_or(-1, |_| job.updated_ms);
             let pause_ms = if job.outcome == Some(Outcome::Success) && job.paused_ms > 0 { ended_ms - job.paused_ms } else { 0 };
             for (name, value) in [
-                // One that fails is not tried again.
+                // Failed migrations are not retried.
                 ("retries", 0),
                 ("create_time", job.created_ms),
                 ("start_time", job.started_ms),

@@ -1,14 +1,16 @@
-//! A node of a Redis Cluster as a pure state machine: who the others are, which slots each has, who has failed, and who takes over.
+//! A Redis Cluster node as a pure state machine: membership, slot ownership, failure detection and failover.
 //!
-//! It has no sockets, clock, threads or randomness of its own. The caller hands in events with the time and carries out the [`Output`]s in their order;
-//! `peers/` does so in the node. So clusters of many nodes are simulated in one thread, and replayed from a seed (`tests`). Packets, files, log lines and
-//! replies are those of redis-server 7.0.15, which may be among the others.
+//! It has no sockets, clock, threads or randomness of its own. The caller passes in timestamped events and carries out the
+//! [`Output`]s in order; in the server, `peers/` is that caller. Large clusters can therefore be simulated in one thread and
+//! replayed from a seed (`tests`). Packets, files, log lines and replies match redis-server 7.0.15, so its nodes can be in the
+//! same cluster.
 //!
-//! - [`node`], [`slots`], [`topology`]: what is known; [`packet`]: the wire; [`config_file`]: nodes.conf
-//! - `beat`: PING, PONG, gossip; `failure`: who does not answer; `claims`: which of two owners a slot has; `health`: whether the cluster works
-//! - `election`: a replica takes its primary's place; `manual`: the same because somebody wants it; `placement`: replicas move to primaries without any
-//! - [`departure`], `arrival`, `migration`: slots that move as a whole
-//! - [`requests`], `show`: the CLUSTER command; [`slot_map`]: what the node's cores have to know
+//! - [`node`], [`slots`], [`topology`]: this node's view of the cluster; [`packet`]: the wire format; [`config_file`]: nodes.conf
+//! - `beat`: PING, PONG, gossip; `failure`: failure detection; `claims`: conflicting claims to a slot; `health`: whether the
+//!   cluster is up
+//! - `election`: automatic failover; `manual`: manual failover; `placement`: replica migration to orphaned primaries
+//! - [`departure`], `arrival`, `migration`: atomic slot migration
+//! - [`requests`], `show`: the CLUSTER command; [`slot_map`]: the routing table that the cores use
 
 mod answers;
 mod arrival;
@@ -53,72 +55,72 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use topology::{NodeKey, Topology};
 
-/// Connections that this node makes have numbers from here on. No client's number is so high.
+/// First id of outbound connections. Client ids never get this high.
 const FIRST_CONNECTION: u64 = 1 << 48;
-/// Longest packet from a connection whose node is not known: a MEET in a cluster of ten thousand nodes has 110 KB.
+/// Largest packet accepted from an unidentified node: a MEET in a cluster of ten thousand nodes takes 110 KB.
 const STRANGERS_BYTES_MAX: usize = 1 << 20;
-/// Longest packet at all: a published message and its channel.
+/// Largest packet accepted from any node; must fit a published message and its channel.
 const PACKET_BYTES_MAX: usize = 1 << 30;
-/// Epochs beyond this are nobody's: counting on from them would end at 0.
+/// Higher epochs are invalid: incrementing them could wrap around to 0.
 const EPOCH_MAX: u64 = i64::MAX as u64;
 
 /// What the caller is to do.
 #[derive(Debug)]
 pub enum Output {
-    /// Write [`Cluster::stored`] to nodes.conf before the next output is carried out; `syncs`: and wait until it is on disk, as others are about to
-    /// hear of an epoch, or of slots that this node has taken over.
+    /// Write [`Cluster::stored`] to nodes.conf before carrying out the next output. `syncs`: also fsync the file, because other
+    /// nodes are about to learn of an epoch or of slots that this node has taken over.
     Save {
         syncs: bool,
     },
-    /// From now on the cores go by this map.
+    /// Install this slot map on all cores.
     Map(Arc<SlotMap>),
     Connection(Action),
     /// Replicate from this node; `None`: be a primary.
     Follow(Option<Address>),
-    /// No client may write until this is taken back. When that is so, [`Cluster::writes_are_paused`] is called.
+    /// Pause (`true`) or resume client writes. Call [`Cluster::writes_are_paused`] once the pause is in effect.
     PauseWrites(bool),
-    /// Another node's client has published this.
+    /// Deliver a message that was published on another node.
     Publish {
         is_shard: bool,
         channel: Vec<u8>,
         message: Vec<u8>,
     },
-    /// The slots have another owner now: their keys are to be removed.
+    /// Delete the keys of these slots, which belong to another node.
     DropKeys(Vec<SlotId>),
     /// All keys are to be removed.
     DropAllKeys,
-    /// For a core (`None`: for all): keys that move to another node. [`Cluster::exported`] gets them.
+    /// Ask a core (`None`: all cores) for keys to migrate to another node. Pass the result to [`Cluster::exported`].
     Export(Option<usize>, Export),
     Log(Level, String),
 }
 
-/// How far the node is in its replication stream.
+/// The node's position in its replication stream.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Progress {
-    /// Of a replica: what it has executed.
+    /// Replication offset; on a replica, the offset applied so far.
     pub offset: u64,
-    /// How long ago a replica has heard its primary, milliseconds.
+    /// Milliseconds since this replica last heard from its primary.
     pub silence_ms: i64,
 }
 
 /// A connection of the bus.
 struct Link {
-    /// `None`: the other end has not said which node it is.
+    /// The remote node; `None` until it has identified itself.
     node: Option<NodeKey>,
     /// Made by the other node.
     is_inbound: bool,
     since_ms: i64,
     is_established: bool,
-    /// The other end's address and this end's.
+    /// The remote and the local IP address.
     peer_ip: String,
     own_ip: String,
     /// Bytes of an unfinished packet.
     received: Vec<u8>,
-    /// Bytes that have not left yet.
+    /// Number of bytes queued but not sent yet.
     unsent: u64,
 }
 
-/// Packets by their kinds.
+/// Packet counters, indexed by packet kind.
 #[derive(Default)]
 struct Counts {
     sent: [u64; Kind::ALL.len()],
@@ -139,42 +141,43 @@ pub struct Cluster {
     current_epoch: u64,
     /// The epoch in which this node has last voted.
     last_vote_epoch: u64,
-    /// Nodes that CLUSTER FORGET has removed, and until when gossip does not bring them back.
+    /// Nodes removed by CLUSTER FORGET, each with the time until which gossip may not re-add it.
     banned: BTreeMap<NodeId, i64>,
     health: Health,
     election: Election,
     manual: Manual,
     departures: Departures,
-    /// Slots that come here as a whole, and those that have come.
+    /// Incoming atomic slot migrations, both running and finished.
     arrivals: Vec<Job>,
-    /// Slots that were coming when the node ended, or have left as a whole. What a start finds of them goes as soon as it is loaded.
+    /// Slots that were being imported when the process stopped, or that were migrated away atomically. Their keys are deleted
+    /// right after loading at startup.
     abandoned: SlotSet,
-    /// Slots that another node was asked for, and with which it has not begun.
+    /// A requested import that the source node has not started yet.
     wanted: Option<Job>,
     /// How many cores the node has.
     cores: usize,
     progress: Progress,
     counts: Counts,
     ticks: u64,
-    /// The data set is loaded. Before, the node talks to nobody.
+    /// The data set is loaded. Until then the node does not talk to other nodes.
     is_open: bool,
     /// Packets of this kind are ignored (DEBUG DROP-CLUSTER-PACKET-FILTER).
     pub dropped_kind: Option<u16>,
     out: Vec<Output>,
-    /// `out` needs [`Output::Save`] before everything else, and [`Output::Map`] behind it.
+    /// The next batch of outputs must start with [`Output::Save`], ahead of any [`Output::Map`].
     is_unsaved: bool,
-    /// What has changed must not be forgotten.
+    /// The next save of nodes.conf must be fsynced.
     must_sync: bool,
-    /// The file may not be on disk yet.
+    /// The last save of nodes.conf was not fsynced.
     is_unsynced: bool,
-    /// The epochs that are on disk.
+    /// The current, last-vote and own config epochs in the last fsynced nodes.conf.
     synced_epochs: [u64; 3],
     is_map_old: bool,
     map_version: u64,
 }
 
 impl Cluster {
-    /// `stored`: what nodes.conf says; `None`: there is none, and the node begins a cluster of its own.
+    /// `stored`: the contents of nodes.conf; `None`: there is no file, and the node starts a new cluster.
     pub fn new(now: i64, seed: u64, config: Arc<Config>, stored: Option<Stored>) -> Cluster {
         let mut random = Random::new(seed);
         let is_new = stored.is_none();
@@ -182,7 +185,7 @@ impl Cluster {
             let own = Node::new(now, random_id(&mut random), Flags::MYSELF.with(Flags::PRIMARY));
             Stored { topology: Topology::new(own), current_epoch: 0, last_vote_epoch: 0, in_transit: SlotSet::default() }
         });
-        // A file of redis-server 7.0 has none.
+        // A nodes.conf written by redis-server 7.0 has no shard id.
         let lacks_shard = topology.own().shard_id.is_none();
         topology.own_mut().shard_id.get_or_insert_with(|| random_id(&mut random));
         let mut cluster = Cluster {
@@ -228,7 +231,7 @@ impl Cluster {
         cluster
     }
 
-    /// What is to be done because of the last events.
+    /// Takes the outputs produced by the events since the last call.
     pub fn take_outputs(&mut self) -> Vec<Output> {
         let mut outputs = Vec::new();
         if std::mem::take(&mut self.is_unsaved) {
@@ -244,13 +247,13 @@ impl Cluster {
         outputs
     }
 
-    /// A map of what is known now, newer than all before.
+    /// Builds a slot map from the current state, with a new version number.
     pub fn new_map(&mut self) -> Arc<SlotMap> {
         self.map_version += 1;
         Arc::new(SlotMap::of(self))
     }
 
-    /// Whether a connection is one of the bus.
+    /// Whether the connection is a bus link or a slot migration connection.
     pub fn has_link(&self, connection: ClientId) -> bool {
         self.links.contains_key(&connection) || self.departures.has(connection)
     }
@@ -259,12 +262,12 @@ impl Cluster {
     pub fn stored(&self) -> String {
         let mut in_transit = self.abandoned.clone();
         self.arrivals.iter().filter(|job| job.outcome.is_none()).for_each(|job| in_transit.extend(job.slots.iter()));
-        // The bus may tell that they have arrived before their new owner answers.
+        // Gossip may report the handover of closed slots before their new owner replies.
         self.departures.closed().filter(|_| !self.is_replica()).into_iter().for_each(|slots| in_transit.extend(slots.iter()));
         config_file::write(&self.topology, self.current_epoch, self.last_vote_epoch, &in_transit)
     }
 
-    /// The node that this one is to replicate from at its start; `None`: it is a primary.
+    /// The primary to replicate from at startup; `None`: this node is a primary.
     pub fn primary_address(&self) -> Option<Address> {
         self.topology.own().primary.map(|primary| self.address_of(primary))
     }
@@ -280,7 +283,7 @@ impl Cluster {
 
     // ---- events ----
 
-    /// The directives have changed, or are new.
+    /// Applies the initial or a changed configuration.
     pub fn configure(&mut self, config: Arc<Config>) {
         let (own, place) = (self.topology.own_mut(), own_place(&config));
         let ip = if place.ip.is_empty() && self.config.cluster_announce_ip.is_empty() {
@@ -298,17 +301,17 @@ impl Cluster {
         if !is_same {
             self.changed();
         }
-        // Other directives are about what is refused.
+        // The slot map also depends on other directives, which control what is refused.
         self.is_map_old = true;
     }
 
-    /// `ports`: at which the cores can be asked.
+    /// `ports`: the per-core client ports, if enabled.
     pub fn set_cores(&mut self, cores: usize, ports: Option<CorePorts>) {
         self.cores = cores;
         self.topology.own_mut().core_ports = ports;
     }
 
-    /// The data set is loaded, and has keys in these slots.
+    /// Called when the data set is loaded. `with_keys`: the slots that contain keys.
     pub fn open(&mut self, now: i64, with_keys: &[SlotId]) {
         (self.now, self.is_open, self.health.is_due) = (now, true, true);
         self.begin_alone();
@@ -326,12 +329,12 @@ impl Cluster {
         self.settle();
     }
 
-    /// How far replication is. To be called before the other events.
+    /// Updates the replication progress. Call this before delivering other events.
     pub fn progressed(&mut self, progress: Progress) {
         self.progress = progress;
     }
 
-    /// Does what is due. To be called ten times a second.
+    /// Runs periodic work. Call this ten times a second.
     pub fn tick(&mut self, now: i64) {
         self.now = now;
         if !self.is_open {
@@ -357,7 +360,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// What may have become possible with the last event.
+    /// Advances failovers and updates the cluster state after an event.
     fn settle(&mut self) {
         self.go_on_manually();
         self.go_on_electing();
@@ -366,7 +369,7 @@ impl Cluster {
         }
     }
 
-    /// A connection that was asked for is there, with the addresses of the other end and of this one; or not.
+    /// An outbound connection attempt has finished. `ips`: the remote and the local address; `None`: the attempt failed.
     pub fn connected(&mut self, now: i64, connection: ClientId, ips: Option<(String, String)>) {
         self.now = now;
         let Some((peer_ip, own_ip)) = ips else { return self.closed(now, connection) };
@@ -390,14 +393,14 @@ impl Cluster {
     pub fn accepted(&mut self, now: i64, connection: ClientId, peer_ip: String, own_ip: String) {
         self.now = now;
         if !self.is_open {
-            // What others say of slots could remove keys that are being loaded.
+            // Other nodes' slot claims could delete keys that are still being loaded.
             return self.out.push(Output::Connection(Action::Close(connection)));
         }
         let link = Link { is_inbound: true, is_established: true, peer_ip, own_ip, ..Link::new(now, None) };
         self.links.insert(connection, link);
     }
 
-    /// Bytes have left.
+    /// Records that `bytes` queued bytes were written to the connection.
     pub fn sent(&mut self, connection: ClientId, bytes: u64) {
         if let Some(link) = self.links.get_mut(&connection) {
             link.unsent = link.unsent.saturating_sub(bytes);
@@ -426,7 +429,7 @@ impl Cluster {
         let mut received = std::mem::take(&mut link.received);
         received.extend_from_slice(bytes);
         let mut at = 0;
-        // A packet may lead to the end of the connection.
+        // Handling a packet may close the connection.
         while let Some(link) = self.links.get_mut(&connection) {
             let length_max = if link.node.is_some() { PACKET_BYTES_MAX } else { STRANGERS_BYTES_MAX };
             match packet::length(&received[at..]) {
@@ -533,7 +536,7 @@ impl Cluster {
         self.take_paused_offset(sender, head);
     }
 
-    /// What every packet of this node says.
+    /// Builds the header for this node's packets.
     fn head(&self) -> Head {
         let own = self.topology.own();
         let with_slots = self.topology.get(own.primary.unwrap_or(self.topology.own_key()));
@@ -566,7 +569,7 @@ impl Cluster {
         self.out.push(Output::Connection(Action::Send { connection, bytes }));
     }
 
-    /// Sends a packet to all nodes, by the connections that this node has made.
+    /// Sends a packet to all nodes over the outbound links.
     fn broadcast(&mut self, kind: Kind, head: Head, body: Body) {
         let bytes = Packet { kind: Some(kind), head, body }.write();
         for (connection, _) in self.established() {
@@ -574,13 +577,13 @@ impl Cluster {
         }
     }
 
-    /// The connections that this node has made, and whom they lead to. Without those whose node's name is not known.
+    /// The outbound links and their nodes, except for nodes still in handshake.
     fn established(&self) -> Vec<(ClientId, NodeKey)> {
         let nodes = self.topology.iter().filter(|(_, node)| !node.is_in_handshake());
         nodes.filter_map(|(key, node)| Some((node.link?, key))).collect()
     }
 
-    /// A client of this node has published something: others have subscribers, too. `is_shard`: those that have the same slots.
+    /// Forwards a local client's published message to the other nodes. `is_shard`: only to the nodes that have the same slots.
     pub fn publish(&mut self, is_shard: bool, channel: &[u8], message: &[u8]) {
         let body = Body::Publish { channel: channel.into(), message: message.into() };
         if !is_shard {
@@ -596,7 +599,7 @@ impl Cluster {
 
     // ---- connections ----
 
-    /// Connects to the nodes to which there is no connection, and gives up those that never said their names.
+    /// Connects to nodes that have no outbound link, and drops nodes whose handshake has timed out.
     fn keep_links(&mut self) {
         let patience_ms = self.timeout_ms().max(1000);
         for key in self.topology.others() {
@@ -623,7 +626,7 @@ impl Cluster {
         let now = self.now;
         let node = self.topology.get_mut(key);
         node.link = Some(connection);
-        // One that cannot be reached does not answer, either.
+        // Count the attempt as a pending PING, so that an unreachable node times out too.
         if node.ping_sent_ms == 0 {
             node.ping_sent_ms = now;
         }
@@ -655,7 +658,7 @@ impl Cluster {
         [node.link, node.inbound].into_iter().flatten().for_each(|connection| self.drop_link(connection));
     }
 
-    /// Removes a node from what is known of the cluster.
+    /// Removes a node from the topology and closes its links.
     fn forget(&mut self, key: NodeKey) {
         self.drop_links_of(key);
         self.manual.forget(key, &mut self.out);
@@ -663,7 +666,7 @@ impl Cluster {
         self.changed();
     }
 
-    // ---- what others need ----
+    // ---- helpers ----
 
     fn timeout_ms(&self) -> i64 {
         i64::try_from(self.config.cluster_node_timeout).unwrap_or(i64::MAX / 16)
@@ -674,10 +677,10 @@ impl Cluster {
         Address { host: ip.clone(), port: *port }
     }
 
-    /// Something has changed that nodes.conf has, or by which the cores decide.
+    /// Marks nodes.conf, the slot map and the cluster state as out of date.
     fn changed(&mut self) {
         if self.is_open && !self.abandoned.is_empty() {
-            // Keys of a slot that comes back are needed, and so are all of a replica.
+            // Do not abandon the keys of a slot that returns to this node, nor any keys on a replica.
             let is_elsewhere = |slot| self.topology.owner(slot).is_some_and(|owner| owner != self.topology.own_key());
             let is_gone =
                 |slot: &SlotId| !self.is_replica() && is_elsewhere(*slot) && !self.topology.importing.contains_key(slot);
@@ -711,7 +714,8 @@ fn random_id(random: &mut Random) -> NodeId {
     NodeId::parse(&digits).expect("hexadecimal digits")
 }
 
-/// Where this node says it listens. Its address is empty unless `cluster-announce-ip` is set: others see it.
+/// The address that this node announces. The IP is empty unless `cluster-announce-ip` is set: other nodes take it from the
+/// connection.
 fn own_place(config: &Config) -> Place {
     let first = |ports: [u16; 2]| ports.into_iter().find(|port| *port != 0).unwrap_or_default();
     Place {
@@ -722,7 +726,7 @@ fn own_place(config: &Config) -> Place {
     }
 }
 
-/// Where the bus listens.
+/// The port on which the cluster bus listens.
 pub fn bus_port(config: &Config) -> u16 {
     if config.cluster_port != 0 { config.cluster_port } else { config.port.saturating_add(BUS_PORT_DISTANCE) }
 }

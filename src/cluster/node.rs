@@ -8,10 +8,10 @@ use kvshard::keyspace::slot::{Partition, SlotId};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Length of a node's name.
+/// Length of a node id.
 pub const ID_BYTES: usize = 40;
 
-/// The name that a node keeps for good: 40 lower-case letters or digits, usually hexadecimal ones.
+/// A node's permanent id: 40 lower-case letters or digits, usually hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId([u8; ID_BYTES]);
 
@@ -25,7 +25,7 @@ impl NodeId {
         &self.0
     }
 
-    /// The name under which a core of the node is shown. The first core has the node's own.
+    /// The id under which a core of the node is shown to clients. Core 0 uses the node's own id.
     pub fn of_core(mut self, core: usize) -> NodeId {
         const DIGITS: usize = 3;
         let last = &mut self.0[ID_BYTES - DIGITS..];
@@ -50,34 +50,34 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// What is known of a node, by the bits that the cluster bus has for it.
+/// Node flags, with the bit values of the cluster bus.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Flags(pub u16);
 
 impl Flags {
     pub const PRIMARY: Flags = Flags(1);
     pub const REPLICA: Flags = Flags(2);
-    /// This node alone finds that it does not answer.
+    /// PFAIL: this node considers the node unreachable.
     pub const SUSPECTED: Flags = Flags(4);
-    /// A majority of the primaries has agreed that it does not answer.
+    /// FAIL: a majority of the primaries considers the node unreachable.
     pub const FAILED: Flags = Flags(8);
     /// The node itself.
     pub const MYSELF: Flags = Flags(16);
-    /// Its name is not known yet.
+    /// The node's real id is not known yet.
     pub const HANDSHAKE: Flags = Flags(32);
     pub const NO_ADDRESS: Flags = Flags(64);
-    /// The next packet to it introduces this node.
+    /// Send the node a MEET instead of a PING on the next connection.
     pub const MEET: Flags = Flags(128);
-    /// Replicas of other primaries may move to it if it has none.
+    /// Replicas of other primaries may migrate to the node if it has no replica.
     pub const MIGRATE_TO: Flags = Flags(256);
     /// `cluster-replica-no-failover`.
     pub const NO_FAILOVER: Flags = Flags(512);
 
-    /// What a node may say of others.
+    /// The flags that are accepted from gossip about a third node.
     pub const OF_OTHERS: Flags =
         Flags(Self::PRIMARY.0 | Self::REPLICA.0 | Self::SUSPECTED.0 | Self::FAILED.0 | Self::MIGRATE_TO.0 | Self::NO_FAILOVER.0);
 
-    /// As CLUSTER NODES and nodes.conf call them.
+    /// The flag names used in CLUSTER NODES and nodes.conf.
     pub const NAMES: [(Flags, &'static str); 8] = [
         (Self::MYSELF, "myself"),
         (Self::PRIMARY, "master"),
@@ -118,7 +118,7 @@ impl fmt::Display for Flags {
 /// Where a node listens.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Place {
-    /// An address, or what `cluster-announce-ip` says. Empty: not known.
+    /// An IP address, or the value of `cluster-announce-ip`. Empty if unknown.
     pub ip: String,
     /// For clients.
     pub port: u16,
@@ -127,18 +127,18 @@ pub struct Place {
     pub plain_port: u16,
 }
 
-/// A node's cores can be asked directly: core `n` at the port `first + n`.
+/// Per-core client ports: core `n` listens on port `first + n`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CorePorts {
     pub first: u16,
     pub cores: u16,
 }
 
-/// The first port of a core is so much above the clients' port, unless `core-port-base` says otherwise.
+/// Offset of the first core's port from the client port, unless `core-port-base` is set.
 const CORE_PORT_DISTANCE: u16 = 15_000;
 
 impl CorePorts {
-    /// Those of this node. An error is a sentence.
+    /// This node's core ports; `None` if `core-ports` is off. The error is a message for the operator.
     pub fn configured(config: &Config, cores: usize) -> Result<Option<CorePorts>, String> {
         if !config.core_ports {
             return Ok(None);
@@ -174,7 +174,7 @@ impl CorePorts {
 #[derive(Debug)]
 pub struct Node {
     pub id: NodeId,
-    /// When this node came to know it.
+    /// When the node was added to the topology.
     pub known_since_ms: i64,
     pub flags: Flags,
     pub place: Place,
@@ -182,36 +182,36 @@ pub struct Node {
     pub hostname: String,
     /// `cluster-announce-human-nodename`, for the log; empty: none.
     pub human_name: String,
-    /// The name that a primary and its replicas share. `None`: not known, as redis-server 7.0 has none.
+    /// The id shared by a primary and its replicas. `None` if unknown; redis-server 7.0 has no shard ids.
     pub shard_id: Option<NodeId>,
     pub core_ports: Option<CorePorts>,
-    /// Packets to it may have the extensions of Redis 7.2.
+    /// The node understands the packet extensions of Redis 7.2.
     pub takes_extensions: bool,
-    /// Its packets, and those to it, may have what only kvcore understands.
+    /// The node runs kvcore, so packets in both directions may carry kvcore's own extensions.
     pub is_kvcore: bool,
-    /// Of a primary: the epoch of its claim to its slots.
+    /// Primaries only: the epoch of the node's slot claim.
     pub config_epoch: u64,
     pub slots: SlotSet,
-    /// Of a replica: its primary, if that is known.
+    /// Replicas only: the node's primary, if known.
     pub primary: Option<NodeKey>,
-    /// The first PING that was not answered; 0: all were.
+    /// When the oldest unanswered PING was sent; 0: none is pending.
     pub ping_sent_ms: i64,
     pub pong_received_ms: i64,
-    /// Any packet.
+    /// When the last packet of any kind arrived from the node.
     pub heard_ms: i64,
     /// When it was marked [`Flags::FAILED`].
     pub failed_ms: i64,
-    /// When this node last voted for one of its replicas, and for which.
+    /// When we last voted for one of the node's replicas, and for which replica.
     pub voted_ms: i64,
     pub voted_for: Option<NodeId>,
-    /// Since when it has been a primary with slots, and without a working replica.
+    /// When the node became an orphaned primary (it has slots but no working replica).
     pub orphaned_ms: i64,
     /// Its offset in the replication stream.
     pub offset: u64,
-    /// The connection that this node has made to it, and the one that it has made.
+    /// The outbound link to the node, and the inbound link from it.
     pub link: Option<ClientId>,
     pub inbound: Option<ClientId>,
-    /// Primaries that find it does not answer, and when each last said so.
+    /// Failure reports: the primaries that consider the node unreachable, each with the time of its latest report.
     pub reports: BTreeMap<NodeKey, i64>,
 }
 
@@ -245,12 +245,12 @@ impl Node {
         }
     }
 
-    /// The node in the log: its name, and the one that people have given it.
+    /// The node's label in log lines: its id, and its human-readable name if set.
     pub fn label(&self) -> String {
         if self.human_name.is_empty() { self.id.to_string() } else { format!("{} ({})", self.id, self.human_name) }
     }
 
-    /// Where clients ask a core of the node. `None`, and a core that has no port: any of them.
+    /// The client port of a core. Falls back to the node's shared port if `core` is `None` or has no port of its own.
     pub fn port_at(&self, core: Option<usize>) -> u16 {
         let ports = self.core_ports.zip(core).filter(|(ports, core)| *core < usize::from(ports.cores));
         ports.map_or(self.place.port, |(ports, core)| ports.first + core as u16)

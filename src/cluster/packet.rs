@@ -12,14 +12,15 @@
 //! extension:  0 length with this head: u32, a multiple of 8   4 type: u16   6 unused: u16   8 data
 //! ```
 //!
-//! redis-server 7.0 knows one extension, the host name, and logs a warning for each other one. Those of Redis 7.2 go to nodes that know them: the name for
-//! people, the shard's name (40 bytes), and nodes that were forgotten (40 bytes, and for how many seconds: u64).
+//! redis-server 7.0 knows only the host name extension and logs a warning for any other. The Redis 7.2 extensions are sent only
+//! to nodes that support them: the human-readable node name, the shard id (40 bytes), and forgotten nodes (id: 40 bytes,
+//! remaining ban in seconds: u64).
 //!
-//! kvcore sets a bit in byte 2255, which redis-server leaves 0, and sends its own extensions only to nodes that do the same:
-//! the ports of the sender's cores. 0 the first one: u16  2 their number: u16  4 unused;
-//! and slots that the sender wants from the receiver. 0 the migration's name: 40 bytes  40 the slots: 2048 bytes
+//! kvcore sets a bit in byte 2255, which redis-server leaves 0, and sends its own extensions only to nodes that also set it:
+//! - The sender's core ports. Offset 0: the first port (u16); 2: the number of ports (u16); 4: unused.
+//! - Slots that the sender wants to import from the receiver. Offset 0: the migration id (40 bytes); 40: the slots (2048 bytes).
 //!
-//! Whatever bytes come, reading them neither fails otherwise than by [`Malformed`] nor allocates more than they are long.
+//! For any input, parsing fails only with [`Malformed`] and never allocates more than the input's length.
 
 use super::node::{CorePorts, Flags, ID_BYTES, NodeId, Place};
 use super::slots::{SET_BYTES, SlotSet};
@@ -35,15 +36,15 @@ const FORGOTTEN: u16 = 2;
 const SHARD_ID: u16 = 3;
 const CORE_PORTS: u16 = 0x6B76;
 const WANTED: u16 = 0x6B77;
-/// Longest host name, as in DNS, and longest name for people.
+/// Maximum length of a host name (as in DNS) and of a human-readable node name.
 const NAME_MAX: usize = 256;
 
-/// Flags of a packet: the sender has paused its writes for a manual failover; a vote is asked for although the primary works; there are extensions,
-/// or the sender of a later version would understand some.
+/// Packet flags. `PAUSED`: the sender has paused writes for a manual failover. `FORCED`: a vote is requested although the primary
+/// is up. `EXTENDED`: the packet has extensions or, in versions after 7.0, the sender supports them.
 const PAUSED: u8 = 1;
 const FORCED: u8 = 2;
 const EXTENDED: u8 = 4;
-/// In a byte of its own.
+/// Marks a kvcore sender. Stored in byte 2255, apart from the flags above.
 const OF_KVCORE: u8 = 1;
 
 /// The kinds of packets, by their numbers on the bus.
@@ -84,10 +85,10 @@ impl Kind {
     }
 }
 
-/// What every packet says of its sender.
+/// The packet header, which describes the sender.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Head {
-    /// `None`: no name that a node can have.
+    /// `None` if the field is not a valid node id.
     pub sender: Option<NodeId>,
     pub current_epoch: u64,
     /// The epoch of `slots`.
@@ -104,12 +105,12 @@ pub struct Head {
     pub is_up: bool,
     pub is_paused: bool,
     pub is_forced: bool,
-    /// Of redis-server 7.0: a host name follows; of later versions: always.
+    /// redis-server 7.0 sets this only if a host name follows; later versions always set it.
     pub is_extended: bool,
     pub is_of_kvcore: bool,
 }
 
-/// What a node says of itself beside the head.
+/// The extensions that follow the gossip in a PING, PONG or MEET.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Extensions {
     /// Empty: there is none.
@@ -118,13 +119,13 @@ pub struct Extensions {
     pub human_name: String,
     pub shard_id: Option<NodeId>,
     pub core_ports: Option<CorePorts>,
-    /// Nodes that CLUSTER FORGET has removed, and for how many seconds more they are not to come back.
+    /// Nodes removed by CLUSTER FORGET, each with the seconds left of its ban.
     pub forgotten: Vec<(NodeId, u64)>,
-    /// The receiver is to give the sender these slots, in a migration of this name.
+    /// Asks the receiver to migrate these slots to the sender, under this migration id.
     pub wanted: Option<(NodeId, SlotSet)>,
 }
 
-/// What a node says of another one.
+/// A gossip entry: the sender's view of another node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Gossip {
     pub node: NodeId,
@@ -141,19 +142,19 @@ pub enum Body {
         gossip: Vec<Gossip>,
         extensions: Extensions,
     },
-    /// This node has failed. `None`: no name that a node can have.
+    /// The node that has failed; `None` if the field is not a valid node id.
     Fail(Option<NodeId>),
     Publish {
         channel: Vec<u8>,
         message: Vec<u8>,
     },
-    /// Another node has these slots, since this epoch.
+    /// `node` owns `slots` as of `config_epoch`.
     Update {
         node: Option<NodeId>,
         config_epoch: u64,
         slots: SlotSet,
     },
-    /// The head says it all; or what follows is not for this node.
+    /// The packet has no body, or one that this node ignores.
     Nothing,
 }
 
@@ -165,7 +166,7 @@ pub struct Packet {
     pub body: Body,
 }
 
-/// Why the bytes are no packet. `fatal`: nor can a next one be found, so that the connection is to be closed.
+/// A parse error. `is_fatal`: the start of the next packet cannot be found either, so the connection must be closed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Malformed {
     pub text: String,
@@ -192,7 +193,7 @@ fn slots_at(bytes: &[u8], at: usize) -> SlotSet {
     SlotSet::of_bytes(bytes[at..at + SET_BYTES].try_into().expect("as many bytes"))
 }
 
-/// The text before the first NUL; empty if it could not stand in a line of nodes.conf.
+/// The text before the first NUL; empty if it has characters that would corrupt a line of nodes.conf.
 fn text_of(field: &[u8]) -> String {
     let text = field.split(|byte| *byte == 0).next().unwrap_or_default();
     let is_plain = text.iter().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b',' | b'@' | b'"' | b'\'' | b'\\'));
@@ -222,7 +223,7 @@ pub fn length(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
 }
 
 impl Packet {
-    /// Reads one whole packet, as long as [`length`] has said. `Ok(None)`: it is of another version, and to be ignored.
+    /// Parses one complete packet, of the size that [`length`] returned. `Ok(None)`: another protocol version, to be ignored.
     pub fn read(bytes: &[u8]) -> Result<Option<Packet>, Malformed> {
         if u16_at(bytes, 8) != VERSION {
             return Ok(None);
@@ -265,7 +266,7 @@ impl Packet {
         }
     }
 
-    /// A packet of a kind that is known. `head.flags` and the rest are the caller's to fill.
+    /// Serializes the packet, whose kind must be known. The caller fills in `head.flags` and the other header fields.
     pub fn write(&self) -> Vec<u8> {
         let head = &self.head;
         let mut bytes = vec![0; HEAD_BYTES];
@@ -325,7 +326,7 @@ fn write_gossip(entry: &Gossip, out: &mut Vec<u8>) {
 }
 
 impl Extensions {
-    /// The types and the data of those that there are.
+    /// The type and payload of each extension that is present.
     fn fields(&self) -> Vec<(u16, Vec<u8>)> {
         // At least one NUL ends a name.
         let names = [(HOSTNAME, &self.hostname), (HUMAN_NAME, &self.human_name)].into_iter().filter(|(_, name)| !name.is_empty());
@@ -338,13 +339,13 @@ impl Extensions {
         names.chain(forgotten).chain(shard).chain(ports).chain(wanted).collect()
     }
 
-    /// Takes one over. Those of later versions need not be known.
+    /// Parses one extension into `self`. Unknown types, e.g. from later versions, are ignored.
     fn take(&mut self, kind: u16, data: &[u8]) {
         match kind {
             HOSTNAME if data.len() <= NAME_MAX => self.hostname = text_of(data),
             HUMAN_NAME if data.len() <= NAME_MAX => {
                 let name = data.split(|byte| *byte == 0).next().unwrap_or_default();
-                // It stands in lines of the log.
+                // The name appears in log lines, so strip control characters.
                 self.human_name = String::from_utf8_lossy(name).chars().filter(|letter| !letter.is_control()).collect();
             }
             FORGOTTEN if data.len() >= ID_BYTES + 8 => {
@@ -390,7 +391,7 @@ fn write_body(body: &Body, out: &mut Vec<u8>) {
     }
 }
 
-/// A body, if the bytes suffice for it, and the length that it should have.
+/// The parsed body (`None` if there are too few bytes) and its expected length.
 type Read = (Option<Body>, usize);
 
 fn read_beat(body: &[u8], entries: usize, count: u16) -> Read {
@@ -503,7 +504,7 @@ mod tests {
             for _ in 0..2000 {
                 let mut bytes = packet.write();
                 for _ in 0..=random.below(4) {
-                    // Mostly where numbers stand.
+                    // Favour the numeric fields at the start of the header.
                     let at =
                         if random.below(2) == 0 { random.below(48) as usize } else { random.below(bytes.len() as u64) as usize };
                     bytes[at] = random.next() as u8;

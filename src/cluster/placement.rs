@@ -1,4 +1,4 @@
-//! Replicas move: a primary without any gets one from a primary that has several (`cluster-allow-replica-migration`).
+//! Replica migration: an orphaned primary gets a replica from a primary that has several (`cluster-allow-replica-migration`).
 
 use super::Cluster;
 use super::node::Flags;
@@ -6,12 +6,12 @@ use super::topology::NodeKey;
 use crate::observe::log::Level;
 use std::collections::BTreeMap;
 
-/// A primary must have been without replicas for so long.
+/// How long a primary must be orphaned before a replica migrates to it.
 const PATIENCE_MS: i64 = 5000;
 
 impl Cluster {
-    /// Moves this replica to a primary that has none, if it is the one to move: of the primaries with the most replicas, the replica with the smallest
-    /// name.
+    /// Migrates this replica to an orphaned primary if it is the designated one: the replica with the smallest id among those of
+    /// the primaries with the most replicas.
     pub(super) fn move_to_orphan(&mut self) {
         let (now, own) = (self.now, self.topology.own_key());
         let Some(primary) = self.topology.own().primary.filter(|_| self.config.cluster_allow_replica_migration) else { return };

@@ -1,4 +1,4 @@
-//! The CLUSTER command: what it changes. What it shows is in `show`.
+//! The CLUSTER subcommands that change state. The read-only ones are in `show`.
 
 use super::Cluster;
 use super::node::{Flags, NodeId, Place};
@@ -12,25 +12,25 @@ use kvshard::{Args, Error, Reply};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// How long FORGET keeps a node away that others still know.
+/// How long gossip may not re-add a node after CLUSTER FORGET.
 pub(super) const BAN_MS: i64 = 60_000;
 
-/// What a client asks, and what the answer may depend on.
+/// A client's CLUSTER command, with the context needed to answer it.
 pub struct Question<'a> {
     pub args: Args<'a>,
     pub known: &'a Known,
 }
 
-/// What only the core knows that a client has asked, or only the cores together.
+/// Context that the cores supply: details of the client's connection, and key counts summed over all cores.
 #[derive(Default)]
 pub struct Known {
-    /// Keys in database 0.
+    /// Number of keys in all databases; 0 for subcommands that do not count them.
     pub keys: usize,
     /// Keys in the slot that the command is about, if there is one.
     pub count_in_slot: usize,
-    /// The client has called this core by its own port.
+    /// The core whose own port the client connected to; `None`: it used the shared port.
     pub asked_core: Option<usize>,
-    /// This node's address, as the client sees it; empty: it has come by a Unix socket.
+    /// This node's IP address as the client sees it; empty for a Unix socket.
     pub own_ip: String,
 }
 
@@ -56,7 +56,7 @@ fn slots_named(args: Args<'_>, from: usize) -> Result<Vec<SlotId>, Error> {
     args.from(from).iter().map(slot).collect()
 }
 
-/// The slots of ranges: the arguments from this one on are their first and last ones.
+/// Expands the arguments starting at `from`, pairs of first and last slot, into a list of slots.
 pub fn ranges_named(args: Args<'_>, from: usize) -> Result<Vec<SlotId>, Error> {
     let mut slots = Vec::new();
     for pair in slots_named(args, from)?.chunks(2) {
@@ -73,10 +73,12 @@ pub fn ranges_named(args: Args<'_>, from: usize) -> Result<Vec<SlotId>, Error> {
 }
 
 impl Cluster {
-    /// Handles a client's request. [`Output::Save`] comes before everything that tells others of it, and is to be carried out before the client is answered.
+    /// Handles a client's request. [`Output::Save`] precedes every output that tells other nodes of the change, and must be
+    /// carried out before the client gets its reply.
     pub fn ask(&mut self, now: i64, request: Request, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         self.now = now;
-        // A node that no other one has ever called does not know its address. Where clients are to find its cores, they need it.
+        // A node does not know its IP until another node connects to it. Clients need the IP to reach the core ports, so use the
+        // one the client sees.
         let is_unknown = self.topology.own().place.ip.is_empty() && self.topology.own().core_ports.is_some();
         if is_unknown {
             question.known.own_ip.clone_into(&mut self.topology.own_mut().place.ip);
@@ -126,7 +128,7 @@ impl Cluster {
             return Err(Error::repeating("ERR Invalid node address specified: ", &address, ""));
         };
         let place = Place { ip: ip.to_string(), port, bus_port, plain_port: 0 };
-        // It may be under way already.
+        // A handshake with this address may already be in progress.
         if !self.topology.iter().any(|(_, node)| node.is_in_handshake() && node.place == place) {
             self.begin_handshake(place, Flags::HANDSHAKE.with(Flags::MEET));
         }
@@ -136,7 +138,7 @@ impl Cluster {
 
     pub fn forget_node(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         if NodeId::parse(question.args.at(2)).is_some_and(|id| self.topology.find(id).is_none() && self.is_banned(id)) {
-            // Another node was faster to tell this one.
+            // Gossip from another node has already made this node forget it.
             r.ok();
             return Ok(());
         }
@@ -262,7 +264,7 @@ impl Cluster {
         self.take_slots(slots, false, r)
     }
 
-    /// Gives slots to this node, or to nobody.
+    /// Assigns the slots to this node (`adds`), or unassigns them.
     fn take_slots(&mut self, slots: Vec<SlotId>, adds: bool, r: &mut Reply<'_>) -> Result<(), Error> {
         let mut seen = BTreeSet::new();
         for SlotId(slot) in slots.iter().copied() {
@@ -296,7 +298,7 @@ impl Cluster {
 
     pub fn set_slot(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let args = question.args;
-        // The cores have closed the slot until the next map comes.
+        // The cores keep the slot closed until they get a new map, so publish one even on error.
         self.is_map_old = true;
         if self.is_replica() {
             return Err(Error::Text("ERR Please use SETSLOT only with masters."));
@@ -342,7 +344,7 @@ impl Cluster {
         Ok(node)
     }
 
-    /// SETSLOT NODE: the end of a slot's way, on either side.
+    /// SETSLOT NODE: completes a slot migration, on the source or the target.
     fn give_slot(&mut self, slot: SlotId, to: NodeKey, keys: usize) -> Result<(), Error> {
         let own = self.topology.own_key();
         let was_own = self.topology.owner(slot) == Some(own);
@@ -412,7 +414,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// CLUSTERLINK KILL: closes the connection to a node, that from it, or both.
+    /// CLUSTERLINK KILL: closes the outbound link to a node, the inbound link from it, or both.
     pub fn kill_links(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let args = question.args;
         let key = self.find(args.at(4)).ok_or_else(|| Error::repeating("ERR Unknown node ", args.at(4), ""))?;

@@ -16,14 +16,14 @@ use std::fmt::Write;
 struct Part {
     /// `None`: at the port of the whole node.
     core: Option<usize>,
-    /// The first and the last ones of runs.
+    /// Slot ranges as (first, last).
     slots: Vec<(u16, u16)>,
 }
 
 impl Cluster {
     pub fn nodes(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let lines = match question.known.asked_core {
-            // Tools that manage nodes know them by this answer.
+            // On the shared port, list whole nodes: cluster management tools identify nodes by this reply.
             None => {
                 let nodes = self.topology.iter();
                 nodes.map(|(key, node)| config_file::line(&self.topology, key, &node.slots.ranges()) + "\n").collect::<String>()
@@ -34,7 +34,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The lines of a node, one for each core that can be asked directly. `asked`: the core of this node that the client has called.
+    /// A node's lines, one per core that has its own port. `asked`: the local core that the client connected to.
     fn lines_by_core(&self, key: NodeKey, asked: usize) -> Vec<String> {
         let (node, is_own) = (self.topology.get(key), key == self.topology.own_key());
         let parts = self.parts(key);
@@ -48,7 +48,7 @@ impl Cluster {
         lines.collect()
     }
 
-    /// The slots of a node by its cores, if these can be asked directly.
+    /// A node's slots, split by core if its cores have their own ports.
     fn parts(&self, key: NodeKey) -> Vec<Part> {
         let node = self.topology.get(key);
         let Some(ports) = node.core_ports.filter(|_| !node.slots.is_empty()) else {
@@ -89,7 +89,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A node in CLUSTER SLOTS, or the core of it that has this slot: host, port, name, and what else is known of its host.
+    /// Writes the CLUSTER SLOTS entry of a node, or of its core that has `slot`: host, port, id and host metadata.
     fn write_endpoint(&self, node: &Node, slot: SlotId, r: &mut Reply<'_>) {
         let core = node.core_ports.map(|ports| ports.core_of(slot));
         let kind = self.config.cluster_preferred_endpoint_type;
@@ -108,7 +108,7 @@ impl Cluster {
         }
     }
 
-    /// How far a node is in its replication stream.
+    /// A node's replication offset.
     fn offset_of(&self, key: NodeKey) -> u64 {
         if key == self.topology.own_key() { self.progress.offset } else { self.topology.get(key).offset }
     }

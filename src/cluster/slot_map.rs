@@ -1,7 +1,7 @@
-//! What a core has to know of the cluster: which node serves a slot, and what a client hears that has asked the wrong one.
+//! The cores' routing table: which node serves a slot, and which error a client gets from the wrong node.
 //!
-//! [`Cluster`] makes a new map whenever something changes; the cores take it over between two turns. All keys of a slot are on one core, and that core has
-//! the last word on each command for them: so no two commands on a slot go by different maps.
+//! [`Cluster`] builds a new map on every change; the cores install it between two turns. All keys of a slot are on one core,
+//! which makes the final decision for each command on them, so commands on a slot never run under conflicting maps.
 
 use super::Cluster;
 use super::node::{CorePorts, Node};
@@ -12,7 +12,7 @@ use kvshard::Error;
 use kvshard::keyspace::slot::{SLOTS, SlotId};
 use std::collections::BTreeMap;
 
-/// A node's place in [`SlotMap::endpoints`].
+/// An index into [`SlotMap::endpoints`].
 type Index = u16;
 const NOBODY: Index = Index::MAX;
 
@@ -21,22 +21,22 @@ pub struct SlotMap {
     pub version: u64,
     /// Slots whose keys this node serves as if there were no cluster.
     plain: SlotSet,
-    /// By slot: who has it, or [`NOBODY`].
+    /// The owner of each slot, or [`NOBODY`].
     owners: Box<[Index]>,
     endpoints: Vec<Endpoint>,
     own: Index,
     /// The node whose slots this node has: itself, or the primary that it follows.
     shard: Index,
-    /// Slots that are on their way: to another node, and from one.
+    /// Slots being migrated to another node (with the target), and slots being imported.
     migrating: BTreeMap<SlotId, Index>,
     importing: SlotSet,
     is_up: bool,
     /// `cluster-allow-reads-when-down` and `cluster-allow-pubsubshard-when-down`.
     reads_when_down: bool,
     channels_when_down: bool,
-    /// Another node is about to take these slots over, or has done so: until the next map comes their clients wait.
+    /// Slots that another node is about to take over, or just has. Their clients wait for the next map.
     leaving: SlotSet,
-    /// This slot is about to get another owner: until the next map comes, nobody may put a key into it.
+    /// A slot that is about to change owner. No key may be written to it until the next map arrives.
     closed: Option<SlotId>,
 }
 
@@ -48,21 +48,21 @@ struct Endpoint {
     core_ports: Option<CorePorts>,
 }
 
-/// What a client wants of a slot.
+/// The properties of a command and its client that affect routing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
     pub writes: bool,
-    /// It is about a shard channel, not about keys.
+    /// The command addresses a shard channel, not keys.
     pub is_channel: bool,
-    /// ASKING came before, or the command means the same.
+    /// The client sent ASKING, or the command implies it.
     pub asks: bool,
     /// READONLY: a replica may answer.
     pub reads_replica: bool,
     /// There are several keys.
     pub has_several: bool,
-    /// MIGRATE, which finds out by itself where keys are.
+    /// The command is MIGRATE, which handles missing keys itself.
     pub moves_keys: bool,
-    /// It takes a key from one database to another.
+    /// The command moves or copies a key to another database.
     pub spans_databases: bool,
 }
 
@@ -70,22 +70,23 @@ pub struct Wanted {
 pub enum Verdict {
     Serve,
     Refuse(Error),
-    /// It is not known for a moment.
+    /// The slot is being handed over; wait for the next map.
     Later,
-    /// It depends on how many of the keys are here.
+    /// The outcome depends on how many of the command's keys exist on this node.
     ByKeys(ByKeys),
 }
 
-/// What becomes of a command on keys of a slot that is on its way.
+/// How to handle a command whose slot is migrating or importing.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ByKeys {
-    /// The other node has those that are not here. The error that sends a client there.
+    /// The slot is migrating, so missing keys are on the target. Holds the ASK redirection.
     Leaving(String),
     Arriving,
 }
 
 impl ByKeys {
-    /// Why the command is not to be run, by the numbers of keys that are here and that are not.
+    /// The error to reply with, given how many of the command's keys exist here and how many are missing. `None`: run the
+    /// command.
     pub fn refusal(self, existing: usize, missing: usize) -> Option<Error> {
         match self {
             _ if missing == 0 => None,
@@ -96,7 +97,7 @@ impl ByKeys {
 }
 
 const TRY_AGAIN: Error = Error::Text("TRYAGAIN Multiple keys request during rehashing of slot");
-/// The client need not hear this: it waits for the next map.
+/// Usually not sent to the client, which waits for the next map instead.
 pub const NOT_YET: Error = Error::Text("TRYAGAIN The slot is being taken over by another node");
 pub const CROSS_SLOT: Error = Error::Text("CROSSSLOT Keys in request don't hash to the same slot");
 pub const DOWN: Error = Error::Text("CLUSTERDOWN The cluster is down");
@@ -139,7 +140,7 @@ impl SlotMap {
         }
     }
 
-    /// The same map, with which no command on this slot is served any more.
+    /// A copy of this map that refuses all commands on `slot`.
     pub fn closing(&self, slot: SlotId) -> SlotMap {
         let mut map = SlotMap { closed: Some(slot), ..self.clone() };
         map.plain.remove(slot);
@@ -151,23 +152,23 @@ impl SlotMap {
         self.owners[usize::from(slot.0)] != NOBODY
     }
 
-    /// Whether this node serves the slot's keys without a further look.
+    /// Whether this node serves the slot's keys without further checks.
     #[inline]
     pub fn is_plain(&self, slot: SlotId) -> bool {
         self.plain.contains(slot)
     }
 
-    /// Whether the node believes itself a primary: then its shards have to take writes.
+    /// Whether this node is a primary according to the map, in which case its shards must accept writes.
     pub fn is_primary(&self) -> bool {
         self.own == self.shard
     }
 
-    /// Whether the node has, or gets, keys of the slot.
+    /// Whether this node stores keys of the slot: as its owner, as the owner's replica, or by importing it.
     pub fn has_keys(&self, slot: SlotId) -> bool {
         self.has_channels(slot) || self.importing.contains(slot)
     }
 
-    /// Whether this node, or the primary that it follows, has the slot: then it has the slot's channels.
+    /// Whether this node serves the slot's shard channels, i.e. it or its primary owns the slot.
     pub fn has_channels(&self, slot: SlotId) -> bool {
         self.shard != NOBODY && self.owners[usize::from(slot.0)] == self.shard
     }
@@ -192,7 +193,7 @@ impl SlotMap {
         let leaves_to = self.migrating.get(&slot).filter(|_| owner == self.own);
         let arrives = leaves_to.is_none() && self.importing.contains(slot);
         if wanted.spans_databases && (leaves_to.is_some() || (arrives && wanted.asks)) {
-            // Whether the key that it makes is here, or has gone, can't be told.
+            // There is no way to tell whether the destination key is still here or already migrated.
             return Verdict::Refuse(TRY_AGAIN);
         }
         if wanted.moves_keys && (leaves_to.is_some() || arrives) {
@@ -221,7 +222,7 @@ impl SlotMap {
         }
     }
 
-    /// Why a client that waits for keys of this slot must not wait here any longer.
+    /// The error with which to unblock a client that is blocked on keys of this slot; `None`: it may stay blocked.
     pub fn refusal_to_wait(&self, slot: SlotId, wanted: Wanted) -> Option<Error> {
         let owner = self.owners[usize::from(slot.0)];
         let may_read = wanted.reads_replica && !wanted.writes && owner == self.shard;
@@ -240,7 +241,7 @@ impl SlotMap {
     }
 }
 
-/// Where clients are to find a node, as `cluster-preferred-endpoint-type` wants it.
+/// The host advertised to clients for a node, according to `cluster-preferred-endpoint-type`.
 pub(super) fn host(node: &Node, kind: EndpointType) -> &str {
     match kind {
         EndpointType::Ip => &node.place.ip,

@@ -48,7 +48,7 @@ impl SlotSet {
         self.bits[usize::from(slot.0 / 8)] >> (slot.0 % 8) & 1 != 0
     }
 
-    /// False if the slot was in the set.
+    /// Returns false if the slot was already in the set.
     pub fn insert(&mut self, slot: SlotId) -> bool {
         let is_new = !self.contains(slot);
         self.bits[usize::from(slot.0 / 8)] |= 1 << (slot.0 % 8);
@@ -71,7 +71,7 @@ impl SlotSet {
     /// Runs of neighbouring slots: the first and the last slot of each.
     pub fn ranges(&self) -> Vec<(u16, u16)> {
         let (mut ranges, mut began) = (Vec::new(), None);
-        // As of all replicas.
+        // Fast path: every replica's set is empty.
         if self.is_empty() {
             return ranges;
         }
@@ -122,7 +122,7 @@ pub fn ranges_text(ranges: &[(u16, u16)]) -> String {
     text
 }
 
-/// Runs of neighbouring slots that have the same: the first and the last slot, and what they have. The slots come in their order.
+/// Groups consecutive slots with equal values into runs of (first slot, last slot, value). The input must be sorted by slot.
 pub fn runs<T: PartialEq>(slots: impl Iterator<Item = (SlotId, T)>) -> Vec<(u16, u16, T)> {
     let mut runs: Vec<(u16, u16, T)> = Vec::new();
     for (SlotId(slot), has) in slots {

@@ -1,6 +1,6 @@
-//! Who is in the cluster, and which slots each node has.
+//! Cluster membership and slot ownership.
 //!
-//! Every slot has at most one owner, and [`Node::slots`] of that owner agrees with it: both change only here.
+//! Every slot has at most one owner. The owner table and [`Node::slots`] stay consistent because only this module changes them.
 
 use super::node::{Flags, Node, NodeId};
 #[cfg(test)]
@@ -10,7 +10,7 @@ use kvshard::keyspace::slot::{SLOTS, SlotId};
 use slab::Slab;
 use std::collections::BTreeMap;
 
-/// A node's place in the [`Topology`]. Gone with the node, from everywhere.
+/// A node's handle in the [`Topology`]. Removing the node removes all references to its key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct NodeKey(u32);
 
@@ -18,11 +18,11 @@ pub struct Topology {
     nodes: Slab<Node>,
     by_id: BTreeMap<NodeId, NodeKey>,
     own: NodeKey,
-    /// By slot.
+    /// The owner of each slot, indexed by slot.
     owners: Box<[Option<NodeKey>]>,
-    /// Slots whose owner has stopped claiming them: it has given them away, and this node has not heard to whom.
+    /// Slots that their recorded owner has stopped claiming; the new owner is not known yet.
     pub unclaimed: SlotSet,
-    /// Own slots that are on their way to another node, and other nodes' slots on their way here.
+    /// Slots in the MIGRATING state with their target nodes, and in the IMPORTING state with their source nodes.
     pub migrating: BTreeMap<SlotId, NodeKey>,
     pub importing: BTreeMap<SlotId, NodeKey>,
 }
@@ -69,12 +69,12 @@ impl Topology {
         self.by_id.get(&id).copied()
     }
 
-    /// All nodes, in the order of their names.
+    /// All nodes, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = (NodeKey, &Node)> {
         self.by_id.values().map(|key| (*key, self.get(*key)))
     }
 
-    /// The keys of all nodes but this one, in the order of their names.
+    /// The keys of all nodes except this one, ordered by id.
     pub fn others(&self) -> Vec<NodeKey> {
         self.by_id.values().copied().filter(|key| *key != self.own).collect()
     }
@@ -83,7 +83,7 @@ impl Topology {
         self.nodes.len()
     }
 
-    /// The node's name must not be known yet.
+    /// Adds a node. Its id must not be in use.
     pub fn add(&mut self, node: Node) -> NodeKey {
         let id = node.id;
         let key = NodeKey(self.nodes.insert(node) as u32);
@@ -92,7 +92,7 @@ impl Topology {
         key
     }
 
-    /// Forgets a node, and everything in which it occurs. Returns the node, whose connections are to be closed.
+    /// Removes a node and all references to it. Returns the node; the caller closes its connections.
     pub fn remove(&mut self, key: NodeKey) -> Node {
         assert!(key != self.own, "this node stays");
         self.give_up_slots(key);
@@ -107,7 +107,7 @@ impl Topology {
         node
     }
 
-    /// The name must not be another node's.
+    /// Changes a node's id. The new id must not belong to another node.
     pub fn rename(&mut self, key: NodeKey, id: NodeId) {
         let old = std::mem::replace(&mut self.get_mut(key).id, id);
         self.by_id.remove(&old);
@@ -117,18 +117,18 @@ impl Topology {
 
     // ---- roles ----
 
-    /// The replicas of a primary, in the order of their names.
+    /// The replicas of a primary, ordered by id.
     pub fn replicas(&self, primary: NodeKey) -> impl Iterator<Item = (NodeKey, &Node)> {
         self.iter().filter(move |(_, node)| node.primary == Some(primary))
     }
 
-    /// The primary that has the slots of a node: the node itself, or the one that it follows, if that is known.
+    /// The node itself if it is a primary; otherwise its primary, if known.
     pub fn primary_of(&self, key: NodeKey) -> Option<NodeKey> {
         let node = self.get(key);
         if node.is_primary() { Some(key) } else { node.primary }
     }
 
-    /// Makes a node a primary. False: it was one.
+    /// Makes a node a primary. Returns false if it already was one.
     pub fn promote(&mut self, key: NodeKey) -> bool {
         let is_own = key == self.own;
         let node = self.get_mut(key);
@@ -163,14 +163,14 @@ impl Topology {
         self.owner(slot).is_none() || self.unclaimed.contains(slot)
     }
 
-    /// Gives a slot to a node (`None`: to nobody), whoever had it.
+    /// Assigns a slot to a node (`None`: unassigns it), regardless of the previous owner.
     pub fn assign(&mut self, slot: SlotId, to: Option<NodeKey>) {
         self.unclaimed.remove(slot);
         if let Some(before) = std::mem::replace(&mut self.owners[usize::from(slot.0)], to) {
             self.get_mut(before).slots.remove(slot);
         }
         let Some(to) = to else { return };
-        // A primary that gets its first slot in a cluster with replicas is worth a replica itself.
+        // In a cluster with replicas, a primary becomes a target for replica migration when it gets its first slot.
         if self.get(to).slots.is_empty() && self.iter().any(|(_, node)| node.primary.is_some()) {
             self.get_mut(to).flags.set(Flags::MIGRATE_TO, true);
         }

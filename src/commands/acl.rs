@@ -1,6 +1,6 @@
 //! ACL: shows and changes the users of the node. What rules mean is in [`crate::acl`].
 //!
-//! A change makes new [`Users`], which every core takes over before the client is answered.
+//! A change creates a new [`Users`], which every core adopts before the client gets its reply.
 
 use super::help::{container, write_help, wrong_form};
 use crate::acl::{Entry, Selector, Users};
@@ -20,7 +20,7 @@ use std::fs;
 pub static COMMANDS: &[&NodeCommand] =
     &[&ACL, &CAT, &DELUSER, &DRYRUN, &GENPASS, &GETUSER, &HELP, &LIST, &LOAD, &LOG, &SAVE, &SETUSER, &USERS, &WHOAMI];
 
-/// For anybody, and for those who administer users.
+/// Flags of subcommands open to everyone, and of those that administer users.
 const OPEN: Flags = Flags::NOSCRIPT.with(Flags::LOADING).with(Flags::STALE).with(Flags::SENTINEL);
 const ADMIN: Flags = OPEN.with(Flags::ADMIN);
 
@@ -102,12 +102,12 @@ pub fn allows_all_channels(config: &Config) -> bool {
     config.acl_pubsub_default == AclPubsubDefault::AllChannels
 }
 
-/// Has all cores take over the users, and answers then.
+/// Makes all cores adopt the new users, then replies.
 fn tell_cores(c: &mut Call<'_>, answer: impl FnOnce(&mut Reply<'_>) + 'static) -> Action {
     let caller = c.client().id();
     let finish = move |core: &mut Core, index: usize, parts: Vec<bool>, reply: &mut Reply<'_>| {
         answer(reply);
-        // The client's own user may have gone.
+        // The caller's own user may have been deleted.
         if parts.contains(&true) {
             core.close(index, true);
         }
@@ -243,7 +243,7 @@ pub static GENPASS: NodeCommand = Command {
     run: generate_password,
 };
 
-/// The only argument of a subcommand, if it is there.
+/// Parses the subcommand's optional integer argument; `default` if it is absent.
 fn number_or(args: Args<'_>, default: i64) -> Result<i64, Error> {
     args.get(2).map_or(Ok(default), |word| parse_i64(word).ok_or(Error::NotInteger))
 }
@@ -384,7 +384,7 @@ fn has_file(config: &Config) -> Result<(), Error> {
     ))
 }
 
-/// The users of `aclfile`, in place of `users`.
+/// Loads the replacement for `users` from `aclfile`.
 pub fn from_file(users: &Users, config: &Config) -> Result<Users, String> {
     let path = config.aclfile.path();
     let text = fs::read(path)

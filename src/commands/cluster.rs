@@ -1,7 +1,7 @@
 //! The commands of a cluster: CLUSTER, READONLY, READWRITE, ASKING.
 //!
-//! What is known of the cluster belongs to the executor for other nodes. A request goes there with the function that handles it, and with what only the
-//! cores know: whether there are keys.
+//! The executor for other nodes owns the cluster state. A request is sent there with its handler function and with the key
+//! counts, which only the cores know.
 
 use super::help::{container, write_help, wrong_form};
 use crate::cluster::requests::{Known, Request, ranges_named, slot};
@@ -68,7 +68,7 @@ pub(super) fn of_cluster(c: &Call<'_>) -> Result<(), Error> {
     if c.core.slots.is_some() { Ok(()) } else { Err(DISABLED) }
 }
 
-// ---- of the connection ----
+// ---- connection state ----
 
 static ASKING: NodeCommand = Command {
     spec: Spec {
@@ -111,7 +111,7 @@ static READWRITE: NodeCommand = Command {
     run: |c, r| set_reads_replica(c, r, false),
 };
 
-/// Also for clients that a replica without a cluster would otherwise send to its primary.
+/// Also allowed outside a cluster, for clients that a replica would otherwise redirect to its primary.
 fn set_reads_replica(c: &mut Call<'_>, r: &mut Reply<'_>, reads: bool) -> Result<Action, Error> {
     if !c.client().follows_redirects {
         of_cluster(c)?;
@@ -134,7 +134,7 @@ static CLUSTER: NodeCommand = Command {
     run: container,
 };
 
-/// Subcommands that show something, and those that change something.
+/// Flags of read-only subcommands, and of those that change state.
 const SHOWING: Flags = Flags::STALE;
 const CHANGING: Flags = Flags::ADMIN.with(Flags::STALE).with(Flags::NO_ASYNC_LOADING);
 
@@ -142,14 +142,14 @@ const fn subcommand(name: &'static str, arity: i16, flags: Flags, summary: &'sta
     Command { spec: Spec { name, arity, flags, summary, ..SPEC }, run }
 }
 
-/// Of one without arguments, whose answer is not the same on all nodes.
+/// Base spec of a subcommand without arguments whose reply differs between nodes.
 const VIEW: Spec = Spec { arity: 2, flags: SHOWING, tips: VARYING, ..SPEC };
 
 const fn view(name: &'static str, summary: &'static str, run: NodeHandler) -> NodeCommand {
     Command { spec: Spec { name, summary, ..VIEW }, run }
 }
 
-/// Of one that says what is known of another node.
+/// Base spec of a subcommand that reports on another node.
 const ABOUT_NODE: Spec = Spec { arity: 3, flags: Flags::ADMIN.with(Flags::STALE), tips: VARYING, args: NODE, ..SPEC };
 
 fn question(c: &mut Call<'_>, request: Request) -> Result<ClusterQuestion, Error> {
@@ -159,12 +159,13 @@ fn question(c: &mut Call<'_>, request: Request) -> Result<ClusterQuestion, Error
     Ok(ClusterQuestion { request, args: c.args.to_buf(), resp3: c.client().session.resp3, known })
 }
 
-/// Has the state machine handle a command that does not concern keys.
+/// Passes a command that does not depend on keys to the state machine.
 pub(super) fn tell(c: &mut Call<'_>, request: Request) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::of_cluster(question(c, request)?)))
 }
 
-/// The same for a command that is refused where there are keys. `slot`: is closed on all cores before its keys are counted, until the answer is there.
+/// Like `tell`, for a command that is refused if keys exist. All cores close `slot` before counting its keys, and keep it closed
+/// until the answer arrives.
 fn ask_with_keys(c: &mut Call<'_>, request: Request, slot: Option<SlotId>) -> Result<Action, Error> {
     let mut question = question(c, request)?;
     let count = move |core: &mut Core| {
@@ -398,7 +399,7 @@ static SETSLOT: NodeCommand = Command {
     },
     run: |c, _| {
         of_cluster(c)?;
-        // Only the end of the way depends on keys.
+        // Only the final step, NODE, depends on keys.
         if c.args.is(3, "node") {
             ask_with_keys(c, Cluster::set_slot, slot(c.args.at(2)).ok())
         } else {
@@ -509,7 +510,7 @@ fn sync_slots(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(Error::Syntax);
     }
     if c.args.is(2, "conf") {
-        // A primary of Redis 8.4 tells its replicas how far its own migrations are.
+        // A Redis 8.4 primary reports the progress of its own migrations to its replicas.
         r.ok();
         return Ok(Action::Done);
     }
@@ -518,7 +519,7 @@ fn sync_slots(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     let mut question = question(c, Cluster::sync_slots)?;
     let slots = ranges_named(c.args, 5)?;
-    // What follows on this connection has happened on the other node.
+    // Later commands on this connection replay the other node's effects.
     c.client().session.imports = true;
     let count = move |core: &mut Core| core.count_in_slots(slots.iter().copied());
     let next = move |counts: Vec<usize>| {

@@ -8,8 +8,8 @@
 //! 9a3f…-{06S}-21474836480     a place in a slot, on the node whose tables have this layout; any other one begins the slot anew
 //! ```
 //!
-//! A call goes on through the node's neighbouring slots. These are on all cores: each scans its own ones, and the answer ends where the first
-//! of them has stopped.
+//! A call continues through the node's consecutive slots. These are spread over all cores: each core scans its own, and the reply
+//! ends at the earliest position where a core stopped.
 
 use super::cluster::{SPEC, of_cluster};
 use crate::cluster::requests::slot;
@@ -49,10 +49,10 @@ pub static CLUSTERSCAN: NodeCommand = Command {
 const COUNT_MAX: usize = 10_000;
 const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
-/// What a cursor says, but for its slot.
+/// The contents of a cursor, apart from its slot.
 enum Place {
     Beginning,
-    /// A layout of tables, and a number of [`SlotScan`] that holds for it.
+    /// A table layout, and a [`SlotScan`] position that is valid for that layout.
     Within(String, u64),
 }
 
@@ -67,7 +67,7 @@ fn parse_cursor(cursor: &[u8]) -> Result<Place, Error> {
     if cursor == b"0" { Ok(Place::Beginning) } else { place().ok_or(Error::Text("ERR Invalid cursor")) }
 }
 
-/// The slot of SLOT, and the arguments without it, which are those of SCAN.
+/// Extracts the SLOT option. The remaining arguments are those of SCAN.
 fn parse_slot(args: Args<'_>) -> Result<(Option<SlotId>, ArgsBuf), Error> {
     let (mut wanted, mut others, mut at) = (None, ArgsBuf::default(), 0);
     while at < args.len() {
@@ -84,7 +84,7 @@ fn parse_slot(args: Args<'_>) -> Result<(Option<SlotId>, ArgsBuf), Error> {
     Ok((wanted, others))
 }
 
-/// The slot in which all keys are that a pattern matches. `None`: there may be several.
+/// The slot that contains all keys matching a pattern. `None`: they may be in several slots.
 fn slot_of_pattern(pattern: &[u8]) -> Option<SlotId> {
     let plain = pattern.iter().position(|byte| b"*?[\\".contains(byte)).map_or(pattern, |end| &pattern[..end]);
     let tag = plain.iter().position(|byte| *byte == b'{').map(|open| &plain[open + 1..]);
@@ -95,7 +95,7 @@ fn slot_of_pattern(pattern: &[u8]) -> Option<SlotId> {
 fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     of_cluster(c)?;
     if c.in_exec {
-        // Keys of the transaction are not in their places.
+        // The transaction's keys are lent, so they are missing from their shards.
         return Err(Error::Text("ERR CLUSTERSCAN is not allowed in transactions"));
     }
     let (place, at) = (parse_cursor(c.args.at(1))?, SlotId::of_key(c.args.at(1)));
@@ -125,7 +125,7 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let cores = if only.is_some() { vec![hasher.shard_of(at)] } else { (0..c.core.node.cores).collect() };
     let (db, count) = (c.client().db(), options.count.min(COUNT_MAX).div_ceil(cores.len()));
     let scan = move |core: &mut Core| {
-        // The slots that follow each other here, as this core sees it now: it may have removed the keys of others.
+        // Use this core's current view of the node's consecutive slots: it may have removed the keys of other slots.
         let is_here = |slot: u16| core.slots.as_ref().is_some_and(|map| map.has_channels(SlotId(slot)));
         let last = if only.is_some() { at.0 + 1 } else { SLOTS };
         let end = (at.0..last).find(|slot| !is_here(*slot)).unwrap_or(last);
@@ -138,7 +138,7 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     let finish = move |_: &mut Core, _: usize, parts: Vec<(u16, SlotScan)>, r: &mut Reply<'_>| {
         let end = parts.iter().map(|(end, _)| *end).min().unwrap_or(at.0);
-        // What a core has found behind the place where another one has stopped comes again.
+        // Keys found beyond the position where another core stopped are returned by a later call.
         let next = parts.iter().filter_map(|(_, scan)| scan.next).min().filter(|(slot, _)| slot.0 < end);
         let cursor = match next {
             Some((slot, number)) => format!("{own_layout}-{{{}}}-{number}", tag(slot)),
@@ -168,9 +168,9 @@ fn answer(r: &mut Reply<'_>, cursor: &str, keys: &[Box<[u8]>]) -> Action {
     Action::Done
 }
 
-/// A short word of this slot, the same one that Valkey uses.
+/// A short hash tag that maps to this slot, the same one that Valkey uses.
 fn tag(slot: SlotId) -> &'static str {
-    /// By slot: the first of the shortest words.
+    /// For each slot, the first of the shortest tags that map to it.
     static TAGS: LazyLock<Vec<String>> = LazyLock::new(|| {
         const LETTERS: &[u8; 62] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
         let mut tags = vec![String::new(); usize::from(SLOTS)];

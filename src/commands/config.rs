@@ -98,7 +98,7 @@ fn set(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     change(&c.core.node, &pairs, context)?;
     let job = |core: &mut Core| core.apply_config(core.node.current_config());
     let gather = Gather::all_ok(job);
-    // The state machine of a cluster has the directives, too, before the client goes on.
+    // The cluster's state machine must also have the new configuration before the client continues.
     Ok(Action::Gather(if c.core.slots.is_some() { gather.asking_peers() } else { gather }))
 }
 

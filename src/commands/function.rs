@@ -74,7 +74,7 @@ pub static FUNCTION: NodeCommand = Command {
     run: help::container,
 };
 
-/// Changes the libraries, on all cores in one moment.
+/// Changes the libraries atomically on all cores.
 fn change(c: &mut Call<'_>, change: impl FnOnce(&mut Functions) -> Result<(), Error>) -> Result<(), Error> {
     let mut functions = Functions::clone(&c.core.node.functions.get());
     change(&mut functions)?;
@@ -110,7 +110,7 @@ fn load(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if let Some(unknown) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"replace")) {
         return Err(Error::repeating("ERR Unknown option given: ", unknown, ""));
     }
-    // Compiled before the whole node waits for it.
+    // Compile first, so that the whole node does not wait for the compilation.
     let library = load_library(c, code)?;
     if !c.in_exec {
         return Ok(Action::HoldAll);

@@ -1,4 +1,5 @@
-//! HOTKEYS: which keys' commands take most time and most bytes, over all cores. [`core::hot_keys`](crate::core::hot_keys) counts.
+//! HOTKEYS: the keys whose commands use the most time and bytes, over all cores. [`core::hot_keys`](crate::core::hot_keys) does
+//! the counting.
 
 use super::help::{container, write_help};
 use crate::cluster::requests;
@@ -272,7 +273,7 @@ fn write(core: &Core, parts: &[HotKeys], r: &mut Reply<'_>) {
     }
 }
 
-/// The slots that are counted, neighbours as a range.
+/// Writes the tracked slots, consecutive ones as a range.
 fn write_slots(core: &Core, wanted: &Wanted, r: &mut Reply<'_>) {
     let here = || (0..SLOTS).filter(|slot| is_here(core, SlotId(*slot))).collect();
     let slots: Vec<u16> = wanted.slots.as_ref().map_or_else(here, |slots| slots.to_vec());

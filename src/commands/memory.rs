@@ -96,7 +96,7 @@ impl Usage {
         self.startup + self.clients + self.databases.iter().filter(|&&(keys, _)| keys > 0).map(|&(_, bytes)| bytes).sum::<u64>()
     }
 
-    /// Bytes in use beyond those in use after the start; at least 1, as it is a divisor.
+    /// Bytes in use beyond the usage at startup; at least 1, as it is a divisor.
     fn net(&self) -> u64 {
         self.used.saturating_sub(self.startup).max(1)
     }

@@ -1,7 +1,7 @@
 //! MIGRATE: moves keys to another node.
 //!
-//! The command holds its keys from before they are read until the other node has them, as a transaction over several shards does: nobody sees a key in both
-//! places, or in none. Others are served meanwhile.
+//! The command holds its keys from before they are read until the other node has them, like a transaction over several shards, so
+//! no client sees a key on both nodes or on neither. Other clients are served meanwhile.
 
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::exchange::peers::MovedKeys;
@@ -77,7 +77,7 @@ struct Options {
     replaces: bool,
     /// The arguments for AUTH; empty: none is sent.
     auth: Vec<Vec<u8>>,
-    /// Where the first key stands, and how many there are.
+    /// Index of the first key among the arguments, and the number of keys.
     keys: (usize, usize),
 }
 
@@ -132,7 +132,7 @@ fn migrate(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let timeout_ms = parse_i64(args.at(5)).ok_or(Error::NotInteger)?;
     let db = parse_i64(args.at(4)).ok_or(Error::NotInteger)?;
     if !c.in_exec {
-        // Once more, with the keys at hand.
+        // The handler runs again once the keys are held.
         return Ok(Action::HoldKeys);
     }
     let port = parse_i64(args.at(2)).and_then(|port| u16::try_from(port).ok()).unwrap_or_default();

@@ -34,7 +34,7 @@ pub static SAVE: NodeCommand = Command {
     run: save,
 };
 
-/// What a client hears whose save may not begin now.
+/// The error reply for a save that cannot start now.
 pub fn refusal(busy: Busy) -> Error {
     match busy {
         Busy::Loading => LOADING,

@@ -371,7 +371,7 @@ fn how_far_on_disk() -> Gather {
     .asking_peers()
 }
 
-/// Writes the reply when the executor for other nodes has published the state after everything that was done before.
+/// Writes the reply once the executor for other nodes has published a state that reflects all earlier work.
 fn once_published(answer: impl FnOnce(&Core, &mut Reply<'_>) + 'static) -> Gather {
     let finish = |core: &mut Core, _: usize, _: Vec<()>, reply: &mut Reply<'_>| {
         answer(core, reply);

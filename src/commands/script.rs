@@ -1,6 +1,6 @@
-//! EVAL and its kin, and SCRIPT.
+//! EVAL and its variants, and SCRIPT.
 //!
-//! A command that runs a script only says which; how it is run is in [`dispatch::script`](crate::dispatch::script).
+//! These handlers only identify the script; [`dispatch::script`](crate::dispatch::script) runs it.
 
 use super::{function, help};
 use crate::core::Core;

@@ -50,7 +50,7 @@ pub static LOLWUT: NodeCommand = Command {
     run: lolwut,
 };
 
-/// The drawing's size if the client does not choose, and its bounds.
+/// The drawing's default size, and its bounds.
 const DRAWING_COLUMNS: i64 = 66;
 const DRAWING_ROWS: i64 = 8;
 const DRAWING_COLUMNS_MAX: i64 = 1000;

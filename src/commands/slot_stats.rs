@@ -1,4 +1,4 @@
-//! CLUSTER SLOT-STATS: which slots have how many keys, and what commands on them have used.
+//! CLUSTER SLOT-STATS: key counts and resource usage per slot.
 //!
 //! Each core counts for itself ([`SlotUses`](crate::core::slot_use::SlotUses)); the answer has the sums.
 
@@ -54,7 +54,7 @@ pub static SLOT_STATS: NodeCommand = Command {
     run: slot_stats,
 };
 
-/// The figures of a slot, in the order in which the answer has them. Without `cluster-slot-stats-enabled` there is the first one only.
+/// A slot's metrics, in reply order. Without `cluster-slot-stats-enabled` only the first is reported.
 const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
 type Figures = [u64; METRICS.len()];
 
@@ -62,7 +62,7 @@ type Figures = [u64; METRICS.len()];
 struct Wanted {
     first: u16,
     last: u16,
-    /// Place in [`METRICS`]. `None`: slots are shown in their own order.
+    /// Index into [`METRICS`]. `None`: sort by slot number.
     order_by: Option<usize>,
     is_ascending: bool,
     most: usize,
@@ -108,7 +108,7 @@ fn slot_stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let range = slots::all().skip(wanted.first.into()).take(usize::from(wanted.last - wanted.first) + 1);
     let range: Vec<SlotId> = range.collect();
     let first = wanted.first;
-    // By slot of the range: its keys, and what commands on them have used.
+    // For each slot in the range: its key count and resource usage.
     let count = move |core: &mut Core| {
         let mut parts: Vec<(usize, SlotUse)> = range.iter().map(|slot| (0, core.slot_uses.of(*slot))).collect();
         let own = core.own_slots(range.iter().copied());

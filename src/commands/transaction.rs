@@ -145,7 +145,7 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         reply.ok();
         Ok(())
     };
-    // An MSET that was answered may still be on its way to these cores: what it changes has been changed before the WATCH.
+    // An acknowledged MSET may still be in flight to these cores; its changes must be applied before the WATCH.
     Ok(Action::Gather(Gather::all(job, finish).on(cores).needing_all_keys()))
 }
 

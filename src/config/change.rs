@@ -116,7 +116,8 @@ impl Config {
             // Errors show the name as the client has written it.
             let refuse = |reason: &'static str| SetError::failed(&String::from_utf8_lossy(name), reason);
             match directive.spec.run_time {
-                // Tools that restore all values skip only the directives that are immutable in Redis.
+                // Tools that restore all values skip only Redis's immutable directives, so accept an unchanged value for kvcore's
+                // own.
                 RunTime::Immutable if directive.spec.is_own && directive.text(self) == *value => {}
                 RunTime::Immutable => return Err(refuse("can't set immutable config")),
                 RunTime::Protected if !self.enable_protected_configs.allows(context.local_client) => {
@@ -169,7 +170,7 @@ mod tests {
         config.get(&patterns).into_iter().map(|(name, value)| (text(name), text(value))).collect()
     }
 
-    /// Values, and what redis-server 7.0.15 then shows or the end of its error (asked of it on a live server).
+    /// Values, each with the result that redis-server 7.0.15 shows or the end of its error (checked against a live server).
     #[test]
     fn values_and_refusals_in_redis_words() {
         let table: &[(&str, &str, Result<&str, &str>)] = &[
@@ -322,7 +323,7 @@ mod tests {
         let mut theirs: Vec<(&str, &str)> = lines.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
         let config = Config::default();
         let mut ours = get(&config, &["*"]);
-        // Valkey's names of Redis's directives are kvcore's own, too.
+        // Valkey's names for Redis directives also count as kvcore's own.
         let is_theirs = |name: &str| Directive::find(name.as_bytes()).is_some_and(|found| !found.spec.is_own);
         ours.retain(|(name, _)| is_theirs(name) && !name.starts_with("commandlog-"));
         let mut ours: Vec<(&str, &str)> = ours.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();

@@ -1,6 +1,6 @@
 //! Checks of single values beyond their syntax: names of files, the host name, the process title.
 
-/// Redis's limit of a host name, with its end mark.
+/// Redis's limit on a host name, including the terminating NUL.
 const HOST_NAME_BYTES_MAX: usize = 256;
 
 fn is_path(value: &[u8]) -> bool {
@@ -38,7 +38,8 @@ pub fn host_name(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// What people call a node. Redis 7.2 has no limit for its length, and takes what spoils the lines of its nodes.conf: it gets this name, too.
+/// Checks a human-readable node name. Redis 7.2 does not limit its length, and accepts characters that corrupt its nodes.conf;
+/// Redis nodes receive this name too.
 pub fn human_name(value: &[u8]) -> Result<(), &'static str> {
     if value.len() >= HOST_NAME_BYTES_MAX {
         return Err("Human node names must be less than 256 characters");
@@ -49,7 +50,7 @@ pub fn human_name(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// The version of a Redis: three numbers that each fit a byte, as scripts also see them as one number.
+/// Checks a Redis version: three numbers that each fit in a byte, as scripts also see them packed into one number.
 pub fn version(value: &[u8]) -> Result<(), &'static str> {
     let is_number = |part: &[u8]| std::str::from_utf8(part).is_ok_and(|part| part.parse::<u8>().is_ok());
     match value.split(|byte| *byte == b'.').map(is_number).collect::<Vec<_>>()[..] {

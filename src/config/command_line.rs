@@ -50,7 +50,7 @@ pub enum Invocation {
     },
     /// The RDB file to check.
     CheckRdb(OsString),
-    /// A Sentinel has started this process to become this script; see [`process::start_script`].
+    /// A Sentinel started this process to exec this script; see [`process::start_script`].
     Script(Vec<OsString>),
 }
 
@@ -120,10 +120,11 @@ pub fn invocation(arguments: &[OsString], input: impl FnOnce() -> std::io::Resul
     }
 }
 
-/// Options of redis-trib.rb that stand alone. A value follows each other one.
+/// Options of redis-trib.rb without a value. All its other options take one.
 const TRIB_SWITCHES: &[&str] = &["--slave", "--copy", "--replace", "--yes", "--use-empty-masters", "--simulate"];
 
-/// What redis-trib.rb did is done by redis-cli since Redis 5: says how. There the options stand behind the addresses.
+/// Explains the redis-cli command that replaces a redis-trib.rb call since Redis 5. redis-cli takes the options after the
+/// addresses.
 fn instead_of_trib(arguments: &[OsString]) -> String {
     let (mut words, mut options) = (arguments.iter().map(|word| word.to_string_lossy()).peekable(), String::new());
     let mut line = format!("redis-cli --cluster {}", words.next().unwrap_or("help".into()));
@@ -137,7 +138,7 @@ fn instead_of_trib(arguments: &[OsString]) -> String {
     format!("redis-trib.rb has become a part of redis-cli. Please type:\n{line}{options}")
 }
 
-/// A Sentinel keeps what it finds out in its configuration file. The errors are Redis's.
+/// Checks the configuration file, in which a Sentinel stores its state. The error messages are Redis's.
 fn check_state_file(file: Option<&Path>) -> Result<(), String> {
     let file = file.ok_or("Sentinel needs config file on disk to save state. Exiting...")?;
     let is_writable = File::options().append(true).open(file).map(drop);

@@ -70,7 +70,7 @@ pub type Check = fn(&[u8]) -> Result<(), &'static str>;
 #[derive(Clone, Copy)]
 pub struct Spec {
     pub alias: Option<&'static str>,
-    /// What later servers call it. Patterns do not find this name.
+    /// The directive's name in later servers. Patterns do not match this name.
     pub later_name: Option<&'static str>,
     pub unit: Unit,
     pub min: i128,
@@ -92,7 +92,7 @@ pub struct Spec {
     pub check: Option<Check>,
 }
 
-/// A value that brings its own form: yes/no, one of a list, or a structure.
+/// A value whose type defines its syntax: yes/no, one of a list, or a structure.
 pub const fn value() -> Spec {
     Spec {
         alias: None,

@@ -21,10 +21,10 @@ use super::structures::os_reason;
 use super::table::{Config, DIRECTIVES, Directive};
 use super::{Mode, REDIS_VERSION, words};
 
-/// The bus of a cluster listens so much above the clients' port, unless `cluster-port` says otherwise.
+/// The cluster bus port is the client port plus this offset, unless `cluster-port` is set.
 pub const BUS_PORT_DISTANCE: u16 = 10_000;
 
-/// How deep `include` lines may lead from file to file.
+/// Maximum nesting depth of `include`.
 pub const INCLUDE_DEPTH_MAX: usize = 16;
 
 /// Obsolete directives: accepted with one argument, and ignored.
@@ -35,7 +35,7 @@ pub(super) const DECLARATIONS: &[&str] = &["include", "rename-command", "user", 
 
 const COMMENT_HINT: &str = "Hint: a comment must stand on its own line.";
 
-/// Where a line of the configuration stands.
+/// The location of a configuration line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// Counts from 1; the overrides of the command line count on after the end of the file.
@@ -55,7 +55,7 @@ pub struct Declaration {
 
 #[cfg(test)]
 impl Declaration {
-    /// The line of a test.
+    /// Builds a declaration from a line, for tests.
     pub fn of(line: &str) -> Declaration {
         let words = words::split(line.as_bytes()).expect("a good line");
         Declaration { words, place: Place { line: 1, text: line.to_owned(), included_from: None } }
@@ -174,7 +174,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, LoadError> {
     Ok(loader.loaded)
 }
 
-/// What a node of a cluster must not have, with Redis's texts, and what only it may have.
+/// Rejects settings that are invalid in cluster mode (with Redis's messages), and those that are valid only in cluster mode.
 fn check_cluster(config: &Config) -> Result<(), &'static str> {
     if !config.cluster_enabled {
         return match config.core_ports || config.cluster_single_node {
@@ -194,14 +194,14 @@ fn check_cluster(config: &Config) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Mistakes that only a node with a Sentinel beside its data can have.
+/// Checks that apply only to a node with an embedded Sentinel.
 fn check_embedded_sentinel(loaded: &Loaded) -> Result<(), LoadError> {
     let Loaded { config, declared, .. } = loaded;
     if config.sentinel_port == config.port {
         let reason = format!("port and sentinel-port are both {}: the Sentinel needs its own.", config.port);
         return Err(LoadError::Whole { reason });
     }
-    // The next start would find them twice.
+    // The Sentinel writes its lines to the main file, so the next start would read included ones twice.
     match declared.sentinel.iter().find(|line| line.place.included_from.is_some()) {
         Some(line) => {
             Err(LoadError::at(&line.place, "The Sentinel writes such lines into the main file: they have to stand there"))
@@ -323,7 +323,7 @@ impl Loader {
         let assigned = directive.assign(&mut self.loaded.config, split.as_deref().unwrap_or(words));
         assigned.map_err(|reason| (reason.into_owned(), hint()))?;
         let first = self.loaded.mentioned.insert(directive.name);
-        // Lines of `save` add up, until an empty one takes all back; the first replaces the defaults.
+        // `save` lines accumulate, and an empty one clears them all; the first line replaces the defaults.
         if directive.name == "save" && !first && !matches!(words, [only] if only.is_empty()) {
             self.loaded.config.save.splice(0..0, earlier_points);
         }
@@ -370,7 +370,7 @@ fn unknown(name: &[u8], words: &[Vec<u8>]) -> BadLine {
     ("Bad directive or wrong number of arguments".to_owned(), hint)
 }
 
-/// The known name that is fewest edits away, if it is near enough to be meant.
+/// The known name with the smallest edit distance, if it is close enough to be a typo.
 fn nearest(name: &str) -> Option<&'static str> {
     const NAME_BYTES_MAX: usize = 64;
     if name.len() > NAME_BYTES_MAX {

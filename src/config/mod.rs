@@ -30,13 +30,13 @@ pub use change::{SetContext, SetError};
 pub use kvshard::words;
 pub use table::{CORES_MAX, Config, DIRECTIVES, Directive};
 
-/// The version of Redis whose files, tools and log lines kvcore has. What clients are told is [`Config::redis_version`].
+/// The Redis version whose files, tools and log lines kvcore matches. Clients see [`Config::redis_version`] instead.
 pub const REDIS_VERSION: &str = "7.0.15";
 
 /// Least effective value of `maxmemory-clients`, bytes: with less no client could connect to correct it.
 const CLIENT_BYTES_MIN: u64 = 128 << 10;
 
-/// Directives that a process without data leaves as they are in its file, as its own values are not those of the file.
+/// Directives that a Sentinel leaves unchanged in its file, as its own values differ from the file's.
 const ABOUT_DATA: &[&str] = &["cores", "databases", "appendonly", "replicaof", "save", "sentinel-port"];
 
 /// What kind of process this is.
@@ -47,12 +47,12 @@ pub enum Mode {
     Standalone,
     /// A node that has a part of a cluster's data.
     Cluster,
-    /// Has no data: it is there to watch nodes that have.
+    /// Holds no data; monitors nodes that do.
     Sentinel,
 }
 
 impl Mode {
-    /// As INFO, HELLO and the log call it.
+    /// The mode's name in INFO, HELLO and the log.
     pub fn name(self) -> &'static str {
         match self {
             Mode::Standalone => "standalone",
@@ -68,7 +68,7 @@ impl Mode {
 }
 
 impl Config {
-    /// The values of a process whose configuration says nothing.
+    /// The default configuration for `mode`.
     fn default_of(mode: Mode) -> Config {
         match mode {
             Mode::Standalone | Mode::Cluster => Config::default(),
@@ -77,8 +77,8 @@ impl Config {
         }
     }
 
-    /// Takes back what a process without data cannot do, so that a file with directives for a node starts it, too. One core is left,
-    /// whose shard stays empty. [`ABOUT_DATA`] names these directives.
+    /// Overrides the directives that a Sentinel cannot honour, so that it also starts from a data node's file. One core remains,
+    /// whose shard stays empty. [`ABOUT_DATA`] lists these directives.
     fn leave_out_data(&mut self) {
         (self.cores, self.databases) = (1, 1);
         (self.appendonly, self.replicaof) = (false, None);
@@ -91,14 +91,14 @@ impl Config {
         self.sentinel_port > 0
     }
 
-    /// The configuration of that Sentinel. It listens on the same addresses and wants the same password. Clients and other Sentinels may
-    /// come from other machines, as to a Sentinel with a process of its own.
+    /// The embedded Sentinel's configuration. It listens on the same addresses and requires the same password. As with a
+    /// standalone Sentinel, clients and other Sentinels may connect from other machines.
     pub fn of_embedded_sentinel(&self) -> Config {
         let own = Config::default_of(Mode::Sentinel);
         let mut config = Config {
             port: self.sentinel_port,
             protected_mode: own.protected_mode,
-            // The socket is the node's, and the limit is for its data.
+            // The Unix socket and the memory limit apply to the data node only.
             unixsocket: own.unixsocket,
             maxmemory: own.maxmemory,
             aclfile: own.aclfile,
@@ -108,7 +108,7 @@ impl Config {
         config
     }
 
-    /// The version of Redis that clients are told: some use commands by it.
+    /// The Redis version reported to clients; some choose their commands by it.
     pub fn told_version(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.redis_version)
     }

@@ -7,7 +7,7 @@ use super::words;
 
 const NODE: &str = include_str!("../../conf/node.conf");
 
-/// The directives of a sample that stand in comments: lines whose first word looks like a directive's name.
+/// The commented-out directives of a sample: lines whose first word looks like a directive's name.
 fn commented(sample: &str) -> impl Iterator<Item = &str> {
     let looks_like_a_name = |word: &str| {
         let plain = word.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');

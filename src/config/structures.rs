@@ -57,7 +57,7 @@ impl Setting for Vec<SavePoint> {
     }
 }
 
-/// The addresses to listen on; a leading `-` means "go on if it is not there", `*` and `::*` mean all.
+/// The addresses to listen on. A leading `-` makes an address optional; `*` and `::*` mean all addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses(pub Vec<String>);
 
@@ -373,7 +373,7 @@ impl Directory {
         Directory(std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/")))
     }
 
-    /// Where `path` leads from here.
+    /// Resolves `path` relative to this directory.
     pub fn resolve(&self, path: &Path) -> PathBuf {
         self.0.join(path)
     }
@@ -386,7 +386,7 @@ impl Setting for Directory {
 
     fn assign(&mut self, words: &[Vec<u8>], _: &Spec) -> Result<(), Refusal> {
         let target = self.resolve(Path::new(std::ffi::OsStr::from_bytes(only_word(words)?)));
-        // "x/." can be looked at exactly if x is a directory that may be entered.
+        // `stat` on "x/." succeeds only if x is a directory that may be entered.
         let entered = std::fs::metadata(target.join(".")).and_then(|_| std::fs::canonicalize(&target));
         self.0 = entered.map_err(|error| os_reason(&error))?;
         Ok(())

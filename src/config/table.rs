@@ -79,7 +79,7 @@ directives! {
         number(-1, I64_MAX).alias("commandlog-execution-slower-than");
     slowlog_max_len: u64 = 128, "slowlog-max-len",
         number(0, I64_MAX).alias("commandlog-slow-execution-max-len");
-    // Of Valkey 8.1.
+    // From Valkey 8.1.
     commandlog_request_larger_than: i64 = 1 << 20, "commandlog-request-larger-than", number(-1, I64_MAX).own();
     commandlog_large_request_max_len: u64 = 128, "commandlog-large-request-max-len", number(0, I64_MAX).own();
     commandlog_reply_larger_than: i64 = 1 << 20, "commandlog-reply-larger-than", number(-1, I64_MAX).own();
@@ -244,7 +244,7 @@ directives! {
     cluster_announce_ip: Text = Text::default(), "cluster-announce-ip", optional_text();
     cluster_announce_hostname: Text = Text::default(), "cluster-announce-hostname",
         optional_text().check(checks::host_name);
-    // Of Redis 7.2.
+    // From Redis 7.2.
     cluster_announce_human_nodename: Text = Text::default(), "cluster-announce-human-nodename",
         optional_text().check(checks::human_name).own();
     cluster_announce_port: u16 = 0, "cluster-announce-port", number(0, 65535);
@@ -286,7 +286,7 @@ directives! {
     tls_session_cache_size: u32 = 20_480, "tls-session-cache-size", number(0, I32_MAX).accepted(NO_TLS);
     tls_session_cache_timeout: u32 = 300, "tls-session-cache-timeout", number(0, I32_MAX).accepted(NO_TLS);
 
-    // What else the files of Redis 7.4 to 8.6 and Valkey often have.
+    // Other directives common in the files of Redis 7.4 to 8.6 and Valkey.
     hide_user_data_from_log: bool = false, "hide-user-data-from-log", value().own().accepted("the log has no values, but a few warnings name a key or a client");
     dual_channel_replication_enabled: bool = false, "dual-channel-replication-enabled", value().own().accepted(ONE_LINK);
     replica_full_sync_buffer_limit: u64 = 0, "replica-full-sync-buffer-limit", memory(0, I64_MAX).own().accepted(ONE_LINK);

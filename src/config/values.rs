@@ -299,7 +299,7 @@ pub fn with_memory_unit(bytes: u64) -> Vec<u8> {
     }
 }
 
-/// An integer as C's strtoll reads a whole string: blanks in front, a sign, no digits for 0; beyond 64 bits the bound.
+/// Parses a whole string like C's strtoll: allows leading blanks and a sign, reads no digits as 0, and saturates at 64 bits.
 pub fn loose_integer(word: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(word).ok()?;
     let trimmed = text.trim_start_matches(|c: char| c.is_ascii_whitespace() || c == '\x0b');

@@ -1,15 +1,15 @@
-//! The append-only directory: its manifest, its segments, and what a rewrite puts in place of old ones.
+//! The append-only directory: its manifest, its segments, and the replacement of old files by a rewrite.
 //!
-//! Each core appends to its own segment by itself. The coordinator makes the files and keeps the manifest, in an order that leaves
-//! a directory from which everything acknowledged can be loaded, whenever the power fails:
+//! Each core appends to its own segment. The coordinator creates the files and maintains the manifest, in an order that keeps
+//! every acknowledged write loadable after a power failure at any point:
 //!
 //! ```text
 //! rewrite   make segments ─▶ manifest lists them too ─▶ cut: cores go on in them ─▶ base written and synced
 //!           ─▶ manifest: new base, new segments, the rest is history ─▶ history removed
 //! ```
 //!
-//! While appending is being switched on, the manifest that lists the new segments is not stored before its base is whole: until
-//! then the data set is where it was before.
+//! While the AOF is being enabled, the manifest that lists the new segments is not stored until its base is complete. Until then
+//! the previous files still hold the data set.
 
 use crate::config::Config;
 use crate::config::structures::os_reason;
@@ -30,7 +30,7 @@ pub struct Aof {
     directory: PathBuf,
     stem: String,
     manifest: Manifest,
-    /// The manifest is what lies on disk. Not so while appending is being switched on.
+    /// Whether `manifest` matches the file on disk. False while the AOF is being enabled.
     is_stored: bool,
 }
 
@@ -59,13 +59,13 @@ impl std::fmt::Display for AofError {
 }
 
 impl Aof {
-    /// `manifest`: what is on disk, or empty.
+    /// `manifest` is the manifest on disk, or an empty one.
     pub fn new(config: &Config, manifest: Manifest) -> Self {
         let stem = String::from_utf8_lossy(config.appendfilename.path().as_os_str().as_bytes()).into_owned();
         Aof { directory: config.appenddirname.path().to_owned(), stem, manifest, is_stored: true }
     }
 
-    /// With the manifest that lies on disk, if it can be read.
+    /// Uses the manifest on disk, or an empty one if it is unreadable.
     pub fn on_disk(config: &Config) -> Self {
         let mut aof = Aof::new(config, Manifest::default());
         aof.manifest = aof.stored_manifest();
@@ -77,7 +77,7 @@ impl Aof {
         self.manifest.base().is_none() && self.manifest.incremental().is_empty()
     }
 
-    /// The manifest is not stored again before the next base is whole.
+    /// Defers storing the manifest until the next base is complete.
     pub fn wait_for_base(&mut self) {
         self.is_stored = false;
     }
@@ -86,7 +86,7 @@ impl Aof {
         format!("{}.manifest", self.stem)
     }
 
-    /// What lies on disk, if it can be read.
+    /// Reads the manifest from disk; empty if it is unreadable.
     fn stored_manifest(&self) -> Manifest {
         let text = fs::read(self.directory.join(self.manifest_name())).ok();
         text.and_then(|text| Manifest::parse(&text).ok()).unwrap_or_default()
@@ -96,18 +96,18 @@ impl Aof {
         entry.path(&self.directory)
     }
 
-    /// The directory is there, and stays there when the power fails.
+    /// Creates the directory if needed, and syncs its parent so that it survives a power failure.
     pub fn make_directory(&self, disk: &mut impl FileLayer) -> Result<(), AofError> {
         let made = match create_directory(&self.directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-            // Also for one that is there: an earlier attempt may have made it, and failed to sync.
+            // Sync even if the directory exists: an earlier attempt may have created it and failed to sync.
             _ => disk.sync_directory(Path::new(".")),
         };
         made.map_err(|error| AofError::Directory(self.directory.clone(), error))
     }
 
-    /// Puts `next` in place of the manifest. When it is in place it is this node's manifest, also if the error is that a power loss may bring the
-    /// old one back: both then name files that are there.
+    /// Replaces the manifest with `next`. Once the file is renamed, `next` is the node's manifest even if the directory sync
+    /// fails: a power loss may then restore the old manifest, but the files of both exist.
     fn store(&mut self, disk: &mut impl FileLayer, next: Manifest) -> Result<(), AofError> {
         let stored = store(disk, &self.directory, &self.manifest_name(), &next);
         if matches!(stored, Ok(()) | Err(StoreError::SyncDirectory(..))) {
@@ -153,42 +153,42 @@ impl Aof {
             let head = Line { core: index, cores }.head();
             let bytes = Cell::new(head.len() as u64);
             disk.write(&file, head, 0).1?;
-            // A start that does not know whose segment it is refuses to cut it, and a power failure may cut any.
+            // Startup refuses to truncate a segment whose core is unknown, and a power failure may tear any segment.
             disk.sync(&file)?;
             Ok(Segment { file, seq: SegmentSeq(entry.seq), bytes })
         });
         made.map_err(|error| AofError::Segment(path, error))
     }
 
-    /// The last run's segments, if they are those of as many cores.
+    /// Reopens the previous run's segments, if that run had the same number of cores.
     pub fn reopen_segments(&self, cores: usize) -> Option<Vec<Segment>> {
         let entries = self.manifest.incremental();
         let last = entries.get(entries.len().checked_sub(cores)?..)?;
         last.iter().enumerate().map(|(core, entry)| reopen(&self.path(entry), entry.seq, &Line { core, cores }.head())).collect()
     }
 
-    /// Bytes of all files but the last `segments`, which are counted by those who append to them.
+    /// Total size in bytes of all files except the last `segments`, which the appending cores count themselves.
     pub fn settled_bytes(&self, segments: usize) -> u64 {
         let entries: Vec<&Entry> = self.manifest.load_order().collect();
         let settled = entries.len().saturating_sub(segments);
         entries[..settled].iter().filter_map(|entry| fs::metadata(self.path(entry)).ok()).map(|file| file.len()).sum()
     }
 
-    /// The file that the next base will be.
+    /// The path of the next base file.
     pub fn next_base(&self, format: BaseFormat) -> Result<PathBuf, AofError> {
         let mut next = self.manifest.clone();
         let entry = next.replace_base(&self.stem, format, i64::MAX).ok_or(AofError::NoMoreNumbers)?;
         Ok(self.path(entry))
     }
 
-    /// A base is whole: it takes the place of everything before the segment `first_kept`.
+    /// Installs the completed base in place of all files before the segment `first_kept`.
     pub fn replace_base(&mut self, disk: &mut impl FileLayer, format: BaseFormat, first_kept: i64) -> Result<(), AofError> {
         let mut next = self.manifest.clone();
         next.replace_base(&self.stem, format, first_kept).ok_or(AofError::NoMoreNumbers)?;
         self.store(disk, next)
     }
 
-    /// Removes files that the manifest only remembers, then has it forget them.
+    /// Deletes the history files, then removes them from the manifest.
     pub fn remove_history(&mut self, disk: &mut impl FileLayer) {
         if self.manifest.history().is_empty() {
             return;
@@ -204,8 +204,8 @@ impl Aof {
         }
     }
 
-    /// The base that the manifest waited for did not come about: goes back to the manifest on disk, and removes the segments that only
-    /// the other one lists. False: the manifest did not wait for a base.
+    /// Called when the awaited base was not written: reverts to the manifest on disk, and deletes the segments that only the
+    /// unstored manifest lists. Returns false if no base was awaited.
     pub fn forget_unstored(&mut self, disk: &mut impl FileLayer) -> bool {
         if self.is_stored {
             return false;
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
     use crate::persistence::disk::Disk;
 
-    /// A disk whose directories can't be synced any more after some times.
+    /// A disk whose directory syncs fail after `syncs_left` successes.
     struct Forgetful {
         syncs_left: usize,
     }
@@ -266,7 +266,7 @@ mod tests {
         Aof { directory, stem: "appendonly.aof".to_owned(), manifest: Manifest::default(), is_stored: true }
     }
 
-    /// Otherwise a power cut takes the whole directory.
+    /// Otherwise a power failure could lose the whole directory.
     #[test]
     fn the_directory_is_used_only_when_its_name_is_on_disk() {
         let folder = tempfile::tempdir().expect("a temporary directory");
@@ -276,7 +276,7 @@ mod tests {
         }
     }
 
-    /// The new manifest was in place, and the segments that it names were removed: the node did not start again.
+    /// The node cannot start if the new manifest is in place but its segments were removed.
     #[test]
     fn the_manifest_on_disk_names_files_that_are_there_also_when_its_directory_cannot_be_synced() {
         for syncs_left in 0..4 {

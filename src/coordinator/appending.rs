@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl Coordinator {
-    /// Has every core append to its segment, before the first client is served. `manifest` is what was loaded.
+    /// Makes every core append to its segment, before the first client is served. `manifest` is the loaded manifest.
     pub(super) fn begin_appending(&mut self, disk: &mut impl FileLayer, manifest: Manifest) -> Result<(), LoadError> {
         let config = self.node.current_config();
         let cores = self.to_cores.cores();
@@ -42,13 +42,13 @@ impl Coordinator {
             self.to_cores.tell(core, ToCore::Append { segment: Box::new(segment), done: done.clone() });
         }
         drop(done);
-        // A core that has ended lets go of its end of the channel.
+        // A core that has exited drops its sender.
         while wait::receive_within(&all, Duration::from_secs(60)).is_ok() {}
         self.aof = Some(aof);
         Ok(())
     }
 
-    /// The segments of the last run, or new ones; where there is no file at all, one with an empty base.
+    /// Reopens the previous run's segments, or creates new ones. If there are no files at all, first writes an empty base.
     fn first_segments(&self, disk: &mut impl FileLayer, aof: &mut Aof, config: &Config) -> Result<Vec<Segment>, SaveError> {
         aof.make_directory(disk).map_err(SaveError::Aof)?;
         if aof.is_empty() {
@@ -70,7 +70,7 @@ impl Coordinator {
         self.aof.get_or_insert_with(|| Aof::on_disk(&config))
     }
 
-    /// Makes segments, and sends them to the core that has asked for them.
+    /// Creates segments, and sends them to the requesting core.
     pub(super) fn open_segments(&mut self, disk: &mut impl FileLayer, core: usize, turning_on: bool, why: &str) {
         let cores = self.to_cores.cores();
         if turning_on {
@@ -111,19 +111,19 @@ impl Coordinator {
             aof.remove_history(disk);
         }
         let settled = aof.settled_bytes(cores);
-        // Where nothing is appended the base stands for no segments.
+        // With appending off, no segments follow the base.
         if first_kept < i64::MAX {
             self.node.persistence.first_kept.store(first_kept, Ordering::Release);
         }
         let mut status = self.node.persistence.aof();
-        // Not if the log is about to be switched off and begun anew: nobody may rely on it until then.
+        // Stays false if the log is about to be disabled and restarted: nothing may rely on the log until then.
         self.node.persistence.is_founded.store(!status.begins_anew, Ordering::Release);
         (status.settled_bytes, status.base_bytes) = (settled, settled);
         Ok(())
     }
 
-    /// A rewrite has failed. If it was to write the log's first base, the segments that were made for it go, and the log begins anew. It also does if
-    /// only the last sync has failed: a power cut would bring the old manifest back.
+    /// Cleans up after a failed rewrite. If the rewrite was to write the log's first base, its segments are deleted and the log
+    /// starts over. The log also starts over if only the final sync failed, as a power failure could restore the old manifest.
     pub(super) fn forget_unstored(&mut self, disk: &mut impl FileLayer) {
         let was_unstored = self.aof().forget_unstored(disk);
         let persistence = &self.node.persistence;

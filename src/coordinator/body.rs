@@ -1,5 +1,5 @@
-//! What a snapshot's file consists of: an RDB, or (the base of an append-only file with `aof-use-rdb-preamble no`) the commands that
-//! make the same data.
+//! The contents of a snapshot file: an RDB, or commands that recreate the data (the base of an append-only file with
+//! `aof-use-rdb-preamble no`).
 
 use crate::config::REDIS_VERSION;
 use crate::exchange::coordinator::Snapshot;
@@ -58,7 +58,7 @@ impl Body {
         for library in functions.libraries() {
             write_command(out, [&b"FUNCTION"[..], b"LOAD", &library.code].into_iter());
         }
-        // The values are only read again: whatever encodings they get here are as good as any.
+        // The values are only decoded to be written out again, so their encodings do not matter.
         let limits = ValueLimits::new(&Settings::default(), &RandomState::new());
         Body::Commands(Box::new(Commands { limits, selected: None }))
     }

@@ -1,8 +1,8 @@
-//! The coordinator: a thread of its own for what is the whole node's and not a shard's. It loads the data set at the start,
-//! writes snapshots, and keeps the append-only directory.
+//! The coordinator: a dedicated thread for node-wide work. It loads the data set at startup, writes snapshots, and maintains the
+//! append-only directory.
 //!
-//! It may wait for a disk as long as that takes. The cores send it what their shards' cuts bring, and never wait for it: a core
-//! whose piece finds the queue full goes on serving clients, and with its cut later.
+//! It may block on the disk indefinitely. The cores send it the pieces of their shards' cuts, and never wait for it: if the queue
+//! is full, a core keeps serving clients and resumes its cut later.
 
 pub mod aof;
 mod appending;
@@ -28,16 +28,16 @@ pub struct Coordinator {
     pub node: Arc<Node>,
     pub orders: Receiver<Order>,
     pub to_cores: ToCores,
-    /// Once there was anything to append.
+    /// `None` until the append-only directory is first used.
     pub aof: Option<Aof>,
 }
 
 impl Coordinator {
-    /// Loads the data set, then carries out orders until the node ends. An error, a sentence for the user, ends the node.
-    /// `loaded` is called in between.
+    /// Loads the data set, calls `loaded`, then executes orders until shutdown. An error is a message for the user, and stops the
+    /// node.
     ///
-    /// The node's other threads must wait until `barrier` is dropped. By then clients are answered -LOADING or, if there is nothing to load, the start
-    /// is over: no client writes keys or files that the start would meet.
+    /// The node's other threads must wait until `barrier` is dropped. By then clients get -LOADING or, if there is nothing to
+    /// load, startup is complete, so no client can write keys or files that would interfere with startup.
     pub fn run(mut self, disk: &mut impl FileLayer, barrier: Sender<()>, loaded: impl FnOnce()) -> Result<(), String> {
         let config = self.node.current_config();
         let loads = self.node.mode.has_data() && (config.appendonly || config.dbfilename.path().exists());
@@ -70,7 +70,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// What comes before the first order.
+    /// Runs the startup steps that precede the first order.
     fn start(&mut self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<(), LoadError> {
         if self.node.mode.has_data() {
             self.bring_data(disk, config, loads)?;
@@ -82,7 +82,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Loads the data set, and begins to append to it.
+    /// Loads the data set, and starts appending if `appendonly` is set.
     fn bring_data(&mut self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<(), LoadError> {
         let Loaded { manifest, next_operation, stored } = self.load(disk, config, loads)?;
         self.node.persistence.next_operation.store(next_operation.0, Ordering::Relaxed);
@@ -95,7 +95,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// For the log and the service manager.
+    /// Reports readiness to the log and the service manager.
     fn say_ready(&self) {
         let config = self.node.current_config();
         if config.port != 0 {

@@ -1,4 +1,4 @@
-//! Writing a snapshot: the cores' records, as they come, into a temporary file, which then takes the place of the old one.
+//! Writing a snapshot: the cores' records go into a temporary file as they arrive, which then replaces the old file.
 
 use super::Coordinator;
 use super::aof::{AofError, temporary_base};
@@ -23,17 +23,17 @@ use std::time::Duration;
 
 /// Bytes that are written at once.
 const WRITE_BYTES: usize = 256 << 10;
-/// Bytes after which the file's data is sent to the disk, so that the end has little left to wait for
-/// (`rdb-save-incremental-fsync`). As in Redis 7; a sync of 32 MiB stopped a whole virtual machine for 9 ms.
+/// Bytes between incremental syncs, which keep the final sync short (`rdb-save-incremental-fsync`). As in Redis 7; a sync of 32
+/// MiB stopped a whole virtual machine for 9 ms.
 const SYNC_BYTES: u64 = 4 << 20;
-/// How often a save looks whether it is to be given up, while no piece comes.
+/// How often a save checks for cancellation while it waits for a piece.
 const LOOK: Duration = Duration::from_millis(20);
-/// Bytes of a snapshot that go to replicas at once, and those that may be on their way there.
+/// Bytes of a snapshot sent to replicas per message, and the maximum in flight.
 const STREAM_BYTES: usize = 64 << 10;
 const STREAM_WINDOW_BYTES: usize = 1 << 20;
 const STREAM_LOOK: Duration = Duration::from_millis(1);
 
-/// Why there is no new file.
+/// Why the save failed.
 #[derive(Debug)]
 pub enum SaveError {
     Create(PathBuf, io::Error),
@@ -45,7 +45,7 @@ pub enum SaveError {
         error: io::Error,
     },
     Aof(AofError),
-    /// FLUSHALL, or the node's end.
+    /// Cancelled by FLUSHALL or shutdown.
     GivenUp,
 }
 
@@ -77,14 +77,14 @@ impl std::fmt::Display for SaveError {
 }
 
 impl Coordinator {
-    /// Writes a snapshot, and tells everyone how it went.
+    /// Writes a snapshot, and reports the outcome.
     pub(super) fn save(&mut self, disk: &mut impl FileLayer, snapshot: Snapshot) {
         let result = match snapshot.saving {
             Saving::Rewrite { first_kept } => self.write_base(disk, &snapshot, first_kept),
             Saving::Replicas { streamed: true, .. } => self.stream(&snapshot),
             _ => self.write_rdb(disk, &snapshot),
         };
-        // From here on the cores find nobody who takes their pieces, and give their cuts up.
+        // Dropping the receiver makes the cores abandon their cuts.
         let Snapshot { saving, changes, pieces, path, .. } = snapshot;
         drop(pieces);
         match saving {
@@ -148,7 +148,7 @@ impl Coordinator {
         write(disk, snapshot, target, checksum, given_up, self.written())
     }
 
-    /// What is to be called for each piece that was taken.
+    /// Returns the callback that updates the counters for each piece consumed.
     fn written(&self) -> impl Fn(usize, u64) {
         let persistence = &self.node.persistence;
         |bytes, keys| {
@@ -157,7 +157,7 @@ impl Coordinator {
         }
     }
 
-    /// An empty base, for a node that has nothing to append to.
+    /// Writes an empty base, for a node that has no append-only files yet.
     pub(super) fn write_empty_base(&self, disk: &mut impl FileLayer, path: &Path, form: Form) -> Result<(), SaveError> {
         let (_, pieces) = crossbeam_channel::bounded(0);
         let snapshot = Snapshot {
@@ -202,14 +202,14 @@ impl Coordinator {
         aof.last_try_ms = clock::wall_ms();
     }
 
-    /// `changes`: those that are on disk now.
+    /// `changes` is the change count that the saved file covers.
     fn note_outcome(&self, changes: Option<u64>, result: &Result<(), SaveError>) {
         let persistence = &self.node.persistence;
         match (result, changes) {
             (Ok(()), Some(changes)) => {
                 persistence.last_save.store(clock::wall_ms() / 1000, Ordering::Relaxed);
                 persistence.saved_changes.store(changes, Ordering::Relaxed);
-                // Whatever the file was for: no save point is due any more whose save could say so.
+                // Any successful save clears the error: no save point is due afterwards, so no background save would clear it.
                 persistence.rdb_failed.store(false, Ordering::Relaxed);
                 persistence.rdb().consecutive_failures = 0;
                 log::notice("DB saved on disk");
@@ -222,7 +222,7 @@ impl Coordinator {
     fn settle(&self, saving: Saving, changes: u64, result: &Result<(), SaveError>) {
         let persistence = &self.node.persistence;
         self.note_outcome(Some(changes), result);
-        // What became of it is known before it counts as ended: whoever sees the end may ask for the outcome.
+        // Record the outcome before marking the save as ended: a client that sees the end may ask for the outcome.
         match (saving, result) {
             (Saving::Background, Ok(_)) => log::notice("Background saving terminated with success"),
             // As Redis: a save that was stopped on purpose is no failure.
@@ -232,10 +232,11 @@ impl Coordinator {
                 persistence.rdb_failed.store(true, Ordering::Relaxed);
                 persistence.rdb().consecutive_failures += 1;
             }
-            // As Redis: the status is about background saves, and another one that fails leaves it.
+            // As in Redis, the status covers background saves only; other failed saves do not change it.
             _ => {}
         }
-        // Not if SHUTDOWN ABORT has come, or a primary's data set: the first core sees then whether the node is still to end.
+        // False after SHUTDOWN ABORT, or if a primary's data set has arrived; the first core then decides whether shutdown
+        // continues.
         let ends_node = persistence.phase().is_last_save();
         {
             let mut rdb = persistence.rdb();
@@ -265,7 +266,7 @@ fn temporary_name(path: &Path) -> PathBuf {
 /// The file to be written.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
-    /// Where it is made, and where it goes once it is whole.
+    /// The temporary path, and the final path once the file is complete.
     pub temporary: &'a Path,
     pub path: &'a Path,
     pub form: Form,
@@ -274,13 +275,13 @@ pub(super) struct Target<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Form {
     Rdb,
-    /// The base of an append-only file, and says so.
+    /// An RDB marked as the base of an append-only file.
     RdbBase,
-    /// The same without an RDB.
+    /// The base of an append-only file, written as commands.
     Commands,
 }
 
-/// Writes the file, or leaves none.
+/// Writes the file; leaves no file behind on failure.
 fn write(
     disk: &mut impl FileLayer,
     snapshot: &Snapshot,
@@ -343,12 +344,12 @@ fn collect(
         cores_left -= usize::from(ended);
         large.extend(streams);
     }
-    // Last: as long as a core has records that nobody takes, its clients' writes may have to wait.
+    // Large streams are written last: while a core has unconsumed records, its clients' writes may have to wait.
     let mut send = |buffer: &mut Vec<u8>| if given_up() { Err(SaveError::GivenUp) } else { send(buffer) };
     large.into_iter().try_for_each(|record| body.stream(&record, snapshot.compression, buffer, &mut send))
 }
 
-/// What `rdb-key-save-delay` makes of so many keys.
+/// The `rdb-key-save-delay` pause for `keys` keys.
 fn keys_pause(keys: u64, delay_us: i32) -> Duration {
     match u64::from(delay_us.unsigned_abs()) {
         0 => Duration::ZERO,
@@ -357,7 +358,7 @@ fn keys_pause(keys: u64, delay_us: i32) -> Duration {
     }
 }
 
-/// Waits, unless the save is given up.
+/// Sleeps for `pause`, unless the save is cancelled.
 fn dawdle(pause: Duration, given_up: &impl Fn() -> bool) -> Result<(), SaveError> {
     let begun = Moment::now();
     while let Some(left) = pause.checked_sub(begun.elapsed()).filter(|left| !left.is_zero()) {
@@ -369,7 +370,7 @@ fn dawdle(pause: Duration, given_up: &impl Fn() -> bool) -> Result<(), SaveError
     Ok(())
 }
 
-/// A file in the making, which is removed unless it is put in its place.
+/// A file being written. It is removed unless it gets renamed to its final path.
 struct Output<'d, D: FileLayer> {
     disk: &'d mut D,
     temporary: &'d Path,
@@ -389,7 +390,7 @@ impl<'d, D: FileLayer> Output<'d, D> {
         Ok(Output { disk, temporary, file, buffer, at: 0, synced: 0, is_in_place: false })
     }
 
-    /// Writes the buffer out if it holds so many bytes.
+    /// Writes the buffer out if it holds at least `bytes` bytes.
     fn write_if(&mut self, bytes: usize) -> Result<(), SaveError> {
         if self.buffer.len() < bytes {
             return Ok(());
@@ -488,7 +489,7 @@ mod tests {
         out
     }
 
-    /// What two cores have sent: so many keys.
+    /// A snapshot with `keys` keys, as sent by two cores.
     fn snapshot(directory: &Path, keys: usize) -> Snapshot {
         let (sender, pieces) = crossbeam_channel::unbounded();
         for at in (0..keys).step_by(1000) {

@@ -18,11 +18,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct Client {
     /// Copied for each command when it is accepted.
     pub session: Session,
-    /// Bits for the gate, which looks closer at commands of a client that has any.
+    /// If any of these bits is set, the gate runs its full checks on the client's commands.
     pub special: Special,
     /// Changed by [`Client::log_in`], and when the user changes.
     pub user: Arc<User>,
-    /// The client has logged in, or did not have to when it came.
+    /// The client has authenticated, or did not need to when it connected.
     is_authenticated: bool,
     pub reply_mode: ReplyMode,
     pub name: Option<Box<[u8]>>,
@@ -38,15 +38,15 @@ pub struct Client {
     pub blocked: Option<Box<Blocked>>,
     /// CLIENT TRACKING. `None`: it is off.
     pub tracking: Option<Box<Tracking>>,
-    /// Other clients have their messages about changed keys sent to this one (REDIRECT).
+    /// Other clients redirect their invalidation messages to this one (REDIRECT).
     pub hears_for_others: bool,
     pub last_command: Option<&'static Registered>,
     pub total_commands: u64,
-    /// What the client has said of itself as a replica (REPLCONF). `None`: nothing.
+    /// Replica details that the client has announced with REPLCONF. `None`: it has announced none.
     pub(super) about: Option<Box<About>>,
 }
 
-/// Bits that make the gate look closer.
+/// Client states that require the gate's full checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Special(pub u16);
 
@@ -57,11 +57,11 @@ impl Special {
     pub const SUBSCRIBED: u16 = 4;
     pub const MONITOR: u16 = 8;
     pub const REPLY_MODE: u16 = 16;
-    /// No client: runs the commands of an append-only file. Nobody sees it, nothing is refused to it, and it has no socket.
+    /// An internal client, such as the one that replays an append-only file. It is hidden, is never refused, and has no socket.
     pub const LOADER: u16 = 32;
     /// ASKING was the last command.
     pub const ASKS: u16 = 64;
-    /// The client's user may not do everything.
+    /// The client's ACL user has restrictions.
     pub const RESTRICTED: u16 = 128;
     /// CLIENT CACHING was given.
     pub const CACHING: u16 = 256;
@@ -110,13 +110,13 @@ pub struct Transaction {
 pub struct Blocked {
     /// Milliseconds since 1970; 0: no timeout.
     pub deadline_ms: i64,
-    /// `None`: the executor for other nodes' connections has the answer (WAIT).
+    /// `None`: the peers executor supplies the reply (WAIT).
     pub on_timeout: Option<TimeoutReply>,
     /// Several cores may answer the client: the one that sets this first does.
     pub claimed: Arc<AtomicBool>,
     /// The reply's place among awaited ones, if the command was sent to another core.
     pub place: Option<Place>,
-    /// The shards that know the client as waiting.
+    /// The shards on which the client is registered as a waiter.
     pub shards: Vec<usize>,
     pub command: &'static Registered,
     /// A key was filled, and an operation that runs the command again is under way.
@@ -129,7 +129,8 @@ impl Blocked {
         !self.claimed.swap(true, Ordering::AcqRel)
     }
 
-    /// Whether the client still waits with the command whose flag this is, and nobody answers it yet.
+    /// Whether the client is still blocked in the command that `claimed` belongs to, and no core has claimed the right to answer
+    /// it.
     pub fn is_unclaimed(&self, claimed: &Arc<AtomicBool>) -> bool {
         Arc::ptr_eq(&self.claimed, claimed) && !claimed.load(Ordering::Acquire)
     }
@@ -170,7 +171,7 @@ impl Client {
         self.session.db as usize
     }
 
-    /// The client is the default user's, as after its connection or RESET. It has to log in if that user has a password.
+    /// Switches to the default user, as on connect or RESET. The client has to authenticate if that user has a password.
     pub fn log_out(&mut self, users: &Users) {
         self.is_authenticated = users.default_user().admits_strangers();
         self.become_user(users.default_user());
@@ -189,7 +190,8 @@ impl Client {
         self.special.set(Special::RESTRICTED, !user.is_free());
     }
 
-    /// The node's users have changed. False: the client has to go, as its user was deleted, or may not hear what the client is subscribed to any more.
+    /// Applies changed ACL users. False: the client must be disconnected, as its user was deleted or has lost access to a
+    /// subscribed channel.
     pub(super) fn follow_users(&mut self, users: &Users) -> bool {
         let Some(user) = users.same(&self.user) else { return false };
         let before = std::mem::replace(&mut self.user, user.clone());
@@ -199,7 +201,7 @@ impl Client {
         user.keeps_channels_of(&before) || self.subscriptions.as_deref().is_none_or(may_stay)
     }
 
-    /// The client has no socket: it runs the commands of an append-only file, or those of the primary, and hears no replies.
+    /// Makes this a socketless client that runs the commands of an append-only file or of the primary, and gets no replies.
     pub fn become_loader(&mut self) {
         self.session.is_loader = true;
         self.special.set(Special::LOADER, true);
@@ -234,7 +236,7 @@ impl Client {
         self.session.asks = true;
     }
 
-    /// It has ended. ASKING goes on to hold if it is to be tried again, and in a transaction.
+    /// The command after ASKING has ended. ASKING stays in effect if the command has to be retried, and inside a transaction.
     pub fn end_asked(&mut self, has_started: bool) {
         self.session.asks = false;
         if !has_started || self.in_multi() {

@@ -1,4 +1,4 @@
-//! What a command of the node itself is: a handler, what it is given, and what it gives back.
+//! Node commands: the handler type, its input and its result.
 //!
 //! A handler changes the state of its core and returns an [`Action`] that says what the dispatcher does next; it never calls the
 //! dispatcher. Work for several cores is a [`Gather`]: a job run on each, and a `finish` that joins the results into the reply.
@@ -21,7 +21,7 @@ use std::sync::atomic::AtomicBool;
 pub type NodeHandler = fn(&mut Call<'_>, &mut Reply<'_>) -> Result<Action, Error>;
 pub type NodeCommand = Command<NodeHandler>;
 
-/// A command that runs a script: the handler says which.
+/// A command that runs a script; its handler selects the script.
 pub type ScriptCommand = Command<fn(&mut Core, Args<'_>) -> Result<Wanted, Error>>;
 
 /// One call of a node command.
@@ -61,8 +61,8 @@ pub enum Action {
     Exec,
     /// The reply comes later, from the coordinator or from the executor for other nodes.
     Await,
-    /// The node has been closed to clients, as its data set is to be loaded anew. The function is called once no command is still running that was let
-    /// in before; the reply comes later, from the coordinator.
+    /// The node has been closed to clients in order to reload its data set. The function is called once all previously admitted
+    /// commands have ended; the reply comes later, from the coordinator.
     Reload(Box<dyn FnOnce(&mut Core)>),
     /// A pause has begun. The client gets OK once no command that the pause forbids is still running.
     Pause,
@@ -77,9 +77,9 @@ pub enum Action {
     Close,
     /// Run the command once more, in an operation that holds its keys.
     HoldKeys,
-    /// Run the command once more, in an operation that has all shards: it changes something of the whole node.
+    /// Run the command again in an operation that holds all shards, because it changes node-wide state.
     HoldAll,
-    /// Send keys of the operation to another node, and remove them when that has them.
+    /// Send keys of the operation to another node, and remove them once that node has them.
     Move(Box<MovedKeys>),
     /// Hand the connection over to replication: the client is a replica.
     Leave(Box<Request>),
@@ -100,17 +100,17 @@ pub struct Gather {
     pub finish: Finish,
 }
 
-/// Writes the reply, or says what has to be asked next.
+/// Writes the reply, or returns the next gathering to run.
 pub type Finish = Box<dyn FnOnce(&mut Core, usize, Vec<Part>, &mut Reply<'_>) -> Result<Option<Gather>, Error>>;
 
 /// What a gathering wants of the executor for other nodes.
 pub enum AsksPeers {
     Nothing,
-    /// It publishes the figures of everything that was acknowledged before.
+    /// The executor publishes statistics that cover everything acknowledged so far.
     Figures,
     /// The state machine of the cluster answers. Its reply is the last part.
     Cluster(Box<ClusterQuestion>),
-    /// It sends keys to another node.
+    /// The executor sends keys to another node.
     Transfer(Box<Transfer>),
 }
 
@@ -118,12 +118,11 @@ pub enum AsksPeers {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Needs {
     Nothing,
-    /// Neither the shard may be lent to another core, nor any of its keys to an operation: the shard then has the results of all operations
-    /// that were answered.
+    /// Wait until neither the shard nor any of its keys is lent. The shard then holds the results of all answered operations.
     AllKeys,
 }
 
-/// When the core that asks runs its own part of a job.
+/// When the requesting core runs its own part of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OwnPart {
     AtOnce,
@@ -173,7 +172,7 @@ impl Gather {
         Gather { finish: then, ..Gather::all(job, |_, _, _, _| Ok(())) }
     }
 
-    /// Has the state machine of the cluster answer.
+    /// Asks the cluster's state machine and replies with its answer.
     pub fn of_cluster(question: ClusterQuestion) -> Gather {
         let finish = |_: &mut Core, _: usize, parts: Vec<Vec<u8>>, reply: &mut Reply<'_>| {
             parts.iter().for_each(|answer| reply.encoded(answer));
@@ -182,7 +181,7 @@ impl Gather {
         Gather { asks: AsksPeers::Cluster(Box::new(question)), ..Gather::all(|_| Vec::new(), finish).on(Vec::new()) }
     }
 
-    /// Has keys sent to another node.
+    /// Sends keys to another node.
     pub fn of_transfer(transfer: Transfer) -> Gather {
         Gather { asks: AsksPeers::Transfer(Box::new(transfer)), ..Gather::all(|_| (), |_, _, _, _| Ok(())).on(Vec::new()) }
     }
@@ -213,7 +212,7 @@ impl Gather {
         self
     }
 
-    /// For one of many slices of work, between which clients are served. Not inside EXEC.
+    /// Defers this core's part to the next turn, so that clients are served between slices of long work. Not inside EXEC.
     pub fn in_next_turn(mut self) -> Gather {
         self.own_part = OwnPart::NextTurn;
         self

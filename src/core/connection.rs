@@ -11,11 +11,11 @@ use kvshard::Flags;
 use kvshard::keyspace::ClientId;
 use std::os::fd::RawFd;
 
-/// Unconsumed input of a connection that is stalled for a short while, bytes, above which no more is received until it goes on.
+/// A briefly stalled connection stops receiving while it has more unconsumed input than this, bytes.
 pub const STALLED_INPUT_MAX: usize = 1 << 20;
 
-/// Output that waits for the reply of an operation or a script, bytes. Each of these in a pipeline would otherwise cost a send, and
-/// a transaction two.
+/// Output smaller than this waits for the reply of an operation or a script, bytes. Otherwise each of these in a pipeline would
+/// cost a send, and a transaction two.
 const BEFORE_OPERATION_MAX: usize = 2 << 10;
 
 pub struct Connection {
@@ -33,15 +33,16 @@ pub enum Stall {
     None,
     /// An operation over several cores is under way; it resumes the connection.
     Operation,
-    /// A blocking command was sent to another core; its answer, or the news that it waits, resumes or blocks.
+    /// A blocking command, a script or a command on all keys was sent to another core or parked. Its reply resumes the
+    /// connection, unless the client turns out to be blocked.
     AwaitingBlock(Place),
     /// The client is blocked; see [`Client::blocked`].
     Blocked,
-    /// CLIENT PAUSE; looked at again when time passes.
+    /// CLIENT PAUSE; rechecked as time passes.
     Paused,
     /// Queues to other cores, or this connection's own output, are full; or the next command comes after awaited replies.
     BackPressure,
-    /// This core is to go on with it, as soon as nothing is under way here.
+    /// The connection moves to the given core as soon as it has nothing in flight here.
     Moving(usize),
 }
 
@@ -51,8 +52,8 @@ impl Connection {
         Connection { generation, stall: Stall::None, link, client: Client::new(id) }
     }
 
-    /// Whether more input can be taken now. From a client that may wait for ever it always is, up to the limit on its query buffer: its end
-    /// comes behind all that it has sent, and must be heard.
+    /// Whether the connection can receive more input now. A client that may wait indefinitely always can, up to its query buffer
+    /// limit: otherwise its EOF, which follows all its input, would go unnoticed.
     pub fn wants_input(&self) -> bool {
         let takes_more = matches!(self.stall, Stall::None | Stall::Blocked | Stall::Paused);
         !self.link.input_ended
@@ -61,7 +62,7 @@ impl Connection {
             && (takes_more || self.link.pending_input() <= STALLED_INPUT_MAX)
     }
 
-    /// Whether another core could go on with it: it has no state that this one, or a shard, keeps for it.
+    /// Whether the connection can move to another core: neither this core nor a shard keeps state for it.
     pub fn may_move(&self) -> bool {
         let (link, client) = (&self.link, &self.client);
         let is_free = !link.closing && !link.input_ended && link.fd >= 0 && !link.is_direct;
@@ -70,7 +71,7 @@ impl Connection {
         is_free && !has_state && !is_told_of_changes && client.special == Special::default()
     }
 
-    /// The client is, or may soon be, blocked: replies before its own need not wait for that one.
+    /// Whether the client is, or may soon be, blocked. Earlier replies then need not wait for the blocking command's reply.
     fn may_wait_long(&self) -> bool {
         matches!(self.stall, Stall::Blocked | Stall::AwaitingBlock(_))
     }
@@ -81,7 +82,8 @@ impl Connection {
             && self.client.last_command.is_some_and(Registered::is_script)
     }
 
-    /// The client's last command is EXEC or one on keys, and runs as an operation. Redis, too, would send nothing before it has ended.
+    /// Whether the client's last command is EXEC or a key command that is running as an operation. Redis would also send nothing
+    /// before it ends.
     fn awaits_keys(&self) -> bool {
         let ends_soon = |command: &Registered| match command.run {
             Run::Shard(_) => !command.flags().has(Flags::BLOCKING),
@@ -98,8 +100,8 @@ impl Connection {
         self.link.waits_for_replies(awaits_long) || (has_more_soon && is_little && !self.link.closing)
     }
 
-    /// Appends an out-of-band message to the output. It waits for the replies that are due before it: it would overtake, say, the confirmation
-    /// of the subscription it comes from. But it does not wait until a blocked client is served.
+    /// Appends an out-of-band message to the output. The message waits for earlier replies, or it could overtake, say, the
+    /// confirmation of its own subscription. It does not wait for the reply of a blocking command.
     pub(super) fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let blocked = match self.stall {
             Stall::AwaitingBlock(place) => Some(place),
@@ -123,7 +125,7 @@ impl Connection {
         size_of::<Self>() + self.link.heap_bytes() + self.client.heap_bytes()
     }
 
-    /// What the client has said of itself as a replica: of one that has said nothing, its address.
+    /// The client's replica details (REPLCONF), created with only its address on first use.
     pub fn about_mut(&mut self) -> &mut About {
         let ip = self.link.peer_ip();
         self.client.about.get_or_insert_with(|| Box::new(About { peer_ip: ip.to_owned(), ..About::default() }))

@@ -19,11 +19,11 @@ pub struct Counters {
     /// Turns of the core, and the CPU time that they have taken.
     pub turns: u64,
     pub turns_nanos: u64,
-    /// The thread's CPU time when that was last added to.
+    /// The thread's CPU time when `turns_nanos` was last updated. `None` before the first sample.
     pub sampled_cpu_nanos: Option<u64>,
     /// Commands sent to another core, which has their keys.
     pub hops: u64,
-    /// Commands run for another core, which has their keys and sleeps.
+    /// Commands that this core ran on the shard of a sleeping core.
     pub on_sleeping_cores: u64,
     /// By the registry's index of a command.
     pub commands: Vec<CommandCounters>,
@@ -51,7 +51,7 @@ pub enum Ending {
     Done,
     /// It replied an error.
     Failed,
-    /// Its client waits. The call counts as one already; how long it took is known when the client is served.
+    /// The client is blocked. The call is counted now; its latency is known when the client is served.
     Waits,
 }
 
@@ -65,13 +65,13 @@ impl Ending {
         }
     }
 
-    /// Of a call that has replied this, whole.
+    /// The ending of a call, judging by its complete reply.
     pub fn of_reply(reply: &[u8]) -> Ending {
         if reply.first() == Some(&b'-') { Ending::Failed } else { Ending::Done }
     }
 }
 
-/// Buckets of a latency histogram: 8 per doubling, from 1 µs (all below it in bucket 0) to above 8 s.
+/// Buckets of a latency histogram: 8 of 128 ns each up to 1 µs, then 8 per doubling to above 8 s.
 pub const BUCKETS: usize = 8 * 24;
 const STEPS_PER_DOUBLING: u32 = 3;
 
@@ -119,7 +119,7 @@ impl Counters {
         self.took(command, nanos, ending);
     }
 
-    /// A call that is counted already has come to this ending, and has taken so much more time.
+    /// Adds time and an ending to a call that has already been counted.
     #[inline(always)]
     pub fn took(&mut self, command: usize, nanos: u64, ending: Ending) {
         let counters = &mut self.commands[command];
@@ -220,7 +220,7 @@ impl Counters {
     }
 }
 
-/// Different error words that are counted; a client can make up words through scripts, so there must be an end.
+/// Maximum number of distinct error codes counted. A limit is needed because scripts can make up codes.
 const ERROR_KINDS_MAX: usize = 128;
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! What others may not hear of before it is on disk, under `appendfsync always`.
+//! Holds messages back until the changes behind them are on disk, under `appendfsync always`.
 //!
-//! Messages to subscribers and the replication stream are passed on at once, so that their order is that in which things were done. Each
-//! carries an [`Until`]; whoever takes them (the subscribers' core, the executor for replicas) stops at the first whose change is not on disk.
-//! The core that has made the change keeps the other end, [`Undurable`], and drops it when its log has got there. An end that is dropped in
-//! whatever way holds nobody up.
+//! Messages to subscribers and the replication stream are passed on at once, so that they keep the order of the changes. Each
+//! carries an [`Until`]; the receiver (the subscribers' core, or the executor for replicas) stops at the first message whose
+//! change is not on disk. The core that made the change keeps the matching [`Undurable`], and drops it once its log is durable up
+//! to that change. Dropping an `Undurable` for any reason releases the messages.
 
 use super::Core;
 use crate::config::values::AppendFsync;
@@ -22,7 +22,7 @@ impl AwaitedElsewhere {
         self.0.back().map(|(_, undurable)| undurable.until()).unwrap_or_default()
     }
 
-    /// Everything up to this position is on disk. True: somebody has waited for it.
+    /// Releases the positions up to `durable`, which are on disk. True if any of them was awaited.
     pub fn reached(&mut self, durable: u64) -> bool {
         let reached = self.0.partition_point(|(position, _)| *position <= durable);
         self.0.drain(..reached).count() > 0
@@ -32,7 +32,7 @@ impl AwaitedElsewhere {
 /// Puts something into the output of subscribers or monitors.
 pub(super) type Message = Box<dyn FnOnce(&mut Core) + Send>;
 
-/// Messages for a core's subscribers and monitors: the first is about what is not on disk yet, the others stand behind it.
+/// Held messages for a core's subscribers and monitors. The first waits for the disk, and the others queue behind it.
 #[derive(Default)]
 pub struct LaterMessages(VecDeque<(Until, Message)>);
 
@@ -52,28 +52,28 @@ impl Core {
         }
     }
 
-    /// Whether a subscriber is still to get messages that were published before. It gets them before its subscription ends.
+    /// Whether a subscriber may still have held messages. They must be delivered before its subscription ends.
     pub fn owes_messages(&self, index: usize) -> bool {
         !self.later_messages.0.is_empty() && self.connections[index].client.is_subscribed()
     }
 
-    /// Whether a message need not wait, for the disk or for others.
+    /// Whether a message can be delivered now, without waiting for the disk or for earlier messages.
     pub fn shows_now(&self, until: &Until) -> bool {
         self.later_messages.0.is_empty() && self.may_show(until)
     }
 
-    /// The output of connections waits for the log of their own core by itself. While the disk refuses, subscribers hear of what clients can
-    /// read.
+    /// Messages need not wait for this core's own log, as connection output waits for it anyway. While disk writes fail,
+    /// subscribers are told of the changes that clients can already read.
     fn may_show(&self, until: &Until) -> bool {
         until.is_over() || until.core == Some(self.id) || self.node.persistence.aof_error().is_some()
     }
 
-    /// When others may hear of the command that runs: inside a block over several shards, when they may hear of the block.
+    /// When messages about the running command may be delivered. Inside a multi-shard block, that is when the block is durable.
     pub fn until_shown(&mut self) -> Until {
         self.block_until.clone().unwrap_or_else(|| self.until_durable())
     }
 
-    /// `appendfsync` is about to be `policy`.
+    /// Prepares the log for `appendfsync` changing to `policy`.
     pub(super) fn prepare_policy(&mut self, policy: AppendFsync) {
         if policy == AppendFsync::Always && self.config.appendfsync != policy {
             // A transaction that changes the policy stays in one piece.
@@ -84,7 +84,7 @@ impl Core {
         }
     }
 
-    /// When others may hear of what this core has done so far.
+    /// When messages about this core's changes so far may be delivered.
     pub fn until_durable(&mut self) -> Until {
         if self.config.appendfsync != AppendFsync::Always || !self.log.is_on() {
             return Until::default();

@@ -1,4 +1,4 @@
-//! What a core has done and not yet put into the queue of the replication stream; see [`crate::replication::encoded`].
+//! A core's changes that are not yet in the queue of the replication stream; see [`crate::replication::encoded`].
 
 use super::Core;
 use crate::exchange::durability::Until;
@@ -13,7 +13,7 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// Adds what comes next.
+    /// Appends encoded changes to the pending ones.
     pub fn add(&mut self, next: Option<Encoded>) {
         match (&mut self.pending, next) {
             (Some(pending), Some(next)) => pending.append(&next),
@@ -28,8 +28,8 @@ impl Feed {
 }
 
 impl Core {
-    /// Whether changes go into the replication stream. Known to every core from the moment on when it holds all shards, or is lent
-    /// the first entry after that.
+    /// Whether changes go into the replication stream. A core sees a new value as soon as it holds all shards, or is lent its
+    /// first entry after the switch.
     #[inline]
     pub fn is_feeding(&self) -> bool {
         self.node.replication.feeding.load(Ordering::Acquire) && !self.loading
@@ -46,7 +46,7 @@ impl Core {
         }
     }
 
-    /// The same of a shard that is being lent.
+    /// Like `seal`, for a shard that is out of the core because it is being lent.
     pub fn take_effects(&mut self, shard: &mut Shard) {
         if self.is_feeding() {
             self.feed.effects(&shard.effects);
@@ -55,7 +55,7 @@ impl Core {
         self.log.append(self.now / 1000, &mut shard.effects);
     }
 
-    /// A command that changes no key, and that replicas are to run too.
+    /// Replicates a command that changes no key.
     pub fn feed_command(&mut self, db: usize, args: Args<'_>) {
         if self.is_feeding() {
             self.seal();
@@ -63,14 +63,14 @@ impl Core {
         }
     }
 
-    /// Tells the executor for other nodes' connections something that stands behind what was done here so far.
+    /// Sends a message to the peers executor, ordered after all of this core's changes so far.
     pub fn tell_peers(&mut self, message: ToPeers) {
         self.seal();
         self.send_feed();
         self.node.replication.tell(message);
     }
 
-    /// Puts it into the queue.
+    /// Puts the pending changes into the queue of the replication stream.
     pub fn send_feed(&mut self) {
         if self.feed.pending.is_some() {
             let until = self.until_durable();
@@ -78,7 +78,7 @@ impl Core {
         }
     }
 
-    /// The same; replicas get it when `until` is over.
+    /// Like `send_feed`; replicas get the changes when `until` is over.
     pub fn send_feed_held(&mut self, until: Until) {
         if let Some(pending) = self.feed.pending.take() {
             self.node.replication.queued_bytes.fetch_add(pending.bytes_len(), Ordering::Relaxed);

@@ -1,7 +1,7 @@
-//! Which keys' commands take most time and most bytes (HOTKEYS), as far as this core has run them.
+//! HOTKEYS: finds the keys whose commands take the most time and bytes on this core.
 //!
-//! A command's time and bytes are divided among its keys. Each core counts for itself; the answer has the sums. While nothing is counted, commands
-//! pay nothing: those that are counted come by the branch for notable ones (`Core::is_notable`).
+//! A command's time and bytes are divided among its keys. Each core counts separately; the reply has the sums. This costs nothing
+//! while it is off, because counting uses the existing branch for notable commands (`Core::is_notable`).
 
 use super::slot_use::SlotUse;
 use hashbrown::HashMap;
@@ -18,7 +18,7 @@ pub struct Wanted {
     pub shown: usize,
     /// Milliseconds; 0: until HOTKEYS STOP.
     pub duration_ms: i64,
-    /// One of so many commands is counted.
+    /// Sampling ratio: one in this many commands is counted.
     pub sample: u32,
     /// Sorted. `None`: all.
     pub slots: Option<Arc<[u16]>>,
@@ -43,9 +43,10 @@ pub struct HotKeys {
     pub wanted: Wanted,
     /// Milliseconds since 1970.
     pub began_ms: i64,
-    /// `None`: it is still going on.
+    /// `None`: counting is still running.
     pub ended_ms: Option<i64>,
-    /// Of all commands with keys; of those on the slots that were asked for; of those among them that were drawn.
+    /// Totals of all commands with keys (`all`), of those on the requested slots (`selected`), and of the sampled ones among
+    /// these (`sampled`).
     pub all: Sums,
     pub selected: Sums,
     pub sampled: Sums,
@@ -108,8 +109,8 @@ impl HotKeys {
 
 /// The heaviest of any number of keys, in bounded memory.
 ///
-/// When there are too many, what the lightest half of them has at most is taken from all, and who has nothing left is forgotten (Misra and Gries). So no
-/// weight is ever shown too great, and a key with more than a 2048th of all weight is never missed.
+/// When the table is full, the median weight is subtracted from all keys, and keys that reach zero are dropped (Misra and Gries).
+/// So weights are never overestimated, and a key with more than 1/2048 of the total weight is never missed.
 #[derive(Clone, Debug, Default)]
 pub struct Heaviest(HashMap<Box<[u8]>, u64>);
 

@@ -9,17 +9,17 @@ use crate::replication::primary::request::Request;
 use std::collections::VecDeque;
 use std::os::fd::RawFd;
 
-/// Output, bytes, that is put aside while other output is being sent.
+/// Minimum size at which output is queued as a separate piece while a send is in flight, bytes.
 const QUEUED_MIN: usize = 64 << 10;
 
-/// Output that does not wait for replies of other cores, bytes.
+/// Output of at least this size is sent without waiting for replies of other cores, bytes.
 const HELD_OUTPUT_MAX: usize = 16 << 10;
 
-/// Replies of other cores that one connection may await at once: at first, at least and at most.
+/// Limit on the replies that one connection may await from other cores at once: initial, minimum and maximum value.
 const AWAITED_FIRST: u16 = 256;
 const AWAITED_MIN: u16 = 16;
 const AWAITED_MAX: u16 = 4096;
-/// Bytes of a reply from another core, above which fewer are awaited at once.
+/// A reply from another core that is longer than this halves that limit, bytes.
 const LONG_REPLY: usize = 16 << 10;
 
 pub struct Link {
@@ -29,14 +29,14 @@ pub struct Link {
     pub peer: Box<str>,
     pub local: Box<str>,
     pub is_unix: bool,
-    /// The client has called this core by its own port, and stays with it.
+    /// The client connected to this core's own port, so the connection never moves to another core.
     pub is_direct: bool,
 
     pub parser: Parser,
-    /// Input not yet consumed: a cut request, or requests that wait while the connection is stalled. Begins at `query_at`.
+    /// Input not yet consumed: a partial request, or requests that wait while the connection is stalled. Begins at `query_at`.
     pub query: Vec<u8>,
     pub query_at: usize,
-    /// Bytes of the read whose commands run now; CLIENT LIST counts them as query buffer.
+    /// Size of the read whose commands are running, bytes; CLIENT LIST counts it as query buffer.
     pub in_hand: usize,
     /// A receive is armed in the ring.
     pub receiving: bool,
@@ -47,11 +47,11 @@ pub struct Link {
     pub out: Vec<u8>,
     /// Replies that wait for those of other cores, which are due before them.
     pub reorder: Reorder,
-    /// So many bytes at the beginning of `out` wait until the log is durable up to this position. `None`: none wait.
+    /// `(position, len)`: the first `len` bytes of `out` wait until the log is durable up to `position`. `None`: no output waits.
     pub held: Option<(u64, usize)>,
-    /// With `sentinel-fencing`: the client may have answers to writes to come, which must not leave once the lease is over.
+    /// With `sentinel-fencing`: replies to writes may be pending, and must not be sent once the lease has expired.
     pub owes_writes: bool,
-    /// A reply was dropped in this turn, as CLIENT REPLY says: what is sent later waits for the log as that reply would have.
+    /// CLIENT REPLY suppressed a reply in this turn; later output must wait for the log as that reply would have.
     pub has_dropped: bool,
     /// The last of the awaited replies that the output waits for; see [`Link::waits_for_replies`].
     held_until: Option<Place>,
@@ -61,7 +61,7 @@ pub struct Link {
     queued: Option<Box<Queued>>,
     /// Bytes of `out` that could not be sent when that was last tried.
     pub unsent: usize,
-    /// Replies of other cores that may be awaited at once: fewer while they are long.
+    /// Current limit on replies awaited from other cores at once; it shrinks while they are long.
     awaited_max: u16,
     /// The connection is in the list of those whose output is to be sent.
     pub flush_wanted: bool,
@@ -69,10 +69,10 @@ pub struct Link {
     /// No more commands are to be run; the socket goes at the end of the turn.
     pub closing: bool,
     pub close_after_output: bool,
-    /// The socket goes on as a replica's, with this request, when the connection has closed.
+    /// Set if the socket is handed over to replication, with this request, when the connection closes.
     pub leaving: Option<Box<Request>>,
 
-    /// The reactor's mark of the last measure of load in which this connection was active.
+    /// The reactor's id of the last load measurement in which this connection was active.
     pub active_in: u32,
     /// Milliseconds since 1970.
     pub created_ms: i64,
@@ -83,7 +83,7 @@ pub struct Link {
     pub total_net_out: u64,
 }
 
-/// Much unread output, in pieces: one buffer for all of it would be copied whenever it grows.
+/// A large amount of unread output, kept in pieces: a single buffer would be copied whenever it grows.
 #[derive(Default)]
 struct Queued {
     pieces: VecDeque<Vec<u8>>,
@@ -143,7 +143,7 @@ impl Link {
         self.has_dropped || self.reorder.held_bytes() > 0
     }
 
-    /// Bytes of output that the client has not read: written, waiting for other replies, and in the kernel's hands.
+    /// Bytes of output that the client has not read: buffered, waiting for earlier replies, or handed to the kernel.
     pub fn pending_output(&self) -> usize {
         self.out.len() + self.sending + self.queued_bytes() + self.reorder.held_bytes()
     }
@@ -154,8 +154,8 @@ impl Link {
         self.reorder.len() >= usize::from(self.awaited_max)
     }
 
-    /// The reply of another core has come; false if it is not to be shown. Long ones are awaited a few at a time, so that no client has
-    /// another core make many of them in a row.
+    /// Takes a reply from another core; false if it is discarded. Long replies lower the limit on awaited replies, so that no
+    /// client makes another core produce many of them in a row.
     #[inline]
     pub fn take_reply(&mut self, place: Place, reply: &[u8]) -> bool {
         let is_shown = self.reorder.fill(place, reply, &mut self.out);
@@ -167,9 +167,8 @@ impl Link {
         is_shown
     }
 
-    /// Whether the output is to wait for replies that other cores still owe to commands that came together with those
-    /// answered, so that they leave in one send. It waits for these only, not for later commands'; and not at all if one of them may
-    /// take long (`awaits_long`).
+    /// Whether the output should wait for other cores' replies to commands of the same batch, so that all go out in one send. The
+    /// output does not wait for later commands' replies, and does not wait at all if a reply may take long (`awaits_long`).
     pub(super) fn waits_for_replies(&mut self, awaits_long: bool) -> bool {
         if self.reorder.is_empty() || self.closing || awaits_long || self.out.len() >= HELD_OUTPUT_MAX {
             self.held_until = None;
@@ -187,7 +186,7 @@ impl Link {
         self.queued.as_ref().map_or(0, |queued| queued.bytes)
     }
 
-    /// Other output is being sent: `out` is put aside to go after it, if it is large.
+    /// While a send is in flight, moves `out` to the queue if it is large.
     pub fn queue_output(&mut self) {
         debug_assert!(self.sending > 0 && self.held.is_none());
         if self.out.len() >= QUEUED_MIN {

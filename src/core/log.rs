@@ -1,26 +1,28 @@
-//! One core's end of the append-only file: what is still to be written, in which order, and what is known to be on disk.
+//! One core's writer of the append-only file: tracks which data is still to be written, in which order, and which is known to be
+//! on disk.
 //!
-//! Owns the chunks, their numbers and the order of writes and syncs: one write at a time, so that a segment grows in order.
-//! Refuses to know the ring: [`Log::next_operation`] says what is to be done, [`Log::written`] and [`Log::synced`] hear how it went.
+//! Owns the chunks, their numbers and the order of writes and syncs: one write at a time, so that a segment grows in order. Does
+//! no I/O itself: [`Log::next_operation`] returns the next write or sync, and [`Log::written`] and [`Log::synced`] take the
+//! results.
 //!
 //! ```text
 //! effects of a turn ─▶ open chunk ─▶ write ─▶ (always) sync ─▶ durable: what waited for this number goes out
 //!                      chunks queue up while a write is under way: the next one takes all of them (group commit)
 //! ```
 //!
-//! **Without `always`** the core writes by itself at the end of its turn, before anything leaves it: when only the process dies, the system
-//! has all that anybody has heard of. A sync makes writes to its file wait, so while one is under way the ring writes, beside it, and
-//! nobody waits for that.
+//! **Without `always`** the core writes synchronously at the end of its turn, before it sends anything: if only the process dies,
+//! the kernel has every change that was acknowledged. A sync blocks writes to its file, so while one is in flight, writes go
+//! through the ring instead, and replies do not wait for them.
 //!
-//! A chunk is kept until it is written (with `always`: until it is on disk), so a write that fails is tried again, from the same
-//! offset: a disk that was full costs nothing but time. Segments are synced in their order, so that there is one number up to which all is on
-//! disk.
+//! A chunk is kept until it is written (with `always`: until it is on disk), so a failed write is retried from the same offset: a
+//! temporarily full disk loses no data. Segments are synced in order, so a single chunk number says how much is on disk.
 //!
-//! **The next segment** is written to while the last one is being synced. It begins with how long that one is, and says when it is on disk
-//! ([`Line::after`], [`SETTLED`]): where a machine has failed in between, a start finds what goes on from bytes that are lost.
+//! **The next segment** is written to while the previous one is being synced. It starts with the previous segment's length, and
+//! gets a marker once that segment is on disk ([`Line::after`], [`SETTLED`]). If the machine fails in between, recovery can thus
+//! detect data that follows lost bytes.
 //!
-//! **A sync that fails** without `always` is told once: the system may have given up what it had not brought to disk, and the next sync
-//! succeeds. The log is then in doubt until a rewrite has put all of the data set into a new base.
+//! **A failed sync** without `always` is reported only once: the kernel may have dropped the unwritten pages, and the next sync
+//! succeeds. The log then stays in doubt until a rewrite has put the whole data set into a new base.
 
 use crate::config::values::AppendFsync;
 use crate::exchange::durability::{Mark, Segment};
@@ -31,47 +33,50 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
-/// How often `everysec` syncs, and how long what failed waits, milliseconds.
+/// Sync interval of `everysec`, and delay before a failed write or sync is retried, milliseconds.
 const SYNC_MS: i64 = 1000;
 const RETRY_MS: i64 = 1000;
-/// A sync that takes longer than this keeps writes waiting, as Redis counts them (`aof_delayed_fsync`), milliseconds.
+/// A sync that takes longer than this while writes are queued counts as delayed, as in Redis (`aof_delayed_fsync`), milliseconds.
 const DELAYED_MS: i64 = 2000;
-/// Memory of a chunk that is kept for the next one, bytes.
+/// Largest chunk buffer that is kept for reuse, bytes.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 pub struct Log {
-    /// Where effects go now; none: nothing is logged.
+    /// The current segment. `None`: logging is off.
     segment: Option<Rc<Segment>>,
     /// Bytes of the present segment, on disk or not.
     appended_bytes: u64,
-    /// Of the present segment; its timestamps follow the configuration.
+    /// Encoder for the current segment; its timestamps follow the configuration.
     encoder: SegmentEncoder,
     /// Chunks to be written, the oldest first; the last one still grows, if it is of the present segment.
     queue: VecDeque<Chunk>,
     /// The number of the newest chunk.
     last: u64,
-    /// Chunks up to this one need not be waited for any more.
+    /// Newest chunk that is written (with `always`: on disk). Replies need not wait for chunks up to this one.
     durable: u64,
     /// Chunks up to this one are on disk, whatever the policy.
     synced: u64,
-    /// Who wants to know when that is so of which chunk.
+    /// Pending marks, each with the chunk that has to be on disk for it.
     marks: VecDeque<(u64, Weak<Mark>)>,
     writing: Option<Writing>,
     syncing: Option<Syncing>,
-    /// Segments with bytes that were not synced, the oldest first, each with the last chunk that it has.
+    /// Segments with unsynced data, oldest first, each with the last chunk written to it.
     unsynced: VecDeque<(Rc<Segment>, u64)>,
-    /// When this chunk is on disk, all that earlier segments have is, and the present one is to say so.
+    /// Last chunk of the earlier segments. Once it is on disk, `SETTLED` is appended to the current segment. `None`: no marker is
+    /// due.
     settles_at: Option<u64>,
-    /// A sync of this segment has failed, and no base has taken its place.
+    /// A sync of this segment has failed, and no base has replaced the segment yet.
     doubtful: Option<SegmentSeq>,
     last_sync_ms: i64,
     retry_at_ms: i64,
-    /// While the disk refuses: the newest chunk for which replies need not wait, as those who wrote up to it wait already. `None`: the disk works.
+    /// While writes fail: the newest chunk that further replies need not wait for, as the clients that wrote up to it are already
+    /// waiting. `None`: the disk works.
     refused_at: Option<u64>,
-    /// The last chunk from before `always`. Who was told of it has not waited, so it is written at once.
+    /// Last chunk appended before the policy became `always`. Its changes were passed on without waiting for a sync, so it is
+    /// written at once.
     before_always: u64,
-    /// Writes that waited for a sync for long, since the start.
+    /// Number of slow syncs that delayed writes, since startup.
     pub delayed_syncs: u64,
     spare: Vec<u8>,
 }
@@ -82,7 +87,7 @@ struct Chunk {
     bytes: Vec<u8>,
 }
 
-/// The write under way. `through`: it ends when the bytes are on disk.
+/// The write in flight. `through`: it completes only when the bytes are on disk.
 struct Writing {
     chunk: Chunk,
     len: usize,
@@ -98,7 +103,7 @@ struct Syncing {
     delayed: bool,
 }
 
-/// What is to be done for the log.
+/// An I/O operation that the log needs performed.
 #[derive(Debug)]
 pub enum LogOperation {
     Write { segment: Rc<Segment>, bytes: Vec<u8>, offset: u64, how: How },
@@ -108,20 +113,20 @@ pub enum LogOperation {
 /// How a write is to be done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum How {
-    /// By the core itself, before anything leaves it.
+    /// Synchronously by the core, before it sends anything.
     AtOnce,
-    /// By the ring, beside a sync.
+    /// By the ring, concurrently with a sync.
     Beside,
     /// By the ring; it ends when the bytes are on disk.
     Through,
 }
 
-/// How a log stands after an operation.
+/// Result of a write or sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Completed {
-    /// More is on disk, perhaps.
+    /// Success; more data may be on disk.
     Progress,
-    /// The system's error number: the same is tried again, later.
+    /// Failed with this system error number; it is retried later.
     Failed { errno: i32, writing: bool },
 }
 
@@ -132,7 +137,8 @@ impl Log {
         self.segment.is_some()
     }
 
-    /// From now on effects go to another segment, or (`None`) nowhere. What was appended before still goes where it belongs.
+    /// Sends further effects to another segment, or turns logging off (`None`). Data appended earlier still goes to its own
+    /// segment.
     pub fn switch(&mut self, segment: Option<Segment>, timestamps: bool) {
         let before = self.segment().map(|segment| (segment, self.appended_bytes));
         self.appended_bytes = segment.as_ref().map_or(0, |segment| segment.bytes.get());
@@ -189,7 +195,7 @@ impl Log {
 
     fn encode(&mut self, write: impl FnOnce(&mut SegmentEncoder, &mut Vec<u8>)) {
         let Some(segment) = &self.segment else { return };
-        // What comes after a refusal, or under a new policy, has a number of its own, so that it can be told from what came before.
+        // Start a new chunk after a failed write or a policy change, so that new data can be told apart from earlier data.
         let closed = self.refused_at.unwrap_or(0).max(self.before_always);
         let grows = self.queue.back().is_some_and(|chunk| Rc::ptr_eq(&chunk.segment, segment) && chunk.number > closed);
         if !grows {
@@ -202,7 +208,7 @@ impl Log {
         write(&mut self.encoder, bytes);
         self.appended_bytes += (bytes.len() - before) as u64;
         if bytes.is_empty() {
-            // Nothing came of it: the number is given back.
+            // Nothing was encoded: drop the chunk and reuse its number.
             self.last -= 1;
             self.spare = self.queue.pop_back().expect("pushed above").bytes;
         }
@@ -214,22 +220,22 @@ impl Log {
         self.durable
     }
 
-    /// Whether what was appended must be waited for before anyone hears of it.
+    /// Whether some appended data is not durable yet.
     #[inline]
     pub fn is_pending(&self) -> bool {
         self.last > self.durable
     }
 
-    /// What leaves the core now has to wait for this position, if for any. While the disk refuses, reads go on: they may then show
-    /// what is not durable yet, but whoever has written goes on waiting, and nothing more is written.
+    /// The log position that the core's output has to wait for, if any. While writes to disk fail, reads are still answered and
+    /// may show changes that are not durable yet; clients that have written keep waiting, and no more writes are accepted.
     #[inline]
     pub fn hold_position(&self) -> Option<u64> {
         let refused = self.refused_at.is_some_and(|refused_at| self.last <= refused_at);
         (self.is_pending() && !refused).then_some(self.last)
     }
 
-    /// All that has left the core in this turn waits for its position, if it has to. While the disk refuses nothing more is written: what leaves
-    /// from now on need not wait for what was appended so far.
+    /// Called at the end of a turn, when all of the turn's output is held for its log position if necessary. While writes to disk
+    /// fail no more writes are accepted, so later output need not wait for the data appended so far.
     #[inline]
     pub fn turn_ends(&mut self) {
         if self.refused_at.is_some() {
@@ -242,12 +248,12 @@ impl Log {
         self.synced >= self.last
     }
 
-    /// Notes a mark at what was appended so far. Nobody waits for those that have gone.
+    /// Places a mark at the current end of the log, and drops marks that nobody waits for any more.
     pub fn mark(&mut self, mark: &Arc<Mark>) {
         self.marks.retain(|(_, mark)| mark.strong_count() > 0);
         match self.is_on() {
             true => self.marks.push_back((self.last, Arc::downgrade(mark))),
-            // Nothing of it is to come to disk here.
+            // Logging is off, so the mark is reached at once.
             false => self.marks.push_front((0, Arc::downgrade(mark))),
         }
     }
@@ -263,7 +269,7 @@ impl Log {
         None
     }
 
-    /// Nothing is left to be written, nor (`synced`) to be synced.
+    /// Whether nothing is left to write and, if `synced`, nothing is left to sync.
     pub fn is_idle(&self, synced: bool) -> bool {
         let is_under_way = self.writing.is_some() || self.syncing.is_some();
         !is_under_way && self.queue.is_empty() && (!synced || self.unsynced.is_empty())
@@ -275,7 +281,8 @@ impl Log {
         self.writing.as_ref().is_some_and(|writing| writing.through)
     }
 
-    /// What is to be done now, if anything. `flush`: sync as soon as all is written, whatever the policy (the end of the node).
+    /// The next write or sync to start, if any. `flush`: sync as soon as everything is written, whatever the policy (for
+    /// shutdown).
     pub fn next_operation(&mut self, now_ms: i64, policy: AppendFsync, flush: bool) -> Option<LogOperation> {
         if let Some(syncing) = &mut self.syncing
             && !syncing.delayed
@@ -294,7 +301,7 @@ impl Log {
         if let Some((segment, until)) = self.unsynced.front().filter(|_| self.syncing.is_none()) {
             let is_done = self.unsynced.len() > 1 || self.queue.front().is_some_and(|next| !Rc::ptr_eq(&next.segment, segment));
             let due = match policy {
-                // Written under another policy. What comes next is to reach the disk behind it.
+                // This data was written under another policy, and must reach the disk before the next chunk.
                 AppendFsync::Always => true,
                 AppendFsync::EverySec => now_ms - self.last_sync_ms >= SYNC_MS && self.queue.is_empty(),
                 AppendFsync::No => false,
@@ -305,7 +312,7 @@ impl Log {
                 return Some(LogOperation::Sync { segment });
             }
         }
-        // What is to reach the disk now must not overtake what came before.
+        // A write-through must not reach the disk before the earlier data that is being synced.
         if through && self.syncing.is_some() {
             return None;
         }
@@ -320,15 +327,15 @@ impl Log {
         Some(LogOperation::Write { segment, bytes, offset, how })
     }
 
-    /// The write under way has ended; it gives its bytes back.
+    /// Completes the write in flight. `bytes`: its buffer, handed back.
     pub fn written(&mut self, now_ms: i64, result: Result<usize, i32>, bytes: Vec<u8>) -> Completed {
         let Writing { mut chunk, len, through } = self.writing.take().expect("a write that was begun");
         chunk.bytes = bytes;
         if result != Ok(len) {
-            // Also after a sync that failed: the kernel may have given up what it could not write.
+            // Rewrite the chunk even if only its linked sync failed: the kernel may have dropped the unwritten pages.
             self.queue.push_front(chunk);
             self.retry_at_ms = now_ms + RETRY_MS;
-            // Those who have written in this turn do not wait yet.
+            // Clients that wrote in this turn are not waiting yet, so their chunks must still hold output.
             self.refused_at.get_or_insert(self.durable);
             return Completed::Failed { errno: result.err().unwrap_or(libc::ENOSPC), writing: true };
         }
@@ -364,14 +371,14 @@ impl Log {
         Completed::Progress
     }
 
-    /// Has the present segment say that all before it is on disk, when that is so.
+    /// Appends `SETTLED` to the current segment once all earlier segments are on disk.
     fn settle(&mut self) {
         if self.settles_at.take_if(|last| *last <= self.synced).is_some() {
             self.encode(|_, out| out.extend_from_slice(SETTLED));
         }
     }
 
-    /// Whether the disk refuses, or has refused something that was not made good.
+    /// Whether writes are failing, or a sync has failed and no new base has repaired that yet.
     #[inline]
     pub fn is_failing(&self) -> bool {
         self.refused_at.is_some() || self.doubtful.is_some()
@@ -382,10 +389,10 @@ impl Log {
         self.doubtful
     }
 
-    /// The data set has a new base, which stands for all segments before `first_kept`.
+    /// Called when a new base has replaced all segments before `first_kept`.
     pub fn is_founded_anew(&mut self, first_kept: SegmentSeq) {
         if self.doubtful.take_if(|doubtful| *doubtful < first_kept).is_some() {
-            // Nobody needs what the base has replaced; what came after it is synced as ever.
+            // The replaced segments are no longer needed; later data is synced as usual.
             if self.unsynced.is_empty() {
                 self.synced = self.durable;
             }
@@ -393,7 +400,7 @@ impl Log {
         }
     }
 
-    /// A chunk is where it belongs.
+    /// Records that a chunk has been written, and recycles its buffer.
     fn finish(&mut self, chunk: Chunk, len: usize) {
         chunk.segment.bytes.update(|bytes| bytes + len as u64);
         self.durable = chunk.number;
@@ -419,7 +426,7 @@ mod tests {
         effects
     }
 
-    /// Ends a write as a disk that works does.
+    /// Completes a write successfully.
     fn written(log: &mut Log, operation: Option<LogOperation>) -> String {
         let Some(LogOperation::Write { bytes, offset, .. }) = operation else { panic!("{operation:?} is no write") };
         let text = format!("{offset}: {}", String::from_utf8_lossy(&bytes).replace("\r\n", " "));
@@ -450,7 +457,7 @@ mod tests {
         assert_eq!(log.bytes(), 43 + 40);
     }
 
-    /// Replies to reads once stayed until the disk worked again, if more was written after it had refused.
+    /// Regression: if more was appended after a failed write, replies to reads were held until the disk recovered.
     #[test]
     fn reads_do_not_wait_for_a_disk_that_refuses() {
         let mut log = Log::default();
@@ -499,7 +506,7 @@ mod tests {
         assert!(log.is_synced() && log.next_synced_mark().is_none() && log.marks.is_empty(), "nobody waits for the last one");
     }
 
-    /// What was written to the second segment is not safe when the first one is.
+    /// Syncing the first segment does not make the second one durable.
     #[test]
     fn each_segment_is_synced() {
         let mut log = Log::default();
@@ -550,7 +557,8 @@ mod tests {
         assert!(!log.is_pending());
     }
 
-    /// Regression: it waited for a sync, while other cores had heard of it. With it a start lost all that they did after that.
+    /// Regression: such a chunk waited for a sync although other cores had already seen its changes. Losing it made recovery drop
+    /// all their later changes too.
     #[test]
     fn what_was_appended_before_always_is_written_at_once() {
         let mut log = Log::default();
@@ -564,7 +572,7 @@ mod tests {
         assert!(matches!(log.next_operation(10, AppendFsync::Always, false), Some(LogOperation::Sync { .. })));
     }
 
-    /// Regression: what was written before CONFIG SET appendfsync always was not synced before something else was written, if then.
+    /// Regression: data written before CONFIG SET appendfsync always was not synced until the next write, if at all.
     #[test]
     fn what_was_written_before_always_is_synced_first() {
         let mut log = Log::default();
@@ -631,7 +639,7 @@ mod tests {
         written(&mut log, write);
         assert!(matches!(log.next_operation(SYNC_MS, policy, false), Some(LogOperation::Sync { .. })));
         assert_eq!(log.synced(SYNC_MS, Err(libc::EIO)), Completed::Failed { errno: libc::EIO, writing: false });
-        // The system has told it once; the next sync has nothing to do.
+        // The kernel reports the error only once; the next sync has nothing to do.
         let again = SYNC_MS + RETRY_MS;
         assert!(matches!(log.next_operation(again, policy, false), Some(LogOperation::Sync { .. })));
         assert_eq!(log.synced(again, Ok(0)), Completed::Progress);

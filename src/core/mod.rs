@@ -1,7 +1,7 @@
 //! The state of one core: its connections, its shard, its counters.
 //!
-//! Node-level commands act on this; the dispatcher moves it forward; the reactor feeds it bytes. It refuses to know the ring,
-//! the other cores' state and how a command was routed here.
+//! Node-level commands act on this state, the dispatcher advances it, and the reactor feeds it bytes. It does not depend on the
+//! ring, on other cores' state, or on how a command was routed here.
 
 pub mod client;
 pub mod command;
@@ -63,13 +63,13 @@ pub struct Core {
     pub id: usize,
     pub node: Arc<Node>,
     pub config: Arc<Config>,
-    /// The node's users, as of the last change that this core has heard of. Replaced only by [`Core::follow_users`].
+    /// This core's copy of the node's ACL users. Replaced only by [`Core::follow_users`].
     pub users: Arc<Users>,
     pub connections: Slab<Connection>,
     pub by_client: HashMap<ClientId, usize>,
     /// `None` while another core works on the whole keyspace.
     pub shard: Option<Box<Shard>>,
-    /// Where keys of several shards are brought together for one command; empty in between.
+    /// An empty shard: the template for operations' scratch shards, and where `whole::run_on_all` gathers one command's keys.
     pub scratch: Box<Shard>,
     pub pubsub: PubSub,
     pub scripts: scripts::Scripts,
@@ -80,12 +80,12 @@ pub struct Core {
     pub counters: Counters,
     /// By [`Reason`].
     pub logs: [SlowLog; REASONS],
-    /// A command that takes at least so long is looked at again when it has ended: for the slow log, for the latency monitor, and, if the use of slots
-    /// or keys is counted, always. Nanoseconds. Kept by [`Core::choose_notable`].
+    /// Commands that take at least this many nanoseconds are inspected when they end, for the slow log and the latency monitor. 0
+    /// while slot or key statistics are collected. Set by [`Core::choose_notable`].
     pub noted_nanos: u64,
-    /// The same for requests and replies of at least so many bytes.
+    /// The corresponding threshold for the size of a request or reply, bytes.
     pub noted_bytes: u64,
-    /// HOTKEYS. `None`: nothing is counted, and nothing was.
+    /// HOTKEYS state. `None`: no collection is running, and there are no results.
     pub hot_keys: Option<Box<HotKeys>>,
     pub slot_uses: slot_use::SlotUses,
     pub latency: LatencyMonitor,
@@ -94,43 +94,44 @@ pub struct Core {
     pub spare_output: SpareBuffers,
     /// Connections with output that is not being sent yet.
     pub to_flush: Vec<usize>,
-    /// Connections to be closed at the end of this turn (once their output is sent, if `after_reply`).
+    /// Connections to be closed at the end of this turn (once their output is sent, if `close_after_output`).
     pub to_close: Vec<usize>,
     /// Blocked clients, already claimed, to be released (CLIENT UNBLOCK): with an error or as if timed out.
     pub to_unblock: Vec<(ClientId, Option<&'static str>)>,
-    /// Clients of any core that were blocked, already claimed, with the errors that they are to hear: their keys are another node's now.
+    /// Blocked clients of any core whose keys have moved to another node, already claimed, each with the error to reply.
     pub released: Vec<(Arc<Waiter>, Error)>,
     /// Connections whose receive is to be armed.
     pub to_receive: Vec<usize>,
-    /// Connections that have sent more than they may while stalled: their receive is to be ended.
+    /// Stalled connections that have exceeded their input limit; their receive is to be cancelled.
     pub to_hush: Vec<usize>,
     /// Connections that are to go to other cores.
     pub to_move: Vec<usize>,
-    /// Connections whose input may be looked at again.
+    /// Connections whose input processing may resume.
     pub to_resume: Vec<usize>,
-    /// What was known of the shard when it was lent the last time.
+    /// Keyspace statistics as of the last time the shard was lent.
     pub lent_facts: KeyspaceFacts,
     /// Statistics were reset while the shard was lent.
     pub reset_on_return: bool,
     /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.
     pub rates: Rates<5>,
-    /// What is appended to this core's segment.
+    /// This core's part of the append-only file.
     pub log: Log,
-    /// DEBUG AOF-FLUSH-SLEEP: each write to this core's segment comes so much later. Only without `always` the core sleeps meanwhile.
+    /// DEBUG AOF-FLUSH-SLEEP: delay of each write to this core's segment. The core sleeps during the delay, except under
+    /// `always`.
     pub flush_sleep: Duration,
     /// DEBUG PAUSE-CRON: the periodic work is left out.
     pub is_cron_paused: bool,
-    /// When the next write is to be begun then, milliseconds since 1970.
+    /// When the write delayed by `flush_sleep` under `always` may start, milliseconds since 1970. `None`: no write is delayed.
     pub flush_due_ms: Option<i64>,
-    /// What goes into the replication stream.
+    /// Changes not yet queued for the replication stream.
     pub feed: feed::Feed,
-    /// Positions of the log that others wait for with what this core has told them.
+    /// Log positions that must be durable before messages already sent by this core may be delivered.
     pub awaited_elsewhere: durability::AwaitedElsewhere,
-    /// What this core's subscribers and monitors may not hear of yet.
+    /// Messages for this core's subscribers and monitors that wait for durability.
     pub later_messages: durability::LaterMessages,
-    /// While a node command of a block over several shards runs: when others may hear of the block.
+    /// Set while a node command runs inside a multi-shard block: until when messages about the block are held back.
     pub block_until: Option<Until>,
-    /// What the coordinator has to say.
+    /// Messages from the coordinator.
     pub inbox: Receiver<ToCore>,
     /// Entries are being loaded into this core's databases: nothing expires and no keyspace event is published. This is a part of the time in which the
     /// node is in [`Phase::Loading`](crate::exchange::phase::Phase::Loading). Changed only by [`Core::set_loading`].
@@ -138,11 +139,11 @@ pub struct Core {
     /// A copy of [`Replication::is_replica`](crate::exchange::replication::Replication::is_replica), by which this core sees that the role has changed.
     /// Refreshed only by `Engine::follow_role`.
     pub is_replica: bool,
-    /// Who has which slot. `None`: the node is not in a cluster. Replaced only by `Engine::follow_slots`.
+    /// Maps slots to nodes. `None`: the node is not in a cluster. Replaced only by `Engine::follow_slots`.
     pub slots: Option<Arc<SlotMap>>,
-    /// Saves that were ordered here and wait for the instant of their cut.
+    /// Saves that were requested on this core and wait for their cut.
     pub to_save: Vec<Saving>,
-    /// A rewrite of the append-only file was ordered here.
+    /// A rewrite of the append-only file was requested on this core.
     pub to_rewrite: bool,
 }
 
@@ -150,14 +151,14 @@ pub struct Core {
 #[derive(Clone, Debug, Default)]
 pub struct KeyspaceFacts {
     pub databases: Vec<DatabaseFacts>,
-    /// Without those of commands that ran over several shards.
+    /// Excludes commands that ran over several shards.
     pub stats: Stats,
     /// Bytes of the tables themselves, without the entries.
     pub table_bytes: usize,
-    /// Objects to be freed in slices, and those freed so since the start.
+    /// Objects waiting to be freed incrementally, and objects freed that way since startup.
     pub trash_pending: usize,
     pub trash_freed: u64,
-    /// Keys that clients may have in their caches, and the same, each counted once for each of its clients.
+    /// Number of keys tracked for client-side caching, and number of (key, client) pairs.
     pub tracked: (usize, usize),
 }
 
@@ -165,10 +166,10 @@ pub struct KeyspaceFacts {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DatabaseFacts {
     pub keys: usize,
-    /// Keys with an expiry, and the average of what they have left to live, milliseconds.
+    /// Keys with an expiry, and their average time to live, milliseconds.
     pub expires: usize,
     pub average_ttl_ms: i64,
-    /// Hashes of which fields expire.
+    /// Hashes that have fields with an expiry.
     pub timed_hashes: usize,
 }
 
@@ -204,7 +205,7 @@ impl KeyspaceFacts {
 }
 
 impl Core {
-    /// Changes since the start; only their own core counts them, others read.
+    /// Adds to this core's count of changes since startup. Only this core writes the counter; other cores read it.
     #[inline]
     pub fn count_dirty(&self, changes: u64) {
         let dirty = &self.node.per_core[self.id].dirty;
@@ -231,7 +232,7 @@ impl Core {
         self.by_client.get(&client).copied()
     }
 
-    /// Appends an out-of-band message to a connection's output. One that is closing gets none: it would never have had its last.
+    /// Appends an out-of-band message to a connection's output. A closing connection gets none, or its output might never drain.
     pub fn push_to(&mut self, index: usize, write: impl FnOnce(&mut Vec<u8>)) {
         if let Some(connection) = self.connections.get_mut(index).filter(|connection| !connection.link.closing) {
             connection.push(write);
@@ -239,7 +240,7 @@ impl Core {
         }
     }
 
-    /// Delivers a published message to this core's subscribers; says to how many.
+    /// Delivers a published message to this core's subscribers; returns their number.
     pub fn deliver(&mut self, shard: bool, channel: &[u8], message: &[u8]) -> usize {
         let receivers = self.pubsub.receivers(shard, channel);
         if shard && self.config.cluster_slot_stats_enabled && self.config.cluster_enabled {
@@ -255,7 +256,7 @@ impl Core {
         receivers.len()
     }
 
-    /// The same as soon as `until` is over.
+    /// Like `deliver`, but holds the message back until `until` is over.
     pub fn publish(&mut self, until: &Until, shard: bool, channel: &[u8], message: &[u8]) -> usize {
         if self.shows_now(until) {
             return self.deliver(shard, channel, message);
@@ -282,7 +283,7 @@ impl Core {
         }
     }
 
-    /// Closes a connection at the end of this turn; what it was sent before goes out first if `after_output`.
+    /// Closes a connection at the end of this turn. With `after_output`, its pending output is sent first.
     pub fn close(&mut self, index: usize, after_output: bool) {
         if let Some(connection) = self.connections.get_mut(index) {
             connection.link.closing = true;
@@ -294,7 +295,8 @@ impl Core {
         }
     }
 
-    /// Shows every command of the node to a connection, or no longer. `node.monitors` is the caller's to raise before and lowered here.
+    /// Turns MONITOR on or off for a connection. The caller increments `node.monitors` before turning it on; turning it off
+    /// decrements it here.
     pub fn set_monitor(&mut self, index: usize, on: bool) {
         let special = &mut self.connections[index].client.special;
         if special.has(Special::MONITOR) == on {
@@ -309,17 +311,17 @@ impl Core {
         }
     }
 
-    /// The facts of now, or those of the moment the shard was lent.
+    /// Current keyspace statistics or, while the shard is lent, those from when it was lent.
     pub fn keyspace_facts(&self) -> KeyspaceFacts {
         self.shard.as_deref().map_or_else(|| self.lent_facts.clone(), KeyspaceFacts::of)
     }
 
-    /// The shard is on its way to another core.
+    /// Saves the statistics of the shard, which is about to be lent.
     pub fn shard_lent(&mut self, shard: &Shard) {
         self.lent_facts = KeyspaceFacts::of(shard);
     }
 
-    /// The shard has come back: what was changed for it meanwhile is done now.
+    /// Puts the returned shard back in place, and applies the changes that it missed while it was lent.
     pub fn shard_returned(&mut self, mut shard: Box<Shard>) {
         assert!(self.shard.is_none(), "a shard comes back to the core that has lent it");
         // The role may have changed while the shard was lent, and this core not have noticed: no write may slip in between.
@@ -347,18 +349,18 @@ impl Core {
         }
     }
 
-    /// Notes a mark in this core's log.
+    /// Places a mark at the current end of this core's log.
     pub fn mark_log(&mut self, mark: &Arc<Mark>) {
         self.seal();
         self.log.mark(mark);
-        // Whoever sees that all are placed is to see what of it is on disk already.
+        // Count synced marks first: a thread that sees the mark placed on all cores must also see where it is already on disk.
         self.count_synced_marks();
         if mark.place() {
             self.node.replication.tell(ToPeers::Marked);
         }
     }
 
-    /// The log has come further.
+    /// Reports the marks that are now on disk. Called when the log has made progress.
     pub fn count_synced_marks(&mut self) {
         while let Some(mark) = self.log.next_synced_mark() {
             if mark.sync() {
@@ -367,7 +369,7 @@ impl Core {
         }
     }
 
-    /// Keeps the figures that need a look from time to time; called several times a second.
+    /// Updates the periodically sampled statistics; called several times a second.
     pub fn sample_figures(&mut self) {
         if self.hot_keys.as_mut().is_some_and(|keys| keys.end_in_time(self.now)) {
             self.choose_notable();
@@ -390,7 +392,7 @@ impl Core {
         }
     }
 
-    /// The data set begins or ends to be loaded.
+    /// Called when loading of the data set begins or ends.
     pub fn set_loading(&mut self, loading: bool) {
         self.loading = loading;
         let records_effects = self.records_effects();
@@ -400,12 +402,12 @@ impl Core {
         self.apply_config(self.config.clone());
     }
 
-    /// Whether this core's shard keeps what commands change, for the log or for replicas. What is loaded is in the log already.
+    /// Whether this core's shard records effects, for the log or for replicas. Data being loaded is in the log already.
     pub fn records_effects(&self) -> bool {
         self.is_feeding() || (self.log.is_on() && !self.loading)
     }
 
-    /// Clients are paused, or not any more.
+    /// Tells the shards on this core whether clients are paused.
     pub fn set_paused(&mut self, paused: bool) {
         self.scratch.settings.paused = paused;
         if let Some(shard) = &mut self.shard {
@@ -413,12 +415,12 @@ impl Core {
         }
     }
 
-    /// The node's role, as this core's shard is told it. A replica's shard refuses writes, but not those of a file that is being loaded.
+    /// The role to set in this core's shard. A replica's shard refuses writes, except while a file is being loaded.
     pub fn role(&self, config: &Config) -> Replica {
         if self.loading { Replica::No } else { self.node.replication.role(config) }
     }
 
-    /// Applies a new configuration to what this core keeps of it.
+    /// Applies a new configuration to this core and its shard.
     pub fn apply_config(&mut self, config: Arc<Config>) {
         let mut settings = shared::shard_settings(&config);
         if self.loading {
@@ -445,20 +447,21 @@ impl Core {
         self.log.set_timestamps(config.aof_timestamp_enabled);
         self.prepare_policy(config.appendfsync);
         if config.maxmemory == 0 {
-            // Nothing is published without a limit. A core that hears of one first has to ask this one, not to refuse writes.
+            // No candidate is published without a limit. A core that learns of a new limit first must ask this core to evict
+            // instead of refusing writes.
             self.node.per_core[self.id].publish_candidate(NOT_LOOKED, 0);
         }
         self.config = config;
         self.choose_notable();
         // `requirepass` is the default user's password.
         self.follow_users(None);
-        // The limit may be lower now: this core looks soon.
+        // The limit may be lower now: make this core check for eviction soon.
         if self.config.maxmemory > 0 {
             self.node.ask_for_room(self.id, 1);
         }
     }
 
-    /// Says which commands are looked at again when they have ended. To be called when that has changed.
+    /// Recomputes `noted_nanos` and `noted_bytes`. Call it when the settings behind them change.
     pub fn choose_notable(&mut self) {
         let counts_slots = self.config.cluster_enabled && self.config.cluster_slot_stats_enabled;
         let counts_keys = self.hot_keys.as_ref().is_some_and(|keys| keys.is_counting());
@@ -468,14 +471,14 @@ impl Core {
         self.noted_bytes = least(Reason::LargeRequest).min(least(Reason::LargeReply));
     }
 
-    /// Whether a command that has taken so long, and had so many bytes in its request or its reply, is to be looked at again.
+    /// Whether a finished command needs inspection, given its duration and the size of its request or reply.
     #[inline]
     pub fn is_notable(&self, nanos: u64, bytes: usize) -> bool {
         nanos >= self.noted_nanos || bytes as u64 >= self.noted_bytes
     }
 
-    /// Takes over the node's users, and closes connections whose user was deleted, or may not hear any more what they are subscribed to. If the client
-    /// `caller` is among them it stays for the reply that it waits for, and this is true.
+    /// Adopts the node's current ACL users, and closes connections whose user was deleted or has lost access to a subscribed
+    /// channel. If `caller` is among them, it stays open for its pending reply and the result is true.
     pub fn follow_users(&mut self, caller: Option<ClientId>) -> bool {
         let users = self.node.current_users();
         let clients = self.connections.iter_mut().filter(|(_, connection)| !connection.client.special.has(Special::LOADER));

@@ -36,7 +36,7 @@ pub struct Subscriptions {
     /// In the order of subscription, in which PUNSUBSCRIBE ends them.
     pub patterns: Vec<Box<[u8]>>,
     pub shard_channels: HashSet<Box<[u8]>>,
-    /// Of all names; counted, as there may be very many.
+    /// Total length of all names, bytes; kept as a running sum, as there may be very many.
     name_bytes: usize,
 }
 
@@ -46,7 +46,7 @@ impl Subscriptions {
         self.total() * size_of::<Box<[u8]>>() + self.name_bytes
     }
 
-    /// False if it was there.
+    /// False if the subscription already existed.
     fn insert(&mut self, kind: Kind, name: &[u8]) -> bool {
         let is_new = match kind {
             Kind::Channel => self.channels.insert(name.into()),
@@ -63,7 +63,7 @@ impl Subscriptions {
         is_new
     }
 
-    /// False if it was not there.
+    /// False if there was no such subscription.
     fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
         let was_there = match kind {
             Kind::Channel => self.channels.remove(name),
@@ -109,7 +109,7 @@ impl Subscriptions {
 }
 
 impl Core {
-    /// Subscribes a connection of this core; other cores see it in the shared figure from here on.
+    /// Subscribes a connection of this core, and updates the shared subscription count that other cores read.
     pub fn subscribe(&mut self, kind: Kind, name: &[u8], index: usize) {
         let connection = &mut self.connections[index];
         if connection.client.subscriptions.get_or_insert_default().insert(kind, name) {
@@ -132,7 +132,7 @@ impl Core {
         connection.client.note_subscriptions();
     }
 
-    /// Ends all subscriptions of a connection, without a word to it.
+    /// Ends all subscriptions of a connection, without sending confirmations.
     pub fn unsubscribe_all(&mut self, index: usize) {
         for kind in [Kind::Channel, Kind::Pattern, Kind::ShardChannel] {
             let names = self.connections[index].client.subscriptions.as_ref().map(|subscriptions| subscriptions.names(kind));
@@ -164,14 +164,14 @@ impl Core {
         }
     }
 
-    /// The cores with subscribers, from the shared figures.
+    /// The cores with subscribers, according to the shared subscription counts.
     pub fn subscribing_cores(&self) -> Vec<usize> {
         let figures = self.node.per_core.iter().map(|core| core.subscriptions.load(Ordering::SeqCst));
         figures.enumerate().filter(|&(_, subscriptions)| subscriptions > 0).map(|(core, _)| core).collect()
     }
 }
 
-/// Who of this core's connections (by index) is subscribed to what.
+/// Maps channels and patterns to the indices of this core's subscribed connections.
 #[derive(Default)]
 pub struct PubSub {
     channels: HashMap<Box<[u8]>, Vec<usize>>,
@@ -245,14 +245,15 @@ impl PubSub {
 
 /// Keyspace events on their way to this core's subscribers.
 ///
-/// A key's events come from the core that owns it and from those that run operations on it, and messages of different cores overtake each other.
-/// So whoever publishes events numbers them for each core that gets them, before anybody else can have the key, and they are shown in that order.
+/// A key's events come from the core that owns it and from cores that run operations on it, and messages from different cores can
+/// overtake each other. So the publishing core numbers the events for each receiving core before it releases the key, and they
+/// are delivered in that order.
 #[derive(Default)]
 pub struct EventOrder {
     next: u64,
-    /// Earlier events are shown to nobody: there was a time without subscribers after them, whose events were not sent here.
+    /// Events with lower numbers are dropped: they precede a period without subscribers, whose events were not sent to this core.
     first_heard: u64,
-    /// What has come before its turn.
+    /// Events that arrived out of order, by number.
     early: BTreeMap<u64, Message>,
 }
 
@@ -269,7 +270,7 @@ impl Core {
         number >= self.events.first_heard
     }
 
-    /// Has `show` called when the events with smaller numbers have been shown. Each number comes once.
+    /// Calls `show` once all events with lower numbers have been delivered. Each number occurs once.
     pub fn in_order(&mut self, number: u64, show: impl FnOnce(&mut Core) + Send + 'static) {
         self.events.early.insert(number, Box::new(show));
         while let Some(show) = self.events.early.remove(&self.events.next) {

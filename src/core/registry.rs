@@ -60,7 +60,7 @@ pub enum RenameError {
 }
 
 impl Registry {
-    /// The commands that exist in this mode. `node_commands` and `script_commands`: to be known beside the shards' commands.
+    /// Registers the commands that exist in this mode: the shard commands, plus `node_commands` and `script_commands`.
     pub fn new(
         mode: Mode,
         node_commands: impl Iterator<Item = &'static NodeCommand>,
@@ -167,7 +167,8 @@ impl Registered {
         matches!(self.run, Run::Script(_))
     }
 
-    /// Whether a user may run the command with these arguments: for the gate, for EXEC, and for what runs commands in a client's name.
+    /// Checks whether a user may run the command with these arguments. Used by the gate, by EXEC, and by code that runs commands
+    /// on a client's behalf.
     #[inline]
     pub fn is_allowed(&self, user: &User, args: Args<'_>) -> Result<(), Denied> {
         user.check(self.index, self.spec, args)

@@ -1,4 +1,4 @@
-//! Replies back in order: the part of a connection's output that waits for other cores.
+//! Restores reply order: holds the part of a connection's output that waits for other cores.
 //!
 //! A command sent to another core takes a place; replies of later commands that are ready sooner are held behind it. With nothing
 //! waiting this is empty and replies go straight to the output.
@@ -57,12 +57,13 @@ impl Reorder {
         self.first.wrapping_add(self.entries.len() as Place - 1)
     }
 
-    /// Whether the reply of a place that was taken has been put out.
+    /// Whether the reply for a reserved place has already been moved to the output.
     pub fn has_passed(&self, place: Place) -> bool {
         (place.wrapping_sub(self.first) as i32) < 0
     }
 
-    /// Where a local reply goes while others are awaited; call [`Reorder::held_reply`] with the length from before.
+    /// The buffer for a local reply while others are awaited. After appending, call [`Reorder::held_reply`] with the buffer's
+    /// previous length.
     pub fn held(&mut self) -> &mut Vec<u8> {
         &mut self.held
     }
@@ -73,7 +74,8 @@ impl Reorder {
         self.entries.push_back(Entry::Held { start, end });
     }
 
-    /// Where a message goes whose client may wait long for the reply of `place`: it comes before that reply. `out`: the output.
+    /// The buffer for a message that must go out before the reply of `place`, which may take long. `out`: the connection's
+    /// output.
     pub fn message_before<'a>(&'a mut self, place: Place, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
         if place == self.first || self.has_passed(place) {
             return out;
@@ -91,7 +93,7 @@ impl Reorder {
         }
     }
 
-    /// The reply for `place` has come: appends to `out` all that is due now. False if this one is not to be shown.
+    /// Stores the reply for `place`, and appends all replies that are now in order to `out`. False if this reply is discarded.
     pub fn fill(&mut self, place: Place, reply: &[u8], out: &mut Vec<u8>) -> bool {
         let index = place.wrapping_sub(self.first) as usize;
         let is_wanted = !matches!(self.entries.get(index), Some(Entry::Unwanted));

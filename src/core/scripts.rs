@@ -19,9 +19,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 const EVALS_MAX: usize = 500;
 /// Bytes that the scripts of one interpreter may use.
 const MEMORY_MAX: usize = 1 << 30;
-/// Scripts that a core remembers beyond those of the node, before it looks which are gone.
+/// How many more scripts than the node's cache a core may hold before it prunes the evicted ones.
 const FORGOTTEN_MAX: usize = 100;
-/// Bytes of memory for replies that an interpreter keeps.
+/// Largest reply buffer that an interpreter keeps for reuse, bytes.
 const REPLY_KEPT_MAX: usize = 16 << 10;
 
 pub const NO_SCRIPT: Error = Error::Text("NOSCRIPT No matching script. Please use EVAL.");
@@ -52,7 +52,7 @@ impl Script {
 /// What a client wants to run: a script, or a function of a library.
 pub struct Wanted {
     pub program: Program,
-    /// How many of the arguments behind their number are keys.
+    /// `numkeys`: how many of the following arguments are keys.
     pub keys: usize,
     /// The command allows no writes.
     pub is_read_only: bool,
@@ -107,18 +107,18 @@ pub const KEYS_AT: usize = 3;
 #[derive(Default)]
 pub struct ScriptCache {
     cached: Mutex<Cached>,
-    /// Raised by SCRIPT FLUSH: what cores remember from before is void.
+    /// Incremented by SCRIPT FLUSH, which invalidates the cores' local caches.
     flushes: AtomicU64,
     /// Scripts of EVAL that were forgotten to keep their number small.
     pub evicted: AtomicU64,
-    /// Scripts may run commands that are not for them (DEBUG SET-DISABLE-DENY-SCRIPTS).
+    /// Scripts may run `noscript` commands (DEBUG SET-DISABLE-DENY-SCRIPTS).
     pub allows_all: AtomicBool,
 }
 
 #[derive(Default)]
 struct Cached {
     scripts: HashMap<Digest, Arc<Script>>,
-    /// Those that only EVAL has brought, from the oldest to the newest.
+    /// Scripts added only by EVAL, oldest first.
     evals: VecDeque<Digest>,
 }
 
@@ -162,7 +162,7 @@ impl ScriptCache {
     }
 }
 
-/// One core's side.
+/// One core's cached scripts and functions, and its interpreters.
 #[derive(Default)]
 pub struct Scripts {
     known: HashMap<Digest, Arc<Script>>,
@@ -171,7 +171,7 @@ pub struct Scripts {
     #[expect(clippy::vec_box, reason = "an interpreter is large, and moves as its box")]
     idle: Vec<Box<Interpreter>>,
     functions: Arc<Functions>,
-    /// That of the node's table when this core has taken it over.
+    /// Version of the node's function table when this core copied it.
     functions_version: u64,
 }
 
@@ -185,7 +185,7 @@ impl Scripts {
         let flushes = cache.flushes.load(Ordering::Acquire);
         if flushes != self.flushes {
             (self.flushes, self.known) = (flushes, HashMap::default());
-            // Their memory goes with them.
+            // Drop the interpreters to free the flushed scripts' memory.
             self.idle.clear();
         }
     }
@@ -201,7 +201,8 @@ impl Scripts {
         Some(script)
     }
 
-    /// The script with this text. It is compiled once before others know of it; `stays`: as SCRIPT LOAD wants it.
+    /// Finds or adds the script with this text. A new script is compiled before it is shared. `stays`: never evict it (SCRIPT
+    /// LOAD).
     pub fn of_text(&mut self, cache: &ScriptCache, text: &[u8], stays: bool, seed: u64) -> Result<Arc<Script>, Error> {
         let digest = Sha1::digest(text).into();
         if let Some(script) = self.find(cache, &digest) {
@@ -218,7 +219,7 @@ impl Scripts {
     }
 
     fn remember(&mut self, cache: &ScriptCache, script: &Script) {
-        // A copy: each run counts a reference to it, and cores must not share such a count.
+        // Copy the script: each run updates its reference count, which cores must not share.
         self.known.insert(script.digest, Arc::new(script.clone()));
         if self.known.len() > EVALS_MAX + FORGOTTEN_MAX && self.known.len() > cache.size().0 + FORGOTTEN_MAX {
             let cached = cache.cached();
@@ -277,12 +278,12 @@ impl Scripts {
         library
     }
 
-    /// Bytes that interpreters at rest use.
+    /// Memory used by idle interpreters, bytes.
     pub fn memory(&self) -> usize {
         self.idle.iter().map(|interpreter| interpreter.memory()).sum()
     }
 
-    /// Gives the memory of a script's reply to the next one.
+    /// Keeps the buffer of a script's reply for the next reply.
     pub fn recycle(&mut self, reply: Vec<u8>) {
         if let Some(interpreter) = self.idle.last_mut().filter(|_| reply.capacity() <= REPLY_KEPT_MAX) {
             *interpreter.output() = reply;
@@ -295,7 +296,7 @@ impl Scripts {
 }
 
 impl Core {
-    /// The script with this text. `stays`: as SCRIPT LOAD wants it.
+    /// Finds or adds the script with this text. `stays`: never evict it (SCRIPT LOAD).
     pub fn script_of(&mut self, text: &[u8], stays: bool) -> Result<Arc<Script>, Error> {
         let seed = self.scratch.random.next();
         self.scripts.of_text(&self.node.scripts, text, stays, seed)

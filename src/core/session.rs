@@ -1,4 +1,4 @@
-//! What a command needs of its client, fixed when the command is accepted.
+//! The client state that a command needs, captured when the command is accepted.
 //!
 //! A command may run later and on another core than where it was read, and its connection may be gone by then. Whoever runs the command
 //! therefore takes the database, the protocol and the like from here and never from the connection.
@@ -16,11 +16,12 @@ pub struct Session {
     pub resp3: bool,
     /// CLIENT NO-TOUCH: reads leave the access clocks alone.
     pub no_touch: bool,
-    /// CLIENT IMPORT-SOURCE, CLUSTER SYNCSLOTS: the client repeats another node's effects. With `import-mode` it finds keys that have expired.
+    /// CLIENT IMPORT-SOURCE, CLUSTER SYNCSLOTS: the client replays another node's effects. With `import-mode` it sees expired
+    /// keys.
     pub imports: bool,
     /// The client's user may read every key.
     pub reads_all_keys: bool,
-    /// The client's core, if the client may keep in a cache what its command reads (CLIENT TRACKING).
+    /// The client's core, if this command's reads are tracked for the client's cache (CLIENT TRACKING).
     pub caches: Option<u16>,
     /// The client has subscriptions, and with them another limit on its output.
     pub is_subscribed: bool,
@@ -48,7 +49,7 @@ impl Session {
         is_loader: false,
     };
 
-    /// Whether no client waits for what is done.
+    /// Whether this is the session of work that no client waits for.
     pub fn is_nobody(&self) -> bool {
         self.client == Session::NOBODY.client && !self.is_loader
     }
@@ -60,8 +61,8 @@ impl Session {
         if limit.hard_bytes == 0 || self.is_loader { usize::MAX } else { limit.hard_bytes as usize }
     }
 
-    /// One of the client's commands, for a shard. It may not wait for a key, the place of its key is not known, and its reply may have
-    /// any length.
+    /// Builds a shard request for one of the client's commands, with defaults: no blocking, no precomputed key location, and no
+    /// limit on the reply's length.
     #[inline]
     pub fn request<'a>(self, command: &'static ShardCommand, args: Args<'a>, now: i64) -> Request<'a> {
         let Session { client, db, resp3, no_touch, imports, reads_all_keys, caches, .. } = self;

@@ -38,16 +38,16 @@ pub struct Node {
     pub config_file: Option<PathBuf>,
     /// The newest users; each core has its own `Arc` of them.
     pub users: Mutex<Arc<Users>>,
-    /// What users were refused, on all cores.
+    /// The ACL LOG, shared by all cores.
     pub acl_log: Mutex<acl::Log>,
     pub run_id: String,
     pub started: Moment,
     pub next_client_id: AtomicU64,
-    /// Order of operations that span shards; starts at 1.
+    /// The next ticket, which orders operations that span shards; starts at 1.
     pub next_ticket: AtomicU64,
     /// The next entry's number in each log of commands, by [`Reason`](crate::observe::slowlog::Reason).
     pub next_log_ids: [AtomicU64; REASONS],
-    /// The process's time when HOTKEYS has begun to count.
+    /// The process's CPU time when HOTKEYS started counting.
     pub hot_keys_cpu: Mutex<CpuTime>,
     pub per_core: Vec<PerCore>,
     /// Connections with MONITOR, over all cores.
@@ -56,7 +56,7 @@ pub struct Node {
     pub tracking_clients: AtomicUsize,
     /// Connections that MIGRATE keeps to other nodes.
     pub migrate_sockets: AtomicUsize,
-    /// Questions to several cores that are not answered yet.
+    /// Number of gatherings (jobs sent to several cores) in flight.
     pub gatherings: AtomicUsize,
     pub pause: Pause,
     pub shutdown: Shutdown,
@@ -77,11 +77,11 @@ pub struct Node {
     pub relisten: OnceLock<Relisten>,
 }
 
-/// Opens the TCP sockets that a configuration asks for in place of the old ones. False: that failed, the log says why, and the
-/// old ones listen on.
+/// Replaces the listening TCP sockets with those of the given configuration. False: that failed, the reason is logged, and the
+/// old sockets keep listening.
 pub type Relisten = Box<dyn Fn(&Config) -> bool + Send + Sync>;
 
-/// Figures a core publishes once a turn, each on a cache line of its own.
+/// Statistics that a core publishes once a turn. Each core's copy has its own cache lines.
 #[repr(align(128))]
 #[derive(Default)]
 pub struct PerCore {
@@ -97,44 +97,46 @@ pub struct PerCore {
     pub dirty: AtomicU64,
     /// Keys, as of the last tenth of a second.
     pub keys: AtomicUsize,
-    /// Bytes held for all clients, and for the one that may be evicted with most, while `maxmemory-clients` is set.
+    /// Memory of all of this core's clients, and of the largest evictable one, bytes. Maintained while `maxmemory-clients` is
+    /// set.
     pub clients_bytes: AtomicU64,
     pub largest_client: AtomicU64,
-    /// Keys that the eviction policy may choose from, and how good the best of those drawn is to evict (0: there is none), while
-    /// `maxmemory` is set.
+    /// Number of keys that the eviction policy may choose from, and the eviction score of the best sampled key (0: there is
+    /// none). Maintained while `maxmemory` is set.
     pub evictable: AtomicUsize,
     pub candidate_score: AtomicU64,
     /// Memory that this core was asked to free, bytes.
     pub asked_bytes: AtomicU64,
-    /// Bytes of the segment, those not yet written, writes that waited long for a sync, and syncs under way.
+    /// In order: size of the segment, bytes not yet written, fsyncs that delayed writes (`aof_delayed_fsync`), and fsyncs in
+    /// flight.
     pub log_bytes: AtomicU64,
     pub log_waiting: AtomicU64,
     pub log_delays: AtomicU64,
     pub log_syncs: AtomicU64,
-    /// Memory of this core's interpreters at rest, bytes, as of the last tenth of a second.
+    /// Memory of this core's idle interpreters, bytes, as of the last tenth of a second.
     pub scripts_bytes: AtomicU64,
     /// Keys of the core's shard that clients may have in their caches.
     pub tracked_keys: AtomicUsize,
-    /// The script that takes long on this core.
+    /// The long-running script on this core, if any.
     script: Mutex<Option<ScriptFacts>>,
-    /// That script is to be ended.
+    /// A kill of that script was requested.
     kills_script: AtomicBool,
-    /// The core, plus one, that keeps this core's shard for a script for longer than `busy-reply-threshold`. 0: none.
+    /// Id plus one of the core whose script has held this core's shard for longer than `busy-reply-threshold`. 0: none.
     kept_by: AtomicUsize,
 }
 
-/// What others may know of a script that takes long.
+/// Information on a long-running script, published for other cores.
 #[derive(Clone, Debug)]
 pub struct ScriptFacts {
     pub name: String,
     /// The client's command.
     pub command: ArgsBuf,
-    /// Milliseconds since 1970.
+    /// When the script started, milliseconds since 1970.
     pub began_ms: i64,
-    /// FCALL runs it, and not EVAL.
+    /// Started by FCALL rather than EVAL.
     pub is_function: bool,
     pub has_written: bool,
-    /// The primary has sent it.
+    /// The script came from the primary.
     pub is_of_primary: bool,
 }
 
@@ -154,17 +156,17 @@ impl PerCore {
         self.lock_script().clone()
     }
 
-    /// Whether somebody has wanted the script to end since this was last asked.
+    /// Whether a kill of the script was requested since the last call.
     pub fn take_kill(&self) -> bool {
         self.kills_script.load(Ordering::Relaxed) && self.kills_script.swap(false, Ordering::SeqCst)
     }
 
-    /// A script on `core` keeps others waiting for this core's shard.
+    /// Marks this core's shard as held by a busy script on `core`.
     pub fn begin_busy(&self, core: usize) {
         self.kept_by.store(core + 1, Ordering::SeqCst);
     }
 
-    /// It does not any more.
+    /// Clears the busy mark, unless another core's script has set it.
     pub fn end_busy(&self, core: usize) {
         let _kept_by_another = self.kept_by.compare_exchange(core + 1, 0, Ordering::SeqCst, Ordering::SeqCst);
     }
@@ -174,20 +176,20 @@ impl PerCore {
         self.kept_by.load(Ordering::Relaxed) != 0
     }
 
-    /// Says what this core has to evict.
+    /// Publishes this core's best eviction score and its number of evictable keys.
     pub fn publish_candidate(&self, score: u64, evictable: usize) {
         self.candidate_score.store(score, Ordering::Relaxed);
         self.evictable.store(evictable, Ordering::Relaxed);
     }
 }
 
-/// Making room for what clients write, over all cores. This changes with every eviction, so it has a cache line of its own.
+/// Node-wide eviction state. It changes with every eviction, so it has a cache line of its own.
 #[repr(align(128))]
 #[derive(Default)]
 pub struct Evictions {
     /// Keys evicted since the start.
     pub keys: AtomicU64,
-    /// Memory that cores were asked to free and have not yet, bytes.
+    /// Memory that cores were asked to free but have not freed yet, bytes.
     pub owed_bytes: AtomicU64,
     pub exceeded: Exceeded,
 }
@@ -195,9 +197,9 @@ pub struct Evictions {
 /// How long the memory in use has been above `maxmemory`. Times are microseconds since the node's start.
 #[derive(Default)]
 pub struct Exceeded {
-    /// When it last rose above; 0: it is not above.
+    /// When memory use last rose above the limit; 0: it is not above.
     since: AtomicU64,
-    /// The length of all earlier excesses.
+    /// Total length of all earlier periods above the limit.
     before: AtomicU64,
 }
 
@@ -219,14 +221,14 @@ impl Exceeded {
         }
     }
 
-    /// The length of all excesses and that of the present one (0: there is none), microseconds.
+    /// Total time above the limit, and the length of the current period (0: there is none), microseconds.
     pub fn lengths(&self, now: u64) -> (u64, u64) {
         let since = self.since.load(Ordering::Relaxed);
         let current = if since > 0 { now.saturating_sub(since) } else { 0 };
         (self.before.load(Ordering::Relaxed) + current, current)
     }
 
-    /// CONFIG RESETSTAT. An excess that goes on counts from when it is next noticed.
+    /// CONFIG RESETSTAT. An ongoing period above the limit counts from when it is next noticed.
     pub fn reset(&self) {
         self.since.store(0, Ordering::Relaxed);
         self.before.store(0, Ordering::Relaxed);
@@ -251,20 +253,21 @@ impl Pause {
     }
 }
 
-/// The end of the node: wanted by a client or a signal, perhaps after a last save, then requested of all cores.
+/// Shutdown state. A client or a signal asks for shutdown (`wanted`); after an optional last save, all cores are told to stop
+/// (`requested`).
 #[derive(Default)]
 pub struct Shutdown {
     /// The node is a Sentinel beside a node with data: the process outlives it. Set at the start.
     pub spares_process: bool,
     requested: AtomicBool,
     wanted: AtomicBool,
-    /// The end was called off; those who wait for it have not been told yet.
+    /// The shutdown was aborted; the clients that wait for it have not been told yet.
     aborted: AtomicBool,
-    /// Until when replicas are waited for, milliseconds since 1970; 0: the end has not begun.
+    /// Deadline of the wait for replicas, milliseconds since 1970; 0: shutdown has not begun.
     until_ms: AtomicI64,
-    /// They have everything, or were waited for long enough.
+    /// The replicas have caught up, or the wait for them has timed out.
     replicas_done: AtomicBool,
-    /// Cores that wait for nobody any more.
+    /// Number of cores that have no cross-core work in flight any more.
     quiet: AtomicUsize,
     wish: Mutex<Wish>,
 }
@@ -272,27 +275,27 @@ pub struct Shutdown {
 #[derive(Default)]
 struct Wish {
     options: ShutdownOptions,
-    /// Clients to be told if it comes to nothing; the others see their connections end.
+    /// Clients that get an error if the shutdown fails or is aborted; if it succeeds, their connections just close.
     askers: Vec<Asker>,
 }
 
-/// How the node is to end.
+/// Options of SHUTDOWN.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ShutdownOptions {
     pub no_save: bool,
     pub save: bool,
     pub now: bool,
-    /// Also if the last save fails.
+    /// Shut down even if the last save fails.
     pub force: bool,
 }
 
 impl Shutdown {
-    /// Has all cores end with this turn of their loops.
+    /// Makes all cores stop after the current turn.
     pub fn request(&self) {
         self.requested.store(true, Ordering::SeqCst);
     }
 
-    /// Asks for the end. The first core looks for it once a turn.
+    /// Asks for a shutdown. The first core checks for it once a turn.
     pub fn want(&self, options: ShutdownOptions, asker: Option<Asker>) {
         if !self.wanted.load(Ordering::SeqCst) {
             log::warning("User requested shutdown...");
@@ -311,20 +314,20 @@ impl Shutdown {
         self.wanted.load(Ordering::Relaxed).then(|| self.wish().options)
     }
 
-    /// Runs `step` if the end is wanted, and neither aborted nor decided; that cannot change meanwhile. Every step towards the end goes through here, so
-    /// none follows a SHUTDOWN ABORT that was acknowledged.
+    /// Runs `step` if a shutdown is pending (wanted, but neither aborted nor decided); that state cannot change meanwhile. Every
+    /// shutdown step goes through here, so none runs after an acknowledged SHUTDOWN ABORT.
     pub fn if_pending<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
         let _unchanged = self.wish();
         (self.wanted.load(Ordering::SeqCst) && !self.is_aborted() && !self.is_requested()).then(step)
     }
 
-    /// Stops a pending end. If this returns true, the caller has to see to [`Node::call_off_shutdown`].
+    /// Aborts a pending shutdown. If this returns true, the caller must ensure that [`Node::call_off_shutdown`] is called.
     #[must_use]
     pub fn abort(&self) -> bool {
         self.if_pending(|| self.aborted.store(true, Ordering::SeqCst)).is_some()
     }
 
-    /// Makes a pending end final.
+    /// Makes a pending shutdown final.
     pub fn decide(&self) {
         self.if_pending(|| self.request());
     }
@@ -334,7 +337,7 @@ impl Shutdown {
         self.aborted.load(Ordering::Relaxed)
     }
 
-    /// Clients that have asked for it and wait.
+    /// Number of clients that have sent SHUTDOWN and wait for its outcome.
     pub fn askers(&self) -> usize {
         self.wish().askers.len()
     }
@@ -344,13 +347,13 @@ impl Shutdown {
         self.if_pending(|| self.until_ms.store(until_ms, Ordering::SeqCst));
     }
 
-    /// Until when replicas are waited for, or were; 0: the end has not begun.
+    /// Deadline of the wait for replicas, even if that wait is over; 0: shutdown has not begun.
     #[inline]
     pub fn until_ms(&self) -> i64 {
         self.until_ms.load(Ordering::Relaxed)
     }
 
-    /// Nothing more is waited for.
+    /// Ends the wait for replicas.
     pub fn replicas_are_done(&self) {
         self.replicas_done.store(true, Ordering::SeqCst);
     }
@@ -359,7 +362,7 @@ impl Shutdown {
         self.replicas_done.load(Ordering::SeqCst)
     }
 
-    /// One more core has nothing under way that others have to do with.
+    /// Counts one more core that has no cross-core work in flight.
     pub fn count_quiet(&self) {
         self.quiet.fetch_add(1, Ordering::SeqCst);
     }
@@ -378,7 +381,7 @@ impl Shutdown {
     }
 }
 
-/// What clients hear while a script runs for too long.
+/// The error that clients get while a script runs for too long.
 pub fn busy_error(is_function: bool) -> Error {
     Error::Text(match is_function {
         false => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
@@ -386,14 +389,14 @@ pub fn busy_error(is_function: bool) -> Error {
     })
 }
 
-/// In Redis's words.
+/// Logs a failed shutdown, with the same text as Redis.
 pub fn tell_end_failed(why: &str) {
     log::warning(why);
     log::warning("Errors trying to shut down the server. Check the logs for more information.");
 }
 
 impl Node {
-    /// Ends the script that takes long, if it has not written. `is_function`: one that FCALL runs.
+    /// Kills the long-running script, unless it has written. `is_function`: kill one started by FCALL.
     pub fn kill_script(&self, is_function: bool) -> Result<(), Error> {
         let long: Vec<(&PerCore, ScriptFacts)> = self.per_core.iter().filter_map(|core| Some((core, core.script()?))).collect();
         let of_kind = long.iter().filter(|(_, facts)| facts.is_function == is_function);
@@ -416,7 +419,7 @@ impl Node {
         Ok(())
     }
 
-    /// The answer to whoever needs a shard that a script keeps for too long.
+    /// The BUSY error for clients that need a shard that a busy script holds.
     pub fn busy_error_of(&self, shard: usize) -> Error {
         let keeper = self.per_core[shard].kept_by.load(Ordering::Relaxed).checked_sub(1);
         let facts = keeper.and_then(|core| self.per_core.get(core)?.script());
@@ -428,24 +431,24 @@ impl Node {
         ClientId(self.next_client_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Milliseconds since the start, by a clock that nobody sets.
+    /// Milliseconds since startup, by a monotonic clock.
     pub fn steady_ms(&self) -> i64 {
         self.started.elapsed().as_millis() as i64
     }
 
-    /// Whether another node may be the primary in so many milliseconds (`sentinel-fencing`).
+    /// Whether the lease will have expired in `in_ms` milliseconds, so that another node may be the primary (`sentinel-fencing`).
     pub fn is_lease_over(&self, in_ms: i64) -> bool {
         let until_ms = self.replication.lease().until_ms;
         until_ms != i64::MAX && self.steady_ms() + in_ms > until_ms
     }
 
-    /// Whether this is a Sentinel beside a node with data, in one process. That node speaks for the process, and the configuration file is
-    /// its own but for the Sentinel's lines.
+    /// Whether this is a Sentinel embedded in the process of a data node. The data node owns process-wide state, and the
+    /// configuration file except for the Sentinel's lines.
     pub fn is_embedded(&self) -> bool {
         self.shutdown.spares_process
     }
 
-    /// Takes the wish for the end back, and tells those who had it.
+    /// Cancels the shutdown, and sends an error to the clients that asked for it.
     pub fn call_off_shutdown(&self, to_cores: &ToCores) {
         let shutdown = &self.shutdown;
         let mut wish = shutdown.wish();
@@ -461,7 +464,7 @@ impl Node {
         to_cores.wake_all();
     }
 
-    /// The last save has ended, and with it the node, unless it failed.
+    /// Called when the last save has ended. Shuts the node down, unless the save failed.
     pub fn last_save_ended(&self, is_whole: bool, to_cores: &ToCores) {
         if self.shutdown.is_aborted() {
             return;
@@ -501,13 +504,14 @@ impl Node {
         self.per_core[core].asked_bytes.fetch_add(bytes, Ordering::Relaxed) == 0
     }
 
-    /// What a core was asked for; it takes that off `owed_bytes` when it has seen to it.
+    /// Takes the number of bytes that a core was asked to free. The core subtracts them from `owed_bytes` once it has handled the
+    /// request.
     pub fn take_asked(&self, core: usize) -> u64 {
         self.per_core[core].asked_bytes.swap(0, Ordering::Relaxed)
     }
 
-    /// Memory in use that does not count towards `maxmemory`, bytes: what waits to be written to the log, and what slow replicas keep of
-    /// the stream beyond the backlog. Evictions would only add to it.
+    /// Memory in use that does not count towards `maxmemory`, bytes: unwritten log data, and replication stream kept for slow
+    /// replicas beyond the backlog. Evictions would only add to it.
     pub fn uncounted_memory(&self, config: &Config) -> u64 {
         let log_waiting: u64 = self.per_core.iter().map(|core| core.log_waiting.load(Ordering::Relaxed)).sum();
         let is_feeding = self.replication.feeding.load(Ordering::Relaxed);
@@ -526,7 +530,7 @@ impl Node {
         self.persistence.aof().settled_bytes + appended
     }
 
-    /// Changes that no save has in it.
+    /// Changes since the last successful save.
     pub fn unsaved_changes(&self) -> u64 {
         self.changes().saturating_sub(self.persistence.saved_changes.load(Ordering::Relaxed))
     }
@@ -539,13 +543,13 @@ impl Node {
         self.users.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
     }
 
-    /// Changes the users. The cores are to be told ([`Core::follow_users`](super::Core::follow_users)).
+    /// Changes the users. The caller must notify the cores ([`Core::follow_users`](super::Core::follow_users)).
     pub fn change_users<T>(&self, change: impl FnOnce(&mut Users) -> T) -> T {
         let mut current = self.users.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         change(Arc::make_mut(&mut current))
     }
 
-    /// The lines `user` of the configuration file. None if the users have a file of their own.
+    /// The `user` lines of the configuration file. Empty if an `aclfile` is used.
     pub fn user_lines(&self, config: &Config) -> Vec<Vec<u8>> {
         if config.aclfile.is_empty() { self.current_users().lines().collect() } else { Vec::new() }
     }
@@ -554,13 +558,14 @@ impl Node {
         self.acl_log.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// `replicaof`, for CONFIG REWRITE, the log and the kernel; cores are to be told.
+    /// Sets `replicaof` (for CONFIG REWRITE), and updates the role shown in the log and the OOM score. The caller must notify the
+    /// cores.
     pub fn set_replicaof(&self, primary: Option<PrimaryAddress>) {
         let mut config = self.config.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         if config.replicaof != primary {
             *config = Arc::new(Config { replicaof: primary, ..(**config).clone() });
             log::set_role(log_role(self.mode, &config));
-            // A score that cannot be had is in the log.
+            // A failure to set the score has already been logged.
             let _refused = oom_score::adjust(&config);
         }
     }

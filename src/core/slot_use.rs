@@ -1,4 +1,4 @@
-//! What commands on the keys of each slot have used on this core (`cluster-slot-stats-enabled`, shown by CLUSTER SLOT-STATS).
+//! Per-slot CPU time and traffic of the commands run on this core (`cluster-slot-stats-enabled`, shown by CLUSTER SLOT-STATS).
 
 use kvshard::Args;
 use kvshard::keyspace::slot::{SLOTS, SlotId};
@@ -34,13 +34,13 @@ impl SlotUses {
         self.0.get(usize::from(slot.0)).copied().unwrap_or_default()
     }
 
-    /// Begins anew with the slots for which `is_new` holds.
+    /// Resets the counters of the slots for which `is_new` holds.
     pub fn reset(&mut self, is_new: impl Fn(SlotId) -> bool) {
         self.0.iter_mut().zip(0..).filter(|(_, slot)| is_new(SlotId(*slot))).for_each(|(used, _)| *used = SlotUse::default());
     }
 }
 
-/// Bytes of a command as clients send it.
+/// Length of a command in RESP, as clients send it, bytes.
 pub fn request_bytes(args: Args<'_>) -> u64 {
     let line = |number: usize| 4 + number.checked_ilog10().unwrap_or(0) as usize;
     (line(args.len()) + args.iter().map(|arg| line(arg.len()) + arg.len() + 2).sum::<usize>()) as u64

@@ -1,4 +1,4 @@
-//! Output buffers between two uses, so that a reply does not begin by growing an empty one.
+//! A pool of output buffers, so that a reply does not start by growing an empty one.
 
 /// The most buffers kept, and the largest that is kept, bytes.
 const KEPT_MAX: usize = 64;
@@ -8,7 +8,7 @@ const KEPT_BYTES_MAX: usize = 64 << 10;
 pub struct SpareBuffers(Vec<Vec<u8>>);
 
 impl SpareBuffers {
-    /// An empty buffer, with room if there is one.
+    /// An empty buffer, from the pool if one is available.
     #[inline]
     pub fn take(&mut self) -> Vec<u8> {
         self.0.pop().unwrap_or_default()

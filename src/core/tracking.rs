@@ -1,7 +1,8 @@
-//! Clients that cache what they read (CLIENT TRACKING), as the core that serves them knows them.
+//! Client-side caching (CLIENT TRACKING): the state kept by the core that serves the clients.
 //!
-//! Which keys they have read is known to the keys' shards ([`kvshard::keyspace::tracking`]); how messages travel, and why none overtakes the reply that it is about, is
-//! in [`dispatch::invalidate`](crate::dispatch::invalidate). Here a client gets its message: in its own connection (RESP3), or in that of another client.
+//! The keys' shards record which clients have read them ([`kvshard::keyspace::tracking`]).
+//! [`dispatch::invalidate`](crate::dispatch::invalidate) explains how invalidations travel, and why none overtakes the reply that
+//! it invalidates. This module delivers them, on the client's own connection (RESP3) or on that of another client.
 
 use super::Core;
 use super::client::{Client, Special};
@@ -15,12 +16,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The channel on which clients with RESP2 hear what concerns another connection's cache.
+/// The channel on which RESP2 clients receive redirected invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
-/// Messages kept for a client until it has the reply that it waits for. Of more only this is left: that all of its keys may have changed.
+/// Maximum number of invalidations held back while a client waits for a reply. Beyond that they collapse into one for all keys.
 const HELD_MAX: usize = 1000;
 
-/// Which keys a client wants to hear of.
+/// Which keys a client gets invalidations for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
     /// Those that it has read.
@@ -33,7 +34,7 @@ pub enum Mode {
     Broadcast,
 }
 
-/// The client that gets the messages instead.
+/// The client that receives the invalidations instead (REDIRECT).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Redirect {
     pub client: ClientId,
@@ -45,10 +46,10 @@ pub struct Tracking {
     pub mode: Mode,
     /// The CLIENT CACHING that was given for the command or transaction that comes next. `None`: none was.
     pub caching: Option<&'static Registered>,
-    /// The client does not want to hear of its own changes.
+    /// NOLOOP: the client gets no invalidations for its own changes.
     pub no_loop: bool,
     pub redirect: Option<Redirect>,
-    /// That client is gone.
+    /// The redirect target has disconnected.
     pub is_broken: bool,
     pub prefixes: BTreeSet<Box<[u8]>>,
     /// Messages that wait for the reply to a command under way.
@@ -79,38 +80,38 @@ pub enum Message {
 
 /// What one core tells another about its clients' caches.
 pub enum Invalidation {
-    /// A key that the client has read has changed. `by`: who has changed it; `None`: its shard.
+    /// A key that the client has read has changed. `by`: the client that changed it; `None`: the shard itself did.
     Read { client: ClientId, key: Arc<[u8]>, by: Option<ClientId> },
-    /// A key has changed of which some client wants to hear in any case.
+    /// A key has changed that matches the prefix of some BCAST client.
     Broadcast { key: Arc<[u8]>, by: Option<ClientId> },
     /// Databases of this shard have changed as a whole. `flushes`: how often that has happened so far.
     Flushed { shard: usize, flushes: u64 },
     /// A message for the client `to` about the cache of `of`, which is a client of the sender.
     Redirected { to: ClientId, of: ClientId, from: usize, message: Message },
-    /// The client that gets the messages for this one is gone.
+    /// The redirect target of client `of` has disconnected.
     RedirectGone { of: ClientId },
 }
 
-/// What a core knows of caches, beside the state of each client.
+/// A core's tracking state, apart from that of each client.
 #[derive(Default)]
 pub struct Caches {
-    /// Changed keys for clients in BCAST mode, with who has changed them last. They hear of them at the end of the turn.
+    /// Changed keys for BCAST clients, each with the client that changed it last. Sent at the end of the turn.
     broadcast: BTreeMap<Arc<[u8]>, Option<ClientId>>,
-    /// The connections in that mode.
+    /// The connections in BCAST mode.
     hearers: Vec<usize>,
     /// How often databases of each shard have changed as a whole, and how often clients were told.
     flushes: Vec<u64>,
     told_flushes: u64,
-    /// For other cores, in this order.
+    /// Invalidations to send, in order, each with its destination core.
     pub outbox: Vec<(usize, Invalidation)>,
-    /// The prefixes that clients of each core want to hear of, with a number that rises with each change.
+    /// The BCAST prefixes of each core's clients, with a version that rises with each change.
     wanted: BTreeMap<u16, (u64, Prefixes)>,
-    /// Those of this core's clients have changed, and the other cores don't know.
+    /// The prefixes of this core's clients have changed, and the other cores have not been told yet.
     pub is_changed: bool,
 }
 
 impl Caches {
-    /// Whether nobody is to be told anything.
+    /// Whether there is nothing to send to clients or other cores.
     #[inline]
     pub fn is_quiet(&self) -> bool {
         self.broadcast.is_empty() && self.outbox.is_empty() && !self.is_changed
@@ -123,7 +124,7 @@ impl Caches {
 }
 
 impl Client {
-    /// The client that gets this one's messages, as clients are told: 0: none; -1: there are no messages.
+    /// The redirect target's id as reported to clients: 0 without a redirect, -1 if tracking is off.
     pub fn redirected_to(&self) -> i64 {
         self.tracking.as_ref().map_or(-1, |tracking| tracking.redirect.map_or(0, |redirect| redirect.client.0 as i64))
     }
@@ -137,7 +138,8 @@ impl Client {
 }
 
 impl Connection {
-    /// The client waits for a reply that has no place in its output, or before whose place messages go, and that may have values of keys.
+    /// Whether the client waits for a reply that may contain values and that a message would overtake, as the reply has no
+    /// reserved place in the output or messages go before that place.
     fn awaits_values(&self) -> bool {
         self.stall == Stall::Operation || self.awaits_script()
     }
@@ -153,7 +155,7 @@ impl Core {
         let is_broadcast = tracking.mode == Mode::Broadcast;
         let new = client.tracking.insert(Box::new(tracking));
         match before {
-            // This command may itself have kept messages waiting.
+            // Messages may have been held back during this very command.
             Some(before) => new.held = before.held,
             None => _ = self.node.tracking_clients.fetch_add(1, Ordering::SeqCst),
         }
@@ -163,7 +165,7 @@ impl Core {
         }
     }
 
-    /// CLIENT TRACKING OFF, or the client's end. Shards forget the keys that it has read when these change.
+    /// Handles CLIENT TRACKING OFF or a disconnect. Shards forget the keys that the client has read when these keys change.
     pub fn end_tracking(&mut self, index: usize) {
         let client = &mut self.connections[index].client;
         let Some(tracking) = client.tracking.take() else { return };
@@ -175,15 +177,15 @@ impl Core {
         }
     }
 
-    /// CLIENT CACHING, for the next command; or that command has ended.
+    /// Sets CLIENT CACHING for the next command, or clears it (`None`) after that command.
     pub fn set_caching(&mut self, index: usize, caching: Option<&'static Registered>) {
         let client = &mut self.connections[index].client;
         client.tracking.iter_mut().for_each(|tracking| tracking.caching = caching);
         client.note_caching(self.id);
     }
 
-    /// CLIENT CACHING was about the command that has ended, unless that was another one of CLIENT's, or belongs to a transaction that goes on. `last`: that
-    /// command; `None`: there is no such command.
+    /// Clears CLIENT CACHING after a command, unless that was a CLIENT subcommand or a transaction is still open. `last`: the
+    /// finished command; `None`: there is no such command.
     #[cold]
     pub fn pass_caching(&mut self, index: usize, last: Option<&'static Registered>) {
         let client = &self.connections[index].client;
@@ -194,7 +196,8 @@ impl Core {
         }
     }
 
-    /// The prefixes of which this core's clients want to hear, as all cores are to know them from now on: for [`Core::want_prefixes`].
+    /// Collects the BCAST prefixes of this core's clients under a new version. All cores must pass the result to
+    /// [`Core::want_prefixes`].
     pub fn wanted_prefixes(&mut self) -> (u16, u64, Prefixes) {
         self.caches.is_changed = false;
         let hearers = self.caches.hearers.iter().filter_map(|index| self.connections[*index].client.tracking.as_ref());
@@ -206,7 +209,7 @@ impl Core {
         (core, version, prefixes)
     }
 
-    /// Clients of a core want to hear of all keys with these prefixes. Of two such messages the one with the higher number is the later.
+    /// Records the BCAST prefixes of a core's clients, unless the same or a higher version is already known.
     pub fn want_prefixes(&mut self, core: u16, version: u64, prefixes: &Prefixes) {
         let known = self.caches.wanted.entry(core).or_default();
         if known.0 < version {
@@ -215,22 +218,22 @@ impl Core {
         }
     }
 
-    /// The shard, if it is here, is told of which prefixes clients want to hear. It has to be told again when it comes back.
+    /// Passes the BCAST prefixes to the shard, if it is in place. Must be called again when a lent shard returns.
     pub fn tell_shard_of_caches(&mut self) {
         let Some(shard) = self.shard.as_mut().filter(|_| !self.caches.wanted.is_empty()) else { return };
         let wanted = self.caches.wanted.iter().filter(|(_, (_, prefixes))| !prefixes.is_empty());
         shard.tracking.set_broadcasts(wanted.map(|(core, (_, prefixes))| (*core, prefixes.clone())).collect());
     }
 
-    // ---- what clients hear ----
+    // ---- delivering invalidations ----
 
-    /// Takes news for clients of this core.
+    /// Handles an invalidation for clients of this core.
     pub fn invalidate(&mut self, news: Invalidation) {
         match news {
             Invalidation::Read { client, key, by } => {
                 let Some(index) = self.connection_of(client) else { return };
                 let Some(tracking) = &self.connections[index].client.tracking else { return };
-                // What was read before BCAST was chosen is nothing to it.
+                // Ignore keys that the client read before it switched to BCAST.
                 if tracking.mode != Mode::Broadcast && !(tracking.no_loop && by == Some(client)) {
                     self.tell_cache(index, Message::Keys(vec![key]));
                 }
@@ -248,7 +251,8 @@ impl Core {
         }
     }
 
-    /// Clients hear of a flush when all shards have told of it: replies with what was there before have all come by then, and there is one message for all.
+    /// Notifies clients of a flush once all shards have reported it. By then all replies with old values have arrived, and one
+    /// message covers all shards.
     fn note_flush(&mut self, shard: usize, flushes: u64) {
         self.caches.flushes.resize(self.node.cores, 0);
         self.caches.flushes[shard] = flushes;
@@ -282,7 +286,7 @@ impl Core {
         }
     }
 
-    /// A client is to drop keys from its cache. If a reply with their values may still be on its way, the client hears it after that.
+    /// Sends an invalidation to a client. Holds it back while a reply that may contain the old values is pending.
     fn tell_cache(&mut self, index: usize, message: Message) {
         let connection = &mut self.connections[index];
         let waits = connection.awaits_values();
@@ -298,7 +302,7 @@ impl Core {
         }
         match tracking.redirect {
             None if resp3 => self.push_to(index, |out| write_push(out, &message)),
-            // RESP2 has no messages that are no replies.
+            // RESP2 has no push messages.
             None => {}
             Some(Redirect { client, core }) if core == self.id => {
                 let is_there = self.tell_for_another(client, &message);
@@ -312,7 +316,7 @@ impl Core {
         }
     }
 
-    /// The client has its reply, or waits for something else than values: it hears what has waited for that.
+    /// Sends the held invalidations, once the client has its reply or no longer waits for values.
     #[inline]
     pub fn tell_held(&mut self, index: usize) {
         let tracking = self.connections[index].client.tracking.as_mut();
@@ -320,7 +324,7 @@ impl Core {
         held.into_iter().for_each(|message| self.tell_cache(index, message));
     }
 
-    /// Gives a client of this core a message about another's cache. False: the client is not there.
+    /// Delivers a redirected invalidation to a client of this core. False: that client has disconnected.
     fn tell_for_another(&mut self, to: ClientId, message: &Message) -> bool {
         let Some(index) = self.connection_of(to) else { return false };
         let client = &self.connections[index].client;

@@ -8,7 +8,7 @@ use kvshard::settings::{Names, Removal};
 use kvshard::{Args, Shard};
 use std::cell::RefCell;
 
-/// Something that a shard does at one moment, so that no client sees a part of it. `now`: milliseconds since 1970.
+/// An atomic step of a shard: no client sees a part of it. `now`: milliseconds since 1970.
 pub enum Event<'a> {
     /// `again`: the client has waited for a key, and tries once more.
     Command {
@@ -18,12 +18,12 @@ pub enum Event<'a> {
         now: i64,
         again: bool,
     },
-    /// A script's commands are run now, or (`rests`) not for a while. What is told meanwhile the script does.
+    /// A script starts or resumes running commands, or (`rests`) stops. Events in between belong to the script.
     ScriptTurn {
         client: ClientId,
         rests: bool,
     },
-    /// A script is to begin anew. `undone`: with its shard as it was before.
+    /// A script is aborted, to be restarted. `undone`: its changes were rolled back.
     ScriptBreaksOff {
         client: ClientId,
         undone: bool,
@@ -48,7 +48,7 @@ pub enum Event<'a> {
     Unwatched {
         client: ClientId,
     },
-    /// A transaction with watched keys begins, or (`broken`) does not.
+    /// A transaction with watched keys begins, or (`broken`) is aborted because one has changed.
     Exec {
         client: ClientId,
         broken: bool,
@@ -59,12 +59,13 @@ pub enum Event<'a> {
         client: ClientId,
         ends: bool,
     },
-    /// A transaction's commands are run now, or (`rests`) not for a while. While it rests, earlier commands of its client may run.
+    /// A transaction starts or resumes running commands, or (`rests`) stops. While it is suspended, earlier commands of its
+    /// client may run.
     BlockTurn {
         client: ClientId,
         rests: bool,
     },
-    /// A shard removes a key by itself: in a command that was told before, or in its upkeep.
+    /// A shard removes a key on its own, during an already reported command or during background upkeep.
     Removed {
         why: Removal,
         db: usize,
@@ -78,7 +79,7 @@ pub enum Event<'a> {
         ticket: u64,
         entries: usize,
     },
-    /// A turn of a core's loop: what it has under way.
+    /// A turn of a core's loop, with the work that the core has in flight.
     Turn {
         core: usize,
         under_way: Vec<&'static str>,
@@ -109,9 +110,9 @@ thread_local! {
     static WITNESS: RefCell<Option<Witness>> = const { RefCell::new(None) };
 }
 
-/// Has `witness` called for every event of this thread from now on. `None`: nobody is told. Returns who was told before.
+/// Installs the callback for all events of this thread, or removes it (`None`). Returns the previous callback.
 ///
-/// Whose keys nobody counts uses no memory for them, and evicts nothing.
+/// Without a witness, a simulated node's keys count as using no memory, so it evicts nothing.
 pub fn set(witness: Option<Witness>) -> Option<Witness> {
     crate::observe::memory::simulated::HAS_KEYS.set(witness.is_some());
     WITNESS.replace(witness)
@@ -125,14 +126,14 @@ pub fn tell(event: Event<'_>) {
     });
 }
 
-/// Tells that a shard runs a command, unless the command comes from a file or a primary.
+/// Reports that a shard runs a command, unless the command comes from a file or a primary.
 pub fn runs(session: Session, command: &'static ShardCommand, args: Args<'_>, now: i64, again: bool) {
     if !session.is_loader {
         tell(Event::Command { session, command, args, now, again });
     }
 }
 
-/// Tells that a client's script or transaction runs commands until this is dropped. Holds the event that is told then.
+/// Reports that a client's script or transaction is running until the guard is dropped. Holds the event to report on drop.
 pub struct TurnGuard(Option<Event<'static>>);
 
 impl TurnGuard {

@@ -1,4 +1,4 @@
-//! The end of an operation as its clients see it: the reply, once every shard has said that it is durable where that is promised.
+//! Replies to the clients of a finished operation. Where durability is promised, they wait until every shard has confirmed it.
 
 use super::Engine;
 use super::lending::Scope;
@@ -8,33 +8,34 @@ use crate::config::values::AppendFsync;
 use crate::core::connection::Stall;
 use crate::exchange::durability::Undurable;
 
-/// A spanning operation that has ended, and whose shards have yet to say that it is in their logs.
+/// A finished spanning operation that waits for its shards to confirm that they have logged it.
 pub struct Committing {
     answered: Answered,
     /// Shards that have not confirmed.
     due: usize,
-    /// What replicas and subscribers wait for: dropped with this.
+    /// Token that replicas and subscribers wait on; dropped with this struct.
     undurable: Option<Undurable>,
 }
 
-/// What the clients of an operation that has ended are to hear.
+/// The replies to the clients of a finished operation.
 pub struct Answered {
     pub caller: Caller,
     /// The caller was blocked in the command.
     pub was_blocked: bool,
-    /// For the caller; `None`: it has gone, or goes on waiting.
+    /// The caller's reply; `None` if the caller has disconnected or stays blocked.
     pub reply: Option<Vec<u8>>,
-    /// For the cores of blocked clients that the operation has served.
+    /// Answers for the blocked clients that the operation served, each with the client's core.
     pub served: Vec<(usize, Answer)>,
 }
 
 impl Engine {
-    /// An operation over these shards has ended. If its clients have to wait until shards have confirmed that it is in their logs, says
-    /// as what the shards know it; otherwise gives back what the clients are to hear now.
+    /// Finishes an operation over the shards in `needs`. If its clients must wait until the shards confirm that they have logged
+    /// it, returns the id for these confirmations; otherwise returns the replies to send at once.
     ///
-    /// What an operation has seen was in the logs before: one that has changed nothing (`logged`) has nothing to wait for. With `always`
-    /// each of its shards is to have its part on disk; replicas and subscribers wait likewise (`undurable`). Without, nobody waits: this core's
-    /// own log has the operation, says what the others are to do, and is written before anything leaves the core.
+    /// Everything that an operation read was logged already, so one that changed nothing (`logged` is false) need not wait. With
+    /// `appendfsync always` each shard must have its part on disk; replicas and subscribers wait too (`undurable`). With other
+    /// policies nobody waits: this core's own log records the operation, including the other shards' parts, and is written before
+    /// anything leaves the core.
     pub(super) fn commit(
         &mut self,
         answered: Answered,
@@ -52,7 +53,8 @@ impl Engine {
         (Some(self.operations.add(self.core.id, Operation::Committing(Box::new(committing)))), None)
     }
 
-    /// Gives back what others wait for if an operation is to be logged. One that has changed nothing keeps nobody waiting.
+    /// Returns the durability token if the operation is logged. Otherwise drops it: an operation that changed nothing must not
+    /// keep others waiting.
     pub(super) fn if_logged(&mut self, undurable: Option<Undurable>, logged: bool) -> Option<Undurable> {
         if !logged && undurable.as_ref().is_some_and(Undurable::is_awaited) {
             drop(undurable);
@@ -62,7 +64,7 @@ impl Engine {
         undurable.filter(|_| logged)
     }
 
-    /// One of its shards says that an operation is in its log; when all have, its clients are answered.
+    /// Handles one shard's confirmation that it has logged an operation. After the last one, replies to the clients.
     pub(super) fn confirmed(&mut self, id: OperationId) {
         self.hops_outstanding = self.hops_outstanding.saturating_sub(1);
         let Some(Operation::Committing(committing)) = self.operations.get(id) else { return };
@@ -77,7 +79,7 @@ impl Engine {
         self.answer_all(committing.answered);
     }
 
-    /// The clients of an operation hear what came of it.
+    /// Sends an operation's replies to its caller and to the blocked clients that it served.
     pub(super) fn answer_all(&mut self, answered: Answered) {
         if let Some(reply) = answered.reply {
             self.answer_caller(answered.caller, answered.was_blocked, reply);
@@ -99,7 +101,7 @@ impl Engine {
         }
         self.core.connections[caller.index].stall = Stall::None;
         self.core.to_resume.push(caller.index);
-        // Earlier replies may have waited for this one, even if it is not shown.
+        // Earlier replies may have been held for this one, even if this one is suppressed.
         self.core.want_flush(caller.index);
         self.take_reply(caller.index, reply);
     }

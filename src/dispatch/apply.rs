@@ -1,10 +1,11 @@
-//! The stream of a replica's primary, as the first core runs it: by a client without a socket, as every other client's commands are
-//! run, so that they reach all cores.
+//! Applies the primary's replication stream on a replica. The first core runs it through a client without a socket, so its
+//! commands reach all cores like those of any other client.
 //!
-//! Parts of the stream are begun in their order, each when the one before has been taken; what other cores still owe to earlier ones
-//! may be outstanding meanwhile. A part counts as applied when all of it is done, and that is told.
+//! Parts of the stream start in order, each once the previous one has been consumed; other cores' replies to earlier parts may
+//! still be outstanding. A part counts as applied when all its commands have completed, and is then reported to the peers
+//! executor.
 //!
-//! A save has to know which place of the stream its cut is at: it has the stream held between two parts, until the cut is made.
+//! A save needs the stream offset of its cut, so it pauses the stream between two parts until the cut is made.
 
 use super::Engine;
 use crate::core::connection::{Connection, Stall};
@@ -18,7 +19,7 @@ use std::sync::atomic::Ordering;
 /// Whole commands of the stream.
 pub struct Part {
     pub bytes: Vec<u8>,
-    /// The place of the stream behind them, if that is no place within a block.
+    /// The stream offset after these commands; if they end inside a MULTI block, the offset before that block.
     pub end: u64,
 }
 
@@ -27,24 +28,24 @@ pub struct Applier {
     /// The connection that runs the commands, with its generation.
     client: Option<(usize, u32)>,
     queue: VecDeque<Part>,
-    /// The end of the part that is being taken.
+    /// End offset of the part that is being consumed, if any.
     current: Option<u64>,
-    /// Parts that were taken: the last reply that each waits for, and its end.
+    /// Parts consumed but not yet applied: the last reply that each waits for, and its end offset.
     outstanding: VecDeque<(Option<Place>, u64)>,
 }
 
 impl Applier {
-    /// Nothing of the stream is here.
+    /// No part is queued or in progress.
     fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.is_between_parts()
     }
 
-    /// All that was begun is applied.
+    /// Every part that was started has been applied.
     fn is_between_parts(&self) -> bool {
         self.current.is_none() && self.outstanding.is_empty()
     }
 
-    /// Begins the next part, if the one before has been taken. Returns its commands.
+    /// Starts the next part if the previous one has been consumed. Returns its commands.
     fn begin_next(&mut self) -> Option<Vec<u8>> {
         if self.current.is_some() {
             return None;
@@ -54,7 +55,7 @@ impl Applier {
         Some(bytes)
     }
 
-    /// Sees how far the connection has come. Returns how many parts are applied that were not before, and the end of the last of them.
+    /// Checks the connection's progress. Returns the number of newly applied parts and the end offset of the last one.
     fn take_applied(&mut self, connection: &Connection) -> Option<(usize, u64)> {
         let reorder = &connection.link.reorder;
         if connection.link.pending_input() == 0
@@ -71,12 +72,12 @@ impl Applier {
 }
 
 impl Engine {
-    /// A part of the stream has come.
+    /// Queues a received part of the stream.
     pub(super) fn stream_part(&mut self, part: Part) {
         self.applier.queue.push_back(part);
     }
 
-    /// The stream ends here. What has come of it and was not begun is forgotten.
+    /// Ends the stream and discards the parts that have not been started.
     pub(super) fn forget_stream(&mut self) {
         if let Some(index) = self.applying_client() {
             self.connection_ended(index);
@@ -89,7 +90,7 @@ impl Engine {
         self.core.connections.get(index).filter(|connection| connection.generation == generation).map(|_| index)
     }
 
-    /// Goes on with the stream. True if anything was done.
+    /// Continues applying the stream. True if it made progress.
     #[inline]
     pub fn apply_stream(&mut self) -> bool {
         let is_held = self.core.id == 0 && self.core.node.replication.stream_holds.load(Ordering::Acquire) > 0;
@@ -113,7 +114,8 @@ impl Engine {
             self.core.tell_peers(ToPeers::Applied { parts, end });
         }
         self.core.node.replication.is_stream_held.store(is_held && self.applier.is_between_parts(), Ordering::Release);
-        // DEBUG RELOAD and DEBUG LOADAOF on a replica: the data set that comes does not have the next part yet.
+        // During DEBUG RELOAD or DEBUG LOADAOF on a replica the next part must wait: the data set being loaded would not contain
+        // it.
         let is_loading = self.core.node.persistence.phase() == Phase::Loading;
         let next = if is_held || is_loading { None } else { self.applier.begin_next() };
         let any = applied.is_some() || next.is_some();
@@ -137,14 +139,14 @@ mod tests {
         let mut connection = Connection::new(ClientId::PRIMARY, -1, 1, String::new(), String::new(), true, 0);
         applier.queue.extend([10, 20, 30].map(|end| Part { bytes: vec![b'.'], end }));
 
-        // The first part is stalled, then taken; another core owes a reply to it.
+        // The first part stalls, then is consumed; a reply from another core is outstanding.
         connection.link.query = applier.begin_next().expect("a part");
         assert!(applier.take_applied(&connection).is_none() && applier.begin_next().is_none());
         connection.link.query.clear();
         let owed = connection.link.reorder.await_reply();
         assert!(applier.take_applied(&connection).is_none() && !applier.is_between_parts());
 
-        // The second comes meanwhile. Its own replies are there, behind the one that is owed.
+        // The second part starts meanwhile. Its replies are ready, but queued behind the outstanding one.
         assert!(applier.begin_next().is_some() && applier.take_applied(&connection).is_none());
         connection.link.reorder.fill(owed, b"+OK", &mut Vec::new());
         assert_eq!(applier.take_applied(&connection), Some((2, 20)));

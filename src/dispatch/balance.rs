@@ -1,11 +1,11 @@
 //! Which core serves which connections.
 //!
-//! Few connections are served best by one core: it finds the next request when it has answered the last, where two cores would each
-//! sleep and be woken for every one. So cores are filled one after the other, and a core that has too much to do gives half of its busy
-//! connections to one that has little.
+//! One core serves a few connections best: the next request is ready when it has answered the last, whereas two cores would each
+//! sleep and be woken for every request. So cores are filled one after the other, and an overloaded core hands half of its busy
+//! connections to a lightly loaded one.
 //!
-//! A connection moves only while nothing of it is under way, and not while cores are being asked something together: each of them would
-//! say what it knows of its connections, and one that moves meanwhile would be missed, or met twice.
+//! A connection moves only while it has nothing in flight and no gathering (a query to several cores) is running: each core
+//! reports its own connections, so one that moved meanwhile would be missed or counted twice.
 
 use super::Engine;
 use super::mesh::Request;
@@ -13,20 +13,20 @@ use crate::core::connection::{Connection, Stall};
 use crate::observe::clock::thread_cpu_nanos;
 use std::sync::atomic::Ordering;
 
-/// Percent of its time that a core may work before it gives connections away, and up to which it takes some.
+/// Load in percent from which a core gives connections away, and (`TAKES_PERCENT`) below which it accepts them.
 const FULL_PERCENT: u64 = 90;
 const TAKES_PERCENT: u64 = 50;
-/// How long load is measured, at least.
+/// Minimum interval over which load is measured.
 const MEASURED_NANOS: u64 = 50_000_000;
-/// Connections that are given away at once.
+/// Maximum number of connections given away at once.
 const GIVEN_MAX: usize = 256;
 
-/// What a core knows of its own load since `began`.
+/// A core's load measurements since `began`.
 #[derive(Default)]
 pub struct Load {
     began: u64,
     cpu_at_begin: u64,
-    /// How long it has slept, nanoseconds.
+    /// Time that the core has slept, nanoseconds.
     pub slept: u64,
 }
 
@@ -40,7 +40,7 @@ impl Engine {
         first.or_else(fewest).map_or(0, |(core, _)| core)
     }
 
-    /// Publishes this core's load, and gives connections away if that is too much.
+    /// Publishes this core's load, and gives connections away if it is too high.
     pub(super) fn balance(&mut self) {
         let now = self.clock.nanos();
         let passed = now - self.load.began;
@@ -48,7 +48,7 @@ impl Engine {
             return;
         }
         let cpu = thread_cpu_nanos();
-        // Of the time in which it could have worked: that in which others had its CPU says nothing.
+        // Load is CPU time over CPU time plus sleep: time during which other threads had the CPU does not count.
         let worked = cpu - self.load.cpu_at_begin;
         let percent = worked * 100 / (worked + self.load.slept).max(1);
         self.load = Load { began: now, cpu_at_begin: cpu, slept: 0 };
@@ -70,7 +70,7 @@ impl Engine {
         let connections =
             self.core.connections.iter_mut().filter(|(_, connection)| connection.link.last_interaction_ms >= busy_since);
         let busy = connections.filter(|&(index, ref connection)| connection.may_move() && may_stall(index, connection.stall));
-        // The first one stays, so that a core does not give away what makes it busy alone.
+        // The first connection stays, so a core never gives away its only busy connection.
         for (index, connection) in busy.skip(1).step_by(2).take(GIVEN_MAX) {
             connection.stall = Stall::Moving(to);
             self.core.to_hush.push(index);
@@ -78,14 +78,14 @@ impl Engine {
         }
     }
 
-    /// Hands connections over that were given away, once their last replies are sent. Called at a turn's end.
+    /// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.
     #[cold]
     pub fn move_connections(&mut self) {
         for index in std::mem::take(&mut self.core.to_move) {
             let Some(connection) = self.core.connections.get_mut(index) else { continue };
             let Stall::Moving(to) = connection.stall else { continue };
             let is_asked = self.core.node.gatherings.load(Ordering::SeqCst) > 0;
-            // Its client may read no more before it has sent all that it has to say.
+            // Do not wait for a send in flight: the client may not read again until it has sent all its requests.
             if connection.link.sending > 0 || !connection.may_move() || is_asked {
                 self.stay(index);
             } else if connection.link.receiving || connection.link.pending_output() > 0 || !connection.link.reorder.is_empty() {
@@ -104,7 +104,8 @@ impl Engine {
 
     fn move_away(&mut self, index: usize, to: usize) {
         let node = self.core.node.clone();
-        // Pairs with what a gathering does: either that is seen here, or whoever works for it sees that a connection is on its way.
+        // Pairs with the start of a gathering: either this core sees the gathering, or the core that runs its job sees the
+        // connection in transit.
         node.per_core[to].arriving.fetch_add(1, Ordering::SeqCst);
         if node.gatherings.load(Ordering::SeqCst) > 0 {
             self.stay(index);
@@ -118,7 +119,7 @@ impl Engine {
         self.mesh.request(to, Request::Arrive(Some(Box::new(connection))));
     }
 
-    /// A connection has come from another core, or does not come after all.
+    /// Takes over a connection from another core; `None` if the move was cancelled.
     pub(super) fn arrive(&mut self, connection: Option<Box<Connection>>) {
         if let Some(mut connection) = connection {
             self.next_generation = self.next_generation.wrapping_add(1);

@@ -1,8 +1,8 @@
-//! Clients in blocking commands: from the wait to the answer, the timeout, or the client's end.
+//! Clients in blocking commands, from blocking until they are served, time out or disconnect.
 //!
-//! Whoever answers a blocked client first sets its `claimed` flag: the shard that serves it, its own core on timeout or CLIENT
-//! UNBLOCK, or its disconnection. The others then do nothing. Who waits for other nodes (WAIT) is served by the executor for their
-//! connections, as a shard would serve him.
+//! Several parties can end a client's wait: the shard that serves it, its own core (timeout or CLIENT UNBLOCK), or its
+//! disconnection. The first to set the client's `claimed` flag answers it; the others do nothing. For a client that waits for
+//! other nodes (WAIT), the peers executor takes the role of the shard.
 
 use super::Engine;
 use super::mesh::{Origin, Request};
@@ -24,17 +24,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// A core's blocked clients. What each waits for is in its [`Client::blocked`](crate::core::client::Client::blocked), which is set and taken here.
+/// A core's blocked clients. Each client's wait is described by its [`Client::blocked`](crate::core::client::Client::blocked),
+/// which is set and cleared here.
 #[derive(Default)]
 pub struct BlockedClients {
     /// (ms since 1970, connection) of the clients that have a timeout.
     deadlines: BTreeSet<(i64, usize)>,
-    /// Clients whose key was filled before this core has heard that they wait.
+    /// Waiters whose key became ready before this core learned that their client is blocked.
     ready_early: Vec<Arc<Waiter>>,
 }
 
 impl BlockedClients {
-    /// A client waits from now on. Returns the waiter whose key is ready already, if so: to be given to [`BlockedClients::ready`] once more.
+    /// Marks a client as blocked. If its key is ready already, returns its waiter, which the caller must pass to
+    /// [`BlockedClients::ready`] again.
     fn begin(&mut self, index: usize, connection: &mut Connection, blocked: Blocked) -> Option<Arc<Waiter>> {
         if blocked.deadline_ms != 0 {
             self.deadlines.insert((blocked.deadline_ms, index));
@@ -47,7 +49,7 @@ impl BlockedClients {
         early
     }
 
-    /// A client does not wait any more. `None`: it has not waited.
+    /// Ends a client's wait. `None` if the client was not blocked.
     fn end(&mut self, index: usize, connection: &mut Connection) -> Option<Box<Blocked>> {
         let blocked = connection.client.blocked.take()?;
         self.deadlines.remove(&(blocked.deadline_ms, index));
@@ -55,12 +57,13 @@ impl BlockedClients {
         Some(blocked)
     }
 
-    /// A client has gone, or was served before this core has heard that it waits.
+    /// Drops the early notifications of a client that has disconnected, or was served before this core learned that it was
+    /// blocked.
     pub(super) fn forget(&mut self, client: ClientId) {
         self.ready_early.retain(|early| early.client != client);
     }
 
-    /// The next connection whose client's time is up. Each comes once.
+    /// Pops the next connection whose timeout has expired.
     fn next_timed_out(&mut self, now: i64) -> Option<usize> {
         self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
         self.deadlines.pop_first().map(|(_, index)| index)
@@ -71,16 +74,16 @@ impl BlockedClients {
         self.deadlines.first().map(|&(deadline, _)| deadline)
     }
 
-    /// A key that a client waits for is ready. Returns the client's command if that is to be tried again now.
+    /// Handles a blocked client's key becoming ready. Returns the client's command if it should be retried at once.
     fn ready(&mut self, connection: &mut Connection, waiter: &Arc<Waiter>) -> Option<&'static Registered> {
         if matches!(connection.stall, Stall::AwaitingBlock(_)) {
-            // The news of the wait is still on its way: the key was filled within the very batch, or the disk is waited for.
-            // A claimed waiter is of a wait that is over: no news of it will come.
+            // The notice that the client blocked is still in flight: the key was filled within the same batch, or the notice
+            // waits for the disk. A claimed waiter belongs to a wait that has ended, so no notice will arrive for it.
             self.ready_early.extend((!waiter.is_claimed()).then(|| waiter.clone()));
             return None;
         }
         let blocked = connection.client.blocked.as_mut()?;
-        // The client may wait for something else by now. One that tries already will see what has been filled.
+        // The client may be in a different wait by now. A retry that is already in progress will see the new data.
         if !Arc::ptr_eq(&blocked.claimed, &waiter.claimed) || blocked.tries_again {
             return None;
         }
@@ -97,7 +100,7 @@ impl BlockedClients {
 }
 
 impl Engine {
-    /// A command of this core's connection waits for keys of this core's shard.
+    /// Blocks a client of this core on keys of this core's shard.
     pub(super) fn block(&mut self, index: usize, command: &'static Registered, args: Args<'_>, wait: Wait) {
         let claimed = Arc::new(AtomicBool::new(false));
         let session = self.core.connections[index].client.session;
@@ -110,12 +113,12 @@ impl Engine {
         self.mark_blocked(index, command, wait, claimed, None, vec![own]);
     }
 
-    /// Core `from` says that a command it has run for a client of this core waits there.
+    /// Handles the notice from core `from` that a command of one of this core's clients has blocked there.
     pub(super) fn waits_elsewhere(&mut self, from: usize, origin: Origin, wait: Wait, waiter: &Waiter) {
         let (index, place) = (origin.index as usize, origin.place);
         let connection = self.core.connections.get(index).filter(|connection| connection.generation == origin.generation);
         let Some(connection) = connection.filter(|connection| connection.stall == Stall::AwaitingBlock(place)) else {
-            // The client was served meanwhile, or has gone: then nobody else ends its wait.
+            // The client was served meanwhile, or has disconnected; in that case nobody else would remove its waiter.
             if waiter.claim() {
                 self.end_wait_on(from, waiter.client);
             }
@@ -125,7 +128,7 @@ impl Engine {
         self.mark_blocked(index, command, wait, waiter.claimed.clone(), Some(place), vec![from]);
     }
 
-    /// A client of this core does not wait for keys of a shard any more.
+    /// Removes a client of this core from the waiters of `shard`.
     pub(super) fn end_wait_on(&mut self, shard: usize, client: ClientId) {
         if shard == self.core.id {
             self.with_shard_or_later(move |shard| shard.waiters.remove(client));
@@ -147,7 +150,7 @@ impl Engine {
         self.set_blocked(index, Blocked { deadline_ms, on_timeout, claimed, place, shards, command, tries_again: false });
     }
 
-    /// The client waits for other nodes: the executor for their connections knows of it.
+    /// Blocks a client that waits for other nodes; the peers executor tracks the wait.
     pub(super) fn block_elsewhere(&mut self, index: usize, timeout_ms: i64, claimed: Arc<AtomicBool>) {
         let command = self.core.connections[index].client.last_command.expect("it runs");
         let (deadline_ms, shards) = (self.deadline_after(timeout_ms), Vec::new());
@@ -179,8 +182,9 @@ impl Engine {
         }
     }
 
-    /// The client waits, and has said its last word: as in redis-server nobody answers it, nor what it has sent behind. What it has asked before is
-    /// still answered. If somebody answers it at this moment, all goes on as if that had come before its last word.
+    /// Handles end of input from a waiting client. As in redis-server, neither the waiting command nor those after it get a
+    /// reply; earlier commands still do. If another party has just claimed the client, proceeds as if that reply had arrived
+    /// before the end of input.
     pub(super) fn give_up_waiting(&mut self, index: usize) {
         let connection = &mut self.core.connections[index];
         let may_end = connection.client.blocked.as_ref().map(|blocked| blocked.claim());
@@ -195,7 +199,7 @@ impl Engine {
         self.core.close(index, true);
     }
 
-    /// The answer has come to a client that waits for the coordinator, or for other nodes.
+    /// Delivers the reply to a client that waits for the coordinator or for other nodes.
     pub(super) fn answered_elsewhere(&mut self, to: Asker, reply: &[u8]) {
         let Some(connection) = self.core.connections.get_mut(to.index).filter(|c| c.generation == to.generation) else { return };
         let _nobody_to_tell = self.blocked.end(to.index, connection);
@@ -209,7 +213,7 @@ impl Engine {
         self.append_reply(to.index, reply);
     }
 
-    /// A blocked client's answer has come; whoever sends it has claimed the client.
+    /// Delivers the reply to a blocked client; the sender has claimed the client.
     pub(super) fn served(&mut self, client: ClientId, reply: &[u8], slow: Option<Box<SlowEntry>>) {
         let Some(index) = self.core.connection_of(client) else { return };
         if let Some(entry) = slow {
@@ -217,21 +221,23 @@ impl Engine {
         }
         let connection = &mut self.core.connections[index];
         match connection.stall {
-            // Served within the very batch in which it began to wait: the news of the wait is still on its way, and then void.
+            // Served within the batch in which it blocked: the notice that it blocked is still in flight, and will be ignored.
             Stall::AwaitingBlock(place) if connection.client.blocked.is_none() => {
                 connection.link.reorder.fill(place, reply, &mut connection.link.out);
                 connection.stall = Stall::None;
                 self.blocked.forget(client);
                 self.core.to_resume.push(index);
                 self.core.want_flush(index);
-                // If an operation has served it, its shard still knows of it. Which shard that is, only the news would tell.
+                // If an operation served the client, its shard still has the waiter. Only the notice would name that shard, so
+                // tell them all.
                 (0..self.core.node.cores).for_each(|shard| self.end_wait_on(shard, client));
             }
             _ => self.unblock(index, Some(reply)),
         }
     }
 
-    /// Ends the wait; everyone who knows of it is told. `reply` is `None` when the client is going anyway.
+    /// Ends a client's wait and notifies the shards or the peers executor that track it. `reply` is `None` when the client is
+    /// disconnecting.
     pub(super) fn unblock(&mut self, index: usize, reply: Option<&[u8]>) {
         let Some(connection) = self.core.connections.get_mut(index) else { return };
         let Some(blocked) = self.blocked.end(index, connection) else { return };
@@ -254,14 +260,14 @@ impl Engine {
         }
     }
 
-    /// Answers the clients whose time is up.
+    /// Answers the clients whose timeout has expired.
     pub(super) fn time_out_blocked(&mut self) {
         while let Some(index) = self.blocked.next_timed_out(self.core.now) {
             self.end_wait(index);
         }
     }
 
-    /// Ends a wait from this side if the client's answer is not already on its way.
+    /// Times out a blocked client, unless its reply is already in flight.
     fn end_wait(&mut self, index: usize) {
         if self
             .core
@@ -274,7 +280,8 @@ impl Engine {
         }
     }
 
-    /// Answers a blocked client that was claimed here: with the timeout's reply, or an error; or has it answered by whoever knows.
+    /// Answers a blocked client that this core has claimed, with `error` or the timeout reply. If the wait has no fixed timeout
+    /// reply, the peers executor answers.
     pub(super) fn end_claimed_wait(&mut self, index: usize, error: Option<&str>) {
         let Some(connection) = self.core.connections.get(index) else { return };
         let Some(blocked) = &connection.client.blocked else { return };
@@ -293,15 +300,15 @@ impl Engine {
         self.unblock(index, Some(&reply));
     }
 
-    /// The command of a blocked client was tried again, in vain.
+    /// Records that the retry of a blocked client's command found nothing; the client stays blocked.
     pub(super) fn goes_on_waiting(&mut self, index: usize) {
         if let Some(blocked) = &mut self.core.connections[index].client.blocked {
             blocked.tries_again = false;
         }
     }
 
-    /// A key that this core's client waits for is ready elsewhere, and serving it takes several shards: the command runs again as an
-    /// operation. If it has to wait once more it keeps its places in the queues.
+    /// Handles a ready key on another shard when serving the blocked client takes several shards: the command is retried as an
+    /// operation. If it blocks again, the client keeps its positions in the wait queues.
     pub(super) fn ready(&mut self, waiter: &Arc<Waiter>) {
         let Some(index) = self.core.connection_of(waiter.client) else { return };
         if let Some(command) = self.blocked.ready(&mut self.core.connections[index], waiter) {
@@ -310,7 +317,7 @@ impl Engine {
     }
 }
 
-/// A client of core `core` that waits with a command for keys.
+/// Creates the waiter for a client of core `core` whose command blocks on keys.
 pub(super) fn new_waiter(
     core: usize,
     session: Session,

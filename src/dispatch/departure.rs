@@ -1,10 +1,12 @@
-//! Slots that are being copied to another node (CLUSTER MIGRATESLOTS): this core makes the commands that have the other node take its keys.
+//! Copies slots to another node (CLUSTER MIGRATESLOTS): this core generates the commands that recreate its keys on the target
+//! node.
 //!
-//! First come all keys, then again those that have changed meanwhile. The executor for other nodes asks for the next ones when the other node has taken
-//! the last.
+//! All keys are copied first, then again those that changed meanwhile. The peers executor requests the next batch once the target
+//! has accepted the previous one.
 //!
-//! A large value goes in parts, once; afterwards the other node gets the commands that change it ([`kvshard::keyspace::journal`]), and at the very end its
-//! expiry. If it changes between two parts, another thread makes a snapshot of it while its key is locked, and the parts are taken from that.
+//! A large value is copied once, in parts; afterwards the target gets the commands that change it
+//! ([`kvshard::keyspace::journal`]), and at the very end its expiry. If the value changes between two parts, another thread
+//! snapshots it while its key is locked, and the parts are taken from the snapshot.
 
 use super::Engine;
 use super::lending::locks::Decision;
@@ -24,33 +26,33 @@ use kvshard::keyspace::waiters::DbKey;
 use kvshard::keyspace::{OwnedEntry, Value};
 use kvshard::table::Cursor;
 
-/// Bytes of commands that are made in a row. A single key may have more.
+/// Bytes of commands generated per batch. A single key may exceed this.
 const BATCH_BYTES: usize = 32 << 10;
 /// Keys of a slot that are listed at once: with hash tags one slot may have millions.
 const SCANNED_KEYS: usize = 256;
 /// The [weight](kvshard::keyspace::Value::weight) from which on a value is copied in parts.
 const LARGE_WEIGHT: usize = 1000;
-/// The end does not wait for a value whose copy was begun so often: it is copied while no client writes.
+/// After this many attempts to copy a value, the migration stops waiting for it and copies it while writes are paused.
 const COPIES_MAX: u32 = 4;
-/// So many bytes of commands on their way count as a key that is left.
+/// This many bytes of commands in flight count as one remaining key.
 const BYTES_A_KEY: usize = 1 << 10;
 
-/// How far this core is.
+/// This core's progress in exporting slots.
 #[derive(Default)]
 pub struct Exporting {
-    /// Slots that are not scanned to their end. The last one is next.
+    /// Slots that are not fully scanned yet. The last one is next.
     slots: Vec<SlotId>,
-    /// The database, and the place in it, at which the scan of that slot goes on. `None`: at its beginning.
+    /// Database and cursor at which the scan of the current slot resumes; `None` at the start of a slot.
     scanned: Option<(usize, Cursor)>,
-    /// The keys that are next.
+    /// The next keys to copy.
     keys: Vec<DbKey>,
     partly: Option<Partly>,
-    /// The shard notes changes for this migration, and no more for an earlier one.
+    /// The shard tracks changes for this migration, and no longer for an earlier one.
     has_begun: bool,
-    /// Each key was copied once.
+    /// Every key has been copied at least once.
     has_all: bool,
     is_wanted: bool,
-    /// No client writes any more.
+    /// This is the final pass: client writes have stopped.
     is_last: bool,
     has_ended: bool,
 }
@@ -59,7 +61,7 @@ pub struct Exporting {
 struct Partly {
     key: DbKey,
     next: PartStart,
-    /// The value as it was when its journal began. `None`: the shard's own is read.
+    /// The value as it was when its journal began. `None`: parts are read from the live value in the shard.
     snapshot: Option<OwnedEntry>,
 }
 
@@ -85,7 +87,7 @@ impl Batch {
         select(db, &mut self.selected, &mut self.commands);
     }
 
-    /// Adds the command that `write` appends, if it appends one, behind ASKING.
+    /// Adds ASKING, followed by the command that `write` appends, if any.
     fn ask<T>(&mut self, db: usize, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         self.select(db);
         write_command(&mut self.commands, [&b"ASKING"[..]].into_iter());
@@ -110,7 +112,7 @@ impl Batch {
 }
 
 impl Exporting {
-    /// Makes the next commands. Returns the key of a value that has changed between two parts.
+    /// Fills `batch` with the next commands. Returns the key of a large value that changed between two parts, if any.
     fn fill(&mut self, shard: &mut Shard, now: i64, batch: &mut Batch) -> Option<DbKey> {
         while batch.commands.len() < BATCH_BYTES {
             if let Some(partly) = self.partly.take() {
@@ -146,7 +148,7 @@ impl Exporting {
         self.keys.pop()
     }
 
-    /// Makes a key there what it is here, or begins with that.
+    /// Writes the commands that bring `key` up to date on the target, or starts copying its value in parts.
     fn write_key(&mut self, shard: &mut Shard, key: DbKey, now: i64, batch: &mut Batch) {
         if let Some(commands) = shard.journals.get(key.0, &key.1).and_then(|journal| journal.commands.as_mut()) {
             return commands.take().iter().for_each(|command| batch.ask(key.0, |out| out.extend_from_slice(command.resp)));
@@ -165,7 +167,7 @@ impl Exporting {
         shard.journals.take(key.0, &key.1);
     }
 
-    /// Writes the next part of a large value. Returns its key instead if that needs a snapshot.
+    /// Writes the next part of a large value. Returns its key instead if the value needs a snapshot.
     fn write_part(&mut self, shard: &mut Shard, partly: Partly, batch: &mut Batch) -> Option<DbKey> {
         let (db, key) = (partly.key.0, &*partly.key.1);
         let changes = shard.journals.get(db, key).and_then(|journal| Some(journal.commands.as_ref()?.len()));
@@ -175,7 +177,7 @@ impl Exporting {
         };
         let next = match (value, changes) {
             (Some(Value::Integer(_) | Value::Short(_)) | None, _) | (_, None) => {
-                // The key is among the changed ones, and comes again.
+                // The key is in the set of changed keys, so it will be copied again.
                 shard.journals.get(db, key).into_iter().for_each(|journal| journal.commands = None);
                 None
             }
@@ -204,14 +206,14 @@ impl Exporting {
         self.keys.len() + usize::from(self.partly.is_some()) + changed + batch.commands.len() / BYTES_A_KEY
     }
 
-    /// Makes the shard forget a migration, and this core the value that it was copying.
+    /// Clears the shard's migration state and discards the partly copied value.
     fn clear(&mut self, shard: &mut Shard) {
         (shard.departing, shard.journals) = (None, Journals::default());
         self.partly.take().and_then(|partly| partly.snapshot).into_iter().for_each(|snapshot| shard.trash.discard(snapshot));
     }
 }
 
-/// Ends all journals, which are empty: their keys get their expiries.
+/// Ends all journals, which are empty by now, and writes the expiries of their keys.
 fn write_expiries(shard: &mut Shard, batch: &mut Batch) {
     for (db, key) in std::mem::take(&mut shard.journals).into_keys() {
         if let Some(Some(at_ms)) = shard.dbs[db].expiry(&shard.hasher.key(&key)) {
@@ -234,7 +236,7 @@ impl Engine {
         }
     }
 
-    /// Goes on with that. True if there is more to do.
+    /// Continues the export. True if there is more to do.
     pub(super) fn go_on_exporting(&mut self) -> bool {
         if self.snapshotting.is_some() && !self.take_snapshot_over() {
             return false;
@@ -265,7 +267,7 @@ impl Engine {
         false
     }
 
-    /// Has another thread copy a value. Only the clients of its key wait meanwhile.
+    /// Snapshots a value on another thread. Only clients that use its key wait meanwhile.
     fn begin_snapshot_of(&mut self, key: DbKey) {
         let (node, core) = (self.core.node.clone(), self.core.id);
         let (ticket, from) = (node.take_ticket(), OperationId::nobody(core));
@@ -279,13 +281,13 @@ impl Engine {
         self.snapshotting = Some(Snapshotting { ticket, key, done });
         self.core.tell_peers(ToPeers::Aside(Box::new(move || {
             let snapshot = copy_of(entry.value(), b"", None);
-            // The node ends if nobody waits for it.
+            // The receiver is gone only if the node is shutting down.
             let _gone = made.send((entry, snapshot));
             node.replication.tell(ToPeers::wake(core));
         })));
     }
 
-    /// Unlocks that key if its snapshot is there. False: it is not.
+    /// If the snapshot is ready, takes it and unlocks its key. False if it is not ready.
     fn take_snapshot_over(&mut self) -> bool {
         let Some((entry, snapshot)) = self.snapshotting.as_ref().and_then(|awaited| awaited.done.try_recv().ok()) else {
             return false;
@@ -305,7 +307,7 @@ mod tests {
     use kvshard::keyspace::NewValue;
     use std::collections::BTreeSet;
 
-    /// All keys of a slot were listed in one turn, during which the core served nobody.
+    /// Listing all keys of a slot in one turn would keep the core from serving clients.
     #[test]
     fn the_keys_of_a_crowded_slot_are_listed_a_few_at_a_time() {
         let (mut engine, _to_peers) = lone_engine();

@@ -1,18 +1,19 @@
-//! Room for what clients write: keys are evicted while the node uses more memory than `maxmemory`.
+//! Eviction: keys are evicted while the node uses more memory than `maxmemory`.
 //!
-//! Memory is one figure for the node, and so is the order in which keys go. Each shard knows the best of its own candidates
-//! ([`kvshard::keyspace::evict`]), and its core publishes how good that one is. The core that needs room compares: if its own candidate is
-//! the best, it evicts keys itself; otherwise it asks the core that has the best one to free so many bytes. Either goes on until they are
-//! free or another core has a better candidate, and then the choice is made anew.
+//! Memory usage and eviction order are both node-wide. Each shard knows its own best candidate ([`kvshard::keyspace::evict`]),
+//! and its core publishes that candidate's score. A core that needs memory compares the scores: if its own candidate is the best,
+//! it evicts keys itself; otherwise it asks the core with the best one to free a number of bytes. The evicting core continues
+//! until these are freed or another core has a better candidate; then the choice is made again.
 //!
-//! To come across their good candidates all shards have to draw keys, also those that have nothing to evict at the moment. So each core
-//! draws its share, by its number of keys, for the evictions of the others.
+//! To find good candidates, every shard must sample keys, even while it is not evicting. So each core samples for the other
+//! cores' evictions, in proportion to its number of keys.
 //!
-//! Nobody waits for another core while holding anything. A command is admitted although other cores still owe memory, as long as that is
-//! little ([`OWED_BYTES_MAX`]). Beyond that a client's next command waits at the gate, where it holds nothing, until some core has
-//! evicted something. A command is refused only when no core has anything to evict or to free; keys that operations hold do not count.
+//! Nothing waits for another core while holding keys. A command is admitted while other cores still owe memory (were asked to
+//! free it and have not yet), as long as the amount is small ([`OWED_BYTES_MAX`]). Above that, a client's next command waits at
+//! the gate, where it holds nothing, until some core has evicted something. A command is refused only when no core has anything
+//! to evict or to free; keys held by operations do not count.
 //!
-//! Cost while memory suffices: a look at the memory in use for each command that may need more, and a few figures published a turn.
+//! Cost while memory suffices: one check of memory usage per command that may need more, and a few values published per turn.
 
 use super::Engine;
 use super::mesh::Request;
@@ -23,23 +24,24 @@ use std::sync::atomic::Ordering;
 
 /// Elements of a value freed in one step.
 const FREE_BUDGET: usize = 1000;
-/// Keys evicted between two looks at the clock.
+/// Keys evicted between two reads of the clock.
 const KEYS_A_LOOK: u64 = 16;
-/// Memory beyond the limit for which several cores choose none to free it, bytes: none is to be woken for every key.
+/// With several cores, an excess of up to this many bytes is tolerated, so that no core is woken for every key.
 const LEFT_BYTES_MAX: u64 = 2 << 10;
 /// Memory that cores may owe when a command is admitted, bytes.
 const OWED_BYTES_MAX: u64 = 256 << 10;
-/// Memory that one core is drawn to free under a random policy, bytes. More than this is shared out among all.
+/// Under a random policy, the most bytes that one randomly chosen core has to free. Larger amounts are divided among all cores.
 const DRAWN_BYTES_MAX: u64 = 8 << 10;
-/// How often a core draws candidates in one turn for the evictions of others.
+/// Maximum rounds of candidate sampling that a core does per turn for other cores' evictions.
 const DRAWS_A_TURN: u64 = 64;
 
-/// What came of making room.
+/// The result of trying to free memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Room {
     /// The memory in use is within the limit.
     Enough,
-    /// It is not yet, but some core has something to evict or to free, and has been asked to if it is worth it.
+    /// Usage is still above the limit, but some core can evict or free something, and has been asked to if the amount is worth
+    /// it.
     Coming,
     /// No core has anything to evict.
     Nowhere,
@@ -50,14 +52,14 @@ pub(super) enum Room {
 enum Stopped {
     /// The memory is free, or another core has better keys.
     Done,
-    /// The time is over, and so many bytes are still to be freed.
+    /// The time limit was reached with this many bytes still to free.
     Late(u64),
     /// The keys that are left are locked.
     Stuck,
 }
 
-/// How long one command may have to evict keys, in nanoseconds: up to a `maxmemory-eviction-tenacity` of 10 it grows to 500 µs, then by
-/// 15 % for each step, and 100 is without end.
+/// Time that one command may spend evicting keys, in nanoseconds: grows to 500 µs at a `maxmemory-eviction-tenacity` of 10, then
+/// by 15 % per step; 100 means unlimited.
 fn time_limit_nanos(tenacity: u32) -> u64 {
     match tenacity {
         0..=10 => 50_000 * u64::from(tenacity),
@@ -73,8 +75,8 @@ impl Engine {
         if memory::used() <= self.core.config.maxmemory { Room::Enough } else { self.evict() }
     }
 
-    /// The same for a client's command at the gate. `None`: it has to wait, as cores owe much. One command is admitted each time that
-    /// something was evicted, so that clients neither outrun the eviction nor wait for all of it.
+    /// Like `make_room`, for a client's command at the gate. `None`: the command must wait because cores owe too much memory. One
+    /// command is admitted whenever eviction has made progress, so clients neither outrun eviction nor wait for all of it.
     pub(super) fn make_room_or_wait(&mut self) -> Option<Room> {
         let room = self.make_room();
         if room != Room::Coming || !self.is_much_owed() {
@@ -98,8 +100,8 @@ impl Engine {
         if excess == 0 { 0 } else { excess.saturating_sub(node.uncounted_memory(config)) }
     }
 
-    /// Notices that the memory in use is within the limit again, or above it for good, when no command does. For one core, several times
-    /// a second. It evicts nothing: what the other cores have published of their keys may be old.
+    /// Records that memory usage is back within the limit, or above it with eviction disabled, in case no command notices. One
+    /// core calls this several times a second. It evicts nothing, because the other cores' published scores may be stale.
     pub(super) fn look_at_memory(&self) {
         let is_above = self.special.memory_limited && self.excess_bytes() > 0;
         if !is_above || self.core.config.maxmemory_policy == MaxmemoryPolicy::NoEviction || self.core.config.import_mode {
@@ -112,13 +114,13 @@ impl Engine {
         node.evictions.exceeded.note(is_above, || node.uptime_micros());
     }
 
-    /// The data set stays as it is while clients are paused. The role is asked anew: the shard may have come back in this very turn from
-    /// becoming a replica's, and what it evicted then would be in no replication stream.
+    /// The data set must not change while clients are paused. The role is read afresh: the node may have become a replica during
+    /// this turn, while the shard was lent, and evictions after that would be in no replication stream.
     fn may_evict(&self) -> bool {
         !self.special.is_still() && !self.ignores_maxmemory()
     }
 
-    /// Has the cores with the best keys evict some, this one or others.
+    /// Evicts keys on the cores with the best candidates, which may include this one.
     #[cold]
     fn evict(&mut self) -> Room {
         if !self.may_evict() {
@@ -150,7 +152,7 @@ impl Engine {
                 break Room::Coming;
             }
         };
-        // What cores may owe while they evict is no excess.
+        // Memory that cores may owe while they evict does not count as excess.
         let allowed = if self.core.node.cores > 1 { LEFT_BYTES_MAX + OWED_BYTES_MAX } else { 0 };
         self.note_excess(room == Room::Nowhere || room == Room::Coming && self.excess_bytes() > allowed);
         let nanos = self.clock.nanos() - began;
@@ -161,13 +163,13 @@ impl Engine {
         room
     }
 
-    /// Evicts keys of this core until so many bytes are free, another core has a better key, or the time is over.
+    /// Evicts keys of this core until `bytes` are freed, another core has a better candidate, or the time limit is reached.
     fn evict_here(&mut self, bytes: u64, limit_nanos: u64) -> Stopped {
         let (began, before, mut evicted) = (self.clock.nanos(), memory::of_this_thread(), 0u64);
         let mut stopped = Stopped::Done;
         let left = || bytes.saturating_add_signed(memory::of_this_thread() - before);
         while left() > 0 {
-            // What was evicted or deleted before counts only when it is freed.
+            // Values evicted or deleted earlier count only once they are freed.
             let frees = self.free_some();
             let looks = frees || evicted.is_multiple_of(KEYS_A_LOOK) && evicted > 0;
             if looks && self.clock.nanos() - began > limit_nanos {
@@ -190,21 +192,21 @@ impl Engine {
             }
             evicted += 1;
         }
-        // A slice of a large value is progress too.
+        // Freeing a slice of a large value counts as progress too.
         let progress = evicted.max(1);
         self.core.node.evictions.keys.fetch_add(progress, Ordering::Relaxed);
         self.evictions_seen += progress;
         stopped
     }
 
-    /// Frees a part of what was evicted or deleted; false if there is nothing.
+    /// Frees a slice of the evicted or deleted values; false if there are none.
     fn free_some(&mut self) -> bool {
         let shards = [self.core.shard.as_deref_mut(), Some(&mut *self.core.scratch)];
         let full = shards.into_iter().flatten().find(|shard| !shard.trash.is_empty());
         full.map(|shard| shard.trash.free_some(FREE_BUDGET)).is_some()
     }
 
-    /// The core with the best key to evict; among equals each is chosen as often as it has keys.
+    /// The core with the best eviction candidate. Ties are broken at random, weighted by the number of keys.
     fn best_core(&mut self) -> Option<usize> {
         let cores = &self.core.node.per_core;
         if let Some(shard) = &mut self.core.shard {
@@ -230,14 +232,14 @@ impl Engine {
         chosen
     }
 
-    /// Whether the best core is so by chance alone: there are several, the policy is a random one, and none has values to free.
+    /// Whether `best` was chosen purely by chance: there are several cores, the policy is random, and no core has values to free.
     fn are_all_keys_alike(&self, best: usize) -> bool {
         let node = &self.core.node;
         let is_random = self.core.scratch.settings.maxmemory_policy.is_random();
         is_random && node.cores > 1 && node.per_core[best].candidate_score.load(Ordering::Relaxed) != NOT_LOOKED
     }
 
-    /// Has each core free a share of `bytes`, by its number of keys.
+    /// Asks each core to free a share of `bytes`, in proportion to its number of keys.
     fn share_out(&mut self, bytes: u64) {
         let keys: Vec<usize> = self.core.node.per_core.iter().map(|core| core.evictable.load(Ordering::Relaxed)).collect();
         let bytes_a_key = bytes as f64 / keys.iter().sum::<usize>() as f64;
@@ -246,7 +248,7 @@ impl Engine {
         }
     }
 
-    /// Has a core free memory as soon as it can.
+    /// Asks a core to free `bytes` as soon as it can.
     fn ask_core(&mut self, core: usize, bytes: u64) {
         let is_first = self.core.node.ask_for_room(core, bytes);
         if is_first && core != self.core.id {
@@ -254,7 +256,8 @@ impl Engine {
         }
     }
 
-    /// Frees what this core was asked for, and draws candidates for the evictions of others. True if there is more to do at once.
+    /// Frees the memory requested of this core, and samples candidates for other cores' evictions. True if there is more to do at
+    /// once.
     pub(super) fn continue_eviction(&mut self) -> bool {
         if !self.special.memory_limited || self.core.shard.is_none() {
             return false;
@@ -275,31 +278,32 @@ impl Engine {
             && let Stopped::Late(left) = self.evict_here(due, time_limit_nanos(self.core.config.maxmemory_eviction_tenacity))
             && self.are_all_keys_alike(self.core.id)
         {
-            // The others have given their share already.
+            // The other cores have already freed their shares.
             self.ask_core(self.core.id, left);
         }
         self.core.node.evictions.owed_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        // Whatever is left of it is to be freed by the core that has the best keys now.
+        // Any remaining excess goes to the core that has the best candidates by now.
         if due > 0 {
             self.evict();
         }
         asked_bytes(self) > 0
     }
 
-    /// Keys are drawn for every eviction, wherever it is: this core draws its share.
+    /// Samples this core's share of candidates for `evictions` evictions on other cores.
     #[cold]
     fn draw_share(&mut self, evictions: u64) {
         let Some(shard) = &mut self.core.shard else { return };
         let cores = &self.core.node.per_core;
         let keys = cores.iter().map(|core| core.evictable.load(Ordering::Relaxed) as u64).sum::<u64>().max(1);
-        // Less than a whole draw is a draw by chance.
+        // Round the fractional part up or down at random.
         let draws = (evictions * shard.evictable() as u64 + shard.random.below(keys)) / keys;
         for _ in 0..draws.min(DRAWS_A_TURN) {
             shard.draw_candidates(self.core.now);
         }
     }
 
-    /// Says what this core has to evict, for others that need room. To be called when the turn's commands have run.
+    /// Publishes this core's best score and number of evictable keys for cores that need memory. Call it after the turn's
+    /// commands have run.
     pub fn publish_candidate(&self) {
         let Some(shard) = self.core.shard.as_ref().filter(|_| self.core.config.maxmemory > 0) else { return };
         let evictable = shard.evictable();

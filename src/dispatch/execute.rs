@@ -1,7 +1,7 @@
-//! Running one command on a shard, whoever has sent it: a client of this core, another core, a transaction, or an operation of which
-//! each shard runs its share.
+//! Runs one command on a shard, for any sender: a client of this core, another core, a transaction, or an operation in which each
+//! shard runs its share.
 //!
-//! A run has two halves, as the reply takes its place among others between them: [`Execution::run`] makes the reply and counts an
+//! Execution has two steps, between which the caller puts the reply in order: [`Execution::run`] produces the reply and counts an
 //! error; [`Engine::settle`] measures the time, counts the call and the changes, publishes events and serves blocked clients.
 
 use super::route::KeyHint;
@@ -31,7 +31,7 @@ pub(super) struct Execution<'a> {
     pub may_block: bool,
     /// The slot and place of the first key, if they are computed already.
     pub key: Option<KeyHint>,
-    /// Bytes of reply from which on there is none: the client has to go.
+    /// Limit on the reply's size in bytes. An oversized reply is dropped, and the client must be disconnected.
     pub reply_max: usize,
     pub counted: Counted,
 }
@@ -41,7 +41,7 @@ pub(super) struct Execution<'a> {
 pub(super) enum Counted {
     /// As a call.
     Call,
-    /// As more time of a call that was counted when its client began to wait.
+    /// As additional time for a call that was counted when its client blocked.
     Retry,
     /// As a call that is divided: this shard runs its share, and others theirs.
     Divided,
@@ -50,7 +50,7 @@ pub(super) enum Counted {
 }
 
 impl<'a> Execution<'a> {
-    /// Runs the command by `on`, which says where, and appends the reply to `out`.
+    /// Runs the command through the callback `on`, which picks the shard, and appends the reply to `out`.
     #[inline(always)]
     pub fn run(
         &self,
@@ -89,7 +89,7 @@ impl<'a> Execution<'a> {
     }
 }
 
-/// Runs a command on one shard of several: the cursor of a scan also names the shard.
+/// Runs a command on shard `id`, and encodes the shard in the cursor if the command is a scan.
 #[inline]
 pub(super) fn on_one(
     id: usize,
@@ -107,8 +107,8 @@ pub(super) fn on_one(
 }
 
 impl Engine {
-    /// What follows a run on this core's shard, once the reply has its place: statistics, events, blocked clients that can be served now.
-    /// Returns the command's entry for the slow log if it was slow enough; see [`Engine::keep_slow`].
+    /// Finishes a run on this core's shard after its reply is queued: updates statistics, publishes events and serves blocked
+    /// clients. Returns the command's slow log entry, if any; see [`Engine::keep_slow`].
     #[inline]
     pub(super) fn settle(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
         let slow = self.account(run, run.args, outcome);
@@ -124,8 +124,9 @@ impl Engine {
         slow
     }
 
-    /// Begins to measure commands that have just been received. They may have been sent after the turn began, while a slow command ran: by the
-    /// turn's time their keys would expire early, and a lock would end before its holder expects it.
+    /// Starts timing newly received commands, and refreshes `Core::now` if it is stale. The commands may have been sent after the
+    /// turn began, while a slow command ran: with the turn's timestamp their keys would expire early, and a client's lock would
+    /// end before its holder expects.
     #[inline]
     pub(super) fn begin_commands(&mut self) {
         self.last_stamp = self.clock.nanos();
@@ -134,8 +135,8 @@ impl Engine {
         }
     }
 
-    /// Counts a run that has just ended: its time, its ending, its changes. The time runs from `last_stamp` on. `shown`: the arguments for the
-    /// slow log. To be called for every run; where several commands run as one, events and blocked clients have their turn at the end.
+    /// Records a finished run: its duration since `last_stamp`, its outcome and its changes. `shown`: the arguments for the slow
+    /// log. Must be called for every run; if several commands run as one, events and blocked clients are handled after the last.
     #[inline]
     pub(super) fn account(&mut self, run: &Execution<'_>, shown: Args<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
         let Execution { command, counted, .. } = *run;
@@ -144,7 +145,7 @@ impl Engine {
         self.last_stamp = stamp;
         let core = &mut self.core;
         let mut slow = None;
-        // What the data set's files make the shard do is nobody's command.
+        // Commands replayed from files during loading are not counted.
         if !core.loading {
             match counted {
                 Counted::Call | Counted::Divided => core.counters.called(command.index, nanos, Ending::of(outcome)),
@@ -161,23 +162,24 @@ impl Engine {
         slow
     }
 
-    /// Looks at a command that has taken so long, or had so many bytes, that somebody wants to know.
+    /// Records a command whose duration or size reached the threshold of some log or statistic.
     #[cold]
     fn look_back(&mut self, run: &Execution<'_>, shown: Args<'_>, outcome: &Outcome, nanos: u64) -> Option<Box<SlowEntry>> {
         let Execution { command, args, session, key, counted, .. } = *run;
         let bytes_in = if counted == Counted::Retry { 0 } else { request_bytes(shown) };
         let bytes_out = if session.is_loader { 0 } else { outcome.reply_bytes as u64 };
         let used = SlotUse { nanos, bytes_in, bytes_out };
-        // One that is divided has keys of several slots.
+        // A divided command has keys in several slots.
         if matches!(counted, Counted::Call | Counted::Retry) {
             self.count_use(command, args, key.map(|key| key.slot), &used);
         }
-        // One that begins to wait is logged when it is served.
+        // A command that blocks is logged when it is served.
         let is_call = outcome.wait.is_none() && counted != Counted::Share;
         if is_call { self.slow(command, shown, &used).map(Box::new) } else { None }
     }
 
-    /// Counts what a command has used, for its keys (HOTKEYS) and, if all of these are in one, for their slot. `slot`: that slot, if it is known.
+    /// Adds a command's resource usage to its keys (HOTKEYS) and, if they all share one slot, to that slot. `slot`: that slot, if
+    /// known.
     pub(super) fn count_use(&mut self, command: &'static Registered, args: Args<'_>, slot: Option<SlotId>, used: &SlotUse) {
         if let Some(hot_keys) = self.core.hot_keys.as_mut().filter(|keys| keys.is_counting()) {
             hot_keys.count(&route::keys(command, args), used);
@@ -195,7 +197,7 @@ impl Engine {
         }
     }
 
-    /// Counts changes, and looks at what they mean for a snapshot.
+    /// Counts changes, and handles their effect on snapshots.
     #[inline]
     pub(super) fn changed(&mut self, outcome: &Outcome) {
         self.core.count_dirty(outcome.dirty);
@@ -205,7 +207,7 @@ impl Engine {
         }
     }
 
-    /// Notes a slow command of this core's connection, if that is still there.
+    /// Logs a slow or large command of a client of this core. `index`: its connection, if still open.
     #[cold]
     pub(super) fn log_slow(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse, index: Option<usize>) {
         if let Some(entry) = self.slow(command, args, used) {
@@ -213,8 +215,8 @@ impl Engine {
         }
     }
 
-    /// A command that took long, or had many bytes: a latency event here, where it ran, and an entry for each log that wants it, still without its
-    /// client.
+    /// Handles a slow or large command: records a latency event on this core, where it ran, and returns an entry for each log
+    /// whose threshold it reached. The entries lack the client's details.
     #[cold]
     pub(super) fn slow(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse) -> Option<SlowEntry> {
         let core = &mut self.core;
@@ -244,8 +246,8 @@ impl Engine {
         )
     }
 
-    /// Puts an entry into this core's log, with the name and address of the client, which is this core's, and the command's further entries into theirs.
-    /// `None`: the client has gone meanwhile.
+    /// Adds `entry` and the entries chained to it to this core's logs, with the name and address of the client at `index`.
+    /// `index` is `None` if the client has disconnected.
     #[cold]
     pub(super) fn keep_slow(&mut self, mut entry: SlowEntry, index: Option<usize>) {
         if let Some(also) = entry.also.take() {

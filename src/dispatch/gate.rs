@@ -1,6 +1,7 @@
 //! Admission: the checks between finding a command and running it, in Redis's order.
 //!
-//! Each check is small and answers for one reason. With no special state of the client or the node only the arity is looked at.
+//! Each check is small and covers one reason for refusal. If neither the client nor the node is in a special state, only the
+//! arity is checked.
 
 use crate::acl::Denied;
 use crate::commands::persistence::LOADING;
@@ -20,7 +21,7 @@ pub const FENCED: Error =
 /// The reply to a command that needs memory when there is none.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
-/// What the gate says about one command.
+/// The gate's decision on one command.
 #[derive(Debug, PartialEq)]
 pub enum Verdict {
     Run,
@@ -29,43 +30,44 @@ pub enum Verdict {
     Refuse(Error),
     /// The client's user may not run it.
     Deny(Denied),
-    /// The client wants to hear from a replica where the primary is, and that answers its command.
+    /// Reply with the primary's address: this node is a replica, and the client follows redirects.
     Redirect,
-    /// Look again when the pause has ended.
+    /// Retry when the pause has ended.
     Pause,
-    /// Look again soon: when other cores have evicted keys, or a small data set is loaded.
+    /// Retry soon: after other cores have evicted keys, or a small data set has finished loading.
     Soon,
 }
 
-/// State of the whole node that concerns every command: this core's copy, which `Engine::look_at_node` alone refreshes, at least once a turn.
+/// This core's copy of the node-wide state that affects every command. Only `Engine::look_at_node` refreshes it, at least once a
+/// turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeSpecial {
     /// CLIENT PAUSE is on; `true`: for writes only.
     pub paused: Option<bool>,
     pub phase: Phase,
-    /// A data set has been loaded for a moment only.
+    /// Loading has only just begun, so clients wait instead of getting -LOADING.
     pub loads_briefly: bool,
-    /// Some connection monitors.
+    /// At least one connection is in MONITOR mode.
     pub monitored: bool,
     /// `maxmemory` is set.
     pub memory_limited: bool,
-    /// Writes are refused, as too few replicas would have them.
+    /// Writes are refused because too few replicas would receive them.
     pub lacks_replicas: bool,
-    /// The node may write as long as its Sentinels say that it is the primary (`sentinel-fencing`).
+    /// The node accepts writes only while its Sentinels confirm that it is the primary (`sentinel-fencing`).
     pub is_leased: bool,
-    /// Writes are refused, as too few say so.
+    /// Writes are refused because too few Sentinels confirm that the node is the primary.
     pub is_fenced: bool,
-    /// Writes are refused, as they are the primary's to make.
+    /// Writes are refused because the node is a read-only replica.
     pub read_only: bool,
     /// The node is a replica outside of a cluster: clients that follow redirects are sent to the primary.
     pub redirects: bool,
-    /// What is here is not to be shown, as the primary may have something else.
+    /// The link to the primary is down, and stale data must not be served.
     pub stale: bool,
-    /// Writes are refused, as they would not survive.
+    /// If set, writes are refused because they could not be persisted.
     pub disk_error: Option<DiskError>,
 }
 
-/// What cannot be written.
+/// Which kind of file cannot be written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskError {
     Rdb,
@@ -97,13 +99,13 @@ impl NodeSpecial {
         self.paused.is_some() || self.monitored || upkeep || replication
     }
 
-    /// Whether the data set stays as it is: nothing expires and nothing is evicted.
+    /// Whether the data set is frozen: nothing expires and nothing is evicted.
     pub fn is_still(&self) -> bool {
         self.paused.is_some() || self.phase.is_last_save()
     }
 }
 
-/// Bytes of a client's word that an error repeats; of all arguments of an unknown command together.
+/// Maximum bytes of an argument that an error message quotes; for an unknown command, of all arguments together.
 const SHOWN_MAX: usize = 128;
 
 /// The error for a command that does not exist.
@@ -121,7 +123,7 @@ pub fn unknown_command(args: Args<'_>) -> Error {
     Error::Bytes(text)
 }
 
-/// What redis-server would print of a word.
+/// The prefix of `word` that redis-server would print.
 fn beginning(word: &[u8], max: usize) -> &[u8] {
     until_nul(&word[..word.len().min(max)])
 }
@@ -132,12 +134,12 @@ fn unknown_subcommand(args: Args<'_>) -> Error {
     Error::Bytes([b"ERR unknown subcommand '", beginning(args.at(1), SHOWN_MAX), b"'. Try ", &container, b" HELP."].concat())
 }
 
-/// The first word of an HTTP request's line or header that a browser can be made to send here: whatever follows must not be run.
+/// Whether `word` starts a request line or header that a browser can be tricked into sending here. Nothing after it may be run.
 pub fn is_http(word: &[u8]) -> bool {
     word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:")
 }
 
-/// What the log says about it, and how often at most.
+/// The warning logged for an HTTP request, and the minimum interval between such warnings.
 pub const HTTP_WARNING: &str = "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis. This is \
     likely due to an attacker attempting to use Cross Protocol Scripting to compromise your Redis instance. Connection aborted.";
 pub const HTTP_WARNING_PAUSE_MS: i64 = 60_000;
@@ -146,7 +148,7 @@ pub fn wrong_arity(command: &Registered) -> Error {
     Error::Owned(format!("ERR wrong number of arguments for '{}' command", command.spec.name))
 }
 
-/// The arguments fit the command. Not fitting fails an open transaction.
+/// Checks the subcommand and the arity. An error also fails an open transaction.
 #[inline]
 pub fn check_form(command: &'static Registered, args: Args<'_>) -> Result<(), Error> {
     if !command.subcommands.is_empty() && args.len() >= 2 {
@@ -165,12 +167,13 @@ pub fn exec_abort(error: &Error) -> Error {
     Error::Owned(format!("EXECABORT Transaction discarded because of: {why}"))
 }
 
-/// Flags of commands that may change the data set, or tell other nodes something.
+/// Flags of commands that may change the data set or send something to other nodes.
 pub const MAY_WRITE: Flags = Flags::WRITE.with(Flags::MAY_REPLICATE);
 /// Flags of commands that read or change the data set.
 pub const ON_DATA: Flags = MAY_WRITE.with(Flags::READONLY);
 
-/// Why the node refuses writes at this moment, whoever sends them. `any`: whether one of the commands has any of some flags.
+/// The error if the node currently refuses writes from all clients. `any` tests whether any of the commands has any of the given
+/// flags.
 fn refusal_to_write(node: NodeSpecial, any: impl Fn(Flags) -> bool) -> Option<Error> {
     if let Some(disk_error) = node.disk_error.filter(|_| any(Flags::WRITE | Flags::HEALTH)) {
         return Some(disk_error.error());
@@ -184,7 +187,7 @@ fn refusal_to_write(node: NodeSpecial, any: impl Fn(Flags) -> bool) -> Option<Er
     (node.read_only && any(Flags::WRITE)).then_some(READ_ONLY)
 }
 
-/// Why the node shows nothing of the data set at this moment. `all`: whether all of the commands have a flag.
+/// The error if the node currently serves no data. `all` tests whether all of the commands have the given flag.
 fn refusal_to_show(node: NodeSpecial, any: impl Fn(Flags) -> bool, all: impl Fn(Flags) -> bool) -> Option<Error> {
     if node.stale && !all(Flags::STALE) {
         return Some(Error::Text("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."));
@@ -197,12 +200,12 @@ fn refusal_to_show(node: NodeSpecial, any: impl Fn(Flags) -> bool, all: impl Fn(
     is_refused.then_some(LOADING)
 }
 
-/// Why the node refuses commands that it has admitted before.
+/// The error, if any, for commands that were admitted earlier and are about to run.
 pub fn refusal(node: NodeSpecial, any: impl Fn(Flags) -> bool, all: impl Fn(Flags) -> bool) -> Option<Error> {
     refusal_to_write(node, &any).or_else(|| refusal_to_show(node, &any, all))
 }
 
-/// Everything else.
+/// Runs all checks other than those of `check_form`.
 pub fn check(connection: &Connection, command: &'static Registered, args: Args<'_>, node: NodeSpecial) -> Verdict {
     let (flags, special) = (command.flags(), connection.client.special);
     if special.has(Special::LOADER) {
@@ -240,7 +243,7 @@ pub fn check(connection: &Connection, command: &'static Registered, args: Args<'
         return Verdict::Refuse(Error::Text("ERR Replica can't interact with the keyspace"));
     }
     if let Some(error) = refusal_to_show(node, any, all) {
-        // redis-server hears nobody while it loads the first megabytes.
+        // redis-server answers no clients while it loads the first megabytes, so they wait instead of getting an error.
         return if node.loads_briefly && error == LOADING { Verdict::Soon } else { Verdict::Refuse(error) };
     }
     if node.phase.is_last_save() && touches_keys(connection, command) {
@@ -274,7 +277,7 @@ fn runs_while(connection: &Connection, command: &'static Registered, flag: Flags
     command.flags().has(flag) && queue_runs
 }
 
-/// Not for monitors, which Redis counts as replicas here.
+/// Whether the command accesses the data set. Monitors may not, because Redis treats them as replicas here.
 fn touches_keys(connection: &Connection, command: &'static Registered) -> bool {
     runs_any(connection, command, ON_DATA)
 }

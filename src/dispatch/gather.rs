@@ -1,4 +1,5 @@
-//! Jobs on several cores that need no locks: a node command asks, each core answers with its part, the parts become the reply.
+//! Jobs on several cores that need no locks: a node command sends a job, each core returns its part, and the parts are merged
+//! into the reply.
 
 use super::Engine;
 use super::lending::locks::Parked;
@@ -18,17 +19,17 @@ pub struct Gathering {
     due: usize,
     parts: Vec<Option<Part>>,
     finish: Finish,
-    /// The operation whose block this is a command of.
+    /// The operation whose block contains this command, if any.
     parent: Option<OperationId>,
     command: &'static Registered,
     args: ArgsBuf,
-    /// What the command has taken before it asked, nanoseconds.
+    /// Time that the command took before it sent the job, nanoseconds.
     nanos: u64,
-    /// The longest job so far; they run side by side.
+    /// Duration of the longest job so far; the jobs run in parallel.
     job_nanos: u64,
 }
 
-/// A node command that asks other cores, and what it has taken so far. Waiting for busy cores does not count as its time.
+/// A node command that queries other cores, with its duration so far. Time spent waiting for busy cores is not counted.
 pub struct Measured<'a> {
     pub command: &'static Registered,
     pub args: Args<'a>,
@@ -81,7 +82,7 @@ impl Engine {
             self.mesh.request(core, request);
         }
         if gather.own_part == OwnPart::Together {
-            // Answers that wait to leave go with it.
+            // The flush also sends pending answers, so feed the replication stream first.
             self.send_feed();
             self.mesh.flush_now();
         }
@@ -114,7 +115,7 @@ impl Engine {
         }
     }
 
-    /// Has every core do something, and waits for nothing.
+    /// Runs `job` on every core without waiting for the results.
     pub(super) fn on_all_cores(&mut self, job: Job) {
         for core in (0..self.core.node.cores).filter(|&core| core != self.core.id) {
             self.mesh.request(core, Request::Tell(job.clone()));
@@ -141,7 +142,7 @@ impl Engine {
         self.one_has_answered(id);
     }
 
-    /// The executor for other nodes' connections has published how things are, or has an answer.
+    /// Called when the peers executor has published its state, or has a reply for the operation.
     pub fn peers_have_published(&mut self, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
         let id = OperationId { core: self.core.id as u16, index, generation };
         if self.operations.spanning(id).is_some() {

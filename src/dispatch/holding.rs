@@ -1,16 +1,17 @@
 //! What a core holds back until its log is durable up to some position: the output of connections, and answers to other cores.
 //!
-//! Of a connection's output only the beginning waits for a position ([`Link::held`](crate::core::link::Link::held)). What is appended behind it gets a
-//! position of its own when the beginning may leave: one pair of numbers is enough for each connection, and its output leaves in order.
+//! Only a prefix of a connection's output waits for a log position ([`Link::held`](crate::core::link::Link::held)). Output
+//! appended later gets its own position when the prefix is released. So one (position, length) pair per connection is enough, and
+//! output is sent in order.
 //!
-//! Knows neither the log nor the other connections. A connection that ends is not looked for here: who lets it go sees by its generation that it
-//! is not there any more.
+//! This module has no access to the log or the connection table. Entries of closed connections are not removed: the caller that
+//! releases an entry recognizes them by their generation.
 
 use super::mesh::Answer;
 use crate::core::connection::Connection;
 use std::collections::VecDeque;
 
-/// What waits for a position of the log to be durable.
+/// An item that waits for a log position to become durable.
 pub enum Held {
     Connection { index: usize, generation: u32 },
     Answer { to: usize, answer: Answer },
@@ -33,7 +34,7 @@ impl Holding {
         self.hold(position, Held::Answer { to, answer });
     }
 
-    /// Holds all of a connection's output, which could not leave now anyway, and what comes after a dropped reply.
+    /// Holds all of a connection's output, which could not be sent yet anyway, and any output that follows a dropped reply.
     pub fn hold_output(&mut self, position: u64, index: usize, connection: &mut Connection) {
         let link = &mut connection.link;
         let has_output = !link.out.is_empty() || link.has_replies_beside_output();
@@ -68,7 +69,7 @@ impl Holding {
         }
     }
 
-    /// The next that need not wait any more, now that the log is durable up to `durable`.
+    /// Pops the next item whose position is at most `durable`.
     pub fn let_go(&mut self, durable: u64) -> Option<Held> {
         self.queue.front().filter(|(position, _)| *position <= durable)?;
         self.queue.pop_front().map(|(_, held)| held)
@@ -79,8 +80,8 @@ impl Holding {
         connection.link.held.take_if(|&mut (position, len)| position <= durable && len == 0);
     }
 
-    /// The next answer that brings an operation keys or a whole shard, with the core that gets it. To be called when the disk refuses: until the
-    /// operation has ended nobody else gets at those keys, not even to read them.
+    /// Removes the next held answer that lends keys or a whole shard to an operation, and returns it with its target core. Call
+    /// this when the disk fails: until the operation ends, nobody else can access those keys, not even to read them.
     pub fn let_go_of_lent(&mut self) -> Option<(usize, Answer)> {
         let is_lent = |(_, held): &(u64, Held)| matches!(held, Held::Answer { answer: Answer::Granted(_), .. });
         let at = self.queue.iter().position(is_lent)?;
@@ -109,7 +110,7 @@ mod tests {
     /// A turn of a core that serves one connection.
     #[derive(Clone, Copy, Debug)]
     struct Turn {
-        /// The log becomes durable up to so many positions more. `None`: the disk refuses, so that what comes later need not wait for it.
+        /// How many positions the durable mark advances. `None`: the disk fails, so later replies need not wait for it.
         synced: Option<u64>,
         /// Something is changed before the reply.
         changes: bool,
@@ -126,7 +127,7 @@ mod tests {
     }
 
     proptest! {
-        /// No reply leaves before the position is durable that its turn has to wait for, and in the end all have left and no hold remains.
+        /// No reply is sent before the position of its turn is durable; in the end all replies are sent and no hold remains.
         #[test]
         fn replies_leave_when_what_they_show_is_durable(turns in proptest::collection::vec(turn(), 1..30)) {
             let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
@@ -212,7 +213,7 @@ mod tests {
         assert_eq!([1, 2, 4, 5].map(&mut let_go), [vec![], vec![0, 1], vec![], vec![2]]);
     }
 
-    /// A DBSIZE that had to wait for a disk once kept every command from a shard until the disk worked again.
+    /// Otherwise a DBSIZE that waits for a failed disk would block every command on a shard until the disk recovers.
     #[test]
     fn what_an_operation_waits_for_leaves_when_the_disk_refuses() {
         let mut holding = Holding::default();

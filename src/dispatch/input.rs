@@ -1,8 +1,8 @@
 //! From received bytes to executed commands.
 //!
-//! What one read brings is parsed first, up to [`PIPELINE_MAX`] commands at a time, so that the tables' memory for all their keys
-//! can be fetched before the first of them runs; then they run in order. Commands for this core's shard run here and
-//! reply straight into the connection's output; others are collected into one batch per core.
+//! The bytes of one read are parsed first, up to [`PIPELINE_MAX`] commands at a time, so that the table memory for all their keys
+//! can be prefetched; then the commands run in order. Commands for this core's shard run here and write their replies straight
+//! into the connection's output; others are collected into one batch per core.
 
 use super::Engine;
 use super::evict::Room;
@@ -26,16 +26,18 @@ use kvshard::{Args, Error, Flags, Reply};
 
 /// Commands that are parsed ahead of the first one's execution.
 const PIPELINE_MAX: usize = 64;
-/// The same behind a script on several cores, after a stall: the next one may stall the connection, and all behind it are then parsed again.
+/// Commands parsed ahead after a script and a stall, on a multi-core node: the next script may stall the connection too, and all
+/// commands after it are then parsed again.
 const SCRIPTS_AHEAD_MIN: usize = 2;
-/// Output, and time, that one connection's commands may take in a row. Then what they have answered is sent and others get their turn.
+/// Bytes of output, and time, that one connection's commands may use in a row. Then their replies are sent and other connections
+/// get their turn.
 const TURN_OUTPUT_MAX: usize = 256 << 10;
 const TURN_NANOS_MAX: u64 = 1_000_000;
-/// Replies from this length on are not copied into an empty output, bytes.
+/// Replies of at least this many bytes are moved into an empty output buffer instead of being copied.
 const TAKEN_BYTES_MIN: usize = 1 << 20;
-/// Argument positions that the pipeline's memory may keep from one cron to the next.
+/// Capacity, in argument positions, that the pipeline's buffers may keep from one cron run to the next.
 const RANGES_KEPT_MAX: usize = 4096;
-/// Room for what follows a long argument, bytes.
+/// Maximum extra bytes reserved for the input that follows a long argument.
 const BEHIND_LONG_MAX: usize = 64 << 10;
 /// Unused input buffer that an idle connection keeps, bytes.
 const QUERY_KEPT_MAX: usize = 0;
@@ -47,16 +49,17 @@ pub struct Pipeline {
     ranges: Vec<(u32, u32)>,
     inline_text: Vec<u8>,
     uses: Vec<KeyUse>,
-    /// Commands whose field or member is being fetched, and its place where the value is large.
+    /// Commands whose field or member is being prefetched, with the member's table position if the value is large.
     members: Vec<(usize, Option<Place>)>,
-    /// Bytes that the last argument of the input still lacks, if these are more than its request has so far.
+    /// Bytes still missing from the input's last argument, if that is more than its request has received so far; otherwise 0.
     missing: usize,
-    /// Commands that are parsed ahead behind a script: the more, the longer no connection has stalled.
+    /// Commands to parse ahead after a script. Grows as long as no connection stalls.
     scripts_ahead: usize,
 }
 
 impl Pipeline {
-    /// Makes room for the rest of a long argument, and for the read that ends it. A buffer that grows later is copied as a whole.
+    /// Reserves space for the rest of a long argument and for the read that completes it. Growing the buffer later would copy all
+    /// of it.
     fn make_room(&mut self, query: &mut Vec<u8>) {
         let missing = std::mem::take(&mut self.missing);
         if missing > query.capacity() - query.len() {
@@ -64,7 +67,7 @@ impl Pipeline {
         }
     }
 
-    /// Gives back what unusually long requests made this grow by.
+    /// Frees buffers that unusually long requests have enlarged.
     pub fn trim(&mut self) {
         if self.ranges.capacity() > RANGES_KEPT_MAX {
             self.ranges = Vec::new();
@@ -97,13 +100,13 @@ impl Parcel {
 /// What follows the last whole command of the input.
 enum Rest {
     Nothing,
-    /// A cut request; so many more bytes complete its current argument, if known.
+    /// An incomplete request, with the number of bytes that its current argument still needs, if known.
     Partial(usize),
     Error(ProtocolError),
 }
 
 impl Engine {
-    /// Bytes have come for a connection.
+    /// Handles bytes received on a connection.
     pub fn receive(&mut self, index: usize, bytes: &[u8]) {
         let connection = &mut self.core.connections[index];
         connection.link.last_interaction_ms = self.core.now;
@@ -137,7 +140,7 @@ impl Engine {
         }
     }
 
-    /// A stalled connection may not make this core keep any amount of input for it.
+    /// Limits the input that this core buffers for a stalled connection.
     fn limit_input(&mut self, index: usize) {
         let connection = &self.core.connections[index];
         if connection.stall == Stall::None {
@@ -154,7 +157,7 @@ impl Engine {
         }
     }
 
-    /// Looks at the input that a connection has kept.
+    /// Processes a connection's buffered input.
     pub fn continue_input(&mut self, index: usize) {
         let Some(connection) = self.core.connections.get(index) else { return };
         if connection.stall != Stall::None {
@@ -168,7 +171,7 @@ impl Engine {
             } else if connection.link.input_ended {
                 self.core.close(index, true);
             } else if connection.link.query_at > 0 {
-                // An operation has taken the last commands: see `script::follow`.
+                // An operation has consumed the last commands: see `script::follow`.
                 (connection.link.query, connection.link.query_at) = (Vec::new(), 0);
                 self.core.to_receive.push(index);
             }
@@ -202,7 +205,7 @@ impl Engine {
         }
     }
 
-    /// The peer has sent its last byte. What it sent before is still run and answered, unless it waits for other clients.
+    /// Handles end of input. Commands received before it are still run and answered, unless the client is blocked or paused.
     pub fn end_input(&mut self, index: usize) {
         let connection = &mut self.core.connections[index];
         connection.link.input_ended = true;
@@ -213,11 +216,11 @@ impl Engine {
         }
     }
 
-    /// Runs the commands at the beginning of `input`; says how many bytes are done with.
+    /// Runs the commands at the beginning of `input`. Returns the number of bytes consumed.
     pub(super) fn consume(&mut self, index: usize, input: &[u8]) -> usize {
         let mut used = 0;
         let mut pipeline = std::mem::take(&mut self.pipeline);
-        // What was answered before the client has sent this may have changed the map, also within this turn.
+        // A command answered before the client sent this input may have changed the slot map, even within this turn.
         self.follow_slots();
         let mut turn_ends = None;
         while used < input.len() {
@@ -276,7 +279,7 @@ impl Engine {
         used
     }
 
-    /// A client has had much of the core's time, or of its memory: its next commands wait until others have had their turn.
+    /// Stalls a client that has used its share of time or output until the next turn, so that other clients get to run.
     #[cold]
     fn end_client_turn(&mut self, index: usize) {
         let connection = &mut self.core.connections[index];
@@ -285,7 +288,7 @@ impl Engine {
         }
     }
 
-    /// Parses whole commands from `input[from..]`; says where it stopped, and why.
+    /// Parses whole commands from `input[from..]`. Returns where it stopped, and why.
     fn parse(&mut self, index: usize, input: &[u8], from: usize, pipeline: &mut Pipeline) -> (usize, Rest) {
         pipeline.commands.clear();
         pipeline.ranges.clear();
@@ -297,7 +300,7 @@ impl Engine {
             false => Limits::new(config.proto_max_bulk_len, config.client_query_buffer_limit, authenticated),
         };
         let most = match connection.client.last_command {
-            // What a client may send changes with AUTH, so before it commands are taken one by one.
+            // AUTH changes the protocol limits, so commands are parsed one at a time until then.
             _ if !authenticated => 1,
             Some(last) if self.core.node.cores > 1 && last.is_script() => SCRIPTS_AHEAD_MIN.max(pipeline.scripts_ahead),
             _ => PIPELINE_MAX,
@@ -327,14 +330,14 @@ impl Engine {
         (at, Rest::Nothing)
     }
 
-    /// Finds the commands, places the keys, and has their memory fetched.
+    /// Looks up the commands, hashes their keys, and prefetches the keys' memory.
     #[inline]
     fn fetch_ahead(&mut self, index: usize, input: &[u8], pipeline: &mut Pipeline) {
         let Pipeline { commands, ranges, inline_text, members, .. } = pipeline;
         let several = commands.len() > 1;
         let hasher = &self.core.scratch.hasher;
         let own = self.core.id;
-        // One command alone has nothing to wait beside.
+        // Prefetching gains nothing for a single command.
         let db = self.core.shard.as_deref().filter(|_| several).map(|shard| &shard.dbs[self.core.connections[index].client.db()]);
         members.clear();
         for (position, parcel) in commands.iter_mut().enumerate() {
@@ -359,7 +362,7 @@ impl Engine {
         let Some(db) = db else { return };
         let own_keys = commands.iter().filter_map(|parcel| parcel.key).filter(|key| hasher.shard_of(key.slot) == own);
         own_keys.for_each(|key| db.prefetch_entry(&Key { bytes: &[], slot: key.slot, place: key.place }));
-        // Where values are large, the fields and members that the commands name.
+        // For large values, also prefetch the fields and members that the commands name.
         let named = |position: usize| {
             let parcel: &Parcel = &commands[position];
             let args = parcel.args(input, inline_text, ranges);
@@ -377,7 +380,7 @@ impl Engine {
         }
     }
 
-    /// One command. False: it was not started and is to be looked at again later.
+    /// Admits and starts one command. False: it was not started and must be retried later.
     #[inline]
     pub(super) fn command(
         &mut self,
@@ -396,7 +399,7 @@ impl Engine {
             return true;
         };
         if let Err(error) = gate::check_form(command, args) {
-            // An unknown subcommand is nobody's call.
+            // An unknown subcommand is not counted in any command's statistics.
             let is_known = command.subcommands.is_empty() || args.len() < 2;
             self.refuse(index, is_known.then_some(command), &error);
             return true;
@@ -439,14 +442,14 @@ impl Engine {
             }
         }
         let started = self.start(index, command, args, key, uses);
-        // EXEC is shown behind the commands that it runs.
+        // Monitors see EXEC after the commands that it runs.
         if started && self.special.monitored && !command.flags().has(Flags::RUNS_QUEUE) {
             self.feed_monitors(index, command, args);
         }
         started
     }
 
-    /// The command of a file or a primary's stream that clients call by another name.
+    /// Looks up a renamed command by its original name, for commands from a file or the primary's stream.
     #[cold]
     fn written_command(&self, index: usize, args: Args<'_>) -> Option<&'static Registered> {
         let is_loader = self.core.connections[index].client.special.has(Special::LOADER);
@@ -467,7 +470,8 @@ impl Engine {
             None => route::target(command, args, &self.core.scratch.hasher, self.core.id, uses),
         };
         let connection = &mut self.core.connections[index];
-        // Another core that runs a script again, with all shards, would overtake what this core has sent to a third one.
+        // Wait for earlier replies: if the other core reruns the script with all shards, it could overtake commands that this
+        // core sent to a third core.
         if command.is_script()
             && !connection.link.reorder.is_empty()
             && matches!(target, Target::One(shard) if shard != self.core.id)
@@ -501,7 +505,7 @@ impl Engine {
         self.run_on_shard(index, command, args, key);
     }
 
-    /// Runs a command on the shard that is in place.
+    /// Runs a command on the shard that is currently in `core.shard`.
     #[inline]
     pub(super) fn run_on_shard(&mut self, index: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
         let core = &mut self.core;
@@ -544,7 +548,8 @@ impl Engine {
         }
     }
 
-    /// Sends a command to another core's shard. False: the way there is full.
+    /// Sends a command to another core's shard. False: the queue is congested or too many replies are outstanding, and the
+    /// connection is stalled.
     pub(super) fn send(
         &mut self,
         index: usize,
@@ -564,12 +569,12 @@ impl Engine {
         true
     }
 
-    /// The command gets its place in the connection's order of replies. Says what whoever runs it has to know.
+    /// Reserves the command's position in the connection's reply order. Returns the metadata that the executing core needs.
     fn await_item(&mut self, index: usize, command: &'static Registered, key: Option<KeyHint>) -> NewItem {
         let connection = &mut self.core.connections[index];
         let (session, place) = (connection.client.session, connection.link.reorder.await_reply());
         let may_block = command.flags().has(Flags::BLOCKING) && !session.is_loader;
-        // A script may have to run again, with all shards: what its client has sent behind it waits.
+        // A script may have to be rerun with all shards, so the client's later commands wait.
         if may_block || command.is_script() {
             connection.stall = Stall::AwaitingBlock(place);
         }
@@ -582,14 +587,15 @@ impl Engine {
         NewItem { origin, session, command, may_block, key }
     }
 
-    /// Keys of the command are lent out: it waits, in this shard's queue and in the connection's order of replies.
+    /// Parks a command whose keys are lent out: queues it on this shard and reserves its position in the connection's reply
+    /// order.
     #[cold]
     pub(super) fn park(&mut self, index: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
         if self.shard_is_busy() {
             return self.refuse(index, Some(command), &self.busy_error());
         }
         let new = self.await_item(index, command, key);
-        // It names no key behind which the client's next commands would line up.
+        // The command names no key on which the client's later commands would queue behind it, so stall the connection.
         if route::is_about_all(command, args) {
             self.core.connections[index].stall = Stall::AwaitingBlock(new.origin.place);
         }
@@ -612,7 +618,7 @@ impl Engine {
         let needs_memory = match verdict {
             _ if !self.special.memory_limited => false,
             Verdict::Run => gate::runs_any(connection, command, Flags::DENYOOM),
-            // What is kept for EXEC takes memory, whatever it is.
+            // Any command queued for EXEC takes memory.
             Verdict::Queue => true,
             _ => false,
         };
@@ -634,21 +640,21 @@ impl Engine {
         }
     }
 
-    /// Where the primary is. `None`: that is being decided, as this node hands over to another one.
+    /// The REDIRECT error with the primary's address. `None` while a failover to another node is in progress.
     fn place_of_primary(&self) -> Option<Error> {
         let facts = self.core.node.replication.facts();
         let primary = facts.upstream.as_ref().filter(|_| facts.failover == NO_FAILOVER)?;
         Some(Error::Owned(format!("REDIRECT {}:{}", primary.host, primary.port)))
     }
 
-    /// The answer to a write must not leave once another node may be the primary.
+    /// Marks a connection that runs a write: the reply must not be sent once another node may be the primary.
     fn note_write(&mut self, index: usize, command: &'static Registered) {
         let connection = &mut self.core.connections[index];
         let is_client = !connection.client.special.has(Special::LOADER) && !self.core.is_replica;
         connection.link.owes_writes |= is_client && gate::runs_any(connection, command, Flags::WRITE);
     }
 
-    /// Closes the connection of a client that talks HTTP; says so from time to time.
+    /// Closes the connection of a client that sends HTTP, and logs a rate-limited warning.
     #[cold]
     fn drop_http(&mut self, index: usize) {
         if self.core.now - self.http_warned_ms > gate::HTTP_WARNING_PAUSE_MS {
@@ -705,7 +711,7 @@ impl Engine {
         self.core.close(index, true);
     }
 
-    /// Writes a reply that is ready now, in its place among those still awaited.
+    /// Writes an immediate reply, queued behind any replies that are still outstanding.
     pub(super) fn reply_with(&mut self, index: usize, write: impl FnOnce(&mut Reply<'_>)) {
         let resp3 = self.core.connections[index].client.session.resp3;
         let mut bytes = std::mem::take(&mut self.reply);
@@ -716,7 +722,7 @@ impl Engine {
         self.reply = bytes;
     }
 
-    /// As [`Engine::reply_with`], with the bytes given. An error was counted where it arose.
+    /// Like [`Engine::reply_with`], for an encoded reply. Does not count errors; they are counted where they arise.
     pub(super) fn append_reply(&mut self, index: usize, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
@@ -735,7 +741,8 @@ impl Engine {
         self.core.want_flush(index);
     }
 
-    /// As [`Engine::append_reply`]. A long reply becomes the output if nothing else is there: a copy would need the memory twice.
+    /// Like [`Engine::append_reply`], but a long reply becomes the output buffer if no other output is pending: a copy would
+    /// double the memory.
     pub(super) fn take_reply(&mut self, index: usize, reply: Vec<u8>) {
         let connection = &mut self.core.connections[index];
         let is_first = connection.link.out.is_empty()
@@ -748,14 +755,15 @@ impl Engine {
         self.core.want_flush(index);
     }
 
-    /// As [`Engine::reply_mode_passed`], for a command that has run here: what follows waits for the log as its reply would have.
+    /// Like [`Engine::reply_mode_passed`], for a command that ran on this core: later output waits for the log as the dropped
+    /// reply would have.
     fn reply_dropped(connection: &mut crate::core::connection::Connection) -> bool {
         let is_dropped = Self::reply_mode_passed(connection);
         connection.link.has_dropped |= is_dropped;
         is_dropped
     }
 
-    /// One more command has passed under CLIENT REPLY; true if its reply is not wanted.
+    /// Advances the CLIENT REPLY state by one command; true if that command's reply must be dropped.
     pub(super) fn reply_mode_passed(connection: &mut crate::core::connection::Connection) -> bool {
         match connection.client.reply_mode {
             ReplyMode::On => false,

@@ -1,10 +1,11 @@
-//! News for clients that cache what they read: from the shards to the cores that serve the clients.
+//! Invalidation messages for client-side caching: from the shards to the cores that serve the clients.
 //!
-//! *No client may keep a value for good that is no longer there.* Two things have to hold for that, and do, whatever way the value comes by:
+//! *No client may keep a stale value forever.* Two invariants ensure that, however the value was read:
 //!
-//! 1. **The key is noted before anybody can change it.** A shard notes the reader in the very call that reads ([`Shard::execute`](kvshard::Shard::execute)). What an operation reads
-//!    of keys that were lent goes back with the keys, and is noted before these are unlocked ([`Returned::Entries`](super::lending::Returned)).
-//! 2. **The message comes behind the reply.** That it may come much later does no harm: at worst the client drops a value that is still right.
+//! 1. **The key is tracked before anybody can change it.** A shard records the reader in the same call that reads
+//!    ([`Shard::execute`](kvshard::Shard::execute)). An operation's reads of lent keys are returned with the keys, and recorded
+//!    before these are unlocked ([`Returned::Entries`](super::lending::Returned)).
+//! 2. **The invalidation follows the reply.** A long delay does no harm: at worst the client drops a value that is still valid.
 //!
 //! | The value was read | and the message about its change comes behind it, because |
 //! |---|---|
@@ -15,14 +16,16 @@
 //! | by a script | the same; also if the script was sent to another core, as messages may go before the reply of a client that waits there |
 //! | under `appendfsync always` | all this holds while replies wait for the disk: a place stays one, and operations end when their client is answered |
 //!
-//! A connection with tracking stays on its core, and so does one that gets another's messages. One that has switched tracking off may move: it has dropped its cache.
-//! FLUSHALL and the like are told by each shard, and clients hear of it once, when all have told (`Core::note_flush`). A client in BCAST mode has read nothing that a shard would know;
-//! it has its OK when all shards know its prefixes.
+//! A connection with tracking never moves to another core, nor does one that receives another's invalidations. One that has
+//! switched tracking off may move, as it has dropped its cache. Each shard reports FLUSHALL and similar commands, and clients are
+//! notified once, after all shards have reported (`Core::note_flush`). Shards do not track the reads of a client in BCAST mode;
+//! it gets its OK once all shards know its prefixes.
 //!
-//! A client with RESP2 hears by another connection, where nothing is in order with its replies. As with Redis it has to note that it has asked for a key, and not to cache the reply if the key was
-//! void meanwhile.
+//! A RESP2 client receives invalidations on another connection, which is not ordered with its replies. As with Redis, the client
+//! must note that it has requested a key, and not cache the reply if the key was invalidated meanwhile.
 //!
-//! While nobody tracks, a turn costs a look at three lists, a command one at its session, and a change one at the shard's table.
+//! While no client tracks, the cost is a check of three lists per turn, of the session per command, and of the shard's tracking
+//! table per change.
 
 use super::Engine;
 use super::mesh::{Answer, Job, Request};
@@ -31,11 +34,11 @@ use kvshard::keyspace::tracking::News;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Keys that a turn forgets at least, if there are so many too many; of a larger surplus a quarter.
+/// Minimum number of surplus tracked keys that a turn evicts (all, if there are fewer). Of a large surplus it evicts a quarter.
 const FORGOTTEN_MIN: usize = 1000;
 
 impl Engine {
-    /// Passes news on to clients that cache. Called at the end of a turn.
+    /// Sends pending invalidations to tracking clients. Called at the end of a turn.
     #[inline]
     pub fn tell_caches(&mut self) {
         let has_news = self.core.shard.as_ref().is_some_and(|shard| shard.tracking.has_news() || shard.tracking.keys() > 0);
@@ -87,11 +90,11 @@ impl Engine {
         if core == self.core.id { self.core.invalidate(news) } else { self.core.caches.outbox.push((core, news)) }
     }
 
-    /// Keeps the node to `tracking-table-max-keys`: the shard with the most keys forgets some.
+    /// Enforces `tracking-table-max-keys` for the node: the shard with the most tracked keys evicts some.
     fn limit_tracked_keys(&mut self) {
         let (own, node) = (self.core.id, &self.core.node);
         let Some(shard) = &mut self.core.shard else { return };
-        // Who begins to track now has not read anything here before this core can see that.
+        // No race: a client that enables tracking is counted in `tracking_clients` before it can read from this shard.
         if shard.tracking.keys() > 0 && node.tracking_clients.load(Ordering::SeqCst) == 0 {
             shard.tracking.forget_all();
         }

@@ -1,12 +1,12 @@
-//! The shard of a core that sleeps, at the disposal of those that are awake.
+//! Lets cores that are awake use the shard of a sleeping core.
 //!
-//! A command for another core's key costs two wakes if that core sleeps: more than all the rest of a request. With little to do most
-//! cores sleep most of the time. So a core that falls asleep leaves its shard in its [`Doorbell`](super::mesh::Doorbell), and another core that has a
-//! command for it takes the shard out, runs the command as its own, and puts it back. A core that wakes takes its shard first; at
-//! most it waits for the one command that is being run. Under load all cores are awake, and commands travel in batches.
+//! A command for a sleeping core's key costs two wakeups, which is more than all the rest of the request, and under light load
+//! most cores sleep most of the time. So a core that goes to sleep leaves its shard in its [`Doorbell`](super::mesh::Doorbell).
+//! Another core with a command for that shard takes it out, runs the command itself, and puts it back. A waking core first takes
+//! its shard back, waiting for at most one command. Under load all cores are awake, and commands travel in batches.
 //!
-//! What a command leaves to be done by the shard's own core must not have to wait for it: only commands run here of which nothing is to be
-//! logged, sent to replicas, saved, or served to clients that wait.
+//! A command must not leave follow-up work for the sleeping core. So only commands with nothing to log, replicate, save, or serve
+//! to blocked clients run this way.
 
 use super::Engine;
 use super::gate::NodeSpecial;
@@ -17,29 +17,32 @@ use kvshard::command::KeyUse;
 use kvshard::keyspace::Key;
 use kvshard::{Args, Flags, Shard};
 
-/// Commands of one read, above which those for another core are sent to it even if it sleeps: two cores do much work sooner than one.
+/// If a read has more commands than this, those for another core are sent to it even if it sleeps: two cores finish a lot of work
+/// sooner than one.
 pub(super) const FEW_COMMANDS: usize = 4;
 
 impl Engine {
-    /// The core is about to sleep. True if its shard is at the disposal of others now.
+    /// Called before the core sleeps. True if it has made its shard available to other cores.
     pub fn leave_shard(&mut self) -> bool {
-        // What others may not see yet stays here: keys that are lent, a data set that is being loaded, changes that are not durable.
+        // Keep the shard if it has state that others must not see yet: lent keys, a data set being loaded, changes that are not
+        // durable.
         if self.mesh.cores() == 1 || !self.locks.is_quiet() || self.core.loading || self.hold().is_some() {
             return false;
         }
-        // So does work that is left for this core, such as serving clients after a pause: a borrower would do it, and log it in the wrong segment.
+        // Also keep it if this core has work left on it, such as serving clients after a pause: a borrower would do that work and
+        // log it in the wrong segment.
         let is_done = |shard: &mut Box<Shard>| !shard.waiters.has_ready() && shard.effects.is_empty();
         let Some(shard) = self.core.shard.take_if(is_done) else { return false };
         self.mesh.leave(shard);
         true
     }
 
-    /// The core has slept, and goes on with its shard.
+    /// Takes the shard back after the core has slept.
     pub fn take_shard_back(&mut self) {
         self.core.shard = Some(self.mesh.take_back());
     }
 
-    /// Runs a command on the shard of core `owner`, if that sleeps and the command leaves nothing for it to do.
+    /// Runs a command on the shard of core `owner`, if that core sleeps and the command leaves it no follow-up work.
     #[inline]
     pub(super) fn run_asleep(
         &mut self,
@@ -51,21 +54,21 @@ impl Engine {
         uses: &[KeyUse],
     ) -> bool {
         let connection = &self.core.connections[index];
-        // What the connection has sent there before comes first.
+        // Commands that the connection sent to other cores earlier must run first.
         if !self.pipeline_is_short || !connection.link.reorder.is_empty() {
             return false;
         }
         if command.flags().any(Flags::BLOCKING.with(Flags::MAY_REPLICATE)) || command.plan == Plan::Cursor {
             return false;
         }
-        // Of a slot on its way the shard's own core says what is to become of the command.
+        // For a migrating slot, only the shard's own core decides whether the command is redirected.
         if self.may_be_elsewhere(command, key) {
             return false;
         }
         let Some(shard) = self.mesh.borrow(owner) else { return false };
         let db = connection.client.db();
         let is_past = |key: &Key<'_>| shard.is_overdue(db, key, self.core.now);
-        // Whoever looks at a key or field whose time is up removes it.
+        // Even a read deletes an expired key or field.
         let finds_past = || match key {
             _ if shard.dbs[db].volatile() == 0 && shard.dbs[db].timed_hashes() == 0 => false,
             Some(key) => is_past(&key.key(args)),
@@ -83,7 +86,7 @@ impl Engine {
         true
     }
 
-    /// Whether changes of a shard concern nobody but those who look at it, and nothing has to be evicted for them.
+    /// Whether a write to `shard` needs no follow-up work (logging, replication, snapshots, notifications) and no eviction.
     pub(super) fn leaves_nothing(&self, shard: &Shard) -> bool {
         let is_special = NodeSpecial { memory_limited: false, ..self.special }.any();
         let has_room = !self.special.memory_limited || memory::used() <= self.core.config.maxmemory;

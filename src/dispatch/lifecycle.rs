@@ -1,4 +1,4 @@
-//! A connection's beginning and end, and what a core does as time passes.
+//! Connection setup and teardown, and a core's periodic work.
 
 use super::gate::{DiskError, NodeSpecial};
 use super::mesh::{Adopted, Answer, Request};
@@ -19,35 +19,37 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Bytes of values freed, entries looked at for expiry: what a turn of the loop may spend on the shard's upkeep.
+/// Elements of deleted values that one turn frees.
 const FREE_BUDGET: usize = 1000;
-/// Beyond so many bytes of trash in a row, memory goes back to the system as it is freed: in steps of so many elements, for so long a turn.
+/// Once this many bytes of trash have been freed in a row, memory is returned to the system as it is freed: in steps of
+/// `PURGE_BUDGET` elements, for `PURGE_NANOS` per turn.
 const WORTH_PURGING: i64 = 4 << 20;
 const PURGE_BUDGET: usize = 32;
 const PURGE_NANOS: u64 = 100_000;
 /// Share of a core's time that expiry may take at effort 1, percent; each further effort adds 2.
 const EXPIRE_SHARE_PERCENT: u64 = 25;
 
-/// Bytes in use up to which a core looks for memory to give back: it walks over all of it, some 0.2 ms for 64 MiB.
+/// Memory usage in bytes up to which a core searches for free memory to return to the system. The search walks all of it, about
+/// 0.2 ms for 64 MiB.
 const TIDIED_BYTES_MAX: u64 = 256 << 20;
-/// The same for a core at rest after much has been freed.
+/// The same limit for an idle core after much has been freed.
 const TIDIED_AT_REST_MAX: u64 = 4 << 30;
-/// Bytes freed in the whole process after which a core at rest, or a busy one, looks for memory to give back: the blocks that one core
-/// frees may be another's.
+/// Bytes freed process-wide after which an idle core, or (`WORTH_INTERRUPTING`) a busy one, searches for memory to return. The
+/// count is process-wide because one core may free another's blocks.
 const WORTH_TIDYING: u64 = 1 << 20;
 const WORTH_INTERRUPTING: u64 = 64 << 20;
-/// Bytes of the replication stream that may wait for the executor that sends it on.
+/// Bytes of the replication stream that may be queued for the peers executor before writes are paused.
 const QUEUED_STREAM_MAX: usize = 32 << 20;
-/// Connections looked at by one run of the clients' check, at least.
+/// Minimum number of connections that one run of the periodic client check visits.
 const CHECKED_MIN: usize = 5;
-/// Clients hear that a data set is being loaded only when that has taken so long, or so much was read. Before, they wait.
+/// Clients get -LOADING only once loading has taken this long, or has read `BRIEF_LOAD_BYTES`. Until then they wait.
 const BRIEF_LOAD_MS: i64 = 1000;
 const BRIEF_LOAD_BYTES: u64 = 2 << 20;
-/// Before a lease ends no write is begun for so long, so that those that were begun are answered in time.
+/// No write starts this close to the end of the lease, so that writes in progress are answered in time.
 const LAST_WRITES_MS: i64 = 50;
 
 impl Engine {
-    /// Takes over an accepted connection. Returns its index.
+    /// Takes over an accepted connection.
     pub fn adopt(&mut self, adopted: Adopted) {
         let core = &mut self.core;
         self.next_generation = self.next_generation.wrapping_add(1);
@@ -68,8 +70,7 @@ impl Engine {
         }
     }
 
-    /// A connection leaves for the executor of other nodes' connections, if that is what it waits for: nothing of it is under way
-    /// any more.
+    /// Hands a connection over to the peers executor, if it has requested that. Called when the connection has nothing in flight.
     pub fn departs(&mut self, index: usize, socket: OwnedFd) {
         let connection = &mut self.core.connections[index];
         if let Some(request) = connection.link.leaving.take() {
@@ -106,7 +107,7 @@ impl Engine {
             blocked.claimed.store(true, Ordering::Release);
         }
         if matches!(connection.stall, Stall::AwaitingBlock(_)) {
-            // The command may be waiting on whatever core it was sent to; the news of that is still on its way.
+            // The command may be blocked on the core that it was sent to, with the notice still in flight.
             (0..self.core.node.cores).for_each(|core| self.end_wait_on(core, id));
         }
         self.unblock(index, None);
@@ -124,7 +125,7 @@ impl Engine {
         debug_assert!(generation != 0);
     }
 
-    /// Everything that is not caused by input or mail: called once a turn. True if there is more to do at once.
+    /// Does all work that is not triggered by input or messages; called once a turn. True if there is more to do at once.
     pub fn turn(&mut self) -> bool {
         self.core.counters.turns += 1;
         self.core.now = wall_ms();
@@ -157,7 +158,7 @@ impl Engine {
         busy
     }
 
-    /// Frees a slice of what was deleted. True: there is more.
+    /// Frees a slice of the deleted values. True if more remain.
     fn free_trash(&mut self) -> bool {
         let mut has_more = false;
         for shard in self.core.shard.iter_mut().chain([&mut self.core.scratch]).filter(|shard| !shard.trash.is_empty()) {
@@ -165,7 +166,7 @@ impl Engine {
             if self.rest.trash_freed < WORTH_PURGING {
                 trash.free_some(FREE_BUDGET);
             } else {
-                // By the clock: each of the last members of a set leaves a page free.
+                // Limited by time: each of the last members of a set frees a whole page.
                 let until = self.clock.nanos() + PURGE_NANOS;
                 memory::purging(|| {
                     trash.free_some(PURGE_BUDGET);
@@ -193,7 +194,8 @@ impl Engine {
         if phase.hides_data() != self.special.phase.hides_data() {
             self.loads_since_ms = self.core.now;
         }
-        // A failover does, the end that waits for replicas, and a stream that its reader does not keep up with.
+        // Writes are paused by a failover, by a shutdown that waits for replicas, and by a replication stream that its reader
+        // cannot keep up with.
         let pauses_writes = node.shutdown.until_ms() != 0
             || replication.pauses_writes.load(Ordering::Acquire)
             || replication.queued_bytes.load(Ordering::Relaxed) > QUEUED_STREAM_MAX;
@@ -216,7 +218,7 @@ impl Engine {
         if stays != self.core.scratch.settings.paused {
             self.core.set_paused(stays);
         }
-        // Last, so that nobody who may write again goes by a map from before the pause.
+        // Done last, so that writes that resume after a pause never use the slot map from before it.
         self.follow_slots();
     }
 
@@ -226,12 +228,13 @@ impl Engine {
         began_lately && read_bytes < BRIEF_LOAD_BYTES && self.core.config.key_load_delay == 0
     }
 
-    /// A replica leaves it to its primary what is evicted.
+    /// Whether this node is a replica that leaves eviction to its primary.
     pub(super) fn ignores_maxmemory(&self) -> bool {
         self.core.node.replication.is_replica() && self.core.config.replica_ignore_maxmemory
     }
 
-    /// The node has become a replica, or a primary, while all shards were in one place: what else this core has takes notice now.
+    /// Updates the rest of this core's state after a role change; the shards were switched together, while one core held them
+    /// all.
     #[inline]
     fn follow_role(&mut self) {
         if self.core.is_replica != self.core.node.replication.is_replica() {
@@ -252,7 +255,7 @@ impl Engine {
         }
     }
 
-    /// Clients that waited for keys hear that these are not this node's any more.
+    /// Sends errors to the blocked clients whose keys this node no longer serves.
     pub(super) fn answer_released(&mut self) {
         for (waiter, error) in std::mem::take(&mut self.core.released) {
             let mut reply = Vec::new();
@@ -262,7 +265,7 @@ impl Engine {
         }
     }
 
-    /// What keeps writes from surviving, if they are to be refused for it.
+    /// The persistence error for which writes must be refused, if any.
     fn disk_error(&self) -> Option<DiskError> {
         let (persistence, config) = (&self.core.node.persistence, &self.core.config);
         let rdb_failed = persistence.rdb_failed.load(Ordering::Relaxed);
@@ -272,7 +275,7 @@ impl Engine {
         persistence.aof_error().filter(|_| config.appendonly).map(DiskError::Aof)
     }
 
-    /// Whether connections, or a script, go on in the next turn, whatever comes.
+    /// Whether connections or a script have work for the next turn even if no event arrives.
     pub fn has_turns_due(&self) -> bool {
         self.stalled.has(WaitsFor::NextTurn)
             || !self.core.to_resume.is_empty()
@@ -281,7 +284,7 @@ impl Engine {
             || self.migrations.has_news()
     }
 
-    /// Lets connections go on whose stall has ended.
+    /// Resumes the connections whose stall has ended.
     pub fn resume_connections(&mut self) -> bool {
         let mut any = false;
         while !self.core.to_resume.is_empty() {
@@ -293,7 +296,7 @@ impl Engine {
         any
     }
 
-    /// What a job or a finish may have left to be done.
+    /// Does the follow-up work that a job or a gathering's `finish` callback may have left.
     pub(super) fn after_job(&mut self) {
         self.parse_args.trim();
         self.look_at_node();
@@ -304,7 +307,7 @@ impl Engine {
         }
     }
 
-    /// How long the core may sleep if nothing comes.
+    /// How long the core may sleep if no event arrives.
     pub fn sleep(&self) -> Duration {
         if self.has_unfinished_batches() {
             return RECEIPT_PAUSE;
@@ -312,7 +315,7 @@ impl Engine {
         let cron = 1000 / u64::from(self.core.config.hz.max(1));
         let deadline = self.blocked.next_deadline().map_or(cron, |deadline| deadline.saturating_sub(self.core.now).max(0) as u64);
         let pause_until = self.core.node.pause.until_ms.load(Ordering::Relaxed);
-        // A pause that does not end by the clock is looked at again soon, and so is the memory that clients wait for.
+        // Poll soon for a pause that has no deadline, and for the memory that clients wait for.
         let pause_end = if self.stalled.has(WaitsFor::Room) || self.stalled.has(WaitsFor::Replies) {
             1
         } else if !self.stalled.has(WaitsFor::PauseEnd) && !self.operations.has_held_back() {
@@ -324,7 +327,7 @@ impl Engine {
         self.snapshot_rest().map_or(wanted, |rest| rest.min(wanted))
     }
 
-    /// Work of every tenth of a second: expiry, limits, figures for others.
+    /// Periodic work, `hz` times a second: expiry, limits, published statistics.
     pub fn cron(&mut self) {
         if self.core.is_cron_paused {
             return;
@@ -351,7 +354,8 @@ impl Engine {
         self.tidy();
     }
 
-    /// A core gives free memory back when it has just come to rest, and when much has been freed, if that is not much to look through.
+    /// Returns free memory to the system when the core has just become idle or much has been freed, unless there is too much
+    /// memory to search.
     fn tidy(&mut self) {
         // The allocator would walk over every block of a value that is half freed: 100 ms for 3 million.
         if self.rest.trash_freed > 0 {
@@ -374,11 +378,11 @@ impl Engine {
         };
     }
 
-    /// Removes expired keys, in slices: as long as a slice finds many, the next follows within this turn's share of time.
+    /// Removes expired keys in slices: continues while a slice finds many, within this turn's time budget.
     fn expire_cycle(&mut self) {
         let began = self.clock.nanos();
         let Some(shard) = &mut self.core.shard else { return };
-        // When all is loaded, the log may not have begun yet: what is removed then would come back with the next start.
+        // Logging may not have started when loading has just finished: a key removed then would reappear at the next start.
         let is_loading = self.special.phase.hides_data();
         if !shard.settings.active_expire || shard.settings.import_mode || self.special.is_still() || is_loading {
             return;
@@ -404,14 +408,15 @@ impl Engine {
         self.after_upkeep();
     }
 
-    /// Events of the shard's upkeep go out as those of commands do.
+    /// Publishes the keyspace events of background work on the shard, as for commands.
     pub(super) fn after_upkeep(&mut self) {
         if self.core.shard.as_ref().is_some_and(|shard| shard.has_events()) {
             self.publish_events();
         }
     }
 
-    /// Idle timeouts and output limits that hold over time: looks at a part of the connections, at each once a second.
+    /// Enforces idle timeouts and time-based output limits. Each call checks some of the connections, so that each is checked
+    /// once a second.
     fn check_clients(&mut self) {
         let places = self.core.connections.capacity();
         let part = (places / self.core.config.hz.max(1) as usize + 1).max(CHECKED_MIN).min(places);
@@ -424,8 +429,8 @@ impl Engine {
         }
     }
 
-    /// While all clients together hold more than `maxmemory-clients`, the largest ones go; each core sees to it for its own, and the
-    /// one that has the largest of all begins.
+    /// Evicts the largest clients while all clients together use more than `maxmemory-clients`. Each core evicts only its own,
+    /// and only while it has the largest client of the node.
     fn evict_clients(&mut self) {
         let Some(most) = self.core.config.client_bytes_max() else {
             let own = &self.core.node.per_core[self.core.id];
@@ -462,7 +467,7 @@ impl Engine {
         }
     }
 
-    /// The same at once for one that holds more all by itself. True if it had to go.
+    /// Evicts a client at once if it alone reaches `maxmemory-clients`. True if it was evicted.
     pub(super) fn limit_client(&mut self, index: usize) -> bool {
         let (Some(most), connection) = (self.core.config.client_bytes_max(), &self.core.connections[index]) else { return false };
         let is_too_large = !connection.client.no_evict && connection.memory() as u64 >= most;
@@ -496,8 +501,8 @@ impl Engine {
         }
     }
 
-    /// Called when a connection's output has grown: enforces the output limits, and lets no answer to a write leave that another primary may not have.
-    /// True if the client was closed.
+    /// Called when a connection's output has grown. Enforces the output limits, and keeps replies to writes from being sent after
+    /// the lease has ended, as a new primary may lack these writes. True if the client was closed.
     pub fn check_output(&mut self, index: usize) -> bool {
         let Some(connection) = self.core.connections.get_mut(index) else { return true };
         if connection.link.closing && !connection.link.close_after_output {
@@ -528,7 +533,7 @@ impl Engine {
         hard || soft
     }
 
-    /// Closes a client that has, or would have, more output unread than it may.
+    /// Closes a client whose unread output exceeds, or would exceed, its limit.
     #[cold]
     pub(super) fn close_for_output(&mut self, index: usize) {
         if self.core.connections[index].link.closing && !self.core.connections[index].link.close_after_output {
@@ -540,7 +545,7 @@ impl Engine {
         self.core.close(index, false);
     }
 
-    /// Sends an accepted connection to the core that is to have it.
+    /// Passes an accepted connection to core `to`.
     pub fn hand_over(&mut self, to: usize, adopted: Adopted) {
         self.core.node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
         if to == self.core.id { self.adopt(adopted) } else { self.mesh.request(to, Request::Adopt(Box::new(adopted))) }

@@ -1,9 +1,10 @@
 //! A core's part in loading a data set. The coordinator reads the files and sends steps ([`Load`]); the core puts the records into its shard, and runs
 //! the commands.
 //!
-//! The steps come through the core's inbox, and the core takes them in their order. Of records and commands it takes a limited number of bytes a turn, so
-//! that clients are answered -LOADING in between. Commands are run by a connection without a socket, whose replies are dropped; the next ones stay in the
-//! inbox until that connection has run the last. The core reports the first record or command that cannot be loaded, and ignores all that follow it.
+//! The steps arrive in the core's inbox and are processed in order. The core takes a limited number of bytes of records and
+//! commands per turn, so that clients get -LOADING in between. Commands are run by a connection without a socket, whose replies
+//! are dropped; further commands stay in the inbox until that connection has run the previous ones. The core reports the first
+//! record or command that cannot be loaded, and ignores all that follow it.
 
 use super::Engine;
 use super::lending::program::Block;
@@ -19,20 +20,20 @@ use kvshard::keyspace::load::{LoadFault, LoadRules, Taken};
 use kvshard::value::stream::Log;
 use std::sync::atomic::Ordering;
 
-/// Bytes of records that a turn takes, about.
+/// Approximate bytes of records loaded per turn.
 const BYTES_A_TURN: usize = 256 << 10;
-/// Records whose places in the table are fetched together.
+/// Number of records whose table memory is prefetched together.
 const GROUP: usize = 32;
-/// Bytes of an error reply that the log repeats.
+/// Maximum bytes of an error reply that are logged.
 const LOGGED_ERROR_MAX: usize = 4096;
-/// Empty keys that the log names.
+/// Maximum number of skipped empty keys whose names are logged.
 const EMPTY_KEYS_NAMED: u64 = 10;
 
 /// This core's part in loading.
 #[derive(Default)]
 pub struct Loader {
     begun: Option<Begun>,
-    /// A step whose time has not come.
+    /// A step that was received but cannot run yet.
     held: Option<Load>,
 }
 
@@ -46,7 +47,7 @@ struct Begun {
     client: Option<(usize, u32)>,
 }
 
-/// What is left of a turn for loading.
+/// The bytes that the current turn may still load.
 pub struct LoadBudget {
     bytes: usize,
 }
@@ -62,7 +63,7 @@ impl LoadBudget {
 }
 
 impl Engine {
-    /// What the coordinator says next, if this turn is to hear it.
+    /// The next inbox message, the deferred load step first. `None` also if this turn's budget is used up.
     pub(super) fn next_message(&mut self, budget: &LoadBudget) -> Option<ToCore> {
         if budget.bytes == 0 {
             return None;
@@ -71,7 +72,7 @@ impl Engine {
         held.or_else(|| self.core.inbox.try_recv().ok())
     }
 
-    /// Takes a step of loading. False: it has to wait, and is kept.
+    /// Runs one load step. False: the step cannot run yet, and is kept for a retry.
     pub(super) fn load(&mut self, load: Load, budget: &mut LoadBudget) -> bool {
         if !self.may_load(&load) {
             self.loader.held = Some(load);
@@ -85,7 +86,7 @@ impl Engine {
             }
             Load::StreamNodes(nodes, decoded) => {
                 budget.spend(nodes.bytes_len());
-                // A coordinator that has given up hears nothing.
+                // The send fails only if the coordinator has given up.
                 self.loader.begun.iter().for_each(|begun| _ = decoded.send(nodes.decode(&begun.limits.stream)));
                 self.core.node.persistence.load.applied_bytes.fetch_add(nodes.bytes_len() as u64, Ordering::Relaxed);
             }
@@ -111,8 +112,8 @@ impl Engine {
         // The shard may be lent for an operation that began before.
         self.core.shard.is_some()
             && match load {
-                // What is to be loaded may be just what the log has still to write. And an operation that is called off gives back the keys that it has
-                // of this shard: not into the loaded data.
+                // The files to load may need data that the log has not written yet. And a cancelled operation returns the keys
+                // that it has borrowed from this shard; they must not end up in the loaded data.
                 Load::Begin(_) => !self.locks.lends_keys() && self.log_is_written(),
                 Load::Records { .. } | Load::StreamNodes(..) => true,
                 _ => self.client_is_idle(load),
@@ -143,13 +144,13 @@ impl Engine {
         }
     }
 
-    /// What was loaded beside the data set takes its place.
+    /// Replaces the data set with the one that was loaded beside it.
     fn take_beside(&mut self) {
         let Some(reports) = self.loader.begun.as_ref().map(|begun| begun.reports.clone()) else { return };
         let mut block = Block::new(Vec::new(), false);
         block.on_all_shards = Some(Box::new(move |core, shards| {
             shards.iter_mut().for_each(|shard| shard.take_beside(core.now));
-            // A coordinator that waits no longer is ending.
+            // The receiver is gone only if the coordinator is shutting down.
             let _gone = reports.send(LoadReport::Done);
             None
         }));
@@ -158,7 +159,7 @@ impl Engine {
 
     fn report(&self, report: LoadReport) {
         if let Some(begun) = &self.loader.begun {
-            // A coordinator that has given up hears nothing.
+            // The send fails only if the coordinator has given up.
             let _gone = begun.reports.send(report);
         }
     }
@@ -170,7 +171,8 @@ impl Engine {
         let (mut counts, mut records) = ([0; 3], Records::new(batch));
         let mut group: Vec<Record<'_>> = Vec::with_capacity(GROUP);
         let result = loop {
-            // The table's memory for a group of keys is fetched before the first of them is put in: they come in no order of ours.
+            // Prefetch the table memory for a group of keys before inserting the first: the file's order is unrelated to the
+            // table's.
             let mut bad = None;
             for record in records.by_ref().take(GROUP) {
                 match record {
@@ -210,7 +212,7 @@ impl Engine {
     fn client_is_idle(&self, next: &Load) -> bool {
         let Some(connection) = self.loading_client().and_then(|index| self.core.connections.get(index)) else { return true };
         let taken = connection.link.pending_input() == 0 && connection.stall == Stall::None;
-        // Answers of other cores may still be on their way while more commands are run.
+        // More commands may run while replies from other cores are still in flight.
         taken && (matches!(next, Load::Commands(_)) || connection.link.reorder.is_empty())
     }
 
@@ -228,7 +230,7 @@ impl Engine {
         }
     }
 
-    /// A client without a socket, which runs commands that nobody waits for: its place and its generation.
+    /// Creates an internal client without a socket, whose replies nobody reads. Returns its index and generation.
     pub(super) fn inner_client(&mut self, id: ClientId) -> (usize, u32) {
         self.next_generation = self.next_generation.wrapping_add(1);
         let (generation, now) = (self.next_generation, self.core.now);
@@ -265,7 +267,7 @@ impl Engine {
         self.refuse_load("a command has ended the client that runs the file".to_owned());
     }
 
-    /// Something in an append-only file cannot be run.
+    /// Fails the load because a command of an append-only file cannot be run.
     pub(super) fn refuse_load(&mut self, what: String) {
         if let Some(begun) = &mut self.loader.begun {
             begun.faulty = true;
@@ -274,7 +276,7 @@ impl Engine {
     }
 }
 
-/// A command of an append-only file has replied an error, which nobody gets: as in Redis the log tells it.
+/// Logs an error reply to a command from an append-only file or the primary, as Redis does; no client receives it.
 #[cold]
 pub(super) fn tell_error(client: ClientId, command: &Registered, reply: &[u8]) {
     let text = String::from_utf8_lossy(&reply[..reply.len().min(LOGGED_ERROR_MAX)]);

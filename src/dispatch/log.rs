@@ -1,9 +1,9 @@
 //! The append-only file as the dispatcher sees it: effects on their way to this core's log, and replies that wait for the disk.
 //!
-//! With `appendfsync always` nothing is shown before it is durable. What leaves a core carries the log's position at that
-//! moment, and waits until it is on disk: the output of connections, answers to other cores, and the end of an operation over
-//! several shards, which every one of its shards confirms. The core itself never waits. Messages to subscribers and the replication stream leave
-//! at once and wait where they arrive: see [`durability`](crate::core::durability).
+//! With `appendfsync always` no change is visible before it is durable. Everything that leaves a core is tagged with the current
+//! log position and held until that position is on disk: connection output, answers to other cores, and the completion of an
+//! operation over several shards, which each of its shards confirms. The core itself never blocks. Messages to subscribers and
+//! the replication stream are sent at once and held by the receiver: see [`durability`](crate::core::durability).
 //!
 //! Also decides when appending begins and ends, and when the file is rewritten.
 
@@ -33,18 +33,19 @@ use kvshard::{Args, Effects, Flags, Shard};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A rewrite that failed is not tried again by itself before so many milliseconds have passed.
+/// Minimum delay in milliseconds before a failed rewrite is retried automatically.
 const RETRY_MS: i64 = 5000;
 
-/// What a block has done, by the shard whose segment it goes to.
+/// The effects of a block, divided by the shard whose segment logs them.
 pub struct BlockLog {
     parts: Vec<Effects>,
-    /// How long each shard's segment was when the block saw what it held; bytes.
+    /// Length in bytes of each shard's segment at the time the block read that shard's data.
     seen_bytes: Vec<u64>,
-    /// All of it goes to the first segment, which is new and therefore loaded after all older ones: effects without keys
-    /// (FLUSHALL) are about every shard's. The other segments only say that it is there.
+    /// All effects go to the first segment, which is new and therefore loaded after all older ones: effects without keys
+    /// (FLUSHALL) apply to every shard. The other segments only record that the operation exists.
     together: bool,
-    /// If the block begins new segments and depends on what it saw (SWAPDB): the segments that `seen_bytes` is about. Otherwise none.
+    /// If the block starts new segments and depends on the data that it read (SWAPDB): the old segments, to which `seen_bytes`
+    /// refers. Otherwise empty.
     before: Arc<[SegmentSeq]>,
 }
 
@@ -53,12 +54,13 @@ impl BlockLog {
         BlockLog { parts: seen_bytes.iter().map(|_| Effects::default()).collect(), seen_bytes, together, before: Arc::default() }
     }
 
-    /// The block begins new segments, and depends on what these had when they ended.
+    /// Records that the block starts new segments and depends on the final contents of the segments `before`.
     pub fn begins_after(&mut self, before: Arc<[SegmentSeq]>) {
         self.before = before;
     }
 
-    /// All of it for the replication stream: in the groups it is in, or as one block if it is divided among shards.
+    /// Encodes all effects for the replication stream: in their existing groups, or as one block if they are divided among
+    /// shards.
     pub fn whole(&self) -> Option<Encoded> {
         if self.together {
             return Encoded::groups(&self.parts[0]);
@@ -71,7 +73,7 @@ impl BlockLog {
         Encoded::whole(&all)
     }
 
-    /// What follows until [`BlockLog::end`] is one group in each part.
+    /// Starts a group in each part, which lasts until [`BlockLog::end`].
     pub fn begin(&mut self) {
         self.parts.iter_mut().for_each(Effects::begin);
     }
@@ -80,12 +82,12 @@ impl BlockLog {
         self.parts.iter_mut().for_each(Effects::end);
     }
 
-    /// Forgets the effects so far, as they were taken back.
+    /// Discards the effects so far, after a rollback.
     pub fn clear(&mut self) {
         self.parts.iter_mut().for_each(Effects::clear);
     }
 
-    /// Says who is not to get the effects that follow.
+    /// Sets which destinations must not receive the effects that follow.
     pub fn hide(&mut self, hidden: Hidden) {
         self.parts.iter_mut().for_each(|part| part.hidden = hidden);
     }
@@ -111,7 +113,7 @@ impl BlockLog {
                 self.parts[at].append(&mut shard.effects);
                 continue;
             }
-            // Every shard says the same of an effect without keys: once is enough.
+            // Every shard records the same effect without keys; log it only once.
             let said_before = |effect: &kvshard::effects::Effect<'_>| effect.spec.is_some_and(|spec| spec.keys.is_empty());
             shard.effects.iter().filter(|effect| !said_before(effect)).for_each(|effect| self.parts[0].push_effect(effect));
             shard.effects.clear();
@@ -119,25 +121,25 @@ impl BlockLog {
     }
 }
 
-/// An operation's effects, as they go to the segments of its shards.
+/// An operation's effects, in the form in which its shards' segments record them.
 pub struct LoggedOperation {
     id: spanning::OperationId,
-    /// With the bytes seen of each segment.
+    /// Per segment: its number, its length in bytes as the operation saw it, and its effects.
     parts: Vec<(SegmentSeq, u64, Effects)>,
 }
 
-/// What goes on when new segments have been made.
+/// Work that resumes when new segments have been created.
 pub enum AwaitingSegments {
-    /// A block with commands about every shard's keys; its connection waits.
+    /// A block with commands that affect every shard's keys; its connection is stalled.
     Block { caller: Caller, block: Box<Block>, check_watch: Option<ClientId> },
-    /// The cut of a rewrite; `begins`: nothing was appended when it was ordered.
+    /// The cut of a rewrite. `begins`: logging was off when the rewrite was requested.
     Rewrite { begins: bool },
-    /// Who has waited goes on without them.
+    /// The requester has continued without the segments.
     Nobody,
 }
 
 impl Engine {
-    /// Whether a command is, or may turn out to be, about every shard's keys: see [`Block::flushes`].
+    /// Whether a command affects, or may turn out to affect, every shard's keys: see [`Block::flushes`].
     pub(super) fn flushes(&mut self, command: &'static Registered, args: Args<'_>) -> bool {
         match command.run {
             Run::Script(_) => self.wanted_script(command, args).is_ok_and(|wanted| wanted.program.reach().may_flush),
@@ -160,20 +162,21 @@ impl Engine {
         }
     }
 
-    /// Begins a rewrite that was claimed: of the append-only file that there is, or as the beginning of one.
+    /// Starts a rewrite that was already claimed. It replaces the existing append-only file, or creates the first one.
     pub(super) fn begin_rewrite(&mut self, why: &'static str) {
         let (appends, logging) = (self.core.config.appendonly, self.is_logging());
         if appends || logging {
             self.order_segments(AwaitingSegments::Rewrite { begins: !logging }, why);
         } else {
-            // Nothing is appended: the base alone is the file.
+            // Logging is off, so the file consists of the base alone.
             self.begin_cut(Saving::Rewrite { first_kept: i64::MAX });
         }
     }
 
-    /// Whether the segments that an operation brings are the right ones, now that it holds all shards. Segments are made before the
-    /// operation has its place in the order of operations: meanwhile others may have begun newer segments, or appending may have
-    /// begun or ended. An operation that has the wrong ones gives everything back and orders again; each time another has got through.
+    /// Whether an operation's segments are still valid, now that it holds all shards. Segments are created before the operation
+    /// is ordered among the others; meanwhile another may have started newer segments, or logging may have been switched on or
+    /// off. If they are outdated, the operation releases everything and requests new ones. Each such retry means that another
+    /// operation has succeeded.
     pub(super) fn has_its_segments(&mut self, id: OperationId) -> bool {
         let (logging, newest) = (self.is_logging(), self.core.node.persistence.segments().last().copied());
         let Some(spanning) = self.operations.spanning_ref(id) else { return true };
@@ -206,16 +209,16 @@ impl Engine {
         false
     }
 
-    /// Has the coordinator make new segments, with which `awaiting` goes on.
+    /// Asks the coordinator to create new segments; `awaiting` resumes when they arrive.
     fn order_segments(&mut self, awaiting: AwaitingSegments, why: &'static str) {
         let turning_on = matches!(awaiting, AwaitingSegments::Rewrite { begins: true });
         self.awaiting_segments.push_back(awaiting);
         let order = Order::OpenSegments { core: self.core.id, turning_on, why };
-        // If the coordinator is gone the node is ending.
+        // If the coordinator is gone, the node is shutting down.
         let _gone = self.core.node.to_coordinator.send(order);
     }
 
-    /// The coordinator has made segments, or says why not.
+    /// Handles the coordinator's response: the new segments, or an error.
     pub(super) fn segments_opened(&mut self, opened: Result<Vec<Segment>, String>) {
         let awaiting = self.awaiting_segments.pop_front().expect("segments are made for somebody");
         match (awaiting, opened) {
@@ -223,7 +226,7 @@ impl Engine {
                 block.segments = Some(segments);
                 self.begin_for(caller, self.whole_shards(), *block, check_watch, None);
             }
-            // A replica does what its primary has done, whatever its own disk does.
+            // A replica must apply its primary's commands even if its own disk fails.
             (AwaitingSegments::Block { caller, block, check_watch }, Err(_)) if caller.session.is_loader => {
                 self.begin_without_segments(caller, *block, check_watch);
             }
@@ -255,14 +258,16 @@ impl Engine {
         }
     }
 
-    /// Begins an operation on all shards that switches their logs off. [`Engine::look_at_appending`] begins these anew, with a new base.
+    /// Starts an operation on all shards that switches their logs off. [`Engine::look_at_appending`] restarts logging with a new
+    /// base.
     fn begin_without_segments(&mut self, caller: Caller, mut block: Block, check_watch: Option<ClientId>) {
         block.segments = Some(Vec::new());
         self.begin_for(caller, self.whole_shards(), block, check_watch, None);
     }
 
-    /// While the coordinator receives a primary's data set it makes no segments, and it has the last of the data set only when all of the stream before
-    /// is applied: the stream waits for no segments. To be called several times a second.
+    /// Keeps the replication stream from waiting for segments, which would deadlock: the coordinator creates none while it
+    /// receives a primary's data set, and it gets the end of that data set only once the earlier stream is fully applied. Call
+    /// this several times a second.
     pub(super) fn free_stream_of_segments(&mut self) {
         if self.awaiting_segments.is_empty() || !matches!(self.core.node.persistence.phase(), Phase::LoadingBeside { .. }) {
             return;
@@ -281,8 +286,8 @@ impl Engine {
         }
     }
 
-    /// Sees to it that changes are logged, or not, as the configuration wants it, and that the file is rewritten when it has grown.
-    /// The first core looks, several times a second.
+    /// Switches logging on or off to match the configuration, and starts a rewrite when the file has grown. The first core calls
+    /// this several times a second.
     pub(super) fn look_at_appending(&mut self) {
         let node = self.core.node.clone();
         let (persistence, logging) = (&node.persistence, self.is_logging());
@@ -330,8 +335,8 @@ impl Engine {
         self.core.to_rewrite = true;
     }
 
-    /// Whether changes are logged anywhere. Known to every core from the moment on when it holds all shards, or is lent the first
-    /// entry after that.
+    /// Whether the node logs changes. A core is sure to see a switch once it holds all shards, or is lent its first entry after
+    /// the switch.
     #[inline]
     pub(super) fn is_logging(&self) -> bool {
         self.core.node.persistence.logging.load(Ordering::Acquire) && !self.core.loading
@@ -342,14 +347,14 @@ impl Engine {
         self.is_logging() || self.core.is_feeding()
     }
 
-    /// Everything that was done so far is in the file.
+    /// Whether all changes so far have been written to the file.
     pub(super) fn log_is_written(&mut self) -> bool {
         self.core.seal();
         self.core.log.is_idle(false)
     }
 
-    /// Gives what a block has done the form in which its shards log it; `None` if it has changed nothing. To be called while its
-    /// locks are held: the ids of operations that meet on a key then go up in their order.
+    /// Converts a block's effects into the form in which its shards log them; `None` if it changed nothing. Call this while the
+    /// block's locks are held, so that operations that share a key get increasing ids in execution order.
     pub(super) fn logged(&self, mut block: BlockLog) -> Option<LoggedOperation> {
         block.parts.iter_mut().for_each(Effects::keep_for_files);
         if !self.is_logging() || block.parts.iter().all(Effects::is_empty) {
@@ -357,8 +362,8 @@ impl Engine {
         }
         let persistence = &self.core.node.persistence;
         let BlockLog { parts, seen_bytes, together, before } = block;
-        // Without `always` the reply leaves before other cores have written their parts. The own log has the operation by then, also if it
-        // changes nothing here: a start completes the others from it.
+        // Without `always` the reply is sent before other cores have written their parts. So this core logs the operation too,
+        // even if its shard is unchanged: at startup, recovery completes the other segments from this one.
         let own = (self.core.config.appendfsync != AppendFsync::Always).then_some(self.core.id);
         let segments = persistence.segments();
         let parts = segments.iter().zip(parts).enumerate();
@@ -366,21 +371,23 @@ impl Engine {
         let has_seen = |core: usize, effects: &Effects| if together || effects.is_empty() { 0 } else { seen_bytes[core] };
         let parts = parts.map(|(core, (&segment, effects))| (segment, has_seen(core, &effects), effects));
         let before = before.iter().zip(&seen_bytes).map(|(&segment, &bytes)| (segment, bytes, Effects::default()));
-        // The own shard may still be on its way back from an operation that has begun new segments: until then this core writes to its old one.
+        // This core's shard may not be back yet from an operation that started new segments; until it is, this core writes to its
+        // old segment.
         let outgoing = self.core.log.segment().filter(|segment| own.is_some() && !together && !segments.contains(segment));
         let parts = parts.chain(before).chain(outgoing.map(|segment| (segment, 0, Effects::default()))).collect();
         let id = spanning::OperationId(persistence.next_operation.fetch_add(1, Ordering::Relaxed));
         Some(LoggedOperation { id, parts })
     }
 
-    /// This core's log gets an operation that has nothing to do with its shard. Those of `needs` get it with the release of their keys.
+    /// Appends an operation to this core's log if this core's shard is not involved. The shards in `needs` log it when their keys
+    /// are released.
     pub(super) fn log_for_others(&mut self, logged: Option<&Arc<LoggedOperation>>, needs: &[(usize, Scope)]) {
         if let Some(logged) = logged.filter(|_| needs.iter().all(|(shard, _)| *shard != self.core.id)) {
             self.log_operation(logged);
         }
     }
 
-    /// This shard's part of an operation goes to the log, behind what the shard did before.
+    /// Appends this shard's part of an operation to the log, after the shard's earlier effects.
     pub(super) fn log_operation(&mut self, logged: &LoggedOperation) {
         self.core.seal();
         let parts = logged.parts.iter().map(|(segment, seen_bytes, effects)| Part {
@@ -392,7 +399,7 @@ impl Engine {
         self.core.log.append_operation(self.core.now / 1000, &spanning::Operation { id: logged.id, parts: &parts });
     }
 
-    /// Has every core note a mark in its log, behind what this core has asked of it before.
+    /// Makes every core record `mark` in its log, after the requests that this core sent it earlier.
     pub(super) fn mark_logs(&mut self, mark: Arc<Mark>) {
         self.on_all_cores(Arc::new(move |core| {
             core.mark_log(&mark);
@@ -400,7 +407,7 @@ impl Engine {
         }));
     }
 
-    /// What was done so far goes into the replication stream, before anybody can know of it.
+    /// Sends the effects so far to the replication stream. This must happen before anybody can observe them.
     #[inline]
     pub fn send_feed(&mut self) {
         if self.core.is_feeding() {
@@ -409,12 +416,13 @@ impl Engine {
         }
     }
 
-    /// An operation that has ended is not on disk before all of its shards have said so; only `always` makes others wait for that.
+    /// A token that stands for an operation until all its shards confirm that it is on disk. `None` unless logging with `always`,
+    /// the only policy under which others wait.
     pub(super) fn undurable_operation(&self) -> Option<Undurable> {
         (self.core.config.appendfsync == AppendFsync::Always && self.is_logging()).then(Undurable::default)
     }
 
-    /// What an operation has done goes into the replication stream, before anything of it is given back.
+    /// Sends an operation's effects to the replication stream. This must happen before the operation releases any keys.
     pub(super) fn feed_operation(&mut self, undurable: Option<&Undurable>, whole: impl FnOnce() -> Option<Encoded>) {
         if !self.core.is_feeding() {
             return;
@@ -426,7 +434,7 @@ impl Engine {
                 self.core.send_feed();
             }
             Some(undurable) => {
-                // What this core has done before waits for its own log.
+                // This core's earlier effects are sent separately: they wait only for its own log.
                 self.core.send_feed();
                 self.core.feed.add(whole());
                 self.core.send_feed_held(undurable.until());
@@ -434,7 +442,7 @@ impl Engine {
         }
     }
 
-    /// The position that whatever leaves this core now has to wait for, if any.
+    /// The log position that must be durable before anything produced so far may leave this core, if any.
     #[inline]
     pub fn hold(&mut self) -> Option<u64> {
         if self.core.config.appendfsync != AppendFsync::Always || !self.core.log.is_on() {
@@ -444,17 +452,17 @@ impl Engine {
         self.core.log.hold_position()
     }
 
-    /// How many bytes of a connection's output may be sent, as [`Engine::hold`] has said; the rest waits.
+    /// How many bytes of a connection's output may be sent, given `hold` from [`Engine::hold`]; the rest is held.
     pub fn sendable(&mut self, index: usize, hold: Option<u64>) -> usize {
         self.holding.sendable(hold, self.core.log.durable(), index, &mut self.core.connections[index])
     }
 
-    /// A connection's output, which can't leave now, is to wait for this position all the same.
+    /// Holds a connection's output until `position` is durable, even though it cannot be sent yet anyway.
     pub fn hold_output(&mut self, index: usize, position: u64) {
         self.holding.hold_output(position, index, &mut self.core.connections[index]);
     }
 
-    /// Sends an answer that tells of this shard's state, once that is durable.
+    /// Sends an answer that reveals this shard's state, once that state is durable.
     pub(super) fn answer_when_durable(&mut self, to: usize, answer: Answer) {
         match self.hold() {
             Some(position) => self.holding.hold_answer(position, to, answer),
@@ -462,7 +470,7 @@ impl Engine {
         }
     }
 
-    /// Lets go of what has waited for the log.
+    /// Releases the output and answers whose log position has become durable.
     fn let_go(&mut self) {
         let durable = self.core.log.durable();
         if self.core.awaited_elsewhere.reached(durable) {
@@ -484,7 +492,7 @@ impl Engine {
 
     // ---- the disk ----
 
-    /// What is to be done for the log.
+    /// The next write or fsync for the log, if any.
     pub fn next_log_operation(&mut self, flush: bool) -> Option<LogOperation> {
         self.core.seal();
         if self.core.log.doubtful().is_some() {
@@ -496,7 +504,7 @@ impl Engine {
             return self.core.log.next_operation(now, policy, flush);
         }
         if policy == AppendFsync::Always && self.core.log.waiting_bytes() > 0 {
-            // The disk is slow, and the core does not wait for it.
+            // DEBUG AOF-FLUSH-SLEEP simulates a slow disk: delay the write without blocking the core.
             let due_ms = *self.core.flush_due_ms.get_or_insert(now + flush_sleep.as_millis() as i64);
             if now < due_ms {
                 return None;
@@ -510,12 +518,12 @@ impl Engine {
         next
     }
 
-    /// A write for the log has ended.
+    /// Handles the completion of a log write.
     pub fn log_written(&mut self, result: Result<usize, i32>, bytes: Vec<u8>) {
         self.go_on_with_log(|log, now| log.written(now, result, bytes));
     }
 
-    /// A sync for the log has ended.
+    /// Handles the completion of a log fsync.
     pub fn log_synced(&mut self, result: Result<usize, i32>) {
         self.go_on_with_log(|log, now| log.synced(now, result));
     }
@@ -546,7 +554,7 @@ impl Engine {
         }
     }
 
-    /// The node refuses writes as long as any core's log fails.
+    /// Publishes whether this core's log is failing. The node refuses writes while any core's log is.
     #[cold]
     fn tell_failing(&mut self, is_failing: bool) {
         let persistence = &self.core.node.persistence;
@@ -558,7 +566,7 @@ impl Engine {
         }
     }
 
-    /// What a failed sync may have lost is made good by a new base: sees whether there is one.
+    /// Checks whether a new base has replaced the data that a failed fsync may have lost.
     #[cold]
     fn look_for_base(&mut self) {
         let first_kept = self.core.node.persistence.first_kept.load(Ordering::Acquire);
@@ -595,7 +603,7 @@ mod tests {
         assert_eq!(values, ["before", "after"]);
     }
 
-    /// A crash may leave a part of what is not grouped.
+    /// Without grouping, a crash could leave part of the transaction in the file.
     #[test]
     fn what_a_transaction_does_is_one_group() {
         let (mut engine, _to_peers) = lone_engine();
@@ -618,7 +626,7 @@ mod tests {
         assert_eq!(words, ["MULTI", "SET", "SET", "EXEC"]);
     }
 
-    /// SWAPDB goes to new segments. It survived a power cut that took from the old ones what it had moved.
+    /// SWAPDB is logged in new segments. It must not survive a power cut in which the old segments lose the data that it moved.
     #[test]
     fn an_operation_in_new_segments_says_what_it_saw_of_the_old_ones() {
         let (engine, _to_peers) = lone_engine();
@@ -633,7 +641,7 @@ mod tests {
         assert_eq!(seen, [(2, 0), (1, 70)]);
     }
 
-    /// Otherwise it is answered while no file has it.
+    /// Otherwise the operation would be acknowledged before any file contains it.
     #[test]
     fn an_operation_is_logged_by_a_core_that_has_yet_to_change_its_segment() {
         let (mut engine, _to_peers) = lone_engine();

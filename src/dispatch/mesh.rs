@@ -1,8 +1,8 @@
 //! Messages between cores.
 //!
-//! Two bounded single-producer queues for each ordered pair of cores: one for requests, one for answers, so that an answer never
-//! waits behind a request. Messages are collected during a turn and flushed at its end; what does not fit stays with the
-//! sender, which then takes no new work for that target. A core is woken only if it has said that it sleeps.
+//! Each ordered pair of cores has two bounded single-producer queues, one for requests and one for answers, so that an answer
+//! never waits behind a request. Messages are collected during a turn and flushed at its end. Those that do not fit stay with the
+//! sender, which then accepts no new work for that target. A core is woken only if it has announced that it sleeps.
 
 use super::lending::{Grant, LockRequest, Release};
 use super::pause::PauseId;
@@ -27,10 +27,10 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 
 /// Messages in flight from one core to another.
 const QUEUE: usize = 256;
-/// Requests kept back for a full queue, above which the sender's connections have to wait.
+/// Requests in the backlog of a full queue at which the sender's connections stall.
 const BACKLOG_MAX: usize = 16;
 
-/// Whose reply it is: a connection of core `core` and the reply's place in its order.
+/// The destination of a reply: a connection of core `core`, and the position in its reply order.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
     pub core: u16,
@@ -48,7 +48,7 @@ pub struct OperationId {
 }
 
 impl OperationId {
-    /// For work of a core whose end no operation waits for.
+    /// A placeholder id for work on `core` that no operation waits for.
     pub fn nobody(core: usize) -> OperationId {
         OperationId { core: core as u16, index: u32::MAX, generation: u32::MAX }
     }
@@ -61,7 +61,7 @@ pub struct Item {
     pub session: Session,
     pub command: &'static Registered,
     pub may_block: bool,
-    /// The first key's argument and place, where the sender has computed them.
+    /// The first key's argument index and table position, if the sender has computed them.
     pub key: Option<KeyHint>,
     base: usize,
     ranges: (u32, u32),
@@ -85,11 +85,11 @@ pub struct Batch {
     bytes: Vec<u8>,
     ranges: Vec<(u32, u32)>,
     pub items: Vec<Item>,
-    /// The memory of earlier replies, back to whoever writes the next ones.
+    /// The buffers of earlier replies, returned to the executing core for reuse.
     pub spent: Option<Box<Replies>>,
 }
 
-/// What a sender says about a command; see [`Item`].
+/// The metadata that a sender supplies with a command; see [`Item`].
 pub struct NewItem {
     pub origin: Origin,
     pub session: Session,
@@ -129,7 +129,7 @@ impl Batch {
     }
 }
 
-/// Capacity above which a batch's memory, or that of its replies, is not kept for the next.
+/// Capacity above which the buffers of a batch or its replies are not reused.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
 /// Replies to commands of one batch.
@@ -139,7 +139,8 @@ pub struct Replies {
     pub items: Vec<ReplyItem>,
     /// The batch's memory, back to its sender for reuse.
     pub spent: Option<Box<Batch>>,
-    /// Dropped when the replies have been taken: their maker then goes on with the rest of the batch. `None`: there is no rest.
+    /// Dropped once the receiver has consumed the replies; the executing core then continues with the rest of the batch. `None`:
+    /// it does not wait for that.
     pub receipt: Option<Arc<()>>,
 }
 
@@ -162,17 +163,17 @@ pub struct ReplyItem {
 }
 
 impl ReplyItem {
-    /// For a script's `reply`, which is empty if it was longer than the client may have.
+    /// The item for a script's `reply`. An empty `reply` means that it exceeded the client's output limit.
     pub fn of_script(origin: Origin, reply: &[u8], end: usize) -> ReplyItem {
         ReplyItem { origin, end, news: reply.is_empty().then(|| Box::new(News { waits: None, overflowed: true, slow: None })) }
     }
 }
 
-/// What is to be said of few commands, beside their reply.
+/// Extra information that accompanies the replies of a few commands.
 pub struct News {
-    /// The client waits; there is no reply yet.
+    /// The client has blocked; there is no reply yet.
     pub waits: Option<(Wait, Arc<Waiter>)>,
-    /// The reply was longer than the client's output may be: there is none, and the client has to go.
+    /// The reply exceeded the client's output limit and was dropped; the client must be disconnected.
     pub overflowed: bool,
     /// The command was slow: its entry for the slow log of the client's core.
     pub slow: Option<Box<SlowEntry>>,
@@ -198,17 +199,17 @@ pub enum Request {
     MakeRoom,
     /// A pause has begun: see [`pause`](super::pause).
     CloseGate(PauseId),
-    /// The sender has closed its gate: none of what is paused follows.
+    /// The sender has closed its gate: it sends no more paused commands after this message.
     GateClosed(PauseId),
     /// A connection accepted elsewhere.
     Adopt(Box<Adopted>),
-    /// A connection that another core has served until now; `None`: it stays there after all. See [`balance`](super::balance).
+    /// A connection that moves here from another core; `None`: the move was cancelled. See [`balance`](super::balance).
     Arrive(Option<Box<Connection>>),
 }
 
 /// An accepted connection on its way to its core.
 pub struct Adopted {
-    /// Given when it was accepted, so that the numbers rise as clients come.
+    /// Assigned on accept, so that ids increase in connection order.
     pub id: ClientId,
     pub fd: i32,
     pub peer: String,
@@ -224,13 +225,13 @@ pub enum Answer {
     Refused {
         operation: OperationId,
     },
-    /// What the operation did on this shard, and saw there, is durable.
+    /// Everything that the operation wrote or read on this shard is durable.
     Durable {
         operation: OperationId,
     },
     /// All cores have told the sender that their gates are closed.
     GatesClosed(PauseId),
-    /// `nanos`: what the job took.
+    /// `nanos`: the job's duration.
     JobDone {
         operation: OperationId,
         position: usize,
@@ -252,7 +253,7 @@ pub enum Answer {
     Invalidated(Vec<Invalidation>),
 }
 
-/// Whether a core sleeps, and how to wake it. Cores look at each other's, so each has cache lines of its own.
+/// Whether a core sleeps, and how to wake it. Other cores read it, so each doorbell has its own cache lines.
 #[repr(align(128))]
 pub struct Doorbell {
     asleep: AtomicBool,
@@ -281,7 +282,7 @@ pub struct Mesh {
     to_wake: Vec<usize>,
 }
 
-/// The queues to and from one other core. This core's own place has none.
+/// The queues to and from one other core. This core's own entry has no queues.
 struct Peer {
     requests: Lane<Request>,
     answers: Lane<Answer>,
@@ -289,11 +290,11 @@ struct Peer {
     answers_in: Option<rtrb::Consumer<Answer>>,
     batch: Box<Batch>,
     spare: Option<Box<Batch>>,
-    /// Memory of replies from there, to be given back with the next batch.
+    /// Buffers of that core's replies, to be returned with the next batch.
     spent: Option<Box<Replies>>,
 }
 
-/// A bounded queue's sending end, and what did not fit.
+/// A bounded queue's sending end, with a backlog of the messages not yet in the queue.
 struct Lane<T> {
     queue: Option<rtrb::Producer<T>>,
     backlog: VecDeque<T>,
@@ -369,7 +370,7 @@ impl Mesh {
         &mut self.peers[target].batch
     }
 
-    /// Sends a request, after what this turn has collected for that core already.
+    /// Queues a request, after the commands already batched for `target` in this turn.
     pub fn request(&mut self, target: usize, request: Request) {
         self.end_batch(target);
         self.peers[target].requests.push(request);
@@ -388,13 +389,13 @@ impl Mesh {
             || peer.batch.bytes_len() >= BATCH_BYTES_MAX
     }
 
-    /// Gives the memory of a batch that has been answered to the next one.
+    /// Keeps the buffers of an answered batch for the next batch to `target`.
     pub fn reuse(&mut self, target: usize, mut batch: Box<Batch>) {
         batch.clear();
         self.peers[target].spare = Some(batch);
     }
 
-    /// Gives the memory of replies that have been taken back to core `from`.
+    /// Returns the buffers of consumed replies to core `from` for reuse.
     pub fn give_back(&mut self, from: usize, mut replies: Box<Replies>) {
         replies.clear();
         self.peers[from].spent = Some(replies);
@@ -410,7 +411,7 @@ impl Mesh {
         }
     }
 
-    /// Hands over what was collected. Afterwards [`Mesh::take_wakes`] says whom to wake.
+    /// Moves the collected messages into the queues. Afterwards [`Mesh::take_wakes`] yields the cores to wake.
     pub fn flush(&mut self) {
         for target in 0..self.peers.len() {
             if target == self.own {
@@ -468,13 +469,13 @@ impl Mesh {
         })
     }
 
-    /// Whether anything has come.
+    /// Whether any incoming message is waiting.
     #[inline]
     pub fn has_mail(&self) -> bool {
         !self.inbox_is_empty()
     }
 
-    /// Says that this core is about to sleep; false if mail has come meanwhile, and it must not.
+    /// Announces that this core is about to sleep. False if a message has arrived meanwhile, so the core must stay awake.
     pub fn sleep(&self) -> bool {
         if self.peers.len() == 1 {
             return true;
@@ -495,19 +496,19 @@ impl Mesh {
         }
     }
 
-    /// Puts this core's shard at the disposal of others, until [`Mesh::take_back`].
+    /// Makes this core's shard available to other cores until [`Mesh::take_back`].
     pub fn leave(&self, shard: Box<Shard>) {
         self.bells[self.own].shard.store(Some(shard));
     }
 
-    /// Waits for whoever has the shard, which is a matter of one command.
+    /// Takes this core's shard back. If another core is using it, waits, for at most one command.
     pub fn take_back(&self) -> Box<Shard> {
         let backoff = Backoff::new();
         loop {
             if let Some(shard) = self.bells[self.own].shard.take() {
                 return shard;
             }
-            // Spins first, and then lets others have the CPU: whoever has the shard may have been on this one.
+            // Spin first, then yield: the borrower may have been preempted on this CPU.
             backoff.snooze();
         }
     }

@@ -1,4 +1,4 @@
-//! MIGRATE's steps within its operation: the keys are here, are sent to the other node, and go when it has them.
+//! The steps of MIGRATE within its operation: the keys are locked, sent to the target node, and deleted once the target has them.
 
 use super::Engine;
 use super::execute::{Counted, Execution};
@@ -14,18 +14,19 @@ use kvshard::command::ArgsBuf;
 use kvshard::family::generic::DEL;
 use kvshard::keyspace::ClientId;
 
-/// Keys on their way to another node. The operation's place does not have them meanwhile.
+/// Keys in transit to another node. Meanwhile they are absent from the shards that the operation works on.
 pub struct OnTheirWay {
-    /// They stay here, too.
+    /// The keys are also kept on this node (COPY).
     copies: bool,
     outcome: Receiver<Moved>,
 }
 
-/// The sum of [`Value::weight`] from which on values are encoded and sent outside of this core, which has other clients: about a millisecond.
+/// Total [`Value::weight`] (about a millisecond of work) from which values are encoded and sent off this core, so that its other
+/// clients do not wait.
 const WEIGHT_MAX: usize = 4000;
 
 impl Engine {
-    /// Sends the keys of a block to another node. False: the block goes on when that has answered.
+    /// Sends a block's keys to another node. False: the block is suspended until that node has answered.
     pub(super) fn send_keys(
         &mut self,
         caller: Caller,
@@ -55,7 +56,7 @@ impl Engine {
         false
     }
 
-    /// Has the keys of a transfer encoded and sent.
+    /// Encodes and sends the keys of a transfer, on other threads if they are large.
     pub(super) fn transfer(&mut self, mut transfer: Box<Transfer>, operation: (u32, u32)) {
         let (now, core, node) = (self.core.now, self.core.id, self.core.node.clone());
         let weight: usize = transfer.entries.iter().map(|entry| entry.value().weight()).sum();
@@ -69,12 +70,12 @@ impl Engine {
         })));
     }
 
-    /// One of this core's connections to other nodes has ended, or could not be made.
+    /// Called when one of this core's connections to other nodes has closed or failed to connect.
     pub fn transfers_are_cut(&mut self, connection: ClientId, was_connected: bool) {
         self.migrations.closed(self.core.now, connection, was_connected, || self.core.node.new_client_id());
     }
 
-    /// The other node has answered, or will not.
+    /// Completes MIGRATE after the target has answered or the transfer has failed.
     pub(super) fn keys_have_moved(&mut self, caller: Caller, block: &mut Block, moving: OnTheirWay) {
         let OnTheirWay { copies, outcome } = moving;
         let Moved { entries, has_it, error } = outcome.try_recv().expect("the block goes on when the outcome is there");

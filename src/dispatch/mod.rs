@@ -1,7 +1,7 @@
 //! From requests to replies: admission, routing to shards, work that spans shards, replies in order.
 //!
-//! [`Engine`] is one core's whole life without the kernel: the reactor hands it bytes, completions and time, and performs what
-//! it leaves in its lists (output to send, connections to close, cores to wake).
+//! [`Engine`] is all of one core's logic, without kernel I/O: the reactor feeds it bytes, completions and time, and performs the
+//! work that it queues in its lists (output to send, connections to close, cores to wake).
 
 pub mod answer;
 pub mod apply;
@@ -63,68 +63,69 @@ pub struct Engine {
     blocked: block::BlockedClients,
     parse_args: protocol::Args,
     pipeline: input::Pipeline,
-    /// The last read has brought few commands; see [`lend`].
+    /// The last read contained few commands; see [`lend`].
     pipeline_is_short: bool,
     /// Node-level replies are written here before they go to their connection.
     reply: Vec<u8>,
-    /// What makes every command take the long way through the gate, for the whole node; see [`gate::NodeSpecial`].
+    /// Node-wide states that force every command through the gate's full checks; see [`gate::NodeSpecial`].
     special: gate::NodeSpecial,
-    /// When the data set began to be loaded, or ended, as this core saw it; milliseconds since 1970.
+    /// When this core last saw loading begin or end; milliseconds since 1970.
     loads_since_ms: i64,
-    /// Something is set in `special`.
+    /// Caches `special.any()`.
     is_special: bool,
     stalled: stalled::Stalled,
     pauses: pause::Pauses,
     /// End of the last measured command, nanoseconds.
     last_stamp: u64,
-    /// From this `last_stamp` on, [`Engine::begin_commands`] reads the wall clock again.
+    /// Once `last_stamp` reaches this value, [`Engine::begin_commands`] reads the wall clock again.
     now_is_old_at: u64,
-    /// Requests sent to other cores whose answers are outstanding; with some, the core looks at its inbox before it sleeps.
+    /// Requests to other cores that await an answer. While there are any, the core polls its inbox before it sleeps.
     pub hops_outstanding: usize,
     next_generation: u32,
     pub load: balance::Load,
-    /// Jobs for several cores that wait for a connection which is on its way here.
+    /// Multi-core jobs deferred until the connections that are moving to this core have arrived.
     awaiting_arrivals: Vec<(OperationId, usize, Needs, Job)>,
-    /// Jobs that this core has given itself for its next turn.
+    /// Jobs that this core has deferred to its next turn.
     later_jobs: Vec<(OperationId, usize, Needs, Job)>,
-    /// When the log last told of a client that talks HTTP, milliseconds since 1970.
+    /// When the warning about an HTTP client was last logged, milliseconds since 1970.
     http_warned_ms: i64,
-    /// The connection's place that the clients' check has come to.
+    /// Index of the connection that the periodic client check visited last.
     checked_to: usize,
-    /// The node's count of evictions up to which this core has drawn candidates, and that when a command was last admitted while other
-    /// cores owed memory.
+    /// The node's eviction count up to which this core has sampled candidates; and (`admitted_at`) the count when a command was
+    /// last admitted while other cores still had memory to free.
     evictions_seen: u64,
     admitted_at: u64,
     snapshot: snapshot::CutStream,
-    /// Batches of other cores whose replies are long: what is left of them, with the core.
+    /// Batches from other cores that are suspended because their replies are long, each with the sending core.
     unfinished: Vec<(usize, Unfinished)>,
-    /// What waits for the log to be durable.
+    /// Output and answers held back until the log is durable.
     holding: holding::Holding,
     awaiting_segments: VecDeque<log::AwaitingSegments>,
     /// Logging is being switched off.
     turning_off: bool,
     loader: loading::Loader,
     applier: apply::Applier,
-    /// The slot map is new, and clients that wait or listen here have not been told yet.
+    /// The slot map has changed, and this core's blocked clients and subscribers have not been notified yet.
     slots_are_new: bool,
-    /// Slots whose keys are to be removed, as another node has them now.
+    /// Slots whose keys must be deleted because another node owns them.
     slots_to_drop: Vec<SlotId>,
-    /// Keys that another node gets.
+    /// Progress of copying slots to another node; `None` if no slots are being exported.
     exporting: Option<Exporting>,
     snapshotting: Option<departure::Snapshotting>,
     long_request: prepare::LongRequest,
-    /// The keys that MIGRATE sends by this core's own connections.
+    /// MIGRATE transfers that use this core's own outgoing connections.
     pub migrations: Migrations,
-    /// Until then no script runs on the shard of a core that sleeps, nanoseconds; see [`script`].
+    /// Until this time (nanoseconds), scripts are sent to their core instead of being run on its shard while it sleeps; see
+    /// [`script`].
     sends_scripts_until: u64,
     rest: Rest,
 }
 
-/// Whether the core is at rest, as the last cron saw it.
+/// Whether the core is idle, as of the last cron run.
 struct Rest {
     /// Commands and reads so far.
     processed: u64,
-    /// Memory has been tidied since the last of them.
+    /// Memory has been tidied since the last command or read.
     tidied: bool,
     /// The most bytes that the process had in use since memory was last tidied.
     used_most: u64,

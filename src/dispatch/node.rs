@@ -1,5 +1,5 @@
-//! What concerns the whole node: every core hears what the coordinator and the executor for other nodes say to it, and the first one
-//! looks whether the node is to save, to change its role, or to end.
+//! Node-wide concerns: every core handles messages from the coordinator and the peers executor, and the first core checks whether
+//! the node should save, change its role, or shut down.
 
 use super::Engine;
 use super::apply::Part;
@@ -19,11 +19,11 @@ use crate::replication::primary::Target;
 use kvshard::Shard;
 use std::sync::atomic::Ordering;
 
-/// A save that failed is not tried again by a save point before so many seconds have passed.
+/// Minimum delay in seconds before a save point retries a failed save.
 const RETRY_SECONDS: i64 = 5;
 
 impl Engine {
-    /// Acts on what has come through the inbox. True if there was anything.
+    /// Handles the messages in the inbox. True if there were any.
     pub fn read_inbox(&mut self) -> bool {
         let mut any = false;
         let mut budget = LoadBudget::of_a_turn();
@@ -31,7 +31,7 @@ impl Engine {
             match message {
                 ToCore::Append { segment, done } => {
                     self.core.log.switch(Some(*segment), self.core.config.aof_timestamp_enabled);
-                    // Nobody writes yet, but a pause may have the shard.
+                    // No client writes yet, but the shard may be lent to a pause operation.
                     let records_effects = self.core.records_effects();
                     self.core.shard.iter_mut().for_each(|shard| shard.effects.enabled = records_effects);
                     drop(done);
@@ -58,9 +58,9 @@ impl Engine {
         any
     }
 
-    // ---- the first core looks ----
+    // ---- checks on the first core ----
 
-    /// Save points, and a BGSAVE that was scheduled.
+    /// Starts a background save if a save point is due or a BGSAVE is scheduled.
     pub(super) fn look_at_save_points(&mut self) {
         let node = self.core.node.clone();
         let (persistence, now_s) = (&node.persistence, self.core.now / 1000);
@@ -79,7 +79,7 @@ impl Engine {
         if let Some(point) = point {
             log::notice(&format!("{} changes in {} seconds. Saving...", point.changes, point.seconds));
         }
-        // One that a client has scheduled follows another, as in Redis.
+        // As in Redis, a client's scheduled BGSAVE stays scheduled if this save has another cause.
         let for_client = point.is_none() && !after_flush;
         let wanted = point.is_some() || after_flush || (scheduled && may_try);
         if wanted && persistence.begin_save(Saving::Background, now_s).is_ok() {
@@ -91,7 +91,7 @@ impl Engine {
         }
     }
 
-    /// What the executor for other nodes' connections wants of the shards: the first core looks every turn.
+    /// Handles the peers executor's requests for a pause, a role change or a snapshot. The first core calls this every turn.
     pub(super) fn look_at_replication(&mut self) {
         if !self.core.node.replication.has_wishes() {
             return;
@@ -128,7 +128,7 @@ impl Engine {
         }
     }
 
-    /// Whether the end waits until replicas have all that was written. Whoever wants it now waits no longer, also if another did.
+    /// Whether the shutdown must wait for replicas to catch up. SHUTDOWN NOW cuts short a wait that an earlier SHUTDOWN began.
     fn waits_for_replicas(&mut self, options: ShutdownOptions) -> bool {
         let (node, now) = (self.core.node.clone(), self.core.now);
         if !node.replication.is_served() || node.shutdown.has_waited() {
@@ -139,29 +139,30 @@ impl Engine {
         if waits_until == 0 || (options.now && waits_until > now) {
             let until_ms = now + waits_ms;
             node.shutdown.wait_for_replicas(until_ms);
-            // Its time is up also if the pause does not come into effect.
+            // The deadline applies even if the pause never takes effect.
             self.core.tell_peers(ToPeers::Ending { until_ms, is_paused: false });
             self.when_paused(move |core| core.tell_peers(ToPeers::Ending { until_ms, is_paused: true }));
         }
         true
     }
 
-    /// Whether a save is under way, which has to end before the node does: it is given up, or the end is called off for it.
+    /// Whether a running save keeps the node from shutting down. Aborts the save, or cancels the shutdown if the initial AOF is
+    /// not written yet.
     fn waits_for_save(&self, options: ShutdownOptions) -> bool {
         let node = &self.core.node;
         let mut rdb = node.persistence.rdb();
-        // BGREWRITEAOF with `appendonly no` writes a file that no start looks for.
+        // With `appendonly no`, BGREWRITEAOF writes a file that is not loaded at startup.
         let is_rewriting = rdb.running.is_some_and(|running| matches!(running.saving, Saving::Rewrite { .. }));
         let appends = self.core.config.appendonly;
         let is_first = (is_rewriting && appends && !node.persistence.is_founded.load(Ordering::Acquire))
             || node.persistence.is_to_begin_appending(appends);
         if is_first && !options.force {
-            // A start would find nothing but what was appended since.
+            // Without a base, a restart would find only the commands appended since logging began.
             tell_end_failed("Writing initial AOF, can't exit");
-            // The shutdown's lock comes before this one.
+            // Lock order: the shutdown's lock must be taken before the `rdb` lock.
             drop(rdb);
             if node.shutdown.abort() {
-                // The coordinator is at work on it.
+                // The coordinator is busy with the rewrite, so the peers executor answers the waiting clients.
                 node.replication.tell(ToPeers::CallOffShutdown);
             }
             return true;
@@ -178,7 +179,7 @@ impl Engine {
         true
     }
 
-    /// Ends the node if that is wanted: at once, or after a last save, during which no write is let in.
+    /// Shuts the node down if requested: at once, or after a last save, during which no write is admitted.
     pub(super) fn look_at_shutdown(&mut self) {
         let Some(options) = self.core.node.shutdown.wanted() else { return };
         let node = self.core.node.clone();
@@ -186,7 +187,8 @@ impl Engine {
         if node.shutdown.is_requested() || node.shutdown.is_aborted() || phase.is_last_save() {
             return;
         }
-        // No save gets on while a script keeps a shard, and this is the one way to end a script that has written.
+        // No save makes progress while a script holds a shard, and SHUTDOWN NOSAVE is the only way to stop a script that has
+        // written.
         let ends_script = options.no_save && node.per_core.iter().any(|core| core.is_busy());
         if self.waits_for_replicas(options) || (!ends_script && self.waits_for_save(options)) {
             return;
@@ -201,9 +203,9 @@ impl Engine {
                 supervisor::tell("STATUS=Saving the final RDB snapshot");
                 self.core.to_save.push(Saving::Shutdown);
             }
-            // Another save has begun at this moment: once more in the next turn.
+            // Another save has just started: retry in the next turn.
             Some(Err(Busy::Saving(_))) => {}
-            // What has been loaded so far must not take the place of the whole.
+            // Do not save while loading: a partial data set must not replace the complete file.
             None | Some(Err(Busy::Loading)) => {
                 node.shutdown.decide();
                 self.mesh.ring_all();
@@ -212,13 +214,13 @@ impl Engine {
     }
 }
 
-/// The node's part in replication changes.
+/// Changes the node's replication mode, on all shards at once.
 fn switch(core: &mut Core, shards: &mut [Box<Shard>], mode: Mode) {
     let replication = &core.node.replication;
     let was_replica = replication.is_replica();
     replication.set_mode(mode);
     if replication.is_replica() && !was_replica {
-        // Nobody fills keys for them any more.
+        // Release the blocked clients: on a replica no client fills their keys.
         let waiting = shards.iter_mut().flat_map(|shard| shard.waiters.drain());
         core.released.extend(waiting.filter(|waiter| waiter.claim()).map(|waiter| (waiter, INSTANCE_STATE_CHANGED)));
     }

@@ -1,4 +1,4 @@
-//! A core's operations under way: work that waits for answers of other cores, and the connection each works for.
+//! A core's operations in progress: work that waits for answers from other cores, and the connection that each one serves.
 
 use super::Engine;
 use super::answer::Committing;
@@ -15,13 +15,13 @@ use std::collections::VecDeque;
 pub struct Operations {
     slots: Slab<(u32, Operation)>,
     next_generation: u32,
-    /// Refused operations, to ask again.
+    /// Operations that were refused their locks and will request them again.
     pub(super) retries: Vec<OperationId>,
     /// Empty shards for operations to work in.
     #[expect(clippy::vec_box, reason = "a shard is large, and moves as its box")]
     pub(super) spare: Vec<Box<Shard>>,
-    /// This core's answers to itself. They are taken up from the loop, so that one operation's end never runs the next one's
-    /// beginning deeper and deeper in the stack.
+    /// This core's answers to itself. They are queued for the main loop, so that one operation's end never starts the next one
+    /// recursively.
     pub(super) own_answers: VecDeque<Answer>,
 }
 
@@ -31,13 +31,13 @@ pub enum Operation {
     Committing(Box<Committing>),
 }
 
-/// The connection an operation works for, and what the operation needs of its client. The session is that of the block's next command.
+/// The connection that an operation serves, and the client state that it needs. `session` applies to the block's next command.
 #[derive(Clone, Copy)]
 pub struct Caller {
     pub index: usize,
     pub generation: u32,
     pub session: Session,
-    /// The client is another core's, which has sent a script: the place of the reply there. `None` for all others.
+    /// For a script sent by another core's client: the destination of the reply. Otherwise `None`.
     pub origin: Option<Origin>,
 }
 
@@ -83,7 +83,7 @@ impl Operations {
         }
     }
 
-    /// Operations wait to ask again.
+    /// Whether any operation is waiting to retry its lock requests.
     pub(super) fn has_held_back(&self) -> bool {
         !self.retries.is_empty()
     }

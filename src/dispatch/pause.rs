@@ -1,13 +1,13 @@
-//! Pauses: CLIENT PAUSE, FAILOVER, and the end of the node that waits for replicas.
+//! Pauses: CLIENT PAUSE, FAILOVER, and a shutdown that waits for replicas.
 //!
-//! Whoever has asked for a pause goes on from its answer: compares offsets, promotes a replica. So the answer says that nothing of what
-//! is paused runs any more. Closing the gates is not enough for that, as a command may have passed one and be on its way. Therefore, between
-//! the pause and its answer:
+//! The requester of a pause acts on its reply: it compares offsets or promotes a replica. So the reply guarantees that no paused
+//! command is still running. Closing the gates is not enough, as a command may have passed a gate and be in flight. Therefore two
+//! steps precede the reply:
 //!
-//! 1. Each core looks at the node, which closes its gate, and then tells every other core so. What it had sent there before has arrived
-//!    when that message has.
-//! 2. When every core has heard that from all others, all cores lend their shards to an operation that does nothing. It gets them when
-//!    nothing else has anything of them: what waited for a key, and what had begun to run, has ended.
+//! 1. Each core refreshes its node state, which closes its gate, and then notifies every other core. Its earlier requests arrive
+//!    before that notification.
+//! 2. Once every core has been notified by all others, all cores lend their shards to an empty operation. That operation gets
+//!    them only when no keys are held, so all commands that were running or waiting for a key have finished.
 //!
 //! An operation that has not got its locks when the pause begins runs after it: see [`resume`](super::resume).
 
@@ -20,7 +20,7 @@ use crate::core::connection::Stall;
 use hashbrown::HashMap;
 use kvshard::Reply;
 
-/// Names a pause that waits for its answer: the core that has asked for it, and a number of that core's.
+/// Identifies a pending pause: the requesting core, and a sequence number of that core.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PauseId {
     core: u16,
@@ -30,7 +30,8 @@ pub struct PauseId {
 #[derive(Default)]
 pub struct Pauses {
     next_number: u32,
-    /// Of this core: what is to be done when nothing runs any more, and how many cores have yet to hear from all others.
+    /// Pauses requested by this core: the caller, the block to run when the pause is in effect, and how many cores have yet to
+    /// hear from all others.
     asked: HashMap<u32, (Caller, Block, usize)>,
     /// How many cores have said that their gates are closed.
     closed: HashMap<PauseId, usize>,
@@ -44,7 +45,7 @@ impl Pauses {
 }
 
 impl Engine {
-    /// Has `then` done as soon as nothing runs any more that a pause, which has begun, is about.
+    /// Calls `then` once a pause that has begun is in effect, that is, no paused command is still running.
     pub(super) fn when_paused(&mut self, then: impl FnOnce(&mut Core) + 'static) {
         let mut block = Block::new(Vec::new(), false);
         block.on_all_shards = Some(Box::new(move |core, _| {
@@ -54,7 +55,7 @@ impl Engine {
         self.wait_for_pause(Caller::NOBODY, block);
     }
 
-    /// The same for a client: it is answered OK.
+    /// Replies OK to a client once the pause is in effect.
     pub(super) fn answer_when_paused(&mut self, index: usize) {
         let mut block = Block::new(Vec::new(), false);
         Reply::new(&mut block.out, false).ok();
@@ -75,14 +76,14 @@ impl Engine {
         self.close_gate(pause);
     }
 
-    /// A pause has begun: this core lets through no more of what it is about, and tells the others so.
+    /// Closes this core's gate to the commands that a new pause covers, and notifies the other cores.
     pub(super) fn close_gate(&mut self, pause: PauseId) {
         self.look_at_node();
         let others = (0..self.core.node.cores).filter(|&core| core != self.core.id);
         others.for_each(|core| self.mesh.request(core, Request::GateClosed(pause)));
     }
 
-    /// Another core has closed its gate, and everything has arrived that it had sent here before.
+    /// Handles another core's notice that its gate is closed; all its earlier requests have arrived.
     pub(super) fn gate_closed(&mut self, pause: PauseId) {
         let closed = self.pauses.closed.entry(pause).or_default();
         *closed += 1;

@@ -1,6 +1,7 @@
-//! Commands with a long value to decode (RESTORE): another thread does it, while their operation holds the key and this core serves others.
+//! Commands with a large value to decode (RESTORE). Another thread decodes it, while the operation holds the key and this core
+//! serves other clients.
 //!
-//! Nor does the core copy such a value, or free it: the command gets the buffer in which its connection has received it.
+//! The core neither copies nor frees such a value: the command takes over the connection's input buffer.
 
 use super::Engine;
 use super::lending::program::{Block, Workplace};
@@ -15,19 +16,20 @@ use kvshard::codec::ValueLimits;
 use kvshard::command::ArgsBuf;
 use std::ops::Range;
 
-/// The hand-over of a connection's input buffer to a command that is most of it.
+/// State for handing a connection's input buffer over to a command that fills most of it.
 #[derive(Default)]
 pub struct LongRequest {
     /// Addresses of the buffer whose commands are being run. Empty: the input is not in a buffer of a connection.
     buffer: Range<usize>,
-    /// The command that begins when it has the buffer, and its client as it was when the command was accepted.
+    /// The command that starts once it owns the buffer, and its client's state when the command was accepted.
     command: Option<(&'static Registered, Caller)>,
     /// Where its arguments are in the buffer.
     ranges: Vec<(u32, u32)>,
 }
 
 impl Engine {
-    /// Runs the commands in `query` from `start` on. Returns up to where it is done with; a long request takes that part away.
+    /// Runs the commands in `query` from `start` on. Returns the offset consumed, or 0 if a long request has taken the consumed
+    /// part of the buffer.
     pub(super) fn consume_kept(&mut self, index: usize, query: &mut Vec<u8>, start: usize) -> usize {
         self.long_request.buffer = query.as_ptr().addr()..query.as_ptr().addr() + query.len();
         let used = start + self.consume(index, &query[start..]);
@@ -39,7 +41,7 @@ impl Engine {
         0
     }
 
-    /// Whether a command is to begin only when it has its connection's input buffer.
+    /// Whether a command's start is deferred until it can take over its connection's input buffer.
     pub(super) fn wants_input_buffer(&mut self, caller: Caller, command: &'static Registered, args: Args<'_>) -> bool {
         let request = &mut self.long_request;
         let is_long = route::prepares(command, args) && args.extent() > request.buffer.len() / 2;
@@ -48,7 +50,7 @@ impl Engine {
         true
     }
 
-    /// What stays of the arguments of a command that has run.
+    /// Reduces the arguments of a finished command with a large value to name and key; another thread frees the value.
     pub(super) fn without_long_value(&mut self, command: &'static Registered, args: ArgsBuf) -> ArgsBuf {
         if self.core.loading || !route::prepares(command, args.args()) {
             return args;
@@ -58,7 +60,7 @@ impl Engine {
         name_and_key
     }
 
-    /// Whether the block's next command can run. If not, the block goes on when the command's value has been decoded.
+    /// Whether the block's next command can run. If not, the block resumes when the command's value has been decoded.
     pub(super) fn has_prepared(&mut self, block: &mut Block, parent: Option<OperationId>) -> bool {
         let Workplace::Scratch(scratch) = &mut block.place else { return true };
         let (command, args) = &mut block.commands[block.next];
@@ -79,7 +81,7 @@ impl Engine {
         let (node, core) = (self.core.node.clone(), self.core.id);
         self.core.tell_peers(ToPeers::Aside(Box::new(move || {
             let value = prepare(args.args(), &limits);
-            // The node ends if nobody waits for it.
+            // The receiver is gone only if the node is shutting down.
             let _gone = done.send((args, value));
             node.replication.tell(ToPeers::Publish { core, operation: (id.index, id.generation) });
         })));

@@ -1,6 +1,7 @@
 //! Messages to subscribers and monitors on all cores.
 //!
-//! Under `appendfsync always` they hear of a change when it is on disk, as with Redis: see [`durability`](crate::core::durability).
+//! With `appendfsync always` they are notified of a change only once it is on disk, as in Redis: see
+//! [`durability`](crate::core::durability).
 
 use super::Engine;
 use super::mesh::{Job, Request};
@@ -26,7 +27,7 @@ impl Engine {
         self.publish_all(events, None);
     }
 
-    /// `until`: when subscribers may hear of them; `None`: as soon as this core's log is on disk.
+    /// Publishes keyspace events. `until`: when subscribers may receive them; `None`: as soon as this core's log is on disk.
     pub(super) fn publish_all(&mut self, events: Vec<Event>, until: Option<Until>) {
         if events.is_empty() {
             return;
@@ -73,7 +74,8 @@ impl Engine {
         }
     }
 
-    /// More of what this core, or an operation that it has run, has done is on disk: tells those who may wait for that.
+    /// Notifies the peers executor and the cores with subscribers or monitors that more changes of this core, or of its
+    /// operations, are on disk.
     pub(super) fn tell_durable(&mut self) {
         let node = self.core.node.clone();
         if node.replication.is_served() {
@@ -92,7 +94,7 @@ impl Engine {
         }
     }
 
-    /// Shows a command that has been run to the connections that monitor, wherever they are.
+    /// Sends an executed command to the MONITOR clients on all cores.
     #[cold]
     pub(super) fn feed_monitors(&mut self, index: usize, command: &'static Registered, args: Args<'_>) {
         let connection = &self.core.connections[index];
@@ -104,7 +106,7 @@ impl Engine {
         self.show_to_monitors(index, command, args);
     }
 
-    /// The same for commands that say themselves when they are shown: a script stands before its commands.
+    /// Like `feed_monitors`, for commands that choose when they are shown: a script appears before the commands that it runs.
     #[cold]
     pub(super) fn show_to_monitors(&mut self, index: usize, command: &'static Registered, args: Args<'_>) {
         let connection = &self.core.connections[index];

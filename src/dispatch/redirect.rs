@@ -1,10 +1,10 @@
-//! Commands on keys that another node of the cluster has: the client hears where to go.
+//! Cluster redirection: a command on keys that another node owns gets an error that names that node.
 //!
-//! A node without a cluster has no slot map, and pays one branch a command. With one, a command whose slot this node serves plainly pays a look at a bit.
-//! Everything else comes here.
+//! Outside a cluster there is no slot map, and the cost is one branch per command. In a cluster, a command whose slot this node
+//! serves without conditions costs one bit test. All other commands are checked here.
 //!
-//! A command is judged when it is read, and again by whoever runs it: the slot may have gone meanwhile, and of a slot that is on its way only its own core
-//! knows which keys are still there.
+//! A command is checked when it is read, and again by the core that runs it: the slot may have moved meanwhile, and for a
+//! migrating slot only the owning core knows which keys are still present.
 
 use super::Engine;
 use super::gate;
@@ -24,10 +24,10 @@ use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Shard};
 use std::sync::Arc;
 
-/// Keys that a core removes in a row because their slots have gone.
+/// Keys of lost slots that a core deletes per turn.
 const DROPPED_A_TURN: usize = 1000;
 
-/// What commands that run as one need of the cluster.
+/// The keys and kinds of access that a command, or a group that runs as one, needs from the cluster.
 struct Needed<'a> {
     keys: Vec<NeededKey<'a>>,
     wanted: Wanted,
@@ -37,7 +37,7 @@ struct Needed<'a> {
 
 struct NeededKey<'a> {
     name: &'a [u8],
-    /// Where it is looked up. `None`: it is no key, and only says which slot is meant.
+    /// The database in which the key is looked up. `None`: the name is not a key and only selects a slot.
     db: Option<usize>,
 }
 
@@ -57,7 +57,7 @@ impl<'a> Needed<'a> {
             wanted.is_channel |= !uses.is_empty() && command.flags().has(Flags::PUBSUB);
             wanted.moves_keys |= command.plan == Plan::Node && command.flags().has(Flags::WRITE);
             if command.spec.spans_databases && config.database_count() > 1 {
-                // One without keys selects the database for the next ones.
+                // Without keys, such a command (SELECT) sets the database for the commands that follow.
                 let selected = args.get(1).and_then(parse_i64).and_then(|db| u32::try_from(db).ok());
                 match uses.is_empty() {
                     true => db = selected.filter(|db| *db < config.database_count()).map_or(db, |db| db as usize),
@@ -86,7 +86,7 @@ impl<'a> Needed<'a> {
         verdicts.reduce(|one, other| if one == Verdict::Serve { other } else { one }).unwrap_or(Verdict::Serve)
     }
 
-    /// Why the commands are not to be run, if it is known which keys exist.
+    /// The error, if any, that keeps the commands from running here. `exists` tests whether a key exists.
     fn refusal(&self, map: &SlotMap, exists: impl Fn(usize, &[u8]) -> bool) -> Option<Error> {
         match self.verdict(map) {
             Verdict::Serve => None,
@@ -105,7 +105,7 @@ fn exists(shard: &Shard, now: i64) -> impl Fn(usize, &[u8]) -> bool {
 }
 
 impl Engine {
-    /// Whether a command has to be judged: its slot is not plainly served here, or it may have several keys.
+    /// Whether a command needs the full cluster check: its slot is not served here unconditionally, or it may have several keys.
     #[inline]
     pub(super) fn may_be_elsewhere(&self, command: &'static Registered, key: Option<KeyHint>) -> bool {
         match (&self.core.slots, key) {
@@ -155,7 +155,7 @@ impl Engine {
         started
     }
 
-    /// Where a client's command has to go instead. What only the shard's own core can decide is left to that.
+    /// The cluster error for a client's command, if any. Checks that only the shard's own core can make are left to that core.
     #[cold]
     fn redirection(&mut self, index: usize, command: &'static Registered, args: Args<'_>) -> Option<Error> {
         let reads_replica = self.core.connections[index].client.session.reads_replica;
@@ -177,7 +177,7 @@ impl Engine {
         needed.wanted.writes |= script_writes;
         let own = |key: &NeededKey<'_>| self.core.scratch.hasher.shard_of(SlotId::of_key(key.name)) == self.core.id;
         match &self.core.shard {
-            // MIGRATE may hold others. A command that has to wait for its keys is judged again afterwards.
+            // MIGRATE may hold keys that are not free. A command that waits for its keys is checked again afterwards.
             Some(shard) if needed.keys.iter().all(own) && self.locks.are_free(needed.keys.iter().map(|key| key.name)) => {
                 needed.refusal(&map, exists(shard, self.core.now))
             }
@@ -185,7 +185,7 @@ impl Engine {
         }
     }
 
-    /// The same for a command that is about to run on this core's shard, whoever has sent it.
+    /// The cluster error, if any, for a command from any core that is about to run on this core's shard.
     #[cold]
     pub(super) fn refusal_of_slot(&mut self, session: Session, command: &'static Registered, args: Args<'_>) -> Option<Error> {
         let (map, shard) = (self.core.slots.as_deref()?, self.core.shard.as_deref()?);
@@ -194,11 +194,12 @@ impl Engine {
         }
         let refusal =
             Needed::of(&self.core.config, session, [(command, args)].into_iter()).refusal(map, exists(shard, self.core.now));
-        // A read that was let in before the slot left sees what there was then.
+        // A read that was admitted before the slot left sees the data as it was then.
         refusal.filter(|error| *error != NOT_YET || command.flags().has(Flags::WRITE))
     }
 
-    /// The same for an operation that holds all of its keys. `exists`: whether a key of a database is among them.
+    /// The cluster error, if any, for an operation that holds all its keys. `exists` tests whether one of them exists in a
+    /// database.
     #[cold]
     pub(super) fn refusal_of_slots<'a>(
         &self,
@@ -210,7 +211,7 @@ impl Engine {
         Needed::of(&self.core.config, session, commands).refusal(map, exists)
     }
 
-    /// Tells a client where to go. Of a transaction nothing is run.
+    /// Replies with a cluster error. If the command belongs to a transaction, none of the transaction runs.
     #[cold]
     fn redirect(&mut self, index: usize, command: &'static Registered, error: &Error) {
         self.core.counters.commands[command.index].rejected += 1;
@@ -228,7 +229,7 @@ impl Engine {
 
     // ---- a new map ----
 
-    /// Takes over the newest map.
+    /// Switches to the newest slot map.
     #[inline]
     pub(super) fn follow_slots(&mut self) {
         if let (Some(newest), Some(own)) = (&self.core.node.slots, &self.core.slots)
@@ -241,7 +242,8 @@ impl Engine {
         }
     }
 
-    /// After a change of the map: clients that wait for keys, or listen to channels, of slots that have gone hear of it.
+    /// After the slot map has changed, unblocks or unsubscribes the clients whose keys or channels are in slots that this node
+    /// has lost.
     pub(super) fn send_away(&mut self) {
         if !self.slots_are_new || self.core.shard.is_none() {
             return;
@@ -264,9 +266,9 @@ impl Engine {
         self.answer_released();
     }
 
-    // ---- for the executor for other nodes ----
+    // ---- for the peers executor ----
 
-    /// Tells in which slots this core has keys.
+    /// Reports to the peers executor the slots in which this core has keys.
     pub(super) fn tell_slots(&mut self) {
         let own = self.core.own_slots(slots::all());
         let counts = self.core.shard.as_deref().map_or_else(Vec::new, |shard| shard.count_in_slots(&own));
@@ -274,7 +276,7 @@ impl Engine {
         self.core.tell_peers(ToPeers::SlotsWithKeys(slots));
     }
 
-    /// Removes the keys of slots that have gone, or all keys; a part now and the rest in later turns.
+    /// Schedules the deletion of the keys in `slots`, or of all keys if `None`; each turn deletes some.
     pub(super) fn drop_keys(&mut self, slots: Option<Arc<[SlotId]>>) {
         self.slots_to_drop.extend(match &slots {
             Some(slots) => self.core.own_slots(slots.iter().copied()),
@@ -282,7 +284,7 @@ impl Engine {
         });
     }
 
-    /// Goes on with that. True if there is more to do.
+    /// Deletes some keys of the slots in `slots_to_drop`. True if there is more to do.
     pub(super) fn go_on_dropping(&mut self) -> bool {
         if self.slots_to_drop.is_empty() || !self.locks.is_quiet() {
             return !self.slots_to_drop.is_empty();
@@ -290,7 +292,7 @@ impl Engine {
         let Some(shard) = &mut self.core.shard else { return true };
         let (mut left, map) = (DROPPED_A_TURN, self.core.slots.as_deref());
         while let Some(slot) = self.slots_to_drop.last().copied().filter(|_| left > 0) {
-            // It may have come back.
+            // The node may have regained the slot.
             let stays = map.is_some_and(|map| map.has_keys(slot));
             let dropped = if stays { 0 } else { shard.drop_slot(slot, left) };
             left -= dropped;

@@ -1,4 +1,4 @@
-//! Commands that cross cores: running what others sent, and taking the answers.
+//! Cross-core commands: running other cores' requests, and handling their answers.
 
 use super::Engine;
 use super::block::new_waiter;
@@ -13,20 +13,20 @@ use kvshard::{Args, Error, Reply};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of replies to one batch that are made in a row. The rest of the batch waits until the other core has taken them.
+/// Bytes of replies produced for one batch in a row. The rest of the batch waits until the other core has consumed them.
 const REPLIES_BYTES_MAX: usize = 1 << 20;
-/// How long a core sleeps at most that waits for another to take its replies.
+/// Maximum sleep of a core that waits for another core to consume its replies.
 pub(super) const RECEIPT_PAUSE: Duration = Duration::from_micros(100);
 
 /// Requests of one other core that are handled in a row, so that every core gets its turn.
 const REQUESTS_A_TURN: usize = 64;
 
-/// A batch of which some commands are still to be run, before anything that the other core has sent later.
+/// A partly executed batch. Its remaining commands run before any later request from the same core.
 pub(super) struct Unfinished {
     batch: Box<Batch>,
     /// The first command that has not been run.
     next: usize,
-    /// Nobody else has it any more when the replies so far have been taken.
+    /// Becomes the only reference once the other core has consumed the replies so far.
     receipt: Arc<()>,
 }
 
@@ -51,7 +51,7 @@ impl Engine {
             for _ in 0..REQUESTS_A_TURN {
                 let Some(request) = self.mesh.next_request(from) else { break };
                 any = true;
-                // The other core may have gone by a newer map.
+                // The sender may have used a newer slot map.
                 self.follow_slots();
                 self.request(from, request);
                 if self.unfinished.iter().any(|(core, _)| *core == from) {
@@ -63,7 +63,7 @@ impl Engine {
         any
     }
 
-    /// Takes up what this core has answered itself; true if there was anything.
+    /// Handles this core's answers to itself; true if there were any.
     pub fn take_own_answers(&mut self) -> bool {
         let mut any = false;
         while let Some(answer) = self.operations.own_answers.pop_front() {
@@ -115,7 +115,7 @@ impl Engine {
         self.run_from(from, batch, 0);
     }
 
-    /// Runs a batch's commands from `first` on, as far as their replies go into one answer.
+    /// Runs a batch's commands from `first` on, until their replies fill one answer.
     fn run_from(&mut self, from: usize, mut batch: Box<Batch>, first: usize) {
         let mut replies = batch.spent.take().unwrap_or_default();
         replies.items.reserve(batch.items.len() - first);
@@ -136,7 +136,7 @@ impl Engine {
         }
         if next < batch.items.len() {
             let receipt = Arc::new(());
-            // Where replies wait for the disk, what the other core has sent later must not.
+            // No receipt if the replies are held for the disk: the other core's later requests must not wait for it.
             replies.receipt = self.hold().is_none().then(|| receipt.clone());
             self.unfinished.push((from, Unfinished { batch, next, receipt }));
         } else {
@@ -145,8 +145,8 @@ impl Engine {
         self.answer_when_durable(from, Answer::Replies(replies));
     }
 
-    /// Goes on with a batch of core `from` that is not finished, if its replies so far have been taken. True if none is left: what
-    /// that core has sent later may then be looked at.
+    /// Resumes the unfinished batch of core `from` if its replies so far have been consumed. True if no such batch remains, so
+    /// that core's later requests may be handled.
     #[cold]
     fn go_on_with_batch(&mut self, from: usize, any: &mut bool) -> bool {
         let Some(at) = self.unfinished.iter().position(|(core, _)| *core == from) else { return true };
@@ -158,7 +158,7 @@ impl Engine {
         self.unfinished.iter().all(|(core, _)| *core != from)
     }
 
-    /// Whether this core waits for others to take its replies before it makes more.
+    /// Whether this core waits for other cores to consume its replies before it produces more.
     pub(super) fn has_unfinished_batches(&self) -> bool {
         !self.unfinished.is_empty()
     }
@@ -217,7 +217,8 @@ impl Engine {
         replies.items.push(ReplyItem { origin: item.origin, end: replies.bytes.len(), news: None });
     }
 
-    /// The client of another core (or of this one, by way of a parked command) waits for keys of this shard alone.
+    /// Registers a waiter for a client that blocks on keys of this shard only. The client is another core's, or this core's if
+    /// the command was parked.
     fn add_waiter(&mut self, item: &Item, args: Args<'_>, wait: Wait) -> Arc<Waiter> {
         let (core, claimed) = (usize::from(item.origin.core), Arc::default());
         let keys = route::awaited_keys(item.command.spec, args);
@@ -228,7 +229,7 @@ impl Engine {
         waiter
     }
 
-    /// Runs parked commands and jobs whose keys are back, then grants what waiting operations can get.
+    /// Runs the parked commands and jobs whose keys have been returned, then grants the waiting lock requests that can be met.
     pub(super) fn run_unlocked(&mut self) {
         let mut sweep = Sweep::default();
         while let Some(parked) = self.locks.next_runnable(&mut sweep) {
@@ -280,7 +281,7 @@ impl Engine {
         }
     }
 
-    /// Replies of core `from` to commands of this core's clients.
+    /// Delivers the replies from core `from` to this core's clients.
     pub(super) fn take_replies(&mut self, from: usize, replies: &mut Replies) {
         let mut start = 0;
         for item in replies.items.drain(..) {

@@ -1,12 +1,13 @@
-//! What has waited looks again before it runs.
+//! Rechecks commands that have waited, just before they run.
 //!
-//! A command passes the gate once, when it is read. Then it may wait: in a message to another core, behind a lock, for an operation's
-//! keys, for new segments. Meanwhile its client may go, the node may become a replica, pause, run out of memory, or meet a disk that
-//! refuses. All that has waited comes through here at the moment when nothing can come between any more: an operation
-//! when all of its keys are locked, a command for one shard when that shard is about to run it.
+//! A command passes the gate once, when it is read. Then it may wait: in a message to another core, behind a lock, for an
+//! operation's keys, or for new segments. Meanwhile its client may disconnect, or the node may become a replica, pause, run out
+//! of memory, or hit a disk error. So every command that has waited is rechecked here once nothing can intervene: an operation
+//! when all its keys are locked, a single-shard command when that shard is about to run it.
 //!
-//! A client that has gone: an operation that does not hold all of its keys yet is called off, one that does runs as a whole. A command
-//! that was sent to its shard runs. So of what a client has sent before it went, a beginning is run, each command wholly or not at all.
+//! If the client has disconnected, an operation that does not hold all its keys yet is cancelled, and one that does runs to
+//! completion. A command already sent to its shard runs. So a prefix of the client's commands is executed, each completely or not
+//! at all.
 
 use super::Engine;
 use super::evict::Room;
@@ -16,22 +17,23 @@ use super::mesh::{Item, OperationId};
 use crate::cluster::slot_map::NOT_YET;
 use kvshard::{Error, Flags};
 
-/// How things stand for commands that have waited.
+/// The result of rechecking commands that have waited.
 #[derive(Debug, PartialEq)]
 pub(super) enum Standing {
     Run,
-    /// The node pauses what may write, or another one is taking slots over: the operation waits on, and holds nothing meanwhile.
+    /// The node has paused these commands, or another node is taking over their slots: the operation keeps waiting, and holds
+    /// nothing meanwhile.
     Paused,
     /// The node does not admit the commands any more.
     Refused(Error),
-    /// Another node has the keys: also of a transaction the client hears just that.
+    /// Another node owns the keys. The client gets this error unchanged, even for a transaction.
     Elsewhere(Error),
-    /// The client has gone, or was answered meanwhile: nothing is to be run.
+    /// The client has disconnected or was answered meanwhile: nothing must run.
     Void,
 }
 
 impl Engine {
-    /// How things stand for an operation at this moment.
+    /// Rechecks whether an operation may run at this moment.
     pub(super) fn standing_of(&mut self, id: OperationId) -> Standing {
         self.look_at_node();
         let Some(spanning) = self.operations.spanning_ref(id) else { return Standing::Void };
@@ -92,7 +94,7 @@ impl Engine {
         spanning.blocked_claim.as_ref().is_some_and(|claimed| !still_waits(claimed))
     }
 
-    /// Why a command that has come from another core, or has waited for a key, is not to be run on this shard any more.
+    /// The error, if any, that keeps a command from running on this shard after it came from another core or waited for a key.
     #[cold]
     pub(super) fn refusal_of(&mut self, item: &Item) -> Option<Error> {
         if item.session.is_loader {
@@ -107,7 +109,7 @@ impl Engine {
     }
 }
 
-/// Whether the node pauses commands of which `any` says whether one has any of some flags.
+/// Whether a pause applies to some commands. `any` tests whether any of them has any of the given flags.
 fn holds_back(node: NodeSpecial, any: impl Fn(Flags) -> bool) -> bool {
     node.paused.is_some_and(|writes_only| any(gate::MAY_WRITE) || (!writes_only && any(gate::ON_DATA)))
 }

@@ -1,4 +1,4 @@
-//! Keys to shards.
+//! Routes commands to shards by their keys.
 
 use crate::core::registry::{Plan, Registered};
 use kvshard::command::{KeyUse, key_uses};
@@ -19,7 +19,7 @@ pub enum Target {
     Node,
 }
 
-/// Where a command that is not [`Plan::OneKey`] runs. `uses` is scratch space and holds the command's keys afterwards.
+/// Where a command runs. `uses` is scratch space and holds the command's keys afterwards.
 pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, own: usize, uses: &mut Vec<KeyUse>) -> Target {
     match command.plan {
         Plan::Node => Target::Node,
@@ -34,7 +34,7 @@ pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, 
                 return Target::One(0);
             }
             uses.clear();
-            // Arguments that name no keys run here and say what is wrong with them.
+            // If no keys can be extracted, the command runs here and reports its own argument error.
             if key_uses(command.spec, args, uses).is_err() {
                 return Target::One(own);
             }
@@ -56,12 +56,13 @@ pub fn prepares(command: &'static Registered, args: Args<'_>) -> bool {
     command.spec.prepare.is_some() && args.iter().map(<[u8]>::len).sum::<usize>() > PREPARED_BYTES_MIN
 }
 
-/// Whether a command changes the data set, but no key: the functions.
+/// Whether a command changes the data set without touching a key, as changes to the function libraries do.
 pub fn is_about_node(command: &'static Registered) -> bool {
     command.plan == Plan::Node && command.flags().has(Flags::WRITE) && command.spec.keys.is_empty()
 }
 
-/// Whether a command looks at more of the data set than the keys that it names: at all of it, or at keys that it finds in values (SORT's patterns).
+/// Whether a command accesses more than the keys that it names: the whole data set, or keys derived from values (SORT's
+/// patterns).
 pub fn is_about_all(command: &'static Registered, args: Args<'_>) -> bool {
     match command.plan {
         Plan::AllShards(_) | Plan::Cursor => true,
@@ -84,13 +85,13 @@ pub fn keys<'a>(command: &'static Registered, args: Args<'a>) -> Vec<&'a [u8]> {
     uses.iter().map(|used| args.at(used.index)).collect()
 }
 
-/// The shard a scan cursor belongs to: its number stands above the shard's own cursor.
+/// The shard that a scan cursor belongs to. The shard's number is stored in the bits above the shard's own cursor.
 fn cursor_shard(cursor: &[u8], hasher: &KeyHasher) -> Option<usize> {
     let shard = (kvshard::number::parse_u64(cursor)? >> hasher.cursor_bits()) as usize;
     (shard < usize::from(hasher.shards())).then_some(shard)
 }
 
-/// Makes a shard's reply to a scan the node's: its cursor leads on to the next shard, and ends after the last.
+/// Rewrites the cursor in a shard's scan reply into a node-wide cursor, which moves on to the next shard and ends after the last.
 pub fn rewrite_cursor(out: &mut Vec<u8>, start: usize, shard: usize, hasher: &KeyHasher) {
     const HEAD: &[u8] = b"*2\r\n$";
     if !out[start..].starts_with(HEAD) {
@@ -109,10 +110,10 @@ pub fn rewrite_cursor(out: &mut Vec<u8>, start: usize, shard: usize, hasher: &Ke
     out.splice(start..start + end, replacement.into_bytes());
 }
 
-/// A key's place as it travels with a command.
+/// A key's precomputed slot and table position, passed along with its command.
 #[derive(Clone, Copy)]
 pub struct KeyHint {
-    /// Which argument it is.
+    /// Index of the key among the arguments.
     pub at: u32,
     pub slot: SlotId,
     pub place: table::Place,

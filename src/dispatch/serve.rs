@@ -1,6 +1,7 @@
 //! Serving blocked clients: when a command of one shard, or an operation's block, has filled the keys that they wait for.
 //!
-//! Who is served, and in which order, is the shard's to know ([`kvshard::keyspace::serve`]); here it is when, and how the answers travel.
+//! The shard decides which clients are served and in which order ([`kvshard::keyspace::serve`]); this module decides when, and
+//! delivers the replies.
 
 use super::Engine;
 use super::lending::program::{Block, Workplace};
@@ -13,7 +14,7 @@ use kvshard::keyspace::serve::{IsLocked, Served};
 use kvshard::keyspace::waiters::Waiter;
 
 impl Engine {
-    /// Serves clients who can be served although no command has just filled their keys: one that stood before them has left.
+    /// Serves clients that became ready without a command filling their keys, because a client ahead of them left the queue.
     #[inline]
     pub(super) fn serve_left(&mut self) {
         if self.core.shard.as_ref().is_some_and(|shard| shard.waiters.has_ready()) {
@@ -24,8 +25,8 @@ impl Engine {
     /// Serves the clients whose keys were filled on this core's shard.
     pub(super) fn serve_blocked(&mut self) {
         let mut served = Vec::new();
-        // What they take would be a change: their keys stay ready until the pause is over. So do keys that a file being loaded has filled: what
-        // follows in the file may empty them.
+        // Serving changes data, so the keys stay ready until a pause is over. The same goes for keys filled during loading: later
+        // commands in the file may empty them.
         if self.special.paused.is_some() || self.core.loading {
             return;
         }
@@ -45,8 +46,8 @@ impl Engine {
         }
     }
 
-    /// Serves the clients whose keys an operation's block has filled, in the order in which it has, before anything is given back: a
-    /// client that waits for keys of several shards gets what was there first. Their answers follow the block's.
+    /// Serves the clients whose keys an operation's block has filled, in fill order and before any key is released, so a client
+    /// blocked on keys of several shards gets the one filled first. Their replies follow the block's.
     pub(super) fn serve_in_block(&mut self, block: &mut Block) -> Vec<(usize, Answer)> {
         let is_ready = match &block.place {
             Workplace::Scratch(scratch) => scratch.waiters.has_ready(),
@@ -57,7 +58,7 @@ impl Engine {
             return Vec::new();
         }
         if self.core.loading {
-            // Keys that were lent are ready when their shards have them back.
+            // Lent keys are marked ready when they are returned to their shards.
             if let Workplace::Shards(shards) = &mut block.place {
                 std::mem::take(&mut block.filled).into_iter().for_each(|(shard, key)| shards[shard].waiters.put_ready(key));
             }
@@ -68,7 +69,7 @@ impl Engine {
         let (mut served, mut changes) = (Vec::new(), 0);
         match &mut block.place {
             Workplace::Scratch(scratch) => {
-                // Those who need more than the keys that are here are announced by their shard, when it has its keys back.
+                // Clients that need keys beyond the lent ones are reported by their shard once it has its keys back.
                 changes = scratch.serve_ready(now, Some(&|_| false), &mut served);
                 served.retain(|one| matches!(one, Served::Done { .. }));
                 block.log.iter_mut().for_each(|log| log.take_from_scratch(scratch));
@@ -88,7 +89,7 @@ impl Engine {
         served.into_iter().map(|one| self.answer_of(one, nanos)).collect()
     }
 
-    /// What the core of a served client is told. Serving it has taken `nanos`.
+    /// Builds the answer for a served client, with the core to send it to. `nanos`: the time that serving took.
     fn answer_of(&mut self, served: Served, nanos: u64) -> (usize, Answer) {
         match served {
             Served::Done { waiter, key: _key, reply } => {
@@ -105,7 +106,7 @@ impl Engine {
         }
     }
 
-    /// The call was counted when it began to wait; serving it has taken `nanos` more.
+    /// Adds the `nanos` spent serving a client to its call, which was counted when it blocked.
     fn count_served(&mut self, waiter: &Waiter, nanos: u64, reply: &[u8]) -> Option<Box<SlowEntry>> {
         self.core.counters.replied(reply);
         let command = self.core.node.registry.defined_by(waiter.spec)?;

@@ -1,12 +1,12 @@
 //! Snapshots as the cores see them: one instant for all shards, then each shard's records in pieces to the coordinator.
 //!
-//! The cut is made like FLUSHALL: an operation to which every core lends its shard, so that no operation is half done at that
-//! instant. Afterwards each core writes its own shard's cut, a slice a turn, beside its clients. When the coordinator takes no more
-//! pieces for the moment, the cut waits and clients do not, unless they change so much meanwhile that its records would take up
-//! memory without measure.
+//! The cut is made like FLUSHALL, by an operation to which every core lends its shard, so no operation is half done at that
+//! instant. Afterwards each core writes its own shard's records, one slice per turn, while it serves clients. When the
+//! coordinator accepts no more pieces, writing pauses but clients continue, unless they change so much that the buffered records
+//! would grow without bound.
 //!
-//! The cut of the last save, before the node ends, leaves the shards with their cores but claimed: what would be done with them
-//! from then on would not be in the file, and nobody is to be told that it was done.
+//! The cut of the last save before shutdown returns the shards to their cores but keeps them claimed: later changes would not be
+//! in the file, so none may be acknowledged.
 
 use super::Engine;
 use super::lending::program::Block;
@@ -24,35 +24,36 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Entries a turn writes of its shard's cut, and bytes of records that make a piece.
+/// Entries of the shard's cut written per turn, and bytes of records per piece.
 const SLICE_ENTRIES: usize = 256;
 const PIECE_BYTES: usize = 64 << 10;
-/// Records that may wait in all shards together: this part of the memory in use, for their buffers may be twice as large, and what is
-/// queued and being written comes on top; all of it is to stay well below a tenth. For each shard at least so many bytes.
+/// Records buffered in all shards together may take 1/`WAITING_PART` of the memory in use. Their buffers may be twice as large,
+/// and records queued or being written come on top; the total must stay well below a tenth. Each shard may buffer at least
+/// `WAITING_BYTES_MIN`.
 const WAITING_PART: usize = 64;
 const WAITING_BYTES_MIN: usize = 256 << 10;
-/// How soon the core looks again when the coordinator has no room for more.
+/// Polling interval while the coordinator's queue is full.
 const COORDINATOR_LOOK: Duration = Duration::from_millis(1);
 
 /// This core's part of the snapshot under way.
 #[derive(Default)]
 pub struct CutStream {
-    /// The coordinator has no room.
+    /// The coordinator's queue is full.
     waits: bool,
-    /// So many records wait in the shard that writes have to wait; counted in `full_shards`.
+    /// The shard has buffered so many records that writes must wait; counted in `full_shards`.
     is_full: bool,
-    /// The stream of the primary is held for a save of this core.
+    /// This core has asked for the primary's stream to be paused for a save.
     holds_stream: bool,
     /// There is more to write, but not before this moment of the core's clock, nanoseconds.
     rests_until: Option<u64>,
 }
 
-/// What is done once with all shards in one place. If it returns a number, the shards stay claimed during that
-/// [last save](crate::exchange::phase::Phase::LastSave).
+/// A callback that runs once, while one core holds all shards. If it returns a number, the shards stay claimed during that [last
+/// save](crate::exchange::phase::Phase::LastSave).
 pub type OnAllShards = Box<dyn FnOnce(&mut Core, &mut [Box<Shard>]) -> Option<u32>>;
 
 impl Engine {
-    /// Begins the saves that were ordered on this core, as soon as all shards are through with the last cut.
+    /// Starts the saves requested on this core, once all shards have finished the previous cut.
     pub fn begin_saves(&mut self) {
         if !self.has_saves_to_begin()
             || self.core.node.persistence.cutting_shards.load(Ordering::Acquire) > 0
@@ -66,14 +67,15 @@ impl Engine {
         std::mem::take(&mut self.core.to_save).into_iter().for_each(|saving| self.begin_cut(saving));
     }
 
-    /// Begins the operation that makes a save's cut. On a replica the save holds the primary's stream already, and the cut ends that.
+    /// Starts the operation that makes a save's cut. On a replica the primary's stream is already paused, and the cut resumes it.
     pub(super) fn begin_cut(&mut self, saving: Saving) {
         let mut block = Block::new(Vec::new(), false);
         block.on_all_shards = Some(Box::new(move |core, shards| cut(core, shards, saving)));
         self.begin_for_nobody(self.whole_shards(), block);
     }
 
-    /// Whether the shards are at a known place of the primary's stream, if there is one, and stay there until the cut.
+    /// On a replica, requests a pause of the primary's stream, and returns whether it has stopped at a known offset until the
+    /// cut. Always true on a primary.
     fn is_stream_held(&mut self) -> bool {
         let replication = &self.core.node.replication;
         if !self.snapshot.holds_stream {
@@ -94,9 +96,9 @@ impl Engine {
         self.core.to_rewrite || !self.core.to_save.is_empty()
     }
 
-    /// Writes a slice of this shard's cut, if one is under way and it is time for it; true if there is more to do at once. The core
-    /// then rests from it as long as the slice has taken, for its clients, and for whoever else needs its CPU: a save that took all
-    /// of it would be sooner over, and its clients would wait for their turn on the CPU for milliseconds.
+    /// Writes a slice of this shard's cut, if one is in progress and a slice is due; true if there is more to do at once. The
+    /// core then pauses the cut for as long as the slice took, for the sake of its clients and other users of its CPU: a save
+    /// that used the whole CPU would finish sooner, but clients would wait milliseconds to be scheduled.
     pub(super) fn continue_snapshot(&mut self) -> bool {
         if !self.core.shard.as_ref().is_some_and(|shard| shard.is_cutting()) {
             self.snapshot.rests_until = None;
@@ -114,7 +116,7 @@ impl Engine {
         more && self.snapshot.is_full
     }
 
-    /// How long the core may sleep for the sake of its cut.
+    /// The longest that the core may sleep before its cut needs attention, if there is a limit.
     pub(super) fn snapshot_rest(&self) -> Option<Duration> {
         if self.snapshot.waits || self.has_saves_to_begin() {
             return Some(COORDINATOR_LOOK);
@@ -128,7 +130,7 @@ impl Engine {
         let Some(shard) = self.core.shard.as_mut().filter(|shard| shard.is_cutting()) else { return false };
         let persistence = &self.core.node.persistence;
         let Some(to_coordinator) = persistence.rdb().pieces.clone() else {
-            // Nobody takes it any more: the rest of the cut is given up.
+            // The coordinator has stopped receiving: abandon the rest of the cut.
             shard.give_up_cut();
             let ended = shard.continue_cut(SLICE_ENTRIES, PIECE_BYTES, &mut Vec::new()).ended;
             persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
@@ -143,13 +145,13 @@ impl Engine {
         let ended = step.ended;
         persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
         persistence.queued_bytes.fetch_add(records.len(), Ordering::Relaxed);
-        // If the save has just ended early, the next slice finds nobody.
+        // If the save has just been aborted, the next slice will notice.
         let _gone = to_coordinator.send(Piece { records, step });
         !ended
     }
 
-    /// When writers are faster than the coordinator, the records of what they have changed wait in the shard. Beyond a measure
-    /// the node's writes wait until most of that has been taken; reads go on. What was already on its way may still come on top.
+    /// When writers outpace the coordinator, the records of the keys that they change pile up in the shard. Above a limit the
+    /// node's writes pause until half of it is free again; reads continue. Writes already in flight may still exceed the limit.
     #[inline]
     pub(super) fn watch_waiting_records(&mut self) {
         let Some(shard) = self.core.shard.as_ref().filter(|shard| shard.is_cutting() || self.snapshot.is_full) else { return };
@@ -168,8 +170,8 @@ impl Engine {
         self.look_at_node();
     }
 
-    /// Logs that replicas or the append-only file have got commands that Redis 7.0 does not know; once for each form of values. Replicas do not tell their
-    /// versions.
+    /// Logs a warning, once per value form, if replicas or the append-only file have received commands that Redis 7.0 does not
+    /// know. Replicas do not report their versions.
     pub(super) fn tell_of_newer_forms(&mut self) {
         let Some(shard) = &mut self.core.shard else { return };
         for (number, db) in shard.dbs.iter_mut().enumerate() {
@@ -182,7 +184,7 @@ impl Engine {
         }
     }
 
-    /// The whole data set was given up by a command that ran here.
+    /// Called after a command on this core has flushed the whole data set.
     #[cold]
     pub(super) fn flushed_all(&mut self) {
         if self.core.loading {
@@ -192,7 +194,7 @@ impl Engine {
     }
 }
 
-/// The instant: every shard begins its cut, and the coordinator learns what is to come.
+/// Makes the cut: every shard starts its snapshot, and the coordinator is told what to expect.
 pub(super) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
     let persistence = &core.node.persistence;
     let compression = if core.config.rdbcompression { Compression::Lzf } else { Compression::None };
@@ -225,9 +227,9 @@ pub(super) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
         core.node.replication.tell(ToPeers::Cut { for_replicas, standing });
         at
     });
-    // Whoever has held the stream for this cut lets go of it.
+    // Resume the primary's stream if it was paused for this cut.
     core.node.replication.release_stream();
-    // From its root on: the process's directory may be another one when the file is whole.
+    // Use an absolute path: the working directory may change before the file is complete.
     let path = core.config.dir.resolve(core.config.dbfilename.path());
     let changes = core.node.changes();
     let key_delay_us = core.config.rdb_key_save_delay;
@@ -235,7 +237,7 @@ pub(super) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
     let functions = if without_functions { Arc::default() } else { core.node.functions.get() };
     let snapshot =
         Snapshot { saving, path, compression, functions, key_delay_us, pieces, cores, databases, format, changes, standing };
-    // If the coordinator is gone the node is ending: the cores find the queue without its other end.
+    // If the coordinator is gone, the node is shutting down; the cores will find the queue disconnected.
     let _gone = core.node.to_coordinator.send(Order::Snapshot(Box::new(snapshot)));
     match persistence.phase() {
         Phase::LastSave(number) if matches!(saving, Saving::Shutdown) => Some(number),
@@ -243,7 +245,7 @@ pub(super) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
     }
 }
 
-/// The oldest version of RDB files that has the forms of all values. If that is not Redis 7.0's, the log says why.
+/// The oldest RDB version that supports the forms of all values. Logs the reason if it is newer than Redis 7.0's.
 fn file_version(shards: &[Box<Shard>]) -> u16 {
     let dbs = shards.iter().flat_map(|shard| shard.dbs.iter().enumerate());
     let Some(((form, key), db)) = dbs.filter_map(|(number, db)| Some((db.newest_form()?, number))).max() else {

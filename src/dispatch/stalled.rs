@@ -1,4 +1,4 @@
-//! Connections whose next command waits for something that nobody tells a core: it looks once a turn.
+//! Connections whose next command waits for a condition that triggers no notification, so the core polls it once a turn.
 
 use super::Engine;
 use crate::core::connection::{Connection, Stall};
@@ -7,13 +7,13 @@ use slab::Slab;
 /// What a connection's next command waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WaitsFor {
-    /// Queues to other cores are to drain, replies of other cores are to come, or other cores are to evict keys.
+    /// Queues to other cores must drain, replies from other cores must arrive, or other cores must evict keys.
     Room,
-    /// All of the connection's earlier commands are to be answered.
+    /// All of the connection's earlier commands must be answered first.
     Replies,
-    /// The connection has had much of the core's time, or of its memory.
+    /// The connection has used its share of time or output for this turn.
     NextTurn,
-    /// CLIENT PAUSE, and what else holds commands back for a while.
+    /// The end of CLIENT PAUSE or another temporary pause.
     PauseEnd,
 }
 
@@ -26,7 +26,7 @@ impl WaitsFor {
     }
 }
 
-/// The places of these connections, in the order in which they began to wait.
+/// Indexes of the stalled connections, in the order in which they stalled.
 #[derive(Default)]
 pub struct Stalled(Vec<(usize, WaitsFor)>);
 
@@ -36,7 +36,7 @@ impl Stalled {
         self.0.push((index, what));
     }
 
-    /// The connection is not on this core any more.
+    /// Removes a connection that has closed or moved to another core.
     pub fn forget(&mut self, index: usize) {
         self.0.retain(|(other, _)| *other != index);
     }
@@ -50,13 +50,13 @@ impl Stalled {
         self.0.contains(&(index, WaitsFor::NextTurn))
     }
 
-    /// Ends the waits of which `is_over` says so. Returns the connections that may go on.
+    /// Ends the waits for which `is_over` returns true. Returns the connections that may resume.
     fn end(&mut self, connections: &mut Slab<Connection>, is_over: impl Fn(&Connection, WaitsFor) -> bool) -> Vec<usize> {
         let mut resumed = Vec::new();
         self.0.retain(|&(index, what)| {
             let connection = &mut connections[index];
             let is_over = is_over(connection, what);
-            // Something else may stall the connection by now, such as its way to another core.
+            // The connection may be stalled for another reason by now, such as a move to another core.
             if is_over && connection.stall == what.stall() {
                 connection.stall = Stall::None;
                 resumed.push(index);
@@ -68,7 +68,7 @@ impl Stalled {
 }
 
 impl Engine {
-    /// Lets connections go on that have waited long enough.
+    /// Resumes the connections whose wait is over.
     pub(super) fn resume_stalled(&mut self) {
         if self.stalled.0.is_empty() {
             return;

@@ -22,7 +22,7 @@ use kvshard::keyspace::ClientId;
 use kvshard::{Args, Effects, Error, Flags, Reply};
 
 impl Engine {
-    /// Runs a node command for a connection. False: it is to be looked at again later.
+    /// Runs a node command for a connection. False: it must be retried later.
     pub(super) fn run_node_command(&mut self, index: usize, command: &'static Registered, args: Args<'_>) -> bool {
         let mut bytes = std::mem::take(&mut self.reply);
         bytes.clear();
@@ -59,7 +59,8 @@ impl Engine {
         true
     }
 
-    /// Calls a node command for the client of connection `index`; an error is its reply. `block`: the command is one of a block.
+    /// Calls a node command's handler for connection `index`; an error replaces the reply. `block`: the block that contains the
+    /// command, if any.
     pub(super) fn call(
         &mut self,
         index: usize,
@@ -81,7 +82,7 @@ impl Engine {
         })
     }
 
-    /// A node command has ended with this reply; `index` is its connection, if that is still there.
+    /// Records the statistics of a finished node command. `index`: its connection, if still open.
     pub(super) fn count_node_command(
         &mut self,
         index: Option<usize>,
@@ -94,7 +95,7 @@ impl Engine {
         let loads = |index| self.core.connections.get(index).is_some_and(|c: &Connection| c.client.special.has(Special::LOADER));
         if index.is_some_and(loads) {
             if ending == Ending::Failed {
-                // A database that cannot be selected: what follows would go to another one.
+                // For example a failed SELECT: the commands that follow would go to the wrong database.
                 self.refuse_load(format!("'{}' can't be run", command.spec.name));
             }
             return;
@@ -120,7 +121,7 @@ impl Engine {
             Action::Gather(gather) => self.gather(index, gather, measured, None),
             Action::Await => {
                 self.core.connections[index].stall = Stall::Operation;
-                // Whoever is to act on it may sleep.
+                // The core that has to act on the request may be asleep.
                 self.mesh.ring_all();
             }
             Action::Block { timeout_ms, claimed, mark } => {
@@ -144,7 +145,8 @@ impl Engine {
         }
     }
 
-    /// Runs a node command of a block; its reply goes to the block's. False: it asks other cores first.
+    /// Runs a node command within a block and appends its reply to the block's output. False: the block must wait for other cores
+    /// first.
     pub(super) fn run_node_in_block(
         &mut self,
         caller: Caller,
@@ -166,7 +168,7 @@ impl Engine {
             self.count_node_command(Some(caller.index), command, args, nanos, &bytes);
         }
         if route::is_about_node(command) && bytes.first().is_some_and(|first| *first != b'-') {
-            // Files and replicas have it as it was sent.
+            // The command is logged and replicated verbatim.
             block.log.iter_mut().for_each(|log| log.push(0, caller.session.db as usize, args));
             self.core.count_dirty(1);
         }
@@ -188,7 +190,7 @@ impl Engine {
         }
     }
 
-    /// Forgets what the connection watches, on every shard.
+    /// Removes the connection's watches on every shard.
     pub(super) fn unwatch(&mut self, index: usize) {
         let connection = &mut self.core.connections[index];
         let client = connection.client.id();
@@ -220,7 +222,7 @@ impl Engine {
         }
     }
 
-    /// EXEC itself is refused: what was queued is discarded.
+    /// Refuses EXEC itself and discards the queued commands.
     pub(super) fn abort_exec(&mut self, index: usize, error: &Error) {
         let connection = &mut self.core.connections[index];
         let transaction = connection.client.transaction.take().map_or_else(Transaction::default, |transaction| *transaction);
@@ -254,7 +256,8 @@ impl Engine {
         // A script may use any key, and the commands before it cannot be taken back.
         let needs_all = commands().any(|(command, args)| command.is_script() || route::is_about_all(command, args));
         let mut needs = if needs_all { self.whole_shards() } else { self.needs_of(commands(), db, &watched) };
-        // Nothing to lock, but perhaps node commands that ask other cores: such a block is an operation on this shard's no keys.
+        // A block with no keys to lock may have node commands that query other cores: it runs as an operation on this shard with
+        // an empty key set.
         let local = needs.iter().all(|(shard, _)| *shard == self.core.id);
         let check_watch = (!watched.is_empty()).then_some(client);
         if local && !asks && self.run_exec_here(index, &queue, &denied, check_watch, &unshown) {
@@ -294,7 +297,7 @@ impl Engine {
         refused
     }
 
-    /// Notes in ACL LOG what a client's user may not do. `context`: where the command was.
+    /// Records a denied command in ACL LOG. `context`: where the command was issued.
     #[cold]
     pub(super) fn log_denied(&mut self, index: usize, command: &Registered, args: Args<'_>, denied: Denied, context: Context) {
         let object = match denied {
@@ -306,7 +309,8 @@ impl Engine {
         self.core.node.acl_log().add(entry, self.core.config.acllog_max_len as usize);
     }
 
-    /// The usual case of one shard: no ticket, no lock. False if any of its keys is lent out at the moment.
+    /// Fast path for a transaction on this core's shard alone: no ticket, no lock. False if the shard or any of its keys is lent
+    /// out, or work is parked on it.
     fn run_exec_here(
         &mut self,
         index: usize,
@@ -347,7 +351,7 @@ impl Engine {
         true
     }
 
-    /// The effects of a block on this core's own shard are one group.
+    /// Begins or ends the effect group of a block that runs on this core's own shard.
     fn group_effects(&mut self, mark: fn(&mut Effects)) {
         if let Some(shard) = &mut self.core.shard {
             mark(&mut shard.effects);

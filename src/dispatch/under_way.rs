@@ -1,4 +1,4 @@
-//! What a core has under way, for the simulation: when all clients rest, nothing is left over.
+//! Lists a core's pending work. The simulation checks that none is left when all clients are idle.
 
 use super::Engine;
 use super::stalled::WaitsFor;

@@ -1,7 +1,7 @@
-//! Commands that run with every shard of the node at hand, as one core has claimed them all.
+//! Commands that run while one core holds every shard of the node.
 //!
-//! A command of one shard runs there; one for all shards runs on each, and the replies become one; one with keys of several
-//! shards has them brought together in a scratch shard, as an operation would, without any further lock.
+//! A single-shard command runs on its shard. A command for all shards runs on each, and the replies are merged. For a command
+//! with keys on several shards, the keys are moved into a scratch shard, as in an operation, but without further locks.
 
 use super::execute::on_one;
 use super::log::BlockLog;
@@ -11,7 +11,7 @@ use kvshard::command::Merge;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Outcome, Reply, Request, Shard};
 
-/// Runs one command with every shard of the node at hand.
+/// Runs one command while this core holds every shard.
 pub fn run_on_all(
     shards: &mut [Box<Shard>],
     scratch: &mut Shard,
@@ -67,7 +67,7 @@ fn run_on_each(shards: &mut [Box<Shard>], merge: Merge, request: Request<'_>, ou
         total.flushed_all |= outcome.flushed_all;
         total.overflowed |= outcome.overflowed;
         if outcome.failed {
-            // All shards refuse alike: the first one's word is enough.
+            // All shards fail alike, so the first error is enough.
             out.extend_from_slice(&part);
             return outcome;
         }
@@ -99,7 +99,7 @@ fn run_on_each(shards: &mut [Box<Shard>], merge: Merge, request: Request<'_>, ou
     total
 }
 
-/// Brings the keys of one command together, runs it, and puts them back.
+/// Moves a command's keys into the scratch shard, runs the command, and moves them back.
 fn run_gathered(
     shards: &mut [Box<Shard>],
     scratch: &mut Shard,
@@ -171,7 +171,7 @@ mod tests {
     use kvshard::keyspace::{Expiry, KeyHasher, NewValue};
     use std::collections::HashSet;
 
-    /// Runs SCAN from `cursor` on; says where it goes on, and which keys it has found.
+    /// Runs SCAN from `cursor`. Returns the next cursor and the keys found.
     fn scan(registry: &Registry, shards: &mut [Box<Shard>], scratch: &mut Shard, cursor: u64) -> (u64, Vec<String>) {
         let args = ArgsBuf::from_slices(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", b"40"]);
         let command = registry.find(args.args()).expect("exists");

@@ -1,8 +1,8 @@
-//! What the cores and the coordinator say to each other.
+//! Messages between the cores and the coordinator.
 //!
-//! Orders go to the coordinator through one queue of the node's; each core has an inbox of its own for what comes back, and is
-//! woken for it. All of these queues are the control plane: nothing on the path of a command uses them. Nobody waits for room in an inbox:
-//! loading limits the bytes that it has on the way, and of other messages there is at most one for each client that waits.
+//! Orders go to the coordinator through one queue per node. Each core has its own inbox for the responses, and is woken when one
+//! arrives. These queues are the control plane: nothing on the path of a command uses them. Senders never block on an inbox:
+//! loading limits its bytes in flight, and there is at most one other message per waiting client.
 
 use super::Asker;
 use super::durability::{Mark, Segment};
@@ -22,41 +22,42 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Bytes of a snapshot's pieces on their way to the coordinator, from all cores together: with that many no core sends another one.
+/// Limit on the bytes of snapshot pieces queued for the coordinator, from all cores together. At the limit, no core sends another
+/// piece.
 pub const QUEUED_BYTES_MAX: usize = 256 << 10;
 
-/// What the coordinator is to do.
+/// A request to the coordinator.
 pub enum Order {
     Snapshot(Box<Snapshot>),
-    /// Load the append-only file anew, while the node runs.
+    /// Reload the append-only file while the node runs.
     ReloadAppendOnly(Asker),
-    /// Load the RDB file that is there, while the node runs.
+    /// Load the existing RDB file while the node runs.
     Reload(Reload),
-    /// Load what the primary sends, in place of what is in memory.
+    /// Load the primary's data set, replacing the data in memory.
     LoadForReplica(ReplicaLoad),
-    /// One new segment for each core, to be sent to the core that asks. `why`: for the log.
+    /// Open one new segment per core and send them all to the requesting `core`. `why`: the reason, for the server log.
     OpenSegments {
         core: usize,
         turning_on: bool,
         why: &'static str,
     },
-    /// SHUTDOWN ABORT: those who have asked for the end are told that it does not come.
+    /// SHUTDOWN ABORT: tell the clients waiting in SHUTDOWN that it was aborted.
     CallOffShutdown,
-    /// The node ends: nothing more comes.
+    /// The node is shutting down: no more orders follow.
     Exit,
 }
 
 /// Where the data set of the primary is.
 pub enum ReplicaLoad {
-    /// Whole, in a temporary file, which is to become the node's RDB file first.
+    /// Fully received, in a temporary file that becomes the node's RDB file before it is loaded.
     File { path: PathBuf, file: File },
-    /// On its way. `total`: its length in bytes, if that is known. `shows_old`: clients may read meanwhile what is in memory, if it is
-    /// loaded beside that.
+    /// Still being received. `total`: its length in bytes, if known. `shows_old`: with [`LoadTo::Beside`], clients may read the
+    /// old data during the load.
     Stream { received: Receiver<Received>, total: Option<u64>, to: LoadTo, shows_old: bool },
 }
 
 impl ReplicaLoad {
-    /// What the node does while it loads this.
+    /// The node's phase during this load.
     pub fn phase(&self) -> Phase {
         match *self {
             ReplicaLoad::Stream { to: LoadTo::Beside, shows_old, .. } => Phase::LoadingBeside { shows_old },
@@ -65,91 +66,95 @@ impl ReplicaLoad {
     }
 }
 
-/// Of a data set on its way. One that will never be whole ends without [`Received::Whole`].
+/// An item of a data set that is being received. If the transfer is aborted, the channel closes without [`Received::Whole`].
 pub enum Received {
     Bytes(Vec<u8>),
     Whole,
 }
 
-/// A cut was made: what the cores send is to become an RDB file.
+/// An order, sent after a cut, to write the cores' records to an RDB file.
 pub struct Snapshot {
     pub saving: Saving,
-    /// The file that it replaces when it is whole. Not used for the base of an append-only file, which the coordinator names.
+    /// The file to replace once the snapshot is complete. Not used for the base of an append-only file, which the coordinator
+    /// names.
     pub path: PathBuf,
     pub compression: Compression,
     /// The libraries of functions, unless they are not wanted.
     pub functions: Arc<Functions>,
     /// Microseconds to wait after each key; negative: one microsecond after every so many keys.
     pub key_delay_us: i32,
-    /// The cores' records; each core's last piece says so.
+    /// The cores' records. Each core marks its last piece as such.
     pub pieces: Receiver<Piece>,
-    /// Cores that write any.
+    /// Number of cores that send pieces.
     pub cores: usize,
-    /// Keys, and keys that expire, of each database at the cut.
+    /// For each database, the number of keys and of keys with an expiry at the cut.
     pub databases: Vec<(u64, u64)>,
     /// The version of the RDB format that the records need.
     pub format: u16,
     /// Changes counted up to the cut.
     pub changes: u64,
-    /// Says where in the replication stream the cut is, if there is one.
+    /// Delivers the cut's position in the replication stream, if there is a stream.
     pub standing: Option<Receiver<Standing>>,
 }
 
 impl Snapshot {
-    /// Where in the replication stream the cut is. The executor that knows it answers at once.
+    /// The cut's position in the replication stream. The peers executor, which knows it, answers immediately.
     pub fn standing(&self) -> Option<Standing> {
         wait::receive(self.standing.as_ref()?).ok()
     }
 }
 
-/// What a core is told.
+/// A message to a core.
 pub enum ToCore {
-    /// The answer that a client, whose connection was stalled for it, has waited for.
+    /// The reply for a client whose connection is stalled waiting for it.
     Reply { to: Asker, reply: Vec<u8> },
-    /// From now on changes are logged here; nobody is served yet.
+    /// Log changes to this segment from here on. Sent before any client is served.
     Append { segment: Box<Segment>, done: Sender<()> },
-    /// What was asked for, in the order in which it was; or why not.
+    /// The result of [`Order::OpenSegments`]: the segments, or the error. Results arrive in request order.
     Segments(Result<Vec<Segment>, String>),
     /// The data set is being loaded.
     Load(Load),
-    /// Whole commands of the primary's stream, and the place behind them. For the first core.
+    /// Complete commands of the primary's stream, and the stream offset after them. For the first core.
     Apply { bytes: Vec<u8>, end: u64 },
-    /// A mark is wanted behind all that was done of the primary's stream. For the first core.
+    /// Place a mark in the logs after everything applied so far from the primary's stream. For the first core.
     Mark(Arc<Mark>),
-    /// The primary's stream ends here, perhaps in the midst of a block. For the first core.
+    /// The primary's stream ends here, possibly inside a MULTI block. For the first core.
     ForgetStream,
-    /// How things are with other nodes was published for this gathering; see [`ToPeers::Publish`](crate::exchange::peers::ToPeers::Publish).
-    /// `reply`: the answer to [`ToPeers::AskCluster`](crate::exchange::peers::ToPeers::AskCluster).
+    /// The replication state has been published for this operation; see
+    /// [`ToPeers::Publish`](crate::exchange::peers::ToPeers::Publish). `reply`: the answer to
+    /// [`ToPeers::AskCluster`](crate::exchange::peers::ToPeers::AskCluster).
     Published { operation: (u32, u32), reply: Option<Vec<u8>> },
-    /// Tell in which slots there are keys.
+    /// Report which slots contain keys.
     TellSlots,
-    /// The keys of these slots, or (`None`) all keys, are to be removed: another node has them now.
+    /// Remove the keys of these slots (`None`: all keys), because another node owns them.
     DropKeys(Option<Arc<[SlotId]>>),
-    /// Keys of slots that move to another node are wanted, or not any more.
+    /// Start, continue or stop exporting the keys of slots that migrate to another node.
     Export(Export),
-    /// The configuration was changed by another than a client.
+    /// The configuration was changed by the node itself, not by a client.
     Configure,
-    /// For the subscribers of a channel: an event of a Sentinel, or what a client of another node of the cluster has published.
+    /// A message for a channel's subscribers: a Sentinel event, or a message published on another node of the cluster.
     Publish { is_shard: bool, channel: Arc<[u8]>, message: Arc<[u8]> },
 }
 
-/// Steps of loading. A core takes them in their order.
+/// Steps of loading. A core executes them in order.
 pub enum Load {
     /// From now on this core only loads.
     Begin(BeginLoad),
-    /// Records of keys that are this core's, of one database. `earlier`: the entries that the first record lacks, if it is a huge stream's.
+    /// Records of this core's keys in one database. `earlier`: if the first record is a huge stream, the entries that the record
+    /// lacks.
     Records { db: usize, batch: Vec<u8>, earlier: Vec<Log> },
     /// A part of a huge stream, for any core to decode.
     StreamNodes(StreamNodes, Sender<Result<Log, CodecError>>),
-    /// A file of commands begins, or commands of no file follow. For the first core only, as the next.
+    /// Starts a new file of commands, or commands that belong to no file. For the first core only, as is [`Load::Commands`].
     File,
     /// Whole commands, as in an append-only file.
     Commands(Vec<u8>),
-    /// Answer when everything before is done.
+    /// Answer once all earlier steps are done.
     Flush,
-    /// What was loaded beside the data set takes its place, on all shards at one moment. For the first core, which answers then.
+    /// Replace the data set with the one loaded beside it, atomically on all shards. For the first core, which answers
+    /// afterwards.
     TakeBeside,
-    /// The data set is whole, or `keeps` nothing of it. Is answered like [`Load::Flush`].
+    /// Loading is over. If `keeps` is false, the loaded data is discarded. Answered like [`Load::Flush`].
     End { keeps: bool },
 }
 
@@ -163,7 +168,7 @@ pub struct BeginLoad {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LoadTo {
     Shards,
-    /// What the shards hold goes first.
+    /// The shards are emptied first.
     EmptiedShards,
     /// See [`Shard::beside`](kvshard::Shard::beside).
     Beside,
@@ -183,7 +188,7 @@ pub enum Fault {
     Command(String),
 }
 
-/// The coordinator's ways to the cores.
+/// The coordinator's handles for sending messages to the cores and waking them.
 pub struct ToCores {
     inboxes: Vec<Sender<ToCore>>,
     /// Wakes a core.

@@ -1,4 +1,4 @@
-//! What cores tell others about their logs: the file that each appends to, and when a change is on disk.
+//! Values that cores share about their logs: the file that each appends to, and whether a change is on disk.
 
 use crate::persistence::spanning::SegmentSeq;
 use std::cell::Cell;
@@ -6,15 +6,15 @@ use std::fs::File;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// A change that is not on disk yet, as long as this exists.
+/// A token that lives as long as a change is not on disk.
 #[derive(Default)]
 pub struct Undurable(Arc<()>);
 
-/// When an [`Undurable`] is gone; the default is over.
+/// Observes an [`Undurable`]: it is over once the token is dropped. The default value is already over.
 #[derive(Clone, Default)]
 pub struct Until {
     change: Weak<()>,
-    /// The core whose log is waited for, if it is one core's alone.
+    /// The core whose log is waited for; `None` unless the wait is for a single core's log.
     pub core: Option<usize>,
 }
 
@@ -23,7 +23,7 @@ impl Undurable {
         Until { change: Arc::downgrade(&self.0), core: None }
     }
 
-    /// Somebody waits for its end.
+    /// Whether any [`Until`] observes this token.
     pub fn is_awaited(&self) -> bool {
         Arc::weak_count(&self.0) > 0
     }
@@ -40,9 +40,9 @@ impl Until {
     }
 }
 
-/// A moment of the logs of all cores, for those who wait until what they had then is on disk.
+/// A position in the logs of all cores, for waiting until everything logged before it is on disk.
 pub struct Mark {
-    /// Cores that have not come to the moment, and cores whose log is not on disk up to it.
+    /// Number of cores that have not placed the mark yet, and of cores whose log is not synced up to it.
     unplaced: AtomicUsize,
     unsynced: AtomicUsize,
 }
@@ -52,12 +52,12 @@ impl Mark {
         Arc::new(Mark { unplaced: AtomicUsize::new(cores), unsynced: AtomicUsize::new(cores) })
     }
 
-    /// One more core is there; true: it is the last.
+    /// Records that one more core has placed the mark. Returns true for the last core.
     pub fn place(&self) -> bool {
         self.unplaced.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
-    /// Likewise for its log.
+    /// Records that one more core's log is synced up to the mark. Returns true for the last core.
     pub fn sync(&self) -> bool {
         self.unsynced.fetch_sub(1, Ordering::AcqRel) == 1
     }
@@ -76,6 +76,6 @@ impl Mark {
 pub struct Segment {
     pub file: File,
     pub seq: SegmentSeq,
-    /// Bytes that it has on disk: the next ones go behind them.
+    /// Length of the file in bytes, which is the offset of the next write.
     pub bytes: Cell<u64>,
 }

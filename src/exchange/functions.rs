@@ -1,6 +1,6 @@
-//! The libraries of functions that the node has: a part of the data set.
+//! The node's function libraries, which are part of the data set.
 //!
-//! All cores see the same ones at any moment: a change makes a new table, of which the cores hear by its number.
+//! All cores see the same libraries at any moment: a change creates a new table, which the cores detect by its version number.
 
 use ahash::HashMap;
 use kvscript::{Digest, Function, Interpreter, Shebang};
@@ -21,12 +21,12 @@ pub struct Library {
     pub reach: Arc<Reach>,
 }
 
-/// Of which shards a script or a library's functions have need.
+/// Which shards a script or a library's functions need.
 pub struct Reach {
-    /// They have used keys of several cores that they did not declare, or changed values too large to be copied: they run with all shards at hand from the
-    /// start.
+    /// The code has used undeclared keys of several cores, or changed values too large to copy, so it runs with all shards from
+    /// the start.
     pub needs_all: AtomicBool,
-    /// The name of a command about all keys stands in their code.
+    /// The code contains the name of a command that affects all keys (FLUSHALL, FLUSHDB, SWAPDB).
     pub may_flush: bool,
 }
 
@@ -39,7 +39,7 @@ impl Reach {
 }
 
 impl Library {
-    /// Loads a library's code, so that `interpreter` has it. `has_time` is asked from time to time whether it may take longer.
+    /// Loads a library's code into `interpreter`. `has_time` is polled periodically and returns whether loading may continue.
     pub fn load(code: &[u8], interpreter: &mut Interpreter, has_time: &mut dyn FnMut() -> bool) -> Result<Library, Error> {
         let failed = |text: String| Error::Owned(format!("ERR {text}"));
         let shebang = Shebang::of_library(code).map_err(failed)?;
@@ -49,7 +49,7 @@ impl Library {
         Ok(Library { name, code: code.into(), digest, skipped: shebang.len, functions, reach: Reach::of(code) })
     }
 
-    /// What is compiled.
+    /// The code without the shebang, as it is compiled.
     pub fn source(&self) -> &[u8] {
         &self.code[self.skipped..]
     }
@@ -59,7 +59,7 @@ impl Library {
 #[derive(Clone, Default)]
 pub struct Functions {
     libraries: BTreeMap<String, Arc<Library>>,
-    /// Each with its place in its library, by their names in lower case: as in Redis they are found however they are written.
+    /// Each function's library and index in it, by lower-case name: as in Redis, lookup is case-insensitive.
     by_name: HashMap<Vec<u8>, (Arc<Library>, usize)>,
 }
 
@@ -72,12 +72,12 @@ impl Functions {
         self.by_name.len()
     }
 
-    /// The library that has a function, and the function's place there.
+    /// The library that defines a function, and the function's index in it.
     pub fn find(&self, function: &[u8]) -> Option<&(Arc<Library>, usize)> {
         self.by_name.get(function).or_else(|| self.by_name.get(&function.to_ascii_lowercase()))
     }
 
-    /// Adds a library. `replaces`: in the place of one with the same name.
+    /// Adds a library. `replaces`: overwrite an existing library of the same name.
     pub fn add(&mut self, library: Arc<Library>, replaces: bool) -> Result<(), Error> {
         let old = self.libraries.get(&library.name);
         if old.is_some() && !replaces {
@@ -102,7 +102,7 @@ impl Functions {
         self.libraries.insert(library.name.clone(), library);
     }
 
-    /// A copy for one core: each call counts a reference to its library, and cores must not share such a count.
+    /// A copy for one core: each call updates its library's reference count, and cores must not share such a count.
     pub fn own_copy(&self) -> Functions {
         let mut copy = Functions::default();
         self.libraries().for_each(|library| copy.insert(Arc::new(Library::clone(library))));

@@ -1,4 +1,4 @@
-//! What the cores, the coordinator and the executor for other nodes exchange: the messages between them, and the values that they share.
+//! The messages and shared values that the cores, the coordinator and the peers executor exchange.
 //!
 //! | file | messages | shared values |
 //! |---|---|---|
@@ -22,7 +22,7 @@ pub mod phase;
 pub mod replication;
 pub mod slots;
 
-/// A connection of some core, as someone elsewhere names it.
+/// Identifies a client connection from outside its core.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker {
     pub core: usize,

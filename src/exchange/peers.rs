@@ -28,16 +28,16 @@ use std::time::Duration;
 
 /// Messages to [`Peers`](crate::peers::Peers), which handles them in the order of the queue. That is also the order of the replication stream.
 pub enum ToPeers {
-    /// Commands that a shard has executed, to be appended to the replication stream. This message and all later ones wait until `until` is over:
-    /// until the commands are on disk, if clients wait for that, too.
+    /// Commands that a shard has executed, to be appended to the replication stream. This message and all later ones are held
+    /// until `until` is over, that is, until the commands are on disk if client replies wait for the disk too.
     Feed { done: Encoded, until: Until },
-    /// A log has reached the disk: messages that wait for an `until` are to be looked at again.
+    /// A log has been synced: recheck the messages that wait for an `until`.
     Durable,
-    /// A client has sent PSYNC or SYNC: its connection leaves the core and is a replica's from now on.
+    /// A client has sent PSYNC or SYNC: its connection leaves the core and becomes a replica connection.
     Adopt(Box<Departed>),
     /// The shards have fixed the contents of a snapshot: it has the effects of all commands fed before this message, and of none after it.
     Cut {
-        /// The snapshot was ordered for replicas; otherwise it is a file of the node's own.
+        /// True if the snapshot is for replicas, false if the node saves it for itself.
         for_replicas: bool,
         /// Receives the snapshot's place in the replication stream; dropped without an answer if there is no stream.
         standing: Sender<Standing>,
@@ -59,17 +59,17 @@ pub enum ToPeers {
     },
     /// WAIT or WAITAOF.
     Wait(Wait),
-    /// The last core has placed a [`Mark`] in its log, or has the log on disk up to it.
+    /// The last core has placed a [`Mark`] in its log, or has synced its log up to the mark.
     Marked,
     /// A client's WAIT or WAITAOF ends before it is satisfied: by its timeout, by CLIENT UNBLOCK, or because the client is gone.
     EndWait {
-        /// [`Wait::claimed`] of that command, by which it is found.
+        /// The command's [`Wait::claimed`], which identifies it.
         claimed: Arc<AtomicBool>,
-        /// The client is to be answered how many replicas have acknowledged so far; otherwise it needs no answer any more.
+        /// Whether to reply with the number of replicas that have acknowledged so far. If false, the client needs no reply.
         answers: bool,
     },
-    /// A command that shows figures (INFO, ROLE) needs them up to date: they are published in [`Replication`](super::replication::Replication), and then
-    /// the core that runs the command is told.
+    /// A command such as INFO or ROLE needs current figures: publish them in [`Replication`](super::replication::Replication),
+    /// then notify the core that runs the command.
     Publish {
         core: usize,
         /// The command's index among the core's operations, and its generation.
@@ -80,12 +80,12 @@ pub enum ToPeers {
     WritesPaused(u64),
     /// SHUTDOWN waits until the replicas have acknowledged the whole stream.
     Ending {
-        /// When the node ends all the same, milliseconds since 1970.
+        /// Deadline after which the node shuts down anyway, milliseconds since 1970.
         until_ms: i64,
         /// Writes are paused, and all of them were fed before this message.
         is_paused: bool,
     },
-    /// SHUTDOWN cannot be carried out: the clients that wait for it are told.
+    /// SHUTDOWN has failed: notify the clients that wait for it.
     CallOffShutdown,
     /// CLIENT KILL: closes the connections with these client ids.
     Kill(Vec<u64>),
@@ -93,19 +93,20 @@ pub enum ToPeers {
     ChangeId,
     /// CLUSTER. The answer goes to the core's operation, as with [`ToPeers::Publish`].
     AskCluster { question: Box<ClusterQuestion>, core: usize, operation: (u32, u32) },
-    /// MIGRATE. The core's operation is told as with [`ToPeers::Publish`] when the outcome is there.
+    /// MIGRATE. The core's operation is notified as with [`ToPeers::Publish`] when the outcome is ready.
     Migrate { transfer: Box<Transfer>, core: usize, operation: (u32, u32) },
-    /// Work that would keep a core from its clients for too long. It says by itself that it is done.
+    /// Work that would block a core for too long. The closure signals its own completion.
     Aside(Box<dyn FnOnce() + Send>),
-    /// A core wants a connection of its own to another node. It is woken when `socket` has it, or is dropped.
+    /// A core requests its own connection to another node. The core is woken once `socket` has delivered the connection or is
+    /// dropped.
     Connect { to: Address, core: usize, socket: Sender<OwnedFd> },
-    /// PUBLISH in a cluster: other nodes have subscribers, too.
+    /// PUBLISH in a cluster: forward the message to the subscribers of other nodes.
     Broadcast { is_shard: bool, channel: Box<[u8]>, message: Box<[u8]> },
     /// One core's answer to [`ToCore::TellSlots`](super::coordinator::ToCore::TellSlots).
     SlotsWithKeys(Vec<SlotId>),
     /// One core's answer to [`ToCore::Export`](super::coordinator::ToCore::Export).
     Exported(Exported),
-    /// A client has a request for the Sentinel that this process is.
+    /// A client's request to the Sentinel state machine, when this process runs as a Sentinel.
     AskSentinel {
         request: sentinel::Request,
         args: ArgsBuf,
@@ -116,7 +117,7 @@ pub enum ToPeers {
     /// A Sentinel has published a hello message here (`sentinel-fencing`).
     Hello {
         message: Box<[u8]>,
-        /// The address of this end of its connection.
+        /// The local address of the Sentinel's connection.
         own_address: Box<str>,
     },
     /// CONFIG SET has changed the configuration.
@@ -125,17 +126,17 @@ pub enum ToPeers {
     ResetCounts,
     /// DEBUG SLEEP.
     Sleep(Duration),
-    /// The coordinator has loaded the primary's data set: the database that the stream has selected at its place, if the file names one; or why
-    /// loading has failed.
+    /// The coordinator has loaded the primary's data set. `Ok`: the database selected in the stream at that position, if the file
+    /// names one. `Err`: why loading failed.
     Loaded(Result<Option<u32>, String>),
     /// The shards have executed more of the primary's stream.
     Applied {
-        /// How many more parts, as [`ToCore::Apply`](super::coordinator::ToCore::Apply) gives them out.
+        /// Number of additional parts ([`ToCore::Apply`](super::coordinator::ToCore::Apply) messages) executed.
         parts: usize,
-        /// The stream's offset behind the last of them.
+        /// The stream offset after the last of these parts.
         end: u64,
     },
-    /// All shards have taken the [`Mode`](super::replication::Mode) that was wanted.
+    /// All shards have switched to the requested [`Mode`](super::replication::Mode).
     Switched,
     /// At the start of a primary, before its data set is loaded: the data set's place in a replication stream.
     Restore(Standing),
@@ -148,7 +149,7 @@ pub enum ToPeers {
     Exit,
 }
 
-/// What CLUSTER asks the state machine, with what the answer may depend on.
+/// A CLUSTER request for the state machine, with the context that the answer may depend on.
 pub struct ClusterQuestion {
     pub request: cluster::requests::Request,
     pub args: ArgsBuf,
@@ -158,33 +159,33 @@ pub struct ClusterQuestion {
 }
 
 impl ToPeers {
-    /// Has a core woken, which then looks for itself what has happened.
+    /// A message that only wakes `core`, which then checks for itself what has happened.
     pub fn wake(core: usize) -> ToPeers {
         ToPeers::Publish { core, operation: (u32::MAX, u32::MAX) }
     }
 }
 
-/// What MIGRATE is to do.
+/// The arguments of MIGRATE.
 pub struct MovedKeys {
     pub to: Address,
-    /// The database there.
+    /// The database on the target node.
     pub db: i64,
     /// The arguments for AUTH; empty: none is sent.
     pub auth: Vec<Vec<u8>>,
     pub keys: Vec<Box<[u8]>>,
-    /// The keys stay here, too.
+    /// COPY: the keys also stay on this node.
     pub copies: bool,
     /// Keys that the other node has are overwritten.
     pub replaces: bool,
     pub timeout_ms: i64,
 }
 
-/// Keys for another node.
+/// Keys that MIGRATE sends to another node.
 pub struct Transfer {
     pub to: Address,
     pub db: i64,
     pub auth: Vec<Vec<u8>>,
-    /// The keys. Their shard does not have them meanwhile.
+    /// The keys' entries, taken out of their shard during the transfer.
     pub entries: Vec<OwnedEntry>,
     /// One RESTORE for each key, as they are sent. Empty until [`Transfer::encode`] is called.
     pub commands: Vec<u8>,
@@ -198,7 +199,7 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    /// Makes the commands. `now`: milliseconds since 1970.
+    /// Encodes the RESTORE commands into `commands`. `now`: milliseconds since 1970.
     pub fn encode(&mut self, now: i64) {
         for entry in &self.entries {
             let (mut digits, payload) = (itoa::Buffer::new(), dump_payload(entry.value()));
@@ -209,10 +210,10 @@ impl Transfer {
     }
 }
 
-/// What became of a [`Transfer`].
+/// The outcome of a [`Transfer`].
 pub struct Moved {
     pub entries: Vec<OwnedEntry>,
-    /// For each key whether the other node has it. Those without an answer are missing at the end.
+    /// For each key, whether the target node has it. Shorter than `entries` if the last keys got no reply.
     pub has_it: Vec<bool>,
     /// The first error, with its code.
     pub error: Option<String>,
@@ -221,11 +222,11 @@ pub struct Moved {
 /// WAIT or WAITAOF: its client is answered when enough replicas have acknowledged all that was fed before this message.
 pub struct Wait {
     pub asker: Asker,
-    /// Set once, by whoever ends the wait: `Peers`, or the client's core. Only the one who sets it may answer.
+    /// Set once, by the side that ends the wait: `Peers` or the client's core. Only that side may reply.
     pub claimed: Arc<AtomicBool>,
     /// How many replicas are to acknowledge.
     pub replicas: u64,
-    /// WAITAOF: replicas count when they have it on disk, and so may this node. `None`: WAIT.
+    /// For WAITAOF, which counts a replica, and possibly this node, once the writes are on its disk. `None`: WAIT.
     pub disks: Option<Disks>,
 }
 
@@ -233,7 +234,7 @@ pub struct Wait {
 pub struct Disks {
     /// `numlocal` is 1: the node's own append-only file has to be synced.
     pub needs_own: bool,
-    /// Placed in all logs behind the client's writes; `None`: the node keeps no append-only file.
+    /// Placed in all logs after the client's writes; `None`: the node keeps no append-only file.
     pub mark: Option<Arc<Mark>>,
 }
 
@@ -255,7 +256,7 @@ pub struct Departed {
     /// What the client has told about itself by REPLCONF.
     pub about: About,
     pub request: Request,
-    /// Bytes that were read behind the request.
+    /// Bytes already read from the socket after the request.
     pub input: Vec<u8>,
 }
 
@@ -269,7 +270,7 @@ pub struct PeerConnection {
     pub local: String,
     /// Set by CLIENT SETNAME; empty: none.
     pub name: Vec<u8>,
-    /// As which user a replica has logged in.
+    /// The user as which the replica has authenticated.
     pub user: Arc<User>,
     /// The other node is this node's primary; otherwise it is a replica.
     pub is_primary: bool,
@@ -326,7 +327,7 @@ impl Mailbox {
         }
     }
 
-    /// The other end of this socket wakes the executor from now on.
+    /// Sets the socket that senders write to; the executor is woken through its other end.
     pub fn set_bell(&self, bell: UnixStream) {
         let _only_one = self.bell.set(bell);
     }

@@ -1,7 +1,7 @@
-//! Where saving and loading stand: what the gate, INFO and the commands about saving read.
+//! The state of saving and loading, read by the gate, INFO and the persistence commands.
 //!
-//! Changed by the coordinator and by whoever orders a save; on the path of a command nothing here is looked at but the flags,
-//! once a turn of a core's loop.
+//! Changed by the coordinator and by any thread that requests a save. The command path reads only the flags, once per turn of a
+//! core's loop.
 
 use super::Asker;
 use super::phase::{Phase, SharedPhase};
@@ -19,73 +19,74 @@ pub struct Persistence {
     phase: SharedPhase,
     /// The last background save failed.
     pub rdb_failed: AtomicBool,
-    /// The system's last error number about the append-only file; see [`Persistence::aof_error`].
+    /// The last errno from the append-only file; see [`Persistence::aof_error`].
     pub aof_errno: AtomicI32,
-    /// Cores whose log can't be written, or has lost something that no base has made good.
+    /// Number of cores whose log can't be written, or has lost data that no new base covers yet.
     pub failing_logs: AtomicUsize,
-    /// The newest segment of which a sync has failed, by its sequence number, and the first one that the last base does not stand for.
+    /// Sequence numbers of the newest segment whose fsync failed, and of the first segment that the last base does not cover.
     pub doubtful_segment: AtomicI64,
     pub first_kept: AtomicI64,
-    /// Changes are logged. Changed while all shards are in one place.
+    /// Whether changes are logged. Changed only while one operation holds all shards.
     pub logging: AtomicBool,
-    /// The append-only file has all of the data set in it, but for what is still to be synced: its base is written.
+    /// The append-only file's base is written, so the file holds the whole data set except for changes not yet synced.
     pub is_founded: AtomicBool,
-    /// The next operation over several shards that is logged; see [`crate::persistence::spanning`].
+    /// The number for the next logged operation over several shards; see [`crate::persistence::spanning`].
     pub next_operation: AtomicU64,
     segments: Mutex<Arc<[SegmentSeq]>>,
-    /// The save under way is to end without a file.
+    /// Tells the running save to abort without producing a file.
     pub give_up: AtomicBool,
     /// Seconds since 1970 of the last save (before the first: of the start).
     pub last_save: AtomicI64,
-    /// Changes that the last save has in it.
+    /// Number of changes included in the last save.
     pub saved_changes: AtomicU64,
     /// Keys that the save under way has written.
     pub keys_written: AtomicU64,
     /// Bytes of pieces that were sent to the coordinator and have not been written.
     pub queued_bytes: AtomicUsize,
-    /// Shards that are not through with the last cut. One that was given up goes on for a while after its save has ended.
+    /// Number of shards that have not finished the last cut. An aborted cut continues for a while after its save has ended.
     pub cutting_shards: AtomicUsize,
-    /// Bytes of records that may wait in a shard before the node's writes wait too.
+    /// Bytes of records that may queue up in a shard before the node's writes are blocked.
     pub waiting_bytes_max: AtomicUsize,
-    /// Shards with more than that.
+    /// Number of shards over `waiting_bytes_max`.
     pub full_shards: AtomicUsize,
-    /// By [`NewerForm`](kvshard::keyspace::NewerForm): the log has said that older servers cannot read such values.
+    /// Indexed by [`NewerForm`](kvshard::keyspace::NewerForm): whether the server log has warned that older servers cannot read
+    /// such values.
     pub told_forms: [AtomicBool; 2],
     pub load: LoadProgress,
     rdb: Mutex<RdbStatus>,
     aof: Mutex<AofStatus>,
 }
 
-/// How far loading has come, and what the last load has brought.
+/// Progress of the current load, or the results of the last one.
 #[derive(Debug, Default)]
 pub struct LoadProgress {
     /// Seconds since 1970.
     pub began_s: AtomicI64,
-    /// Bytes of all files, and of what has been read of them.
+    /// Total size of all files, and the bytes read from them so far.
     pub total_bytes: AtomicU64,
     pub read_bytes: AtomicU64,
-    /// Memory in use when the RDB file was written, as it says.
+    /// Memory in use when the RDB file was written, as recorded in the file.
     pub rdb_used_memory: AtomicU64,
     /// Keys of RDB files.
     pub keys_loaded: AtomicU64,
     pub keys_expired: AtomicU64,
     pub empty_skipped: AtomicU64,
-    /// Bytes of records and commands that the cores are through with.
+    /// Bytes of records and commands that the cores have applied.
     pub applied_bytes: AtomicU64,
 }
 
-/// Who has asked for a save.
+/// The purpose of a save.
 #[derive(Clone, Copy, Debug)]
 pub enum Saving {
     /// SAVE: the client waits for the file.
     Foreground(Asker),
     /// BGSAVE, or a save point.
     Background,
-    /// For replicas; `streamed`: to them, instead of to the file.
+    /// For replicas. `streamed`: sent directly to them instead of written to a file.
     Replicas { streamed: bool, contents: Contents },
-    /// The node ends after it.
+    /// The final save before shutdown.
     Shutdown,
-    /// The base of the append-only file; segments before this one are in it.
+    /// The base of the append-only file. It covers all segments before `first_kept`.
     Rewrite { first_kept: i64 },
     /// DEBUG RELOAD: the file is loaded after it.
     Reload(Reload),
@@ -94,7 +95,7 @@ pub enum Saving {
 /// Why no save may begin now.
 #[derive(Clone, Copy, Debug)]
 pub enum Busy {
-    /// A data set is being loaded, of which the file would have a part.
+    /// A data set is being loaded, so the file would contain only part of it.
     Loading,
     /// Another save is running.
     Saving(Saving),
@@ -104,9 +105,9 @@ pub enum Busy {
 #[derive(Clone, Copy, Debug)]
 pub struct Reload {
     pub asker: Asker,
-    /// What is in memory goes first.
+    /// Flush the data in memory before loading.
     pub empties: bool,
-    /// Keys of the file take the place of those in memory.
+    /// Keys from the file overwrite existing keys.
     pub replaces: bool,
 }
 
@@ -116,13 +117,13 @@ pub struct Piece {
     pub step: CutStep,
 }
 
-/// What is known of RDB files.
+/// The status of RDB saves.
 #[derive(Debug)]
 pub struct RdbStatus {
     pub running: Option<Running>,
     /// BGSAVE SCHEDULE is to begin when nothing else is running.
     pub scheduled: bool,
-    /// FLUSHALL wants the file to become empty too, as soon as nothing else is running.
+    /// FLUSHALL has requested a save of the emptied data set, to begin when nothing else is running.
     pub after_flush: bool,
     /// Seconds since 1970 of the last attempt in the background.
     pub last_try_s: i64,
@@ -132,13 +133,13 @@ pub struct RdbStatus {
     pub saves: u64,
     /// Background saves that have failed since the last file was written.
     pub consecutive_failures: u64,
-    /// Last saves that have begun, each before an end of the node.
+    /// Number of shutdown saves begun so far.
     last_saves: u32,
     /// Where the cores send their pieces, while a save runs.
     pub pieces: Option<Sender<Piece>>,
 }
 
-/// What is known of the append-only file.
+/// The status of the append-only file.
 #[derive(Debug, Default)]
 pub struct AofStatus {
     /// A rewrite is to begin when nothing else is running.
@@ -146,7 +147,7 @@ pub struct AofStatus {
     /// How long the last rewrite has taken, seconds; -1: there was none.
     pub last_duration_s: i64,
     pub last_failed: bool,
-    /// What is appended has no base: appending is to be switched off, and if the directive wants it, on again.
+    /// The log has no base: appending must be switched off, and on again if `appendonly` is set.
     pub begins_anew: bool,
     pub rewrites: u64,
     pub consecutive_failures: u64,
@@ -154,12 +155,12 @@ pub struct AofStatus {
     pub last_try_ms: i64,
     /// Bytes of all files that are not appended to any more.
     pub settled_bytes: u64,
-    /// Bytes of the whole after the last rewrite, or at the start.
+    /// Total size in bytes after the last rewrite, or at startup.
     pub base_bytes: u64,
 }
 
 impl RdbStatus {
-    /// The save under way is over: the next may begin. How long it has taken, seconds.
+    /// Marks the running save as ended, so that the next may begin. Returns its duration in seconds.
     pub fn has_ended(&mut self) -> i64 {
         self.pieces = None;
         self.running.take().map_or(-1, |running| running.began.elapsed().as_secs() as i64)
@@ -178,12 +179,12 @@ impl AofStatus {
 pub struct Running {
     pub saving: Saving,
     pub began: Moment,
-    /// Keys at the cut; 0 before it.
+    /// Number of keys at the cut; 0 before the cut.
     pub keys: u64,
 }
 
 impl Persistence {
-    /// Whether `appendonly` is set, and the rewrite that begins the file follows in a moment.
+    /// Whether `appendonly` is set and the rewrite that creates the file is about to start.
     pub fn is_to_begin_appending(&self, appendonly: bool) -> bool {
         let is_begun = self.logging.load(Ordering::Acquire) || self.aof().consecutive_failures > 0;
         appendonly && !is_begun && self.phase() == Phase::Serving
@@ -228,17 +229,17 @@ impl Persistence {
         }
     }
 
-    /// Whether what is on disk of the append-only file brings the data set back.
+    /// Whether the data set can be restored from the append-only file on disk.
     pub fn is_appended(&self) -> bool {
         self.logging.load(Ordering::Acquire) && self.is_founded.load(Ordering::Acquire)
     }
 
-    /// What keeps the append-only file from being written: the system's error number, as long as any core's log fails.
+    /// The errno that prevents writing the append-only file; `None` unless some core's log is failing.
     pub fn aof_error(&self) -> Option<i32> {
         (self.failing_logs.load(Ordering::Acquire) > 0).then(|| self.aof_errno.load(Ordering::Acquire))
     }
 
-    /// Whether a failed sync may have lost what no base has yet.
+    /// Whether a failed fsync may have lost data that no base covers yet.
     pub fn has_doubts(&self) -> bool {
         self.doubtful_segment.load(Ordering::Acquire) >= self.first_kept.load(Ordering::Acquire)
     }
@@ -252,7 +253,7 @@ impl Persistence {
         self.segments.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
     }
 
-    /// To be called while all shards are in one place, or before any is at work.
+    /// Call only while holding all shards, or before any shard has started.
     pub fn set_segments(&self, segments: Arc<[SegmentSeq]>) {
         *self.segments.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = segments;
     }
@@ -261,7 +262,7 @@ impl Persistence {
         self.aof.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Loading begins.
+    /// Resets the progress counters at the start of a load.
     pub fn begin_load(&self, now_s: i64, total_bytes: u64) {
         let LoadProgress { began_s, total_bytes: total, read_bytes, .. } = &self.load;
         let LoadProgress { rdb_used_memory, keys_loaded, keys_expired, empty_skipped, applied_bytes, .. } = &self.load;
@@ -277,13 +278,14 @@ impl Persistence {
         self.phase.get()
     }
 
-    /// Closes the node to clients while a data set is loaded, in a phase of loading.
+    /// Enters `phase`, a loading phase, which closes the node to clients while a data set is loaded.
     pub fn close(&self, phase: Phase) {
         let _no_save_begins = self.rdb();
         self.phase.set(phase);
     }
 
-    /// The same for a data set that takes the place of this one. A save under way is given up; if it was the last one, the node ends without.
+    /// Like [`Persistence::close`], for a data set that replaces the current one. Aborts a running save; if that is the shutdown
+    /// save, the node exits without it.
     pub fn close_for_another(&self, phase: Phase) {
         self.close(phase);
         self.give_up.store(true, Ordering::Relaxed);
@@ -297,7 +299,7 @@ impl Persistence {
         }
     }
 
-    /// The node does not end after its last save.
+    /// Resumes serving when the node does not shut down after its last save.
     pub fn release_data(&self) {
         let _no_save_begins = self.rdb();
         if self.phase().is_last_save() {
@@ -305,7 +307,7 @@ impl Persistence {
         }
     }
 
-    /// Whether a save could begin now. Another may be sooner: only [`Persistence::begin_save`] claims it.
+    /// Whether a save could begin now. Another thread may start one first: only [`Persistence::begin_save`] reserves the save.
     pub fn may_save(&self) -> Result<(), Busy> {
         self.may_save_beside(&self.rdb())
     }
@@ -313,15 +315,15 @@ impl Persistence {
     fn may_save_beside(&self, rdb: &RdbStatus) -> Result<(), Busy> {
         match (self.phase(), rdb.running) {
             (Phase::Loading | Phase::LoadingBeside { .. }, _) => Err(Busy::Loading),
-            // Also when it has just ended, and the node with it.
+            // Even if that save has just finished, because the node then exits.
             (Phase::LastSave(_), _) => Err(Busy::Saving(Saving::Shutdown)),
             (Phase::Serving, Some(running)) => Err(Busy::Saving(running.saving)),
             (Phase::Serving, None) => Ok(()),
         }
     }
 
-    /// Claims the one save that may run at a time. Every save begins here, whoever orders it. The last one before the node's end, and that of DEBUG
-    /// RELOAD, begin a new phase.
+    /// Reserves the one save that may run at a time. Every save begins here. The shutdown save and the save of DEBUG RELOAD also
+    /// change the phase.
     pub fn begin_save(&self, saving: Saving, now_s: i64) -> Result<(), Busy> {
         let mut rdb = self.rdb();
         self.may_save_beside(&rdb)?;
@@ -344,8 +346,8 @@ impl Persistence {
         Ok(())
     }
 
-    /// The whole data set was given up: a background save of it ends without a file, and if `save_anew`, one of the empty data set
-    /// follows.
+    /// Called when the whole data set is flushed: aborts a running background save and, if `save_anew`, schedules a save of the
+    /// empty data set.
     pub fn flushed_all(&self, save_anew: bool) {
         let mut rdb = self.rdb();
         if rdb.running.is_some_and(|running| matches!(running.saving, Saving::Background)) {
@@ -381,7 +383,7 @@ mod tests {
             persistence.phase()
         };
         let first = begin();
-        // A start that has just ended takes nothing from it.
+        // The end of the startup load does not end the last-save phase.
         persistence.open();
         assert_eq!(persistence.phase(), first);
         assert!(matches!(persistence.may_save(), Err(Busy::Saving(Saving::Shutdown))));

@@ -1,8 +1,8 @@
 //! What the node does with its data set: it serves it, loads one, or saves it for the last time.
 //!
-//! This is kept once, in [`Persistence`](super::persistence::Persistence), which changes it. A core copies it once a turn (`NodeSpecial::phase`). The
-//! role is not part of it, as a replica serves and loads, too: see [`Replication::mode`](super::replication::Replication::mode). Nor is the wish that
-//! the node ends, which may be called off: see `Shutdown`.
+//! The phase is stored once, in [`Persistence`](super::persistence::Persistence), which changes it. A core copies it once a turn
+//! (`NodeSpecial::phase`). The role is separate, because a replica also serves and loads: see
+//! [`Replication::mode`](super::replication::Replication::mode). So is a shutdown request, which may be aborted: see `Shutdown`.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -12,11 +12,11 @@ pub enum Phase {
     Serving,
     /// A data set is being loaded, at the start, from a primary or by DEBUG RELOAD: clients are answered -LOADING.
     Loading,
-    /// A primary's data set is being loaded beside the node's own, to which the rest of the former stream is applied meanwhile. `shows_old`: clients may
-    /// read it, otherwise they are answered -LOADING.
+    /// A primary's data set is being loaded beside the node's old data, to which the rest of the former stream is still applied.
+    /// `shows_old`: clients may read the old data; otherwise they are answered -LOADING.
     LoadingBeside { shows_old: bool },
-    /// The last save is being written. Data is neither read nor changed until the node ends, or its end is called off. The number tells this
-    /// save from earlier ones after which the node did not end.
+    /// The shutdown save is being written. Data is neither read nor changed until the node exits or the shutdown is aborted. The
+    /// number distinguishes this save from those of earlier, aborted shutdowns.
     LastSave(u32),
 }
 
@@ -35,11 +35,11 @@ impl Phase {
     }
 }
 
-/// A phase that all threads read and one at a time changes.
+/// A phase that any thread may read, and one thread at a time may change.
 #[derive(Default)]
 pub(super) struct SharedPhase(AtomicU32);
 
-/// The numbers from here on are last saves.
+/// Values from this one up encode [`Phase::LastSave`].
 const FIRST_LAST_SAVE: u32 = 4;
 
 impl SharedPhase {

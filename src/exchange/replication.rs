@@ -27,11 +27,12 @@ pub struct Replication {
     /// Whether the node is a replica. Changed only by [`Replication::set_mode`].
     is_replica: AtomicBool,
     wishes: Mutex<Wishes>,
-    /// Whether `wishes` holds any, so that the first core need not lock it every turn.
+    /// Whether `wishes` holds a request, so that the first core need not lock it every turn.
     has_wishes: AtomicBool,
-    /// Saves that wait until the shards are between two parts of the primary's stream: while there are any, the first core begins no further part.
+    /// Number of saves waiting for the shards to be between two parts of the primary's stream. While it is nonzero, the first
+    /// core starts no new part.
     pub stream_holds: AtomicUsize,
-    /// The first core has stopped between two parts for them.
+    /// The first core has stopped between two parts because of `stream_holds`.
     pub is_stream_held: AtomicBool,
     /// Bytes of [`ToPeers::Feed`] messages that are in the queue. Cores pause writes while there are too many.
     pub queued_bytes: AtomicUsize,
@@ -49,7 +50,7 @@ pub struct Replication {
     pub pauses_writes: AtomicBool,
     /// [`Peers`](crate::peers::Peers) has published its state at least once, so it runs and takes messages.
     is_served: AtomicBool,
-    /// The stream's offset behind the last write of the shards.
+    /// The stream offset after the shards' last write.
     written: AtomicU64,
     /// `master_repl_offset`; and the backlog's first byte and length at the same moment, `None` without a backlog.
     place: Mutex<(i64, Option<(i64, u64)>)>,
@@ -57,14 +58,14 @@ pub struct Replication {
     mailbox: Mailbox,
 }
 
-/// What [`Peers`](crate::peers::Peers) wants the shards to do. The first core looks for it every turn.
+/// Pending requests from [`Peers`](crate::peers::Peers) to the shards. The first core checks for them every turn.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Wishes {
-    /// All shards are to take this mode in one moment; answered by [`ToPeers::Switched`].
+    /// Switch all shards to this mode atomically; answered by [`ToPeers::Switched`].
     pub mode: Option<Mode>,
     /// A snapshot for replicas, to be begun as soon as no other save is under way.
     pub snapshot: Option<(Target, Contents)>,
-    /// FAILOVER pauses writes for the time of this number: [`ToPeers::WritesPaused`] is to tell when no write is under way any more.
+    /// The number of a write pause for FAILOVER or the cluster; answered by [`ToPeers::WritesPaused`] once no write is in flight.
     pub pause: Option<u64>,
 }
 
@@ -90,7 +91,7 @@ pub struct Upstream {
     pub host: String,
     pub port: u16,
     pub is_up: bool,
-    /// The word that ROLE has for the link's state.
+    /// The link state as reported by ROLE.
     pub state: &'static str,
     /// The offset that ROLE shows; -1 while the link is down.
     pub role_offset: i64,
@@ -208,7 +209,7 @@ impl Replication {
         self.is_replica.load(Ordering::Relaxed)
     }
 
-    /// The node's role, as the shards are told it.
+    /// The node's role, in the form that the shards use.
     pub fn role(&self, config: &Config) -> Replica {
         match (self.is_replica(), config.replica_read_only) {
             (false, _) => Replica::No,
@@ -232,7 +233,7 @@ impl Replication {
         (wanted > 0 && lag_s > 0).then(|| self.facts().replicas.iter().filter(is_good).count())
     }
 
-    /// The directives have changed.
+    /// Applies a configuration change.
     pub fn configured(&self, config: &Config) {
         self.count_good_replicas(config);
         if config.sentinel_fencing != self.is_leased() {
@@ -249,7 +250,7 @@ impl Replication {
         self.lacks_replicas.store(lacks, Ordering::Relaxed);
     }
 
-    /// Until when the node is the primary for certain.
+    /// The lease until whose end the node is guaranteed to be the primary.
     pub fn lease(&self) -> Lease {
         let [until_ms, sentinels] = [&self.lease_until_ms, &self.lease_sentinels].map(|part| part.load(Ordering::Relaxed));
         Lease { until_ms, sentinels: sentinels as usize }
@@ -264,7 +265,7 @@ impl Replication {
         self.lease_sentinels.store(lease.sentinels as i64, Ordering::Relaxed);
     }
 
-    /// CONFIG RESETSTAT: clears the published counts at once, and has those behind them cleared.
+    /// CONFIG RESETSTAT: clears the published counts at once, and asks `Peers` to clear its own counters.
     pub fn reset_counts(&self) {
         let mut facts = self.facts.lock().unwrap_or_else(PoisonError::into_inner);
         *facts = Arc::new(Facts { counts: Counts::default(), ..(**facts).clone() });
@@ -273,15 +274,15 @@ impl Replication {
         }
     }
 
-    /// DEBUG SLEEP: has the thread of other nodes' connections sleep as well.
+    /// DEBUG SLEEP: makes the peers thread sleep as well.
     pub fn sleep(&self, pause: Duration) {
         if self.is_served() {
             self.tell(ToPeers::Sleep(pause));
         }
     }
 
-    /// Shows a new primary (`None`: none) before the role has changed. REPLICAOF in a transaction does not wait for that, but INFO later in the same
-    /// transaction has to show it.
+    /// Publishes a new primary (`None`: no primary) before the role has changed. REPLICAOF in a transaction does not wait for the
+    /// change, but INFO later in the same transaction has to show it.
     pub fn announce(&self, upstream: Option<&PrimaryAddress>) {
         let mut facts = self.facts.lock().unwrap_or_else(PoisonError::into_inner);
         *facts = Arc::new(Facts { upstream: upstream.map(Upstream::to_be), ..(**facts).clone() });
@@ -292,7 +293,7 @@ impl Replication {
         self.is_served.load(Ordering::Relaxed)
     }
 
-    /// The executor for other nodes runs and takes messages, before it has anything to publish about replication.
+    /// Marks the peers executor as running and accepting messages, before it has published any replication state.
     pub fn begin_to_serve(&self) {
         self.is_served.store(true, Ordering::Relaxed);
     }
@@ -311,7 +312,7 @@ impl Replication {
         self.facts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Closes the connections to other nodes that fit; returns how many.
+    /// Closes the connections to other nodes that match `fits`; returns how many.
     pub fn kill(&self, fits: impl Fn(&PeerConnection) -> bool) -> usize {
         let facts = self.facts();
         let killed: Vec<u64> = facts.connections.iter().filter(|peer| fits(peer)).map(|peer| peer.id).collect();
@@ -356,7 +357,7 @@ impl Replication {
         Mode { feeds: self.feeding.load(Ordering::Acquire), is_replica: self.is_replica.load(Ordering::Acquire) }
     }
 
-    /// Adds a wish. The caller has to wake the first core.
+    /// Adds a request to the [`Wishes`]. The caller has to wake the first core.
     pub fn wish(&self, add: impl FnOnce(&mut Wishes)) {
         add(&mut self.wishes.lock().unwrap_or_else(PoisonError::into_inner));
         self.has_wishes.store(true, Ordering::Release);
@@ -367,7 +368,7 @@ impl Replication {
         self.has_wishes.load(Ordering::Relaxed)
     }
 
-    /// Takes the wishes; a snapshot's stays unless `can_save`.
+    /// Takes the pending requests. A snapshot request stays pending unless `can_save`.
     pub fn take_wishes(&self, can_save: bool) -> Wishes {
         let mut wishes = self.wishes.lock().unwrap_or_else(PoisonError::into_inner);
         let taken =
@@ -387,13 +388,13 @@ impl Replication {
         self.snapshot_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Called when a save has made its cut, or has been given up before: if it held the primary's stream, that goes on.
+    /// Called when a save has made its cut, or was aborted before the cut: releases its hold on the primary's stream, if any.
     pub fn release_stream(&self) {
         let release = |holds: usize| holds.checked_sub(1);
         let _nothing_held = self.stream_holds.fetch_update(Ordering::AcqRel, Ordering::Acquire, release);
     }
 
-    /// Withdraws the wish for a snapshot. False: there was none, as the first core has taken it already.
+    /// Withdraws the snapshot request. Returns false if there was none, because the first core has already taken it.
     pub fn give_up_snapshot_wish(&self) -> bool {
         self.wishes.lock().unwrap_or_else(PoisonError::into_inner).snapshot.take().is_some()
     }

@@ -1,11 +1,11 @@
-//! The newest slot map of the cluster, which [`Peers`](crate::peers::Peers) replaces and each core takes over between two turns.
+//! The newest slot map of the cluster. [`Peers`](crate::peers::Peers) replaces it, and each core picks it up between two turns.
 
 use crate::cluster::slot_map::SlotMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 pub struct NewestSlots {
-    /// That of `map`, so that the cores need not lock it to see whether theirs is old.
+    /// The version of `map`, so that a core can check whether its copy is stale without locking.
     version: AtomicU64,
     map: Mutex<Arc<SlotMap>>,
     /// Connections of the cluster's bus, for INFO.

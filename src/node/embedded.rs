@@ -1,7 +1,8 @@
 //! A Sentinel beside a node with data, in the same process: another node, of one core and without data.
 //!
-//! What a process has once (the log, signals, the pid file, limits) belongs to the node with data. Both write to its configuration file,
-//! each its own lines. A client's SHUTDOWN at the Sentinel's port ends the Sentinel alone; it never outlives the node with data.
+//! Process-wide resources (the log, signals, the pid file, limits) belong to the data node. Both nodes rewrite its configuration
+//! file, each only its own lines. A client's SHUTDOWN at the Sentinel's port ends only the Sentinel. The Sentinel never outlives
+//! the data node.
 
 use super::{Cpus, Entrances, PeersThread, WakeCores, new_node, run_cores, start, users};
 use crate::acl::Unknown;
@@ -18,14 +19,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-/// How long the end of the process waits for the Sentinel's. It may be waiting for the name of a host.
+/// How long process shutdown waits for the Sentinel to end. The Sentinel may be blocked resolving a host name.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The way to the Sentinel's threads.
+/// A handle to the Sentinel's threads.
 pub(super) struct Embedded {
     node: Arc<Node>,
     wake: WakeCores,
-    /// Is closed when the Sentinel has ended.
+    /// This channel is disconnected when the Sentinel has ended.
     running: mpsc::Receiver<WakeCores>,
 }
 
@@ -47,7 +48,7 @@ impl Embedded {
         let registry = commands::registry(Mode::Sentinel);
         let mut node = new_node(Mode::Sentinel, config, config_file, 1, registry, to_coordinator, replication);
         node.shutdown.spares_process = true;
-        // Whoever may not log in at the node may not here either.
+        // The Sentinel has the data node's users, so it rejects the same logins.
         let users =
             users::declared(&node.registry, of_node, declared_users, Unknown::LeftOut).map_err(|error| error.to_string())?;
         node.users = Mutex::new(Arc::new(users::or_of_file(users, of_node, declared_users)?));

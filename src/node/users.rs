@@ -1,4 +1,4 @@
-//! The users with whom a node starts: those of the configuration's lines `user`, or those of a file.
+//! The initial ACL users, from the configuration's `user` lines or from an ACL file.
 
 use crate::acl::{Unknown, Users};
 use crate::commands::acl::{allows_all_channels, from_file};
@@ -7,7 +7,7 @@ use crate::config::load::{Declaration, LoadError};
 use crate::core::registry::Registry;
 use crate::observe::log;
 
-/// The users of the lines `user`, beside the default one.
+/// Builds the default user and the users that the `user` lines declare.
 pub(super) fn declared(
     registry: &Registry,
     config: &Config,
@@ -35,7 +35,7 @@ pub(super) fn tell_disabled(users: &Users) {
     }
 }
 
-/// The users of `aclfile` instead, if there is one.
+/// Returns the users from `aclfile` if one is configured, otherwise `users`.
 pub(super) fn or_of_file(users: Users, config: &Config, lines: &[Declaration]) -> Result<Users, String> {
     if config.aclfile.is_empty() {
         return Ok(users);

@@ -150,16 +150,16 @@ pub fn thread_cpu_nanos() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// The time of a simulated node, which the simulation moves on. Each thread of tests has its own.
+/// The time of a simulated node, advanced by the simulation. Each test thread has its own.
 #[cfg(test)]
 pub mod simulated {
     use super::*;
     use std::cell::Cell;
 
-    /// What a look at the clock takes: whoever waits in a loop for a moment comes to it.
+    /// Simulated cost of reading the clock, so that busy-waiting for a deadline terminates.
     const LOOK: Duration = Duration::from_nanos(50);
 
-    /// When simulated worlds begin: since 1970.
+    /// The start time of a simulation, since 1970.
     pub const BEGINNING: Duration = Duration::from_secs(1_800_000_000);
 
     thread_local! {
@@ -168,7 +168,7 @@ pub mod simulated {
         pub static WORKED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     }
 
-    /// Since 1970. `None`: the system's clocks are looked at again.
+    /// Sets the simulated time since 1970. `None` switches back to the system's clocks.
     pub fn set(now: Option<Duration>) {
         NOW.set(now);
     }
@@ -181,7 +181,7 @@ pub mod simulated {
         NOW.get().expect("asked for while the simulation is on")
     }
 
-    /// The time passes by a look at it.
+    /// Reads the clock, which advances it slightly.
     pub fn tick() -> Duration {
         let now = now() + LOOK;
         NOW.set(Some(now));

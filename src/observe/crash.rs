@@ -24,14 +24,14 @@ static FILE: OnceLock<CString> = OnceLock::new();
 static EARLIER: OnceLock<[libc::sigaction; SIGNALS.len()]> = OnceLock::new();
 /// `crash-log-enabled`.
 static ENABLED: AtomicBool = AtomicBool::new(true);
-/// The log has the reason already: a panic, which ends in SIGABRT, or the signal before this one.
+/// Whether the cause is already logged: a panic, which ends in SIGABRT, or an earlier signal.
 static REPORTED: AtomicBool = AtomicBool::new(false);
 
 pub fn set_enabled(enabled: bool) {
     ENABLED.store(enabled, Ordering::Relaxed);
 }
 
-/// Suppresses the report of a signal: the log has the reason for which the process ends, or is about to have it.
+/// Suppresses the signal report, because the cause of the exit is logged already or is about to be.
 pub fn is_told() {
     REPORTED.store(true, Ordering::Relaxed);
 }
@@ -108,7 +108,7 @@ fn write_to_log(text: &[u8]) {
     }
 }
 
-/// Text in an array.
+/// A text buffer of fixed size.
 struct Text {
     bytes: [u8; TEXT_BYTES_MAX],
     len: usize,

@@ -21,7 +21,7 @@ pub struct LatencyMonitor {
 }
 
 impl LatencyMonitor {
-    /// The shortest time of an event that is noted; `u64::MAX`: none is.
+    /// The shortest event duration that is recorded; `u64::MAX` if the monitor is off.
     pub fn least_nanos(&self) -> u64 {
         if self.threshold_ms == 0 { u64::MAX } else { self.threshold_ms.saturating_mul(1_000_000) }
     }

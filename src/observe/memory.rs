@@ -91,7 +91,7 @@ pub fn of_this_thread() -> i64 {
     COUNTS[PLACE.with(Cell::get).min(THREADS_MAX - 1)].0.load(Ordering::Relaxed)
 }
 
-/// Bytes of the process that are in the machine's memory, if the kernel says so.
+/// The process's resident bytes, if the kernel reports them.
 pub fn resident() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = text.split(' ').nth(1)?.parse().ok()?;
@@ -136,7 +136,7 @@ fn is_mapped(size: usize, align: usize) -> bool {
 #[cold]
 fn map(size: usize) -> *mut u8 {
     let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
-    // SAFETY: the kernel chooses a place where nothing is.
+    // SAFETY: the kernel chooses an unused address range.
     given(unsafe { libc::mmap(std::ptr::null_mut(), size, access, kind, -1, 0) })
 }
 
@@ -150,7 +150,7 @@ fn given(address: *mut c_void) -> *mut u8 {
 /// `pointer` came from [`map`] or [`resize`] with this size, and nobody uses it any more.
 #[cold]
 unsafe fn unmap(pointer: *mut u8, size: usize) {
-    // SAFETY: by the caller's word.
+    // SAFETY: guaranteed by the caller.
     unsafe { libc::munmap(pointer.cast(), size) };
 }
 
@@ -161,7 +161,8 @@ unsafe fn unmap(pointer: *mut u8, size: usize) {
 #[cold]
 unsafe fn resize(pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
     let (is_mapped, will_be) = (is_mapped(layout.size(), layout.align()), is_mapped(new_size, layout.align()));
-    // SAFETY: by the caller's word `pointer` is a block of `layout`; the new one is as long as what is copied, and no part of it.
+    // SAFETY: the caller guarantees that `pointer` is a block of `layout`; the new block is large enough for the copied bytes,
+    // and does not overlap the old one.
     unsafe {
         if is_mapped && will_be {
             return given(libc::mremap(pointer.cast(), layout.size(), new_size, libc::MREMAP_MAYMOVE));
@@ -199,10 +200,11 @@ unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         add(-class_size(layout.size()));
         if is_mapped(layout.size(), layout.align()) {
-            // SAFETY: by the caller's word it is a block of this layout, so it is a mapping.
+            // SAFETY: the caller guarantees that this is a block of this layout, so it is a mapping.
             return unsafe { unmap(pointer, layout.size()) };
         }
-        // SAFETY: by the caller's word `pointer` came from this allocator, and here from mimalloc, whichever function gave it.
+        // SAFETY: the caller guarantees that `pointer` came from this allocator, so here from one of mimalloc's allocation
+        // functions.
         unsafe { mi_free(pointer.cast()) }
     }
 
@@ -225,7 +227,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         add(class_size(new_size) - class_size(layout.size()));
         if is_mapped(layout.size().max(new_size), layout.align()) {
-            // SAFETY: as the caller has promised it to this function.
+            // SAFETY: the caller of this function gives the same guarantees.
             return unsafe { resize(pointer, layout, new_size) };
         }
         // SAFETY: as in `dealloc` and `alloc`.
@@ -243,7 +245,8 @@ pub fn purge() {
     collect(true);
 }
 
-/// Has this thread use again what others have freed of its memory. The allocator looks for that only after a hundred new pages, however large.
+/// Lets this thread reuse its blocks that other threads have freed. The allocator checks for those only every hundred new pages,
+/// regardless of their size.
 pub fn reclaim() {
     collect(false);
 }
@@ -258,11 +261,12 @@ fn collect(force: bool) {
     unsafe { mi_collect(force) }
 }
 
-/// Runs `free`, and gives each page that becomes free meanwhile back to the system at once. The allocator would do that later, for all in one go: 130 ms a GiB.
+/// Runs `free`, and returns each page freed meanwhile to the system immediately. Otherwise the allocator would return them all
+/// later in one pause of 130 ms per GiB.
 pub fn purging(free: impl FnOnce()) {
     /// `mi_option_purge_delay`, for which the crate has no name.
     const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-    /// The threads that are at it, and the delay from before the first of them.
+    /// The number of threads that are purging, and the delay to restore after the last one.
     static PURGING: Mutex<(usize, c_long)> = Mutex::new((0, 0));
     let count = |by: isize| {
         let (threads, delay) = &mut *PURGING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -287,12 +291,12 @@ pub fn allocator_report() -> String {
         unsafe { (*out.cast::<Vec<u8>>()).extend_from_slice(CStr::from_ptr(text).to_bytes()) };
     }
     let mut out: Vec<u8> = Vec::new();
-    // SAFETY: `append` takes what is given with it, and is called before this returns, on this thread.
+    // SAFETY: `append` expects the argument passed with it, and is called before this returns, on this thread.
     unsafe { libmimalloc_sys::mi_stats_print_out(Some(append), (&raw mut out).cast()) };
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// The memory of a simulated node. What the process really has does not repeat itself from the same seed.
+/// The memory usage of a simulated node. The process's real usage is not reproducible from a seed.
 #[cfg(test)]
 pub mod simulated {
     use std::cell::Cell;
@@ -303,7 +307,7 @@ pub mod simulated {
     thread_local! {
         /// Bytes that the node uses, as the simulation says.
         pub static USED: Cell<u64> = const { Cell::new(WITHOUT_KEYS) };
-        /// The node that runs now is the one that this is about. Others use no memory for keys.
+        /// Whether the running node is the one that `USED` describes. Other nodes use no memory for keys.
         pub static HAS_KEYS: Cell<bool> = const { Cell::new(false) };
     }
 

@@ -49,7 +49,7 @@ impl SlowLog {
         (self.threshold, self.max) = (threshold, max);
     }
 
-    /// The least amount for which a command is logged; `u64::MAX`: none is.
+    /// The smallest amount for which a command is logged; `u64::MAX` if the log is off.
     pub fn least(&self) -> u64 {
         u64::try_from(self.threshold).ok().filter(|_| self.max > 0).unwrap_or(u64::MAX)
     }

@@ -1,10 +1,10 @@
-//! The events of a simulated node, for the reader of a failure. Lines are only made while a story is listened to.
+//! A trace of a simulated node's events, for diagnosing failures. Lines are built only while a story is being recorded.
 
 use super::clock::simulated;
 use std::cell::{Cell, RefCell};
 
 thread_local! {
-    /// Who acts now.
+    /// The simulated thread that is running.
     static ACTOR: Cell<Option<usize>> = const { Cell::new(None) };
     static STORY: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
@@ -14,12 +14,12 @@ pub fn begin() {
     STORY.set(Some(Vec::new()));
 }
 
-/// Ends the story: its lines.
+/// Ends the story, and returns its lines.
 pub fn end() -> Vec<String> {
     STORY.take().unwrap_or_default()
 }
 
-/// The thread with this number acts from now on; `None`: somebody outside of the node.
+/// Attributes later lines to this thread; `None` for an actor outside the node.
 pub fn acts(thread: Option<usize>) {
     ACTOR.set(thread);
 }

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The environment variable with the service manager's address.
 pub const ADDRESS: &str = "NOTIFY_SOCKET";
 
-/// The process is systemd's service.
+/// Whether the process runs as a systemd service.
 static IS_SERVICE: AtomicBool = AtomicBool::new(false);
 
 /// From now on [`tell`] sends states.

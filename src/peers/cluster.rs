@@ -1,4 +1,4 @@
-//! The node as a member of a cluster: the connections of its bus, nodes.conf, and what the cores have to do.
+//! The node as a member of a cluster: its bus connections, nodes.conf, and instructions to the cores.
 //!
 //! [`Cluster`] decides; this carries out its outputs. The executor's tick drives it, as it drives replication.
 
@@ -27,16 +27,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The silence of a primary that was never heard, milliseconds.
+/// The silence reported for a primary that was never heard from, milliseconds.
 const NEVER_MS: i64 = i64::MAX / 4;
 
-/// The state machine, and what belongs to it outside of it.
+/// The cluster state machine, and the driver's state that goes with it.
 pub struct Member {
     machine: Cluster,
     file: StateFile,
-    /// How far the node is in telling the machine that its data set is loaded.
+    /// Progress of telling the state machine that the node's data set is loaded.
     opening: Opening,
-    /// The newest map that the cores may not have yet, as it makes this node a primary, and the shards are still a replica's.
+    /// The newest map, held back from the cores because it makes this node a primary while the shards still act as a replica.
     early_map: Option<Arc<SlotMap>>,
     /// All keys are to be removed as soon as the node is a primary.
     drops_all: bool,
@@ -45,7 +45,7 @@ pub struct Member {
 enum Opening {
     /// The data set is being loaded.
     Loads,
-    /// So many cores have yet to tell in which slots they have keys. The others' slots.
+    /// The number of cores that have yet to report which slots contain keys, and the slots reported so far.
     Asks(usize, Vec<SlotId>),
     Done,
 }
@@ -57,7 +57,7 @@ struct StateFile {
 }
 
 impl StateFile {
-    /// Opens the file, which may have to be made. The errors are Redis's.
+    /// Opens and locks the file, creating it if needed. The error texts are Redis's.
     fn lock(path: &Path) -> Result<StateFile, String> {
         let shown = path.display();
         let file = File::options().write(true).create(true).truncate(false).open(path);
@@ -72,16 +72,16 @@ impl StateFile {
         }
     }
 
-    /// Replaces the file. There is never half a file. `syncs`: returns when it is on disk.
+    /// Replaces the file atomically. `syncs`: return only when the file is on disk.
     fn replace(&mut self, text: &str, syncs: bool) -> io::Result<()> {
-        // Locked before it has the name by which another node would lock it.
+        // The new file is locked before it is renamed, so that no other node can lock it first.
         self._lock = replace_file(&self.path, text.as_bytes(), syncs, |file| process::lock_file(file).map(drop))?;
         Ok(())
     }
 }
 
 impl Member {
-    /// The node with what its nodes.conf says. An error is a sentence that says what is wrong.
+    /// Creates the member from its nodes.conf. An error is a sentence that says what is wrong.
     pub fn configured(now: i64, config: &Config, cores: usize, core_ports: Option<CorePorts>) -> Result<Member, String> {
         let file = StateFile::lock(config.cluster_config_file.path())?;
         let shown = file.path.display();
@@ -98,7 +98,7 @@ impl Member {
         Ok(Member { machine, file, opening: Opening::Loads, early_map: None, drops_all: false })
     }
 
-    /// Whom the node is to follow from its start.
+    /// The primary that the node replicates at startup, if any.
     pub fn primary(&self) -> Option<PrimaryAddress> {
         self.machine.primary_address().map(|address| PrimaryAddress { host: address.host, port: address.port })
     }
@@ -109,7 +109,7 @@ impl Member {
 }
 
 impl<T: Transport> Peers<T> {
-    /// Has the machine act, and does what it has decided.
+    /// Runs `act` on the state machine and carries out its outputs.
     fn step_cluster(&mut self, act: impl FnOnce(&mut Cluster, i64)) {
         let progress = self.progress();
         let Some(member) = &mut self.cluster else { return };
@@ -126,7 +126,7 @@ impl<T: Transport> Peers<T> {
             Some(..0) => NEVER_MS / 1000,
             Some(down_s) => down_s,
         };
-        // Until its primary's data set is there a replica has nothing to show.
+        // A replica reports offset 0 until it has its primary's data set.
         let is_empty = self.machine.endpoint().is_replica() && link.transfer(self.now).is_some();
         let offset = if is_empty { 0 } else { self.machine.place_of_shards().0 };
         Progress { offset, silence_ms: silence_s * 1000 }
@@ -134,7 +134,7 @@ impl<T: Transport> Peers<T> {
 
     pub(super) fn look_at_cluster(&mut self) {
         let Some(member) = &mut self.cluster else { return };
-        // A replica loads its primary's data set next, perhaps for long.
+        // A replica does not wait for the serving phase: it loads its primary's data set next, which may take long.
         let is_loaded = match member.machine.is_replica() {
             true => !self.following.is_starting,
             false => self.node.persistence.phase() == Phase::Serving,
@@ -150,7 +150,7 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// A core has told in which slots it has keys.
+    /// Handles a core's report of which slots contain keys.
     pub(super) fn slots_with_keys(&mut self, slots: Vec<SlotId>) {
         let Some(Member { opening: Opening::Asks(due, all), .. }) = &mut self.cluster else { return };
         all.extend(slots);
@@ -190,12 +190,12 @@ impl<T: Transport> Peers<T> {
         self.step_cluster(|machine, _| machine.configure(config));
     }
 
-    /// No client writes any more, as the cluster wanted.
+    /// Tells the state machine that the write pause it requested is in effect.
     pub(super) fn paused_for_cluster(&mut self) {
         self.step_cluster(Cluster::writes_are_paused);
     }
 
-    /// The shards have another role: what had to wait for that is done now.
+    /// Called after the shards have changed their role: performs the work that was deferred until then.
     pub(super) fn switched_for_cluster(&mut self) {
         let is_replica = self.node.replication.is_replica();
         let Some(member) = self.cluster.as_mut().filter(|_| !is_replica) else { return };
@@ -217,7 +217,7 @@ impl<T: Transport> Peers<T> {
             Output::Connection(action) => act(&mut self.transport, action),
             Output::Follow(to) => self.replica_of(to.map(|to| PrimaryAddress { host: to.host, port: to.port }), None),
             Output::PauseWrites(pauses) => {
-                // A PING would move the end of the stream away from the replica that is to have all of it.
+                // A PING would move the end of the stream away from the replica that has to catch up with it.
                 self.machine.endpoint_mut().primary_mut().holds_pings = pauses;
                 match pauses {
                     true => self.pause_writes(),
@@ -247,7 +247,8 @@ impl<T: Transport> Peers<T> {
         (0..self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::DropKeys(slots.clone())));
     }
 
-    /// Without the file the node could vote twice, or claim what it has given away: like Redis it does not go on then.
+    /// Saves nodes.conf. On failure the process exits, like Redis: without the file the node could vote twice, or claim slots
+    /// that it has given away.
     fn save_cluster(&mut self, syncs: bool) {
         let Some(member) = &mut self.cluster else { return };
         if let Err(error) = member.file.replace(&member.machine.stored(), syncs) {
@@ -260,7 +261,7 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// Has the cores go by a new map. One that makes the node a primary waits until its shards take writes.
+    /// Publishes a new map to the cores. A map that makes the node a primary is held back until the shards accept writes.
     fn publish_map(&mut self, map: Arc<SlotMap>) {
         let Some((slots, member)) = self.node.slots.as_ref().zip(self.cluster.as_mut()) else { return };
         if map.is_primary() && self.node.replication.is_replica() {

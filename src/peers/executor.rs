@@ -1,7 +1,8 @@
 //! The thread that runs [`Peers`] in the node, or a Sentinel's [`Driver`]: a glommio executor, which hands it the messages of the queue, the time, and
 //! what its sockets read.
 //!
-//! In a node with data the thread creates the executor when the first message comes: without replication it spends neither rings nor memory on it.
+//! In a node with data, the thread creates the executor when the first message arrives, so a node without replication spends
+//! neither rings nor memory on it.
 
 use super::Peers;
 use super::cluster::Member;
@@ -28,7 +29,8 @@ use std::time::Duration;
 
 /// How often [`Peers::tick`] is called.
 const TICK: Duration = Duration::from_millis(100);
-/// A Sentinel's ticks come at least so often, each after another time, so that Sentinels do not ask for votes at the same moment.
+/// Maximum interval between a Sentinel's ticks. Each interval is random, so that Sentinels do not ask for votes at the same
+/// moment.
 const SENTINEL_TICK_MS: u64 = 100;
 /// After a turn with at least so many messages the executor expects more: it sleeps for [`GATHER`] instead of being woken for each.
 const BUSY_MESSAGES: usize = 8;
@@ -51,14 +53,14 @@ fn new_executor() -> Result<LocalExecutor, String> {
     executor.map_err(|error| format!("Connections to other nodes can't be served: {error}"))
 }
 
-/// What a node of a cluster has beside its data.
+/// The additional state of a node in a cluster.
 pub struct Bus {
     pub member: Member,
     /// The sockets on which its bus listens.
     pub listeners: Vec<OwnedFd>,
 }
 
-/// Runs until [`ToPeers::Exit`] comes, at the node's end. `bus`: of a node in a cluster.
+/// Runs until [`ToPeers::Exit`] arrives at shutdown. `bus`: `None` unless the node is in a cluster.
 pub fn run(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCores, bus: Option<Bus>) -> Result<(), String> {
     // A node of a cluster has others to talk to from the start.
     let first = match &bus {
@@ -88,7 +90,7 @@ pub fn run(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCores, bus:
     })
 }
 
-/// The same in a Sentinel.
+/// Like [`run`], for a Sentinel.
 pub fn run_sentinel(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCores, machine: Sentinel) -> Result<(), String> {
     new_executor()?.run(async move {
         let driver = Rc::new_cyclic(|driver: &Weak<RefCell<Driver<Sockets>>>| {
@@ -110,7 +112,8 @@ pub fn run_sentinel(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCo
     })
 }
 
-/// Hands over the messages of the queue as they come, and says when it is empty. Only here may the thread block, for DEBUG SLEEP.
+/// Passes each queued message to `take`, and calls `is_empty` whenever the queue is drained. Only here may the thread block, for
+/// DEBUG SLEEP.
 async fn serve(
     node: &Arc<Node>,
     mut first: Option<ToPeers>,

@@ -6,7 +6,7 @@ use crate::observe::log;
 use crate::sentinel::lease::Lease;
 
 impl<T: Transport> Peers<T> {
-    /// Asks the Sentinels, if that is wanted.
+    /// Asks the Sentinels for a lease, if fencing is on and the node is a primary.
     pub(super) fn look_at_lease(&mut self) {
         let (node, asks) = (self.node.clone(), self.config.sentinel_fencing && !self.machine.endpoint().is_replica());
         let new_id = || node.new_client_id();

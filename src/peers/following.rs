@@ -1,5 +1,6 @@
-//! The node's primary: the connection to it, and its data set on the way to a file or to the coordinator; and the clients whose REPLICAOF is not done
-//! yet. [`Replicator`](crate::replication::replicator::Replicator) decides, this carries out.
+//! The replica's side of `Peers`: the connection to the primary, the transfer of the primary's data set to a file or to the
+//! coordinator, and pending REPLICAOF commands. [`Replicator`](crate::replication::replicator::Replicator) decides; this module
+//! carries out its outputs.
 
 use super::Peers;
 use super::transport::{Ends, Post, Transport};
@@ -24,7 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// While so many pieces of a data set wait for the coordinator nothing more is read from the primary.
+/// While this many pieces of a data set are queued for the coordinator, nothing more is read from the primary.
 const TRANSFER_WAITING_MAX: usize = 16;
 
 const EMPTY_MASTER: &str = "The master has no data, and has begun a new history: it seems to have lost its data set. This replica keeps what it has \
@@ -37,13 +38,15 @@ pub(super) struct Following {
     /// The node was started as a replica and still loads its data set: the machine does not know of the primary yet, so its state is not published.
     pub is_starting: bool,
     transfer: Transfer,
-    /// Placed in all logs behind the last part of the stream whose sync is waited for, so that the primary can be told what is on disk.
+    /// The latest mark, placed in all logs after the applied part of the stream. Once it is synced, the primary can be told that
+    /// this part is on disk.
     pub mark: Option<Arc<Mark>>,
     /// REPLICAOF commands that have not taken effect, the oldest first.
     orders: VecDeque<ReplicaOf>,
-    /// How many times FAILOVER has paused writes; numbers the pauses.
+    /// Number of write pauses requested so far, by FAILOVER or the cluster. Identifies the latest pause.
     pauses: u64,
-    /// A client has told the node to follow its primary, whatever that has, and the link has not been up since.
+    /// Set by REPLICAOF and cleared when the link comes up. While it is set, the primary's data set is accepted even if it is
+    /// empty.
     is_ordered: bool,
 }
 
@@ -64,13 +67,13 @@ enum Transfer {
     ToCoordinator(Sender<Received>),
 }
 
-/// Bytes of a file that shows whether it has any keys: more than an empty data set takes.
+/// Length of the file prefix that is examined for keys: more than an empty data set takes.
 const BEGINNING_BYTES: usize = 4096;
 
 struct DataSetFile {
     path: PathBuf,
     file: File,
-    /// Bytes so far, and the first of them.
+    /// The number of bytes received so far, and the first [`BEGINNING_BYTES`] of them.
     len: u64,
     beginning: Vec<u8>,
     /// The node has data of the same history.
@@ -84,7 +87,7 @@ impl DataSetFile {
             match reader.next(&self.beginning) {
                 Ok(Some(Event::End(_))) => return false,
                 Ok(Some(Event::Aux { .. } | Event::SelectDb(_) | Event::ResizeDb { .. })) => {}
-                // What is damaged is refused elsewhere.
+                // A damaged file is rejected elsewhere.
                 Ok(Some(_) | None) | Err(_) => return true,
             }
         }
@@ -153,10 +156,10 @@ impl<T: Transport> Peers<T> {
         self.to_cores.wake(0);
     }
 
-    /// The pause of this number is in effect.
+    /// Called when the write pause with this number is in effect.
     pub(super) fn writes_paused(&mut self, number: u64) {
         self.stream_on();
-        // Otherwise it was for an earlier FAILOVER, which has been aborted.
+        // A different number belongs to an earlier FAILOVER, which has been aborted.
         if number == self.following.pauses {
             self.machine.endpoint_mut().writes_are_paused();
             self.paused_for_cluster();
@@ -201,7 +204,7 @@ impl<T: Transport> Peers<T> {
                     "STATUS=MASTER <-> REPLICA sync: Finished with success. Ready to accept connections in read-write mode.",
                 );
             }
-            // The machine has dealt with them itself.
+            // The state machine has already handled these.
             Output::History(_) | Output::FailoverAnswered(_) | Output::DropBlock => {}
             Output::Log(level, message) => log::write(level, &message),
         }
@@ -292,7 +295,7 @@ impl<T: Transport> Peers<T> {
                     ));
                 }
             }
-            // If the coordinator has given the load up it tells so by `ToPeers::Loaded`.
+            // If the coordinator has aborted the load, it reports that through `ToPeers::Loaded`.
             Transfer::ToCoordinator(sender) => drop(sender.send(Received::Bytes(bytes))),
             Transfer::None => {}
         }
@@ -358,7 +361,8 @@ impl Following {
         Following { is_starting, ..Following::default() }
     }
 
-    /// The primary of the last REPLICAOF that was answered before it has taken effect, as it was in a transaction. The inner `None`: NO ONE.
+    /// The primary named by the last pending REPLICAOF that was answered early because it was in a transaction. The inner `None`:
+    /// NO ONE.
     pub fn announced(&self) -> Option<Option<PrimaryAddress>> {
         self.orders.iter().rfind(|order| order.asker.is_none()).map(|order| order.primary.clone())
     }
@@ -380,7 +384,7 @@ pub(super) fn directives(node: &Node) -> link::Config {
         replica_announce_ip: text(&config.replica_announce_ip).map(|ip| String::from_utf8_lossy(&ip).into_owned()),
         repl_timeout_s: config.repl_timeout,
         load_to: match config.repl_diskless_load {
-            // Only a whole file shows in time that it is empty.
+            // Only loading from a file reveals an empty data set before the old data is dropped.
             _ if config.replica_refuse_empty_master => link::LoadTo::Disk,
             DisklessLoad::OnEmptyDb if node.keys() == 0 => link::LoadTo::Memory,
             DisklessLoad::Disabled | DisklessLoad::OnEmptyDb => link::LoadTo::Disk,

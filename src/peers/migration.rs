@@ -1,7 +1,7 @@
-//! The connections by which MIGRATE sends keys to other nodes. They are kept for a while, as there are often more.
+//! The connections by which MIGRATE sends keys to other nodes. They stay open for a while, as more transfers often follow.
 //!
-//! A state machine: [`Migrations`] gets events, and says what is to be done with connections. Each core has one for small values, the executor
-//! for other nodes one for large ones.
+//! [`Migrations`] is a state machine: it takes events and outputs actions on connections. Each core has one for small values, and
+//! the peers executor has one for large values.
 
 use crate::exchange::peers::{Moved, Transfer};
 use crate::replication::link::Address;
@@ -11,33 +11,33 @@ use kvshard::keyspace::ClientId;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// An unused connection is closed after so long, milliseconds.
+/// Idle time after which a connection is closed, milliseconds.
 const KEPT_MS: i64 = 10_000;
 /// Longest line of an answer.
 const LINE_MAX: usize = 64 << 10;
 
-/// Who waits for a transfer: the core, and its operation.
+/// The core and the operation that wait for a transfer.
 type Asker = (usize, (u32, u32));
 
 /// A transfer whose keys were sent.
 struct Sent {
     transfer: Transfer,
     asker: Asker,
-    /// Answers that are due before those of the keys: to AUTH and SELECT.
+    /// Number of replies to AUTH and SELECT still expected before the replies for the keys.
     preludes: usize,
-    /// One of these was an error: nothing is as it should be there.
+    /// AUTH or SELECT failed, so none of the keys counts as transferred.
     is_refused: bool,
     error: Option<String>,
     has_it: Vec<bool>,
-    /// It is given up then, milliseconds since 1970.
+    /// The deadline for the next reply, milliseconds since 1970.
     ends_ms: i64,
-    /// The connection was closed before: there is no third attempt.
+    /// This is the retry after a closed connection; there is no third attempt.
     is_second: bool,
 }
 
 struct Way {
     to: Address,
-    /// The database that is selected there; `None`: not known.
+    /// The database selected on the target node; `None`: not known.
     db: Option<i64>,
     used_ms: i64,
     received: Vec<u8>,
@@ -48,14 +48,14 @@ struct Way {
 pub struct Migrations {
     ways: BTreeMap<ClientId, Way>,
     actions: Vec<Action>,
-    /// Those whose transfers have ended.
+    /// The operations whose transfers have ended.
     done: Vec<Asker>,
-    /// The number of ways as the node's count has it.
+    /// The number of connections last included in the node's count; see [`Migrations::count_in`].
     counted: usize,
 }
 
 impl Migrations {
-    /// What is to be done with connections, and who is to be told that the outcome is there.
+    /// Takes the pending connection actions, and the operations to notify that their outcome is ready.
     pub fn take(&mut self) -> (Vec<Action>, Vec<Asker>) {
         (std::mem::take(&mut self.actions), std::mem::take(&mut self.done))
     }
@@ -82,7 +82,7 @@ impl Migrations {
         self.ways.contains_key(&connection)
     }
 
-    /// `new_id` gives a connection its number.
+    /// Starts a transfer. `new_id` supplies the id if a new connection is needed.
     pub fn begin(&mut self, now: i64, transfer: Transfer, asker: Asker, new_id: impl FnOnce() -> ClientId) {
         let ends_ms = now + transfer.timeout_ms;
         let sent =
@@ -151,13 +151,13 @@ impl Migrations {
         }
     }
 
-    /// `is_connected`: it was there before.
+    /// Handles a closed connection. `was_connected`: the connection had been established.
     pub fn closed(&mut self, now: i64, connection: ClientId, was_connected: bool, new_id: impl Fn() -> ClientId) {
         let Some(way) = self.ways.remove(&connection) else { return };
         for sent in way.sent {
             let is_untouched = sent.has_it.is_empty() && sent.error.is_none();
             if was_connected && is_untouched && !sent.is_second {
-                // The other node may have closed a connection that was not used for long.
+                // The other node may have closed a connection that was idle for a long time.
                 self.send(now, Sent { preludes: 0, is_second: true, ..sent }, &new_id);
             } else {
                 sent.end(Some(if was_connected { READING } else { CONNECTING }), &mut self.done);
@@ -165,7 +165,7 @@ impl Migrations {
         }
     }
 
-    /// Ends what takes too long, and closes what nobody has used for long.
+    /// Fails transfers that have timed out, and closes idle connections.
     pub fn tick(&mut self, now: i64) {
         let is_late = |way: &Way| way.sent.front().is_some_and(|sent| sent.ends_ms < now);
         let is_idle = |way: &Way| way.sent.is_empty() && now - way.used_ms > KEPT_MS;
@@ -187,7 +187,7 @@ impl Sent {
     /// `failure`: why answers are missing.
     fn end(self, failure: Option<&str>, done: &mut Vec<Asker>) {
         let error = self.error.or_else(|| failure.map(str::to_owned));
-        // The operation waits for it.
+        // The operation is waiting for this outcome.
         let _has_ended = self.transfer.outcome.try_send(Moved { entries: self.transfer.entries, has_it: self.has_it, error });
         done.push(self.asker);
     }

@@ -4,8 +4,8 @@
 //! a primary's data set, and gives orders to the cores. Cores and coordinator send it messages through one queue, whose order is the order of the
 //! replication stream. It answers into their inboxes, or through [`Replication`](crate::exchange::replication::Replication), which the first core checks every turn.
 //!
-//! `Peers` has no thread, clock or sockets of its own, and never waits for another thread. Whoever runs it (in the node the [`executor`], in a
-//! simulation the scheduler) calls
+//! `Peers` has no thread, clock or sockets of its own, and never waits for another thread. Its caller (in the node the
+//! [`executor`], in a simulation the scheduler) calls
 //!
 //! - [`Peers::take`] for each message of the queue, and [`Peers::stream_on`] when the queue is empty;
 //! - [`Peers::tick`] several times a second;
@@ -61,15 +61,16 @@ pub struct Peers<T> {
     machine: Replicator,
     /// Outputs of `machine` that are not carried out yet. Empty between events.
     outputs: Vec<Output>,
-    /// Messages that are not handled yet: the first has commands that are not on disk, which replicas may not see, and the others came after it.
+    /// Deferred messages: the first has commands that are not on disk yet, which replicas must not see, and the others arrived
+    /// after it.
     not_durable: VecDeque<ToPeers>,
     /// Established connections to replicas and to the primary.
     connections: BTreeMap<ClientId, Arc<PeerConnection>>,
     replicas: Replicas,
     following: Following,
-    /// This node as its Sentinels see it.
+    /// Obtains this node's lease from its Sentinels (`sentinel-fencing`).
     holder: Holder,
-    /// As the log says it.
+    /// Whether writes were refused for lack of a lease at the last check. Used to log only the changes.
     is_fenced: bool,
     /// `None`: the node is not in a cluster.
     cluster: Option<Member>,
@@ -132,7 +133,7 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// Does what depends on time. To be called several times a second.
+    /// Performs periodic work. To be called several times a second.
     pub fn tick(&mut self, now: i64) {
         self.now = now;
         self.take_durable();
@@ -214,8 +215,8 @@ impl<T: Transport> Peers<T> {
             ToPeers::Broadcast { is_shard, channel, message } => self.broadcast(is_shard, &channel, &message),
             ToPeers::Exported(exported) => self.exported(exported),
             ToPeers::SlotsWithKeys(slots) => self.slots_with_keys(slots),
-            // Only simulated nodes have no other thread for it.
-            // Only an executor has sockets to give away.
+            // Only the executor has sockets to hand out. `Aside` arrives here only in simulated nodes, which have no other thread
+            // to run it.
             ToPeers::Connect { .. } => {}
             ToPeers::Aside(work) => work(),
             ToPeers::Durable | ToPeers::Sleep(_) | ToPeers::Exit | ToPeers::AskSentinel { .. } => {}
@@ -251,7 +252,7 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// Carries out the outputs, and those that come of them.
+    /// Carries out the outputs, including any that they produce in turn.
     fn perform(&mut self) {
         while !self.outputs.is_empty() {
             for output in std::mem::take(&mut self.outputs) {

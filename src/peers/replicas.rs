@@ -32,18 +32,18 @@ pub(super) struct Replicas {
 
 /// A SHUTDOWN that waits for the replicas.
 struct Ending {
-    /// When the node ends all the same, milliseconds since 1970.
+    /// Deadline after which the node shuts down anyway, milliseconds since 1970.
     until_ms: i64,
     /// Writes are paused, so `place` is final.
     is_paused: bool,
     /// The offset that the replicas are to acknowledge.
     place: Offset,
-    /// The `place` for which they were last asked to acknowledge.
+    /// The `place` for which the replicas were last asked to acknowledge; `None`: not asked yet.
     asked: Option<Offset>,
 }
 
 impl Replicas {
-    /// The cores have written more: a SHUTDOWN that waits does so for this offset now.
+    /// Moves the offset that a pending SHUTDOWN waits for, after the cores have written more.
     pub fn move_ending(&mut self, place: Offset) {
         if let Some(ending) = &mut self.ending {
             ending.place = place;
@@ -87,7 +87,7 @@ impl<T: Transport> Peers<T> {
                 self.to_cores.wake(0);
             }
             Output::GiveUpSnapshot => self.give_up_snapshot(),
-            // Never given out by `Replicator`, which orders a change of mode instead.
+            // Never emitted by `Replicator`, which requests a mode switch instead.
             Output::Feed(_) => {}
             Output::Log(level, message) => log::write(level, &message),
         }
@@ -99,7 +99,7 @@ impl<T: Transport> Peers<T> {
 
     // ---- snapshots ----
 
-    /// The save that the node makes for itself, not for replicas.
+    /// The kind of the running save, unless that save is for replicas.
     pub(super) fn other_save(&self) -> OtherSave {
         match self.node.persistence.rdb().running.map(|running| running.saving) {
             None | Some(Saving::Replicas { .. }) => OtherSave::None,
@@ -112,7 +112,7 @@ impl<T: Transport> Peers<T> {
     pub(super) fn cut(&mut self, for_replicas: bool, standing: &Sender<Standing>) {
         self.stream_on();
         if let Some(at) = self.machine.standing() {
-            // Nobody listens if the snapshot has been given up.
+            // The receiver is gone if the snapshot has been aborted.
             let _gone = standing.send(at);
         }
         if for_replicas {
@@ -246,7 +246,8 @@ impl<T: Transport> Peers<T> {
         answers
     }
 
-    /// Answers how many replicas have acknowledged, and whether this node's disk has it.
+    /// Replies with the number of replicas that have acknowledged `place` and, for WAITAOF, whether the writes are on this node's
+    /// disk.
     fn say_how_far(&self, wait: &Wait, place: Offset) {
         let replicas = self.replicas_at(wait, place);
         let reply = match &wait.disks {

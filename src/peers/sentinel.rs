@@ -29,7 +29,7 @@ use std::sync::{Arc, PoisonError};
 /// The exit code after SENTINEL SIMULATE-FAILURE.
 const CRASHED: i32 = 99;
 
-/// A Sentinel with the state that the lines of its configuration file have.
+/// Creates a Sentinel from the state stored in its configuration file's `lines`.
 pub fn configured(now: i64, config: &Config, lines: &[Declaration]) -> Result<Sentinel, LoadError> {
     let password = String::from_utf8_lossy(&config.requirepass).into_owned();
     let outside = Outside { resolve, is_executable };
@@ -38,7 +38,7 @@ pub fn configured(now: i64, config: &Config, lines: &[Declaration]) -> Result<Se
     Ok(sentinel)
 }
 
-/// Blocks until the system has an answer, as in redis-sentinel; only with `resolve-hostnames`.
+/// Resolves a host name, blocking as redis-sentinel does. Used only with `resolve-hostnames`.
 fn resolve(host: &str) -> Option<IpAddr> {
     (host, 0).to_socket_addrs().ok()?.next().map(|address| address.ip())
 }
@@ -61,7 +61,7 @@ pub struct Driver<T> {
     to_cores: ToCores,
     transport: T,
     machine: Sentinel,
-    /// Scripts that run, by the numbers of their jobs.
+    /// Running scripts, by job number.
     scripts: BTreeMap<u64, Child>,
 }
 
@@ -83,11 +83,11 @@ impl<T: Transport> Driver<T> {
                 self.to_cores.tell(core, ToCore::Published { operation, reply: None });
             }
             ToPeers::Ending { .. } => {
-                // It has no replicas for which the end would have to wait.
+                // A Sentinel has no replicas for SHUTDOWN to wait for.
                 self.node.shutdown.replicas_are_done();
                 self.to_cores.wake(0);
             }
-            // The others are about data.
+            // The other messages concern only nodes with data.
             _ => {}
         }
     }
@@ -106,7 +106,7 @@ impl<T: Transport> Driver<T> {
     fn answer(&mut self, now: i64, request: Request, args: &ArgsBuf, resp3: bool, to: Asker) {
         let mut bytes = Vec::new();
         let answer = self.machine.request(now, request, args.args(), &mut Reply::new(&mut bytes, resp3));
-        // A vote must be on disk before it is told.
+        // A vote must be on disk before the reply reveals it.
         let is_saved = self.perform();
         let mut reply = Reply::new(&mut bytes, resp3);
         match answer {
@@ -130,7 +130,7 @@ impl<T: Transport> Driver<T> {
                     let time = log::calendar_time(until_ms / 1000);
                     log::warning(&format!("Next failover delay: I will not start a failover before {time}"));
                 }
-                // Once is enough: the file gets the state after all that was decided.
+                // One save is enough: it writes the state that results from all of these outputs.
                 Output::Save => drop(saved.get_or_insert_with(|| self.save())),
                 Output::Run { job, words } => self.run_script(job, &words),
                 Output::Kill { job } => {

@@ -23,14 +23,15 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Size of a connection's read buffer at first, and when much has come at once. Most connections bring little, and there may be hundreds.
+/// Initial size of a connection's read buffer, and its size after a read has filled it. Most connections carry little data, and
+/// there may be hundreds.
 const READ_BYTES_MIN: usize = 4 << 10;
 const READ_BYTES_MAX: usize = 64 << 10;
-/// After a connection could not be accepted, as for want of descriptors, the next attempt comes so much later.
+/// Delay before the next attempt after `accept` has failed, for example for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Bytes of a file that are read and sent at once.
 const FILE_BYTES: usize = 256 << 10;
-/// While the owner wants no more bytes of a connection, its task asks again so often.
+/// Interval at which a connection's read task polls the owner while the owner accepts no more bytes.
 const ROOM_LOOK: Duration = Duration::from_millis(1);
 
 /// The owner of the sockets, as the executor's tasks share it. No task keeps it borrowed across an await.
@@ -60,7 +61,7 @@ impl Sockets {
 
     /// Accepts connections from a listening socket: those of a cluster's bus.
     pub fn accept(&self, listener: OwnedFd) {
-        // SAFETY: the descriptor is this socket's own, which is given away.
+        // SAFETY: `listener` owns the descriptor, and `into_raw_fd` transfers that ownership.
         let listener = unsafe { net::TcpListener::from_raw_fd(listener.into_raw_fd()) };
         spawn(accept(listener, self.node.clone(), self.owner.clone(), self.connections.clone()));
     }
@@ -75,7 +76,7 @@ impl Connections {
 
     fn shut_down(&self, connection: ClientId) {
         if let Some(Open { socket: Some(socket), .. }) = self.0.borrow_mut().remove(&connection) {
-            // This ends the task that reads; the one that writes ends without `posts`.
+            // This ends the read task; the write task ends because `posts` is dropped.
             let _already = socket.shutdown(Shutdown::Both);
         }
     }
@@ -105,7 +106,7 @@ impl Transport for Sockets {
 
     fn post(&mut self, connection: ClientId, post: Post) {
         if let Some(open) = self.connections.0.borrow().get(&connection) {
-            // If the task that writes has ended, `closed` is on its way.
+            // If the write task has ended, the owner gets a `closed` call.
             let _ended = open.posts.try_send(post);
         }
     }
@@ -115,7 +116,7 @@ impl Transport for Sockets {
     }
 }
 
-/// One connection, as its tasks have it.
+/// The handle to one connection that its tasks hold.
 #[derive(Clone)]
 struct Line {
     owner: Shared,
@@ -139,7 +140,7 @@ pub struct Bell(net::UnixStream);
 
 impl Bell {
     pub fn new(socket: UnixStream) -> Bell {
-        // SAFETY: the descriptor is this socket's own, which is given away.
+        // SAFETY: `socket` owns the descriptor, and `into_raw_fd` transfers that ownership.
         Bell(unsafe { net::UnixStream::from_raw_fd(socket.into_raw_fd()) })
     }
 
@@ -149,7 +150,8 @@ impl Bell {
     }
 }
 
-/// Starts a task. `spawn_local` runs a new task at once up to its first await, while the caller still has the owner borrowed; so the task gives way first.
+/// Starts a task that yields first, because `spawn_local` runs a new task at once up to its first await, while the caller still
+/// has the owner borrowed.
 fn spawn(task: impl Future<Output = ()> + 'static) {
     let later = async {
         future::yield_now().await;
@@ -161,7 +163,7 @@ fn spawn(task: impl Future<Output = ()> + 'static) {
 async fn connect(line: Line, to: Address, node: Arc<Node>, posted: LocalReceiver<Post>) {
     let connected = connect_to(to, &node.current_config()).await;
     let tell = |connected| line.owner.borrow_mut().connected(clock::wall_ms(), line.connection, connected);
-    // It may have been shut down meanwhile.
+    // The connection may have been shut down meanwhile.
     if !line.connections.0.borrow().contains_key(&line.connection) {
         return;
     }
@@ -181,10 +183,10 @@ async fn connect(line: Line, to: Address, node: Arc<Node>, posted: LocalReceiver
     }
 }
 
-/// Makes a connection that a core is to have: see [`ToPeers::Connect`].
+/// Opens a connection on behalf of a core: see [`ToPeers::Connect`].
 pub fn connect_for(node: Arc<Node>, to: Address, core: usize, connected: crossbeam_channel::Sender<OwnedFd>) {
     spawn(async move {
-        // A ring waits only for sockets that would block.
+        // The core's ring waits for a socket only if the socket is in blocking mode.
         if let Ok((_, socket)) = connect_to(to, &node.current_config()).await
             && socket.set_nonblocking(false).is_ok()
         {
@@ -218,9 +220,9 @@ async fn accept(listener: net::TcpListener, node: Arc<Node>, owner: Weak<RefCell
     }
 }
 
-/// The same socket once more, for what glommio has no function for.
+/// Duplicates the stream's socket, for calls that glommio does not offer.
 fn socket_of(stream: &net::TcpStream) -> io::Result<Socket> {
-    // SAFETY: the descriptor is the stream's own, which is open.
+    // SAFETY: `stream` owns the descriptor and keeps it open.
     unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) }.try_clone_to_owned().map(Socket::from)
 }
 
@@ -234,7 +236,7 @@ async fn connect_to(Address { host, port }: Address, config: &Config) -> io::Res
     if let Some(source) = source {
         let (addresses, patience) = (addresses.clone(), Duration::from_secs(config.repl_timeout.into()));
         let connected = glommio::executor().spawn_blocking(move || connect_from(&source, addresses, patience)).await;
-        // As in Redis, from any address if it cannot be this one.
+        // As in Redis, fall back to any source address if connecting from this one fails.
         if let Ok(socket) = connected {
             let _slower_without = socket.set_tcp_nodelay(true);
             return Ok((stream_of(socket.try_clone()?.into()), socket));
@@ -271,7 +273,7 @@ fn connect_from(source: &str, addresses: impl Iterator<Item = SocketAddr>, patie
 }
 
 fn stream_of(socket: OwnedFd) -> net::TcpStream {
-    // SAFETY: the descriptor is this socket's own, which is given away.
+    // SAFETY: `socket` owns the descriptor, and `into_raw_fd` transfers that ownership.
     unsafe { net::TcpStream::from_raw_fd(socket.into_raw_fd()) }
 }
 
@@ -326,7 +328,7 @@ async fn write_file(line: &Line, socket: &mut io::WriteHalf<net::TcpStream>, fil
     while left > 0 {
         let part = left.min(FILE_BYTES as u64);
         let buffer = &mut buffer[..part as usize];
-        // Just written, so the page cache has it: this does not wait for a disk.
+        // The file was just written, so it is in the page cache: this read does not wait for a disk.
         file.read_exact_at(buffer, at)?;
         socket.write_all(buffer).await?;
         (left, at) = (left - part, at + part);

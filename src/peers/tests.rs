@@ -1,4 +1,4 @@
-//! [`Peers`] in one thread, between a made-up first core and made-up connections.
+//! Tests [`Peers`] in one thread, with a mock first core and mock connections.
 
 use super::transport::Post;
 use super::*;
@@ -17,7 +17,7 @@ use crossbeam_channel::Receiver;
 use kvshard::command::ArgsBuf;
 use std::os::fd::OwnedFd;
 
-/// What was asked of a transport.
+/// A mock transport that records its calls.
 #[derive(Default)]
 struct Asked {
     connections: Vec<(ClientId, Address)>,
@@ -47,7 +47,7 @@ impl Transport for Asked {
 struct Script {
     peers: Peers<Asked>,
     node: Arc<Node>,
-    /// What the first core is told.
+    /// Messages sent to the first core.
     inbox: Receiver<ToCore>,
 }
 
@@ -75,7 +75,7 @@ impl Script {
         self.peers.stream_on();
     }
 
-    /// The first core changes the role, if that is wanted.
+    /// Acts as the first core: performs the mode switch, if one is requested.
     fn switch(&mut self) {
         if let Some(mode) = self.node.replication.take_wishes(false).mode {
             self.node.replication.set_mode(mode);

@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 
 /// Connections to other nodes. Each is named by its client id (`id=` in CLIENT LIST), which no other connection ever has.
 ///
-/// None of the methods waits. What happens to connections is told to the [`Owner`].
+/// None of the methods blocks. Connection events are reported to the [`Owner`].
 pub trait Transport {
     /// Begins to connect to another node. `connected` follows, unless the connection is shut down before.
     fn connect(&mut self, connection: ClientId, to: &Address);
@@ -22,9 +22,9 @@ pub trait Transport {
     fn shut_down(&mut self, connection: ClientId);
 }
 
-/// Whoever uses the connections of a [`Transport`], and is told what happens to them. Times are milliseconds since 1970.
+/// The user of a [`Transport`], which receives callbacks for connection events. Times are milliseconds since 1970.
 pub trait Owner {
-    /// A connection that was asked for is established; or the system's text of the error.
+    /// Reports the result of [`Transport::connect`]: the connection's addresses, or the system's error text.
     fn connected(&mut self, now: i64, connection: ClientId, connected: Result<Ends, String>);
     /// Another node has connected to a port of the executor's own: the bus of a cluster.
     fn accepted(&mut self, _now: i64, _connection: ClientId, _ends: &Ends) {}

@@ -28,16 +28,16 @@ use std::fmt;
 use kvshard::Args;
 use memchr::memchr;
 
-/// How all annotations begin that redis-server does not write.
+/// The prefix of all kvcore-specific annotations.
 const OWN_ANNOTATION: &[u8] = b"#KV";
-/// Longest annotation line, its CR LF included: redis-server 7 reads lines with a buffer of 1024 bytes, and takes what does not
-/// fit for a command.
+/// Longest annotation line, including CR LF: redis-server 7 reads lines into a 1024-byte buffer, and parses the overflow as a
+/// command.
 pub const LINE_BYTES_MAX: usize = 1023;
 /// Longest command with all its headers: its arguments are 32-bit ranges.
 pub const COMMAND_BYTES_MAX: usize = u32::MAX as usize;
 /// Most arguments of a command.
 pub const ARGS_MAX: u32 = i32::MAX as u32;
-/// A larger buffer is given back once it is empty.
+/// A larger buffer is freed once it is empty.
 const BUFFER_BYTES_KEPT_MAX: usize = 1 << 20;
 
 /// What an RDB file begins with.
@@ -49,7 +49,7 @@ pub enum Step<'a> {
     Command(Command<'a>),
     /// Only with [`AofReader::with_annotations`].
     Annotation(Annotation<'a>),
-    /// The file begins with an RDB, and nothing of it was consumed. This reader gives nothing else.
+    /// The file begins with an RDB, none of which was consumed. This reader returns nothing further.
     Preamble,
     /// Feed more, or finish.
     NeedMore,
@@ -61,7 +61,7 @@ pub struct Command<'a> {
     /// Where it ends.
     pub end: u64,
     pub args: Args<'a>,
-    /// The command as it stands in the file.
+    /// The command's raw bytes in the file.
     pub raw: &'a [u8],
     /// The offset of the MULTI that the command belongs to; MULTI and EXEC belong to their own block.
     pub transaction: Option<u64>,
@@ -79,16 +79,16 @@ pub struct Annotation<'a> {
     pub offset: u64,
     /// From the `#` on, without its line end.
     pub line: &'a [u8],
-    /// The offset of the MULTI inside whose block the line stands.
+    /// The offset of the MULTI whose block contains the line.
     pub transaction: Option<u64>,
 }
 
 /// How a file ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// With a whole command or annotation, at this offset.
+    /// The file ends with a complete command or annotation, at this offset.
     Whole { offset: u64 },
-    /// In the middle of something. Cut at `offset`, the file holds exactly its whole commands and transactions.
+    /// The file ends in an incomplete item. Truncating it at `offset` leaves exactly its complete commands and transactions.
     Truncated {
         offset: u64,
         /// A MULTI has no EXEC, so that whole commands are cut off with it.
@@ -101,9 +101,9 @@ pub enum End {
 pub enum Fault {
     /// Neither a command nor an annotation begins here.
     Start(u8),
-    /// A number of arguments that is none, or out of range.
+    /// The argument count is not a number, or is out of range.
     Count,
-    /// An argument's header that is none, or its length out of range.
+    /// An argument's header is malformed, or its length is out of range.
     Length,
     /// An argument is not followed by CR LF.
     Terminator,
@@ -127,13 +127,13 @@ impl fmt::Display for Fault {
 /// An error that an unfinished write cannot explain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt {
-    /// Where the line or the argument's end in question begins.
+    /// Offset of the faulty line or argument terminator.
     pub offset: u64,
     pub fault: Fault,
 }
 
 impl Corrupt {
-    /// The words of redis-server for a file of this name.
+    /// The error message that redis-server prints for `file`.
     pub fn message(&self, file: &str) -> String {
         format!(
             "Bad file format reading the append only file {file}: \
@@ -156,17 +156,17 @@ pub struct AofReader {
     with_annotations: bool,
     /// The file is known not to begin with an RDB.
     is_text: bool,
-    /// Where a torn tail is cut: behind the last whole command, or behind a line of kvcore's own that follows it outside a block. Such a line may
-    /// have been synced, and other segments count on the length that the file had with it.
+    /// Where to truncate a torn tail: after the last complete command, or after a kvcore annotation that follows it outside a
+    /// block. That annotation may have been synced, and other segments rely on the file's length including it.
     kept_end: u64,
     /// The MULTI of the block in progress: its own offset, and `kept_end` before it.
     transaction: Option<(u64, u64)>,
 }
 
-/// The place inside a command that is not all here yet.
+/// The parse position inside an incomplete command.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
-    /// The next header or, with a length, the argument itself; from the command's beginning.
+    /// Offset from the command's start of the next header or, once `len` is known, of the argument itself.
     item: usize,
     /// Arguments still to come; 0 until the count is read.
     remaining: u32,
@@ -208,7 +208,7 @@ impl AofReader {
         AofReader { buffer_offset: offset, kept_end: offset, is_text: true, ..AofReader::new() }
     }
 
-    /// Annotations are given too, instead of being skipped.
+    /// Makes the reader return annotations instead of skipping them.
     pub fn with_annotations(self) -> AofReader {
         AofReader { with_annotations: true, ..self }
     }
@@ -229,7 +229,7 @@ impl AofReader {
         self.buffer.extend_from_slice(chunk);
     }
 
-    /// The next command or annotation. After an error the same error comes again.
+    /// Returns the next command or annotation. After an error, every call returns the same error.
     pub fn next(&mut self) -> Result<Step<'_>, Corrupt> {
         Ok(match self.advance()? {
             Found::Command { start, transaction } => Step::Command(Command {
@@ -258,7 +258,7 @@ impl AofReader {
             return Ok(End::Whole { offset });
         }
         match (self.is_text, self.buffer.get(self.start)) {
-            // Shorter than what an RDB begins with.
+            // The file is shorter than the RDB magic.
             (false, Some(&byte)) => Err(Corrupt { offset, fault: Fault::Start(byte) }),
             _ => Ok(End::Truncated {
                 offset: self.transaction.map_or(self.kept_end, |(_, before)| before),
@@ -639,7 +639,7 @@ mod tests {
         }
     }
 
-    /// Pieces that often make something valid.
+    /// Generates fragments that often combine into valid input.
     fn hostile() -> impl Strategy<Value = Vec<u8>> {
         prop_oneof![
             proptest::collection::vec(any::<u8>(), 1..3),

@@ -134,7 +134,7 @@ struct Check<'a> {
     line: u64,
     /// The error found inside a command; empty: none.
     error: String,
-    /// Where the last line or argument that was looked at began.
+    /// Offset of the line or argument examined last.
     looked_at: u64,
     /// The buffer for count lines. A short line leaves the end of a longer one in place: redis-check-aof prints two bytes at a
     /// wrong line end even where it has read only one.
@@ -220,7 +220,7 @@ impl Check<'_> {
 
     fn begins_with_rdb(&mut self, path: &Path) -> Result<bool, Stop> {
         let mut start = Vec::new();
-        // An RDB's header has eight bytes. A file that cannot be read is found out when it is checked.
+        // An RDB's header has eight bytes. Read errors are reported later, when the file is checked.
         let _unreadable = self.open_to_look(path)?.take(8).read_to_end(&mut start);
         Ok(start.len() == 8 && start.starts_with(b"REDIS"))
     }

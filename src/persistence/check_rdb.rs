@@ -1,8 +1,8 @@
 //! `kvcore --check-rdb FILE`, also under the name redis-check-rdb: reads a file to its end and says what is wrong with it.
 //!
 //! Prints what redis-check-rdb 7.0.15 prints, for good files, for files that end early and for files that are no RDB. Errors
-//! inside values have texts of kvcore's own, as Redis's name lines of its source. Of streams, functions and modules only the
-//! structure is read. Memory is needed for the largest key only.
+//! inside values have kvcore's own messages, as Redis's messages cite its source lines. Of streams, functions and modules only
+//! the structure is read. Memory is needed for the largest key only.
 
 use crate::observe::clock::wall_ms;
 use ahash::RandomState;
@@ -69,7 +69,7 @@ struct Check<'a, W: Write> {
     keys: u64,
     expires: u64,
     expired: u64,
-    /// Where the RDB ends, once it has.
+    /// Offset of the RDB's end, once it is reached.
     end: u64,
 }
 

@@ -36,7 +36,7 @@ pub trait FileLayer {
     }
 }
 
-/// Lets only the owner write, whatever the umask has allowed: as Redis does for append-only files.
+/// Removes group and other write permissions regardless of the umask, as Redis does for append-only files.
 pub fn owner_writes(file: &File) -> io::Result<()> {
     let mode = file.metadata()?.permissions().mode() & 0o644;
     file.set_permissions(fs::Permissions::from_mode(mode))

@@ -51,7 +51,7 @@ fn answers(directory: &Path, commands: &[&str]) -> Option<String> {
         };
         let mut answer = String::new();
         let _ended = socket.write_all(format!("{}\r\nQUIT\r\n", commands.join("\r\n")).as_bytes());
-        // It may also end now, without an answer.
+        // The server may also exit now, without replying.
         if socket.read_to_string(&mut answer).is_ok() && !answer.is_empty() && !answer.contains("-LOADING") {
             return Some(answer);
         }

@@ -154,7 +154,7 @@ impl Manifest {
         self.next_seq(self.incremental.last(), b".incr.")
     }
 
-    /// History lines do not say what a file was; its name does.
+    /// History lines do not record a file's kind, so it is inferred from the name.
     fn next_seq(&self, last: Option<&Entry>, part: &[u8]) -> Option<i64> {
         let was = |entry: &&Entry| memchr::memmem::find(&entry.name, part).is_some();
         let replaced = self.history.iter().filter(was).map(|entry| entry.seq);
@@ -316,7 +316,7 @@ fn entry(line: &[u8]) -> Result<Entry, Fault> {
     Ok(Entry { name, seq, kind })
 }
 
-/// Also for `'`, which Redis prints bare and then cannot read.
+/// Also true for `'`, which Redis prints unquoted and then cannot read back.
 fn needs_quotes(name: &[u8]) -> bool {
     name.is_empty() || name.iter().any(|byte| !byte.is_ascii_graphic() || matches!(byte, b'\\' | b'"' | b'\''))
 }
@@ -349,8 +349,8 @@ impl fmt::Display for StoreError {
 
 impl std::error::Error for StoreError {}
 
-/// Puts `manifest` in place of the file `name` in `directory`: the old or the new one is there, whole, whenever the power
-/// fails. The temporary file is `temp-<name>`.
+/// Atomically replaces the file `name` in `directory` with `manifest`: a power failure leaves either the old or the new file
+/// intact. The temporary file is `temp-<name>`.
 pub fn store(files: &mut impl FileLayer, directory: &Path, name: &str, manifest: &Manifest) -> Result<(), StoreError> {
     let (temporary, path) = (directory.join(format!("temp-{name}")), directory.join(name));
     files.write_durably(&temporary, &manifest.print()).map_err(|error| StoreError::Write(temporary.clone(), error))?;
@@ -496,7 +496,7 @@ file appendonly.aof.3.incr.aof seq 3 type i
         assert!(full.open_segments("x", 2).is_none() && full.incremental().len() == 1);
     }
 
-    /// Fails at a countdown, and remembers what was asked.
+    /// Fails after `steps_left` operations, and records the calls.
     struct Failing {
         steps_left: usize,
         done: Vec<String>,

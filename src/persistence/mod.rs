@@ -1,4 +1,4 @@
-//! What lies on disk: append-only files, their manifest, and the tools that check them and snapshots.
+//! On-disk formats: append-only files, their manifest, and the tools that check these files and snapshots.
 //!
 //! Knows formats and rules, but not io_uring, clients and running shards: bytes come in and go out as slices, and files are
 //! touched only by the checking tools and by the small file layer of the manifest.

@@ -9,14 +9,14 @@
 //!   segment 4   … MULTI  #KV:17 [3: SET          ▒▒ lost ▒▒            is cut before MULTI, and MULTI … DEL b EXEC appended
 //! ```
 //!
-//! **What an operation had seen.** A lost part may be appended only if its segment still has all that the operation had found
-//! there. Each block therefore says how long the other segments were when their keys were lent. If one of them is shorter now
-//! (only without `always`, when the machine fails), the operation cannot be completed: it is cut off the segments that still have
-//! it, with all that came later.
+//! **Dependencies.** A lost part may be appended only if its segment still has all the data that the operation saw there. Each
+//! block therefore records how long the other segments were when their keys were lent. If one of them is now shorter (only after
+//! a machine failure without `always`), the operation cannot be completed: the segments that still have it are truncated at its
+//! block.
 //!
-//! **Changes to all shards** (FLUSHALL, SWAPDB) begin new segments, and are in the first of these. The other ones begin with a block that
-//! has nothing but the annotation, so that nothing after it is durable without the change. What SWAPDB had seen is in the segments before,
-//! which it names without commands. FLUSHALL does not depend on it.
+//! **Changes to all shards** (FLUSHALL, SWAPDB) start new segments, and are written to the first of these. The other new segments
+//! begin with a block that holds only the annotation, so that no later write is durable without the change. SWAPDB depends on the
+//! previous segments, which it lists without commands. FLUSHALL does not depend on them.
 //!
 //! **Order.** An operation's id is drawn from one counter while all its locks are held. Of two operations that touch one key
 //! the first to run therefore has the smaller id, and lost parts are appended in the order of their ids, behind all that the
@@ -38,8 +38,8 @@ pub struct Contents {
     /// The core that has written the segment, and the length of the line that says so. `None` and 0: kvcore has not written it.
     pub line: Option<Line>,
     pub head_bytes: u64,
-    /// The segment in which the same core wrote before, and its length, if that was perhaps not all on disk when the core went on to this
-    /// one. `None`: it was on disk, or there was none.
+    /// The core's previous segment and its length, if that segment may not have been fully synced when the core switched to this
+    /// one. `None`: it was synced, or there was none.
     pub after: Option<(SegmentSeq, u64)>,
     /// The segment's length up to the end of its last whole block.
     pub bytes: u64,
@@ -52,8 +52,8 @@ impl Contents {
         self.bytes <= self.head_bytes
     }
 
-    /// Whether a crash may have left the segment with an unfinished end, given the segments after it. A core's segment that is
-    /// followed by another of the same core was whole on disk, unless the next one says that it was perhaps not.
+    /// Whether a crash may have left the segment with a torn tail, given the `later` segments. A segment followed by another of
+    /// the same core was fully synced, unless that one's `after` says otherwise.
     pub fn may_be_cut(&self, later: &[Contents]) -> bool {
         let fits = |other: &Contents| match (self.line, other.line) {
             (Some(own), Some(line)) => own.cores == line.cores && (own.core != line.core || other.after.is_some()),
@@ -121,7 +121,7 @@ impl Survey {
     }
 }
 
-/// Reads what [`Line::after`] says: a segment and its length.
+/// Parses the output of [`Line::after`]: a segment and its length.
 fn before_this(text: &[u8]) -> Option<(SegmentSeq, u64)> {
     let text = text.strip_prefix(b"@")?;
     let (segment, bytes) = text.split_at(text.iter().position(|&byte| byte == b'^')?);
@@ -137,16 +137,16 @@ pub struct Completion {
     pub commands: Vec<u8>,
 }
 
-/// What a start must do to the segments before it loads them.
+/// The repairs that startup must apply to the segments before loading them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// Where to cut segments: what follows that offset depends on something that another segment has lost.
     pub cuts: BTreeMap<SegmentSeq, u64>,
     /// Appended after the cuts; by segment, and within one in their order.
     pub completions: Vec<Completion>,
-    /// Parts whose segment is missing, as somebody took it out of the manifest. They cannot be completed.
+    /// Parts whose segment was removed from the manifest. They cannot be completed.
     pub without_segment: Vec<(OperationId, SegmentSeq)>,
-    /// The first id that no operation has.
+    /// The first unused operation id.
     pub next_operation: OperationId,
 }
 
@@ -164,15 +164,15 @@ impl fmt::Display for Disagreement {
     }
 }
 
-/// Finds what completes each operation of which at least one block is left, or what removes it from all segments. `contents` has
-/// each segment that was read, once, in the manifest's order.
+/// For each operation with at least one surviving block, finds the completions that restore it or the truncations that remove it
+/// from all segments. `contents` lists each segment that was read, once, in manifest order.
 pub fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
     let mut bytes: BTreeMap<SegmentSeq, u64> = contents.iter().map(|contents| (contents.segment, contents.bytes)).collect();
     let mut cuts = BTreeMap::new();
     for later in contents.iter().filter(|later| !later.is_empty()) {
         let has_lost = |(before, due): (SegmentSeq, u64)| bytes.get(&before).is_some_and(|&bytes| bytes < due);
         if later.after.is_some_and(has_lost) {
-            // The core went on here from bytes that its previous segment lost when the machine failed.
+            // This segment depends on bytes that the core's previous segment lost in a machine failure.
             bytes.insert(later.segment, later.head_bytes);
             cuts.insert(later.segment, later.head_bytes);
         }
@@ -364,12 +364,12 @@ mod tests {
             assert!(!first.may_be_cut(std::slice::from_ref(&settled)));
             assert_eq!(cuts(&[first.clone(), settled]), []);
         }
-        // Two SWAPDBs at once leave segments in which nobody has written. They were once taken for what the core had written before.
+        // Two concurrent SWAPDBs leave unused segments, which must not be mistaken for the core's previous segment.
         let unused = survey(2, b"#KVSEGMENT:1/2\r\n").expect("good");
         assert_eq!(cuts(&[first, unused, segment(3, &format!("#KVAFTER:@1^{whole}\r\n"))]), []);
     }
 
-    /// SWAPDB was once kept when a power failure had taken some of the data that it had moved.
+    /// SWAPDB must be dropped if a power failure has lost some of the data that it moved.
     #[test]
     fn a_change_to_all_shards_goes_with_what_it_had_seen() {
         let head = |core: usize| Line { core, cores: 2 }.head();
@@ -431,7 +431,7 @@ mod tests {
         assert_eq!(survey(1, &line), Err(Damage::Sequence));
     }
 
-    /// Who writes, step by step: an operation on several of three segments (a bit for each), or one segment alone.
+    /// The writer of each step: an operation on several of three segments (one bit each), or one segment alone.
     type Steps = Vec<usize>;
 
     /// The segments after these steps; each effect is `SET <segment> <step>`. An operation sees all that is there.
@@ -471,7 +471,7 @@ mod tests {
         steps
     }
 
-    /// The segments after a start has repaired what a crash has left of them.
+    /// The segments after startup has repaired the remains of a crash.
     fn mended(left: &[&[u8]]) -> Vec<Vec<u8>> {
         let contents: Vec<Contents> =
             left.iter().enumerate().map(|(seq, bytes)| survey(seq as i64, bytes).expect("good")).collect();
@@ -487,8 +487,8 @@ mod tests {
     }
 
     proptest! {
-        /// However much of its end each segment has lost: every operation is in all of its segments or in none, and all that it had
-        /// seen is there.
+        /// However much of its tail each segment has lost, every operation is in all of its segments or in none, and all data
+        /// that it saw is present.
         #[test]
         fn what_a_crash_leaves_is_made_whole(steps in proptest::collection::vec(1usize..8, 0..12), lost in [0usize..400, 0..400, 0..400]) {
             let segments = written(&steps);

@@ -23,9 +23,9 @@ use kvshard::effects::{EXEC, MULTI};
 use super::recovery::Completion;
 use super::spanning::{Operation, SegmentSeq, annotate};
 
-/// The beginning of the line that [`Line::after`] makes.
+/// The prefix of the line that [`Line::after`] builds.
 pub const AFTER: &[u8] = b"#KVAFTER:";
-/// Added to a segment that begins with such a line, once the core's earlier segments are on disk.
+/// Appended to a segment that begins with an [`AFTER`] line, once the core's earlier segments are on disk.
 pub const SETTLED: &[u8] = b"#KVSETTLED\r\n";
 
 /// The core that a segment belongs to, and the number of cores. A core's segments continue one another.
@@ -36,13 +36,13 @@ pub struct Line {
 }
 
 impl Line {
-    /// The first line of a segment. After a restart with as many cores, each goes on in its last segment. redis-server skips the
-    /// line.
+    /// The first line of a segment; redis-server skips it. After a restart with the same number of cores, each core continues its
+    /// last segment.
     pub fn head(self) -> Vec<u8> {
         format!("#KVSEGMENT:{}/{}\r\n", self.core + 1, self.cores).into_bytes()
     }
 
-    /// The second line of a segment that was begun before the one in which the core had written until then, `bytes` long, was all on disk.
+    /// The second line of a segment that was started before the core's previous `segment`, `bytes` long, was fully synced.
     pub fn after(segment: SegmentSeq, bytes: u64) -> Vec<u8> {
         [AFTER, format!("@{}^{bytes}\r\n", segment.0).as_bytes()].concat()
     }
@@ -67,7 +67,7 @@ pub struct SegmentEncoder {
 }
 
 impl SegmentEncoder {
-    /// For an empty segment, or one whose text is not known. `timestamps` as aof-timestamp-enabled.
+    /// For an empty segment, or one with unknown contents. `timestamps` is aof-timestamp-enabled.
     pub fn new(timestamps: bool) -> SegmentEncoder {
         SegmentEncoder { selected: None, timestamps, last_timestamp: 0 }
     }
@@ -76,7 +76,7 @@ impl SegmentEncoder {
         self.timestamps = enabled;
     }
 
-    /// To be called when text was cut off the segment, or written by another: the next command selects its database.
+    /// Makes the next command select its database. Call after the segment was truncated or written by another encoder.
     pub fn forget_database(&mut self) {
         self.selected = None;
     }
@@ -220,7 +220,7 @@ mod tests {
         let (a, b) = (groups(&[&[(0, "SET a 1")], &[(0, "DEL c"), (0, "DEL d")]]), groups(&[&[(0, "SET b 1")]]));
         let none = Effects::default();
         let part = |seq, seen_bytes, effects| Part { segment: SegmentSeq(seq), seen_bytes, effects };
-        // The last one is only seen, and the one before it is to hold the annotation.
+        // The last part is only a dependency; the one before it gets only the annotation.
         let parts = [part(3, 9, &a), part(4, 0, &b), part(5, 0, &none), part(2, 7, &none)];
         let operation = Operation { id: OperationId(17), parts: &parts };
         let encode = |operation, own| {

@@ -1,11 +1,13 @@
-//! The text of operations that span segments: how each participant's segment also tells what the operation does to all others.
+//! The encoding of operations that span segments: each participant's segment also records the operation's effects on all the
+//! others.
 //!
-//! An operation over several shards appends one block to the segment of each, and every block holds all effects, so that a start can
-//! complete what a crash has taken of the others ([`recovery`](super::recovery)). Each block also says how long the other segments were
-//! when their keys were lent.
+//! An operation over several shards appends one block to each shard's segment. Every block holds all effects, so that startup can
+//! restore blocks lost in a crash ([`recovery`](super::recovery)). Each block also records how long the other segments were when
+//! their keys were lent.
 //!
-//! Own effects are the commands of the block. The others' are annotation lines, which redis-server skips: lines
-//! of at most 1023 bytes with CR LF (one byte more, and redis-server 7.0.15 says "Bad file format"), so a record is cut:
+//! A segment's own effects are the block's commands. Effects on other segments are annotation lines, which redis-server skips. A
+//! line has at most 1023 bytes including CR LF (one byte more, and redis-server 7.0.15 says "Bad file format"), so a record is
+//! split:
 //!
 //! ```text
 //! line    #KV:<operation>:<line>/<lines>:<piece>\r\n      numbers in decimal, lines counted from 1
@@ -15,10 +17,10 @@
 //!            └── CRC-64, 16 hexadecimal digits, of the operation's id in decimal followed by the text from ` @` on
 //! ```
 //!
-//! An argument of printable ASCII stands as it is, so that a person finds it; any other, also an empty one and one that begins
-//! with `~`, is `~` and base64 without padding. Segments are named by their sequence number in the manifest, which no other
-//! segment ever has. To edit a segment by hand, change its commands and leave annotations alone: a block removed as a whole looks
-//! like a lost one.
+//! An argument of printable ASCII is written verbatim, so that it can be searched for. Any other argument, including an empty one
+//! or one that begins with `~`, is written as `~` and unpadded base64. Segments are identified by their sequence number in the
+//! manifest, which is never reused. To edit a segment by hand, change its commands and leave annotations alone: a block removed
+//! as a whole looks like a lost one.
 //!
 //! An operation's id is drawn from one counter while all its locks are held: of two operations that touch one key the first to run has
 //! the smaller id.
@@ -49,7 +51,7 @@ const LINES_MAX: u64 = u32::MAX as u64;
 
 const _: () = assert!(PIECE_BYTES_MAX + AROUND_PIECE_BYTES_MAX <= LINE_BYTES_MAX);
 
-/// Operations that conflict have run in the order of their ids. No two in the segments of a manifest have the same id.
+/// Conflicting operations ran in the order of their ids. Ids are unique across the segments of a manifest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OperationId(pub u64);
 
@@ -61,8 +63,8 @@ pub struct SegmentSeq(pub i64);
 #[derive(Clone, Copy)]
 pub struct Operation<'a> {
     pub id: OperationId,
-    /// One for each segment at most. A part without effects says that the segment is to hold the annotation or, if it has seen bytes, only that
-    /// the operation depends on these.
+    /// At most one per segment. A part without effects means that the segment gets the annotation or, if `seen_bytes` is set,
+    /// only that the operation depends on those bytes.
     pub parts: &'a [Part<'a>],
 }
 
@@ -76,7 +78,7 @@ pub struct Part<'a> {
 }
 
 impl<'a> Operation<'a> {
-    /// What the operation does to a segment; `None` if that has no part in it.
+    /// The operation's effects on `segment`; `None` if the segment has no part in the operation.
     pub fn effects_of(&self, segment: SegmentSeq) -> Option<&'a Effects> {
         self.parts.iter().find(|part| part.segment == segment).map(|part| part.effects)
     }
@@ -144,11 +146,11 @@ fn checksum(id: OperationId, text: &[u8]) -> u64 {
     crc64(crc64(0, itoa::Buffer::new().format(id.0).as_bytes()), text)
 }
 
-/// What one segment says about one operation.
+/// One segment's record of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub id: OperationId,
-    /// The segment in whose block the record stands.
+    /// The segment whose block contains the record.
     pub own: SegmentSeq,
     pub others: Vec<OtherPart>,
 }
@@ -159,7 +161,7 @@ pub struct OtherPart {
     pub segment: SegmentSeq,
     /// As in [`Part`].
     pub seen_bytes: u64,
-    /// In the form of a segment; begins with SELECT. Empty: the operation has only seen the segment.
+    /// Encoded as in a segment; begins with SELECT. Empty if the operation only read from the segment.
     pub commands: Vec<u8>,
 }
 

@@ -6,7 +6,7 @@ use kvshard::Effects;
 /// (database, arguments)
 pub type OwnedEffect = (usize, Vec<Vec<u8>>);
 
-/// Each in a group of its own.
+/// Builds effects with one group per effect.
 pub fn built(owned: &[OwnedEffect]) -> Effects {
     let mut effects = Effects::default();
     owned.iter().for_each(|(db, args)| effects.push(*db, None, args.iter().map(Vec::as_slice)));
@@ -18,7 +18,7 @@ pub fn built(owned: &[OwnedEffect]) -> Effects {
 pub struct Owned {
     pub id: u64,
     pub parts: Vec<(i64, Vec<OwnedEffect>)>,
-    /// The bytes that it saw, by segment.
+    /// The segment lengths that the operation saw, indexed by sequence number.
     pub seen_bytes: Vec<u64>,
 }
 
@@ -61,7 +61,7 @@ impl Owned {
         out.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect()
     }
 
-    /// What the operation does to a segment, as a segment of its own would say it.
+    /// The operation's effects on segment `seq`, encoded as that segment's commands.
     pub fn commands(&self, seq: i64) -> Vec<u8> {
         let mut out = Vec::new();
         self.with(|operation| {

@@ -19,7 +19,7 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// Appends the error reply, `-ERR Protocol error: ...` with its CR LF; nothing for an error that is not told.
+    /// Appends the error reply, `-ERR Protocol error: ...` with its CR LF; nothing for an error that is not sent to the client.
     pub fn write_reply(self, out: &mut Vec<u8>) {
         let text = self.text();
         if text.is_empty() {

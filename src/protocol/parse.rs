@@ -85,7 +85,7 @@ impl Args {
         self.ranges.iter().map(move |&(start, end)| &bytes[start as usize..end as usize])
     }
 
-    /// Gives back what an unusually long request made this grow by. For the end of a turn of the loop.
+    /// Frees the extra capacity left by an unusually long request. Called at the end of a turn.
     pub fn trim(&mut self) {
         if self.ranges.capacity() > limits::RANGES_KEPT_MAX {
             self.ranges = Vec::new();
@@ -133,8 +133,7 @@ impl Parser {
         Parser { remaining: 0, item: 0, scanned: 0, bulk_len: LEN_UNKNOWN, ranges: Vec::new() }
     }
 
-    /// Forgets the request in progress. Not needed after any result but `Incomplete`: a parser that has given a verdict
-    /// stands between requests.
+    /// Discards the request in progress. Needed only after `Incomplete`: any other result leaves the parser between requests.
     pub fn reset(&mut self) {
         *self = Parser::new();
     }
@@ -196,7 +195,7 @@ impl Parser {
         self.bulks(self.remaining, at, input, limits, args)
     }
 
-    /// A count that is not short, or not all here yet.
+    /// Slow path for a count line that is long or incomplete.
     #[cold]
     fn count_line(&mut self, input: &[u8], limits: &Limits, args: &mut Args) -> Parsed {
         let end = match find_cr(input, 0, self.scanned as usize) {
@@ -213,7 +212,7 @@ impl Parser {
         }
     }
 
-    /// The count is read and ends at `item`.
+    /// Continues after the count line, which ends at `item`.
     #[inline(always)]
     fn begin(&mut self, count: i64, item: usize, input: &[u8], limits: &Limits, args: &mut Args) -> Parsed {
         if count <= 0 {
@@ -325,7 +324,7 @@ struct Cursor {
     bulk_len: u32,
 }
 
-/// An argument's header that is not short, or not all here yet (`false`).
+/// Slow path for an argument's header that is long or incomplete. Returns `false` if it is incomplete.
 #[cold]
 fn length_line(at: &mut Cursor, input: &[u8], limits: &Limits) -> Result<bool, ProtocolError> {
     let end = match find_cr(input, at.item, at.scanned) {
@@ -429,7 +428,7 @@ fn integer(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', ..] => {}
         _ => return None,
     }
-    // Summed below zero, where `i64` reaches one further.
+    // Accumulate as a negative number, as the range of `i64` is one larger below zero.
     let mut value: i64 = 0;
     for byte in digits {
         let digit = byte.wrapping_sub(b'0');

@@ -1,16 +1,16 @@
-//! The memory received bytes arrive in.
+//! Receive buffers.
 //!
 //! Owns: a fixed number of equal buffers, and which of them are free. Refuses to know: who receives into them.
 //!
-//! With a *buffer ring* the kernel takes a free buffer at the moment bytes are there, so idle connections hold none.
-//! Without one, this side takes the buffer, also at the moment bytes are there (see [`super::Ring::recv`]). The older
-//! interface in which the kernel chooses (`IORING_OP_PROVIDE_BUFFERS`) is not used: before Linux 5.18 it lets every
-//! *waiting* receive keep the buffer it has chosen, so as many idle connections as there are buffers would starve the
-//! rest for ever, and exactly the kernels without buffer rings would need it.
+//! With a *buffer ring* the kernel picks a free buffer only when bytes arrive, so idle connections hold none. Without one, this
+//! code picks the buffer, also only when bytes arrive (see [`super::Ring::recv`]). The older interface in which the kernel picks
+//! (`IORING_OP_PROVIDE_BUFFERS`) is not used. Before Linux 5.18 it lets every *waiting* receive keep its buffer, so as many idle
+//! connections as there are buffers would starve the rest forever, and only kernels without buffer rings would need it.
 //!
-//! Invariant: a buffer is either the kernel's (or free), or out as exactly one [`Received`]; only the latter is read.
+//! Invariant: a buffer is either free (possibly offered to the kernel), or held by exactly one [`Received`]. It is only read in
+//! the latter state.
 //!
-//! The entry of the ring, and the tail in the unused field of the first:
+//! Layout of the ring's entries. The tail is stored in the unused field of the first entry:
 //!
 //! ```text
 //! entry 0   | addr u64 | len u32 | bid u16 | tail u16 |
@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::types::BufRingEntry;
 
-/// Bytes received into one of the ring's buffers. Not `Clone`: giving it to [`super::Ring::recycle`] ends it.
+/// Bytes received into one of the ring's buffers. Not `Clone`: [`super::Ring::recycle`] consumes it.
 #[derive(Debug)]
 #[must_use = "a buffer that is not recycled is lost to the ring"]
 pub struct Received {
@@ -80,11 +80,11 @@ impl Drop for Mapping {
     }
 }
 
-/// Where free buffers wait.
+/// Where the list of free buffers is kept.
 enum Free {
-    /// In the ring shared with the kernel. `tail` is ours; the kernel sees it at [`BufferPool::publish`].
+    /// In the ring shared with the kernel. `tail` is our private copy, which [`BufferPool::publish`] makes visible to the kernel.
     Shared { entries: Mapping, tail: u16, published: u16 },
-    /// Here, the kernel knowing nothing of them.
+    /// In a private list that the kernel does not see.
     Own(Vec<u16>),
 }
 
@@ -93,7 +93,7 @@ pub(super) struct BufferPool {
     count: u16,
     buffer_bytes: u32,
     free: Free,
-    /// Buffers out as [`Received`].
+    /// For each buffer, whether a [`Received`] holds it.
     out: Vec<bool>,
 }
 
@@ -131,13 +131,13 @@ impl BufferPool {
         self.buffer_bytes
     }
 
-    /// Buffers that are free or the kernel's.
+    /// Number of buffers that no [`Received`] holds.
     #[cfg(test)]
     pub(super) fn available(&self) -> usize {
         self.out.iter().filter(|&&out| !out).count()
     }
 
-    /// The kernel has filled buffer `id` with `len` bytes and given it up.
+    /// Records that buffer `id` was filled with `len` bytes and no longer belongs to the kernel.
     pub(super) fn filled(&mut self, id: u16, len: u32) -> Received {
         assert!(id < self.count && len <= self.buffer_bytes, "the kernel names buffers and lengths it was given");
         assert!(!self.out[usize::from(id)], "a buffer is out at most once");
@@ -203,7 +203,7 @@ impl BufferPool {
         }
     }
 
-    /// Shows the kernel all buffers freed since the last call, by one store.
+    /// Makes all buffers freed since the last call visible to the kernel, with one store.
     pub(super) fn publish(&mut self) {
         if let Free::Shared { entries, tail, published } = &mut self.free
             && tail != published

@@ -1,23 +1,23 @@
-//! How long a busy core waits for company before it serves what has come.
+//! Decides how long a busy core waits for more requests before it serves those that have arrived.
 //!
-//! Owns: the measure of a core's load, and what follows from it. Refuses to know: what the completions are.
+//! Owns: the measurement of a core's load, and the wait derived from it. Refuses to know: what the completions are.
 //!
-//! A core that is faster than its clients wakes, or enters the kernel, once for each request; a few tens of microseconds later
-//! there would have been a dozen. So a core near its limit sleeps until a quarter of the connections that have been active lately have
-//! something for it, or some tens of microseconds have passed. One with time to spare answers at once: up to 70,000 requests a second
-//! that come when they come, waiting would triple the median latency, and save a tenth of the CPU.
-//! Measured (GET, 50 connections that send when they are answered): 0.73 of redis-server's CPU for a request, without waiting 0.9; the rate is the
-//! same, as the client is at its limit.
+//! A core that is faster than its clients wakes, or enters the kernel, once per request, although a dozen would arrive within a
+//! few tens of microseconds. So a core near its limit sleeps until a quarter of its recently active connections have input, or
+//! some tens of microseconds have passed. A core with spare time answers at once: at up to 70,000 independently arriving requests
+//! a second, waiting would triple the median latency and save a tenth of the CPU. Measured (GET, 50 connections that each wait
+//! for the reply before sending again): 0.73 of redis-server's CPU per request, or 0.9 without waiting. Throughput is the same,
+//! because the client is the bottleneck.
 
 use std::time::Duration;
 
 /// The longest that the first request waits for others: a microsecond for each active connection, and no more than this.
 const WITHIN_MAX: Duration = Duration::from_micros(100);
-/// The most completions worth waiting for: beyond, little is left to save.
+/// The most completions worth waiting for. Larger batches save little more.
 const MOST: u32 = 32;
 /// How long load is measured before the next decision.
 const WINDOW_NANOS: u64 = 2_000_000;
-/// Percent of a window that the core must have worked to begin, and to go on, coalescing.
+/// CPU use, in percent of a window, at which a core starts coalescing, and at which it keeps coalescing.
 const BEGIN_PERCENT: u64 = 70;
 const KEEP_PERCENT: u64 = 50;
 
@@ -37,7 +37,8 @@ impl Coalescer {
         Coalescer { window: 1, began: 0, cpu_at_begin: 0, active: 0, wanted: 1, within: WITHIN_MAX }
     }
 
-    /// A connection has sent something; `seen` is its own mark, 0 at first.
+    /// Counts a connection as active in this window. `seen` is the connection's own record of the last window that counted it,
+    /// initially 0.
     #[inline]
     pub fn note(&mut self, seen: &mut u32) {
         if *seen != self.window {
@@ -57,7 +58,7 @@ impl Coalescer {
         self.wanted
     }
 
-    /// How long to wait for them at most.
+    /// The longest time to wait for the [`Self::wanted`] completions.
     #[inline]
     pub fn within(&self) -> Duration {
         self.within

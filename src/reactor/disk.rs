@@ -1,4 +1,4 @@
-//! Files by way of a ring: what the coordinator writes.
+//! The coordinator's file writes and syncs, done through a ring.
 
 use super::{Features, Ring, Token};
 use crate::persistence::disk::FileLayer;
@@ -12,11 +12,11 @@ pub struct RingDisk {
     ring: Ring,
 }
 
-/// The only operation under way.
+/// The token of the only operation in flight.
 const TOKEN: Token = Token::new(1, 0, 0);
 
 impl RingDisk {
-    /// For the calling thread, which may wait for a disk as long as that takes.
+    /// Creates a ring for the calling thread, which must be free to block on the disk indefinitely.
     pub fn new(features: &Features) -> io::Result<Self> {
         let limits = super::ring::Limits { submissions: 8, completions: 16, buffers: 1, buffer_bytes: 4096 };
         let ring = Ring::with_limits(features, limits).map_err(|error| io::Error::other(error.to_string()))?;

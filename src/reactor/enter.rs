@@ -1,5 +1,5 @@
-//! The system call io_uring_enter in the two forms the io-uring crate does not combine: by a registered ring, whose
-//! index the crate forgets with each borrow, and with a timeout.
+//! The io_uring_enter system call with two options that the io-uring crate does not combine: a registered ring (the crate forgets
+//! its index with each borrow) and a timeout.
 //!
 //! Owns: the layouts the kernel expects. Refuses to know: what is submitted.
 
@@ -12,9 +12,9 @@ use io_uring::EnterFlags;
 /// How long to wait, at most.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Patience {
-    /// For one completion; `None`: for ever.
+    /// Longest wait for the first completion. `None`: no limit.
     pub timeout: Option<Duration>,
-    /// For more than one, if that many are asked for; needs the feature `min_wait`.
+    /// Longest wait for further completions, if more than one is requested. Needs the feature `min_wait`.
     pub min_wait: Duration,
 }
 
@@ -61,18 +61,18 @@ pub(super) unsafe fn enter(
     if taken < 0 { Err(io::Error::last_os_error()) } else { Ok(taken as usize) }
 }
 
-/// Whether the kernel only asks to try again: a signal, the timeout, or a shortage that taking completions relieves.
+/// Whether the error is transient: a signal, the timeout, or a resource shortage that reaping completions relieves.
 pub(super) fn passes(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::ETIME | libc::EBUSY | libc::EAGAIN))
 }
 
-/// Has the calling thread's waits end when they are due; by default the kernel takes 50 µs more to round them.
+/// Reduces the calling thread's timer slack so that waits end on time. By default the kernel may add 50 µs.
 pub(super) fn demand_exact_timers() {
     // SAFETY: no memory is involved. Where it fails, waits are longer.
     unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1_000) };
 }
 
-/// A ring's place in its thread's table of registered rings, which spares a file lookup per system call.
+/// A ring's slot in its thread's table of registered rings. Using it saves a file lookup per system call.
 pub(super) struct RegisteredFd {
     ring_fd: RawFd,
     index: u32,

@@ -1,4 +1,4 @@
-//! What this kernel's io_uring can do, found by trying.
+//! Detects the kernel's io_uring features by probing.
 //!
 //! Owns: the list of optional features, the check for what is indispensable (the set of Linux 5.15), and the sentence
 //! a user reads when io_uring cannot be used. Refuses to know: how a feature is used.
@@ -93,7 +93,7 @@ const ROWS: &[Row] = &[
 /// In the list of features to switch off: all of them.
 pub const ALL: &str = "all";
 
-/// Why no ring can be had. `Display` is the sentence for the user, remedy included.
+/// Why a ring cannot be created. `Display` gives the message for the user, including the remedy.
 #[derive(Debug)]
 pub enum SetupError {
     /// The sysctl `kernel.io_uring_disabled` has this value.
@@ -110,7 +110,7 @@ pub enum SetupError {
     Memlock {
         limit_bytes: Option<u64>,
     },
-    /// A feature to be switched off has a name nobody knows.
+    /// The list of features to switch off contains an unknown name.
     UnknownFeature(String),
     Other(io::Error),
 }
@@ -178,7 +178,7 @@ impl SetupError {
 }
 
 impl Features {
-    /// Finds what the kernel has, leaving out `switched_off` (names as in [`Features::names`], or [`ALL`]).
+    /// Finds what the kernel has, leaving out `switched_off` (names as in `io-uring-features`, or [`ALL`]).
     pub fn probe(switched_off: &[String]) -> Result<Self, SetupError> {
         let mut allowed = Self::default();
         for row in ROWS {
@@ -222,12 +222,12 @@ impl Features {
         ROWS.iter().map(|row| row.name)
     }
 
-    /// Whether every feature's own needs are met.
+    /// Whether the prerequisites of every enabled feature are enabled too.
     pub fn consistent(&self) -> bool {
         (self.single_issuer || !self.defer_taskrun) && (self.buffer_ring || !self.multishot_recv)
     }
 
-    /// The flags of setup that follow.
+    /// A ring builder with the setup flags of these features.
     pub(super) fn builder(&self) -> Builder {
         let mut builder = IoUring::builder();
         if self.submit_all {
@@ -273,7 +273,7 @@ const PROBE_ENTRIES: u32 = 8;
 /// How long a probe waits for a completion that ought to be there at once.
 const PROBE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Refuses a kernel without what the ring always uses: the set of Linux 5.15.
+/// Fails if the kernel lacks anything that the ring always uses: the feature set of Linux 5.15.
 fn demand_base(ring: &IoUring) -> Result<(), SetupError> {
     let params = ring.params();
     let mut probe = Probe::new();
@@ -341,7 +341,7 @@ fn buffer_ring_works(ring: &mut IoUring, multishot: bool) -> io::Result<bool> {
             .flags(squeue::Flags::BUFFER_SELECT)
     };
     let outcome = run(ring, &entry, || writer.write_all(b"x"));
-    // The receive ends with its peer, before the memory it would write to is unmapped.
+    // Closing the peer ends the receive before its buffers are unmapped.
     drop(writer);
     if outcome.as_ref().is_ok_and(|cqe| cqueue::more(cqe.flags())) {
         let patience = Timespec::from(PROBE_PATIENCE);

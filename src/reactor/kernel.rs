@@ -1,4 +1,5 @@
-//! What the loop of a core wants of the kernel, as a seam: an io_uring in the node, a simulated network and disk in the simulation.
+//! The kernel interface of a core's loop. This is a seam: an io_uring in the real node, a simulated network and disk in the
+//! simulation.
 //!
 //! Each operation is described at [`Ring`], which is the only implementation outside of tests.
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 pub trait Kernel {
     fn accept(&mut self, fd: RawFd, token: Token);
-    /// Sets what every client connection has; see [`listener::set_up_accepted`].
+    /// Sets the socket options of a client connection; see [`listener::set_up_accepted`].
     fn set_up_accepted(&mut self, fd: RawFd, keepalive_seconds: u32) -> io::Result<()>;
     fn recv(&mut self, fd: RawFd, token: Token);
     /// Sends as much of `bytes` as the socket takes at once, and returns how much that was.

@@ -19,7 +19,7 @@ use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
 use super::Errno;
 
-/// The directives.
+/// The configuration directives for listening.
 #[derive(Clone, Debug)]
 pub struct ListenOptions<'a> {
     /// Addresses or names; `*` and `::*` are all addresses, a leading `-` permits the address not to be there. Empty:
@@ -28,10 +28,10 @@ pub struct ListenOptions<'a> {
     /// 0: no TCP.
     pub port: u16,
     pub backlog: u32,
-    /// What the kernel marks the packets of TCP sockets with, for its rules. 0: nothing.
+    /// The packet mark (`SO_MARK`) of the TCP sockets, for the kernel's rules. 0: no mark.
     pub mark: u32,
     pub unix_socket: Option<&'a Path>,
-    /// 0: as the umask has it.
+    /// Permission bits of the Unix socket. 0: the umask decides.
     pub unix_socket_mode: u32,
 }
 
@@ -59,13 +59,13 @@ impl Listener {
 
     /// Stops listening and ends accepts under way; the address stays taken until the socket is dropped or revived.
     pub(super) fn silence(&self) {
-        // A socket that is silent already answers with an error, which is fine.
+        // Shutting down a socket a second time returns an error, which is harmless.
         let _silent_already = borrow(self.fd()).shutdown(std::net::Shutdown::Both);
     }
 
     /// Listens again after [`Listener::silence`].
     pub(super) fn revive(&self, backlog: u32) {
-        // Its address is still its own; should the kernel refuse all the same, the accept that is armed next says so.
+        // The socket still owns its address. If the kernel refuses anyway, the next accept reports the error.
         let _refused = borrow(self.fd()).listen(backlog_of(backlog));
     }
 }
@@ -137,7 +137,7 @@ fn capped_backlog(backlog: u32, somaxconn: u32) -> Option<String> {
     })
 }
 
-/// What keeps an address from being listened on.
+/// Why listening on an address failed.
 struct BindFailure {
     errno: Option<i32>,
     text: String,
@@ -148,7 +148,7 @@ impl BindFailure {
         Self { errno: error.raw_os_error(), text: describe(step, error) }
     }
 
-    /// Whether the other addresses are enough: the family is not there, or an optional address is not.
+    /// Whether the address may be skipped: its family is unsupported, or it is optional and unavailable.
     fn passes(&self, optional: bool) -> bool {
         match self.errno {
             Some(libc::EADDRNOTAVAIL) => optional,
@@ -215,7 +215,7 @@ fn listen_unix(path: &Path, mode: u32, backlog: u32) -> Result<Socket, String> {
     if len >= UNIX_PATH_BYTES {
         return Err(format!("unix socket path too long ({len}), must be under {UNIX_PATH_BYTES}"));
     }
-    // What an earlier run has left; if it cannot be removed, bind says why.
+    // Remove a socket file left by an earlier run. If that fails, bind reports the error.
     let _ = std::fs::remove_file(path);
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None).map_err(|error| describe("creating socket", &error))?;
     let address = SockAddr::unix(path).map_err(|error| describe("bind", &error))?;
@@ -231,9 +231,9 @@ fn listen_unix(path: &Path, mode: u32, backlog: u32) -> Result<Socket, String> {
 /// The probes of a keepalive that must fail before the connection is given up.
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Sets what every TCP client connection has: no delay of small replies, and, with a `keepalive_seconds` other than 0,
-/// a first probe after that time and three more in it. Does nothing to a Unix socket. A failure (the peer may be gone)
-/// is met again by the first receive.
+/// Sets the options of a TCP client connection: `TCP_NODELAY` and, unless `keepalive_seconds` is 0, a first keepalive probe after
+/// that time and three more within the same time again. Does nothing to a Unix socket. If this fails (the peer may be gone), the
+/// first receive reports the error too.
 pub fn set_up_accepted(fd: RawFd, keepalive_seconds: u32) -> io::Result<()> {
     let socket = borrow(fd);
     if !matches!(socket.domain()?, Domain::IPV4 | Domain::IPV6) {
@@ -277,7 +277,7 @@ fn address_text(address: io::Result<SockAddr>) -> String {
     }
 }
 
-/// The socket without its ownership.
+/// Wraps `fd` in a `Socket` without taking ownership.
 fn borrow(fd: RawFd) -> ManuallyDrop<Socket> {
     assert!(fd >= 0);
     // SAFETY: the descriptor is the caller's and open; `ManuallyDrop` leaves closing it to the caller.
@@ -299,7 +299,7 @@ mod tests {
         bind.iter().map(|name| name.to_string()).collect()
     }
 
-    /// What listening gives, and the warnings.
+    /// Tries to listen. Returns the number of sockets or the error, and the warnings.
     fn attempt(bind: &[&str], port: u16) -> (Result<usize, ListenError>, Vec<String>) {
         let mut warnings = Vec::new();
         let result = listen(&options(&names(bind), port), &mut |line| warnings.push(line.to_owned()));

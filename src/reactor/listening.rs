@@ -1,8 +1,8 @@
 //! The listening sockets of a node, which CONFIG SET may replace while it runs.
 //!
-//! Owns which sockets there are. Any thread may replace them; the core that accepts sees by the version that there is something
-//! to arm. Two sockets cannot listen on one address, so where the port stays the same the old ones are silenced (a socket that
-//! is shut down keeps its address but listens no more) before the new ones are opened, and revived if that fails.
+//! Owns the set of sockets. Any thread may replace them; the accepting core sees the version change and arms accepts on the new
+//! ones. Two sockets cannot listen on one address, so if the port is unchanged the old sockets are shut down first (they keep
+//! their address but stop listening), and listen again if opening the new ones fails.
 
 use super::listener::{self, ListenError, ListenOptions, Listener};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -35,7 +35,8 @@ impl Listening {
         self.lock().listeners.clone()
     }
 
-    /// Listens as `options` say instead; the Unix socket stays as it is. After an error the old sockets listen on.
+    /// Replaces the TCP sockets according to `options`, and leaves the Unix socket alone. After an error the old sockets keep
+    /// listening.
     pub fn replace_tcp(&self, options: &ListenOptions, warn: &mut dyn FnMut(&str)) -> Result<(), ListenError> {
         let mut sockets = self.lock();
         let same_port = sockets.port == options.port;
@@ -44,7 +45,7 @@ impl Listening {
             old.iter().for_each(|listener| listener.silence());
         }
         let opened = match listener::listen(&ListenOptions { unix_socket: None, ..options.clone() }, warn) {
-            // No TCP at all is a valid wish at run time.
+            // Disabling TCP altogether is valid at run time.
             Err(ListenError::Nowhere) if options.port == 0 || options.bind.is_empty() => Ok(Vec::new()),
             opened => opened,
         };

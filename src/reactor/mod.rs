@@ -8,8 +8,8 @@
 //! Refuses to know: connections, clients, commands. A caller names its operations with a [`Token`] and finds its own
 //! state machine by it.
 //!
-//! A turn of a core's loop is: take completions until there are none, act on them (receive, recycle, send), then one
-//! [`Ring::submit_and_wait`], which is the turn's only system call.
+//! A turn of a core's loop is: take completions until there are none, act on them (receive, recycle, send), then call
+//! [`Ring::submit_and_wait`] once. Replies and unsynced log writes are direct system calls.
 
 pub mod buffers;
 pub mod coalesce;
@@ -30,8 +30,8 @@ pub use kernel::Kernel;
 pub use ring::Ring;
 pub use wake::Wake;
 
-/// What a caller calls one of its operations: a kind, the index of its state machine, and the generation of that
-/// index, so that a completion of a connection long gone is not taken for its successor's.
+/// The caller's identifier for an operation: a kind, the index of its state machine, and the generation of that index. The
+/// generation keeps a closed connection's completion from being applied to the connection that reuses the index.
 ///
 /// ```text
 ///  63      56 55            32 31              0
@@ -77,7 +77,7 @@ impl Errno {
     pub const NOBUFS: Self = Self(libc::ENOBUFS);
     /// The operation was cancelled, or its descriptor closed through [`Ring::close`].
     pub const CANCELED: Self = Self(libc::ECANCELED);
-    /// An accept met the process's limit on descriptors; arm it again later, not at once.
+    /// An accept hit the process's descriptor limit. Re-arm it after a delay.
     pub const MFILE: Self = Self(libc::EMFILE);
 }
 
@@ -96,7 +96,7 @@ impl std::fmt::Display for Errno {
     }
 }
 
-/// One step of an operation, or its end.
+/// An intermediate or final result of an operation.
 #[derive(Debug)]
 pub struct Completion {
     pub token: Token,
@@ -108,7 +108,7 @@ pub struct Completion {
     pub more: bool,
     /// The bytes of a [`Ring::recv`]; give it back with [`Ring::recycle`].
     pub received: Option<Received>,
-    /// The memory of a [`Ring::send`], given back.
+    /// The buffer passed to [`Ring::send`], returned to the caller.
     pub bytes: Option<Vec<u8>>,
 }
 

@@ -1,6 +1,8 @@
-//! A core's own connections to other nodes, by which MIGRATE sends keys: does what [`Migrations`](crate::peers::migration::Migrations) wants done.
+//! A core's own connections to other nodes, over which MIGRATE sends keys. Performs the actions that
+//! [`Migrations`](crate::peers::migration::Migrations) requests.
 //!
-//! `redis-cli --cluster reshard` waits for each ten keys. By way of the executor for other nodes these would cost two more wakes; that only connects.
+//! `redis-cli --cluster reshard` waits for each batch of ten keys. Sending through the peers' executor would cost two more wakes
+//! per batch, so that executor only establishes the connection.
 
 use super::{Completion, Errno, Kernel, Token};
 use crate::dispatch::Engine;
@@ -11,11 +13,12 @@ use kvshard::keyspace::ClientId;
 use slab::Slab;
 use std::os::fd::{IntoRawFd, OwnedFd, RawFd};
 
-/// Kinds of tokens, beside those of [`runtime`](super::runtime).
+/// Token kinds, in addition to those of [`runtime`](super::runtime).
 pub const RECEIVE: u8 = 5;
 pub const SEND: u8 = 6;
 
-/// So long the core stays awake when keys have left, or have arrived: the answer, or the next MIGRATE, mostly comes sooner than a sleep and a wake take.
+/// How long the core stays awake after keys were sent or have arrived. The reply, or the next MIGRATE, usually comes sooner than
+/// a sleep and a wake would take.
 const AWAKE_NANOS: u64 = 200_000;
 
 #[derive(Default)]
@@ -28,12 +31,12 @@ pub struct Outgoing {
 struct Socket {
     connection: ClientId,
     state: State,
-    /// Bytes that wait for the connection, or for the end of a send.
+    /// Bytes buffered until the connection is established or the send in flight completes.
     unsent: Vec<u8>,
 }
 
 enum State {
-    /// The sender is dropped if there will be no socket.
+    /// The peers' executor is connecting. It drops the channel's sender if that fails.
     Connecting(Receiver<OwnedFd>),
     Open {
         fd: RawFd,
@@ -46,7 +49,7 @@ impl Socket {
         Token::new(kind, self.connection.0 as u32 & Token::GENERATION_MAX, index as u32)
     }
 
-    /// Sends what waits, as soon as the connection is made. False: it could not be made.
+    /// Sends the buffered bytes once the connection is established. Returns false if connecting failed.
     fn go_on(&mut self, index: usize, ring: &mut impl Kernel) -> bool {
         if let State::Connecting(connected) = &self.state {
             let fd = match connected.try_recv() {
@@ -71,7 +74,7 @@ impl Socket {
 }
 
 impl Outgoing {
-    /// Does what is due, once a turn. True if the core is not to sleep.
+    /// Performs pending actions; called once a turn. Returns true if the core must not sleep.
     #[inline]
     pub fn serve(&mut self, ring: &mut impl Kernel, engine: &mut Engine) -> bool {
         !engine.migrations.is_idle() && self.perform(ring, engine)
@@ -106,7 +109,7 @@ impl Outgoing {
         done.iter().for_each(|(_, operation)| engine.peers_have_published(*operation, None));
         let stays_awake = now < self.awake_until;
         if stays_awake && done.is_empty() {
-            // The process that is waited for may need this very CPU.
+            // The other node's process may need this same CPU to reply.
             std::thread::yield_now();
         }
         stays_awake
@@ -134,7 +137,8 @@ impl Outgoing {
         }
         let Some(Socket { connection, state: State::Open { fd, is_sending }, .. }) = socket else { return };
         match (token.kind(), result) {
-            // After an error the receive ends too, behind the answers that the other node has given.
+            // A failed send does not close the socket: the receive ends too, after delivering the replies that the other node has
+            // already sent.
             (SEND, _) => *is_sending = result.is_err(),
             _ if more => {}
             (_, Ok(1..) | Err(Errno::NOBUFS)) => ring.recv(*fd, token),

@@ -1,7 +1,7 @@
 //! One io_uring, owned by the thread of one core.
 //!
-//! Owns: the queues shared with the kernel, every memory the kernel reads or writes for an operation, and the choice
-//! between an operation's forms by [`Features`]. Refuses to know: what a completion means to a connection.
+//! Owns: the queues shared with the kernel, all memory that the kernel reads or writes for an operation, and the choice between
+//! an operation's variants according to [`Features`]. Refuses to know: what a completion means to a connection.
 //!
 //! Invariants:
 //! - Memory lent to the kernel (buffers, output, the wake counter) is owned by the ring until the operation has ended;
@@ -11,8 +11,8 @@
 //!
 //! User data of completions: a caller's [`Token`], or, with a kind above [`Token::KIND_MAX`], one of the ring's own.
 //!
-//! Costs: an operation is one 64-byte entry; a turn is one system call, and none if there is nothing to submit and
-//! nothing to wait for.
+//! Costs: an operation is one 64-byte entry. A turn enters the ring with one system call, or none if there is nothing to submit
+//! and nothing to wait for.
 
 use std::collections::VecDeque;
 use std::io;
@@ -36,7 +36,7 @@ use super::{Completion, Errno, Token};
 pub struct Limits {
     /// Operations queued between two system calls.
     pub submissions: u32,
-    /// Completions the kernel keeps in shared memory; beyond that it keeps them by itself, which is slower.
+    /// Size of the shared completion queue. The kernel keeps any overflow internally, which is slower.
     pub completions: u32,
     pub buffers: u16,
     pub buffer_bytes: u32,
@@ -52,13 +52,13 @@ impl Default for Limits {
 pub(super) const BUFFER_GROUP: u16 = 0;
 /// The largest piece of output one operation carries; more is sent in several.
 const SEND_BYTES_MAX: usize = 1 << 30;
-/// How often, and how long each time, dropping the ring waits for operations to end.
+/// How many times dropping the ring waits for operations to end, and how long each time.
 const DRAIN_TURNS: u32 = 50;
 const DRAIN_WAIT: Duration = Duration::from_millis(10);
 
 /// Kinds of user data above [`Token::KIND_MAX`].
 mod kind {
-    /// Nobody waits for this.
+    /// An operation whose completion is discarded.
     pub const IGNORED: u8 = 0xF0;
     /// The low half is an index into `flights`.
     pub const FLIGHT: u8 = 0xF1;
@@ -66,7 +66,7 @@ mod kind {
     pub const WOKEN: u8 = 0xF2;
     /// Someone has written to this ring's eventfd.
     pub const EVENTFD: u8 = 0xF3;
-    /// The answer to waking another ring; the low half is an index into `peers`.
+    /// The result of waking another ring; the low half is an index into `peers`.
     pub const PEER: u8 = 0xF4;
 }
 
@@ -74,30 +74,30 @@ const fn user_data(kind: u8, index: u32) -> u64 {
     (kind as u64) << 56 | index as u64
 }
 
-/// An operation for which the ring keeps more than a token.
+/// An operation in flight for which the ring keeps more state than a token.
 struct Flight {
     token: Token,
     fd: RawFd,
-    /// Cancelled, or its descriptor closed: it must not go on in a further step.
+    /// The operation was cancelled or its descriptor closed, so it must not be resubmitted.
     ending: bool,
     task: Task,
 }
 
 enum Task {
-    /// Hands `bytes`, of which `done` are gone, to `sink`.
+    /// Writes `bytes` to `sink`. The first `done` bytes are already written.
     Out { bytes: Vec<u8>, done: usize, sink: Sink },
-    /// Waits until there is something to receive.
+    /// Waits until the socket is readable.
     Readable,
 }
 
-/// Where output goes: to a socket, or into a file, where its first byte belongs at `offset`.
+/// The destination of output: a socket, or a file in which the first byte goes to `offset`.
 #[derive(Clone, Copy)]
 enum Sink {
     Socket,
     File {
         offset: u64,
     },
-    /// Into a file, and on to the disk: a sync is linked to each write. `written`: what became of the write whose sync is under way.
+    /// A file, with a sync linked to each write. `written` holds the write's result while its sync is in flight.
     Disk {
         offset: u64,
         written: Option<Result<usize, Errno>>,
@@ -105,7 +105,8 @@ enum Sink {
 }
 
 pub struct Ring {
-    // Dropped in this order: the place in the table, then the ring, then (in `drop`) the memory it refers to.
+    // `drop` first waits for all operations and frees their memory. The fields are dropped afterwards: the registration, then the
+    // ring.
     registered: Option<RegisteredFd>,
     uring: IoUring,
     features: Features,
@@ -115,7 +116,8 @@ pub struct Ring {
     wake_counter: ManuallyDrop<Box<[u8; 8]>>,
     /// Operations whose last completion is still to come.
     armed: usize,
-    /// Sends and writes since the last wait: they mostly complete while they are submitted, so a wait for news must not count them.
+    /// Sends and writes queued since the last wait. They usually complete during submission, so a wait for new events must not
+    /// count their completions.
     sends_queued: u32,
     /// Completions taken out of the shared queue to make room.
     spilled: VecDeque<cqueue::Entry>,
@@ -144,7 +146,8 @@ impl Ring {
             .map_err(SetupError::from_setup)?;
         let pool = BufferPool::new(limits.buffers, limits.buffer_bytes, features.buffer_ring).map_err(SetupError::from_setup)?;
         if let Some((address, entries)) = pool.shared_ring() {
-            // SAFETY: the mapping at `address` holds `entries` entries, and the pool outlives `uring` (see `drop`).
+            // SAFETY: the mapping at `address` holds `entries` entries. `drop` frees the pool only when no receive is armed,
+            // after unregistering it.
             unsafe { uring.submitter().register_buf_ring_with_flags(address, entries, BUFFER_GROUP, 0) }
                 .map_err(SetupError::from_setup)?;
         }
@@ -207,22 +210,23 @@ impl Ring {
         self.arm_out(index);
     }
 
-    /// Writes all of `bytes` to a file from `offset` on, however many steps it takes; the completion gives `bytes` back and tells
-    /// how many bytes are written, or what kept the rest from it.
+    /// Writes all of `bytes` to a file at `offset`, in as many steps as needed. The completion returns `bytes`, with the number
+    /// of bytes written or the error that stopped the write.
     pub fn write(&mut self, fd: RawFd, bytes: Vec<u8>, offset: u64, token: Token) {
         debug_assert!(!bytes.is_empty());
         let index = self.fly(fd, token, Task::Out { bytes, done: 0, sink: Sink::File { offset } });
         self.arm_out(index);
     }
 
-    /// As [`Ring::write`], and has the bytes reach the disk: one write linked to one sync, which is a turn less than one after the other.
+    /// Like [`Ring::write`], but also syncs the bytes to disk. The sync is linked to the write, which saves a turn over
+    /// submitting them in sequence.
     pub fn write_through(&mut self, fd: RawFd, bytes: Vec<u8>, offset: u64, token: Token) {
         debug_assert!(!bytes.is_empty());
         let index = self.fly(fd, token, Task::Out { bytes, done: 0, sink: Sink::Disk { offset, written: None } });
         self.arm_out(index);
     }
 
-    /// Has what was written to a file reach the disk: its data, and as much about it as reading it back needs (fdatasync).
+    /// Syncs a file's data, and the metadata needed to read it back (fdatasync).
     pub fn sync(&mut self, fd: RawFd, token: Token) {
         let entry = opcode::Fsync::new(Fd(fd)).flags(FsyncFlags::DATASYNC).build();
         self.arm(entry.user_data(token.0));
@@ -235,8 +239,7 @@ impl Ring {
         self.arm(entry.user_data(token.0));
     }
 
-    /// Ends an operation named `token`, if it is not about to end by itself; it then completes with
-    /// [`Errno::CANCELED`].
+    /// Cancels the operation with this `token`. It completes with [`Errno::CANCELED`], unless it was about to complete anyway.
     pub fn cancel(&mut self, token: Token) {
         let flight = self.flights.iter_mut().find(|(_, flight)| flight.token == token);
         let target = flight.map_or(token.0, |(index, flight)| {
@@ -262,7 +265,7 @@ impl Ring {
         self.forget_about(opcode::Close::new(Fd(fd)).build());
     }
 
-    /// The socket of a connection on which nothing is armed any more: whoever takes it owns it.
+    /// Transfers ownership of a connection's socket to the caller. No operation may be armed on it.
     pub fn give_away(&mut self, fd: RawFd) -> OwnedFd {
         // SAFETY: connections own their descriptors, and the ring does not use this one any more.
         unsafe { OwnedFd::from_raw_fd(fd) }
@@ -280,7 +283,7 @@ impl Ring {
         unsafe { libc::shutdown(fd, how) };
     }
 
-    /// The way to wake this ring from elsewhere.
+    /// Returns a handle with which other threads wake this ring.
     pub fn wake_handle(&self) -> Wake {
         self.wake.clone()
     }
@@ -306,7 +309,7 @@ impl Ring {
         std::mem::take(&mut self.woken)
     }
 
-    /// Hands everything queued to the kernel, without waiting. Errors are met again by [`Ring::submit_and_wait`].
+    /// Submits all queued operations without waiting. Errors are ignored here; [`Ring::submit_and_wait`] reports them.
     pub fn submit(&mut self) {
         self.pool.publish();
         loop {
@@ -324,8 +327,8 @@ impl Ring {
         self.submit_and_coalesce(timeout, 1, Duration::ZERO)
     }
 
-    /// As [`Ring::submit_and_wait`], but sleeps until there are `completions` beside those of the sends queued, or, once
-    /// `within` has passed, at least one. Without the feature `min_wait`, until there is one.
+    /// Like [`Ring::submit_and_wait`], but sleeps until there are `completions` completions (not counting those of queued sends),
+    /// or at least one once `within` has passed. Without the feature `min_wait`, it sleeps only until the first.
     pub fn submit_and_coalesce(&mut self, timeout: Option<Duration>, completions: u32, within: Duration) -> io::Result<()> {
         self.pool.publish();
         let nothing_to_take = self.spilled.is_empty() && self.uring.completion().is_empty();
@@ -341,7 +344,8 @@ impl Ring {
             flags |= EnterFlags::NO_IOWAIT;
         }
         let sends = std::mem::take(&mut self.sends_queued);
-        // Waiting for one alone needs no second timer, which costs as much as all the rest of a turn where timers are the hypervisor's.
+        // Waiting for a single completion needs no second timer. Under a hypervisor that timer costs as much as the rest of the
+        // turn.
         let coalesces = self.features.min_wait && !within.is_zero() && sends + completions > 1;
         let (wait_for, patience) = match (sleep, coalesces) {
             (false, _) => (0, Patience::default()),
@@ -355,7 +359,7 @@ impl Ring {
         }
     }
 
-    /// The next completion, in the order of the kernel; `None` when a further one takes another turn.
+    /// Returns the next completion, in the kernel's order. `None`: there are no more until the next turn.
     pub fn next_completion(&mut self) -> Option<Completion> {
         loop {
             let entry = self.next_entry()?;
@@ -365,7 +369,7 @@ impl Ring {
         }
     }
 
-    /// The bytes that have come.
+    /// The bytes in a receive buffer.
     pub fn bytes(&self, received: &Received) -> &[u8] {
         self.pool.bytes(received)
     }
@@ -430,7 +434,7 @@ impl Ring {
         self.flights.insert(Flight { token, fd, ending: false, task })
     }
 
-    /// Goes on with a flight, or ends it.
+    /// Handles a completion of a flight: continues the flight, or ends it and returns the caller's completion.
     fn land(&mut self, index: usize, result: Result<usize, Errno>) -> Option<Completion> {
         let moved = *result.as_ref().unwrap_or(&0);
         let Flight { fd, ending, task, .. } = &mut self.flights[index];
@@ -535,12 +539,12 @@ impl Ring {
         self.push(&entry);
     }
 
-    /// Queues an operation whose outcome nobody waits for.
+    /// Queues an operation whose completion is discarded.
     fn forget_about(&mut self, entry: squeue::Entry) {
         self.push(&self.quiet(entry).user_data(user_data(kind::IGNORED, 0)));
     }
 
-    /// Asks for a completion in the case of failure only, where the kernel can do that.
+    /// Suppresses the entry's completion on success, if the kernel supports that.
     fn quiet(&self, entry: squeue::Entry) -> squeue::Entry {
         if self.features.skip_success { entry.flags(squeue::Flags::SKIP_SUCCESS) } else { entry }
     }
@@ -558,17 +562,17 @@ impl Ring {
         }
     }
 
-    /// The submission queue is full: lets the kernel have it.
+    /// Submits the full submission queue to make room in it.
     #[cold]
     fn make_room(&mut self) {
-        // Receives among the queued need the buffers given back, or they starve for as long as the caller does not wait.
+        // Publish recycled buffers first, or queued receives would starve until the caller next waits.
         self.pool.publish();
         let queued = self.queued();
         self.sends_queued = 0;
         match self.enter(queued, 0, EnterFlags::empty(), Patience::default()) {
             Ok(_) => {}
             Err(error) if passes(&error) => {
-                // The kernel takes no more before it has room for completions (5.15), or memory.
+                // The kernel accepts no more entries until it has room for completions (Linux 5.15), or memory.
                 let ready: Vec<_> = self.uring.completion().collect();
                 self.spilled.extend(ready);
                 let _ = self.enter(0, 0, EnterFlags::GETEVENTS, Patience::default());
@@ -639,7 +643,8 @@ fn outcome(result: i32) -> Result<usize, Errno> {
     usize::try_from(result).map_err(|_| Errno(-result))
 }
 
-/// Sends as much of `bytes` as the socket takes at once; says how much that was. An error is met again by [`Ring::send`].
+/// Sends as much of `bytes` as the socket takes without blocking, and returns the count. An error counts as 0; [`Ring::send`]
+/// then reports it.
 ///
 /// For a short reply this costs what an entry in the ring costs, and there is no completion to wait for and to take.
 pub fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
@@ -648,7 +653,7 @@ pub fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
     usize::try_from(sent).unwrap_or(0)
 }
 
-/// Receives what is there, without waiting.
+/// Receives the available bytes without blocking.
 fn receive_now(fd: RawFd, buffer: &mut [u8]) -> Result<usize, Errno> {
     loop {
         // SAFETY: `buffer` is writable for its length.

@@ -22,7 +22,7 @@ fn features_without(name: &str) -> Features {
     Features::probe(&[name.to_owned()]).unwrap()
 }
 
-/// All features, none, and all but each.
+/// The feature sets to test: all features, none, and all but one for each feature.
 fn feature_sets() -> Vec<(&'static str, Features)> {
     let mut sets = vec![("(nothing)", Features::probe(&[]).unwrap()), (ALL, features_without(ALL))];
     sets.extend(Features::names().map(|name| (name, features_without(name))));
@@ -82,7 +82,7 @@ fn thread_cpu_us() -> u64 {
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }
 
-/// An echo server on a thread of its own, until something is sent over the first connection of `stop`.
+/// Starts an echo server on its own thread. It runs until something is written to the returned stream.
 fn echo_server(
     features: Features,
     limits: Limits,
@@ -513,7 +513,7 @@ fn a_write_that_fails_says_why_and_gives_the_bytes_back() {
     let completion = next(&mut ring);
     assert_eq!((completion.token.index(), completion.result), (2, Err(Errno(libc::ENOSPC))));
     assert_eq!(completion.bytes, Some(b"too much".to_vec()));
-    // Nothing of it is left: the next operation is answered by its own completion.
+    // The failed write leaves no stray completion: the next one belongs to the next operation.
     ring.sync(full.as_raw_fd(), Token::new(SEND, 0, 3));
     assert_eq!(next(&mut ring).token.index(), 3);
 }
@@ -537,7 +537,7 @@ fn waits_for_so_many_completions_or_so_long() {
         taken
     };
 
-    // One of three: it is there when the time to wait for more is over, long before the timeout.
+    // One completion of three: the call returns after `within`, long before the timeout.
     pairs[0].1.write_all(b"x").unwrap();
     let (began, within) = (Instant::now(), Duration::from_millis(30));
     ring.submit_and_coalesce(Some(PATIENCE), 3, within).unwrap();
@@ -545,7 +545,8 @@ fn waits_for_so_many_completions_or_so_long() {
     assert!(began.elapsed() < PATIENCE / 2);
     assert!(!features.min_wait || began.elapsed() >= within);
 
-    // All three: nothing is waited for, however long the wait may be. A send that completes at once does not count as news.
+    // All three: the call returns at once, however long `within` is. A send that completes immediately does not count towards the
+    // three.
     ring.send(pairs[0].0, b"y".to_vec(), 0, Token::new(SEND, 0, 9));
     pairs.iter_mut().for_each(|(_, peer)| peer.write_all(b"x").unwrap());
     let began = Instant::now();

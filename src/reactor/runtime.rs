@@ -1,7 +1,7 @@
-//! The loop of one core: completions in, the engine's work, output and wakes out, one system call a turn.
+//! The loop of one core: takes completions, runs the engine, sends output and wakes, and enters the ring once a turn.
 //!
-//! Owns the ring and the listening sockets' accepts; everything else is the engine's. A turn is: take completions, read mail,
-//! resume what may go on, flush mail and output, then submit and sleep until something happens.
+//! Owns the ring and the accepts on the listening sockets; the engine owns everything else. A turn takes completions, reads mail,
+//! resumes stalled connections, flushes mail and output, then submits and sleeps until something happens.
 
 use super::coalesce::Coalescer;
 use super::listener::{self, Listener};
@@ -29,12 +29,12 @@ mod kind {
 const LOG_WRITE: Token = Token::new(kind::LOG, 0, 0);
 const LOG_SYNC: Token = Token::new(kind::LOG, 0, 1);
 
-/// How long a core with answers outstanding looks at its inbox before it sleeps. A wake costs more, but longer looks were no
-/// gain in any measurement (0, 3, 20 µs; two cores beside their client on two CPUs).
+/// How long a core that awaits answers from other cores polls for mail before it sleeps. A wake costs more, but polling longer
+/// gained nothing in any measurement (0, 3, 20 µs; two cores and their client on two CPUs).
 const LOOK_NANOS: u64 = 3_000;
-/// How long a core that ends waits for the others to have ended what concerns it.
+/// At shutdown, how long a core waits for the other cores to finish work that involves it.
 const LAST_MAIL_NANOS: u64 = 2_000_000_000;
-/// How long the end of the node waits for the log to be on disk.
+/// How long shutdown waits for the log to reach the disk.
 const LAST_WRITES_NANOS: u64 = 30_000_000_000;
 /// How long an accept that met the limit on descriptors pauses, milliseconds.
 const ACCEPT_PAUSE_MS: i64 = 100;
@@ -56,19 +56,19 @@ pub struct Runtime<K> {
 /// Sockets at which a core accepts connections.
 pub struct Entrance {
     listening: Arc<Listening>,
-    /// That of the sockets whose accepts are armed; 0: none are.
+    /// The [`Listening::version`] of the sockets whose accepts are armed; 0: none are armed.
     version: u32,
-    /// Whoever comes in here is served by this core, and stays. Others go to the core that has time.
+    /// If true, accepted connections stay on this core. Otherwise they go to a core with spare time.
     is_direct: bool,
 }
 
 impl Entrance {
-    /// The node's common one, which one core has.
+    /// The node's common entrance. Only one core accepts at it.
     pub fn common(listening: Arc<Listening>) -> Entrance {
         Entrance { listening, version: 0, is_direct: false }
     }
 
-    /// That of one core.
+    /// A core's own entrance (`core-ports`).
     pub fn direct(listening: Arc<Listening>) -> Entrance {
         Entrance { listening, version: 0, is_direct: true }
     }
@@ -76,9 +76,9 @@ impl Entrance {
 
 struct Accepting {
     listener: Arc<Listener>,
-    /// Its place in [`Runtime::entrances`].
+    /// Index into [`Runtime::entrances`].
     entrance: usize,
-    /// Distinguishes it from earlier ones in the same place.
+    /// Distinguishes this listener from earlier ones in the same slab slot.
     generation: u32,
 }
 
@@ -98,7 +98,7 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// Runs until the node is to end.
+    /// Runs the core's loop until shutdown is requested.
     pub fn run(mut self) -> std::io::Result<()> {
         loop {
             self.follow_listening();
@@ -123,7 +123,7 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// Hands mail and output over.
+    /// Flushes the log, connections' output and mail to other cores.
     fn end_turn(&mut self) {
         self.engine.tell_caches();
         if self.engine.core.log.is_on() || !self.engine.core.log.is_idle(true) {
@@ -142,7 +142,7 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// Does what the log wants, or has the ring do it.
+    /// Performs the log's pending writes and syncs, directly or through the ring.
     fn serve_log(&mut self, flush: bool) {
         while let Some(operation) = self.engine.next_log_operation(flush) {
             match operation {
@@ -176,9 +176,9 @@ impl<K: Kernel> Runtime<K> {
             return self.ring.submit_and_wait(Some(Duration::ZERO));
         }
         let wanted = self.coalescer.wanted(self.engine.clock.nanos(), clock::thread_cpu_nanos);
-        // A busy core has more to wait for than the answers of others, and no time to spend on looking.
+        // A busy core has other work coming besides other cores' answers, and no time to spend on polling.
         if self.engine.hops_outstanding > 0 && wanted == 1 {
-            // Answers are likely within microseconds: submit what there is, then look for a while.
+            // Answers are likely within microseconds: submit the queued operations, then poll briefly.
             self.ring.submit_and_wait(Some(Duration::ZERO))?;
             let until = self.engine.clock.nanos() + LOOK_NANOS;
             while self.engine.clock.nanos() < until {
@@ -191,7 +191,7 @@ impl<K: Kernel> Runtime<K> {
         if !self.engine.mesh.sleep() {
             return self.ring.submit_and_wait(Some(Duration::ZERO));
         }
-        // Clients wait for the disk: its answer is to be heard at once.
+        // Clients are waiting for the fsync, so do not delay its completion by coalescing.
         let wanted = if self.engine.core.log.writes_through() { 1 } else { wanted };
         let timeout = self.engine.sleep();
         let is_left = self.engine.leave_shard();
@@ -271,7 +271,7 @@ impl<K: Kernel> Runtime<K> {
         let index = completion.token.index() as usize;
         let current = self.listeners.get(index).filter(|accepting| is_of(completion.token, accepting.generation));
         let Some((listener, entrance)) = current.map(|accepting| (accepting.listener.clone(), accepting.entrance)) else {
-            // Of a socket that is gone.
+            // The listener was replaced: close the connection, if one was accepted.
             return completion.result.into_iter().for_each(|fd| self.ring.close(fd as RawFd));
         };
         match completion.result {
@@ -283,7 +283,7 @@ impl<K: Kernel> Runtime<K> {
             }
             Err(Errno::CANCELED) => {}
             Err(errno) => {
-                // A socket that listens no more is about to be replaced, or listens again soon.
+                // EINVAL means that the socket was shut down. It is about to be replaced or to listen again, so do not log it.
                 if errno != Errno(libc::EINVAL) {
                     log::warning(&format!("Error accepting a client connection: {errno}"));
                 }
@@ -311,8 +311,9 @@ impl<K: Kernel> Runtime<K> {
         self.engine.hand_over(to, Adopted { id, fd, peer: endpoints.peer, local: endpoints.local, is_unix, is_direct });
     }
 
-    /// Ends the receive of connections that have sent too much; arms it for those that have none: new ones, and those that may read
-    /// again. A receive that is being ended counts as armed until its last completion, which arms it again if that is wanted by then.
+    /// Cancels the receives of connections that have sent too much, and arms receives for new connections and those that may read
+    /// again. A cancelled receive counts as armed until its last completion, which re-arms it if the connection wants input by
+    /// then.
     fn arm_receives(&mut self) {
         for index in std::mem::take(&mut self.engine.core.to_hush) {
             let Some(connection) = self.engine.core.connections.get(index) else { continue };
@@ -358,10 +359,11 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// Sends what connections have been given to send; one operation for each at a time.
+    /// Sends the connections' pending output, with at most one send in flight per connection.
     fn flush_output(&mut self) {
         let hold = self.engine.hold();
-        // What only a part of could be sent comes up once more, to wait for what holds the rest.
+        // A connection that could send only part of its output is queued again, so that it starts waiting for whatever holds back
+        // the rest.
         while !self.engine.core.to_flush.is_empty() {
             for index in std::mem::take(&mut self.engine.core.to_flush) {
                 self.flush_connection(index, hold);
@@ -374,7 +376,7 @@ impl<K: Kernel> Runtime<K> {
         let Some(connection) = self.engine.core.connections.get_mut(index) else { return };
         connection.link.flush_wanted = false;
         if connection.link.closing {
-            // The last reply that it waits for may have come, and may be one that is not shown.
+            // The connection's last pending reply may have arrived without producing output, so check again whether it can close.
             self.engine.core.to_close.push(index);
         }
         if self.engine.check_output(index) {
@@ -386,7 +388,8 @@ impl<K: Kernel> Runtime<K> {
         }
         connection.link.unsent = connection.link.out.len() + connection.link.reorder.held_bytes();
         if connection.link.out.is_empty() || connection.link.sending > 0 || connection.holds_output() {
-            // The output waits for something else, and may leave in a turn in which nothing has to wait for the log.
+            // The output cannot be sent yet. Record the log position now: it may be sent in a later turn that has no hold of its
+            // own.
             hold.into_iter().for_each(|position| self.engine.hold_output(index, position));
             self.engine.core.connections[index].link.has_dropped = false;
             return;
@@ -454,7 +457,7 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// Nothing of a connection's output is on its way any more.
+    /// Called when a connection has no send in flight and none queued.
     fn all_sent(&mut self, index: usize) {
         let connection = &mut self.engine.core.connections[index];
         if connection.link.out.is_empty() {
@@ -493,8 +496,8 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// Serves the other cores until all of them have ended what they had begun: what was acknowledged is then in the logs of all its
-    /// shards.
+    /// At shutdown, keeps serving the other cores until all have finished their work in flight. Every acknowledged write is then
+    /// in the logs of all its shards.
     fn end_together(&mut self) -> std::io::Result<()> {
         let node = self.engine.core.node.clone();
         let until = self.engine.clock.nanos() + LAST_MAIL_NANOS;
@@ -514,8 +517,8 @@ impl<K: Kernel> Runtime<K> {
         Ok(())
     }
 
-    /// After a wait: takes up what the ring has written to the log and to sockets. Clients are not heard any more, as nothing that they send now would be
-    /// logged.
+    /// Handles the completions of log operations and sends during shutdown. Client input is ignored, because new commands would
+    /// not be logged.
     fn complete_output(&mut self) {
         self.engine.core.now = clock::wall_ms();
         while let Some(completion) = self.ring.next_completion() {
@@ -527,9 +530,9 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// The node ends: writes what is left of the log, sends what is left to send, closes everything.
+    /// Shuts the core down: writes the rest of the log, sends the remaining output, and closes all connections.
     fn finish(mut self) -> std::io::Result<()> {
-        // After a last save all shards are still claimed, and nobody has anything under way with another.
+        // After the last save all shards are still claimed, so no work is in flight between cores.
         if !self.engine.core.node.persistence.phase().is_last_save() {
             self.end_together()?;
         }
@@ -549,12 +552,12 @@ impl<K: Kernel> Runtime<K> {
     }
 }
 
-/// Whether a completion is of this very connection; generations travel in 24 bits.
+/// Whether `token` belongs to this generation of a connection or listener. A token holds only 24 bits of the generation.
 fn is_of(token: Token, generation: u32) -> bool {
     token.generation() == generation & Token::GENERATION_MAX
 }
 
-/// A last word to a connection that is not taken.
+/// Sends an error to a rejected connection, without blocking.
 fn refuse(fd: RawFd, text: &[u8]) {
     // SAFETY: `text` is readable for its length; the descriptor is the caller's. If the peer does not read, it hears nothing.
     unsafe { libc::send(fd, text.as_ptr().cast(), text.len(), libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT) };

@@ -1,7 +1,7 @@
 //! Waking a core that sleeps in its ring.
 //!
-//! Owns: the eventfd by which any thread reaches a ring, and what another ring needs to reach it directly. Refuses to
-//! know: whether the core sleeps; who wakes a core that is awake wastes 20 to 30 µs on both sides.
+//! Owns: the eventfd through which any thread wakes a ring, and the descriptor through which another ring wakes it directly.
+//! Refuses to know: whether the core sleeps. Waking a core that is already awake wastes 20 to 30 µs on both sides.
 //!
 //! A wake only ends the sleep: it carries nothing, and several may count as one.
 
@@ -10,7 +10,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The way to one ring. Clones lead to the same ring; after that is gone a wake does nothing.
+/// A handle that wakes one ring. Clones wake the same ring. Once the ring is dropped, a wake does nothing.
 #[derive(Clone, Debug)]
 pub struct Wake {
     target: Arc<Target>,
@@ -21,7 +21,7 @@ struct Target {
     ring_fd: RawFd,
     alive: AtomicBool,
     eventfd: OwnedFd,
-    /// For a simulated kernel, which has no ring.
+    /// Whether a wake is pending. Used by the simulated kernel, which has no ring.
     #[cfg(test)]
     rung: AtomicBool,
 }
@@ -56,7 +56,7 @@ impl Wake {
         unsafe { libc::write(self.target.eventfd.as_raw_fd(), one.as_ptr().cast(), one.len()) };
     }
 
-    /// The way to a simulated core.
+    /// A handle that wakes a simulated core.
     #[cfg(test)]
     pub fn simulated() -> Wake {
         let wake = Wake::new(-1).expect("a descriptor");
@@ -64,7 +64,7 @@ impl Wake {
         wake
     }
 
-    /// Whether anybody has wanted to wake the simulated core since it was last run.
+    /// Whether the simulated core was woken since it last ran.
     #[cfg(test)]
     pub fn is_rung(&self) -> bool {
         self.target.rung.load(Ordering::SeqCst)
@@ -75,7 +75,7 @@ impl Wake {
         self.target.rung.swap(false, Ordering::SeqCst)
     }
 
-    /// The descriptor of the ring, if it still is one.
+    /// The ring's descriptor, or `None` once the ring is dropped.
     pub(super) fn ring_fd(&self) -> Option<RawFd> {
         self.target.alive.load(Ordering::Acquire).then_some(self.target.ring_fd)
     }
@@ -84,7 +84,7 @@ impl Wake {
         self.target.eventfd.as_raw_fd()
     }
 
-    /// The ring is about to close its descriptor.
+    /// Marks the ring as gone. Called before the ring closes its descriptor.
     pub(super) fn retire(&self) {
         self.target.alive.store(false, Ordering::Release);
     }

@@ -13,11 +13,12 @@ use super::link::stream::{Fetched, Kind};
 use kvshard::effects::write_command;
 use std::collections::VecDeque;
 
-/// A part with so many bytes or more is not extended.
+/// A part that has reached this size is not extended.
 const PART_BYTES: usize = 64 << 10;
-/// Parts that the shards have at the same time.
+/// Maximum number of parts in flight to the shards.
 const GIVEN_MAX: usize = 4;
-/// With so many parts waiting for the shards no more commands are read from the stream, and soon no more bytes from the connection.
+/// When this many parts are queued for the shards, no more commands are read from the stream, and soon no more bytes from the
+/// connection.
 const WAITING_MAX: usize = 16;
 
 /// A place in the stream that is not between MULTI and EXEC.
@@ -40,15 +41,16 @@ pub struct Part {
 pub(super) struct Applying {
     /// Parts that were not given to the shards yet. Commands are added to the last one.
     waiting: VecDeque<Part>,
-    /// For each part that the shards have and have not finished: the database that is selected at its end.
+    /// For each part in flight to the shards: the database that is selected at its end.
     given: VecDeque<u32>,
-    /// Up to here commands were read from the stream.
+    /// The position up to which commands have been read from the stream.
     fetched: Place,
     /// The database that is selected at the place the shards have reached.
     applied_db: u32,
     /// MULTI was added, and its EXEC was not yet.
     in_block: bool,
-    /// The database selected behind the last command added, as the client that executes the parts sees it; and the one before the last MULTI.
+    /// The database selected after the last added command, as seen by the client that executes the parts; and the one selected
+    /// before the last MULTI.
     selected: u32,
     selected_before_block: u32,
 }
@@ -93,7 +95,7 @@ impl Applying {
         }
     }
 
-    /// The commands since the last MULTI are not to be executed, as there will be no EXEC.
+    /// Discards the commands since the last MULTI, because their EXEC will not arrive.
     pub fn drop_block(&mut self) {
         if std::mem::take(&mut self.in_block) {
             self.selected = self.selected_before_block;
@@ -126,8 +128,8 @@ impl Applying {
         }
     }
 
-    /// The shards have reached `applied` and have nothing left to execute, but PINGs and the like follow there: the place behind those, which
-    /// counts as reached. `None`: nothing changes.
+    /// Skips trailing PINGs and the like once the shards have reached `applied` and have nothing left to execute. Returns the
+    /// offset after the skipped commands, which counts as applied; `None`: nothing changes.
     pub fn catch_up(&mut self, applied: Offset) -> Option<Offset> {
         let moves = self.is_done() && applied < self.fetched.offset;
         moves.then(|| {
@@ -136,7 +138,7 @@ impl Applying {
         })
     }
 
-    /// The shards have the data of a place in another stream, where this database is selected.
+    /// Sets the selected database when the shards' data corresponds to a position in another stream.
     pub fn stand_in(&mut self, db: u32) {
         (self.applied_db, self.fetched.db) = (db, db);
     }

@@ -11,9 +11,9 @@
 //!                 replica 2                 replica 1
 //! ```
 //!
-//! The oldest block is dropped when the blocks behind it have at least `repl-backlog-size` bytes, unless a replica still has to be sent a part of it.
-//! So a slow replica makes the backlog grow, as in Redis 7, until [`primary`](super::primary) disconnects it by its output limits. The memory of a
-//! block is freed when no [`Chunk`] of it is left.
+//! The oldest block is dropped when the newer blocks hold at least `repl-backlog-size` bytes, unless a replica still needs part
+//! of it. So a slow replica makes the backlog grow, as in Redis 7, until [`primary`](super::primary) disconnects the replica for
+//! exceeding its output limits. The memory of a block is freed when no [`Chunk`] of it is left.
 //!
 //! Appending copies the bytes once; finding an offset is a binary search over the blocks.
 
@@ -25,10 +25,11 @@ use super::history::{Offset, signed};
 
 /// The least size of a backlog, even if `repl-backlog-size` is smaller.
 pub const BACKLOG_BYTES_MIN: u64 = 16 << 10;
-/// A block has up to a 16th of `repl-backlog-size`, so that little more than that size is kept; but never a limit below this.
+/// Lower bound for the block size. Otherwise a block holds up to a 16th of `repl-backlog-size`, so that the backlog exceeds that
+/// size only slightly.
 const BLOCK_BYTES_MIN: usize = 16 << 10;
-/// If the last block is to grow while a [`Chunk`] of it is lent: a block shorter than this is copied and grows, a longer one is followed by a new
-/// block.
+/// When appending while a [`Chunk`] of the last block is lent: a block shorter than this is copied and extended; otherwise a new
+/// block is started.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 
 /// Bytes to be sent. Cheap to clone: clones, and chunks of the same block of a backlog, share their memory.
@@ -58,7 +59,7 @@ pub struct Backlog {
     bytes_wanted: u64,
     /// In the stream's order; none is empty.
     blocks: VecDeque<Block>,
-    /// The offset before the first byte, and behind the last.
+    /// The offsets before the first byte and after the last.
     start: Offset,
     end: Offset,
 }
@@ -83,7 +84,7 @@ impl Backlog {
         backlog
     }
 
-    /// Changes `repl-backlog-size`. The next [`Backlog::trim`] goes by it.
+    /// Changes `repl-backlog-size`. Takes effect at the next [`Backlog::trim`].
     pub fn resize(&mut self, bytes_wanted: u64) {
         self.bytes_wanted = bytes_wanted.max(BACKLOG_BYTES_MIN);
     }
@@ -104,7 +105,7 @@ impl Backlog {
         self.end.since(self.start)
     }
 
-    /// The offset behind the last byte, which is that of the history.
+    /// The offset after the last byte, which equals the history's offset.
     #[cfg(test)]
     pub fn end(&self) -> Offset {
         self.end
@@ -142,8 +143,8 @@ impl Backlog {
         }
     }
 
-    /// Drops the oldest blocks that `repl-backlog-size` does not ask for, but no byte behind `needed`: the least offset from which a replica still
-    /// has to be sent.
+    /// Drops the oldest blocks in excess of `repl-backlog-size`, but keeps all bytes from `needed` on: the lowest offset that a
+    /// replica still needs.
     pub fn trim(&mut self, needed: Option<Offset>) {
         while self.blocks.len() > 1
             && let Some(first) = self.blocks.front()
@@ -174,7 +175,7 @@ impl Backlog {
     }
 }
 
-/// The bytes of the last block, if more may be appended to it. Chunks that were lent of it do not change.
+/// The bytes of the last block, if the block may be extended. Chunks already lent from it do not change.
 fn growing(bytes: &mut Arc<Vec<u8>>, block_bytes: usize) -> Option<&mut Vec<u8>> {
     match bytes.len() {
         len if len >= block_bytes => None,

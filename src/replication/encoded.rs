@@ -16,20 +16,20 @@ use kvshard::{Args, Effects};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Encoded {
     bytes: Vec<u8>,
-    /// The database that the first effect needs, and the one selected behind the last.
+    /// The database that the first effect needs, and the one selected after the last.
     first_db: usize,
     last_db: usize,
 }
 
 impl Encoded {
-    /// Group by group; a group of several effects is put between MULTI and EXEC. `None` if there are no effects.
+    /// Encodes the effects group by group, wrapping a group of several effects in MULTI and EXEC. `None` if there are no effects.
     pub fn groups(effects: &Effects) -> Option<Encoded> {
         let shown = effects.without(|hidden| hidden.from_replicas);
         let effects = shown.as_ref().unwrap_or(effects);
         Encoded::write(effects, |selected, bytes| effects.write_log(selected, bytes))
     }
 
-    /// All effects together between MULTI and EXEC, whatever their groups: they are one operation's.
+    /// Encodes the effects of one operation in a single MULTI … EXEC, ignoring their groups.
     pub fn whole(effects: &Effects) -> Option<Encoded> {
         if effects.len() < 2 {
             return Encoded::groups(effects);
@@ -66,7 +66,8 @@ impl Encoded {
         self.last_db = next.last_db;
     }
 
-    /// Appends these bytes to a stream, where the database `selected` is selected; `None`: none yet. Adds a SELECT if needed.
+    /// Appends these bytes to a stream, with a SELECT first if needed. `selected`: the stream's current database; `None`: none
+    /// yet.
     pub fn write_to(&self, selected: &mut Option<usize>, out: &mut Vec<u8>) {
         if *selected != Some(self.first_db) {
             write_command(out, [&b"SELECT"[..], itoa::Buffer::new().format(self.first_db).as_bytes()].into_iter());

@@ -14,10 +14,10 @@ use crate::protocol::Args;
 pub struct Endpoint {
     primary: Primary,
     link: Link,
-    /// The shards' commands are wanted for the stream; see [`Output::Merge`].
+    /// Whether the shards' commands are fed into the stream; see [`Output::Merge`].
     is_merging: bool,
-    /// Set when a primary becomes a replica, until its new primary has said whether it has the same history: the offset up to which some replica
-    /// had acknowledged the node's own history.
+    /// The offset up to which some replica had acknowledged the node's own history. Set when a primary becomes a replica; `None`
+    /// again once the new primary has said whether it shares that history.
     may_diverge_from: Option<Offset>,
     /// Bytes of its own history that the node has discarded for a new primary's although no replica had acknowledged them.
     pub discarded_bytes: u64,
@@ -30,7 +30,7 @@ pub struct Endpoint {
 pub enum Output {
     /// For the replicas; never [`primary::Output::Feed`].
     Replicas(primary::Output),
-    /// For the link to the primary. [`link::Output::History`] is carried out already.
+    /// For the link to the primary. [`link::Output::History`] has already been applied.
     Link(link::Output),
     /// True: FAILOVER pauses writes, as CLIENT PAUSE does; [`Endpoint::writes_are_paused`] is to be called when no write is under way any more.
     /// False: the pause ends.
@@ -96,7 +96,7 @@ impl Endpoint {
         self.forward(Vec::new(), out);
     }
 
-    /// Asks the replicas to acknowledge what they have.
+    /// Asks the replicas to acknowledge their offsets.
     pub fn request_acks(&mut self, now: i64, out: &mut Vec<Output>) {
         self.with_primary(out, |primary, out| primary.request_acks(now, out));
     }
@@ -117,7 +117,7 @@ impl Endpoint {
         self.with_primary(out, |primary, out| primary.step(now, input, out));
     }
 
-    /// PSYNC … FAILOVER: the node's own primary asks this node to take over. `Some`: the error that refuses it.
+    /// PSYNC … FAILOVER: the node's own primary asks this node to take over. Returns the error reply if the request is refused.
     fn take_over(&mut self, now: i64, id: &[u8], out: &mut Vec<Output>) -> Option<&'static str> {
         let line = format!("Failover request received for replid {}.", String::from_utf8_lossy(id));
         out.push(Output::Replicas(primary::Output::Log(Level::Warning, line)));
@@ -133,7 +133,7 @@ impl Endpoint {
 
     /// An event of the link to the primary.
     pub fn step_link(&mut self, now: i64, input: link::Input<'_>, out: &mut Vec<Output>) {
-        // First, as a link that is closed drops the commands that were read and not passed on.
+        // This comes first, because closing the link drops commands that were read but not yet forwarded.
         self.pass_stream_on(now, out);
         let mut said = Vec::new();
         self.link.step(now, input, &mut said);
@@ -207,7 +207,8 @@ impl Endpoint {
         });
     }
 
-    /// The data that the node had as a primary is discarded for its new primary's: logs how much of it nobody else has.
+    /// Called when the data that the node had as a primary is discarded for its new primary's: logs how many bytes no replica had
+    /// acknowledged.
     fn discard_since(&mut self, acknowledged: Offset, out: &mut Vec<Output>) {
         let bytes = self.offset().since(acknowledged);
         if bytes > 0 {
@@ -228,7 +229,7 @@ impl Endpoint {
     fn forward(&mut self, said: Vec<primary::Output>, out: &mut Vec<Output>) {
         let merges = !self.is_replica() && self.primary.is_fed();
         if merges != self.is_merging {
-            // Before the other outputs: a snapshot that is ordered now needs every command after its cut in the stream.
+            // This precedes the other outputs: a snapshot requested in this step needs every command after its cut in the stream.
             self.is_merging = merges;
             out.push(Output::Merge(merges));
         }
@@ -252,7 +253,7 @@ impl Endpoint {
     }
 }
 
-/// Endpoints for unit tests, and what happens to them.
+/// Helpers that create and drive endpoints in unit tests.
 #[cfg(test)]
 pub(super) mod testing {
     use super::*;
@@ -260,7 +261,7 @@ pub(super) mod testing {
     use crate::replication::primary::request::About;
     use crate::replication::primary::{Config, NewId, ReplicaId};
 
-    /// Ids whose digits say which one they are.
+    /// Generates ids whose digits show their sequence number.
     pub fn counted_ids() -> NewId {
         let mut count = 0;
         Box::new(move || {
@@ -269,7 +270,7 @@ pub(super) mod testing {
         })
     }
 
-    /// The primary's.
+    /// The primary's address.
     pub fn address() -> Address {
         Address { host: "10.0.0.1".to_owned(), port: 6379 }
     }
@@ -324,7 +325,7 @@ mod tests {
     use crate::replication::primary::ReplicaId;
     use crate::replication::primary::request::About;
 
-    /// A replica that stands at 100 of its primary's history.
+    /// A replica at offset 100 of its primary's history.
     fn replica(out: &mut Vec<Output>) -> Endpoint {
         let mut node = node();
         let stored = Standing { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };

@@ -10,7 +10,7 @@ use super::link::{self, Address};
 use super::primary::request::{integer, printable};
 use crate::observe::log::Level;
 
-/// `master_failover_state` while there is none.
+/// `master_failover_state` when no failover is in progress.
 pub const NO_FAILOVER: &str = "no-failover";
 
 /// The arguments of FAILOVER.
@@ -25,13 +25,13 @@ pub enum Ask {
 pub(super) struct Failover {
     /// The replica that takes over; `None`: the first that has the whole stream.
     target: Option<Address>,
-    /// When the timeout is over, in milliseconds; `None`: there is none.
+    /// The timeout's deadline, in milliseconds; `None`: no timeout.
     ends_at: Option<i64>,
     /// At the timeout `target` takes over even if it lacks a part of the stream.
     force: bool,
     /// Writes are paused, and all of them are in the stream.
     is_paused: bool,
-    /// The node connects to the target, which has not accepted yet.
+    /// The node is connecting to the target, which has not accepted yet.
     is_handing_over: bool,
 }
 
@@ -221,7 +221,7 @@ mod tests {
         ask(text).expect("well formed")
     }
 
-    /// A primary with a replica online that has not acknowledged all.
+    /// A primary with an online replica that has not acknowledged the whole stream.
     fn primary(out: &mut Vec<Output>) -> Endpoint {
         let mut node = node();
         attach(&mut node, 1, -1, out);

@@ -44,7 +44,7 @@ impl ReplId {
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 
-    /// Whether `text`, from another node, is this id. Upper and lower case are the same.
+    /// Whether `text`, from another node, is this id. Case-insensitive.
     pub fn is(&self, text: &[u8]) -> bool {
         self.0.eq_ignore_ascii_case(text)
     }
@@ -77,7 +77,7 @@ impl Offset {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// The number that PSYNC has for this place.
+    /// This position as PSYNC counts it: the number of the next byte.
     pub fn next_byte(self) -> u64 {
         self.0.saturating_add(1)
     }
@@ -104,7 +104,7 @@ pub enum Mismatch {
     /// The replica has no history yet, and has sent `?`.
     NotAsked,
     UnknownId,
-    /// It names the second id, but an offset beyond the promotion.
+    /// The replica names the second id, but an offset beyond the promotion.
     BeyondSecondId,
 }
 
@@ -132,7 +132,7 @@ impl History {
         self.second_id
     }
 
-    /// `second_repl_offset`: the last place at which a request under the second id is granted, as PSYNC counts; -1 if there is none.
+    /// `second_repl_offset`: the highest PSYNC offset that is accepted under the second id; -1 if there is no second id.
     pub fn second_repl_offset(&self) -> i64 {
         self.second_offset.map_or(-1, |offset| signed(offset.next_byte()))
     }
@@ -142,12 +142,12 @@ impl History {
         self.offset
     }
 
-    /// So many bytes of stream were added.
+    /// Advances the offset by the bytes appended to the stream.
     pub fn advance(&mut self, bytes: u64) {
         self.offset = self.offset.plus(bytes);
     }
 
-    /// Goes on under a new id, as a promoted replica; what was before stays valid under the second. Gives the line for the log.
+    /// Switches to a new id on promotion; the earlier history stays valid under the second id. Returns the log line.
     pub fn shift(&mut self, new: ReplId) -> String {
         self.continue_as(new);
         format!(
@@ -158,19 +158,19 @@ impl History {
         )
     }
 
-    /// The primary goes on under another id: so does its replica.
+    /// Continues under a new id, as a replica does when its primary's id changes.
     pub fn continue_as(&mut self, new: ReplId) {
         self.second_id = self.id;
         self.second_offset = Some(self.offset);
         self.id = new;
     }
 
-    /// Takes a new id without keeping the old one: no replica of before can continue. The offset stays.
+    /// Takes a new id without keeping the old one, so no earlier replica can resync partially. The offset stays.
     pub fn begin_anew(&mut self, id: ReplId) {
         *self = History { offset: self.offset, ..History::new(id) };
     }
 
-    /// The node has loaded another node's data set, with its place.
+    /// Adopts the id and offset of a data set loaded from another node.
     pub fn adopt(&mut self, id: ReplId, offset: Offset) {
         *self = History { offset, ..History::new(id) };
     }
@@ -183,12 +183,13 @@ impl History {
         self.offset = stored.offset;
     }
 
-    /// A node starts as a replica with such a data set, and continues the stored history.
+    /// Continues the history stored in the RDB file, for a node that starts as a replica.
     pub fn restore_as_replica(&mut self, stored: Standing) {
         self.adopt(stored.id, stored.offset);
     }
 
-    /// Whether a replica that sends `PSYNC id requested` has data of this node's history, so that the bytes that follow there are enough for it.
+    /// Whether a replica that sends `PSYNC id requested` has data of this node's history, so that it needs only the stream from
+    /// that offset on.
     pub fn may_continue(&self, id: &[u8], requested: i64) -> Result<(), Mismatch> {
         if self.id.is(id) {
             return Ok(());
@@ -216,7 +217,7 @@ pub struct StoredStanding {
 }
 
 impl StoredStanding {
-    /// Takes an auxiliary field; others than the three are ignored.
+    /// Records an auxiliary field. Only `repl-id`, `repl-offset` and `repl-stream-db` are used.
     pub fn field(&mut self, name: &[u8], value: &[u8]) {
         fn number<T: std::str::FromStr>(value: &[u8]) -> Option<T> {
             std::str::from_utf8(value).ok()?.parse().ok()

@@ -3,9 +3,9 @@
 //! [`Endpoint`] talks to other nodes. [`Replicator`] adds the shards' side:
 //!
 //! - commands that the shards have executed go into the replication stream, if there is a backlog;
-//! - the stream of the node's primary goes to the shards in parts, and they tell how far they are;
-//! - all shards change their [`Mode`] in one moment. REPLICAOF waits before that until they have executed every command read from the old primary's
-//!   stream: then the node's replication offset says exactly which data they hold.
+//! - the stream of the node's primary goes to the shards in parts, and the shards report their progress;
+//! - all shards change their [`Mode`] atomically. REPLICAOF first waits until the shards have executed every command read from
+//!   the old primary's stream, so that the node's replication offset describes their data exactly.
 
 use super::applying::{Applying, Part};
 use super::encoded::Encoded;
@@ -21,9 +21,10 @@ use std::collections::VecDeque;
 /// How the shards take part in replication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mode {
-    /// They send the commands they execute to the replication stream.
+    /// The shards send the commands they execute to the replication stream.
     pub feeds: bool,
-    /// They are a replica's: they leave the expiry of keys to the primary, and refuse clients' writes unless `replica-read-only` is off.
+    /// The shards act as a replica: they leave key expiry to the primary, and refuse clients' writes unless `replica-read-only`
+    /// is off.
     pub is_replica: bool,
 }
 
@@ -32,20 +33,20 @@ pub struct Mode {
 pub enum Output {
     /// For the replicas. Never [`primary::Output::Feed`].
     Replicas(primary::Output),
-    /// For the link to the primary. [`link::Output::History`] and [`link::Output::DropBlock`] are carried out already.
+    /// For the link to the primary. [`link::Output::History`] and [`link::Output::DropBlock`] have already been applied.
     Link(link::Output),
     /// See [`endpoint::Output::PauseWrites`].
     PauseWrites(bool),
-    /// All shards are to take this mode in one moment; then [`Replicator::switched`] is called. Replaces an earlier order that is not carried out
-    /// yet.
+    /// Switch all shards to this mode atomically, then call [`Replicator::switched`]. Replaces an earlier switch that is still
+    /// pending.
     Switch(Mode),
     /// The shards are to execute this part of the primary's stream; then [`Replicator::applied`] is called.
     Apply(Part),
     /// The shards are to drop the parts that they have not executed, and the commands of an open MULTI.
     ForgetStream,
-    /// A mark is to be placed in all logs behind everything executed so far. [`Replicator::look_at_disk`] is told when it is synced.
+    /// Place a mark in all logs after everything executed so far. Report to [`Replicator::look_at_disk`] when the mark is synced.
     Mark,
-    /// The directive `replicaof` is to have this value.
+    /// Set the `replicaof` directive to this value.
     Follows(Option<Address>),
     /// The oldest REPLICAOF that [`Replicator::replica_of`] has accepted has taken effect: the reply for its client.
     Changed(&'static str),
@@ -56,15 +57,16 @@ pub enum Output {
 enum Load {
     #[default]
     None,
-    /// It is being received into a file.
+    /// The data set is being received into a file.
     Saved,
-    /// It is being received and loaded at the same time.
+    /// The data set is being loaded while it is received.
     Streamed,
-    /// As `Streamed`, and all of it was received. It may replace the node's data as soon as the shards have executed the parts they were given.
+    /// As `Streamed`, but fully received. The data set may replace the node's data as soon as the shards have executed their
+    /// pending parts.
     Whole,
-    /// All of it was received, and loading it was ordered.
+    /// Fully received, and the load has been requested.
     Loading,
-    /// The link has given it up after loading was ordered. It is counted in `loads_given_up`.
+    /// The link aborted the transfer after the load was requested. Counted in `loads_given_up`.
     GivenUp,
 }
 
@@ -76,30 +78,30 @@ pub struct Replicator {
     fed: Vec<u8>,
     /// The database that is selected at the stream's end; `None`: the next command needs a SELECT.
     selected: Option<usize>,
-    /// The offset behind the shards' last command. PINGs and the like may follow, which no client waits for.
+    /// The offset after the shards' last command. PINGs and the like may follow, which no client waits for.
     written: Offset,
-    // ---- what they are to execute ----
+    // ---- the primary's stream, for the shards to execute ----
     applying: Applying,
     /// Reused for each command that is read.
     args: Args,
     load: Load,
-    /// Loads that were given up while [`Replicator::loaded`] is still to be called for them.
+    /// Number of aborted loads for which a call of [`Replicator::loaded`] is still expected.
     loads_given_up: usize,
-    /// The offset that the shards had reached when [`Output::Mark`] was last given out; `None`: no mark is waited for.
+    /// The offset that the shards had reached when [`Output::Mark`] was last emitted; `None`: no mark is pending.
     marked: Option<Offset>,
-    // ---- their mode ----
+    // ---- the shards' mode ----
     /// The arguments of REPLICAOF commands that have not taken effect, the oldest first; `None`: NO ONE.
     changes: VecDeque<Option<Address>>,
-    /// The mode that was ordered last; `None`: the shards have it.
+    /// The mode last requested from the shards; `None`: they have switched to it.
     ordered: Option<Mode>,
-    /// It was ordered for the first of `changes`.
+    /// Whether `ordered` was requested for the first entry of `changes`.
     is_changing: bool,
-    /// The shards send their commands to the stream: [`Mode::feeds`] as they have it now.
+    /// Whether the shards send their commands to the stream: their current [`Mode::feeds`].
     feeds: bool,
-    /// FAILOVER is over: its pause ends as soon as the shards have the mode that was ordered.
+    /// FAILOVER is over: its write pause ends as soon as the shards have switched to `ordered`.
     ends_pause: bool,
-    /// The old primary, and what is sent to it when the shards take writes: it sends its clients here as soon as its PSYNC is answered.
-    /// `None` unless the node is taking over by FAILOVER.
+    /// The old primary, and the output held back for it until the shards accept writes, because it sends its clients here as soon
+    /// as its PSYNC is answered. `None` unless the node is taking over by FAILOVER.
     withheld: Option<(primary::ReplicaId, Vec<primary::Output>)>,
 }
 
@@ -150,7 +152,8 @@ impl Replicator {
         }
     }
 
-    /// The offset that replicas have to acknowledge for WAIT: that behind the shards' last command, at most the end of the present history.
+    /// The offset that replicas have to acknowledge for WAIT: the end of the shards' last command, capped at the end of the
+    /// current history.
     pub fn written(&self) -> Offset {
         self.written.min(self.endpoint.offset())
     }
@@ -162,8 +165,8 @@ impl Replicator {
 
     // ---- the start ----
 
-    /// The node starts as a primary and is about to load a data set, whose place its history continues. The shards have [`Mode::feeds`] from the
-    /// start.
+    /// Called when the node starts as a primary, before it loads a data set. The node's history continues from `stored`. The
+    /// shards have [`Mode::feeds`] set from the start.
     pub fn restore_as_primary(&mut self, now: i64, stored: Standing, out: &mut Vec<Output>) {
         self.feeds = true;
         self.act(now, out, |endpoint, said| endpoint.restore_as_primary(now, stored, said));
@@ -214,7 +217,7 @@ impl Replicator {
         self.act(now, out, |endpoint, said| endpoint.step_link(now, input, said));
     }
 
-    /// Asks the replicas to acknowledge what they have.
+    /// Asks the replicas to acknowledge their offsets.
     pub fn request_acks(&mut self, now: i64, out: &mut Vec<Output>) {
         self.act(now, out, |endpoint, said| endpoint.request_acks(now, said));
     }
@@ -223,12 +226,12 @@ impl Replicator {
         self.act(now, out, |endpoint, said| endpoint.tick(now, said));
     }
 
-    /// FAILOVER; or the text of the error, without its code.
+    /// Handles FAILOVER. An error is the reply's text without its code.
     pub fn fail_over(&mut self, now: i64, ask: Ask, out: &mut Vec<Output>) -> Result<(), &'static str> {
         self.act(now, out, |endpoint, said| endpoint.fail_over(now, ask, said))
     }
 
-    /// Does something to the endpoint, and then all that follows from it for the shards.
+    /// Runs `act` on the endpoint, then processes the consequences for the shards.
     fn act<R>(&mut self, now: i64, out: &mut Vec<Output>, act: impl FnOnce(&mut Endpoint, &mut Vec<endpoint::Output>) -> R) -> R {
         let result = act(&mut self.endpoint, &mut self.outputs);
         self.settle(now, out);
@@ -310,8 +313,8 @@ impl Replicator {
         self.step_link(now, link::Input::Applied(end), out);
     }
 
-    /// Lets a data set that was received whole replace the node's data, when the shards have nothing left to execute. Not if a REPLICAOF waits: that
-    /// gives the load up, as the next primary may be able to continue from the data that the node has.
+    /// Lets a fully received data set replace the node's data once the shards have nothing left to execute. Does nothing while a
+    /// REPLICAOF is pending: REPLICAOF aborts the load, as the next primary may be able to continue from the node's current data.
     fn hand_over_load(&mut self, out: &mut Vec<Output>) {
         if self.load == Load::Whole && self.applying.is_done() && self.changes.is_empty() {
             self.load = Load::Loading;
@@ -319,22 +322,24 @@ impl Replicator {
         }
     }
 
-    /// The shards' data is about to be replaced: the parts on their way to them are void.
+    /// Discards the parts in flight to the shards, because the shards' data is about to be replaced.
     fn forget_stream(&mut self, out: &mut Vec<Output>) {
         self.applying = Applying::default();
         self.marked = None;
         out.push(Output::ForgetStream);
     }
 
-    /// The data set of the primary can't be written to its file, or is refused: [`Replicator::loaded`] is not called for it.
+    /// Reports that the primary's data set can't be written to its file, or is refused. [`Replicator::loaded`] is not called for
+    /// this data set.
     pub fn load_failed(&mut self, now: i64, why: String, out: &mut Vec<Output>) {
-        // One step may put out the file's last bytes, the order to load it, and its abortion by a REPLICAOF that has waited.
+        // A single step may emit the file's last bytes, the request to load it, and an abort caused by a pending REPLICAOF.
         self.loads_given_up -= usize::from(self.load == Load::GivenUp);
         self.load = Load::None;
         self.step_link(now, link::Input::LoadFailed(why), out);
     }
 
-    /// The primary's data set is loaded: the database that is selected at its place, if its file names one; or why loading has failed.
+    /// Reports the result of loading the primary's data set. `Ok`: the database selected at its stream position, if the file
+    /// names one. `Err`: why loading failed.
     pub fn loaded(&mut self, now: i64, result: Result<Option<u32>, String>, out: &mut Vec<Output>) {
         if self.loads_given_up > 0 {
             self.loads_given_up -= 1;
@@ -343,7 +348,8 @@ impl Replicator {
         self.load = Load::None;
         let input = match result {
             Ok(db) => {
-                // A data set that was loaded beside the node's data has replaced it only now. In other cases this has no effect.
+                // A data set loaded beside the node's data replaces that data only at this point. For other loads this call has
+                // no effect.
                 self.forget_stream(out);
                 self.applying.stand_in(db.unwrap_or_default());
                 link::Input::LoadFinished { db }
@@ -374,7 +380,8 @@ impl Replicator {
 
     // ---- snapshots for replicas ----
 
-    /// The shards are held, and the contents of a snapshot for replicas are fixed. The stream selects its database anew behind that place.
+    /// Called while the shards are held for the cut of a snapshot for replicas. The first command in the stream after the cut
+    /// gets a new SELECT.
     pub fn snapshot_begun(&mut self, now: i64, out: &mut Vec<Output>) {
         self.selected = None;
         let at = self.place_of_shards();
@@ -393,11 +400,12 @@ impl Replicator {
         Ok(())
     }
 
-    /// Begins the oldest change of role, if the shards have executed every command that was read, and have the mode that was ordered.
+    /// Begins the oldest pending role change, once the shards have executed every command read so far and have switched to the
+    /// requested mode.
     fn go_on_changing(&mut self, now: i64, out: &mut Vec<Output>) {
         while !self.is_changing && self.ordered.is_none() && self.applying.is_done() {
             let Some(to) = self.changes.front().cloned() else {
-                // A data set that is whole has waited for those that changed nothing.
+                // A fully received data set may have been waiting for REPLICAOF commands that turned out to be no-ops.
                 return self.hand_over_load(out);
             };
             match (to, self.endpoint.is_replica()) {
@@ -422,7 +430,7 @@ impl Replicator {
         }
     }
 
-    /// Connects to another primary, for the first change.
+    /// Connects to another primary, for the oldest pending REPLICAOF.
     fn follow(&mut self, now: i64, to: Address, out: &mut Vec<Output>) {
         notice(out, format!("REPLICAOF {to} enabled (user request)"));
         self.endpoint.replica_of(now, to, &mut self.outputs);
@@ -430,7 +438,7 @@ impl Replicator {
         self.changed("+OK\r\n", out);
     }
 
-    /// The first change has taken effect.
+    /// Reports that the oldest pending REPLICAOF has taken effect.
     fn changed(&mut self, reply: &'static str, out: &mut Vec<Output>) {
         if let Some(to) = self.changes.pop_front() {
             out.extend([Output::Follows(to), Output::Changed(reply)]);
@@ -442,19 +450,19 @@ impl Replicator {
         out.push(Output::Switch(mode));
     }
 
-    /// The commands of the shards are wanted for the stream from now on, or not any more.
+    /// Starts or stops feeding the shards' commands into the stream.
     fn merge(&mut self, feeds: bool, out: &mut Vec<Output>) {
         let (db, is_replica) = (self.selected.take(), self.endpoint.is_replica());
         if is_replica {
             self.applying.stand_in(db.unwrap_or_default() as u32);
         }
-        // If the node is becoming a replica, the order for that says already that the shards are to feed nothing.
+        // If the node is becoming a replica, the pending mode switch already turns feeding off.
         if !(self.is_changing && matches!(self.changes.front(), Some(Some(_)))) {
             self.order(Mode { feeds, is_replica }, out);
         }
     }
 
-    /// All shards have taken this mode. All commands that they executed before were fed.
+    /// Called when all shards have switched to `mode`. All commands that they executed before the switch have been fed.
     pub fn switched(&mut self, now: i64, mode: Mode, out: &mut Vec<Output>) {
         self.feeds = mode.feeds;
         if self.ordered != Some(mode) {
@@ -482,8 +490,8 @@ impl Replicator {
         self.go_on_changing(now, out);
     }
 
-    /// Ends the pause of FAILOVER, but not before all shards know the node's role: a shard that takes itself for a primary's would accept writes that
-    /// are lost.
+    /// Ends FAILOVER's write pause, but not before all shards know the node's role: a shard that still acts as a primary would
+    /// accept writes that are then lost.
     fn end_pause(&mut self, out: &mut Vec<Output>) {
         self.ends_pause = self.ordered.is_some();
         if !self.ends_pause {
@@ -534,7 +542,7 @@ mod tests {
         node.start_as_replica(0, address(), Some(stored), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
         received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n", &mut out);
-        // The shards still have a command of the old connection when the whole data set comes, and the same order again.
+        // A command from the old connection is still pending when the same REPLICAOF is repeated and the whole data set arrives.
         node.step_link(0, link::Input::Closed("reset".to_owned()), &mut out);
         node.tick(2000, &mut out);
         node.step_link(2000, link::Input::Connected, &mut out);
@@ -547,7 +555,8 @@ mod tests {
         assert!(ends(&out), "{out:?}");
     }
 
-    /// Regression: the end of the next load was taken for that of the one that never began, and the replica stayed in the state `sync`.
+    /// Regression: the next load's completion was attributed to the load that never began, and the replica stayed in the state
+    /// `sync`.
     #[test]
     fn a_data_set_is_taken_after_one_that_was_given_up_and_could_not_be_written() {
         let (mut node, mut out) = (Replicator::new(node()), Vec::new());

@@ -1,8 +1,8 @@
-//! Where an instance listens: as it was named, and as a number.
+//! An instance's address: the host as given, its resolved IP, and the port.
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Address {
-    /// As the configuration, another Sentinel or INFO names it: a number or a host name.
+    /// The IP address or host name as given by the configuration, another Sentinel or INFO.
     pub host: String,
     /// Empty: `host` could not be resolved yet.
     pub ip: String,
@@ -10,7 +10,7 @@ pub struct Address {
 }
 
 impl Address {
-    /// As it is shown and announced: by name with `announce-hostnames`.
+    /// The host to show and announce: the name if `by_name` (`announce-hostnames`), otherwise the IP.
     pub fn shown(&self, by_name: bool) -> &str {
         if by_name { &self.host } else { &self.ip }
     }

@@ -1,4 +1,4 @@
-//! Agreement among Sentinels: whether a primary is down for as many of them as the quorum.
+//! Agreement among Sentinels: whether a quorum of them considers a primary down.
 
 use super::Name;
 use super::context::Context;
@@ -9,13 +9,14 @@ use super::link::Question;
 use super::wire::Reply;
 use crate::observe::log::Level;
 
-/// What another Sentinel has said counts for so many ask periods.
+/// Another Sentinel's reply is valid for this many ask periods.
 const VALID_PERIODS: i64 = 5;
-/// Until enough agree the others are asked so often: they notice a failure within some milliseconds of each other, and each waits for the last.
+/// Ask interval until the quorum is reached: Sentinels notice a failure within milliseconds of each other, and each has to wait
+/// for the last.
 const ASK_SOON_MS: i64 = 100;
 
 impl Group {
-    /// Objectively down: for this Sentinel and enough others.
+    /// Updates the objectively down state, which needs this Sentinel and enough others to reach the quorum.
     pub fn look_whether_agreed(&mut self, context: &mut Context) {
         let votes = 1 + self.sentinels.values().filter(|sentinel| sentinel.says_down).count() as u64;
         let is_down = self.primary.down.is_down && votes >= self.options.quorum;
@@ -65,9 +66,10 @@ impl Group {
         }
     }
 
-    /// Another Sentinel has answered: whether the primary is down for it, and whom it has voted for in which epoch. `epoch`: that in which it was asked for
-    /// its vote. `down_since_ms`: since when the primary was down for this one. An earlier failure says nothing of the next: those who have seen the
-    /// primary again may have promised it something.
+    /// Handles another Sentinel's reply: whether it considers the primary down, and its vote with the vote's epoch. `epoch`: the
+    /// epoch for which its vote was requested. `down_since_ms`: the start of the outage that the request was about. A reply about
+    /// an earlier outage does not count for the current one: Sentinels that saw the primary in between may have extended its
+    /// lease.
     pub fn take_opinion(&mut self, member: &Member, epoch: u64, down_since_ms: i64, reply: &Reply<'_>, context: &mut Context) {
         let Member::Sentinel(run_id) = member else { return };
         let Reply::Array(fields) = reply else { return };
@@ -86,13 +88,14 @@ impl Group {
         }
     }
 
-    /// How many Sentinels can be reached, this one among them, and whether they are as many as the quorum and as a majority.
+    /// Returns the number of reachable Sentinels including this one, whether they reach the quorum, and whether they form a
+    /// majority.
     pub fn usable(&self) -> (u64, bool, bool) {
         let usable = 1 + self.sentinels.values().filter(|sentinel| !sentinel.instance.down.is_down).count() as u64;
         (usable, usable >= self.options.quorum, usable >= self.majority())
     }
 
-    /// Votes that a leader needs, of all Sentinels known.
+    /// The size of a majority of all known Sentinels, which a leader needs in votes.
     pub fn majority(&self) -> u64 {
         (self.sentinels.len() as u64).div_ceil(2) + 1
     }

@@ -1,16 +1,16 @@
-//! Which replica is promoted: the one with the lowest priority figure, then the one that has most of the primary's stream, then the one with the
-//! smallest run id.
+//! Selects the replica to promote: by lowest priority value, then highest replication offset, then smallest run id.
 
 use super::Name;
 use super::context::Context;
 use super::group::{Group, Replica};
 use std::cmp::{Ordering, Reverse};
 
-/// A replica must have answered PING, and INFO while the primary is down, within so many ping periods.
+/// A candidate must have answered PING (and INFO, while the primary is down) within this many ping periods.
 pub const PING_PERIODS: i64 = 5;
-/// INFO may be older while the primary works, as it is asked for less often.
+/// Maximum age of a candidate's INFO, in INFO periods, while the primary is up and INFO is polled less often.
 const INFO_PERIODS: i64 = 3;
-/// A replica may have lost the primary so many times `down-after-milliseconds` before that was found to be down.
+/// A candidate may have lost its link to the primary at most this many times `down-after-milliseconds` before the primary was
+/// marked down.
 const LOST_PERIODS: i64 = 10;
 
 /// A replica that may be promoted. The smallest is the best.

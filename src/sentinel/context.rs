@@ -1,4 +1,4 @@
-//! What a Sentinel is and has beside the groups that it watches: its id and epoch, its links, the time, and what is to be done.
+//! Sentinel state shared by all groups: its id and epoch, its links, the current time, and pending outputs.
 
 use super::address::Address;
 use super::link::{Action, Awaited, LinkId, Links, Purpose, Question};
@@ -14,7 +14,7 @@ use std::net::IpAddr;
 /// Directives that concern no single primary.
 #[derive(Clone, Default, Debug)]
 pub struct Options {
-    /// What hello messages say in place of this end's own address and port; empty or 0: nothing else.
+    /// The IP and port to announce in hello messages; empty or 0: announce the actual ones.
     pub announce_ip: String,
     pub announce_port: u16,
     /// For AUTH at other Sentinels; empty: not set.
@@ -33,12 +33,12 @@ pub struct Crashes {
     pub after_promotion: bool,
 }
 
-/// Questions to the machine that this Sentinel runs on. A simulation has answers of its own.
+/// Callbacks into the operating system, which the simulation replaces.
 #[derive(Clone, Copy)]
 pub struct Outside {
-    /// The address of a host name; `None`: it has none.
+    /// Resolves a host name; `None`: resolution failed.
     pub resolve: fn(&str) -> Option<IpAddr>,
-    /// Whether a path is that of a program.
+    /// Whether a path names an executable file.
     pub is_executable: fn(&str) -> bool,
 }
 
@@ -57,7 +57,7 @@ pub struct Context {
     pub links: Links,
     pub random: Random,
     pub outside: Outside,
-    /// The clock or this process has behaved so strangely since then that nothing may be concluded from times; `None`: all is well.
+    /// When TILT mode began: after a clock jump or a process stall, timeouts cannot be trusted. `None`: not in TILT.
     pub tilt_since_ms: Option<i64>,
     pub crashes: Crashes,
     pub scripts: Scripts,
@@ -74,12 +74,12 @@ impl Context {
         self.out.push(Output::Event { level, name, text });
     }
 
-    /// The state has to be on disk before anything that is put out later takes effect.
+    /// Queues a save of the state, which must reach the disk before any later output takes effect.
     pub fn save(&mut self) {
         self.out.push(Output::Save);
     }
 
-    /// The address of a host. An error is a sentence for an operator.
+    /// Resolves a host. The error is a message for the operator.
     pub fn address(&mut self, host: &str, port: u16, may_be_unresolved: bool) -> Result<Address, &'static str> {
         let ip = match host.parse::<IpAddr>() {
             Ok(ip) => Some(ip),
@@ -95,7 +95,7 @@ impl Context {
         Ok(Address { host: host.to_owned(), ip: ip.map_or_else(String::new, |ip| ip.to_string()), port })
     }
 
-    /// Whether `host`, from another node, is the host of `address`.
+    /// Whether `host`, as reported by another node, refers to the same host as `address`.
     pub fn is_host_of(&mut self, address: &Address, host: &str) -> bool {
         if address.ip == host {
             return true;
@@ -124,13 +124,13 @@ impl Context {
         }
     }
 
-    /// An instance is gone.
+    /// Releases a removed instance's link, and closes its connections if no other instance shares it.
     pub fn release(&mut self, link: LinkId) {
         let closed = self.links.release(link).into_iter().map(Action::Close);
         self.out.extend(closed.map(Output::Connection));
     }
 
-    /// Sends a command whose reply the instance `awaited` gets. False: there is no connection.
+    /// Sends a command; `awaited` says which instance its reply belongs to. Returns false if there is no connection.
     pub fn ask(&mut self, link: LinkId, words: &[&[u8]], awaited: Awaited) -> bool {
         let link = self.links.of_mut(link);
         let Some(connection) = link.commands.as_ref().map(|connection| connection.id) else { return false };
@@ -143,7 +143,7 @@ impl Context {
         true
     }
 
-    /// Sends a command by the connection that listens.
+    /// Sends a command on the link's Pub/Sub connection.
     pub fn tell_listener(&mut self, link: LinkId, words: &[&[u8]]) {
         if let Some(listener) = &mut self.links.of_mut(link).hellos {
             listener.unanswered += 1;
@@ -153,7 +153,7 @@ impl Context {
     }
 
     fn send(&mut self, connection: kvshard::keyspace::ClientId, words: &[&[u8]]) {
-        // Commands that follow each other leave together.
+        // Coalesce consecutive commands for the same connection into one send.
         if let Some(Output::Connection(Action::Send { connection: last, bytes })) = self.out.last_mut()
             && *last == connection
         {

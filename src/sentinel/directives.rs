@@ -1,5 +1,5 @@
-//! The `sentinel …` lines of the configuration file. They hold what the operator has set and what the Sentinel has found out: after a restart it goes on
-//! from there.
+//! The `sentinel …` lines of the configuration file. They hold the operator's settings and the state that the Sentinel has
+//! discovered, from which it resumes after a restart.
 
 use super::context::Context;
 use super::group::Group;
@@ -11,7 +11,8 @@ use crate::config::words;
 use kvshard::number::{parse_i64, parse_u64};
 use std::fmt::Display;
 
-/// Lines that concern no single primary are read first, then `monitor`, then all that names a primary: the file may have them in any order.
+/// The global directives. They are read first, then `monitor`, then the per-primary directives, so the file may list them in any
+/// order.
 const GENERAL: &[&str] = &[
     "announce-ip",
     "announce-port",
@@ -194,7 +195,7 @@ impl Group {
 /// The lines of one primary, or of the Sentinel itself.
 struct Writer<'a> {
     lines: Vec<SentinelLine>,
-    /// The primary's name and a blank; empty for the Sentinel's own lines.
+    /// Prefix of each value: the primary's name and a space; empty for global directives.
     before: &'a str,
 }
 
@@ -206,21 +207,21 @@ impl Writer<'_> {
         }
     }
 
-    /// A line that is only replaced, not added, while it has its default.
+    /// Adds a yes/no directive. With its default value it only replaces an existing line, and is not appended to the file.
     fn put_switch(&mut self, option: &'static str, is_on: bool, default: bool) {
         let value = if is_on { "yes" } else { "no" }.to_owned();
         self.lines.push(SentinelLine { option, value, is_required: is_on != default });
     }
 }
 
-/// A value as one word of the file.
+/// Quotes a value if needed, so that it parses as one argument.
 fn word(value: &str) -> String {
     let is_plain = !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte));
     if is_plain { value.to_owned() } else { String::from_utf8_lossy(&words::quote(value.as_bytes())).into_owned() }
 }
 
 impl Sentinel {
-    /// The lines that the configuration file is to have, after `sentinel`.
+    /// The lines to write to the configuration file, without the leading `sentinel`.
     pub fn lines(&self) -> Vec<SentinelLine> {
         let Context { id, epoch, options, .. } = &self.context;
         let mut own = Writer { lines: Vec::new(), before: "" };
@@ -265,7 +266,7 @@ impl Group {
         file.put("config-epoch", self.config_epoch, true);
         file.put("leader-epoch", self.vote_epoch, true);
         for replica in self.replicas.values() {
-            // The old primary is a replica as soon as the new one has its role.
+            // List the old primary as a replica as soon as the new primary's promotion is confirmed.
             let address = Some(&replica.instance.address).filter(|address| !address.is_same(current));
             let address = address.unwrap_or(&self.primary.address);
             file.put("known-replica", format!("{} {}", address.shown(by_name), address.port), true);

@@ -6,9 +6,9 @@ use super::group::Group;
 use crate::observe::log::Level;
 use std::collections::BTreeMap;
 
-/// A Sentinel that has voted for another one waits up to so much longer before it tries itself, milliseconds.
+/// Maximum random delay added before a Sentinel that voted for another starts its own failover, milliseconds.
 pub const DESYNC_MS: u64 = 1000;
-/// Epochs beyond this are no Sentinel's: each election takes one.
+/// Higher epochs are invalid: each election increments the epoch by only one.
 pub const EPOCH_MAX: u64 = 1 << 62;
 
 impl Group {
@@ -18,7 +18,7 @@ impl Group {
         if self.vote_epoch < epoch && context.epoch == epoch {
             self.vote = Some(Name::from(candidate));
             self.vote_epoch = context.epoch;
-            // Before anybody hears of the vote, as a restarted Sentinel must not vote again.
+            // Persist the vote before announcing it, so that a restarted Sentinel does not vote again.
             context.save();
             self.plain_event(Level::Warning, "+vote-for-leader", format!("{candidate} {}", self.vote_epoch), context);
             if *candidate != *context.id {
@@ -29,7 +29,7 @@ impl Group {
         (self.vote.clone(), self.vote_epoch)
     }
 
-    /// Another Sentinel has told of a later epoch.
+    /// Adopts an epoch reported by another Sentinel if it is newer.
     pub fn raise_epoch(&self, epoch: u64, context: &mut Context) {
         if epoch > context.epoch && epoch < EPOCH_MAX {
             context.epoch = epoch;
@@ -38,7 +38,8 @@ impl Group {
         }
     }
 
-    /// Whether this Sentinel leads the failover of this epoch. It votes itself, if it has not: for whoever has most votes, or for itself.
+    /// Whether this Sentinel is the leader for `epoch`. If it has not voted yet, it first votes for the leading candidate, or
+    /// else for itself.
     pub fn is_leader(&mut self, epoch: u64, context: &mut Context) -> bool {
         let favourite = self.votes(epoch).into_iter().max_by_key(|(_, count)| *count).map(|(candidate, _)| candidate);
         let candidate = favourite.unwrap_or_else(|| context.id.clone());
@@ -46,7 +47,8 @@ impl Group {
         self.votes(epoch).get(&context.id).is_some_and(|own| *own >= self.votes_needed())
     }
 
-    /// Nobody can be elected in this epoch any more, though enough Sentinels can be reached: several have begun at the same time.
+    /// Whether no candidate can win this epoch any more although enough Sentinels are reachable, because several started at the
+    /// same time.
     pub fn is_vote_split(&self, epoch: u64) -> bool {
         let open = self.sentinels.values().filter(|sentinel| sentinel.answered_epoch != epoch && !sentinel.instance.down.is_down);
         let most = self.votes(epoch).into_values().max().unwrap_or(0);

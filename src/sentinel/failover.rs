@@ -6,8 +6,9 @@
 //!   └──────────────────────── abort ◀────────────────────────────────┘
 //! ```
 //!
-//! States, events and their order are those of redis-sentinel. It goes from state to state by its timer, this one as soon as it can; and it asks the
-//! replicas for INFO when it begins, and waits for the answers, so that it compares what they have now.
+//! States, events and their order match redis-sentinel. redis-sentinel changes state on its timer, whereas this implementation
+//! advances as soon as it can. It also requests INFO from the replicas when a failover starts and waits for the replies, so that
+//! it compares their current offsets.
 
 use super::Name;
 use super::Output;
@@ -20,11 +21,11 @@ use super::instance::{Instance, Member};
 use super::link::Question;
 use crate::observe::log::Level;
 
-/// While a primary is down and no replica can take its place, the log says so this often, milliseconds.
+/// Interval of the log warning that a primary is down and no replica can replace it, milliseconds.
 const ALARM_PERIOD_MS: i64 = 60_000;
-/// After a split vote the next attempt comes within this time, each Sentinel's at another moment, milliseconds.
+/// Maximum random delay before retrying after a split vote, milliseconds.
 const AGAIN_MS: u64 = 400;
-/// So long replicas may take to answer INFO before one is chosen, milliseconds.
+/// How long to wait for the replicas' INFO replies before selecting one, milliseconds.
 const REPORT_WAIT_MS: i64 = 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -38,12 +39,12 @@ pub enum State {
     /// REPLICAOF NO ONE was sent; INFO has to show that the replica is a primary.
     WaitPromotion,
     ReconfigureReplicas,
-    /// The promoted replica is to take the old primary's place here.
+    /// The promoted replica is about to become the group's primary in this Sentinel's configuration.
     UpdateConfig,
 }
 
 impl State {
-    /// As SENTINEL MASTER shows it.
+    /// The state's name in SENTINEL MASTER.
     pub fn name(self) -> &'static str {
         match self {
             State::None => "none",
@@ -61,16 +62,16 @@ impl State {
 #[derive(Default)]
 pub struct Failover {
     pub state: State,
-    /// When it took this state.
+    /// When `state` was entered.
     pub since_ms: i64,
-    /// The epoch in which this Sentinel wants to lead it.
+    /// The epoch in which this Sentinel runs for leader.
     pub epoch: u64,
     /// When the last attempt began, of this Sentinel or of one that it has voted for. The next may not begin before twice the `failover-timeout` is
     /// over. 0: there was none.
     pub began_ms: i64,
     /// When the next attempt may begin after a split vote; `None`: see `began_ms`.
     pub again_ms: Option<i64>,
-    /// The last attempt for which the log says when the next may begin.
+    /// The `began_ms` for which the delay until the next attempt was last logged.
     logged_ms: i64,
     /// When the replicas were asked for INFO.
     asked_ms: i64,
@@ -78,7 +79,7 @@ pub struct Failover {
     alarmed_ms: i64,
     /// The replica that is to be the primary.
     pub promoted: Option<Name>,
-    /// Ordered by SENTINEL FAILOVER: it needs no votes, and the primary may work.
+    /// Requested by SENTINEL FAILOVER: needs no votes, and the primary may be up.
     pub is_forced: bool,
 }
 
@@ -99,7 +100,7 @@ impl Group {
         self.failover.promoted.clone().map(Member::Replica)
     }
 
-    /// Draws conclusions from what is known now: whether Sentinels agree that the primary is down, and how a failover goes on.
+    /// Updates the objectively down state, then starts or advances a failover as far as possible.
     pub fn conclude(&mut self, context: &mut Context) {
         self.look_whether_agreed(context);
         if self.may_begin(context) {
@@ -116,7 +117,7 @@ impl Group {
 
     /// The primary is down, and no replica may be promoted: clients are still given its address.
     pub fn lacks_successor(&self, context: &Context) -> bool {
-        // Before, the replicas have not been asked yet since it is down.
+        // Wait until the replicas have been polled since the primary went down.
         let is_known = self.down.is_down && context.now - self.down.since_ms > context.timing.ping_period * PING_PERIODS;
         is_known && self.failover.state == State::None && self.best_replica(context).is_none()
     }
@@ -145,7 +146,7 @@ impl Group {
         context.now >= next_ms
     }
 
-    /// Asks for votes, and the replicas for what they have.
+    /// Starts a failover: requests votes from the other Sentinels and INFO from the replicas.
     pub fn begin_failover(&mut self, context: &mut Context) {
         let now = context.now;
         context.epoch += 1;
@@ -235,7 +236,7 @@ impl Group {
         }
     }
 
-    /// Not possible any more when the new primary has its role.
+    /// Aborts the failover. Not allowed once the replica's promotion has been confirmed.
     fn abort(&mut self, event: &'static str, context: &mut Context) {
         self.event(Level::Warning, event, &Member::Primary, "", context);
         self.failover.enter(State::None, context.now);
@@ -247,7 +248,7 @@ impl Group {
         if self.failover.state != State::WaitPromotion {
             return;
         }
-        // The other Sentinels take over what has the later epoch.
+        // The other Sentinels adopt the configuration with the higher epoch.
         self.config_epoch = self.failover.epoch;
         self.failover.enter(State::ReconfigureReplicas, context.now);
         context.save();
@@ -291,7 +292,8 @@ impl Group {
         self.end_failover(&new, context);
     }
 
-    /// Has a replica follow the new primary, unless it does already or can't be told. One that takes too long is corrected later.
+    /// Tells a replica to follow the new primary, unless it was already told or is unreachable. A replica that times out is
+    /// corrected later.
     fn reconfigure(&mut self, name: &Name, new: &Address, context: &mut Context) -> bool {
         let (now, patience_ms) = (context.now, context.timing.slave_reconf_timeout);
         let Some(step) = self.replicas.get(name).map(|replica| replica.step) else { return false };
@@ -317,7 +319,7 @@ impl Group {
         }
     }
 
-    /// INFO of a replica that was told to follow the new primary.
+    /// Advances a replica's reconfiguration step according to its latest INFO.
     pub fn replica_has_moved(&mut self, member: &Member, name: &str, follows_new: bool, is_link_up: bool, context: &mut Context) {
         let is_sent = self.replicas.get(name).is_some_and(|replica| matches!(replica.step, Step::Sent(_)));
         if is_sent && !follows_new {
@@ -333,7 +335,7 @@ impl Group {
         }
     }
 
-    /// The failover is over when all replicas that can be reached follow the new primary, or when its time is.
+    /// Ends the failover once all reachable replicas follow the new primary, or on timeout.
     fn end_failover(&mut self, new: &Address, context: &mut Context) {
         if self.promoted().is_none_or(|promoted| promoted.down.is_down) {
             return;
@@ -375,8 +377,8 @@ impl Group {
 
     // ---- orders ----
 
-    /// Has an instance follow another one, or (`None`) be a primary, store that in its configuration, and disconnect its clients, which then look for the
-    /// primary again. False: it can't be told.
+    /// Tells an instance to follow `primary` (`None`: to become a primary), rewrite its configuration, and disconnect its clients
+    /// so that they look up the primary again. Returns false if the instance is disconnected.
     pub fn send_replica_of(&mut self, member: &Member, primary: Option<&Address>, context: &mut Context) -> bool {
         let Some(link) = self.instance(member).map(|instance| instance.link) else { return false };
         if context.links.of(link).is_disconnected {
@@ -396,7 +398,7 @@ impl Group {
             &[b"EXEC"],
         ];
         let is_sent = commands.iter().all(|words| self.ask(member, words, Question::Order, context));
-        // So the effect is seen at once.
+        // Request INFO to see the effect immediately.
         is_sent && self.ask(member, &[b"INFO"], Question::Info, context)
     }
 }

@@ -9,17 +9,17 @@ use super::{Name, Output};
 use crate::observe::log::Level;
 use std::collections::BTreeMap;
 
-/// Most replicas, and most other Sentinels, that are taken up: a hostile instance may name any number.
+/// Maximum number of replicas, and of other Sentinels, per group: a hostile instance could report any number.
 const MEMBERS_MAX: usize = 1024;
 
 /// The directives of one primary.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Sentinels that have to agree that the primary is down.
+    /// Number of Sentinels that must agree that the primary is down.
     pub quorum: u64,
     pub down_after_ms: i64,
     pub failover_timeout_ms: i64,
-    /// Replicas that may follow a new primary at the same time.
+    /// Number of replicas that may resynchronize with a new primary at the same time.
     pub parallel_syncs: i64,
     /// For AUTH at the primary and the replicas; empty: not set.
     pub user: String,
@@ -29,9 +29,9 @@ pub struct Options {
     pub client_reconfig_script: String,
     /// A primary that was restarted is down if it does not answer PING after this time; 0: not until `down_after_ms`.
     pub reboot_down_after_ms: i64,
-    /// A primary that was restarted without the data that its replicas have is down.
+    /// Treat the primary as down if it restarted empty while a replica has data.
     pub replaces_emptied: bool,
-    /// The names that commands have at the primary and the replicas, by their own names in upper case.
+    /// Renamed commands on the primary and the replicas: upper-case original name to new name.
     pub renamed_commands: BTreeMap<String, String>,
 }
 
@@ -40,29 +40,31 @@ pub struct Replica {
     pub step: Step,
 }
 
-/// How far a replica has come in a failover to follow the new primary.
+/// A replica's progress in switching to the new primary during a failover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     Waiting,
     /// REPLICAOF was sent at this time.
     Sent(i64),
-    /// It follows, and synchronizes.
+    /// The replica follows the new primary and is synchronizing.
     InProgress,
     Done,
 }
 
 pub struct OtherSentinel {
     pub instance: Instance,
-    /// When its last hello message came, and when it last answered whether the primary is down. Milliseconds since 1970.
+    /// When this Sentinel last got the peer's hello message, asked it whether the primary is down, and got its reply.
+    /// Milliseconds since 1970.
     pub heard_ms: i64,
     pub asked_ms: i64,
     pub answered_ms: i64,
-    /// The primary is down for it, too.
+    /// The peer also considers the primary down.
     pub says_down: bool,
-    /// The run id of the Sentinel that it has voted for, and in which epoch.
+    /// The run id that the peer voted for, and the epoch of that vote.
     pub vote: Option<Name>,
     pub vote_epoch: u64,
-    /// The epoch in which it has last answered a request for its vote, whatever the answer was; 0: the last request was none for a vote.
+    /// The epoch of the last vote request that the peer answered, whatever its vote; 0: the last answered request did not ask for
+    /// a vote.
     pub answered_epoch: u64,
 }
 
@@ -72,15 +74,15 @@ pub struct Group {
     pub primary: Instance,
     pub replicas: BTreeMap<Name, Replica>,
     pub sentinels: BTreeMap<Name, OtherSentinel>,
-    /// Objectively down: for as many Sentinels as the quorum.
+    /// Objectively down: a quorum of Sentinels considers the primary down.
     pub down: Down,
-    /// The primary was restarted, and has not answered PING since then.
+    /// When a restart of the primary was detected; `None` again once it replies PONG.
     pub rebooted_ms: Option<i64>,
     /// The primary was restarted, and has not been seen with keys since then.
     pub may_be_emptied: bool,
-    /// How often another instance has become the primary.
+    /// Number of times that the group has switched to a new primary.
     pub switches: u64,
-    /// The epoch in which the primary was made one.
+    /// The epoch in which the current primary was promoted.
     pub config_epoch: u64,
     /// The run id of the Sentinel that this one has voted for, and in which epoch.
     pub vote: Option<Name>,
@@ -204,7 +206,7 @@ impl Group {
         context.release(self.primary.link);
     }
 
-    /// Ends the connections to the primary and the replicas, which are made anew: the password has changed.
+    /// Closes the connections to the primary and the replicas, so that they reconnect with the changed password.
     pub fn reconnect_nodes(&mut self, context: &mut Context) {
         let replicas = self.replicas.values().map(|replica| replica.instance.link);
         for link in std::iter::once(self.primary.link).chain(replicas) {
@@ -223,7 +225,8 @@ impl Group {
         }
     }
 
-    /// Forgets the replicas and all that was found out. The other Sentinels are kept if only the address changes.
+    /// Forgets the replicas and all monitoring state. `keeps_sentinels`: keep the other Sentinels, for when only the address
+    /// changes.
     pub fn reset(&mut self, keeps_sentinels: bool, context: &mut Context) {
         self.remove_replicas(context);
         if !keeps_sentinels {
@@ -242,7 +245,7 @@ impl Group {
         (report.role, report.role_since_ms, report.primary_host) = (Role::Primary, context.now, None);
     }
 
-    /// Another instance is the primary now. The old one is watched as a replica, so that it can be made one when it returns.
+    /// Switches to a new primary. The old primary is monitored as a replica, so that it can be reconfigured when it returns.
     pub fn switch_to(&mut self, new: Address, context: &mut Context) {
         let old = std::mem::replace(&mut self.primary.address, new.clone());
         let mut replicas: Vec<Address> = self.replicas.values().map(|replica| replica.instance.address.clone()).collect();
@@ -251,7 +254,7 @@ impl Group {
         self.reset(true, context);
         self.down = Down::default();
         self.primary.down = Down::default();
-        // That was about the old one. (redis-sentinel counts it for five seconds more.)
+        // Discard the peers' down reports, which concern the old primary. (redis-sentinel counts them for five more seconds.)
         self.switches += 1;
         self.sentinels.values_mut().for_each(|sentinel| sentinel.says_down = false);
         for address in replicas {
@@ -264,7 +267,7 @@ impl Group {
 
     // ---- events ----
 
-    /// As events name an instance: `slave 10.0.0.2:6379 10.0.0.2 6379 @ mymaster 10.0.0.1 6379`.
+    /// Formats an instance for event messages: `slave 10.0.0.2:6379 10.0.0.2 6379 @ mymaster 10.0.0.1 6379`.
     pub fn describe(&self, member: &Member, context: &Context) -> String {
         let by_name = context.options.announce_hostnames;
         let place = |instance: &Instance| {
@@ -299,14 +302,14 @@ impl Group {
 
     // ---- commands for an instance ----
 
-    /// Sends a command to a member, under the name that it has there. False: there is no connection.
+    /// Sends a command to a member, applying `rename-command`. Returns false if there is no connection.
     pub fn ask(&self, member: &Member, words: &[&[u8]], question: Question, context: &mut Context) -> bool {
         let Some(instance) = self.instance(member) else { return false };
         let awaited = Awaited { group: self.name.clone(), member: member.clone(), question };
         context.ask(instance.link, &self.renamed(words), awaited)
     }
 
-    /// The words of a command with its name at the primary and the replicas.
+    /// The command's arguments with `rename-command` applied to the command name.
     pub fn renamed<'a>(&'a self, words: &[&'a [u8]]) -> Vec<&'a [u8]> {
         let mut words = words.to_vec();
         let name = std::str::from_utf8(words[0]).ok().and_then(|name| self.options.renamed_commands.get(name));

@@ -18,7 +18,7 @@ use crate::observe::log::Level;
 pub const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 pub const RUN_ID_DIGITS: usize = 40;
 
-/// What another Sentinel says.
+/// A parsed hello message from another Sentinel.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Hello<'a> {
     pub host: &'a str,
@@ -32,7 +32,7 @@ pub struct Hello<'a> {
 }
 
 impl<'a> Hello<'a> {
-    /// `None`: it is no hello message.
+    /// Returns `None` if the message is malformed.
     pub fn parse(message: &'a [u8]) -> Option<Hello<'a>> {
         let fields: Vec<&str> = std::str::from_utf8(message).ok()?.split(',').collect();
         let [host, port, run_id, epoch, primary, primary_host, primary_port, config_epoch] = fields[..] else { return None };
@@ -73,7 +73,7 @@ impl Group {
         self.ask(member, &[b"PUBLISH", HELLO_CHANNEL, message.as_bytes()], Question::Hello, context);
     }
 
-    /// Tells everybody of a new primary without waiting for the next period.
+    /// Sends hello messages to all connected instances immediately, to announce a new primary.
     pub fn greet_all(&self, context: &mut Context) {
         for member in std::iter::once(Member::Primary).chain(self.others()) {
             let is_connected = self.instance(&member).is_some_and(|instance| !context.links.of(instance.link).is_disconnected);
@@ -85,9 +85,9 @@ impl Group {
 }
 
 impl Sentinel {
-    /// Takes what another Sentinel, or somebody in its name, says.
+    /// Handles a hello message from another Sentinel, or from a client posing as one.
     pub(super) fn take_hello(&mut self, message: &[u8]) {
-        // This Sentinel hears itself wherever it publishes.
+        // Ignore this Sentinel's own messages, which it receives wherever it publishes.
         if message.split(|byte| *byte == b',').nth(2) == Some(self.context.id.as_bytes()) {
             return;
         }
@@ -114,7 +114,7 @@ impl Sentinel {
         known.is_some_and(|sentinel| sentinel.instance.address.is_same(address))
     }
 
-    /// Takes up a Sentinel that is new, or has a new address.
+    /// Registers a Sentinel that is new or has a new address.
     fn meet(&mut self, name: &str, run_id: &Name, address: Address) {
         let (context, Some(group)) = (&mut self.context, self.groups.get_mut(name)) else { return };
         let has_moved = group.remove_sentinel(run_id, context);
@@ -134,7 +134,7 @@ impl Sentinel {
         self.context.save();
     }
 
-    /// A new Sentinel has the address of a known one, which is gone then: from all groups.
+    /// Removes from all groups the known Sentinel whose address a new Sentinel has taken.
     fn forget_sentinel_at(&mut self, name: &str, address: &Address) {
         let (context, Some(group)) = (&mut self.context, self.groups.get(name)) else { return };
         let other = group.sentinels.iter().find(|(_, other)| other.instance.address.is_same(address));
@@ -145,7 +145,7 @@ impl Sentinel {
         }
     }
 
-    /// A known Sentinel has a new address, which holds for the other groups, too.
+    /// Applies a known Sentinel's new address to the other groups as well.
     fn move_sentinel(&mut self, name: &str, member: &Member, run_id: &Name, address: &Address) {
         let context = &mut self.context;
         let mut moved = 0;
@@ -166,8 +166,8 @@ impl Sentinel {
 }
 
 impl Group {
-    /// Another Sentinel has a newer configuration: its primary is this group's, too. If the primary's host cannot be resolved now, the next message tries
-    /// again.
+    /// Adopts the primary from another Sentinel's newer configuration. If the primary's host cannot be resolved, the next hello
+    /// message retries.
     fn take_configuration(&mut self, run_id: &Name, hello: &Hello<'_>, context: &mut Context) {
         let old = self.primary.address.clone();
         if hello.primary_port == old.port && context.is_host_of(&old, hello.primary_host) {

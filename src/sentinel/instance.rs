@@ -16,7 +16,7 @@ pub enum Member {
 }
 
 impl Member {
-    /// As events and replies name it.
+    /// The instance type as it appears in events and replies.
     pub fn kind(&self) -> &'static str {
         match self {
             Member::Primary => "master",
@@ -43,16 +43,16 @@ impl Down {
 pub struct Instance {
     pub name: Name,
     pub address: Address,
-    /// `None`: INFO has not told it yet.
+    /// `None` until INFO reports the run id.
     pub run_id: Option<Name>,
     pub link: LinkId,
-    /// When the instance last took a hello message, milliseconds since 1970.
+    /// When the instance last acknowledged a hello message, milliseconds since 1970.
     pub greeted_ms: i64,
     /// Subjectively down: for this Sentinel alone.
     pub down: Down,
     /// SCRIPT KILL was sent, as a script keeps the instance busy.
     pub script_kill_sent: bool,
-    /// A Sentinel is not asked for it: its report stays empty.
+    /// The instance's latest INFO. Stays empty for Sentinels, which are not sent INFO.
     pub report: Report,
 }
 
@@ -71,7 +71,7 @@ impl Instance {
     }
 }
 
-/// What an instance says of itself.
+/// The role that an instance reports in INFO.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     Primary,
@@ -87,15 +87,15 @@ impl Role {
     }
 }
 
-/// What INFO has told of a primary or replica. All times are milliseconds since 1970.
+/// The parsed INFO reply of a primary or replica. Timestamps are milliseconds since 1970.
 pub struct Report {
-    /// The whole text; `None`: there was none yet.
+    /// The raw reply; `None` before the first one.
     pub text: Option<Box<[u8]>>,
-    /// When it came; 0: never.
+    /// When the last reply arrived; 0: never.
     pub at_ms: i64,
     pub role: Role,
     pub role_since_ms: i64,
-    /// Where a replica's primary is; `None`: it has told of none yet.
+    /// The host of a replica's primary; `None` until the instance reports one.
     pub primary_host: Option<String>,
     pub primary_port: u16,
     pub follows_since_ms: i64,
@@ -105,11 +105,11 @@ pub struct Report {
     pub priority: i64,
     pub offset: u64,
     pub is_announced: bool,
-    /// It has no keys, and is not loading any.
+    /// The instance has no keys and is not loading.
     pub is_empty: bool,
 }
 
-/// What is new in a report.
+/// The parts of an INFO reply that the caller must act on.
 #[derive(Default, Debug, PartialEq, Eq)]
 pub struct News {
     pub run_id: Option<Name>,
@@ -137,7 +137,7 @@ impl Report {
         }
     }
 
-    /// Takes the reply to INFO.
+    /// Updates the report from an INFO reply.
     pub fn take(&mut self, now: i64, text: &[u8]) -> News {
         let (mut news, mut role) = (News::default(), None);
         self.link_down_ms = 0;
@@ -170,7 +170,7 @@ impl Report {
         news
     }
 
-    /// A field that only replicas have.
+    /// Parses an INFO field that only replicas have.
     fn take_of_replica(&mut self, now: i64, name: &[u8], value: &[u8]) {
         let text = || String::from_utf8_lossy(value).into_owned();
         match name {

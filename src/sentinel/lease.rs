@@ -1,24 +1,26 @@
 //! A primary's lease (`sentinel-fencing`): it takes writes only while its Sentinels cannot have replaced it.
 //!
-//! The primary knows its Sentinels by their hello messages, and asks each of them several times a second for what SENTINEL MASTER tells, as redis-sentinel
-//! does, too:
+//! The primary discovers its Sentinels from their hello messages, and polls each of them several times a second with SENTINEL
+//! MASTER, which redis-sentinel also answers:
 //!
 //! ```text
 //!  asked at t ─────▶ ip, port or runid: this node's; last-ok-ping-reply: x; down-after-milliseconds: D; quorum: Q; num-other-sentinels: N - 1
 //! ```
 //!
-//! A Sentinel calls a primary down when D have passed since the last good answer to PING, or since the first PING after that. It was asked after `t`, so
-//! that this is not before `t - x + D`, however long question and answer were on their way. A primary is replaced when Q Sentinels call it down: as long as
-//! N - Q + 1 do not, it is the only one. So the lease ends when the last of that many promises does, less a part of D for clocks of different speed, and for
-//! the moment between the last look at the clock and the system call that sends a reply.
+//! A Sentinel marks a primary down once D has passed since the last valid reply to PING, or since the first PING after that
+//! reply. The Sentinel received the request after `t`, so it cannot mark the primary down before `t - x + D`, whatever the
+//! network delay. This is its *promise*. Replacing a primary takes Q Sentinels that consider it down, so it is the only primary
+//! as long as N - Q + 1 promises hold. The lease ends when fewer hold, minus a fraction of D that covers clock drift and the gap
+//! between the last clock check and the system call that sends a reply.
 //!
-//! A failover goes on when the primary is heard again, and Sentinels may promise something while one of them goes on. So a Sentinel whose promise has ended
-//! is not trusted again before all of them promise at the same time, as then nobody is replacing the primary; or, where one is missing, before a
-//! failover must have ended. A node that was just promoted trusts those that make it the primary, in a new epoch, before they can have missed it.
+//! A failover continues even if the primary becomes reachable again, so some Sentinels may give promises while another runs a
+//! failover. A Sentinel whose promise has expired is therefore not trusted again until all Sentinels promise at the same time,
+//! which shows that none is replacing the primary; or, if one is missing, until any failover must have ended. A newly promoted
+//! node trusts the Sentinels that report it as the primary in a new epoch, if they do so before they could have marked it down.
 //!
-//! It does not cover what overrules the Sentinels: SENTINEL FAILOVER, a clock of theirs that is set forward by more than that part of D, and Sentinels that
-//! have lost their files and know fewer others than there are. And for five seconds after a failover a redis-sentinel counts what others have said of the old
-//! primary against the new one.
+//! The lease does not protect against SENTINEL FAILOVER, a Sentinel's clock being set forward by more than that fraction of D, or
+//! Sentinels that have lost their files and know too few other Sentinels. Also, for five seconds after a failover, redis-sentinel
+//! counts other Sentinels' down reports about the old primary against the new one.
 //!
 //! As the rest of `sentinel/` this has no sockets and no clock. All times are milliseconds of the primary's own steady clock.
 
@@ -31,22 +33,22 @@ use kvshard::keyspace::ClientId;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// Sentinels that are asked at most: any client may call itself one.
+/// Maximum number of Sentinels to poll: any client can claim to be one.
 const SENTINELS_MAX: usize = 64;
-/// How often each is asked, at most, and how long it has time to answer before it is connected to anew.
+/// Minimum interval between polls of a Sentinel, and how long it has to reply before the primary reconnects.
 const ASK_PERIOD_MS: i64 = 100;
 const PATIENCE_MS: i64 = 1000;
-/// One that says no hello for so long is forgotten.
+/// A Sentinel that sends no hello message for this long is forgotten.
 const SILENT_MAX_MS: i64 = 60_000;
-/// Votes, and what Sentinels have said to each other, are void after this time.
+/// Votes and the Sentinels' down reports to each other expire after this time.
 const ELECTION_MS: i64 = 15_000;
-/// The part of `down-after-milliseconds` that is left for what the clocks do not show.
+/// The lease is shortened by `down-after-milliseconds` divided by this, as a safety margin for clock error.
 const MARGIN: i64 = 8;
 
 /// The lease as the cores see it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lease {
-    /// Until when no other node can have taken this one's place; `i64::MAX`: nobody asks.
+    /// No other node can replace this primary before this time; `i64::MAX`: fencing is off.
     pub until_ms: i64,
     /// How many Sentinels say at present that this node is the primary.
     pub sentinels: usize,
@@ -59,14 +61,14 @@ impl Lease {
     }
 }
 
-/// What a Sentinel has promised by its last answer.
+/// The promise derived from a Sentinel's latest reply.
 #[derive(Clone, Copy, Debug)]
 struct Promise {
     until_ms: i64,
-    /// How many Sentinels there are, and how many of them have to promise the same.
+    /// The total number of Sentinels, and how many promises the lease needs.
     sentinels: usize,
     wanted: usize,
-    /// The epoch in which it was made the primary for that Sentinel.
+    /// The primary's config epoch according to that Sentinel.
     epoch: u64,
     /// `down-after-milliseconds`, and how long a failover may take.
     patience_ms: i64,
@@ -76,7 +78,7 @@ struct Promise {
 #[derive(Debug)]
 struct Watcher {
     address: Target,
-    /// What it calls this node and its replicas, and the address at which it has reached this node.
+    /// The Sentinel's name for this node's group, and the local address at which it reached this node.
     group: String,
     own_address: Option<SocketAddr>,
     greeted_ms: i64,
@@ -86,31 +88,31 @@ struct Watcher {
     received: Vec<u8>,
     /// Answers to AUTH that are still to come.
     unanswered: usize,
-    /// When it was last asked, or connected to.
+    /// When the last request was sent to the Sentinel, or the connection attempt started.
     asked_ms: i64,
     is_asked: bool,
     promise: Option<Promise>,
-    /// Since when there has been one without a break.
+    /// Since when the Sentinel's promises have held without a gap.
     promises_since_ms: i64,
     is_trusted: bool,
 }
 
-/// When a primary was last seen to be a replica, and the config epoch of that time.
+/// When this node was last a replica, and the config epoch at that time.
 #[derive(Clone, Copy, Debug)]
 struct WasReplica {
     at_ms: i64,
     epoch: u64,
 }
 
-/// A node that may be the primary.
+/// The lease state of a node that is, or may become, the primary.
 #[derive(Debug)]
 pub struct Holder {
     run_id: String,
-    /// By their run ids.
+    /// The known Sentinels, by run id.
     watchers: BTreeMap<String, Watcher>,
     /// The highest config epoch in a hello message.
     heard_epoch: u64,
-    /// The node was a replica; `None`: it has been a primary since its start.
+    /// When the node was last a replica; `None`: it has been a primary since startup.
     replica: Option<WasReplica>,
     out: Vec<Action>,
 }
@@ -124,7 +126,7 @@ impl Holder {
         std::mem::take(&mut self.out)
     }
 
-    /// Until when the node is the only primary.
+    /// Computes the current lease from the promises of the trusted Sentinels.
     pub fn lease(&self, now: i64) -> Lease {
         let promises = || self.watchers.values().filter(|watcher| watcher.is_trusted).filter_map(|watcher| watcher.promise);
         let wanted = promises().map(|promise| promise.wanted).max().unwrap_or(usize::MAX);
@@ -134,7 +136,7 @@ impl Holder {
         Lease { until_ms, sentinels: ends.iter().filter(|end| **end > now).count() }
     }
 
-    /// Looks which of the Sentinels can be trusted.
+    /// Marks Sentinels as trusted if all promise at once, or if their promises have outlasted any failover.
     fn trust(&mut self, now: i64) {
         let known = self.watchers.len();
         let promises = || self.watchers.values().filter_map(|watcher| watcher.promise).filter(|promise| promise.until_ms > now);
@@ -147,7 +149,8 @@ impl Holder {
         }
     }
 
-    /// Somebody has published a hello message here, by a connection to `own_address`, as CLIENT LIST shows it.
+    /// Handles a hello message published on this node. `own_address`: the local address of the publisher's connection, as CLIENT
+    /// LIST shows it.
     pub fn hear(&mut self, now: i64, message: &[u8], own_address: &str) {
         let Some(hello) = Hello::parse(message) else { return };
         self.heard_epoch = self.heard_epoch.max(hello.config_epoch);
@@ -156,7 +159,7 @@ impl Holder {
             (known.greeted_ms, known.group, known.own_address) = (now, hello.primary.to_owned(), own_address);
             return;
         }
-        // It has another address, or has lost its file and with that its id.
+        // Drop stale entries: the Sentinel may have a new address, or a new run id after losing its file.
         self.forget(|run_id, known| run_id == hello.run_id || known.address == address);
         if self.watchers.len() < SENTINELS_MAX {
             let watcher = Watcher {
@@ -189,8 +192,8 @@ impl Holder {
         });
     }
 
-    /// To be called about every tenth of a second. `is_primary`: the node is one; a replica asks nobody. `password`: for AUTH at the
-    /// Sentinels; empty: they have none. `new_id` names connections.
+    /// Call this about ten times a second. `is_primary`: whether this node is a primary; a replica does not poll. `password`: for
+    /// AUTH at the Sentinels; empty: none. `new_id` allocates connection ids.
     pub fn tick(&mut self, now: i64, is_primary: bool, password: &[u8], mut new_id: impl FnMut() -> ClientId) {
         if !is_primary {
             self.replica = Some(WasReplica { at_ms: now, epoch: self.heard_epoch });
@@ -279,7 +282,7 @@ impl Watcher {
         Action::Send { connection, bytes }
     }
 
-    /// There is no connection any more; the one that there was. What was promised holds.
+    /// Resets the connection state and returns the connection's id, if any. The Sentinel's promise stays valid.
     fn hang_up(&mut self) -> Option<ClientId> {
         (self.is_connected, self.is_asked, self.unanswered) = (false, false, 0);
         self.received.clear();
@@ -294,19 +297,20 @@ impl Watcher {
         let is_asked = std::mem::take(&mut self.is_asked);
         let Some(promise) = promise(reply, run_id, self.own_address, self.asked_ms).filter(|_| is_asked) else { return };
         if self.promise.is_none_or(|before| before.until_ms < now) {
-            // It may have called the node down meanwhile, unless that was made the primary so shortly before.
+            // The Sentinel may have marked the node down during the gap, unless the node was promoted too recently for that.
             let is_new = |replica: WasReplica| now - replica.at_ms < promise.patience_ms && promise.epoch > replica.epoch;
             self.is_trusted = replica.is_some_and(is_new);
             self.promises_since_ms = now;
         }
-        // An earlier promise holds, too.
+        // Keep the promise that ends later: an earlier reply's promise still holds.
         if self.promise.is_none_or(|before| before.until_ms < promise.until_ms) {
             self.promise = Some(promise);
         }
     }
 }
 
-/// What the answer to SENTINEL MASTER, asked for at `asked_ms`, promises to the node `run_id` at `own_address`.
+/// Derives the promise to node `run_id` at `own_address` from the reply to a SENTINEL MASTER sent at `asked_ms`. `None`: the
+/// reply promises nothing.
 fn promise(reply: &Reply<'_>, run_id: &str, own_address: Option<SocketAddr>, asked_ms: i64) -> Option<Promise> {
     let Reply::Array(fields) = reply else { return None };
     let field = |name: &str| {
@@ -317,7 +321,8 @@ fn promise(reply: &Reply<'_>, run_id: &str, own_address: Option<SocketAddr>, ask
     };
     let number = |name: &str| field(name)?.parse::<i64>().ok().filter(|number| (0..i64::from(i32::MAX)).contains(number));
     let is_given_up = |flag: &str| ["s_down", "o_down", "failover_in_progress"].contains(&flag);
-    // A Sentinel learns the run id later than the address; but it may know the node by another address than this one's own.
+    // Match by address or run id: a Sentinel learns the run id later than the address, but may know the node under a different
+    // address.
     let address = field("ip")?.parse::<IpAddr>().ok().zip(field("port")?.parse::<u16>().ok()).map(SocketAddr::from);
     let is_own = address.is_some_and(|address| own_address == Some(address)) || field("runid")? == run_id;
     if !is_own || field("flags")?.split(',').any(is_given_up) {
@@ -391,7 +396,7 @@ mod tests {
         holder.received(200, ClientId(3), &good[40..]);
         // 8000 ms after the last answer to PING, less an eighth.
         assert_eq!(holder.lease(200), Lease { until_ms: 100 - 1000 + 7000, sentinels: 3 });
-        // Two go on, and the third comes back too late.
+        // Two Sentinels renew their promises; the third replies too late.
         hear(&mut holder, 5000, 1, &good);
         hear(&mut holder, 5000, 2, &good);
         assert_eq!(holder.lease(7000), Lease { until_ms: 5000 + 6000, sentinels: 2 });
@@ -409,7 +414,7 @@ mod tests {
             hear(&mut holder, now, 2, &answer(OWN, "master", 0, 2));
         }
         assert_eq!(holder.lease(37_000).sentinels, 2);
-        // A replica asks nobody; when it is promoted the first answers count.
+        // A replica does not poll; after its promotion the first replies are trusted at once.
         holder.tick(49_950, false, b"", || panic!("it connects to nobody"));
         assert_eq!(holder.lease(49_950), Lease { until_ms: i64::MIN, sentinels: 0 });
         let mut last = 10;
@@ -449,7 +454,7 @@ mod tests {
         let closed = actions.iter().filter(|action| matches!(action, Action::Close(_))).count();
         let connects = actions.iter().filter(|action| matches!(action, Action::Connect { .. })).count();
         assert_eq!((closed, connects), (3, 3));
-        // The same Sentinel with another id, and one that is not heard any more.
+        // One Sentinel returns with a new run id; those that stay silent are forgotten.
         holder.hear(50_000, format!("h,1,{:040},0,m,p,1,0", 7).as_bytes(), "");
         holder.tick(70_000, true, b"", || ClientId(10));
         assert_eq!(holder.watchers.len(), 1);

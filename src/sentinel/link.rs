@@ -20,7 +20,7 @@ pub enum Action {
         connection: ClientId,
         bytes: Vec<u8>,
     },
-    /// Nothing more is said of the connection.
+    /// Close the connection; the caller reports no further events for it.
     Close(ClientId),
 }
 
@@ -31,23 +31,23 @@ pub struct LinkId(u64);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
     Commands,
-    /// SUBSCRIBE of the hello messages.
+    /// The Pub/Sub connection, subscribed to hello messages.
     Hellos,
 }
 
-/// What was asked, by which the reply is understood.
+/// The kind of a pending command, which determines how its reply is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Question {
     Ping,
     Info,
     /// PUBLISH of a hello message.
     Hello,
-    /// SENTINEL IS-MASTER-DOWN-BY-ADDR. `epoch`: it was asked for its vote in this one; 0: it was not.
-    /// `switches`: [`Group::switches`](super::group::Group::switches) when it was asked.
+    /// SENTINEL IS-MASTER-DOWN-BY-ADDR. `epoch`: the epoch for which a vote was requested; 0: no vote was requested. `switches`:
+    /// the value of [`Group::switches`](super::group::Group::switches) when the request was sent.
     IsPrimaryDown {
         epoch: u64,
         switches: u64,
-        /// Since when the primary was down.
+        /// Start of the primary's outage that the request is about.
         down_since_ms: i64,
     },
     /// The reply does not matter: the effect is seen later in INFO.
@@ -56,7 +56,7 @@ pub enum Question {
 
 /// A command whose reply has not come.
 pub struct Awaited {
-    /// The name of the primary for whose sake the instance was asked.
+    /// The name of the group (its primary) for which the command was sent.
     pub group: Name,
     pub member: Member,
     pub question: Question,
@@ -64,23 +64,23 @@ pub struct Awaited {
 
 pub struct Connection {
     pub id: ClientId,
-    /// When it was begun, milliseconds since 1970.
+    /// When the connection attempt started, milliseconds since 1970.
     pub since_ms: i64,
-    /// The address of this end; `None`: it is still being made.
+    /// The local IP address; `None` while connecting.
     pub own_ip: Option<String>,
     /// Bytes of an unfinished reply.
     pub received: Vec<u8>,
-    /// Of a connection that listens: commands whose replies have not come. SUBSCRIBE is the last one.
+    /// Pub/Sub connections only: the number of commands awaiting a reply. SUBSCRIBE is the last of them.
     pub unanswered: usize,
 }
 
 /// All times are milliseconds since 1970.
 pub struct Link {
-    /// Instances that use it: more than one only for Sentinels.
+    /// Number of instances that use the link: more than one only for Sentinels.
     pub users: usize,
     pub commands: Option<Connection>,
     pub hellos: Option<Connection>,
-    /// One of the connections is missing. A connection that is still being made is there.
+    /// One of the connections is missing. A connection attempt in progress counts as present.
     pub is_disconnected: bool,
     /// In the order in which the commands were sent.
     pub awaited: VecDeque<Awaited>,
@@ -88,13 +88,13 @@ pub struct Link {
     pub tried_ms: i64,
     /// The last PING.
     pub pinged_ms: i64,
-    /// The first PING that was not answered; `None`: all were. At first the time at which the link was made, so that an instance that can never be
-    /// reached is down, too.
+    /// When the oldest unanswered PING was sent; `None`: none is pending. Starts as the link's creation time, so that an instance
+    /// that is never reachable also counts as down.
     pub waits_since_ms: Option<i64>,
-    /// The last reply to PING, and the last that shows that the instance works.
+    /// When the last reply to PING arrived, and the last reply that showed the instance to be available.
     pub answered_ms: i64,
     pub available_ms: i64,
-    /// The last message that came by `hellos`.
+    /// When the last message arrived on `hellos`.
     pub heard_ms: i64,
 }
 
@@ -115,7 +115,8 @@ impl Link {
         }
     }
 
-    /// The instance counts as just seen, and is connected to at once: it may have as little time for its first answer as `down-after-milliseconds`.
+    /// Treats the instance as just seen and allows an immediate reconnect, because it may have only `down-after-milliseconds` for
+    /// its first reply.
     pub fn forget_failures(&mut self, now: i64) {
         (self.waits_since_ms, self.pinged_ms, self.tried_ms) = (Some(now), 0, 0);
         (self.answered_ms, self.available_ms) = (now, now);
@@ -133,7 +134,7 @@ impl Link {
     }
 }
 
-/// All links, and whose the connections are.
+/// All links, also indexed by Sentinel run id and by connection.
 #[derive(Default)]
 pub struct Links {
     all: BTreeMap<LinkId, Link>,
@@ -151,7 +152,7 @@ impl Links {
         id
     }
 
-    /// The link to the Sentinel with this run id: the one that other primaries' instances of it use, if there is any.
+    /// Returns the link to the Sentinel with this run id: the one that other groups already use, or a new one.
     pub fn add_shared(&mut self, now: i64, run_id: &Name) -> LinkId {
         if let Some(id) = self.of_sentinels.get(run_id)
             && let Some(link) = self.all.get_mut(id)
@@ -186,7 +187,7 @@ impl Links {
         self.all.get_mut(&id).expect("an instance has released its link only when it is gone")
     }
 
-    /// Begins a connection, in place of none.
+    /// Registers a new connection on a link that has none for this purpose.
     pub fn open(&mut self, now: i64, id: LinkId, purpose: Purpose) -> ClientId {
         self.last_connection += 1;
         let connection = ClientId(self.last_connection);
@@ -200,7 +201,7 @@ impl Links {
         connection
     }
 
-    /// Takes a connection off its link, as it is closed or to be closed; `None`: there is none.
+    /// Detaches a closed or closing connection from its link; `None`: the link has no such connection.
     pub fn take(&mut self, id: LinkId, purpose: Purpose) -> Option<ClientId> {
         let link = self.all.get_mut(&id)?;
         let connection = link.connection_mut(purpose).take()?;

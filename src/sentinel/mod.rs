@@ -1,12 +1,13 @@
 //! A Sentinel as a pure state machine: it watches primaries, agrees with other Sentinels on which are down, and replaces those by replicas.
 //!
-//! It has no sockets, clock, threads or randomness. The caller hands in events with the time and carries out the [`Output`]s in their order; `peers/`
-//! does so in the process. So several Sentinels with failing nodes can be simulated, and replayed from a seed. Events, log lines and bytes on the wire
-//! are those of redis-sentinel 7.0.15, which may be among the others.
+//! It has no sockets, clock, threads or randomness. The caller passes in timestamped events and carries out the [`Output`]s in
+//! order; in the server, `peers/` is that caller. Several Sentinels with failing nodes can therefore be simulated and replayed
+//! from a seed. Events, log lines and the wire format match redis-sentinel 7.0.15, so both kinds of Sentinel can work together.
 //!
-//! - [`context`]: what the Sentinel is and has; [`group`]: a monitored primary, its replicas and the other Sentinels; [`instance`], [`link`], [`address`]
+//! - [`context`]: state shared by all groups; [`group`]: a monitored primary, its replicas and the other Sentinels; [`instance`],
+//!   [`link`], [`address`]
 //! - [`monitor`]: PING, INFO, subjectively down; [`agreement`]: objectively down; [`election`]; [`failover`] with [`choice`]; [`hello`]
-//! - [`lease`]: the other side, a primary that asks its Sentinels whether it still is one
+//! - [`lease`]: the primary's side of fencing, which asks the Sentinels whether it is still the primary
 //! - [`directives`]: the lines of the configuration file, which also keep the state; [`requests`] and [`show`]: the SENTINEL command; [`scripts`]
 
 pub mod address;
@@ -45,16 +46,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use wire::{Reply, Unread};
 
-/// Names are kept by many: of primaries, of replicas (`host:port`), and run ids.
+/// A shared string: a primary's name, a replica's name (`host:port`), or a run id.
 pub type Name = Arc<str>;
 
-/// After a tick that comes so late, answers may be waiting that were not read yet: nothing is concluded before the next one.
+/// If ticks are further apart than this, replies may be waiting unread, so decisions are deferred to the next tick.
 const LATE_MS: i64 = 400;
 
 /// What the caller is to do.
 #[derive(Debug)]
 pub enum Output {
-    /// After [`Action::Connect`] [`Sentinel::connected`] or [`Sentinel::closed`] is called.
+    /// After [`Action::Connect`], the caller calls [`Sentinel::connected`] or [`Sentinel::closed`].
     Connection(Action),
     /// Log the event, and publish it in the channel `name` unless it is for debugging.
     Event {
@@ -78,7 +79,7 @@ pub enum Output {
     Kill {
         job: u64,
     },
-    /// End the process at once: SENTINEL SIMULATE-FAILURE has ordered that.
+    /// Exit the process immediately, as requested by SENTINEL SIMULATE-FAILURE.
     Crash,
 }
 
@@ -111,7 +112,7 @@ impl Sentinel {
         Sentinel { context, groups: BTreeMap::new(), ticked_ms: now }
     }
 
-    /// The configuration was read. `new_id` becomes the run id if there is none yet.
+    /// Called after the configuration is read. `new_id` becomes the run id if there is none yet.
     pub fn start(&mut self, now: i64, new_id: &str) {
         (self.context.now, self.ticked_ms) = (now, now);
         if self.context.id.is_empty() {
@@ -122,14 +123,14 @@ impl Sentinel {
         self.groups.values().for_each(|group| group.say_monitored(&mut self.context));
     }
 
-    /// What is to be done because of the last events.
+    /// Takes the outputs produced by the events since the last call.
     pub fn take_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.context.out)
     }
 
     // ---- time ----
 
-    /// Does what is due. To be called about every tenth of a second, with some irregularity, so that Sentinels do not act in step.
+    /// Runs periodic work. Call this about ten times a second, with jitter so that Sentinels do not act in lockstep.
     pub fn tick(&mut self, now: i64) {
         self.context.now = now;
         let may_conclude = !self.is_tilted(now);
@@ -146,7 +147,8 @@ impl Sentinel {
         scripts.tick(now, timing, out);
     }
 
-    /// Whether nothing may be concluded: after a jump of the clock, or a time in which this process did not run, everything seems to have failed.
+    /// Whether decisions are suspended (TILT, or a late tick): after a clock jump or a process stall, every instance appears to
+    /// have failed.
     fn is_tilted(&mut self, now: i64) -> bool {
         let passed_ms = now - self.ticked_ms;
         self.ticked_ms = now;
@@ -166,7 +168,7 @@ impl Sentinel {
 
     // ---- connections ----
 
-    /// `own_ip`: the address of this end.
+    /// An outbound connection is established. `own_ip`: its local address.
     pub fn connected(&mut self, now: i64, connection: ClientId, own_ip: String) {
         self.context.now = now;
         if let Some((link, purpose)) = self.context.links.find(connection)
@@ -191,7 +193,7 @@ impl Sentinel {
         let mut received = std::mem::take(&mut state.received);
         received.extend_from_slice(bytes);
         let mut at = 0;
-        // A reply may lead to the end of the connection.
+        // Handling a reply may close the connection.
         while self.context.links.find(connection).is_some() {
             match Reply::read(&received[at..]) {
                 Ok((reply, len)) => {
@@ -231,7 +233,7 @@ impl Sentinel {
             }
             (Question::Info | Question::Order, _) => return,
         }
-        // The answer may be the one that was waited for.
+        // The reply may let a failover advance.
         if context.tilt_since_ms.is_none() {
             group.conclude(context);
         }

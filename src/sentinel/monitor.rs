@@ -1,4 +1,4 @@
-//! Watching instances: connecting to them, PING, INFO and hello messages by their periods, and whether one is down for this Sentinel.
+//! Instance monitoring: connecting, periodic PING, INFO and hello messages, and detecting that an instance is subjectively down.
 
 use super::context::Context;
 use super::failover::State;
@@ -8,13 +8,14 @@ use super::instance::{Member, Role};
 use super::link::{Purpose, Question};
 use crate::observe::log::Level;
 
-/// With so many commands unanswered an instance gets no more PING, INFO and PUBLISH. A link shared by several primaries may have as many for each.
+/// An instance with this many pending commands gets no more PING, INFO or PUBLISH. On a shared link the limit is multiplied by
+/// the number of groups.
 const UNANSWERED_MAX: usize = 100;
-/// A listening connection is made anew if nothing comes for so many periods of hello messages, this Sentinel's own among them.
+/// A Pub/Sub connection is reopened if it receives no message, not even this Sentinel's own, for this many hello periods.
 const SILENT_PERIODS: i64 = 3;
 
 impl Group {
-    /// Does what is due for one instance. Without `may_conclude` (TILT) only its state is collected.
+    /// Runs the periodic work for one instance. If `may_conclude` is false (TILT), only collects its state.
     pub fn watch(&mut self, member: &Member, may_conclude: bool, context: &mut Context) {
         self.connect(member, context);
         self.ask_by_periods(member, context);
@@ -39,7 +40,7 @@ impl Group {
         let (has_commands, has_hellos) = (state.commands.is_some(), state.hellos.is_some());
         let listens = !matches!(member, Member::Sentinel(_));
         if !has_commands {
-            // The host may have another number now.
+            // The host name may resolve to a different IP by now.
             if context.options.resolve_hostnames
                 && let Ok(resolved) = context.address(&address.host, address.port, false)
                 && let Some(instance) = self.instance_mut(member)
@@ -59,7 +60,8 @@ impl Group {
         context.links.of_mut(link).is_disconnected = false;
     }
 
-    /// The first commands of a connection: AUTH, if there is a password, and CLIENT SETNAME. Whether they succeed shows when PING is answered.
+    /// Sends a new connection's first commands: AUTH if there is a password, and CLIENT SETNAME. The reply to PING shows whether
+    /// they succeeded.
     fn introduce(&self, member: &Member, purpose: Purpose, context: &mut Context) {
         let (user, password) = match member {
             Member::Sentinel(_) if context.options.password.is_empty() => (String::new(), context.own_password.clone()),
@@ -85,7 +87,7 @@ impl Group {
         }
     }
 
-    /// Closes connections on which nothing comes though something should: the next tick makes new ones.
+    /// Closes connections that are unexpectedly silent; the next tick reopens them.
     fn renew_silent_connections(&mut self, member: &Member, context: &mut Context) {
         let Some(instance) = self.instance(member) else { return };
         let (id, now, timing) = (instance.link, context.now, context.timing);
@@ -112,7 +114,7 @@ impl Group {
         if link.is_disconnected || link.awaited.len() >= UNANSWERED_MAX * link.users {
             return;
         }
-        // Several times before its patience is over: so a primary knows in time that it is still one (see `lease`).
+        // Ping several times per `down-after-milliseconds`, so that a primary can renew its lease in time (see `lease`).
         let ping_ms = timing.ping_period.min(self.options.down_after_ms / 4);
         let pings = now - link.answered_ms > ping_ms && now - link.pinged_ms > ping_ms / 2;
         let report = &instance.report;
@@ -132,8 +134,9 @@ impl Group {
         }
     }
 
-    /// Replicas are asked more often when the primary may be replaced; when they have lost it, so that it is known for how long; and when they call
-    /// themselves primaries, as an old one does that returns, so that clients do not meet it for long.
+    /// The INFO interval for a member. A replica is polled more often if the primary may be replaced; if its link to the primary
+    /// is down, to track for how long; and if it reports itself as a primary, like a returning old primary, so that clients do
+    /// not reach it for long.
     fn info_period(&self, member: &Member, context: &Context) -> i64 {
         let Member::Replica(name) = member else { return context.timing.info_period };
         let report = self.replicas.get(name).map(|replica| &replica.instance.report);
@@ -142,7 +145,7 @@ impl Group {
         if is_failing || is_astray { context.timing.info_period.min(1000) } else { context.timing.info_period }
     }
 
-    /// The reply to PING. Whatever it is, the link works; but only some replies show that the instance does.
+    /// Handles the reply to PING. Any reply shows that the link works, but only some show that the instance is available.
     pub fn take_pong(&mut self, member: &Member, reply: &[u8], context: &mut Context) {
         let Some(instance) = self.instance_mut(member) else { return };
         let (now, is_down) = (context.now, instance.down.is_down);
@@ -192,7 +195,7 @@ impl Group {
         if *member != Member::Primary {
             return false;
         }
-        // A primary that calls itself a replica for longer than two reports may take.
+        // A primary also counts as down if it reports the replica role for `down-after-milliseconds` plus two INFO periods.
         let report = &instance.report;
         let is_demoted =
             report.role == Role::Replica && now - report.role_since_ms > down_after_ms + context.timing.info_period * 2;
@@ -210,7 +213,7 @@ impl Group {
 
     // ---- INFO ----
 
-    /// The reply to INFO: notes what it says, and corrects instances that are not what they should be.
+    /// Handles the reply to INFO: updates the report, and reconfigures instances that have the wrong role or primary.
     pub fn take_info(&mut self, member: &Member, text: &[u8], context: &mut Context) {
         let now = context.now;
         let Some(instance) = self.instance_mut(member) else { return };
@@ -246,7 +249,7 @@ impl Group {
         }
     }
 
-    /// INFO of the primary names a replica.
+    /// Adds a replica listed in the primary's INFO, unless it is known.
     fn discover(&mut self, host: &str, port: u16, context: &mut Context) {
         if let Ok(address) = context.address(host, port, false)
             && let Some(replica) = self.add_replica(address, context)
@@ -273,7 +276,7 @@ impl Group {
         }
     }
 
-    /// A replica tells whom it follows.
+    /// Handles INFO from a replica: corrects a wrong primary, and tracks the replica's progress in a failover.
     fn replica_follows(&mut self, member: &Member, name: &str, context: &mut Context) {
         let Some(replica) = self.replicas.get(name) else { return };
         let (report, step) = (&replica.instance.report, replica.step);
@@ -297,7 +300,7 @@ impl Group {
         }
     }
 
-    /// Whether an instance has not begun to be down within this time.
+    /// Whether the instance has not gone down within the last `time_ms`.
     fn was_up_for(&self, member: &Member, time_ms: i64, context: &Context) -> bool {
         let since_ms = self.instance(member).map_or(0, |instance| instance.down.since_ms);
         since_ms == 0 || context.now - since_ms > time_ms

@@ -1,4 +1,5 @@
-//! The requests of clients: SENTINEL and its subcommands, ROLE and PUBLISH. The definitions of the commands name these functions.
+//! Handlers for client commands: SENTINEL and its subcommands, ROLE and PUBLISH. The command definitions refer to these
+//! functions.
 
 use super::context::Context;
 use super::directives::yes_or_no;
@@ -14,10 +15,10 @@ use kvshard::number::parse_i64;
 use kvshard::reply::Aggregate;
 use kvshard::{Args, Error, Reply, glob};
 
-/// What is still to be done when a request was handled.
+/// How the caller completes the reply after a request was handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// The reply is written.
+    /// The handler has written the complete reply.
     Whole,
     /// The reply is OK if the state can be saved, and an error if not.
     OnceSaved,
@@ -25,7 +26,7 @@ pub enum Answer {
 
 type Outcome = Result<Answer, Error>;
 
-/// A request; the first arguments are the names of the command and the subcommand.
+/// A request handler. The arguments start with the command and subcommand names.
 pub type Request = fn(&mut Sentinel, Args<'_>, &mut Reply<'_>) -> Outcome;
 
 const NO_SUCH_PRIMARY: Error = Error::Text("ERR No such master with that name");
@@ -347,7 +348,7 @@ impl Sentinel {
         Ok(Answer::OnceSaved)
     }
 
-    /// Ends the connections to other Sentinels, which are made anew with the new password.
+    /// Closes the connections to other Sentinels, so that they reconnect with the new password.
     fn reconnect_sentinels(&mut self) {
         let links = self.groups.values().flat_map(|group| group.sentinels.values().map(|sentinel| sentinel.instance.link));
         for link in links.collect::<Vec<_>>() {
@@ -386,7 +387,7 @@ const SCRIPTS_DENIED: Error = Error::Text(
 );
 
 impl Group {
-    /// Sets the first option of `words`, and says how many words it has.
+    /// Sets the first option in `words`. Returns the number of arguments consumed.
     fn set(&mut self, words: Args<'_>, context: &mut Context) -> Result<usize, Error> {
         let (option, value) = (text(words.at(0)), words.at(1));
         let name = option.to_ascii_lowercase();

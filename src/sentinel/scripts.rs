@@ -1,11 +1,11 @@
-//! Scripts that notify an administrator or reconfigure clients: a queue, a limit of how many run, and repetitions of those that ask for them.
+//! Notification and client reconfiguration scripts: a queue with a concurrency limit and retries.
 
 use super::Output;
 use super::timing::Timing;
 use crate::observe::log::Level;
 use std::collections::VecDeque;
 
-/// With more than so many the oldest that does not run is dropped.
+/// Maximum queue length; beyond it the oldest waiting script is dropped.
 const QUEUED_MAX: usize = 256;
 const RUNNING_MAX: usize = 16;
 /// How often a script is run at most.
@@ -33,7 +33,7 @@ pub struct Job {
 pub enum JobState {
     /// Not to be run before this time.
     Waits(i64),
-    /// Since this time, as this process (0: it has not told yet). `is_killed`: it has run for too long.
+    /// Running since `since_ms` with the pid `process` (0: not reported yet). `is_killed`: killed for exceeding the time limit.
     Runs { since_ms: i64, process: u32, is_killed: bool },
 }
 
@@ -84,7 +84,7 @@ impl Scripts {
         }
     }
 
-    /// A script runs as this process.
+    /// Records the pid of a started script.
     pub fn started(&mut self, id: u64, number: u32, out: &mut Vec<Output>) {
         if let Some(Job { state: JobState::Runs { process, .. }, .. }) = self.queue.iter_mut().find(|job| job.id == id) {
             *process = number;
@@ -92,7 +92,7 @@ impl Scripts {
         }
     }
 
-    /// One that was ended by a signal, or asks for it, is run again later.
+    /// Handles a script's exit. A script that was killed by a signal, or that asks for a retry, is run again later.
     pub fn ended(&mut self, now: i64, id: u64, ending: Ending, timing: &Timing, out: &mut Vec<Output>) {
         let Some(index) = self.queue.iter().position(|job| job.id == id) else { return };
         let (code, signal) = match ending {

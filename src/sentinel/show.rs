@@ -131,7 +131,7 @@ impl Group {
     }
 }
 
-/// What INFO has told: primaries and replicas.
+/// Adds the INFO-derived fields common to primaries and replicas.
 fn put_report(fields: &mut Fields, instance: &Instance, context: &Context) {
     let report = &instance.report;
     fields.put("info-refresh", if report.at_ms == 0 { 0 } else { context.now - report.at_ms });
@@ -151,7 +151,8 @@ fn put_replica(fields: &mut Fields, instance: &Instance) {
 }
 
 impl Sentinel {
-    /// The fields of INFO's section `sentinel`. The last one is only there while it has something to say: clients of redis-sentinel do not know it.
+    /// The fields of INFO's `sentinel` section. The last field is omitted when empty, because redis-sentinel's clients do not
+    /// know it.
     pub fn info(&self, now: i64) -> String {
         let Context { tilt_since_ms, crashes, scripts, options, .. } = &self.context;
         let mut text = String::new();

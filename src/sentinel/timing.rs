@@ -3,27 +3,27 @@
 /// All in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Primaries and replicas are asked for INFO so often, while all is well.
+    /// Interval between INFO requests to healthy primaries and replicas.
     pub info_period: i64,
-    /// Instances are pinged so often, or four times within `down-after-milliseconds` if that is more often.
+    /// Interval between PINGs, capped at a quarter of `down-after-milliseconds`.
     pub ping_period: i64,
-    /// Other Sentinels are asked so often whether a primary is down for them, too.
+    /// Interval for asking other Sentinels whether they also consider a primary down.
     pub ask_period: i64,
-    /// Hello messages are sent so often.
+    /// Interval between hello messages.
     pub publish_period: i64,
     /// `down-after-milliseconds` and `failover-timeout` of a primary for which the configuration has none.
     pub default_down_after: i64,
     pub default_failover_timeout: i64,
-    /// TILT begins when so much time, or less than none, has passed between two ticks; it ends after `tilt_period`.
+    /// TILT begins when the time between two ticks is negative or exceeds this; it ends after `tilt_period`.
     pub tilt_trigger: i64,
     pub tilt_period: i64,
     /// A replica that does not follow the new primary after this time is left to be corrected later.
     pub slave_reconf_timeout: i64,
-    /// A connection on which nothing comes is kept for at least this time.
+    /// Minimum age of a silent connection before it is closed and reopened.
     pub min_link_reconnect_period: i64,
     /// Longest wait for enough votes.
     pub election_timeout: i64,
-    /// A script is killed after `script_max_runtime`; one that wants to be run again is run after `script_retry_delay`, which doubles each time.
+    /// A script is killed after `script_max_runtime`. A retry runs after `script_retry_delay`, which doubles each time.
     pub script_max_runtime: i64,
     pub script_retry_delay: i64,
 }

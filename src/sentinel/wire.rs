@@ -1,10 +1,11 @@
-//! Commands and replies as a client of another server writes and reads them.
+//! Client-side RESP: writes commands to another server and parses its replies.
 //!
-//! Only RESP2 is read: whoever connects does not ask for RESP3. The other server may be hostile, so that lengths and depths are limited.
+//! Only RESP2 is parsed, since these connections never request RESP3. The other server may be hostile, so lengths and nesting
+//! depth are limited.
 
-/// Most bytes of one reply, and so of what is kept of an unfinished one.
+/// Maximum size of a reply, which also bounds the buffer for an incomplete one.
 pub const REPLY_BYTES_MAX: usize = 16 << 20;
-/// Most elements of an array, and arrays within arrays.
+/// Maximum array length and nesting depth.
 const ELEMENTS_MAX: i64 = 1024;
 const DEPTH_MAX: usize = 4;
 
@@ -12,7 +13,7 @@ const DEPTH_MAX: usize = 4;
 pub enum Reply<'a> {
     /// `+OK`
     Status(&'a [u8]),
-    /// With its code, without the dash.
+    /// The error text, including its code but not the leading `-`.
     Error(&'a [u8]),
     Integer(i64),
     Bulk(&'a [u8]),
@@ -25,7 +26,7 @@ pub enum Reply<'a> {
 pub enum Unread {
     /// More bytes have to come.
     Partial,
-    /// The bytes are no reply, or a limit is exceeded.
+    /// The bytes are not valid RESP2, or exceed a limit.
     Invalid,
 }
 
@@ -73,7 +74,7 @@ fn read<'a>(rest: &mut &'a [u8], depth: usize) -> Result<Reply<'a>, Unread> {
 }
 
 fn take_line<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Unread> {
-    // A search for both bytes at once takes longer to prepare than most lines are.
+    // Search for LF only: setting up a CRLF search takes longer than scanning most lines.
     let is_end = |end: &usize| *end > 0 && rest[end - 1] == b'\r';
     let end = memchr::memchr_iter(b'\n', rest).find(is_end).ok_or(Unread::Partial)?;
     let line = &rest[..end - 1];

@@ -1,8 +1,8 @@
-//! Messages between clients: what was published, and what each subscriber has to get of it.
+//! The Pub/Sub model: records published messages and checks what each subscriber receives.
 //!
-//! A subscriber gets the messages of one publisher in the order in which they were sent, none twice, and none is lost that was published while
-//! it was subscribed for sure: sent after the subscription was confirmed, and answered before its end was asked for. The events of a key come in
-//! the order of its changes, with no gap.
+//! A subscriber receives each publisher's messages in order and without duplicates. It must receive every message that was sent
+//! after its subscription was confirmed and acknowledged before it asked to unsubscribe. A key's events arrive in the order of
+//! its changes, without gaps.
 
 use super::session::{Command, Does, Kind};
 use super::speech;
@@ -11,18 +11,18 @@ use kvshard::shard::Event;
 use std::collections::{BTreeMap, BTreeSet};
 
 const KEYSPACE: &[u8] = b"__keyspace@";
-/// These say the same of all keys; only who subscribes to everything gets them.
+/// Keyevent channels mix the events of all keys. Only a subscriber to `*` receives them.
 const KEYEVENT: &[u8] = b"__keyevent@";
 const SENTINELS: &[u8] = b"__sentinel__:hello";
 
-/// All that was published on a node since its beginning.
+/// Everything published on a node since its start.
 #[derive(Default)]
 pub struct Channels {
-    /// The text of each message is its place here.
+    /// The published messages. Each message's text is its index here.
     published: Vec<Published>,
-    /// Keyspace events: the key's channel, and what has happened to the key, perhaps two things.
+    /// Keyspace events: the key's channel, and the event's name (or two names, separated by a space).
     pub events: Vec<(Vec<u8>, &'static str)>,
-    /// Counts what clients say and hear, so that it is known what was before what.
+    /// A logical clock that orders the clients' sends and reads.
     pub moment: usize,
     /// Events that are not compared, as a new primary causes them too when it removes what has expired.
     pub uncertain: &'static [&'static [u8]],
@@ -42,7 +42,7 @@ impl Channels {
         self.moment
     }
 
-    /// A client is about to publish something: the message gets its text.
+    /// Records a message that a client is about to publish, and sets its text in `command`.
     pub fn publish(&mut self, from: ClientId, command: &mut Command) {
         command.words[2] = self.published.len().to_string().into_bytes();
         let (is_shard, channel, sent) = (command.words[0] == b"SPUBLISH", command.words[1].clone(), self.next_moment());
@@ -59,7 +59,7 @@ impl Channels {
         self.events.extend(events.into_iter().map(|event| (channel(&event), event.name)));
     }
 
-    /// A key has expired before the first SET that came after so many events.
+    /// Inserts an `expired` event before the key's first `set` event at index `events` or later.
     pub fn expired_before(&mut self, events: usize, db: usize, key: &[u8]) {
         let channel = [KEYSPACE, db.to_string().as_bytes(), b"__:", key].concat();
         if let Some((_, name)) = self.events[events..].iter_mut().find(|(of, name)| *of == channel && *name == "set") {
@@ -76,18 +76,18 @@ fn index(text: &[u8]) -> Option<usize> {
 #[derive(Default)]
 pub struct Listener {
     subscriptions: Vec<Subscription>,
-    /// The last message of each publisher.
+    /// The index of the last message received from each publisher, by client id.
     last: BTreeMap<u64, usize>,
 }
 
 struct Subscription {
     kind: Kind,
     name: Vec<u8>,
-    /// When it was confirmed, and how many keyspace events there had been.
+    /// The moment at which the subscription was confirmed, and the number of keyspace events by then.
     since: usize,
     events_since: usize,
     messages: BTreeSet<usize>,
-    /// For each channel the events of its key.
+    /// The keyspace events received, by channel.
     events: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
 }
 
@@ -100,7 +100,7 @@ impl Subscription {
         }
     }
 
-    /// A message that has to be here by the moment `until`.
+    /// Describes a message that was acknowledged before the moment `until` but not received, if there is one.
     fn lost(&self, channels: &Channels, until: usize) -> Option<String> {
         let first = channels.published.partition_point(|message| message.sent < self.since);
         let is_lost = |&message: &usize| {
@@ -113,7 +113,8 @@ impl Subscription {
         Some(format!("message {lost} on {channel} is lost for the subscriber to {}", speech::text(&self.name)))
     }
 
-    /// A key whose events have not come as they should. `ends`: the last ones may be missing, as the subscription ends.
+    /// Describes a key whose events did not arrive correctly, if there is one. `ends`: the subscription is ending, so the last
+    /// events may be missing.
     fn misses_events(&self, channels: &Channels, ends: bool) -> Option<String> {
         let due = channels.events[self.events_since..].iter().filter(|(channel, _)| self.is_for(false, channel));
         let concerned: BTreeSet<&Vec<u8>> = due.map(|(channel, _)| channel).chain(self.events.keys()).collect();
@@ -144,7 +145,8 @@ impl Subscription {
 }
 
 impl Listener {
-    /// A subscription, or its end, was confirmed; `asked`: when the client has asked for it.
+    /// Applies a confirmed command to the subscriptions, and checks those that it ends. `asked` is the moment at which the client
+    /// sent it.
     pub fn follow(&mut self, command: &Command, asked: usize, channels: &mut Channels) -> Result<(), String> {
         let (names, kind) = match command.does {
             Does::Subscribes(kind) => {
@@ -169,7 +171,7 @@ impl Listener {
         wrong.map_or(Ok(()), Err)
     }
 
-    /// A message has come. `parts`: its words as the client reads them.
+    /// Checks and records a received message. `parts` are the elements of its array.
     pub fn hears(&mut self, parts: &[Vec<u8>], channels: &Channels) -> Result<(), String> {
         let wrong =
             |why: &str| Err(format!("{why}: {}", parts.iter().map(|part| speech::text(part)).collect::<Vec<_>>().join(" ")));
@@ -210,7 +212,7 @@ impl Listener {
         Ok(())
     }
 
-    /// What has to have come by now, and has not.
+    /// Describes a message or keyspace event that should have arrived by now, if one is missing.
     pub fn misses(&self, channels: &Channels) -> Option<String> {
         let now = channels.moment + 1;
         self.subscriptions.iter().find_map(|known| known.lost(channels, now).or_else(|| known.misses_events(channels, false)))

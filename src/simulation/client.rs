@@ -1,4 +1,4 @@
-//! A client of a simulated node: what it sends, how it reads, and what it makes of the replies.
+//! A client of a simulated node: sends commands, reads the replies and checks them.
 
 use super::channels::Listener;
 use super::kernel::{ClientEnd, Socket, UNREAD_MAX, World};
@@ -15,28 +15,28 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct Client {
     socket: Option<usize>,
-    /// The node's number for it, once it has been told.
+    /// The client's id, once CLIENT ID has been answered.
     id: Option<ClientId>,
     /// Commands that were sent and not answered, the oldest first.
     sent: VecDeque<Sent>,
-    /// Bytes of replies that are not whole.
+    /// The bytes of an incomplete reply.
     unread: Vec<u8>,
-    /// Its connection when all is done that it has sent, and when that is done whose replies it has read.
+    /// The connection's state after all commands sent (`said`), and after those whose replies were read (`heard`).
     said: Session,
     heard: Session,
     listener: Listener,
-    /// What it has to hear next of its subscriptions.
+    /// The subscribe and unsubscribe confirmations that the client expects next.
     confirmations: VecDeque<Vec<u8>>,
-    /// It reads nothing before this time.
+    /// The client reads nothing before this time.
     dozes_until: Duration,
-    /// Commands that it has sent in this connection, and those after which it goes.
+    /// Number of commands sent on this connection, and the number after which the client disconnects.
     commands: usize,
     goes_after: usize,
 }
 
 struct Sent {
     command: Command,
-    /// As [`Channels`](super::channels::Channels) counts.
+    /// When the command was sent, by the logical clock of [`Channels`](super::channels::Channels).
     moment: usize,
     /// Milliseconds since 1970.
     at: i64,
@@ -44,7 +44,7 @@ struct Sent {
 }
 
 impl Client {
-    /// Whether it waits for an answer that has to come, or for the end of its connection.
+    /// Whether the client waits for a reply that is due, or for the node to close the connection.
     pub fn waits(&self) -> bool {
         self.said.is_over || !self.confirmations.is_empty() || self.sent.iter().any(|sent| sent.is_heard)
     }
@@ -53,13 +53,13 @@ impl Client {
         self.id
     }
 
-    /// What it waits for.
+    /// Describes the pending replies, for a failure message.
     pub fn shown(&self) -> String {
         let first = self.sent.front().map(|sent| speech::shown(&sent.command.words)).unwrap_or_default();
         format!("client {:?} waits for {} replies, the first to: {first}", self.id.map(|id| id.0), self.sent.len())
     }
 
-    /// Does something: connects, sends commands, or goes. `clients`: the numbers of all.
+    /// Connects, sends commands, or disconnects. `clients`: the ids of all clients.
     pub fn act(&mut self, world: &mut World, oracle: &mut Oracle, grammar: &Grammar, plan: &Plan, clients: &[ClientId]) {
         let Some(socket) = self.socket else {
             if let Some(socket) = world.connect() {
@@ -85,7 +85,8 @@ impl Client {
         self.send(world, oracle, count, |random, said| grammar.command(random, said, clients));
     }
 
-    /// Says nothing more, perhaps amid a command, and reads on until the node closes the connection.
+    /// Closes the sending side, possibly in the middle of a command. The client keeps reading until the node closes the
+    /// connection.
     fn finish(&mut self, world: &mut World, socket: usize, grammar: &Grammar, clients: &[ClientId]) {
         if world.random.chance(50) {
             let mut bytes = Vec::new();
@@ -99,7 +100,7 @@ impl Client {
         self.said.is_over = true;
     }
 
-    /// Reads, and wants to hear replies again if it does not.
+    /// Resumes reading, and sends CLIENT REPLY ON if replies are switched off.
     pub fn listen(&mut self, world: &mut World, oracle: &mut Oracle) {
         self.dozes_until = Duration::ZERO;
         if self.sent.back().is_some_and(|last| !last.is_heard) {
@@ -107,7 +108,7 @@ impl Client {
         }
     }
 
-    /// Sends so many commands at once. `next` gives each for what the connection is set to by those before it.
+    /// Sends `count` commands as one pipeline. `next` generates each one from the session state that the earlier ones leave.
     fn send(&mut self, world: &mut World, oracle: &mut Oracle, count: usize, next: impl Fn(&mut Random, &Session) -> Command) {
         let Some(socket) = self.socket else { return };
         let (mut bytes, before, at) = (Vec::new(), self.sent.len(), clock::wall_ms());
@@ -139,12 +140,12 @@ impl Client {
         *self = Client::default();
     }
 
-    /// The node is gone.
+    /// Drops the connection and resets the client, e.g. when the node has ended.
     pub fn forget(&mut self, world: &mut World) {
         self.leave(world);
     }
 
-    /// Reads what has come. An error says which reply is wrong.
+    /// Reads and checks the available replies. An error says which reply is wrong.
     pub fn read(&mut self, world: &mut World, oracle: &mut Oracle) -> Result<(), String> {
         let Some(socket) = self.socket.filter(|_| self.dozes_until <= clock::simulated::now()) else { return Ok(()) };
         let Socket { to_client, is_closed, .. } = &mut world.sockets[socket];
@@ -168,14 +169,14 @@ impl Client {
         Ok(())
     }
 
-    /// Whether it was answered all that it was to be. Who waits for others, or for the end of a pause, and has said its last word is not answered
-    /// any more, as with Redis.
+    /// Whether the client got all the replies it is due. As in Redis, a client that is blocked or paused when it closes its
+    /// sending side gets no more replies.
     fn has_its_answers(&self, oracle: &Oracle) -> bool {
         let next = self.sent.iter().find(|sent| sent.is_heard);
         oracle.has_paused || next.is_none_or(|next| next.command.does == Does::Waits)
     }
 
-    /// What it has to have heard of its subscriptions by now, and has not.
+    /// Describes a message or keyspace event that this subscriber should have received by now, if one is missing.
     pub fn misses(&self, oracle: &Oracle) -> Option<String> {
         self.listener.misses(&oracle.channels)
     }
@@ -196,7 +197,7 @@ impl Client {
         while self.sent.front().is_some_and(|sent| !sent.is_heard)
             && let Some(Sent { command, .. }) = self.sent.pop_front()
         {
-            // It may have been refused. If it runs later than this, it is left over when the clients rest.
+            // The command may have been refused. If it only runs after this point, the check when the clients rest reports it.
             if let Some(id) = self.id {
                 let _unheard = oracle.expected(id, &command.words, &self.heard);
             }
@@ -214,7 +215,8 @@ impl Client {
             return Err(format!("client {}: there is memory for {}", id.0, speech::shown(&command.words)));
         }
         if speech::is_refusal(reply) {
-            // If the command has run all the same, it is left over when the clients rest. A transaction with such a command is not run.
+            // If the command ran anyway, the check when the clients rest reports it. A transaction with a refused command does
+            // not run.
             if command.does == Does::Runs {
                 self.heard.queued = None;
             }
@@ -251,7 +253,7 @@ impl Client {
         self.listener.follow(&command, moment, &mut oracle.channels)
     }
 
-    /// The commands of a transaction were answered.
+    /// Checks the reply to EXEC against the `queued` commands.
     fn have_run(&mut self, id: ClientId, queued: &[Command], reply: &[u8], oracle: &mut Oracle) -> Result<(), String> {
         if matches!(reply, b"*-1\r\n" | b"_\r\n") {
             return Ok(());
@@ -261,7 +263,7 @@ impl Client {
             return Err(format!("client {}: EXEC of {} is answered {}", id.0, shown(), speech::text(reply)));
         };
         for (command, reply) in queued.iter().zip(replies) {
-            // Whether a script may run is looked at when its turn comes. Has it run all the same, it is left over when the clients rest.
+            // A script can still be refused when EXEC reaches it. If it ran anyway, the check when the clients rest reports it.
             if command.does == Does::RunsScript && speech::is_refusal(&reply) {
                 continue;
             }
@@ -277,7 +279,7 @@ impl Client {
     }
 }
 
-/// Whether a data set was not loaded whole, as the node has ended meanwhile.
+/// Whether the reply says that loading a data set was aborted because the node is shutting down.
 fn is_given_up(reply: &[u8], oracle: &Oracle) -> bool {
     oracle.is_ending && reply.starts_with(b"-ERR Error trying to load the")
 }

@@ -1,4 +1,5 @@
-//! What simulated clients change with CONFIG SET: every modifiable row of the table of directives, so a new directive takes part by itself.
+//! The CONFIG SET commands of simulated clients. They cover every modifiable directive in the table, so a new directive is
+//! included automatically.
 
 use super::random::Random;
 use super::session::{Command, Does};
@@ -6,24 +7,24 @@ use crate::config::directive::RunTime;
 use crate::config::{Config, DIRECTIVES, Directive};
 use std::sync::LazyLock;
 
-/// A directive gets those of these values that it accepts, and its default.
+/// Candidate values. Each directive is set to those that it accepts, and to its default.
 const VALUES: &[&str] = &["yes", "no", "0", "1", "2", "8", "2mb", "swapdb", "on-empty-db"];
 /// The largest size in `VALUES`.
 pub const BYTES_MAX: u64 = 2 << 20;
 
 /// Directives that are not drawn here; `*` stands for any ending.
 const LEFT_OUT: &[&str] = &[
-    // The grammar has lines for them, as the oracle has to know.
+    // The grammar has its own lines for these, because the oracle must know about them.
     "appendonly appendfsync maxmemory maxmemory-policy save",
     // They act on the real process, which all simulated nodes and other tests share.
     "port bind maxclients oom-score-adj* loglevel crash-log-enabled tls-* rdb-key-save-delay key-load-delay",
-    // They keep clients, replicas or the Sentinel from a node for good.
+    // They would permanently lock clients, replicas or the Sentinel out of a node.
     "requirepass masterauth masteruser replica-announce* replica-priority replica-refuse-empty-master sentinel-fencing* repl-timeout",
     // They change replies or data, and the oracle is not told when each core takes them over.
     "notify-keyspace-events stream-* hll-sparse-max-bytes import-mode replica-read-only replica-ignore-maxmemory replica-serve-stale-data",
 ];
 
-/// What the checks have to allow for after a change.
+/// Directives with side effects that the checks must allow for.
 const CONSEQUENCES: &[(&str, Does)] = &[
     ("timeout", Does::LimitsClients),
     ("maxmemory-clients", Does::LimitsClients),

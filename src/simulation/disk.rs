@@ -1,11 +1,11 @@
-//! A disk with a cache in front of it.
+//! A simulated disk with a page cache.
 //!
-//! Files are real ones, in a folder that is best in memory; what the node reads is what it has written. Beside that the disk knows how much of
-//! each file, and which names, a sync has brought to safety. A power cut makes a new folder of that and of a part of the rest: of the bytes
-//! behind the last sync any number may be there, or zeros in their place; of the changes of names that no sync of their folder
-//! covers, the first ones.
+//! The files are real, preferably on an in-memory file system, so the node reads back what it wrote. The disk also tracks how
+//! much of each file, and which directory entries, syncs have made durable. A power cut builds a new directory from the durable
+//! state and a random part of the rest: any number of the bytes after the last sync, or zeros in their place, and a prefix of the
+//! directory changes that no directory sync covers.
 //!
-//! Files are only ever appended to or made anew, so what is safe of one is a length.
+//! Files are only ever appended to or recreated, so a length describes a file's durable part.
 
 use super::random::Random;
 use crate::observe::story;
@@ -18,22 +18,23 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// A file, whatever it is called: its inode.
+/// Identifies a file regardless of its name.
 pub type Inode = u64;
 
 pub struct Disk {
     folder: TempDir,
-    /// Cuts of power so far: each has made another root.
+    /// Number of power cuts so far. Each creates a new root directory.
     cuts: usize,
-    /// Bytes of each file that are safe.
+    /// The durable length of each file, in bytes.
     safe_bytes: HashMap<Inode, u64>,
-    /// Bytes that a sync has failed to bring to safety. The system takes them for written from then on, and a later sync succeeds without them.
+    /// Byte ranges whose sync failed. The kernel treats them as written from then on, so a later sync succeeds without persisting
+    /// them.
     dropped: Vec<(Inode, Range<u64>)>,
-    /// Names that are safe, from the root on.
+    /// Durable directory entries, by path relative to the root.
     names: BTreeMap<PathBuf, Inode>,
-    /// Changes of names since, in their order.
+    /// Directory changes that are not durable yet, in order.
     changes: Vec<Change>,
-    /// The error that operations meet at present.
+    /// The current fault. `None`: the disk works.
     pub fault: Option<Fault>,
 }
 
@@ -108,12 +109,12 @@ impl Disk {
         disk
     }
 
-    /// The folder that the node has as its own.
+    /// The node's data directory.
     pub fn root(&self) -> PathBuf {
         self.folder.path().join(format!("{}", self.cuts))
     }
 
-    /// Where every file has a second name, its inode, so that it can be there again after a power cut.
+    /// The directory with a hard link to every file, named by its inode, so that a power cut can bring back a removed file.
     fn every_file(&self) -> PathBuf {
         self.folder.path().join("files")
     }
@@ -128,7 +129,7 @@ impl Disk {
         self.known(&path).display().to_string()
     }
 
-    /// The disk begins to fail, or works again.
+    /// Starts a random fault, or ends the current one.
     pub fn change_fault(&mut self, random: &mut Random) {
         self.fault = if self.fault.is_some() { None } else { Some(*random.pick(&[Fault::Full, Fault::Broken])) };
         story::note(|| format!("disk: {:?}", self.fault));
@@ -141,7 +142,7 @@ impl Disk {
     pub fn create(&mut self, path: &Path) -> io::Result<File> {
         self.check()?;
         if path.exists() {
-            // What was there may be there again after a power cut.
+            // Unlink instead of truncating: a power cut may bring the old file back.
             fs::remove_file(path)?;
         }
         let file = File::options().read(true).write(true).create_new(true).open(path)?;
@@ -152,7 +153,7 @@ impl Disk {
         Ok(file)
     }
 
-    /// Writes as far as the disk allows it.
+    /// Writes `bytes`, unless there is a fault. A full disk writes a part before it fails.
     pub fn write(&mut self, random: &mut Random, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
         if let Err(error) = self.check() {
             if self.fault == Some(Fault::Full) {
@@ -165,7 +166,7 @@ impl Disk {
         file.write_all_at(bytes, offset)
     }
 
-    /// The first `bytes` of a file are safe, or all of it.
+    /// Makes the first `bytes` of a file durable, or the whole file if `bytes` is `None`.
     pub fn sync(&mut self, file: &File, bytes: Option<u64>) -> io::Result<()> {
         let (inode, len) = file.metadata().map(|metadata| (metadata.ino(), metadata.len()))?;
         if self.fault == Some(Fault::Broken) {
@@ -176,23 +177,23 @@ impl Disk {
         }
         story::note(|| format!("disk: {} is synced up to {} of {len} bytes", self.name(file), bytes.unwrap_or(len)));
         let safe = self.safe_bytes.entry(inode).or_default();
-        // A file that was cut has less of it.
+        // If the file was truncated, its durable length shrinks too.
         *safe = bytes.unwrap_or(len).max(*safe).min(len);
         Ok(())
     }
 
-    /// Whether a power cut leaves the whole file.
+    /// Whether the whole file is durable.
     pub fn is_safe(&self, file: &File) -> bool {
         let metadata = file.metadata().expect("an open file");
         self.safe_bytes.get(&metadata.ino()).copied().unwrap_or_default() >= metadata.len()
     }
 
-    /// Whether a sync has failed, and bytes that were written are nowhere but in the system's memory.
+    /// Whether a sync has failed, so that some written bytes exist only in the page cache.
     pub fn has_dropped(&self) -> bool {
         !self.dropped.is_empty()
     }
 
-    /// Whether names have changed, and a power cut may bring back the old ones.
+    /// Whether there are directory changes that a power cut may undo.
     pub fn has_unsafe_names(&self) -> bool {
         !self.changes.is_empty()
     }
@@ -201,7 +202,7 @@ impl Disk {
         self.check()?;
         fs::rename(from, to)?;
         let inode = fs::metadata(to)?.ino();
-        // A replica writes its primary's data set past this disk.
+        // A replica writes its primary's data set without going through this disk, so the file may be unknown here.
         let known = self.every_file().join(inode.to_string());
         if !known.exists() {
             fs::hard_link(to, known)?;
@@ -232,7 +233,7 @@ impl Disk {
         Ok(())
     }
 
-    /// The power fails: what is left is in a new root.
+    /// Simulates a power cut. The surviving files are in a new root directory.
     pub fn cut_power(&mut self, random: &mut Random) {
         let survive = random.up_to(self.changes.len());
         self.changes.drain(..).take(survive).for_each(|change| change.apply(&mut self.names));
@@ -249,16 +250,16 @@ impl Disk {
         self.dropped.clear();
     }
 
-    /// Does to one file what a power cut may do.
+    /// Applies a power cut's data loss to one file.
     fn lose_unsynced(&mut self, random: &mut Random, path: &Path, inode: Inode) -> io::Result<()> {
         let (len, open) = (fs::metadata(path)?.len(), || File::options().write(true).open(path));
         for (_, range) in self.dropped.iter().filter(|(of, _)| *of == inode) {
             open()?.write_all_at(&vec![0; len.min(range.end).saturating_sub(range.start) as usize], range.start)?;
         }
-        // A start may have cut the file, and not synced it yet.
+        // A start may have truncated the file and not synced it yet.
         let safe = len.min(self.safe_bytes[&inode]);
         let kept = safe + random.up_to((len - safe) as usize) as u64;
-        // The file may have grown without its contents: zeros follow.
+        // The file's new length may be durable without its contents, which then read as zeros.
         let left = if random.chance(20) { len } else { kept };
         if kept < len {
             let file = open()?;

@@ -1,6 +1,8 @@
-//! The commands on keys beyond those that all simulations draw from, by family. Each simulation takes a few families, so that their commands meet.
+//! Additional commands on keys, by family, beyond those that all simulations draw from. Each simulation picks a few families, so
+//! that their commands interact.
 //!
-//! Words stand for keys and values as in [`speech`](super::speech). Commands that choose at random are asked for all elements.
+//! Placeholders for keys and values are as in [`speech`](super::speech). Commands that pick random elements are asked for all of
+//! them.
 
 const STRINGS: &str = "DECR s; DECRBY s n; INCRBYFLOAT s 0.5; GETRANGE s 0 n; SUBSTR s n -1; SETRANGE s n v; SETEX k n v; DELIFEQ s v; DIGEST s;
     LCS s s LEN; SET k v NX GET; MSETEX 2 s v s v PX ms; MSETEX 2 s v k v KEEPTTL; GETBIT s n; BITPOS s 1; BITFIELD s INCRBY u4 n v;

@@ -1,20 +1,21 @@
-//! What a node may have after a crash, when it is known what has happened before.
+//! Decides which data sets are valid after a crash, given the writes before it.
 //!
-//! Each key loses the end of what was done to it. Keys need not agree about how much: each core has its own log, and an operation that is
-//! completed from another core's log may come in front of a command for other keys that is lost. But what one operation has done to several keys,
-//! and a transaction, is there as a whole or not at all; and whatever was promised to be safe is there.
+//! Each key may lose a suffix of its writes. Keys may lose different amounts: each core has its own log, and an operation that is
+//! completed from another core's log may precede a lost command for other keys. But a multi-key operation or a transaction
+//! survives entirely or not at all, and every write that was promised to be durable survives.
 
 use super::state::State;
 use std::collections::BTreeSet;
 
 /// A command that has changed something.
 pub struct Effect {
-    /// The same for all effects of a transaction, and of no others.
+    /// Identifies the transaction: all of its effects, and no others, have the same group.
     pub group: usize,
-    /// The keys that it has changed, a bit for each.
+    /// Bit set of the keys that the command changed.
     pub keys: u64,
     pub is_answered: bool,
-    /// What it has made of its keys does not depend on what they were: it may survive without what was done to them before.
+    /// Whether the result is independent of the keys' previous values. Such an effect may survive without the earlier writes to
+    /// its keys.
     pub is_blind: bool,
     pub what: String,
 }
@@ -22,14 +23,14 @@ pub struct Effect {
 #[derive(Default)]
 pub struct History {
     effects: Vec<Effect>,
-    /// For each key (each database has its own): its states, and from which number of effects on it has had them.
+    /// For each key of each database: its successive states, each with the number of effects after which it began.
     states: Vec<Vec<(usize, State)>>,
-    /// Numbers of those effects whose replies were read, in the order of reading.
+    /// Indexes of the effects whose replies clients have read, in the order of reading.
     answered: Vec<usize>,
 }
 
 impl History {
-    /// What the keys of each database have at first.
+    /// Starts a history from the initial state of each key of each database.
     pub fn new(states: Vec<State>) -> History {
         let states = states.into_iter().map(|state| vec![(0, state)]).collect();
         History { states, ..History::default() }
@@ -39,7 +40,7 @@ impl History {
         self.effects.len()
     }
 
-    /// Notes an effect and the states of the keys that it may have changed; its number.
+    /// Records an effect and the new states of the keys that it may have changed. Returns the effect's index.
     pub fn push(&mut self, effect: Effect, states: Vec<(usize, State)>) -> usize {
         self.effects.push(effect);
         for (key, state) in states {
@@ -57,23 +58,23 @@ impl History {
         }
     }
 
-    /// How many effects were answered so far: they are a beginning of `answered`.
+    /// Number of effects acknowledged so far. Later, this count identifies a prefix of `answered`.
     pub fn answers(&self) -> usize {
         self.answered.len()
     }
 
-    /// What the keys have when all has been done.
+    /// The latest state of each key.
     pub fn last(&self) -> impl Iterator<Item = &State> {
         self.states.iter().map(|states| &states.last().expect("the first one stays").1)
     }
 
-    /// Whether a key has this state at last.
+    /// Whether `state` is the key's latest state.
     pub fn is(&self, key: usize, state: &State) -> bool {
         self.states[key].last().is_some_and(|(_, last)| last == state)
     }
 
-    /// Whether a node that has `found` at the time `now` has lost nothing but what it may: `safe` tells how many of the answered effects have to
-    /// be there.
+    /// Checks that the data set `found` at the time `now` lacks only writes that a crash may lose. The first `safe` acknowledged
+    /// effects must be present.
     pub fn check(&self, found: &[State], now: i64, safe: usize, shown: impl Fn(usize) -> String) -> Result<(), String> {
         let mut ends = self.ends_that_fit(found, now, &shown)?;
         while let Some((key, before)) = self.torn(&ends) {
@@ -120,7 +121,7 @@ impl History {
         (0..self.states.len()).all(|key| self.effects[effect].keys & (1 << key) == 0 || effect < ends[key])
     }
 
-    /// For each key the numbers of effects after which it has been as it is found.
+    /// For each key, the lengths of the history's prefixes after which the key's state matches `found`.
     fn ends_that_fit(&self, found: &[State], now: i64, shown: impl Fn(usize) -> String) -> Result<Vec<BTreeSet<usize>>, String> {
         let fit = |key: usize| {
             let (states, found) = (&self.states[key], &found[key]);
@@ -133,7 +134,7 @@ impl History {
         (0..found.len()).map(fit).collect()
     }
 
-    /// An effect that is a part of something which is not there as a whole: a key that has it, and its number.
+    /// Finds an effect whose group survived only in part. Returns a key that shows the effect, and the effect's index.
     fn torn(&self, ends: &[BTreeSet<usize>]) -> Option<(usize, usize)> {
         let ends: Vec<usize> = ends.iter().map(|ends| *ends.last().expect("one is left")).collect();
         let mut lost = BTreeSet::new();

@@ -1,6 +1,7 @@
 //! The kernel as the cores of a simulated node see it: sockets, files and wakes.
 //!
-//! An operation is only noted when a core wants it; the simulation decides when it is done, how much of it at once, and how it ends.
+//! A core's request only records an operation. The simulation decides when it runs, how much of it at a time, and with which
+//! result.
 
 use super::disk::{Disk, Inode, inode};
 use super::network::Network;
@@ -20,23 +21,23 @@ use std::time::Duration;
 
 /// Descriptors of simulated sockets begin here: no real one is that high.
 const FIRST_FD: RawFd = 1 << 24;
-/// Bytes that one receive brings at most.
+/// The most bytes that one receive delivers.
 const RECEIVED_MAX: usize = 8 << 10;
-/// Bytes that a socket takes for a client that does not read, at most.
+/// The most bytes that a socket buffers for a client that does not read.
 pub const UNREAD_MAX: usize = 64 << 10;
 
-/// All that is outside of the node's threads.
+/// Everything outside the node's threads.
 pub struct World {
-    /// By which other nodes find this one.
+    /// The port by which other nodes address this one.
     pub port: u16,
     pub random: Random,
     pub disk: Disk,
     pub sockets: Slab<Socket>,
-    /// The accept that is armed: whose, and its token.
+    /// The armed accept: its core and its token.
     accept: Option<(usize, Token)>,
-    /// Completions on their way to each core.
+    /// Each core's queue of pending completions.
     completions: Vec<VecDeque<Event>>,
-    /// File operations that cores have begun.
+    /// File operations in flight.
     operations: Vec<Operation>,
     /// Replies that clients have read so far, as the history counts them.
     pub answers: usize,
@@ -45,35 +46,36 @@ pub struct World {
     pub network: Network,
 }
 
-/// What is known of a core's part of the log.
+/// The durability of one core's log.
 #[derive(Default)]
 struct CoreLog {
-    /// The files that it has written, the newest last.
+    /// The files that the core has written, the newest last.
     files: Vec<(Inode, Rc<File>)>,
-    /// So many answers are safe from a power cut.
+    /// Number of acknowledged writes that the last completed sync made safe from a power cut.
     safe_answers: usize,
-    /// A write goes on beside a sync or with one, and the core keeps what comes after it: so many answers had been read when that began.
+    /// While a ring write is in flight (beside a sync or linked to one), the core buffers later log data. Holds the number of
+    /// replies read when that began; `None` otherwise.
     writes_beside: Option<usize>,
 }
 
 /// A connection, as both of its ends see it.
 #[derive(Default)]
 pub struct Socket {
-    /// What the client has sent and no receive has brought.
+    /// Bytes that the client has sent and the node has not received.
     pub to_node: VecDeque<u8>,
-    /// The client has ended its side: gracefully, or all of the connection at once.
+    /// How the client closed its side: gracefully or with a reset. `None`: it is still open.
     pub client_end: Option<ClientEnd>,
     receive: Option<(usize, Token)>,
     send: Option<Sending>,
     /// What the node has sent and the client has not read.
     pub to_client: Vec<u8>,
-    /// So many bytes may be there.
+    /// The capacity of `to_client`, in bytes.
     pub room: usize,
     /// The node has closed it.
     pub is_closed: bool,
-    /// The client knows nothing of it any more.
+    /// The client has abandoned the socket.
     is_left: bool,
-    /// What is said here is no part of the story.
+    /// Whether this socket's traffic is left out of the story.
     pub is_quiet: bool,
 }
 
@@ -83,7 +85,7 @@ pub enum ClientEnd {
     Reset,
 }
 
-/// The rest of what could not be sent at once.
+/// A send in flight, for bytes that did not fit into the socket at once.
 struct Sending {
     core: usize,
     token: Token,
@@ -118,14 +120,14 @@ enum Task {
         offset: u64,
         through: bool,
     },
-    /// Has so many bytes reach the disk, and with them so many answers: what comes during the sync may not be in it.
+    /// Makes the file's first `bytes` durable, and with them `answers` replies. Data written during the sync may not be covered.
     Sync {
         bytes: u64,
         answers: usize,
     },
 }
 
-/// Something that the outside can do next.
+/// An action that the simulated kernel can take next.
 #[derive(Clone, Copy, Debug)]
 pub enum Act {
     Deliver(usize),
@@ -149,13 +151,13 @@ impl World {
         }
     }
 
-    /// A node of so many cores begins.
+    /// Resets the per-core state for a node that starts with `cores` cores.
     pub fn begin(&mut self, cores: usize) {
         self.completions = (0..cores).map(|_| VecDeque::new()).collect();
         (self.logs, self.answers) = ((0..cores).map(|_| CoreLog::default()).collect(), 0);
     }
 
-    /// How many answers a power cut leaves as they are, without `always`.
+    /// Number of acknowledged writes that must survive a power cut, without `appendfsync always`.
     pub fn safe_answers(&self) -> usize {
         let of_core = |(core, log): (usize, &CoreLog)| {
             let is_safe = !self.is_writing(core) && log.files.iter().all(|(_, file)| self.disk.is_safe(file));
@@ -164,7 +166,7 @@ impl World {
         self.logs.iter().enumerate().map(of_core).min().unwrap_or_default()
     }
 
-    /// Answers are counted from now on.
+    /// Restarts the count of replies at zero.
     pub fn forget_answers(&mut self) {
         self.answers = 0;
         self.logs.iter_mut().for_each(|log| log.safe_answers = 0);
@@ -175,7 +177,7 @@ impl World {
         }
     }
 
-    /// How many answers stay when the process is killed, without `always`.
+    /// Number of acknowledged writes that must survive killing the process, without `appendfsync always`.
     pub fn written_answers(&self) -> usize {
         self.logs.iter().filter_map(|log| log.writes_beside).min().unwrap_or(self.answers)
     }
@@ -197,7 +199,7 @@ impl World {
         files[files.len() - 1].1.clone()
     }
 
-    /// The node is gone, and with it its connections. What its kernel was about to write is written.
+    /// Ends the node's process and closes its connections. File writes in flight still complete.
     pub fn end(&mut self) {
         self.accept = None;
         self.network = Network::default();
@@ -236,7 +238,7 @@ impl World {
         self.sockets[index].to_node.extend(bytes);
     }
 
-    /// The client says no more, or leaves at once.
+    /// The client closes its sending side, or resets the connection.
     pub fn client_ends(&mut self, index: usize, end: ClientEnd) {
         let socket = &mut self.sockets[index];
         socket.client_end = Some(end);
@@ -245,7 +247,7 @@ impl World {
         }
     }
 
-    /// The client wants to know nothing of the connection any more.
+    /// The client abandons the socket, and resets it unless its side is already closed.
     pub fn client_leaves(&mut self, index: usize) {
         self.sockets[index].is_left = true;
         self.sockets[index].to_client = Vec::new();
@@ -291,7 +293,7 @@ impl World {
         }
     }
 
-    /// A part of what the client has sent arrives, cut anywhere; behind all of it, its end.
+    /// Delivers a random prefix of the client's pending bytes or, if none are left, the end of the connection.
     fn deliver(&mut self, index: usize) {
         let socket = &mut self.sockets[index];
         let Some((core, token)) = socket.receive else { return };
@@ -332,7 +334,7 @@ impl World {
         }
     }
 
-    /// A file operation ends.
+    /// Completes a file operation.
     fn operate(&mut self, index: usize) {
         let Operation { core, token, file, task } = self.operations.swap_remove(index);
         let errno = |error: io::Error| Errno(error.raw_os_error().unwrap_or(libc::EIO));
@@ -356,7 +358,7 @@ impl World {
     }
 }
 
-/// One core's way to the world.
+/// One core's simulated [`Kernel`].
 pub struct SimulatedKernel {
     core: usize,
     world: Rc<RefCell<World>>,

@@ -1,5 +1,5 @@
-//! The memory of a simulated node: each key takes the same. Says whether the node evicts only keys that it may, only when it has to, and refuses
-//! commands only if that does not help.
+//! The memory model of a simulated node, in which all keys have the same size. Checks that the node evicts only eligible keys and
+//! only when it must, and refuses commands only if eviction does not help.
 
 use super::random::Random;
 use super::session::Words;
@@ -9,9 +9,11 @@ use crate::observe::memory::simulated::{USED, WITHOUT_KEYS};
 use kvshard::Shard;
 use kvshard::settings::EvictionPolicy;
 
-/// What a key takes, bytes: a core frees that much by itself, and does not leave it to others; some keys are more than cores may owe.
+/// The size of each key, in bytes. It is large enough that a core frees it itself instead of leaving it to others, and that a few
+/// keys exceed what cores may owe.
 const KEY_BYTES: u64 = 80 << 10;
-/// Keys that may be locked, or so new that other cores do not know of them: a node with few others refuses commands.
+/// How many keys may be locked, or too new for other cores to know of. A node with no more evictable keys than this may refuse
+/// commands.
 const HELD_MAX: usize = 8;
 const POLICIES: [&str; 8] = [
     "noeviction",
@@ -24,12 +26,12 @@ const POLICIES: [&str; 8] = [
     "volatile-ttl",
 ];
 
-/// A `maxmemory` with which a node may have some keys.
+/// A random `maxmemory` that leaves room for a few keys.
 pub fn some_limit(random: &mut Random) -> String {
     (WITHOUT_KEYS + (2 + random.below(12)) as u64 * KEY_BYTES).to_string()
 }
 
-/// The node uses so little memory that it evicts nothing.
+/// Sets the simulated memory use so low that the node evicts nothing.
 pub fn set_unlimited() {
     USED.set(WITHOUT_KEYS);
 }
@@ -38,24 +40,24 @@ pub fn some_policy(random: &mut Random) -> &'static str {
     POLICIES[random.below(POLICIES.len())]
 }
 
-/// What the node may go by: clients change its configuration while others' commands are under way.
+/// The memory settings that may be in effect. There can be several, as clients run CONFIG SET while other commands are in flight.
 #[derive(Default)]
 pub struct Memory {
-    /// `maxmemory`; 0: there is no limit.
+    /// The possible values of `maxmemory`; 0: no limit.
     limits: Vec<u64>,
     policies: Vec<EvictionPolicy>,
     /// Memory is beyond a limit, and there is nothing to evict.
     is_full: bool,
-    /// The same, or operations may hold all that could be evicted.
+    /// Like `is_full`, but also true if operations may hold all evictable keys.
     may_refuse: bool,
-    /// When commands could be refused for the last time, as [`Channels`](super::channels::Channels) counts.
+    /// The last moment at which a command could be refused, by the logical clock of [`Channels`](super::channels::Channels).
     last_refusal: usize,
-    /// Entries that operations hold, which cannot be evicted either: core, ticket, number.
+    /// Entries lent to operations, which cannot be evicted either: core, ticket, number of entries.
     lent: Vec<(usize, u64, usize)>,
 }
 
 impl Memory {
-    /// The node goes by this configuration.
+    /// Makes `config` the only configuration that may be in effect.
     pub fn settle(&mut self, config: &Config) {
         (self.limits, self.policies) = (vec![config.maxmemory], vec![shard_settings(config).maxmemory_policy]);
         self.lent.clear();
@@ -66,7 +68,7 @@ impl Memory {
         self.lent.extend((entries > 0).then_some((core, ticket, entries)));
     }
 
-    /// A client has sent a CONFIG SET of one of them.
+    /// Records a CONFIG SET of `maxmemory` or `maxmemory-policy` that a client has sent.
     pub fn may_change(&mut self, words: &Words) {
         let mut config = Config::default();
         config.set(&[(&words[2], &words[3])], Default::default()).expect("a directive");
@@ -77,7 +79,7 @@ impl Memory {
         }
     }
 
-    /// The node has these keys at this moment.
+    /// Updates the simulated memory use and the flags from the keys that `shard` holds at `moment`.
     pub fn look(&mut self, shard: &Shard, moment: usize) {
         let keys: usize = shard.dbs.iter().map(|db| db.len()).sum();
         USED.set(WITHOUT_KEYS + keys as u64 * KEY_BYTES);
@@ -94,7 +96,7 @@ impl Memory {
         self.limits.iter().any(|&limit| limit > 0 && USED.get() > limit)
     }
 
-    /// Whether there is too much in memory, and something to evict.
+    /// Whether memory use exceeds a limit and there are keys to evict.
     pub fn is_to_evict(&self) -> bool {
         self.is_exceeded() && !self.is_full
     }
@@ -103,12 +105,12 @@ impl Memory {
         self.is_full
     }
 
-    /// Whether a command that was sent at this moment may have found no memory.
+    /// Whether a command sent at the moment `sent` may be refused with OOM.
     pub fn may_refuse(&self, sent: usize) -> bool {
         self.may_refuse || self.last_refusal >= sent
     }
 
-    /// Why a key is not to be evicted now.
+    /// The reason why evicting a key now would be wrong. `None`: the eviction is allowed.
     pub fn objection(&self, has_expiry: bool) -> Option<&'static str> {
         let may_go = |policy: &EvictionPolicy| *policy != EvictionPolicy::NoEviction && (has_expiry || !policy.volatile_only());
         match () {
@@ -119,7 +121,7 @@ impl Memory {
     }
 }
 
-/// Keys that a policy may evict.
+/// Number of keys that a policy may evict.
 fn evictable(shard: &Shard, policy: EvictionPolicy) -> usize {
     match policy {
         EvictionPolicy::NoEviction => 0,

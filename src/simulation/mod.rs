@@ -1,12 +1,12 @@
-//! A whole node in one thread, from one seed: its cores, their mesh, the coordinator, the log and recovery, with everything that can happen around
-//! them.
+//! Deterministic simulation of a whole node in one thread, from one seed: its cores, their mesh, the coordinator, the log and
+//! recovery, along with the events and faults around them.
 //!
-//! The node's own code runs, each thread as a coroutine ([`threads`]). The simulation decides who goes on next, which bytes arrive, when the disk
-//! has done what, and what time it is ([`kernel`], [`disk`]). Clients say what comes to their minds ([`client`], [`speech`]); an [`oracle`] knows what
-//! they are to be answered, and the [`history`] what a crash may take.
+//! The node's production code runs, each thread as a coroutine ([`threads`]). The simulation decides which thread runs next,
+//! which bytes arrive, when disk operations complete, and what time it is ([`kernel`], [`disk`]). Clients send random commands
+//! ([`client`], [`speech`]). An [`oracle`] knows the correct replies, and the [`history`] knows which writes a crash may lose.
 //!
-//! A failure prints its seed and the shortest story that was found to lead to it; `KVCORE_SIMULATE_SEED=<seed> cargo test --bin kvcore simulation` replays
-//! it.
+//! A failure prints its seed and the shortest history found that reproduces it.
+//! `KVCORE_SIMULATE_SEED=<seed> cargo test --bin kvcore simulation` replays it.
 
 mod channels;
 mod client;
@@ -50,13 +50,13 @@ use std::rc::Rc;
 use std::time::Duration;
 use threads::Wait;
 
-/// How long a client may wait for an answer that has to come, in simulated time.
+/// How long a client may wait for a reply that is due, in simulated time.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The port of the node that clients talk to at first.
 const PORT: u16 = 1;
 
-/// One of each list is drawn.
+/// Options for SHUTDOWN. One is drawn from each list.
 const SHUTDOWN_OPTIONS: [&[&str]; 3] = [&["", "SAVE", "NOSAVE"], &["", "", "NOW"], &["", "", "FORCE"]];
 
 /// A key's value as DUMP gives it; `None`: there is no such key.
@@ -64,7 +64,7 @@ type Dump = Option<Vec<u8>>;
 
 struct Simulation {
     plan: Plan,
-    /// It is dropped before its world, which has its folder.
+    /// The running node that clients talk to. Declared before `world` so that it is dropped first: the world owns its directory.
     life: Option<Life>,
     world: Rc<RefCell<World>>,
     oracle: Rc<RefCell<Oracle>>,
@@ -73,19 +73,19 @@ struct Simulation {
     replicas: Vec<Replica>,
     grammar: Grammar,
     clients: Vec<Client>,
-    /// The disk of this node has been at fault: so many answers had been read when that began.
+    /// Number of replies that were written to the log when this node's disk first failed. `None`: the disk has not failed.
     first_fault: Option<usize>,
-    /// How many whole data sets replicas had got when they were last compared; `None`: since then something has happened after which one may need another.
+    /// Number of full syncs at the last comparison of the replicas. `None`: a later event may justify another full sync.
     full_syncs: Option<u64>,
-    /// Another node becomes the one that clients talk to.
+    /// Whether a failover is in progress, after which clients talk to another node.
     changes_roles: bool,
-    /// The node was a replica: what it had then need not be safe from a power cut.
+    /// Whether the node was promoted from a replica. The data it had as a replica need not survive a power cut.
     has_taken_over: bool,
     steps: u64,
     tally: Tally,
-    /// Steps in which clients have done something.
+    /// The numbers of the steps in which a client acted.
     acted: Vec<u64>,
-    /// What the current step chooses from: threads that can go on, and what the kernel can do.
+    /// The choices for the current step: runnable threads, and possible kernel actions.
     ready: Vec<usize>,
     acts: Vec<Act>,
 }
@@ -150,16 +150,16 @@ impl Simulation {
         self.life().is_witnessed = true;
     }
 
-    /// A node begins with what is on the disk, which is to be found out.
+    /// Restarts the node from the files on disk. The oracle does not know yet which data set it loads.
     fn begin_again(&mut self) {
         self.begin();
         self.oracle.borrow_mut().forget();
     }
 
-    /// Something happens. `rests`: clients begin nothing new.
+    /// Runs one random step. `rests`: clients send no new commands.
     fn step(&mut self, rests: bool) -> Result<(), String> {
         self.steps += 1;
-        // Each step has its own choices, so that one that is left out changes little of the others.
+        // Each step has its own seed, so skipping one step barely changes the others.
         self.world.borrow_mut().random = Random::new(self.plan.seed ^ self.steps.wrapping_mul(0x5851_f42d_4c95_7f2d));
         if self.plan.disk_fails && !rests && self.world.borrow_mut().random.below(500) == 0 && self.life().has_begun() {
             self.change_fault();
@@ -205,10 +205,10 @@ impl Simulation {
         }
     }
 
-    /// The disk begins to fail, or works again.
+    /// Starts a disk fault, or ends the current one.
     fn change_fault(&mut self) {
         let world = &mut *self.world.borrow_mut();
-        // What waits in a core for the end of a write will meet the fault.
+        // Log data that a core has buffered behind a write in flight will hit the fault too.
         self.first_fault.get_or_insert(world.written_answers());
         world.disk.change_fault(&mut world.random);
         self.tally.add("disk faults", world.disk.fault.is_some().into());
@@ -219,7 +219,7 @@ impl Simulation {
         self.clients.iter_mut().try_for_each(|client| client.read(world, oracle))
     }
 
-    /// Time passes: a little, or until something is due if the node `sleeps`. Threads that look for a change by themselves look.
+    /// Runs the polling threads, then advances the clock: by a little or, if the node `sleeps`, possibly to the next deadline.
     fn pass_time(&mut self, sleeps: bool) -> Result<(), String> {
         let mut looking = Vec::new();
         self.life().looking(&mut looking);
@@ -239,7 +239,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Steps without new commands until `is_done`. Does it not come, the error says `what` has been waited for.
+    /// Runs steps without new commands until `is_done`. On a timeout, `what` supplies the error message.
     fn wait_for(&mut self, mut is_done: impl FnMut(&mut Self) -> bool, what: impl Fn(&Self) -> String) -> Result<(), String> {
         let (until, steps) = (clock::simulated::now() + PATIENCE, self.steps + 10_000);
         loop {
@@ -258,7 +258,7 @@ impl Simulation {
         }
     }
 
-    /// All clients get their answers, and nothing else happens. What is there is what the oracle has.
+    /// Lets the clients rest until they have all their replies, then checks the node and its replicas against the oracle.
     fn rest(&mut self) -> Result<(), String> {
         self.world.borrow_mut().disk.fault = None;
         self.clients.iter_mut().for_each(|client| client.listen(&mut self.world.borrow_mut(), &mut self.oracle.borrow_mut()));
@@ -282,16 +282,16 @@ impl Simulation {
         self.compare_replicas()
     }
 
-    /// The node comes to use no more memory than it may, and refuses commands only if it can't.
+    /// Checks that the node evicts down to `maxmemory`, and replies with OOM only if it cannot.
     fn make_room(&mut self) -> Result<(), String> {
         let config = self.life().node.current_config();
         self.oracle.borrow_mut().goes_by(&config);
         if config.maxmemory == 0 || config.min_replicas_to_write > 0 || self.life().needs_a_save() {
             return Ok(());
         }
-        // These need memory, and change nothing.
+        // These commands are refused when memory is full, and change nothing.
         let lines = ["LPUSHX none1 1", "LPUSHX none2 1", "LPUSHX none3 1", "LMOVE none1 none2 LEFT RIGHT"].map(str::to_owned);
-        // A disk that was at fault may have writes refused a while longer.
+        // After a disk fault the node may refuse writes for a while longer.
         self.ask_until(&self.world.clone(), &lines, |reply| !speech::is_refusal(reply) || reply.starts_with(b"-OOM"))?;
         let is_done = |simulation: &mut Self| !simulation.oracle.borrow().memory.is_to_evict();
         self.wait_for(is_done, |_| "the node uses more memory than it may, and does not evict".to_owned())?;
@@ -307,13 +307,13 @@ impl Simulation {
         }
     }
 
-    /// Whether the node has what the oracle has.
+    /// Checks that the node's data set matches the oracle's.
     fn compare(&mut self) -> Result<(), String> {
         let (found, _) = self.data_set(&self.world.clone())?;
         self.is_right(&found)
     }
 
-    /// Whether this is what the oracle has.
+    /// Checks that the key states in `found` match the oracle's.
     fn is_right(&self, found: &[State]) -> Result<(), String> {
         let (oracle, now) = (self.oracle.borrow(), clock::wall_ms());
         for ((right, found), (db, key)) in oracle.history.last().zip(found).zip(speech::all_keys()) {
@@ -324,7 +324,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Sends commands to the node of a world, on a connection of their own; their replies.
+    /// Sends commands to the node of `world` on a new connection, and returns the replies.
     fn ask(&mut self, world: &RefCell<World>, lines: &[String]) -> Result<Vec<Vec<u8>>, String> {
         let mut socket = None;
         let connect = |_: &mut Self| {
@@ -348,16 +348,16 @@ impl Simulation {
         self.wait_for(is_done, |_| format!("nobody answers {}", lines.join("; ")))?;
         let replies = speech::replies(&world.borrow().sockets[socket].to_client);
         world.borrow_mut().client_leaves(socket);
-        // A client that has gone may have had this connection killed.
+        // A CLIENT KILL from a client that has since disconnected may have closed this connection. Retry in that case.
         if replies.len() < lines.len() { self.ask(world, lines) } else { Ok(replies) }
     }
 
-    /// The same, until none of them is refused.
+    /// Repeats [`Self::ask`] until no command is refused.
     fn ask_until_heard(&mut self, world: &RefCell<World>, lines: &[String]) -> Result<Vec<Vec<u8>>, String> {
         self.ask_until(world, lines, |reply| !speech::is_refusal(reply))
     }
 
-    /// As [`Self::ask`], again and again until each reply is one of those that are waited for.
+    /// Repeats [`Self::ask`] until every reply satisfies `is_it`.
     fn ask_until(&mut self, world: &RefCell<World>, lines: &[String], is_it: fn(&[u8]) -> bool) -> Result<Vec<Vec<u8>>, String> {
         let until = clock::simulated::now() + PATIENCE;
         loop {
@@ -372,7 +372,7 @@ impl Simulation {
         }
     }
 
-    /// What a node has: the state of each key, and its value as DUMP gives it.
+    /// Reads a node's data set: each key's state, and its DUMP payload.
     fn data_set(&mut self, world: &RefCell<World>) -> Result<(Vec<State>, Vec<Dump>), String> {
         let each = |(db, key): (usize, &str)| [format!("SELECT {db}"), format!("PEXPIRETIME {key}"), format!("DUMP {key}")];
         let lines: Vec<String> = speech::all_keys().flat_map(each).collect();
@@ -389,9 +389,9 @@ impl Simulation {
         }
     }
 
-    /// Whether the node is spared power cuts.
+    /// Whether the node is exempt from power cuts.
     fn keeps_power(&self) -> bool {
-        // Zeros amid a file are damage to a start, as they are to redis-server's: somebody has to decide.
+        // A start treats zeros in the middle of a file as corruption that needs an operator's decision, as redis-server does.
         self.has_taken_over || self.world.borrow().disk.has_dropped()
     }
 
@@ -402,7 +402,7 @@ impl Simulation {
         let Some(socket) = socket else { return Ok(false) };
         let mut random = Random::new(self.world.borrow_mut().random.next());
         self.world.borrow_mut().client_sends(socket, format!("SHUTDOWN {options}\r\n").as_bytes());
-        // Somebody may kill the connection before it is heard.
+        // Another client may kill the connection before the node reads the SHUTDOWN.
         let is_refused = |simulation: &Self| {
             let (socket, life) = (&simulation.world.borrow().sockets[socket], simulation.life.as_ref());
             let is_heard = life.is_some_and(|life| life.node.shutdown.wanted().is_some());
@@ -411,7 +411,7 @@ impl Simulation {
         let has_ended = |simulation: &mut Self| simulation.life().end().is_some() || is_refused(simulation);
         let reply = |simulation: &Self| speech::text(&simulation.world.borrow().sockets[socket].to_client);
         let why = |simulation: &Self| format!("SHUTDOWN does not end the node: {}", reply(simulation));
-        // Clients go on: what is answered until the end is safe, too.
+        // Clients keep sending: writes acknowledged up to the shutdown must be durable too.
         let until = self.steps + random.below(1000) as u64;
         let abort_at = random.chance(20).then(|| self.steps + random.below(200) as u64);
         let mut aborting = None;
@@ -429,7 +429,7 @@ impl Simulation {
         Ok(!stays)
     }
 
-    /// The node ends, and another one begins on what it has left.
+    /// Ends the node and restarts it from its files.
     fn end(&mut self, end: End) -> Result<(), String> {
         let end = if end == End::PowerCut && self.keeps_power() { End::Killed } else { end };
         story::note(|| format!("the node ends: {end:?}"));
@@ -441,7 +441,7 @@ impl Simulation {
             return Ok(());
         }
         self.tally.add(&format!("ends: {end:?}"), 1);
-        // The start that follows may be cut off as well, and the next one.
+        // The restart may be interrupted too, even several times.
         let mut random = Random::new(self.world.borrow_mut().random.next());
         let mut cut_off = Vec::new();
         while random.chance(25) {
@@ -461,14 +461,14 @@ impl Simulation {
             _ if has_last_save => all,
             _ if changes.log => 0,
             _ if waits_for_disk => all,
-            // What a disk refuses is lost with the process, as with Redis, and no write is accepted meanwhile.
+            // As in Redis, writes that the disk refused are lost with the process, and no new write is accepted during the fault.
             (_, Some(before)) => before.min(self.world.borrow().safe_answers()),
             (End::Shutdown, None) => all,
             _ if cuts_power => self.world.borrow().safe_answers(),
             _ => self.world.borrow().written_answers(),
         };
         self.clients.iter_mut().for_each(|client| client.forget(&mut self.world.borrow_mut()));
-        // Who has begun knows nothing of what was before: the history is needed until the new node has loaded.
+        // A restart resets the oracle's history, but the old one is needed to check what the new node loads.
         let before = std::mem::take(&mut self.oracle.borrow_mut().history);
         if end == End::PowerCut {
             self.world.borrow_mut().cut_power();
@@ -487,7 +487,7 @@ impl Simulation {
         }
         self.begin_again();
         let (found, dumps) = self.data_set(&self.world.clone())?;
-        // If nothing was appended since the node was a replica, its files have what it had before that.
+        // If nothing was appended since the node was a replica, its files hold the data set from before that time.
         if has_last_save || (self.config.appendonly && !(changes.log && had_taken_over)) {
             before.check(&found, clock::wall_ms(), safe, key_name).map_err(|why| format!("after {end:?}: {why}"))?;
         }
@@ -495,12 +495,12 @@ impl Simulation {
     }
 }
 
-/// Names a key by its place among those of all databases.
+/// Returns a key's name and database, given its index in [`speech::all_keys`].
 fn key_name(key: usize) -> String {
     speech::all_keys().nth(key).map_or(String::new(), |(db, key)| format!("{key} in database {db}"))
 }
 
-/// The thread is as it was before.
+/// Removes the simulation's hooks from the current thread.
 fn leave() {
     witness::set(None);
     wait::simulated::set(None);

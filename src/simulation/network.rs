@@ -1,7 +1,7 @@
 //! Connections between simulated nodes: what [`Peers`](crate::peers::Peers) uses instead of glommio's sockets.
 //!
-//! A connection that a node makes is a client's connection in the other node's world; its address has the other node's port. There it arrives at a core, which gives it to the `Peers` of that
-//! node when it has read PSYNC.
+//! An outgoing connection is a client connection in the world of the target node, which the port in its address identifies. A
+//! core of that node accepts it, and hands it to the node's `Peers` after reading PSYNC.
 
 use super::kernel::{UNREAD_MAX, World};
 use super::random::Random;
@@ -16,7 +16,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::FileExt;
 use std::rc::Rc;
 
-/// How often something happens on a slow connection when it could.
+/// The chance, in percent, that a slow connection makes progress when it is chosen.
 const SLOW_PERCENT: usize = 4;
 
 /// The worlds of all nodes.
@@ -26,35 +26,35 @@ pub type Worlds = [Rc<RefCell<World>>];
 #[derive(Default)]
 pub struct Network {
     connections: Vec<Connection>,
-    /// What the node's `Peers` have not been told yet.
+    /// Events not yet delivered to the node's `Peers`.
     events: VecDeque<(ClientId, Event)>,
-    /// Sockets on their way from a core to `Peers`: the descriptor that stands for each, and its index.
+    /// Sockets in transit from a core to `Peers`: a placeholder descriptor, and the index in [`World::sockets`].
     pub given_away: Vec<(RawFd, usize)>,
 }
 
 struct Connection {
     id: ClientId,
     end: End,
-    /// What the node has posted and the other side has no room for yet.
+    /// Bytes that the node has posted and that are not sent yet.
     posted: VecDeque<u8>,
     /// The node ends the connection when all of `posted` has been sent.
     ends: bool,
-    /// Its bytes take long, while others overtake them.
+    /// Whether the connection makes progress only rarely, so that other connections overtake it.
     is_slow: bool,
 }
 
 /// Which end of a connection the node has.
 #[derive(Clone, Copy)]
 enum End {
-    /// It has accepted the connection: a socket of its own world.
+    /// An incoming connection, with the index of its socket in this node's world.
     Accepted(usize),
-    /// It has made the connection to the node of this port: a socket of that node's world. `None`: nobody has accepted it yet.
+    /// An outgoing connection: the target's port, and the socket's index in the target's world (`None` until it is accepted).
     Made(u16, Option<usize>),
-    /// It has shut down a connection that it had made.
+    /// An outgoing connection that this node has shut down.
     ShutDown(u16, Option<usize>),
 }
 
-/// What `Peers` are told of a connection.
+/// A connection event for `Peers`.
 pub enum Event {
     Connected,
     /// Nobody listens.
@@ -65,7 +65,7 @@ pub enum Event {
 }
 
 impl Network {
-    /// The next thing to tell `Peers`; `wants_bytes` says whether they read from a connection.
+    /// Takes the next event for `Peers`. `wants_bytes` says whether they currently read from a connection.
     pub fn next_event(&mut self, wants_bytes: impl Fn(ClientId) -> bool) -> Option<(ClientId, Event)> {
         let (id, event) = self.events.front()?;
         if matches!(event, Event::Received(_)) && !wants_bytes(*id) { None } else { self.events.pop_front() }
@@ -80,17 +80,17 @@ impl Network {
     }
 }
 
-/// The world of the node with this port, if there is one and it is not in use.
+/// The world of the node with this port, if it exists and is not already borrowed.
 fn find(worlds: &Worlds, port: u16) -> Option<RefMut<'_, World>> {
     worlds.iter().filter_map(|world| world.try_borrow_mut().ok()).find(|world| world.port == port)
 }
 
-/// The same, of a node that has a connection.
+/// Like [`find`], for a node that must exist because there is a connection to or from it.
 pub fn world(worlds: &Worlds, port: u16) -> RefMut<'_, World> {
     find(worlds, port).expect("a node is connected to another one")
 }
 
-/// The connections on which something can happen: the port of the node that has each, and its place there.
+/// The connections that can make progress, each as its node's port and its index in that node's list.
 pub fn ready(worlds: &Worlds) -> Vec<(u16, usize)> {
     let mut ready = Vec::new();
     for own in worlds {
@@ -114,7 +114,7 @@ pub fn ready(worlds: &Worlds) -> Vec<(u16, usize)> {
     ready
 }
 
-/// Something happens on this connection.
+/// Advances this connection by one step.
 pub fn go_on(worlds: &Worlds, (port, at): (u16, usize), random: &mut Random) {
     let own = &mut *world(worlds, port);
     let connection = &own.network.connections[at];
@@ -134,7 +134,7 @@ pub fn go_on(worlds: &Worlds, (port, at): (u16, usize), random: &mut Random) {
     }
 }
 
-/// `other`: the node that the connection is made to; `None`: there is none.
+/// Completes or refuses an outgoing connection. `other` is the target's world, or `None` if there is no such node.
 fn connect(own: &mut World, other: Option<RefMut<'_, World>>, at: usize) {
     let id = own.network.connections[at].id;
     let accepted = other.and_then(|mut other| other.connect().map(|socket| (other, socket)));
@@ -188,14 +188,14 @@ fn go_on_accepted(own: &mut World, at: usize, index: usize, random: &mut Random)
     }
 }
 
-/// Takes the first bytes of a queue: all of them, mostly.
+/// Removes and returns a prefix of `queue` of at most `most` bytes, usually as long as possible.
 fn some_of(random: &mut Random, queue: &mut VecDeque<u8>, most: usize) -> Vec<u8> {
     let most = most.min(queue.len());
     let len = if random.chance(70) { most } else { random.below(most + 1) };
     queue.drain(..len).collect()
 }
 
-/// The connections that a node has made break, and both sides notice it. Of what was on its way to the node a part has come, cut anywhere.
+/// Breaks a node's outgoing connections; both sides notice. The node still receives a random prefix of the bytes in flight to it.
 pub fn cut(worlds: &Worlds, port: u16, random: &mut Random) {
     story::note(|| format!("the connections that node {port} has made are cut"));
     let own = &mut *world(worlds, port);
@@ -215,7 +215,7 @@ pub fn cut(worlds: &Worlds, port: u16, random: &mut Random) {
     }
 }
 
-/// The process of a node is gone, and with it its ends of all connections. To be called before [`World::end`].
+/// Closes a node's end of all its connections when its process ends. Call this before [`World::end`].
 pub fn end(worlds: &Worlds, port: u16) {
     let own = &mut *world(worlds, port);
     for connection in std::mem::take(&mut own.network.connections) {
@@ -225,7 +225,7 @@ pub fn end(worlds: &Worlds, port: u16) {
     }
 }
 
-/// A node's way to others.
+/// The simulated [`Transport`] of one node.
 pub struct Way(pub Rc<RefCell<World>>);
 
 impl Way {

@@ -39,12 +39,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-/// How often the peers' side is told the time.
+/// Interval between ticks of `Peers`.
 const TICK: Duration = Duration::from_millis(100);
-/// In stories the threads of each node are numbered from a multiple of this on.
+/// In stories, each node's thread numbers start at a multiple of this.
 const ACTORS: usize = 10;
 
-/// Built once: that takes longer than the rest of a simulated start.
+/// The command registry. It is built only once, because building it takes longer than the rest of a simulated start.
 pub static REGISTRY: LazyLock<Registry> = LazyLock::new(|| commands::registry(Mode::Standalone));
 
 pub struct Life {
@@ -55,20 +55,20 @@ pub struct Life {
     worked: Vec<(Duration, bool)>,
     wakes: Vec<Wake>,
     cores: usize,
-    /// Clients talk to this node: the oracle is told what its shards do.
+    /// Whether clients talk to this node. If so, its shards report what they do to the oracle.
     pub is_witnessed: bool,
-    /// In stories its threads have this number more than their own.
+    /// The offset added to this node's thread numbers in stories.
     first_actor: usize,
-    /// A thread that gets no time while others have something to do.
+    /// A thread that is not scheduled while any other is runnable.
     starved: Option<usize>,
-    /// The folder that the process is in.
+    /// The process's working directory.
     folder: Rc<File>,
-    /// Why the coordinator has ended the node.
+    /// The error with which the coordinator stopped the node, if any.
     failure: Rc<RefCell<Option<String>>>,
 }
 
 impl Life {
-    /// A node begins on what is on the disk.
+    /// Starts a node from the files on the world's disk.
     pub fn begin(world: &Rc<RefCell<World>>, config: Config, cores: usize) -> Life {
         let (folder, first_actor) = (world.borrow().disk.root(), ACTORS * usize::from(world.borrow().port - 1));
         let folder = Rc::new(File::open(folder).expect("a folder"));
@@ -79,7 +79,7 @@ impl Life {
         let (replication, to_peers) = Replication::new(new_id(&mut world.borrow_mut().random), &config);
         let (mode, registry) = (Mode::Standalone, REGISTRY.clone());
         let node = Arc::new(new_node(mode, config, None, cores, registry, to_coordinator, replication));
-        // Its name shows in CLIENT LIST, and is to be the same each time.
+        // The socket's path shows in CLIENT LIST, so it must be the same in every run.
         let socket = Path::new("socket");
         let _none_yet = std::fs::remove_file(socket);
         let options =
@@ -120,7 +120,7 @@ impl Life {
         Life { node, threads, worked, wakes, cores, is_witnessed: false, first_actor, starved: None, folder, failure }
     }
 
-    /// The threads that can go on.
+    /// Collects the runnable threads.
     pub fn ready(&self, world: &World, ready: &mut Vec<usize>) {
         let is_ready = |&thread: &usize| {
             let is_due = |until: Option<_>| until.is_some_and(|until| until <= now());
@@ -138,13 +138,13 @@ impl Life {
         }
     }
 
-    /// The threads that look for a change by themselves: whether there is one is not known here.
+    /// Collects the threads that poll for a change. The scheduler cannot tell whether they are runnable.
     pub fn looking(&self, looking: &mut Vec<usize>) {
         let looks = |&thread: &usize| !self.threads[thread].has_ended() && matches!(self.threads[thread].wait, Wait::Change(_));
         looking.extend((0..self.threads.len()).filter(looks));
     }
 
-    /// When the next thread goes on by itself.
+    /// The earliest time at which a thread's wait times out.
     pub fn next_deadline(&self) -> Option<Duration> {
         let running = self.threads.iter().filter(|thread| !thread.has_ended());
         let deadlines = running.filter_map(|thread| match thread.wait {
@@ -154,7 +154,8 @@ impl Life {
         deadlines.min()
     }
 
-    /// Time has passed: some cores have worked all the while, which has them move connections. Some threads get none, for a while.
+    /// Adds `passed` to the CPU time of the busy cores, which makes them move connections. Occasionally changes which cores are
+    /// busy and which thread is starved.
     pub fn work(&mut self, random: &mut Random, passed: Duration) {
         if random.chance(10) {
             self.starved = random.chance(30).then(|| random.below(self.threads.len()));
@@ -187,14 +188,15 @@ impl Life {
         }
     }
 
-    /// Whether the data set is loaded and, if that is wanted, logged: a start that meets a disk at fault gives up, as redis-server does.
+    /// Whether the data set is loaded and, with `appendonly`, logging has begun. Before that a disk fault aborts the start, as in
+    /// redis-server.
     pub fn has_begun(&self) -> bool {
         let persistence = &self.node.persistence;
         let is_logged = persistence.logging.load(Ordering::Relaxed) || !self.node.current_config().appendonly;
         is_logged && !persistence.phase().is_loading()
     }
 
-    /// What its threads wait for.
+    /// Describes what each thread waits for.
     pub fn shown(&self) -> String {
         let running = self.threads.iter().enumerate().filter(|(_, thread)| !thread.has_ended());
         running.map(|(number, thread)| format!("thread {number}: {:?}", thread.wait)).collect::<Vec<_>>().join("\n")
@@ -205,14 +207,14 @@ impl Life {
         self.node.persistence.rdb_failed.load(Ordering::Relaxed) && self.node.unsaved_changes() == 0
     }
 
-    /// Whether the node has come to its end; an error says why it could not go on.
+    /// `None` while the node runs. Afterwards its result, with the reason if it failed.
     pub fn end(&self) -> Option<Result<(), String>> {
         let has_ended = self.threads.iter().all(Thread::has_ended);
         has_ended.then(|| self.failure.borrow().clone().map_or(Ok(()), Err))
     }
 }
 
-/// The only core of a node, for tests of single steps; and what it tells the peers' side.
+/// Builds the engine of a one-core node for tests of single steps, and the receiver of its messages to `Peers`.
 pub fn lone_engine() -> (Engine, Receiver<ToPeers>) {
     let (mode, config, registry) = (Mode::Standalone, Config::default(), REGISTRY.clone());
     let (replication, to_peers) = Replication::new(new_id(&mut Random::new(1)), &config);
@@ -223,7 +225,7 @@ pub fn lone_engine() -> (Engine, Receiver<ToPeers>) {
 }
 
 impl Drop for Life {
-    /// The process is killed.
+    /// Simulates killing the process.
     fn drop(&mut self) {
         threads::enter(&self.folder);
         let oracle = witness::set(None);
@@ -232,7 +234,7 @@ impl Drop for Life {
     }
 }
 
-/// What `peers::executor` does.
+/// The simulated counterpart of `peers::executor`.
 fn run_peers(node: Arc<Node>, messages: &Receiver<ToPeers>, to_cores: ToCores, world: &Rc<RefCell<World>>) {
     let mut ids = Random::new(world.borrow_mut().random.next());
     let disk = Box::new(SlowDisk { world: world.clone() });
@@ -277,7 +279,7 @@ fn new_id(random: &mut Random) -> ReplId {
     ReplId::from_random(bytes)
 }
 
-/// The disk of the coordinator and of `Peers`: others go on while it works.
+/// The disk of the coordinator and of `Peers`. Each operation may yield to other threads first.
 struct SlowDisk {
     world: Rc<RefCell<World>>,
 }
@@ -285,7 +287,7 @@ struct SlowDisk {
 impl SlowDisk {
     fn work<T>(&self, operation: impl FnOnce(&mut World) -> io::Result<T>) -> io::Result<T> {
         if std::thread::panicking() {
-            // The process is gone: nobody tidies up.
+            // The thread is unwinding because its process was killed, so destructors must not clean up files.
             return Err(io::Error::from_raw_os_error(libc::EIO));
         }
         let turns = self.world.borrow_mut().random.below(4);

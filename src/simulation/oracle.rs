@@ -1,8 +1,8 @@
-//! What every client is to be answered, and what the data set is to be: one shard, on which all commands run one after the other, in the order
-//! in which the node says that it has run them.
+//! The reference for replies and the data set: a single shard that runs all commands serially, in the order in which the node
+//! reports running them.
 //!
-//! That shard is held against redis-server by the differential tests. So whatever a core, an operation over several of them, a wait or a
-//! restart adds to or takes away from a command shows as another reply, or as another data set.
+//! The differential tests check that shard against redis-server. So any deviation caused by a core, a multi-shard operation, a
+//! wait or a restart shows up as a different reply or data set.
 
 use super::channels::Channels;
 use super::families;
@@ -28,7 +28,7 @@ use kvshard::{Args, Flags, Outcome, Request, Settings, Shard, shard};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
-/// How long a shard may go by the time at which its core's turn has begun, milliseconds.
+/// For how many milliseconds a shard may keep using the time at which its core's turn began.
 const LATE_MS: i64 = 1;
 
 thread_local! {
@@ -38,110 +38,112 @@ thread_local! {
 
 pub struct Oracle {
     shard: Shard,
-    /// What has run for each client whose replies were not compared yet.
+    /// For each client, the commands that have run and whose replies are not checked yet.
     ran: HashMap<ClientId, VecDeque<Ran>>,
-    /// The transactions that run, each with the group of its effects: what survives a crash has all of it or nothing.
+    /// The effect group of each client's running transaction. A crash keeps all of a group or none of it.
     blocks: HashMap<ClientId, usize>,
-    /// The same for transactions that have begun, and wait for other cores.
+    /// Like `blocks`, for transactions that have begun and are waiting for other cores.
     resting_blocks: HashMap<ClientId, usize>,
-    /// Groups of effects so far.
+    /// Number of effect groups so far.
     groups: usize,
     pub history: History,
     pub channels: Channels,
     pub memory: Memory,
-    /// Commands that shards have run, and scripts.
+    /// Number of commands and scripts that shards have run.
     pub commands: u64,
     /// Commands of all kinds whose replies clients have read and checked.
     pub answered: u64,
     pub faults: Vec<String>,
-    /// What each core has under way, as of its last turn.
+    /// Each core's work in progress, as of its last turn.
     pub under_way: BTreeMap<usize, Vec<&'static str>>,
     pub changes: Changes,
-    /// Keys that a command has found expired here, with their databases. The node tells of each, too, when its shard comes to it.
+    /// Keys that a command found expired in the oracle's shard, with their databases. The node must report each removal too, when
+    /// its shard gets to the key.
     expired: Vec<(usize, Box<[u8]>)>,
-    /// The same for fields of hashes.
+    /// Like `expired`, for hash fields.
     expired_fields: Vec<ExpiredFields>,
-    /// Keys that an MSET has overwritten: each with its database, when it would have expired, and how many keyspace events there were before. The
-    /// shards run their shares of an MSET later, and may find that the key has expired meanwhile.
+    /// Keys with an expiry that an MSET overwrote: database, key, old expiry time, and the number of keyspace events before the
+    /// MSET. The shards run their parts of an MSET later, and may find that the key has expired meanwhile.
     overwritten: Vec<(usize, Box<[u8]>, i64, usize)>,
     /// The client whose script's commands are being run.
     in_turn: Option<ClientId>,
-    /// What scripts have done that have not ended.
+    /// The steps of unfinished scripts, buffered until each script ends.
     of_scripts: Vec<(ClientId, Step)>,
     /// The keyspace events that clients get.
     notifies: NotifyFlags,
-    /// What the node has loaded at its start is not known yet.
+    /// Whether the oracle has yet to learn which data set the node loaded at its start.
     learns: bool,
-    /// Somebody has had this node load its data set again.
+    /// Whether a client has told this node to reload its data set.
     reloads: bool,
     /// SHUTDOWN was sent to this node.
     pub is_ending: bool,
-    /// Somebody has told this node to close connections.
+    /// Whether this node may close connections, e.g. after CLIENT KILL.
     pub may_close: bool,
-    /// Somebody has paused this node.
+    /// Whether this node was paused, by CLIENT PAUSE or a failover.
     pub has_paused: bool,
     /// This node was told to follow another one, or is about to be.
     may_follow: bool,
-    /// Nothing is written before this time, milliseconds since 1970. `None`: somebody ends pauses.
+    /// The node must not write before this time, in milliseconds since 1970. `None`: a client has sent CLIENT UNPAUSE, so pauses
+    /// are not checked.
     paused_until: Option<i64>,
 }
 
-/// What clients have changed of a node since its start.
+/// Which of a node's settings clients have changed since its start.
 #[derive(Clone, Copy, Default)]
 pub struct Changes {
-    /// When its log is synced.
+    /// The fsync policy was changed.
     pub syncs: bool,
-    /// Whether it has a log.
+    /// `appendonly` was changed.
     pub log: bool,
-    /// Whether keys expire that nobody asks for.
+    /// Active expiry was switched off.
     pub expiry: bool,
-    /// Whether idle or large clients are closed.
+    /// A limit that closes idle or large clients was changed.
     pub client_limits: bool,
 }
 
 struct Ran {
     args: ArgsBuf,
-    /// `None`: the client waits. Empty: it is not known.
+    /// `None`: the client is blocked. Empty: the reply is not known.
     reply: Option<Vec<u8>>,
-    /// Its place in the history, if it has changed anything.
+    /// The index of the command's effect in the history, if it changed anything.
     effect: Option<usize>,
-    /// Keys of its database whose time had not run out.
+    /// For DBSIZE, the number of unexpired keys in the database.
     living: usize,
     /// See [`Oracle::is_unsure`].
     is_unsure: bool,
-    /// What the node took the client's database and protocol for.
+    /// The database and protocol with which the node ran the command.
     db: usize,
     resp3: bool,
 }
 
-/// What a script does.
+/// One step of a script.
 enum Step {
     Command { session: Session, command: &'static ShardCommand, args: ArgsBuf, now: i64 },
     Removed(Removal, usize, Box<[u8]>),
     FieldsRemoved(ExpiredFields),
 }
 
-/// What a client's command is to be answered.
+/// The expected reply to a client's command.
 pub enum Expected {
     Reply(Vec<u8>),
     /// The lines of this reply, in any order.
     Unordered(Vec<u8>),
-    /// A number: keys whose time has run out are there until somebody notices.
+    /// An integer in this inclusive range: expired keys count until the node removes them.
     Between(usize, usize),
-    /// It has waited, and nobody has served it.
+    /// The command blocked and was not served.
     Waits,
-    /// It does not wait in a transaction.
+    /// A null: a blocking command does not block in a transaction.
     Null,
-    /// It is the node's: anything but an error.
+    /// Any reply but an error, e.g. for a node-level command.
     Success,
-    /// It has run, and its reply is not known.
+    /// The command has run, but its reply is not known.
     Anything,
-    /// It has not run.
+    /// The command has not run, so no reply matches.
     Nothing,
 }
 
 impl Expected {
-    /// Whether this is the reply.
+    /// Whether `reply` matches this expectation.
     pub fn is(&self, reply: &[u8]) -> bool {
         let is_null = matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
         match self {
@@ -213,14 +215,14 @@ impl Oracle {
         }
     }
 
-    /// Another node is looked at from now on, with other directives.
+    /// Switches to another node's configuration, after a failover.
     pub fn configure(&mut self, config: &Config) {
         (self.shard.settings, self.notifies) = settings(config);
     }
 
-    /// A node begins with the data set that is here.
+    /// Resets the state for a node that starts with the oracle's current data set.
     pub fn begin(&mut self) {
-        // Nobody who was connected is any more.
+        // All earlier clients are disconnected, so drop their watches.
         self.shard.watch = Default::default();
         (self.changes, self.reloads, self.may_follow) = (Changes::default(), false, false);
         (self.is_ending, self.may_close, self.has_paused, self.paused_until) = (false, false, false, Some(0));
@@ -237,13 +239,13 @@ impl Oracle {
         self.history = History::new(states);
     }
 
-    /// The node goes by this configuration.
+    /// Makes the memory model use this configuration.
     pub fn goes_by(&mut self, config: &Config) {
         self.memory.settle(config);
         self.memory.look(&self.shard, self.channels.moment);
     }
 
-    /// A client has sent this.
+    /// Records the side effects that a command may have once a client has sent it.
     pub fn is_sent(&mut self, command: &Command) {
         match command.does {
             Does::Kills => self.may_close = true,
@@ -262,23 +264,23 @@ impl Oracle {
         }
     }
 
-    /// Another node is to become the primary: writes are paused, and clients that wait for a key are sent away.
+    /// Prepares for a failover, in which writes are paused and blocked clients are disconnected.
     pub fn roles_change(&mut self) {
         (self.has_paused, self.may_close, self.may_follow) = (true, true, true);
         self.channels.uncertain = &[b"del", b"hdel"];
     }
 
-    /// A client was told that nothing is written any more, until this time.
+    /// Records that the node has acknowledged a pause that lasts until `until`.
     pub fn is_paused(&mut self, until: i64) {
         self.paused_until = self.paused_until.map(|before| before.max(until));
     }
 
-    /// Whether nothing is written now, as a client was told.
+    /// Whether an acknowledged pause currently forbids writes.
     fn is_still(&self) -> bool {
         self.paused_until.is_some_and(|until| clock::wall_ms() < until)
     }
 
-    /// A shard goes by the present time, which stands still for a script and for a transaction.
+    /// Checks that a shard uses the current time. Scripts and transactions are exempt, as time is frozen for them.
     fn check_time(&mut self, event: &Event<'_>) {
         let is_in_block = matches!(event, Event::Command { session, .. } if self.in_turn.is_some() || self.blocks.contains_key(&session.client));
         if let Event::Command { now, .. } | Event::Served { now, .. } | Event::Watched { now, .. } | Event::Exec { now, .. } =
@@ -314,9 +316,9 @@ impl Oracle {
             Event::Exec { client, broken, now } => {
                 let changed = self.shard.watch_is_broken(client, now);
                 story::note(|| format!("client {} begins a transaction; what it watches has changed: {broken}", client.0));
-                // While a node loads, no key of it has expired; and what it loads changes all keys.
+                // No key counts as expired while a node loads, and a load changes all keys.
                 let is_touched = self.shard.watch_holds_until(client) == i64::MIN;
-                // A new primary's removal of what has expired changes keys too.
+                // A new primary also changes keys by removing expired ones.
                 let is_wrong =
                     if self.reloads { is_touched && !broken } else { changed != broken && !(broken && self.may_follow) };
                 if is_wrong {
@@ -372,13 +374,13 @@ impl Oracle {
         (ran.reply, ran.effect) = (Some(reply), effect);
     }
 
-    /// What the node has is not known, until [`Self::take_over`]. It evicts nothing meanwhile.
+    /// Marks the node's data set as unknown until [`Self::take_over`]. The node evicts nothing meanwhile.
     pub fn forget(&mut self) {
         self.learns = true;
         memory::set_unlimited();
     }
 
-    /// The node has removed a key by itself.
+    /// Checks and applies the removal of a key that the node has expired, evicted or not loaded.
     fn is_removed(&mut self, why: Removal, db: usize, key: &[u8]) {
         if self.learns {
             return self.expired.push((db, key.into()));
@@ -420,7 +422,7 @@ impl Oracle {
         self.note_removal(db, key, State::default());
     }
 
-    /// The node has removed expired fields.
+    /// Checks and applies the node's removal of expired hash fields.
     fn fields_are_removed(&mut self, fields: ExpiredFields) {
         if self.learns {
             return self.expired_fields.push(fields);
@@ -450,7 +452,7 @@ impl Oracle {
         REMOVED_HERE.take();
     }
 
-    /// The key, or a part of it, is removed. `left`: what it has now.
+    /// Records in the history that a key, or a part of it, was removed. `left` is the key's remaining state.
     fn note_removal(&mut self, db: usize, key: &[u8], left: State) {
         let at = speech::all_keys().position(|(of, name)| of == db && name.as_bytes() == key).expect("a key of the simulation");
         self.groups += 1;
@@ -467,7 +469,7 @@ impl Oracle {
     fn living(&self, db: usize, now: i64) -> usize {
         let mut count = 0;
         self.shard.dbs[db].for_each(|_, value, expiry| {
-            // A hash goes with its last field.
+            // A hash whose fields have all expired counts as gone.
             let is_emptied = matches!(value, Value::Hash(hash) if Fields::new(hash, now).is_empty());
             count += usize::from(!is_emptied && expiry.is_none_or(|expiry| expiry >= now));
         });
@@ -496,21 +498,22 @@ impl Oracle {
         self.commands += 1;
         let ran = self.ran.entry(client).or_default();
         if again && let Some(waits) = ran.iter().rposition(|ran| ran.reply.is_none()) {
-            // The client knows the command in its first form: that of a second try has ids in the place of `$`.
+            // Keep the arguments as the client sent them: a retry has ids in place of `$`.
             args = ran.remove(waits).expect("just found").args;
         }
         ran.push_back(Ran { args, reply: (!waits).then_some(reply), effect, living, is_unsure, db, resp3 });
     }
 
-    /// Whether a command reads a hash with expired fields while the node may follow another one. That one removes the fields, and with the last one
-    /// the key; the oracle is not told what a node applies of its primary's stream.
+    /// Whether a command reads a hash with expired fields while the node may be a replica. Its primary removes the fields, and
+    /// the key with the last of them, but the oracle does not see what a node applies from the replication stream.
     fn is_unsure(&self, command: &ShardCommand, db: usize, args: Args<'_>) -> bool {
         let value = |key| self.shard.dbs[db].value(&self.shard.hasher.key(key));
         let is_overdue = |key| matches!(value(key), Some(Value::Hash(hash)) if Fields::new(hash, clock::wall_ms()).is_overdue());
         self.may_follow && !command.spec.flags.has(Flags::WRITE) && args.iter().skip(1).any(is_overdue)
     }
 
-    /// Takes over what a script has done. What survives a crash has all of it, or nothing. Returns the replies of its commands, and the last place in the history.
+    /// Applies a script's buffered steps as one group, which survives a crash entirely or not at all. Returns its commands'
+    /// replies, and the index of its last effect in the history.
     fn take_over_script(&mut self, client: ClientId) -> (Vec<Vec<u8>>, Option<usize>) {
         let is_alone = !self.blocks.contains_key(&client);
         if is_alone {
@@ -541,7 +544,7 @@ impl Oracle {
         (replies, last)
     }
 
-    /// A script has ended. It has run the commands that it was given.
+    /// Checks that a finished script ran the commands it was given, applies them, and records its expected reply.
     fn script_has_ended(&mut self, session: Session, args: Args<'_>) {
         let (client, wanted) = (session.client, speech::commands_of_script(args));
         let steps = self.of_scripts.iter().filter(|(of, _)| *of == client);
@@ -565,7 +568,8 @@ impl Oracle {
         self.ran.entry(client).or_default().push_back(Ran { args, reply, effect, living: 0, is_unsure, db, resp3 });
     }
 
-    /// Until its share of an MSET has run, nothing else is done to a key: this command comes after that.
+    /// Drops the `overwritten` entries of the keys that this command touches. No command reaches a key before the key's part of
+    /// the MSET has run.
     fn forget_overwritten(&mut self, args: Args<'_>) {
         let is_over = |(_, key, ..): &mut (usize, Box<[u8]>, i64, usize)| {
             args.iter().any(|arg| arg == &**key) || !args.iter().skip(1).any(is_key)
@@ -573,7 +577,7 @@ impl Oracle {
         self.overwritten.extract_if(.., is_over).for_each(drop);
     }
 
-    /// Runs a command: its reply, whether it waits, and its place in the history.
+    /// Runs a command. Returns its reply, whether it blocks, and the index of its effect in the history.
     fn execute(&mut self, request: Request<'_>) -> (Vec<u8>, bool, Option<usize>) {
         let mut reply = Vec::new();
         let outcome = self.shard.execute(request, &mut reply);
@@ -594,7 +598,7 @@ impl Oracle {
             self.note_removal(event.db, &event.key, State::default());
         }
         self.publish(events);
-        // Who compares the data set asks the same of all keys.
+        // The data set comparison sends these for every key, so leave them out of the story.
         if !matches!(&args[0], b"DUMP" | b"PEXPIRETIME") {
             story::note(|| format!("client {} in database {db}: {} -> {}", client.0, shown(args), speech::text(reply)));
         }
@@ -606,7 +610,7 @@ impl Oracle {
         let concerns_all = !KEYS.iter().any(|key| named.contains(key.as_bytes()));
         let touched = speech::all_keys().enumerate().filter(|(_, (_, key))| concerns_all || named.contains(key.as_bytes()));
         let states: Vec<(usize, State)> = touched.map(|(at, (db, key))| (at, self.state(db, key))).collect();
-        // A blind write makes its keys what they are, also if they were that before.
+        // A blind write counts as changing its keys, even if their values stay the same.
         let is_written = |key: usize| command.spec.blind && speech::all_keys().nth(key).is_some_and(|(of, _)| of == db);
         let changed = states.iter().filter(|(key, state)| is_written(*key) || !self.history.is(*key, state));
         let keys = changed.fold(0, |all, (key, _)| all | 1 << key);
@@ -615,7 +619,7 @@ impl Oracle {
         self.history.push(Effect { group, keys, is_answered: false, is_blind: command.spec.blind, what: shown(args) }, states)
     }
 
-    /// What a key has. Whether its time has run out is not looked at.
+    /// A key's state, even if the key has expired.
     fn state(&self, db: usize, key: &str) -> State {
         let value = self.shard.dbs[db].value(&self.shard.hasher.key(key.as_bytes()));
         value.map(|value| State::of(value, self.expiry(db, key))).unwrap_or_default()
@@ -630,7 +634,7 @@ impl Oracle {
         speech::all_keys().map(|(db, key)| self.shard.dbs[db].contains(&self.shard.hasher.key(key.as_bytes()))).collect()
     }
 
-    /// What a client that reads a reply is to read, which it has now.
+    /// Returns the expected reply to the command `args`, whose reply the client is reading, and marks the command as answered.
     pub fn expected(&mut self, client: ClientId, args: &[Vec<u8>], session: &Known) -> Expected {
         if speech::is_the_nodes(args) {
             return Expected::Success;
@@ -665,12 +669,12 @@ impl Oracle {
         }
     }
 
-    /// A command that has run for a client which has got all of its replies.
+    /// Describes a command that has run for `client` without an answer. Call this when the client has all its replies.
     pub fn unanswered(&self, client: ClientId) -> Option<String> {
         Some(shown(self.ran.get(&client)?.front()?.args.args()))
     }
 
-    /// What is left over of all that was done, if every core has had a turn.
+    /// Describes any work or expired data left over after the clients have come to rest, or a core that has not had a turn yet.
     pub fn left_over(&self, cores: usize) -> Option<String> {
         if self.under_way.len() < cores {
             return Some("a core does not go on".to_owned());
@@ -690,7 +694,7 @@ impl Oracle {
         Some(format!("core {core} is left with {}", left.join(", ")))
     }
 
-    /// Takes over what a node has, which was found to be right.
+    /// Loads the node's data set into the oracle, after it has been checked.
     pub fn take_over(&mut self, states: &[State], dumps: Vec<Option<Vec<u8>>>) -> Result<(), String> {
         for (((db, key), state), dump) in speech::all_keys().zip(states).zip(dumps) {
             let expiry = state.expiry.unwrap_or(0).to_string();
@@ -710,7 +714,7 @@ impl Oracle {
                 ));
             }
         }
-        // Some have expired since they were found.
+        // Some keys have expired since the data set was read.
         for (db, key) in std::mem::take(&mut self.expired) {
             self.shard.dbs[db].take(&self.shard.hasher.key(&key));
         }
@@ -722,13 +726,14 @@ impl Oracle {
     }
 }
 
-/// Those of the oracle's shard, and the keyspace events that clients get.
+/// Returns the settings of the oracle's shard, and the classes of keyspace events that clients get.
 fn settings(config: &Config) -> (Settings, NotifyFlags) {
     let settings = shard_settings(config);
     let notify = NotifyFlags(settings.notify.0 | NotifyFlags::EXPIRED.0);
     let fields_removed =
         |db, key: &[u8], names: Names<'_, '_>| REMOVED_HERE.with_borrow_mut(|all| all.push(ExpiredFields::new(db, key, names)));
-    // Who only reads an expired key removes it when the node says that it has done so: it does not during a pause.
+    // With `paused`, reads do not remove expired keys. The oracle removes them when the node reports it, because the node does
+    // not remove them during a pause.
     (Settings { removed: |_, _, _| {}, fields_removed, paused: true, notify, ..settings }, settings.notify)
 }
 

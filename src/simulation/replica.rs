@@ -14,8 +14,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// What an administrator tells a replica now and then. `#`: the node that it is to follow; `?`: the port of any node, or of none. What is written while it
-/// follows nobody is lost when it follows again.
+/// Commands that an administrator occasionally sends to a replica. `#` stands for the port of its intended primary, `?` for a
+/// random port, which may belong to no node. Writes made while it has no primary are lost when it replicates again.
 const ORDERS: &[&str] = &[
     "BGSAVE",
     "SAVE",
@@ -32,25 +32,25 @@ const ORDERS: &[&str] = &[
 ];
 
 pub struct Replica {
-    /// It is dropped before its world, which has its folder.
+    /// The running node. Declared before `world` so that it is dropped first: the world owns its directory.
     life: Option<Life>,
     pub world: Rc<RefCell<World>>,
-    /// Its `replicaof` says whom the node follows, but for what it was told since.
+    /// Its `replicaof` names the intended primary. Later REPLICAOF commands do not update it.
     pub config: Config,
-    /// What clients have changed while they talked to it.
+    /// The settings that clients changed while this node was their primary.
     pub changes: Changes,
-    /// The sockets on which orders were given that are not answered.
+    /// Sockets with an administrator's command that is not answered yet.
     orders: Vec<usize>,
-    /// It was told to follow nobody, or may not have heard yet that it is to follow its primary again.
+    /// Whether the node was sent a REPLICAOF, and so may not be following its intended primary.
     pub is_astray: bool,
 }
 
 impl Replica {
-    /// A replica that begins with an empty disk. `logs`: it has its data set in an append-only file, whatever else it has.
+    /// Starts a replica with an empty disk. `logs` forces `appendonly` on.
     pub fn new(seed: u64, port: u16, follows: u16, logs: bool) -> Replica {
         let mut world = World::new(seed ^ u64::from(port), port);
         let config = Config { replicaof: address(follows), ..config(&mut world) };
-        // Only a snapshot tells a node that starts where it stands in its primary's history.
+        // Only a snapshot tells a starting node its position in its primary's history.
         let appendonly = logs || (config.appendonly && world.random.chance(50));
         let config = Config { appendonly, ..config };
         let world = Rc::new(RefCell::new(world));
@@ -74,7 +74,7 @@ impl Replica {
         self.world.borrow().port
     }
 
-    /// The port of the node that it is to follow.
+    /// The port of the replica's intended primary.
     pub fn follows(&self) -> u16 {
         self.config.replicaof.as_ref().expect("a replica").port
     }
@@ -83,7 +83,7 @@ impl Replica {
         self.life.as_ref().expect("one ends only for the next to begin")
     }
 
-    /// The replica has become the primary, and the other way round.
+    /// Swaps this replica with the clients' node after a failover.
     pub fn change_places(&mut self, world: &mut Rc<RefCell<World>>, life: &mut Option<Life>, config: &mut Config) {
         story::note(|| "the nodes change places".to_owned());
         std::mem::swap(&mut self.world, world);
@@ -96,34 +96,34 @@ impl Replica {
         }
     }
 
-    /// Whether it has applied the stream of this history up to this offset.
+    /// Whether the replica has applied the stream with replication id `id` up to `offset`.
     pub fn has(&self, id: ReplId, offset: u64) -> bool {
         let facts = self.life().node.replication.facts();
         facts.id == id && facts.upstream.as_ref().is_some_and(|upstream| upstream.is_up && upstream.applied_offset >= offset)
     }
 
-    /// Whether it has no connection to its primary, or does not have its data set yet.
+    /// Whether the replica is disconnected from its primary, or has not received the data set yet.
     pub fn is_lost(&self) -> bool {
         self.life().node.replication.is_link_down()
     }
 
-    /// Whether an order was given that is not carried out. SHUTDOWN closes its connection before the node has ended.
+    /// Whether an administrator's command is still pending. SHUTDOWN closes its connection before the node has ended.
     pub fn is_ordered(&self) -> bool {
         !self.orders.is_empty() || self.life().node.shutdown.is_requested()
     }
 
-    /// Whether it may still run commands of clients that it had as a primary. The oracle would not see them.
+    /// Whether the node may still run commands from clients that it had as a primary. The oracle would not see them.
     pub fn has_clients(&self) -> bool {
         self.world.borrow().sockets.iter().any(|(_, socket)| socket.client_end == Some(ClientEnd::Reset) && !socket.is_closed)
     }
 
-    /// Whether it has more of its primary's history than the primary itself: somebody counts wrong.
+    /// Whether the replica's offset exceeds its primary's in the same history, which means that one of them counts wrongly.
     pub fn is_ahead_of(&self, primary: &Life) -> bool {
         let (own, primary) = (&self.life().node.replication, &primary.node.replication);
         own.facts().id == primary.facts().id && own.offset() > primary.offset()
     }
 
-    /// Where it stands, for the reader of a failure.
+    /// Describes the replica's state, for a failure message.
     pub fn shown(&self) -> String {
         let end = self.life().end();
         format!(
@@ -135,7 +135,7 @@ impl Replica {
         )
     }
 
-    /// Something happens in the replica, chosen by `random`. False: nothing can, until time has passed.
+    /// Runs one random step of the replica. Returns false if nothing can happen until time passes.
     pub fn step(&mut self, random: &mut Random) -> bool {
         let (mut threads, mut acts) = (Vec::new(), Vec::new());
         let chosen = {
@@ -160,7 +160,7 @@ impl Replica {
         self.life.as_mut().expect("one ends only for the next to begin").run(thread);
     }
 
-    /// Threads that look for a change by themselves look. A node that was told to end begins anew.
+    /// Runs the polling threads, and restarts the node if it has shut down.
     pub fn look(&mut self, worlds: &Worlds) -> Result<(), String> {
         let mut looking = Vec::new();
         self.life().looking(&mut looking);
@@ -183,7 +183,7 @@ impl Replica {
         self.life.as_mut().expect("one ends only for the next to begin").work(random, passed);
     }
 
-    /// The replica's process or machine fails, or its disk does or works again, or somebody tells it something.
+    /// Injects a random event: a power cut, a kill, the start or end of a disk fault, or an administrator's command.
     pub fn suffer(&mut self, worlds: &Worlds, random: &mut Random) {
         match random.below(8) {
             0 => self.end(worlds, End::PowerCut),
@@ -193,7 +193,7 @@ impl Replica {
         }
     }
 
-    /// Gives an order, on a connection of its own.
+    /// Sends an administrator's command on a new connection.
     pub fn tell(&mut self, order: &str) {
         let order = order.replace('#', &self.follows().to_string());
         let world = &mut *self.world.borrow_mut();
@@ -213,14 +213,14 @@ impl Replica {
         answered.into_iter().for_each(|socket| world.client_leaves(socket));
     }
 
-    /// The process ends in this way, and the next one begins.
+    /// Ends the process as `end` says, and restarts it.
     fn end(&mut self, worlds: &Worlds, end: End) {
         story::note(|| format!("replica {} ends: {end:?}", self.port()));
         self.life = None;
         network::end(worlds, self.port());
         self.world.borrow_mut().end();
         self.orders.drain(..).for_each(|socket| self.world.borrow_mut().client_leaves(socket));
-        // Zeros amid a file are damage to a start.
+        // No power cut after a failed sync: a start treats zeros in the middle of a file as corruption.
         if end == End::PowerCut && !self.world.borrow().disk.has_dropped() {
             let World { disk, random, .. } = &mut *self.world.borrow_mut();
             disk.cut_power(random);

@@ -1,4 +1,4 @@
-//! What happens between the nodes of a simulation: who follows whom, and what each is to have.
+//! Replication and role changes between the nodes of a simulation, and the checks of each node's data.
 
 use super::replica::Replica;
 use super::watch::Watch;
@@ -7,15 +7,15 @@ use crate::replication::backlog::BACKLOG_BYTES_MIN;
 use crate::replication::primary::facts::ReplicaFacts;
 use std::sync::atomic::Ordering;
 
-/// Steps for which clients go on during a FAILOVER, at most.
+/// The most steps for which clients keep sending during a FAILOVER.
 const FAILOVER_STEPS: u64 = 5000;
 /// Steps within which REPLICAOF has to take effect while clients go on.
 const ROLE_STEPS: u64 = 100_000;
-/// Steps within which a Sentinel may choose.
+/// The most steps that a Sentinel gets to choose a replica.
 const CHOICE_STEPS: u64 = 20_000;
 
 impl Simulation {
-    /// The other nodes begin: one that follows the node of the clients, and sometimes one that follows either of them.
+    /// Starts the replicas: one of the clients' node, and sometimes a second one that follows either node.
     pub fn begin_others(&mut self) {
         if !self.plan.has_replica {
             return;
@@ -34,7 +34,7 @@ impl Simulation {
         std::iter::once(&self.world).chain(self.replicas.iter().map(|replica| &replica.world)).cloned().collect()
     }
 
-    /// Whether this step is one of the other nodes or of the network.
+    /// Randomly gives this step to a replica or the network, and may inject a fault there. Returns whether the step was used.
     pub fn step_others(&mut self, rests: bool) -> bool {
         if self.replicas.is_empty() {
             return false;
@@ -53,13 +53,13 @@ impl Simulation {
             }
         }
         if !rests && random.chance(5) && self.replicas.iter().any(Replica::is_lost) {
-            // Nodes look for each other once a second. They are to find each other while clients write.
+            // Nodes try to reconnect once a second. Advance the clock, so that they reconnect while clients still write.
             clock::simulated::set(Some(clock::simulated::now() + Duration::from_millis(random.below(200) as u64)));
         }
         random.chance(30 + 10 * self.replicas.len()) && self.step_one_of_others(&mut random)
     }
 
-    /// Something happens in one of the other nodes, or on the network. False: nothing can, until time has passed.
+    /// Runs one step of a replica or the network. Returns false if nothing can happen until time passes.
     pub fn step_one_of_others(&mut self, random: &mut Random) -> bool {
         let places = self.replicas.len() + 1;
         let first = random.below(places);
@@ -76,7 +76,7 @@ impl Simulation {
         })
     }
 
-    /// Everybody follows whom they are to follow.
+    /// Makes every replica follow its intended primary again.
     fn gather_replicas(&mut self) -> Result<(), String> {
         self.replicas.iter().for_each(|replica| replica.world.borrow_mut().disk.fault = None);
         let is_told =
@@ -98,7 +98,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// The replicas come to have what the oracle has.
+    /// Waits for the replicas to catch up, and checks their data sets against the oracle.
     pub fn compare_replicas(&mut self) -> Result<(), String> {
         self.gather_replicas()?;
         let before = self.oracle.borrow().present();
@@ -139,7 +139,8 @@ impl Simulation {
         own.into_iter().chain(self.replicas.iter().map(|replica| (replica.port(), replica.life())))
     }
 
-    /// What a node knows wrong of the others, or has left over, when all have the stream up to `offset` and nobody writes.
+    /// Finds a node with a wrong view of the others, or with leftover state, once all have the stream up to `offset` and no
+    /// client writes.
     /// This is polled after every step, so the description is only formatted on demand.
     fn wrong_between_nodes(&self, offset: i64) -> Option<impl Fn() -> String + use<>> {
         let id = self.life.as_ref()?.node.replication.facts().id;
@@ -169,13 +170,13 @@ impl Simulation {
         })
     }
 
-    /// FAILOVER, while clients go on: a replica becomes the node that they talk to. It has all that was done.
+    /// Runs FAILOVER while clients keep sending. A replica becomes the clients' node, and must have every write.
     pub fn hand_over(&mut self) -> Result<(), String> {
         if self.replicas.is_empty() {
             return Ok(());
         }
         self.gather_replicas()?;
-        // A node knows its own history and the one before: who has missed a change of primaries may not miss another.
+        // A node knows only its current and previous replication ids, so a replica that misses two failovers needs a full sync.
         let id = self.life().node.replication.facts().id;
         let is_behind = |replica: &Replica| replica.life().node.replication.facts().id != id;
         self.full_syncs = self.full_syncs.filter(|_| !self.replicas.iter().any(is_behind));
@@ -193,7 +194,7 @@ impl Simulation {
         self.wait_for_log()
     }
 
-    /// What the clients' new node has: since it is the primary, keys have expired.
+    /// Reads the new primary's data set. Keys may have expired since its promotion.
     fn data_set_of_heir(&mut self) -> Result<(Vec<State>, Vec<Dump>), String> {
         self.oracle.borrow_mut().forget();
         // A pause from its last time as a primary would hide expired keys, and leave them to be removed later.
@@ -202,7 +203,7 @@ impl Simulation {
         self.data_set(&self.world.clone())
     }
 
-    /// The oracle has what the clients' new node has.
+    /// Loads the new primary's data set into the oracle.
     fn take_over(&mut self, found: &[State], dumps: Vec<Dump>) -> Result<(), String> {
         self.tally.add("failovers", 1);
         let mut oracle = self.oracle.borrow_mut();
@@ -213,8 +214,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Whether a replica has each key until its primary has removed it, also after the key's time: those that were there `before` and still are,
-    /// and no others.
+    /// Checks that a replica keeps each key, even an expired one, until its primary removes it. The replica must have every key
+    /// that the oracle still has, and none that was absent `before`.
     fn compare_present(&mut self, replica: &RefCell<World>, before: &[bool]) -> Result<(), String> {
         let lines = speech::all_keys().flat_map(|(db, key)| [format!("SELECT {db}"), format!("DEBUG DIGEST-VALUE {key}")]);
         let replies = self.ask(replica, &lines.collect::<Vec<_>>())?;
@@ -228,13 +229,13 @@ impl Simulation {
         Ok(())
     }
 
-    /// The port of the node that has taken over; `None`: nobody has.
+    /// Sends FAILOVER and waits for it to end. Returns the new primary's port, or `None` if no replica took over.
     fn fail_over(&mut self) -> Result<Option<u16>, String> {
         self.oracle.borrow_mut().roles_change();
         let (world, connected) = (self.world.clone(), self.world.borrow_mut().connect());
         let Some(socket) = connected else { return Ok(None) };
         world.borrow_mut().client_sends(socket, b"FAILOVER TIMEOUT 3000\r\n");
-        // Clients go on until the shards know their new role: a write that they still take would be lost.
+        // Clients keep sending until the shards know their new role: any write that the shards still accepted would be lost.
         let is_over = |simulation: &mut Self| {
             let is_answered = !world.borrow().sockets[socket].to_client.is_empty() || world.borrow().sockets[socket].is_closed;
             let replication = &simulation.life().node.replication;
@@ -245,9 +246,9 @@ impl Simulation {
         while self.steps < until && !is_over(self) {
             self.step(false)?;
         }
-        // A reply may wait for a disk that refuses, if somebody has written in the same turn.
+        // End any disk fault: the reply may be waiting for the disk if a client wrote in the same turn.
         self.world.borrow_mut().disk.fault = None;
-        // If somebody has killed the connection, the order may still be on its way: this answer comes after it.
+        // If a client has killed the connection, the FAILOVER may still be in flight. This reply comes after it.
         self.ask(&world, &["INFO replication".to_owned()])?;
         self.wait_for(is_over, |_| "FAILOVER does not end".to_owned())?;
         world.borrow_mut().client_leaves(socket);
@@ -270,7 +271,8 @@ impl Simulation {
         oracle.changes = changes;
     }
 
-    /// A replica's log begins anew some time after it has got its primary's data set. As with Redis, a death before that loses what comes.
+    /// Waits until the node's log is active. A replica restarts its log some time after a full sync; as in Redis, a crash before
+    /// that loses new writes.
     pub(super) fn wait_for_log(&mut self) -> Result<(), String> {
         let is_logged = |simulation: &mut Self| {
             let node = &simulation.life().node;
@@ -281,7 +283,7 @@ impl Simulation {
             format!("{:?}, {:?}, {:?}", persistence.phase(), *persistence.rdb(), *persistence.aof())
         };
         self.wait_for(is_logged, |simulation| format!("the log does not begin: {}", state(simulation)))?;
-        // What it did as a replica may still be on the way to a disk that has failed. Nobody was promised that.
+        // Writes applied as a replica may still be in flight to a disk that has failed. No client was promised their durability.
         let config = self.life().node.current_config();
         if config.appendonly && config.appendfsync != AppendFsync::No {
             self.ask(&self.world.clone(), &["WAITAOF 1 0 0".to_owned()])?;
@@ -289,7 +291,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// A Sentinel, while clients go on, until it has chosen one of the replicas. `None`: none of them can be promoted.
+    /// Runs a Sentinel until it has chosen a replica, while clients keep sending. `None`: no replica can be promoted.
     fn choose_heir(&mut self) -> Result<Option<(Watch, u16)>, String> {
         let seed = self.world.borrow_mut().random.next();
         let (mut watch, until) = (Watch::begin(self.world.borrow().port, seed), self.steps + CHOICE_STEPS);
@@ -306,8 +308,8 @@ impl Simulation {
         }
     }
 
-    /// REPLICAOF, by hand or from a Sentinel, makes a replica the node that clients talk to, and the one that they have talked to its replica. What has
-    /// not reached the new primary is lost.
+    /// Promotes a replica with REPLICAOF, by hand or through a Sentinel, and makes the old primary its replica. Writes that have
+    /// not reached the new primary are lost.
     pub fn depose(&mut self) -> Result<(), String> {
         self.gather_replicas()?;
         let deposed = self.world.borrow().port;
@@ -326,7 +328,7 @@ impl Simulation {
         let safe = promoted?;
         let before = std::mem::take(&mut self.oracle.borrow_mut().history);
         self.move_to(heir);
-        // A Sentinel may have told others, too.
+        // A Sentinel may have reconfigured other replicas too.
         self.replicas.iter_mut().for_each(|replica| replica.is_astray = true);
         self.replica(deposed).tell("REPLICAOF node #");
         let (found, dumps) = self.data_set_of_heir()?;
@@ -337,34 +339,35 @@ impl Simulation {
         self.wait_for_log()
     }
 
-    /// Both nodes get their orders, one after the other, while clients go on. How many of the answers that were read by then have to be there; `None`: one
-    /// of the nodes had begun anew, and the heir has what it had at some time before. `watch`: it promotes the heir.
+    /// Promotes `heir` while clients keep sending, and sometimes demotes the old primary first. Returns how many acknowledged
+    /// writes the heir must have. `None`: one of the nodes had restarted, so the heir has some earlier state. `watch` is the
+    /// Sentinel that does the promotion, if any.
     fn promote(&mut self, heir: u16, mut watch: Option<&mut Watch>) -> Result<Option<usize>, String> {
         let history = self.life().node.replication.facts().id;
         self.oracle.borrow_mut().roles_change();
         let mut random = Random::new(self.world.borrow_mut().random.next());
         let is_first = watch.is_none() && random.chance(50);
-        // Places in the stream, and how many answers had been read when all that was done was in the stream up to there.
+        // Stream offsets at which all writes were in the stream, each with the number of replies read by then.
         let mut places = Vec::new();
         if is_first {
             self.demote(heir, &mut places)?;
         }
         let (mut more, until) = (random.below(1000), self.steps + ROLE_STEPS);
-        // INFO shows the role of a transaction's REPLICAOF before the shards have it.
+        // After a REPLICAOF in a transaction, INFO shows the new role before the shards have it.
         let is_replica = |simulation: &mut Self| {
             let replication = &simulation.replica(heir).life().node.replication;
             replication.facts().upstream.is_some() || replication.is_replica()
         };
         while self.replica(heir).is_ordered() || more > 0 || is_replica(self) {
-            // A node that is loading its data set hears no such order.
-            // Its order may have met a node that was loading. It would wait for minutes before it gives up.
+            // A loading node refuses REPLICAOF. If that happens to the Sentinel's command, the Sentinel would wait minutes before
+            // it gives up, so send the command by hand after half the time.
             let has_time = self.steps < until - ROLE_STEPS / 2;
             match &mut watch {
                 Some(watch) if has_time && !watch.has_given_up && is_replica(self) => watch.step(&self.worlds()),
                 _ if !self.replica(heir).is_ordered() && is_replica(self) => self.replica(heir).tell("REPLICAOF NO ONE"),
                 _ => {}
             }
-            // It applies first what it has fetched, which may be hundreds of commands that each begin new files.
+            // The replica first applies the stream it has fetched, which may be hundreds of commands that each begin new files.
             if self.steps > until + 9 * ROLE_STEPS {
                 return Err(format!("the replica does not become a primary: {}", self.replica(heir).shown()));
             }
@@ -372,13 +375,14 @@ impl Simulation {
             more = more.saturating_sub(1);
             self.note_place(&mut places);
         }
-        // As PSYNC counts.
+        // `second_offset` is counted as in PSYNC: one past the last byte of the old history.
         let facts = self.replica(heir).life().node.replication.facts();
         let reached = places.iter().rfind(|(offset, _)| *offset < facts.second_offset);
         Ok((facts.second_id == history).then(|| reached.map_or(0, |(_, answers)| *answers)))
     }
 
-    /// The clients' node is told to follow its heir. The clients go when it does: it gives up what the heir does not have.
+    /// Makes the clients' node a replica of `heir`. The clients then disconnect, because the node discards the writes that the
+    /// heir lacks.
     fn demote(&mut self, heir: u16, places: &mut Vec<(i64, usize)>) -> Result<(), String> {
         let (world, until, mut order) = (self.world.clone(), self.steps + ROLE_STEPS, None);
         while !self.life().node.replication.is_replica() {
@@ -389,7 +393,7 @@ impl Simulation {
                 let socket = &world.borrow().sockets[*socket];
                 socket.is_closed || !socket.to_client.is_empty()
             };
-            // Somebody has killed the connection, or the node was just loading.
+            // Retry if a client has killed the connection, or if the node was loading.
             if let Some(socket) = order.take_if(is_over) {
                 world.borrow_mut().client_leaves(socket);
             }

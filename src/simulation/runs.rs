@@ -1,4 +1,4 @@
-//! Simulations from many seeds, and the shortest story of one that fails.
+//! Runs simulations from many seeds, and shrinks a failing one to a short history.
 
 use super::disk::Fault;
 use super::kernel::World;
@@ -13,24 +13,26 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-/// Steps from each seed.
+/// Number of steps per seed.
 const STEPS: u64 = 20_000;
 
-/// Histories in which clients send long pipelines to a node that is rarely ended, unless `KVCORE_SIMULATE_LOADED` gives another percentage.
+/// Percentage of histories in which clients send long pipelines and the node is rarely ended. `KVCORE_SIMULATE_LOADED` overrides
+/// it.
 const LOADED_PERCENT: u64 = 50;
 
-/// How long a shorter story is looked for in small histories of other seeds, for each length; and how long the shortest one is reduced then.
+/// Time limits for shrinking: the search among other seeds, per history length (`LOOKING`), and the reduction of the best history
+/// found (`REDUCING`).
 const LOOKING: Duration = Duration::from_secs(8);
 const REDUCING: Duration = Duration::from_secs(15);
 
-/// Lines that are printed of a history: the last ones.
+/// Number of lines printed from the end of a history.
 const LINES: usize = 300;
 
-/// What is simulated.
+/// The parameters of one simulation.
 #[derive(Clone)]
 pub struct Plan {
     pub seed: u64,
-    /// What the clients' grammar is drawn from.
+    /// The seed of the clients' grammar.
     pub grammar: u64,
     steps: u64,
     pub clients: usize,
@@ -38,13 +40,13 @@ pub struct Plan {
     pub pipeline: usize,
     /// Percent of a client's sends that are pipelines.
     pub pipelining: usize,
-    /// Mean number of steps between two things of the same kind that happen to the whole node, such as power cuts.
+    /// Mean number of steps between two node-wide events of the same kind, such as power cuts.
     calm: u64,
-    /// Now and then the disk refuses what is asked of it.
+    /// Whether the disk fails occasionally.
     pub disk_fails: bool,
     /// Another node follows the one that clients talk to.
     pub has_replica: bool,
-    /// Steps in which clients do not do what they would.
+    /// Steps in which the chosen client does not act. Used to shrink a failing history.
     pub skipped: BTreeSet<u64>,
 }
 
@@ -69,7 +71,7 @@ impl Plan {
     }
 }
 
-/// How often things have happened, by their names.
+/// Event counts, by name.
 #[derive(Default)]
 pub struct Tally(BTreeMap<String, u64>);
 
@@ -79,21 +81,21 @@ impl Tally {
     }
 }
 
-/// What has happened from one seed.
+/// The outcome of one simulation.
 struct Run {
     commands: u64,
     tally: Tally,
-    /// Steps in which clients have done something.
+    /// The numbers of the steps in which a client acted.
     acted: Vec<u64>,
     failure: Option<String>,
 }
 
 thread_local! {
-    /// Where the last panic in a simulation was, and what it has said.
+    /// The message and backtrace of the last panic in a simulation.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// A panic in a simulation is a finding of it: it is kept, and printed at the end.
+/// Installs a panic hook that records panics inside a simulation, so that they are reported as failures at the end.
 fn keep_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -108,17 +110,18 @@ fn keep_panics() {
     });
 }
 
-/// The places in this project's code that a backtrace names.
+/// Filters a backtrace down to the locations in this project's code.
 fn own_calls(calls: &str) -> String {
-    // They are shown relative to the current folder, or whole.
+    // A backtrace's paths are relative to the current directory, or absolute.
     let is_own = |line: &&str| line.starts_with("at ./s") || line.contains(env!("CARGO_MANIFEST_DIR"));
     let places = calls.lines().map(str::trim).filter(is_own);
     places.take_while(|line| !line.contains("src/simulation/threads")).collect::<Vec<_>>().join("\n")
 }
 
-/// What happens to the whole node after a step; mostly nothing. Each of these things comes in each history, however short it is.
+/// Draws the node-wide event that follows a step; most values mean none. The odds scale so that even a short history can expect
+/// each event.
 fn choose(world: &mut World, plan: &Plan) -> usize {
-    // A death hurts most while the changes of names are not safe yet.
+    // A crash does most harm while directory changes are not durable yet.
     if world.disk.has_unsafe_names() && world.random.below(200) == 0 {
         return 1 + world.random.below(2);
     }
@@ -146,7 +149,7 @@ fn run(plan: &Plan) -> Run {
             }
             simulation.rest()
         })();
-        // Whether the data set is another one, too, says much about the cause.
+        // Also report whether the data set differs, which helps to find the cause.
         result.map_err(|why| {
             simulation.clients.iter_mut().for_each(|client| client.forget(&mut simulation.world.borrow_mut()));
             let calmed = (0..2000).try_for_each(|_| simulation.step(true));
@@ -167,7 +170,7 @@ fn run(plan: &Plan) -> Run {
     Run { commands, tally, acted, failure }
 }
 
-/// What kind of failure it is: its text without the numbers. All wrong replies are of one kind.
+/// Classifies a failure by its text without the numbers. All wrong replies are of one kind.
 fn kind(failure: &str) -> String {
     let failure = failure.split("The data set then").next().unwrap_or_default();
     if failure.contains("instead of") {
@@ -176,7 +179,8 @@ fn kind(failure: &str) -> String {
     failure.lines().next().unwrap_or_default().chars().filter(|letter| !letter.is_ascii_digit()).take(60).collect()
 }
 
-/// The shortest history that fails in the same way, as far as one is found: in small ones from other seeds, and then by leaving out what clients do.
+/// Searches for a shorter history that fails in the same way: first among small histories from other seeds, then by skipping
+/// client actions.
 fn shorten(first: &Plan, failure: &str) -> Plan {
     if is_as_is() {
         return first.clone();
@@ -225,7 +229,7 @@ fn tell(plan: &Plan, failure: &str) -> String {
     )
 }
 
-/// The whole history of a failure is to be printed, and not a shorter one.
+/// Whether to print a failure's whole history instead of shrinking it.
 fn is_as_is() -> bool {
     std::env::var_os("KVCORE_AS_IS").is_some()
 }
@@ -234,8 +238,8 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|value| value.parse().ok())
 }
 
-/// `KVCORE_SIMULATE_SEED` replays one seed; `KVCORE_SIMULATE` is how many seconds new ones are tried. With both, those from that seed on.
-/// `KVCORE_AS_IS=1` prints the whole history of a failure, and looks for no shorter one.
+/// `KVCORE_SIMULATE_SEED` replays one seed. `KVCORE_SIMULATE` sets for how many seconds new seeds are tried. With both, the seeds
+/// start at the given one. `KVCORE_AS_IS=1` prints a failure's whole history instead of shrinking it.
 #[test]
 fn whatever_happens_the_node_is_what_one_shard_would_be() {
     keep_panics();
@@ -283,7 +287,7 @@ fn a_seed_repeats_everything() {
     }
 }
 
-/// Runs `history` from the first `seeds` seeds, on a node without replicas and with a sound disk, which `history` has to begin.
+/// Runs `history` for the first `seeds` seeds, without replicas or random disk faults. `history` must start the node itself.
 fn scripted(seeds: u64, clients: usize, pipeline: usize, history: impl Fn(&mut Simulation) -> Result<(), String>) {
     for seed in 1..=seeds {
         let mut simulation =
@@ -295,7 +299,7 @@ fn scripted(seeds: u64, clients: usize, pipeline: usize, history: impl Fn(&mut S
     }
 }
 
-/// Begins a node and shuts it down, so many times, while clients write.
+/// Starts a node, then shuts it down and restarts it `times` times while clients write.
 fn shut_down_under_writes(simulation: &mut Simulation, appendonly: bool, times: usize) -> Result<(), String> {
     simulation.grammar = Grammar::of(&["SET k u", "SET k u", "MSET k u k u"], 0);
     let config = &mut simulation.config;
@@ -308,13 +312,14 @@ fn shut_down_under_writes(simulation: &mut Simulation, appendonly: bool, times: 
     simulation.rest()
 }
 
-/// Other histories rarely have somebody write in the last milliseconds of a node.
+/// Random histories rarely have a client write in a node's last milliseconds.
 #[test]
 fn what_is_answered_until_the_end_is_logged() {
     scripted(60, 10, 1, |simulation| shut_down_under_writes(simulation, true, 3));
 }
 
-/// The same without a log. Now and then SHUTDOWN ABORT comes just when the end is decided.
+/// Writes acknowledged during shutdown, without an append-only file. Sometimes SHUTDOWN ABORT arrives just as the shutdown is
+/// decided.
 #[test]
 fn what_is_answered_until_the_end_is_in_the_last_save() {
     scripted(100, 10, 4, |simulation| shut_down_under_writes(simulation, false, 8));
@@ -336,7 +341,8 @@ fn a_node_can_be_shut_down_at_any_step_of_its_first_start() {
     });
 }
 
-/// The first base was in place, its directory could not be synced, and the node never tried again: a power cut could take the whole log.
+/// If the first base is in place but its directory cannot be synced, the node must retry. Otherwise a power cut could lose the
+/// whole log.
 #[test]
 fn a_first_base_is_written_again_wherever_the_disk_fails() {
     scripted(40, 0, 1, |simulation| {
@@ -354,7 +360,7 @@ fn a_first_base_is_written_again_wherever_the_disk_fails() {
     });
 }
 
-/// Other histories rarely have a script begin anew on one core while an earlier command of its client is on its way to a third.
+/// Random histories rarely restart a script on one core while an earlier command of its client is in flight to a third core.
 #[test]
 fn no_script_overtakes_its_client_s_commands() {
     scripted(80, 4, 8, |simulation| {

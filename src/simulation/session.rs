@@ -1,11 +1,11 @@
-//! What a client's commands do to its connection, as far as the client knows.
+//! The client's model of its connection state, and of how its commands change that state.
 
 use super::speech;
 use std::collections::VecDeque;
 
 pub type Words = Vec<Vec<u8>>;
 
-/// What a client says at once.
+/// One command from a client.
 #[derive(Clone, Debug)]
 pub struct Command {
     pub words: Words,
@@ -18,16 +18,16 @@ impl Command {
     }
 }
 
-/// What a command does beside its work on keys, if it is not refused.
+/// A command's side effect apart from its work on keys, if it is not refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Does {
     Nothing,
     RunsScript,
-    /// The client's transaction.
+    /// `Begins`, `Runs` and `Discards` are MULTI, EXEC and DISCARD.
     Begins,
     Runs,
     Discards,
-    /// The client may have to wait for others.
+    /// The command may block.
     Waits,
     Selects,
     Speaks {
@@ -46,12 +46,12 @@ pub enum Does {
     Publishes,
     /// Has the node load its data set again, which ends all watches.
     Reloads,
-    /// Changes what a crash may take.
+    /// Changes which writes a crash may lose.
     ChangesSyncs,
     ChangesLog,
     /// Sets a limit by which the node closes connections from then on.
     LimitsClients,
-    /// Changes whether keys expire that nobody asks for.
+    /// Switches active expiry off.
     ChangesExpiry,
     /// Changes how much memory the node may use, or what it evicts.
     ChangesMemory,
@@ -66,13 +66,13 @@ pub enum Kind {
 }
 
 impl Does {
-    /// Whether the command is not queued in a transaction, as it ends it.
+    /// Whether the command ends a transaction instead of being queued in it.
     pub fn ends_transaction(self) -> bool {
         matches!(self, Does::Runs | Does::Discards | Does::Resets | Does::Quits)
     }
 }
 
-/// Whether a client hears replies.
+/// The CLIENT REPLY mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Replies {
     #[default]
@@ -81,7 +81,7 @@ pub enum Replies {
     SkipNext,
 }
 
-/// What a connection is set to by what its client has said.
+/// The connection state that results from a client's commands.
 #[derive(Default, Debug)]
 pub struct Session {
     pub db: usize,
@@ -89,13 +89,13 @@ pub struct Session {
     pub replies: Replies,
     /// Commands of the open transaction; `None`: there is none.
     pub queued: Option<Vec<Command>>,
-    /// The client says nothing more, and the node is to close the connection.
+    /// The client sends nothing more, and expects the node to close the connection.
     pub is_over: bool,
     pub subscriptions: Vec<(Kind, Vec<u8>)>,
 }
 
 impl Session {
-    /// The command has been run, or will be.
+    /// Applies a command that has run, or will run, to the state.
     pub fn follow(&mut self, command: &Command) {
         if self.replies == Replies::SkipNext {
             self.replies = Replies::On;
@@ -123,7 +123,7 @@ impl Session {
         }
     }
 
-    /// The names that a command is about: all of their kind if it has none.
+    /// The channels or patterns that a command names, or all subscriptions of this kind if it names none.
     fn named(&self, kind: Kind, command: &Command) -> Vec<Vec<u8>> {
         if command.words.len() > 1 {
             return command.words[1..].to_vec();
@@ -136,7 +136,7 @@ impl Session {
         names
     }
 
-    /// What the client hears of a subscription, or of its end: a message for each name.
+    /// The confirmations expected for a subscribe or unsubscribe command, one for each name.
     pub fn confirmations(&self, command: &Command) -> VecDeque<Vec<u8>> {
         let (kind, begins) = match command.does {
             Does::Subscribes(kind) => (kind, true),
@@ -158,7 +158,7 @@ impl Session {
         if names.is_empty() { [confirmation(None)].into() } else { names.iter().map(|name| confirmation(Some(name))).collect() }
     }
 
-    /// Whether the client hears what the command is answered.
+    /// Whether the client gets a reply to this command.
     pub fn hears(&self, command: &Command) -> bool {
         match command.does {
             Does::Replies(replies) => replies == Replies::On,

@@ -1,4 +1,4 @@
-//! What clients say, and how they understand the replies.
+//! Generates the clients' commands, and parses the replies.
 
 use super::directives;
 use super::families::{self, FAMILIES};
@@ -12,7 +12,7 @@ use kvshard::Args;
 use kvshard::family::generic::dump_payload;
 use kvshard::keyspace::{ClientId, Value};
 
-/// Few keys, so that commands meet. Those with the same tag are always on one core.
+/// There are few keys, so that commands conflict. Keys with the same hash tag are always on one core.
 pub const KEYS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "{t}1", "{t}2", "{u}1", "{u}2"];
 pub const DATABASES: usize = 2;
 
@@ -118,7 +118,8 @@ const COMMANDS: &[&str] = &[
     "SWAPDB 0 1",
     "PING",
 ];
-/// Keys expire. `ms` stands for a short time, `at` for a moment soon or just over, `dump` for a value as DUMP gives it.
+/// Commands that deal with expiry. `ms` stands for a short duration, `at` for a time in the near future or just past, `dump` for
+/// a DUMP payload.
 const EXPIRING: &[&str] = &[
     "PEXPIRE k ms",
     "PEXPIRE k ms",
@@ -142,7 +143,7 @@ const EXPIRING: &[&str] = &[
     "PTTL k",
     "PEXPIRETIME k",
 ];
-/// Runs commands, with a bar behind each, and returns their replies.
+/// A script that runs the commands in ARGV, each terminated by `|`, and returns their replies.
 const SCRIPT: &str = "#!lua
 local replies, command = {}, {}
 for _, word in ipairs(ARGV) do
@@ -154,9 +155,9 @@ for _, word in ipairs(ARGV) do
     end
 end
 return replies";
-/// Where the keys of a script begin in its command.
+/// Index of the first key among EVAL's arguments.
 const KEYS_AT: usize = 3;
-/// Clients wait with these, outside of transactions.
+/// Blocking commands, used outside of transactions.
 const BLOCKING: &[&str] = &[
     "BLPOP l 0.01",
     "BRPOP l 0.05",
@@ -172,8 +173,8 @@ const BLOCKING: &[&str] = &[
     "XREADGROUP GROUP workers me COUNT 1 BLOCK 20 STREAMS x x > >",
 ];
 const RARE: &[&str] = &["FLUSHALL", "BGREWRITEAOF", "BGSAVE", "INFO keyspace", "INFO replication", "CLIENT LIST"];
-/// What an administrator does, outside of transactions. `nothing` stands for an empty word, `often` for a save after each second
-/// with a change, `room` for the memory of some keys.
+/// Administrative commands, used outside of transactions. `nothing` stands for an empty argument, `often` for a save after each
+/// second with a change, `room` for a memory limit that fits a few keys.
 const ADMINISTRATION: &[(&str, Does)] = &[
     ("SAVE", Does::Nothing),
     ("CONFIG SET save nothing", Does::Nothing),
@@ -189,9 +190,10 @@ const ADMINISTRATION: &[(&str, Does)] = &[
     ("CONFIG SET appendfsync everysec", Does::ChangesSyncs),
     ("CONFIG SET appendfsync no", Does::ChangesSyncs),
 ];
-/// Only one of them can be used in a simulation that is to know the data set: a file that has not everything is not to be loaded.
+/// A simulation uses only one of these two: loading an incomplete append-only file would leave a data set that the oracle does
+/// not know.
 const LOGGING: [(&str, Does); 2] = [("CONFIG SET appendonly yn", Does::ChangesLog), ("DEBUG LOADAOF", Does::Reloads)];
-/// What is about connections, outside of transactions. `c` stands for a client's number.
+/// Connection commands, used outside of transactions. `c` stands for a client id.
 const CONNECTIONS: &[(&str, Does)] = &[
     ("HELLO 3", Does::Speaks { resp3: true }),
     ("HELLO 2", Does::Speaks { resp3: false }),
@@ -215,7 +217,7 @@ const CONNECTIONS: &[(&str, Does)] = &[
 /// `ch` stands for a channel, `pt` for a pattern, `ev` for the channel of a key.
 const CHANNELS: [&str; 2] = ["x", "y"];
 const PATTERNS: [&str; 4] = ["*", "x*", "y*", "__keyspace@0__:*"];
-/// All that a subscriber may say in RESP2.
+/// The commands that a RESP2 subscriber may send.
 const SUBSCRIBING: &[(&str, Does)] = &[
     ("SUBSCRIBE ch", Does::Subscribes(Kind::Channel)),
     ("SUBSCRIBE ch ev ch ev", Does::Subscribes(Kind::Channel)),
@@ -235,10 +237,10 @@ const SUBSCRIBING: &[(&str, Does)] = &[
 /// The message gets its text from [`Channels`](super::channels::Channels).
 const PUBLISHING: &[(&str, Does)] = &[("PUBLISH ch 0", Does::Publishes), ("SPUBLISH ch 0", Does::Publishes)];
 pub const REPLY_ON: (&str, Does) = ("CLIENT REPLY ON", Does::Replies(Replies::On));
-/// What clients say when they hear no replies. `u` is another value each time: so it is known which of them have run.
+/// Commands that clients send while replies are off. `u` stands for a unique value, which shows which of them have run.
 const UNHEARD: &[&str] = &["SET k u", "APPEND s u", "RPUSH l u", "SADD e u", "HSET h u v", "MSET s u s u", "MSET k u k u k u"];
 
-/// What the clients of one simulation say: some of all commands, about some of the keys. Those that are left meet the more often.
+/// The commands and keys that the clients of one simulation use. They are random subsets, so that commands conflict more often.
 pub struct Grammar {
     commands: Vec<(&'static str, Does)>,
     connections: Vec<(&'static str, Does)>,
@@ -246,17 +248,17 @@ pub struct Grammar {
     /// CONFIG SET of other directives than those of `administration`.
     directives: Vec<&'static Command>,
     keys: Vec<&'static str>,
-    /// In percent of all commands: transactions, those that wait, those about connections, subscriptions, and scripts.
+    /// Percentages of all commands: transactions, blocking commands, connection commands, subscriptions, and scripts.
     transactions: usize,
     blocking: usize,
     about_connections: usize,
     subscribing: usize,
     scripts: usize,
-    /// In a thousandth of all commands.
+    /// Administrative commands per thousand commands.
     administrating: usize,
 }
 
-/// Some of all, at least so many.
+/// Draws at least `least` items from `all`, with replacement.
 fn some<T: Copy>(random: &mut Random, all: &[T], least: usize) -> Vec<T> {
     let count = least + random.below(all.len() - least + 1);
     (0..count).map(|_| *random.pick(all)).collect()
@@ -296,7 +298,7 @@ impl Grammar {
         }
     }
 
-    /// Clients say nothing but these lines, about a few keys; `scripts` percent of it in scripts.
+    /// A grammar of only these `lines`, on a few keys. `scripts` percent of the commands are scripts.
     pub fn of(lines: &[&'static str], scripts: usize) -> Grammar {
         Grammar {
             commands: lines.iter().map(|line| (*line, Does::Nothing)).collect(),
@@ -318,12 +320,12 @@ impl Grammar {
         self.administrating > 0 && self.directives.iter().any(|command| command.words[2].starts_with(b"repl-backlog"))
     }
 
-    /// Whether clients have a node load its append-only file.
+    /// Whether clients may send DEBUG LOADAOF.
     pub fn loads_logs(&self) -> bool {
         self.administration.iter().any(|(line, _)| *line == "DEBUG LOADAOF")
     }
 
-    /// The next command of a client whose connection is set to `said`. `clients`: the numbers of all.
+    /// Generates the next command for a client whose session state is `said`. `clients`: the ids of all clients.
     pub fn command(&self, random: &mut Random, said: &Session, clients: &[ClientId]) -> Command {
         let in_multi = said.queued.is_some();
         if said.replies == Replies::On && (said.resp3 || said.subscriptions.is_empty()) && random.chance(self.scripts) {
@@ -362,9 +364,9 @@ impl Grammar {
         Command { words: line.split(' ').map(word).collect(), does }
     }
 
-    /// A script that names all of its keys, some, or none.
+    /// Generates an EVAL that declares all, some or none of its keys.
     fn script(&self, random: &mut Random, in_multi: bool) -> Vec<Vec<u8>> {
-        // How many keys there are depends on what has expired.
+        // DBSIZE is excluded because its reply depends on which expired keys have been removed.
         let may_run = |(line, does): &&(&str, Does)| *does == Does::Nothing && !matches!(*line, "DBSIZE" | "PING");
         let all: Vec<&str> = self.commands.iter().filter(may_run).map(|(line, _)| *line).collect();
         let (mut keys, mut words) = (Vec::new(), Vec::new());
@@ -376,11 +378,11 @@ impl Grammar {
             words.extend(command);
             words.push(b"|".to_vec());
         }
-        // The text has to say that all keys may go, unless that comes first.
+        // The script's text must mention a flush if it runs FLUSHALL, FLUSHDB or SWAPDB, unless that is its first command.
         let is_flush = |word: &Vec<u8>| word.starts_with(b"FLUSH") || *word == b"SWAPDB";
         let is_named = in_multi || words.iter().skip(1).any(is_flush) || random.chance(50);
         let text = if is_named && words.iter().any(is_flush) { format!("{SCRIPT} -- flush") } else { SCRIPT.to_owned() };
-        // The node remembers which texts have needed all shards. It knows nothing of a new one.
+        // The node remembers which scripts needed all shards. Vary the text, so that it also sees unknown scripts.
         let text = if random.chance(50) { format!("{text} -- {}", random.below(1000)) } else { text };
         let head = [b"EVAL".to_vec(), text.into_bytes(), keys.len().to_string().into_bytes()];
         head.into_iter().chain(keys).chain(words).collect()
@@ -431,7 +433,7 @@ pub fn commands_of_script<'a>(args: Args<'a>) -> Vec<Vec<&'a [u8]>> {
     commands
 }
 
-/// The reply of a command (in RESP2), as a script gives it back.
+/// Converts a command's RESP2 reply to the form in which a script returns it.
 pub fn as_of_script(reply: &[u8], resp3: bool) -> Vec<u8> {
     match reply {
         b"$-1\r\n" | b"*-1\r\n" => if resp3 { &b"_\r\n"[..] } else { b"$-1\r\n" }.to_vec(),
@@ -467,14 +469,14 @@ pub fn is_the_nodes(words: &[Vec<u8>]) -> bool {
     REGISTRY.by_word(&words[0]).is_none_or(|command| matches!(command.run, Run::Node(_)))
 }
 
-/// Whether the node may say this of a command that it has not run.
+/// Whether the reply is an error with which the node refuses a command without running it.
 pub fn is_refusal(reply: &[u8]) -> bool {
     [&b"-LOADING"[..], b"-MISCONF", b"-OOM", b"-EXECABORT", b"-NOREPLICAS", b"-READONLY"]
         .iter()
         .any(|error| reply.starts_with(error))
 }
 
-/// Whether a save or a rewrite has failed, or there is another one.
+/// Whether the reply says that a save or rewrite failed, or that another one is in progress.
 pub fn is_not_saved(reply: &[u8]) -> bool {
     [&b"-ERR\r\n"[..], b"-ERR Background", b"-ERR Another child"].iter().any(|error| reply.starts_with(error))
 }
@@ -502,7 +504,7 @@ pub fn items(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
     matches!(reply[0], b'*' | b'~' | b'%' | b'>').then(|| replies(&reply[start..]))
 }
 
-/// The words of a message to a subscriber, if this is one.
+/// The elements of a Pub/Sub message. `None`: the reply is not a message.
 pub fn message(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
     let parts = items(reply).filter(|_| matches!(reply[0], b'*' | b'>'))?;
     let is_message = matches!(bulk(parts.first()?)?, b"message" | b"smessage" | b"pmessage");
@@ -525,21 +527,22 @@ pub fn bulk(reply: &[u8]) -> Option<&[u8]> {
     (start < reply.len()).then(|| &reply[start..reply.len() - 2])
 }
 
-/// A number that INFO tells.
+/// The value of a numeric INFO field, or 0 if it is missing.
 pub fn field(info: &[u8], name: &str) -> u64 {
     let text = String::from_utf8_lossy(info);
     let values = text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     values.filter_map(|value| value.trim().parse().ok()).next().unwrap_or_default()
 }
 
-/// The number that a reply is.
+/// The value of an integer reply.
 pub fn number(reply: &[u8]) -> Option<i64> {
     text(reply).trim().strip_prefix(':')?.parse().ok()
 }
 
 #[test]
 fn clients_know_all_commands_on_keys() {
-    // These show what two nodes with the same data need not have in common: encodings, cursors, chance, clocks of keys and consumers.
+    // These commands expose state that may differ between nodes with the same data: encodings, cursors, randomness, and the
+    // clocks of keys and consumers.
     // The last two are about slots, and only a primary may send TRIMSLOTS.
     const OTHERS: [&str; 10] =
         ["dump", "memory", "object", "pfdebug", "pfselftest", "randomkey", "scan", "xinfo", "cluster", "trimslots"];

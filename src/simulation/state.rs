@@ -1,4 +1,4 @@
-//! What a key has, in a form in which nodes and the oracle can be compared.
+//! A key's value and expiry, in a form that can be compared between nodes and the oracle.
 
 use crate::commands::debug::digest;
 use kvshard::Settings;
@@ -11,7 +11,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// The default is a key that does not exist.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
-    /// Digests of the parts that expire each by itself, with their times: the fields of a hash, sorted, or the whole of another value.
+    /// Digest and expiry time of each part that can expire separately: the fields of a hash, sorted, or the whole of any other
+    /// value.
     pub parts: Vec<(u64, Option<i64>)>,
     /// Milliseconds since 1970.
     pub expiry: Option<i64>,
@@ -34,14 +35,14 @@ impl State {
         State { parts, expiry }
     }
 
-    /// Of a value as DUMP gives it.
+    /// Builds the state from a DUMP payload.
     pub fn of_dump(dump: &[u8], expiry: Option<i64>) -> State {
         let limits = ValueLimits::new(&Settings::default(), &ahash::RandomState::with_seed(1));
         let decoded = decode_value(dump[0], &mut Reader::new(&dump[1..]), &limits).expect("DUMP gives a value");
         State::of(decoded.into_entry(b"", None).value(), expiry)
     }
 
-    /// Whether a node may have `found` by the time `now`, if this is right. A key or field whose time has run out may still be there, or not.
+    /// Whether `found` matches this expected state at the time `now`. An expired key or field may be present or absent.
     pub fn allows(&self, found: &State, now: i64) -> bool {
         self.living(now).eq(found.living(now))
     }
@@ -57,7 +58,7 @@ fn is_hyperloglog(bytes: &[u8]) -> bool {
     bytes.len() > 16 && bytes.starts_with(b"HYLL")
 }
 
-/// How far a stream and its groups have come, and which consumer has which entry.
+/// The last ids of a stream and its groups, and the consumer of each pending entry.
 fn positions(stream: &Stream) -> impl Hash {
     let groups = stream.groups.iter().map(|(name, group)| {
         let pending = group.pending().iter().map(|entry| (entry.id.to_bytes(), &group.consumer(entry.consumer).name));

@@ -1,6 +1,6 @@
 //! Threads of a simulated node: coroutines, which take turns on one real thread.
 //!
-//! A thread runs until it has to wait. The simulation decides who goes on, so that a seed repeats every interleaving.
+//! A thread runs until it has to wait. The simulation picks the next thread, so a seed reproduces the exact interleaving.
 
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
@@ -16,26 +16,26 @@ const STACK_BYTES: usize = 4 << 20;
 /// What a thread waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {
-    /// Nothing: it only lets others go on.
+    /// Nothing: the thread only yields.
     Turn,
-    /// Something that it looks for by itself, or this time (since 1970).
+    /// A condition that the thread polls for, or this deadline (time since 1970).
     Change(Option<Duration>),
-    /// A completion or a wake of its kernel, or this time.
+    /// A completion or a wake from the thread's kernel, or this deadline.
     Kernel(Option<Duration>),
 }
 
 type Way = *const Yielder<(), Wait>;
 
 thread_local! {
-    /// The way out of the coroutine that runs.
+    /// The yielder of the running coroutine.
     static RUNNING: Cell<Way> = const { Cell::new(std::ptr::null()) };
     static FOLDER: RefCell<Option<Rc<File>>> = const { RefCell::new(None) };
 }
 
-/// Has the others go on.
+/// Suspends the current thread, so that others can run.
 pub fn pause(wait: Wait) {
     if std::thread::panicking() {
-        // The thread is being killed, and drops what it has.
+        // The thread is being killed and is running its destructors.
         return;
     }
     let way = RUNNING.get();
@@ -45,14 +45,14 @@ pub fn pause(wait: Wait) {
     unsafe { &*way }.suspend(wait);
 }
 
-/// Gives the real thread a current folder of its own, as a process has one.
+/// Gives the real thread its own working directory, as a process has.
 pub fn have_own_folder() {
     // SAFETY: no memory is involved.
     let outcome = unsafe { libc::unshare(libc::CLONE_FS) };
     assert_eq!(outcome, 0, "a thread may have a folder of its own");
 }
 
-/// Goes to a folder of a simulated process, unless the real thread is there.
+/// Changes to a simulated process's working directory, unless the real thread is already there.
 pub fn enter(folder: &Rc<File>) {
     if FOLDER.replace(Some(folder.clone())).is_none_or(|before| !Rc::ptr_eq(&before, folder)) {
         // SAFETY: no memory is involved.
@@ -63,7 +63,7 @@ pub fn enter(folder: &Rc<File>) {
 pub struct Thread {
     coroutine: Coroutine<(), Wait, ()>,
     way: Rc<Cell<Way>>,
-    /// What it waits for.
+    /// What the thread waits for.
     pub wait: Wait,
 }
 
@@ -84,7 +84,7 @@ impl Thread {
         self.coroutine.done()
     }
 
-    /// Goes on until it waits or ends. A panic of the thread comes out here.
+    /// Resumes the thread until it waits or ends. A panic in the thread propagates to the caller.
     pub fn run(&mut self) {
         let before = RUNNING.replace(self.way.get());
         if let CoroutineResult::Yield(wait) = self.coroutine.resume(()) {
@@ -95,7 +95,7 @@ impl Thread {
 }
 
 impl Drop for Thread {
-    /// The thread is killed: what its stack holds is dropped. What that wants to wait for does not come.
+    /// Kills the thread by unwinding its stack. A destructor that tries to wait is not suspended.
     fn drop(&mut self) {
         RUNNING.set(self.way.get());
         self.coroutine.force_unwind();

@@ -1,4 +1,5 @@
-//! A Sentinel that has a replica take the place of the clients' node: production code, with connections to the simulated nodes as any client has them.
+//! A Sentinel that fails the clients' node over to a replica. It runs the production code, and connects to the simulated nodes
+//! like any client.
 //!
 //! `sentinel/tests` simulates several Sentinels, with failing networks and models of nodes; here the nodes are whole, and one Sentinel is enough.
 
@@ -12,7 +13,7 @@ use kvshard::keyspace::ClientId;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// Longer than a simulation: for what is not to happen in it.
+/// A period longer than any simulation, to disable timers.
 const NEVER_MS: &[u8] = b"9000000000000000";
 const TICK_MS: i64 = 100;
 
@@ -20,9 +21,9 @@ pub struct Watch {
     machine: Sentinel,
     connections: BTreeMap<ClientId, Connection>,
     ticked_ms: i64,
-    /// The port of the replica that it has chosen.
+    /// The port of the replica that the Sentinel has chosen to promote. `None`: it has not chosen yet.
     pub chosen: Option<u16>,
-    /// It has found none that may be promoted.
+    /// Whether the Sentinel has aborted the failover, as it found no replica to promote.
     pub has_given_up: bool,
 }
 
@@ -35,7 +36,7 @@ struct Connection {
 }
 
 impl Watch {
-    /// A Sentinel of the node with this port, which is told to replace it.
+    /// Starts a Sentinel that monitors the node at port `primary`. [`Self::step`] then forces a failover.
     pub fn begin(primary: u16, seed: u64) -> Watch {
         // All nodes are on one host: their ports tell them apart.
         let outside = Outside { resolve: |_| Some(IpAddr::V4(Ipv4Addr::LOCALHOST)), is_executable: |_| false };
@@ -45,7 +46,7 @@ impl Watch {
         machine.configure(&lines.map(|line| Declaration::of(&line))).expect("good lines");
         machine.start(now, &"5e".repeat(20));
         let mut watch = Watch { machine, connections: BTreeMap::new(), ticked_ms: 0, chosen: None, has_given_up: false };
-        // Time jumps, and clients must not hear hello messages.
+        // Disable TILT because simulated time jumps, and hello messages because clients must not receive them.
         watch.ask(Sentinel::debug, &[b"SENTINEL", b"debug", b"tilt-trigger", NEVER_MS, b"publish-period", NEVER_MS]);
         watch
     }
@@ -56,13 +57,13 @@ impl Watch {
         self.machine.request(clock::wall_ms(), request, args.args(), reply).is_ok()
     }
 
-    /// Something happens between the Sentinel and the nodes.
+    /// Ticks the Sentinel when that is due, and exchanges data between it and the nodes.
     pub fn step(&mut self, worlds: &Worlds) {
         let now = clock::wall_ms();
         if now - self.ticked_ms >= TICK_MS {
             self.ticked_ms = now;
             self.machine.tick(now);
-            // Refused until it knows a replica.
+            // The Sentinel refuses the failover until it knows a replica, so retry at each tick.
             if self.chosen.is_none() {
                 self.ask(Sentinel::force_failover, &[b"SENTINEL", b"failover", b"m"]);
             }
@@ -73,13 +74,13 @@ impl Watch {
             self.serve(id, now, worlds);
             self.perform(worlds);
             if !was_chosen && self.chosen.is_some() {
-                // What it says to the replica comes with the next step.
+                // The Sentinel's commands to the chosen replica are delivered in the next step.
                 return;
             }
         }
     }
 
-    /// What a connection has for either side.
+    /// Establishes a connection, or moves its pending bytes in both directions.
     fn serve(&mut self, id: ClientId, now: i64, worlds: &Worlds) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let mut world = network::world(worlds, connection.to);
@@ -131,7 +132,7 @@ impl Watch {
         }
     }
 
-    /// The Sentinel is gone.
+    /// Stops the Sentinel and closes its connections.
     pub fn end(mut self, worlds: &Worlds) {
         self.connections.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.close(id, worlds));
     }

@@ -10,7 +10,7 @@ pub fn print(text: &str, code: u8) -> ExitCode {
     ExitCode::from(if written.is_ok() { code } else { code.max(1) })
 }
 
-/// Prints `text` on standard error, if anybody listens.
+/// Prints `text` on standard error, ignoring write errors.
 pub fn print_error(text: &str) {
     let _nobody_listens = writeln!(io::stderr(), "{text}");
 }

@@ -40,8 +40,8 @@ pub fn daemonize() -> io::Result<()> {
     Ok(())
 }
 
-/// Tells the supervisor that `supervised` names that the process has started. Returns whether there is one; `mode` is then the
-/// one found, instead of `auto`.
+/// Notifies the supervisor named by `supervised` that the process has started. Returns whether there is one; if so, an `auto` in
+/// `mode` is replaced by the detected supervisor.
 pub fn meet_supervisor(mode: &mut Supervision) -> bool {
     let asked = match *mode {
         Supervision::Auto if env::var_os(UPSTART_JOB).is_some() => Supervision::Upstart,
@@ -186,7 +186,7 @@ pub fn block_signals() {
     }
 }
 
-/// The first argument of a process that is to become a script; the script's words follow.
+/// The first argument of a process that is to exec a script; the script's command line follows.
 pub const SCRIPT: &str = "--become-script";
 /// The exit code of a script that cannot be started: a Sentinel does not try it again.
 pub const NOT_STARTED: u8 = 2;
@@ -197,8 +197,7 @@ pub fn start_script(words: &[String]) -> io::Result<Child> {
     Command::new("/proc/self/exe").arg(SCRIPT).args(words).stdin(Stdio::null()).spawn()
 }
 
-/// Has this process run a program instead. Signals that a node blocks or ignores have their effect on it. Returns only if that
-/// fails.
+/// Execs a program, after restoring the signals that a node blocks or ignores. Returns only on failure.
 pub fn become_script(words: &[OsString]) -> io::Error {
     let set = shutdown_signals();
     // SAFETY: `set` is a valid signal set; the default action is no handler.
@@ -212,7 +211,7 @@ pub fn become_script(words: &[OsString]) -> io::Error {
     Command::new(program).args(arguments).exec()
 }
 
-/// Asks the node to end in order at the first SIGTERM or SIGINT, and wakes its cores; ends it at once at a second SIGINT.
+/// Requests a graceful shutdown and wakes the cores on the first SIGTERM or SIGINT; exits immediately on a second SIGINT.
 pub fn watch_signals(node: Arc<Node>, wake_cores: impl Fn() + Send + 'static) {
     let watch = move || {
         let set = shutdown_signals();

@@ -30,7 +30,7 @@ pub enum Kind {
 
 const THP_UNIT: &str = include_str!("../../tuning/store/systemd/kvcore-thp.service");
 
-/// Everything that is wanted of a machine in `role`.
+/// All recommended settings for a machine in `role`.
 pub fn wanted(role: Role) -> Vec<Wanted> {
     match role {
         Role::Store => {
@@ -49,7 +49,7 @@ pub fn wanted(role: Role) -> Vec<Wanted> {
     }
 }
 
-/// Reads lines by `read`; the comment of a group of lines counts for each of them.
+/// Parses each line with `read`; the comment above a group of lines applies to all of them.
 fn settings(text: &str, read: fn(&str) -> Option<(Item, String)>) -> Vec<Wanted> {
     let mut all = Vec::new();
     let mut why: Vec<&str> = Vec::new();
@@ -68,7 +68,7 @@ fn sysctl(line: &str) -> Option<(Item, String)> {
     Some((Item::Sysctl(name.trim().to_owned()), value.trim().to_owned()))
 }
 
-/// A line of limits.conf. Only the lines for everybody count: root's are the same.
+/// Parses a line of limits.conf. Only lines for all users count; root's are the same.
 fn limit(line: &str) -> Option<(Item, String)> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let ["*", kind, resource, value] = words[..] else {

@@ -231,7 +231,7 @@ fn libraries_that_fail_leave_nothing() {
     assert!(interpreter.load(&[2; 20], b"redis.register_function('f', function() end)", &mut || true).is_ok());
 }
 
-/// Each of these needs little of Lua's memory and few instructions, and took the core's time or the machine's memory without measure.
+/// Regression: each of these needs little Lua memory and few instructions, but used unbounded CPU time or machine memory.
 #[test]
 fn small_scripts_cannot_do_endless_work() {
     let many = "local s, t = string.rep('x', 2^20), {} for i = 1, 5000 do t[i] = s end";

@@ -51,7 +51,7 @@ unsafe fn give(lua: *mut lua_State, bits: u32) -> c_int {
     1
 }
 
-/// Joins all arguments.
+/// Folds all arguments with `operation`.
 unsafe fn join(lua: *mut lua_State, operation: fn(u32, u32) -> u32) -> c_int {
     // SAFETY: called by Lua.
     unsafe {

@@ -7,7 +7,7 @@ use crate::stack::{bytes, check_bytes, make_room, push, raise, set_function, set
 use mlua_sys::*;
 use std::ffi::{CStr, c_int};
 
-/// Tables within tables that `pack` writes; those below become nil.
+/// Maximum table nesting that `pack` writes; deeper tables become nil.
 const DEPTH_MAX: usize = 16;
 
 /// Pushes the library's table.
@@ -152,7 +152,7 @@ unsafe extern "C-unwind" fn unpack(lua: *mut lua_State) -> c_int {
     unsafe { unpack_some(lua, 0, 0) }
 }
 
-/// Gives the value at an offset, and behind what is the offset of the next one.
+/// Returns the offset of the next value, then the value at the given offset.
 unsafe extern "C-unwind" fn unpack_one(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua.
     unsafe {
@@ -162,7 +162,7 @@ unsafe extern "C-unwind" fn unpack_one(lua: *mut lua_State) -> c_int {
     }
 }
 
-/// Gives some values from an offset on, and before them the offset of the next one.
+/// Returns the offset of the next value, then up to a limit of values from the given offset.
 unsafe extern "C-unwind" fn unpack_limit(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua.
     unsafe {
@@ -247,7 +247,7 @@ impl<'a> Unpacker<'a> {
                 0xc2 | 0xc3 => lua_pushboolean(lua, c_int::from(tag == 0xc3)),
                 0xca => lua_pushnumber(lua, f64::from(f32::from_bits(self.number(4) as u32))),
                 0xcb => lua_pushnumber(lua, f64::from_bits(self.number(8))),
-                // From 2^63 on they are negative: so Redis has it.
+                // As in Redis, values from 2^63 on become negative.
                 0xcc..=0xcf => lua_pushinteger(lua, self.number(1 << (tag - 0xcc)) as lua_Integer),
                 0xd0 => lua_pushinteger(lua, lua_Integer::from(self.number(1) as i8)),
                 0xd1 => lua_pushinteger(lua, lua_Integer::from(self.number(2) as i16)),
@@ -277,7 +277,7 @@ impl<'a> Unpacker<'a> {
     }
 
     unsafe fn array(&mut self, len: usize) {
-        // SAFETY: called by Lua. The table has no room for a length that may be forged.
+        // SAFETY: called by Lua. The table is not preallocated, as the length may be forged.
         unsafe {
             check_depth(self.lua);
             lua_createtable(self.lua, 0, 0);

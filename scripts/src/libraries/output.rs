@@ -1,4 +1,5 @@
-//! Text that a function of the libraries builds: in the host's buffer, so that an error leaves nothing behind, and within Lua's limit of memory.
+//! Text built by a library function. It is kept in the host's buffer, so that an error leaks nothing, and counts against Lua's
+//! memory limit.
 
 use crate::host::{Host, count_steps};
 use crate::stack::{push, raise};
@@ -7,10 +8,10 @@ use mlua_sys::*;
 /// Bytes that the host's buffer keeps for the next function.
 const KEPT_BYTES: usize = 64 << 10;
 
-/// Steps that a table counts for whose elements are written: an empty one can take long to walk, if it was large.
+/// Steps charged for each table written: an empty table can be slow to traverse if it was once large.
 pub(super) const STEPS_FOR_TABLE: usize = 100;
 
-/// Needs no destructor. One at a time: no function that has one calls functions of scripts.
+/// Needs no destructor. Only one may exist at a time, so a function that holds one never calls script functions.
 pub(super) struct Output {
     lua: *mut lua_State,
     host: *mut Host,
@@ -20,7 +21,8 @@ impl Output {
     /// Begins with an empty text.
     ///
     /// # Safety
-    /// Called by Lua, and as long as this lives nothing lives in the functions between that needs to be dropped: each method can raise an error.
+    /// Called by Lua. Each method can raise an error, so while the `Output` lives, the Rust frames up to Lua must hold nothing
+    /// that needs to be dropped.
     pub unsafe fn new(lua: *mut lua_State) -> Output {
         // SAFETY: the caller's promise.
         unsafe {
@@ -31,7 +33,7 @@ impl Output {
     }
 
     fn text(&mut self) -> &mut Vec<u8> {
-        // SAFETY: the buffer is this function's until it has ended, and the host does not move.
+        // SAFETY: only this library function uses the buffer until it returns, and the host does not move.
         unsafe { &mut (*self.host).text }
     }
 
@@ -69,7 +71,7 @@ impl Output {
         self.release();
     }
 
-    /// Gives up a large buffer.
+    /// Frees the buffer if it is large.
     pub fn release(mut self) {
         self.text().clear();
         self.text().shrink_to(KEPT_BYTES);

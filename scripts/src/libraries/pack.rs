@@ -39,7 +39,7 @@ impl<'a> Format<'a> {
         Format { lua, rest: unsafe { check_text(lua, 1) }, is_big_endian: false, align: 1 }
     }
 
-    /// The next option, its size in bytes, and those that it needs before it when it stands at `at`.
+    /// The next option, its size in bytes, and the padding that it needs at offset `at`.
     unsafe fn next(&mut self, at: usize) -> Option<(u8, usize, usize)> {
         let (&option, rest) = self.rest.split_first()?;
         self.rest = rest;
@@ -82,7 +82,7 @@ impl<'a> Format<'a> {
         }
     }
 
-    /// Does what an option says that stands for no value.
+    /// Applies an option that has no corresponding value.
     unsafe fn control(&mut self, option: u8) {
         // SAFETY: called by Lua.
         unsafe {
@@ -105,7 +105,7 @@ impl<'a> Format<'a> {
     }
 }
 
-/// As compilers convert: numbers below zero wrap around, and of those above 2^64 nothing is left.
+/// Converts as C compilers do: negative numbers wrap around, and numbers above 2^64 become 0.
 fn unsigned(number: f64) -> u64 {
     let half = 2f64.powi(63);
     if number >= half { integer_of(number - half) as u64 ^ 1 << 63 } else { integer_of(number) as u64 }
@@ -123,7 +123,7 @@ unsafe extern "C-unwind" fn pack(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua. The format and the output need no destructor.
     unsafe {
         let mut format = Format::new(lua);
-        // An argument that is missing.
+        // Stands in for a missing argument.
         lua_pushnil(lua);
         let mut output = Output::new(lua);
         let (mut index, mut at) = (2, 0usize);
@@ -144,7 +144,7 @@ unsafe extern "C-unwind" fn pack(lua: *mut lua_State) -> c_int {
                     if size == 0 {
                         size = text.len();
                     }
-                    // The error names the next argument: so Redis has it.
+                    // As in Redis, the error names the next argument.
                     luaL_argcheck(lua, c_int::from(text.len() >= size), index + 1, c"string too short".as_ptr());
                     output.add(&text[..size]);
                     if option == b's' {
@@ -162,14 +162,14 @@ unsafe extern "C-unwind" fn pack(lua: *mut lua_State) -> c_int {
     1
 }
 
-/// The number in bytes that are in the order of the format.
+/// Decodes an integer in the format's byte order.
 fn integer(bytes: &[u8], is_big_endian: bool, is_signed: bool) -> f64 {
     let join = |number: u64, &byte: &u8| number << 8 | u64::from(byte);
     let number = if is_big_endian { bytes.iter().fold(0, join) } else { bytes.iter().rev().fold(0, join) };
     if !is_signed {
         return number as f64;
     }
-    // The sign of numbers with more than 8 bytes is where the processor's shift puts it.
+    // For more than 8 bytes, the position of the sign bit follows the processor's wrapping shift.
     let sign = u64::MAX.wrapping_shl((bytes.len() as u32 * 8).wrapping_sub(1));
     (if number & sign == 0 { number } else { number | sign }) as i64 as f64
 }
@@ -239,7 +239,7 @@ unsafe extern "C-unwind" fn size(lua: *mut lua_State) -> c_int {
             match option {
                 b's' => _ = luaL_argerror(lua, 1, c"option 's' has no fixed size".as_ptr()),
                 b'c' if size == 0 => _ = luaL_argerror(lua, 1, c"option 'c0' has no fixed size".as_ptr()),
-                // Letters that mean nothing are ignored: so Redis has it.
+                // As in Redis, unknown letters are ignored.
                 _ if option.is_ascii_alphanumeric() => {}
                 _ => format.control(option),
             }

@@ -36,7 +36,7 @@ unsafe extern "C-unwind" fn match_(lua: *mut lua_State) -> c_int {
     unsafe { search(lua, false) }
 }
 
-/// Where a function is to begin, as an index: its third argument counts from 1, or from the end if it is below zero.
+/// The start index, from the third argument, which counts from 1, or from the end if negative.
 unsafe fn first_index(lua: *mut lua_State, len: usize) -> usize {
     // SAFETY: called by Lua.
     let place = unsafe { luaL_optinteger(lua, 3, 1) };
@@ -44,7 +44,7 @@ unsafe fn first_index(lua: *mut lua_State, len: usize) -> usize {
     (place.max(1) as usize - 1).min(len)
 }
 
-/// The first match. `finds`: gives its place before what is captured.
+/// Finds the first match. With `finds`, returns its position before the captures.
 unsafe fn search(lua: *mut lua_State, finds: bool) -> c_int {
     // SAFETY: called by Lua. The texts stay at the bottom of the stack.
     unsafe {
@@ -77,7 +77,7 @@ unsafe fn search(lua: *mut lua_State, finds: bool) -> c_int {
     1
 }
 
-/// Pushes what is captured; without captures in the pattern the whole match.
+/// Pushes the captures, or the whole match if the pattern has none.
 unsafe fn push_captures(lua: *mut lua_State, matcher: &Matcher<'_>, start: usize, end: usize) -> c_int {
     // SAFETY: called by Lua.
     unsafe {
@@ -100,7 +100,7 @@ unsafe fn push_capture(lua: *mut lua_State, capture: Capture<'_>) {
     }
 }
 
-/// Gives a function that gives the next match each time. Its upvalues: the text, the pattern, and where it is to go on.
+/// Returns an iterator over the matches. Its upvalues are the text, the pattern, and the position at which to resume.
 unsafe extern "C-unwind" fn gmatch(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua.
     unsafe {
@@ -130,9 +130,10 @@ unsafe extern "C-unwind" fn next_match(lua: *mut lua_State) -> c_int {
     0
 }
 
-/// Replaces matches by a text, by what a table has for them, or by what a function gives.
+/// Replaces matches using a string, a table lookup, or a function's result.
 unsafe extern "C-unwind" fn gsub(lua: *mut lua_State) -> c_int {
-    // SAFETY: called by Lua. Lua's buffer needs no destructor and is not moved: functions of scripts may run while it is filled, which use the host's.
+    // SAFETY: called by Lua. Lua's buffer needs no destructor and is not moved. The host's buffer cannot be used here, as script
+    // functions that use it may run meanwhile.
     unsafe {
         check_depth(lua);
         let (source, pattern) = (check_bytes(lua, 1), check_text(lua, 2));
@@ -145,7 +146,7 @@ unsafe extern "C-unwind" fn gsub(lua: *mut lua_State) -> c_int {
         let mut buffer = MaybeUninit::<luaL_Buffer>::uninit();
         let buffer = buffer.as_mut_ptr();
         luaL_buffinit(lua, buffer);
-        // `written`: how far the source is in the buffer, or replaced.
+        // `written`: length of the source prefix already copied or replaced.
         let (mut at, mut written, mut count) = (0, 0, 0);
         while count < count_max {
             let end = matcher.match_at(at);
@@ -176,7 +177,7 @@ unsafe fn add(buffer: *mut luaL_Buffer, text: &[u8]) {
     unsafe { luaL_addlstring(buffer, text.as_ptr().cast(), text.len()) }
 }
 
-/// Adds what the third argument says for the match.
+/// Appends the replacement for the match, as given by the third argument.
 unsafe fn add_replacement(lua: *mut lua_State, buffer: *mut luaL_Buffer, matcher: &mut Matcher<'_>, start: usize, end: usize) {
     // SAFETY: called by Lua; only the value to add is above the buffer on the stack.
     unsafe {
@@ -211,7 +212,7 @@ unsafe fn add_template(lua: *mut lua_State, buffer: *mut luaL_Buffer, matcher: &
         matcher.count_steps(rest.len());
         while let Some(at) = memchr::memchr(b'%', rest) {
             add(buffer, &rest[..at]);
-            // The zero byte behind the text counts as escaped: so Lua has it.
+            // As in Lua, the terminating zero byte counts as the escaped character.
             let escaped = rest.get(at + 1).copied().unwrap_or(0);
             match escaped {
                 b'0' => add(buffer, &matcher.source[start..end]),

@@ -133,7 +133,7 @@ mod tests {
         ]);
     }
 
-    /// The first of these ended the process with a segmentation fault.
+    /// Regression: the first of these crashed the process with a segmentation fault.
     #[test]
     fn no_range_is_too_large() {
         let sparse = format!("local t = {{{}}}", (0..30).map(|bit| format!("[{}] = 1,", 1 << bit)).collect::<String>());

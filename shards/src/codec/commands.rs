@@ -64,7 +64,7 @@ pub fn write_value(key: &[u8], value: Value<'_>, expiry: Option<i64>, out: &mut 
             while let Some(part) = next {
                 let start = batches.out.len();
                 next = write_stream_part(key, stream, part, batches.out);
-                // Behind the last part there is nothing.
+                // The final step may write no command.
                 if batches.out.len() > start {
                     (batches.ended)(batches.out.len());
                 }
@@ -90,8 +90,8 @@ pub fn write_expiry(key: &[u8], at_ms: i64, out: &mut Vec<u8>) {
     write_command(out, [&b"PEXPIREAT"[..], key, itoa::Buffer::new().format(at_ms).as_bytes()].into_iter());
 }
 
-/// Appends a command that sets the time of fields that expire: of those from number `rank` on, which is there, as far as they have the same. Returns
-/// the number behind them; `None`: there are no more.
+/// Appends one HPEXPIREAT for the expiring field number `rank`, which must exist, and the following fields with the same time.
+/// Returns the next rank; `None` if there are no more.
 fn write_times(key: &[u8], timed: &Timed, rank: usize, out: &mut Vec<u8>) -> Option<usize> {
     let (_, at_ms) = timed.timed_field(rank)?;
     let fields = (rank..).map_while(|rank| timed.timed_field(rank)).take_while(|(_, other)| *other == at_ms);

@@ -154,7 +154,7 @@ impl<'a> Elements<'a> {
                 (Item::Bytes(&rest[..len]), len + 2)
             }
             _ => {
-                // By way of a copy, so that the caller's position can stay in registers.
+                // Works on a copy, so that the caller's position can stay in registers.
                 let mut copy = Elements { ..*self };
                 let next = copy.next_of_any_size();
                 *self = copy;

@@ -91,7 +91,7 @@ pub fn decompress(data: &[u8], len: usize) -> Option<Vec<u8>> {
         let control = usize::from(*control);
         if control < LITERALS_MAX {
             let literals = super::split_bytes(&mut rest, control + 1)?;
-            // A copy of a fixed size takes two instructions. The next run overwrites what is too much.
+            // A fixed-size copy takes two instructions. The next run overwrites the excess.
             match (tail.first_chunk::<LITERALS_MAX>(), out[at..].first_chunk_mut()) {
                 (Some(from), Some(to)) => *to = *from,
                 _ => out.get_mut(at..at + literals.len())?.copy_from_slice(literals),
@@ -113,7 +113,7 @@ pub fn decompress(data: &[u8], len: usize) -> Option<Vec<u8>> {
 /// Decompresses into `out` from `at` on, up to a long or overlapping run, or to near the end of either buffer. Returns what is left of `data`, and how far
 /// `out` is filled.
 ///
-/// Mostly a few literals and a short match take turns. Each is a copy of a fixed size; the next one overwrites what is too much.
+/// Typically a few literals alternate with a short match. Each is a fixed-size copy, whose excess the next copy overwrites.
 #[inline(never)]
 fn copy_short_runs<'a>(mut data: &'a [u8], out: &mut [u8], mut at: usize) -> (&'a [u8], usize) {
     const LITERALS: usize = 16;
@@ -121,7 +121,7 @@ fn copy_short_runs<'a>(mut data: &'a [u8], out: &mut [u8], mut at: usize) -> (&'
     while let Some(next) = data.first_chunk::<{ 2 * LITERALS_MAX }>()
         && let Some(to) = out[at..].first_chunk_mut::<{ LITERALS + MATCH }>()
     {
-        // Whether there are literals is a matter of chance: no branch asks for it.
+        // Branchless, as the presence of literals is unpredictable.
         let has_literals = usize::from(usize::from(next[0]) < LITERALS);
         let literals = has_literals * (usize::from(next[0]) % LITERALS + 1);
         to[..LITERALS].copy_from_slice(&next[1..=LITERALS]);

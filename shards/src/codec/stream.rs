@@ -1,5 +1,6 @@
-//! Writes a stream as the commands that create it, one at a time: as redis-server 7.0's rewrite, XADD for each entry, XSETID, then the groups with XGROUP
-//! and, for each pending entry, XCLAIM. What it knows of producers follows as in Redis 8.6: XCFGSET and XIDMPRECORD.
+//! Writes a stream as the commands that create it, one at a time. As in redis-server 7.0's rewrite: XADD for each entry, XSETID,
+//! then XGROUP for the groups and XCLAIM for each pending entry. The producers' state follows as in Redis 8.6: XCFGSET and
+//! XIDMPRECORD.
 //!
 //! An entry can be pending although it was removed, and XCLAIM ignores such an id. So a stand-in is added for it, and removed when the groups are complete.
 
@@ -23,11 +24,11 @@ pub enum StreamPart {
     Trimmed,
     /// Removes the first stand-in that is not before this id.
     Deleted(StreamId),
-    /// The figures once more, without the stand-ins.
+    /// A second XSETID, with the real values, once the stand-ins are removed.
     LastFigures,
     /// Sets how long messages of producers are remembered.
     Window,
-    /// For the message with the second number of the producer with the first.
+    /// For one remembered message: the producer's number, then the message's number.
     Message(usize, usize),
 }
 
@@ -35,7 +36,7 @@ impl StreamPart {
     pub const START: StreamPart = StreamPart::Entry(StreamId::MIN);
 }
 
-/// Appends the command for `part`, or for the first part behind it for which there is one. Returns the part behind; `None`: there is none.
+/// Appends the command for `part`, or for the first later part that needs one. Returns the next part; `None` at the end.
 pub fn write_stream_part(key: &[u8], stream: &Stream, part: StreamPart, out: &mut Vec<u8>) -> Option<StreamPart> {
     let mut part = part;
     loop {
@@ -128,7 +129,7 @@ fn pending_from(stream: &Stream, from: StreamId) -> impl Iterator<Item = StreamI
     std::iter::successors(first(from.max(StreamId::new(0, 1))), move |id| first(id.next()?))
 }
 
-/// The first of these ids whose entry is gone.
+/// The first pending id, from `from` on, whose entry was deleted.
 fn first_stand_in(stream: &Stream, from: StreamId) -> Option<StreamId> {
     let mut entries = stream.log.range(from, StreamId::MAX).map(id_of);
     pending_from(stream, from).find(|id| {
@@ -148,7 +149,8 @@ fn has_stand_ins(stream: &Stream) -> bool {
     first_stand_in(stream, StreamId::MIN).is_some()
 }
 
-/// XSETID. `with_stand_ins`: the figures have to allow for these, until they are removed.
+/// Writes XSETID. `with_stand_ins`: uses the maximum last id and entries-added count, to allow for the stand-ins until they are
+/// removed.
 fn write_figures(key: &[u8], stream: &Stream, with_stand_ins: bool, out: &mut Vec<u8>) {
     let log = &stream.log;
     let (last, added) = if with_stand_ins { (StreamId::MAX, i64::MAX as u64) } else { (log.last_id, log.added) };

@@ -22,7 +22,7 @@ impl<'a> Args<'a> {
         self.ranges.is_empty()
     }
 
-    /// Bytes from the beginning of the first argument to the end of the last, with what stands between them.
+    /// Number of bytes from the start of the first argument to the end of the last, including the bytes between arguments.
     #[inline]
     pub fn extent(&self) -> usize {
         let (first, last) = (self.ranges.first().unwrap_or(&(0, 0)), self.ranges.last().unwrap_or(&(0, 0)));
@@ -63,7 +63,7 @@ impl<'a> Args<'a> {
         self.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
 
-    /// Where the arguments are in the buffer with these addresses, for [`ArgsBuf::new`]. `None`: they are elsewhere.
+    /// The arguments' offsets within the address range `buffer`, for [`ArgsBuf::new`]. `None`: they lie outside it.
     pub fn ranges_in(&self, buffer: &std::ops::Range<usize>) -> Option<Vec<(u32, u32)>> {
         let start = Some(self.bytes.as_ptr().addr()).filter(|start| buffer.contains(start))?;
         let shift = u32::try_from(start - buffer.start).ok()?;

@@ -67,7 +67,7 @@ pub enum FindKeys {
         step: i32,
         limit: i32,
     },
-    /// A number at `count` (relative to the beginning) says how many keys stand from `first` on, each `step`-th.
+    /// The argument at `count` (relative to the beginning) gives the number of keys, which start at `first` and are `step` apart.
     Count {
         count: i32,
         first: i32,

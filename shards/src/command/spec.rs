@@ -41,14 +41,14 @@ pub struct Spec {
     pub spans_databases: bool,
     /// How the command's effect is divided when its keys are on several shards.
     pub split: Split,
-    /// Whether the command is a blind write: what it makes of a key depends neither on other keys nor on the old value. It may then
-    /// survive a crash without what came before it. If `split` is [`Split::PerKey`] it must also always answer OK: several shards
-    /// may each run their part.
+    /// Whether the command is a blind write: a key's new value depends neither on other keys nor on the old value. The write may
+    /// then survive a crash even if earlier writes are lost. If `split` is [`Split::PerKey`] the command must also always reply
+    /// OK, as several shards may each run their part.
     pub blind: bool,
     /// For commands that use further keys depending on the data (the patterns of SORT).
     pub dynamic_keys: Option<DynamicKeys>,
-    /// Decodes a value in the arguments, for [`Shard::prepared`](crate::Shard::prepared): where that takes long, another thread does it before the
-    /// handler runs.
+    /// Decodes a value in the arguments, for [`Shard::prepared`](crate::Shard::prepared). If decoding is slow, another thread
+    /// does it before the handler runs.
     pub prepare: Option<fn(Args<'_>, &ValueLimits) -> Prepared>,
     /// Whether the argument at a position is secret, so that logs and MONITOR must not show it. `None`: no argument is.
     pub is_secret: Option<fn(Args<'_>, usize) -> bool>,
@@ -186,10 +186,10 @@ pub enum Route {
 pub enum Split {
     /// The whole new value of each changed key is written.
     Values,
-    /// Each shard gets the command `name` with its own keys, each with the `step - 1` arguments behind it; the keys begin behind the
-    /// command's name and take all arguments.
+    /// Each shard gets the command `name` with its own keys, each followed by its `step - 1` arguments. These groups make up all
+    /// arguments after the command's name.
     PerKey { name: &'static [u8], step: usize, keys: SplitKeys },
-    /// The function says with other commands what the command did to each key.
+    /// The function expresses the command's effect on each key as other commands.
     By(fn(&mut dyn Divide, Args<'_>)),
 }
 
@@ -278,7 +278,7 @@ bits!(Flags {
     MOVABLE_KEYS = 19, "movablekeys";
     ALLOW_BUSY = 20, "allow_busy";
     PROTECTED = 21, "";
-    // SENTINEL: a Sentinel has the command, too. ONLY_SENTINEL, beside it: a node with data does not.
+    // SENTINEL: the command also exists in a Sentinel. With ONLY_SENTINEL as well, it does not exist in a data node.
     SENTINEL = 22, "";
     ONLY_SENTINEL = 23, "";
     TOUCHES_ARBITRARY_KEYS = 24, "";
@@ -343,7 +343,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// As COMMAND DOCS names it.
+    /// The name shown by COMMAND DOCS.
     pub const fn name(self) -> &'static str {
         match self {
             Group::Generic => "generic",

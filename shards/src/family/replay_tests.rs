@@ -190,7 +190,7 @@ const COMMANDS: &[&str] = &[
     "SWAPDB 1 2",
 ];
 
-/// Commands that are rare, as they end everything.
+/// Commands that run rarely, as they delete everything.
 const RARE: &[&str] = &["FLUSHDB", "FLUSHALL", "FLUSHALL ASYNC"];
 
 /// The kinds of keys, by letter.
@@ -198,7 +198,7 @@ const KINDS: &[u8] = b"sbplhtzgx";
 const DATABASES: usize = 3;
 
 fn key(random: &mut Random, kind: u8) -> String {
-    // Now and then a key that is meant for something else.
+    // Occasionally use a key meant for another type.
     let kind = if random.below(25) == 0 { KINDS[random.below(KINDS.len() as u64) as usize] } else { kind } as char;
     let number = random.below(4);
     if random.below(2) == 0 { format!("{{t}}{kind}{number}") } else { format!("{kind}{number}") }
@@ -283,7 +283,7 @@ fn session(shards: u16) -> Session {
 
 /// Random commands in `original`; `each` is called after each of them.
 ///
-/// Only with `blocking` do clients wait: on a scratch shard nobody does.
+/// Clients block only if `blocking` is set; on a scratch shard they never do.
 fn run_random(seed: u64, steps: usize, blocking: bool, original: &mut Session, mut each: impl FnMut(&mut Session, &str)) {
     let mut random = Random::new(seed);
     let mut next_client = 10;
@@ -332,8 +332,8 @@ fn a_shard_is_reproduced_by_its_effects() {
     }
 }
 
-/// Splitting effects once sorted the recorded keys, so that changes were signalled to watching and blocked clients in the order
-/// of the keys' names.
+/// Regression: splitting effects sorted the recorded keys, so that changes were signalled to watching and blocked clients in the
+/// order of the keys' names.
 #[test]
 fn changed_keys_come_in_the_order_of_the_changes() {
     let mut session = session(3);
@@ -348,7 +348,7 @@ fn changed_keys_come_in_the_order_of_the_changes() {
     assert_eq!(names, [&b"b"[..], b"a", b"b", b"c", b"c", b"b", b"0", b"a"]);
 }
 
-/// When two successive commands changed the same key it was once recorded only once, and the second change was lost.
+/// Regression: a key changed by two successive commands was recorded only once, and the second change was lost.
 #[test]
 fn a_key_changed_again_by_the_next_command_is_written_again() {
     let mut original = session(3);

@@ -12,7 +12,7 @@ use crate::reply::Reply;
 /// Elements that a call examines if the client gives no COUNT.
 const COUNT_DEFAULT: usize = 10;
 
-/// What is walked over: some options are for one kind only.
+/// The kind of collection scanned. Some options apply to one kind only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scanned {
     Keys,
@@ -136,7 +136,7 @@ impl<'a> ScanReply<'a> {
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        // With the last element the reply has exceeded its limit; nothing of it is needed.
+        // The last element pushed the reply over its limit, so the whole reply will be discarded.
         if self.body.len() > self.most {
             return;
         }

@@ -74,7 +74,7 @@ impl Shard {
         }
     }
 
-    /// Frees a flushed database in slices: at once, or after the cut has written what it still needs of it.
+    /// Frees a flushed database in slices, starting at once or after the cut has written the database's remaining entries.
     pub(crate) fn discard_db(&mut self, db: Db) {
         match &mut self.cutting {
             Some(cutting) if db.is_cutting() && !cutting.given_up => cutting.flushed.push(db),
@@ -125,7 +125,7 @@ mod tests {
         content
     }
 
-    /// What the records say, read as a file; panics if a key is there twice.
+    /// Parses the records as a file; panics on a duplicate key.
     fn read(records: &[u8], shard: &Shard) -> Content {
         let limits = ValueLimits::new(&shard.settings, shard.hasher.state());
         let file = [b"REDIS0010", records, b"\xff", &[0; 8]].concat();

@@ -35,7 +35,7 @@ pub struct KeyHasher {
 }
 
 impl KeyHasher {
-    /// `partition`: the number of shards, if each slot is dealt out by itself.
+    /// `partition` may be a plain number of shards; slots are then assigned round-robin, one at a time.
     pub fn new(seeds: [u64; 4], partition: impl Into<Partition>) -> Self {
         let partition = partition.into();
         KeyHasher {
@@ -77,7 +77,7 @@ impl KeyHasher {
         self.partition.shard_of(slot)
     }
 
-    /// A number that other hashers don't have: a position in the tables means something only with the same one.
+    /// Identifies this hasher's table layout. A table position is only meaningful to a hasher with the same value.
     pub fn layout(&self) -> u64 {
         self.state.hash_one((self.partition.shards(), self.slot_position(SlotId(1)), "layout")) | 1
     }
@@ -110,10 +110,10 @@ pub enum Expiry {
 /// Entries that a cut examines between two checks of its budget.
 const CUT_STEP: usize = 16;
 
-/// A hash of which fields expire: when the next one does (milliseconds since 1970), and the place of its key.
+/// Index entry of a hash with expiring fields: its earliest field expiry (milliseconds since 1970), and the place of its key.
 pub(crate) type Listed = (i64, Place);
 
-/// A form of values that Redis 7.0 cannot read, in files or as commands; the older first.
+/// A value form that Redis 7.0 cannot read, in files or as commands. Variants are ordered oldest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum NewerForm {
     TimedHash,
@@ -121,7 +121,7 @@ pub enum NewerForm {
 }
 
 impl NewerForm {
-    /// The first version of RDB files that has it.
+    /// The first RDB version that supports this form.
     pub fn file_version(self) -> u16 {
         match self {
             NewerForm::TimedHash => TIMED_VERSION,
@@ -129,7 +129,7 @@ impl NewerForm {
         }
     }
 
-    /// For the log: what a key of this form is, and who can read it.
+    /// Log text that names the key, its form, and the Redis version needed to read it.
     pub fn describe(self, db: usize, key: &[u8]) -> String {
         let what = match self {
             NewerForm::TimedHash => "a hash with fields that expire, which needs Redis 7.4 (HSETEX: 8.0)",
@@ -147,11 +147,11 @@ pub struct Db {
     hasher: KeyHasher,
     /// Number of entries with an expiry.
     volatile: usize,
-    /// The hashes of which fields expire: when the next field does, and where the hash is.
+    /// Hashes with expiring fields, ordered by their earliest field expiry.
     timed_hashes: BTreeSet<Listed>,
     /// The keys of streams that have producers.
     produced: BTreeSet<Box<[u8]>>,
-    /// A key that has got a form which Redis 7.0 cannot read, since the node last took this for its log.
+    /// A key that took a form Redis 7.0 cannot read since the node last took this field to log it.
     pub first_newer: Option<(NewerForm, Box<[u8]>)>,
     /// Where the next step of the active expiry cycle begins.
     pub(crate) expire_cursor: Cursor,
@@ -218,7 +218,7 @@ impl Db {
         self.volatile
     }
 
-    /// Hashes of which fields expire.
+    /// Number of hashes with expiring fields.
     pub fn timed_hashes(&self) -> usize {
         self.timed_hashes.len()
     }
@@ -394,13 +394,13 @@ impl Db {
         }
     }
 
-    /// The newest form that a value has now, with a key that has it. `None`: Redis 7.0 can read all.
+    /// The newest form among the current values, with an example key. `None`: Redis 7.0 can read all values.
     pub fn newest_form(&self) -> Option<(NewerForm, &[u8])> {
         let timed = || self.next_overdue(None, i64::MAX).map(|(_, key)| (NewerForm::TimedHash, key));
         self.produced.first().map(|key| (NewerForm::ProducedStream, &**key)).or_else(timed)
     }
 
-    /// To be called after fields of a hash have changed, if fields of it may expire: lists the hash under the time of its next field.
+    /// Re-indexes a hash under its earliest field expiry. Call it after changing a hash whose fields may expire.
     pub fn list_fields(&mut self, key: &Key<'_>) {
         let Some(ValueMut::Hash(Hash::Timed(timed))) = self.value_mut(key) else { return };
         let (before, now) = timed.list();
@@ -410,7 +410,7 @@ impl Db {
         }
     }
 
-    /// The hash of which a field has expired at `now`, the longest ago first, behind `after` in this order: its place there, and its key.
+    /// The first hash after `after` in `timed_hashes` that has an expired field at `now`: its index entry and its key.
     pub(crate) fn next_overdue(&self, after: Option<Listed>, now: i64) -> Option<(Listed, &[u8])> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let &listed = self.timed_hashes.range((from, Bound::Unbounded)).next().filter(|(at_ms, _)| *at_ms < now)?;
@@ -498,8 +498,8 @@ impl Db {
         self.table.scan_flagged(cursor, want, VOLATILE, visit)
     }
 
-    /// Adds the number of keys in each of `slots` to its count. All must be slots of this shard: those of others have the same positions. Where slots
-    /// have many keys these are not read.
+    /// Adds the number of keys in each of `slots` to its count. All slots must belong to this shard, as slots of other shards map
+    /// to the same positions. The keys of large slots are counted without being read.
     pub fn count_in_slots(&self, slots: &[SlotId], counts: &mut [usize]) {
         let (Some(first), Some(last)) = (slots.iter().min(), slots.iter().max()) else { return };
         let hasher = &self.hasher;
@@ -521,8 +521,8 @@ impl Db {
         count[0]
     }
 
-    /// Visits keys in the order of their slots, from a place in a slot on, as far as before slot `end`, until at least `want` were visited.
-    /// Returns where to go on, or `None`. A key that is there during a whole run of such scans is visited at least once.
+    /// Visits at least `want` keys in slot order, from the given slot and cursor up to slot `end` (exclusive). Returns where to
+    /// resume, or `None` at the end. A key present throughout a full scan is visited at least once.
     pub(crate) fn scan_slots<'a>(
         &'a self,
         (mut slot, mut cursor): (SlotId, Cursor),
@@ -547,7 +547,7 @@ impl Db {
         Some((slot, cursor))
     }
 
-    /// The first slot with keys among those that have this number within the shard, or a greater one.
+    /// The first non-empty slot whose number within the shard is at least `number`.
     fn next_slot(&self, number: u64) -> Option<SlotId> {
         let hasher = &self.hasher;
         if number >> hasher.slot_bits > 0 {
@@ -564,14 +564,15 @@ impl Db {
         while let (None, Some(at)) = (found.get(), cursor) {
             cursor = self.table.scan(at, 64, &mut look);
         }
-        // An earlier one may have its keys further on in the same page.
+        // An earlier slot may have keys later in the same page.
         let last = hasher.slot_positions(found.get()?).1;
         let _rest = self.table.scan_below(start, usize::MAX, last, &mut look);
         found.get()
     }
 
-    /// Reads about `want` entries from `cursor` on, and visits those of `slot`. A cursor outside of the slot, as [`Cursor::START`], stands for the slot's
-    /// beginning. Returns where to go on, or `None` at the slot's end. A key that is there during a whole run of such scans is visited at least once.
+    /// Reads about `want` entries from `cursor` on, and visits those of `slot`. A cursor outside the slot, such as
+    /// [`Cursor::START`], means the slot's beginning. Returns where to resume, or `None` at the slot's end. A key present
+    /// throughout a full scan is visited at least once.
     pub fn scan_slot<'a>(
         &'a self,
         slot: SlotId,
@@ -700,7 +701,7 @@ mod tests {
         }
     }
 
-    /// Pages of several slots, and of a part of one.
+    /// Covers pages that hold several slots, and pages that hold part of one slot.
     #[test]
     fn slots_are_counted_and_scanned_in_order() {
         for partition in [Partition::single(1), Partition::single(3), Partition::runs(2)] {
@@ -736,7 +737,7 @@ mod tests {
         }
     }
 
-    /// A page once kept the entries that a panicking closure had already taken, and freed them a second time.
+    /// Regression: a page kept the entries that a panicking closure had already taken, and freed them twice.
     #[test]
     fn a_panic_while_entries_are_drained_frees_nothing_twice() {
         let mut db = db();

@@ -1,17 +1,17 @@
-//! Slots that are being copied to another node while clients go on writing: which of their keys have changed since.
+//! Tracks which keys change while their slots are being copied to another node and clients keep writing.
 
 use super::slot::SlotId;
 use super::waiters::DbKey;
 use hashbrown::HashSet;
 
-/// Keys that are taken at once. The search for the first one passes the places of all that were taken before.
+/// Maximum number of keys taken per call. Each call first scans past the buckets that earlier calls emptied.
 const TAKEN_MAX: usize = 1000;
 
 pub struct Departing {
     slots: HashSet<SlotId>,
-    /// By database.
+    /// The changed keys, indexed by database.
     changed: Vec<HashSet<Box<[u8]>>>,
-    /// All keys were removed at once.
+    /// Set when a flush has removed all keys at once.
     pub is_flushed: bool,
 }
 
@@ -36,7 +36,7 @@ impl Departing {
         self.changed.iter().all(HashSet::is_empty)
     }
 
-    /// Some of these, with their databases. They count as copied from now on.
+    /// Removes and returns some changed keys, with their databases. They count as copied from now on.
     pub fn take_some(&mut self) -> Vec<DbKey> {
         let by_db = self.changed.iter_mut().enumerate();
         by_db.flat_map(|(db, changed)| changed.extract_if(|_| true).map(move |key| (db, key))).take(TAKEN_MAX).collect()

@@ -68,7 +68,7 @@ pub enum Value<'a> {
 }
 
 impl Value<'_> {
-    /// As TYPE says it.
+    /// The type name that TYPE returns.
     pub fn type_name(self) -> &'static str {
         match self {
             Value::Integer(_) | Value::Short(_) | Value::Long(_) => "string",
@@ -95,7 +95,7 @@ impl Value<'_> {
     }
 }
 
-/// So much of a string takes as long as an element.
+/// Number of string bytes that take as long to encode as one element.
 const BYTES_PER_ELEMENT: usize = 32;
 
 /// A value, borrowed to be changed. Integers and short strings cannot be changed in place: set the key's value instead.
@@ -181,7 +181,8 @@ unsafe impl Pointer for OwnedEntry {
 
     #[inline]
     unsafe fn from_payload(payload: u64) -> Self {
-        // SAFETY: a word without its flags is the non-null address of the entry, whose owner is made once, as the caller promises.
+        // SAFETY: a word without its flags is the entry's non-null address, and the caller guarantees that only one owner is
+        // created from it.
         OwnedEntry(unsafe { NonNull::new_unchecked((payload & !7) as *mut u8) })
     }
 
@@ -238,8 +239,8 @@ impl<'a> Entry<'a> {
     /// The range must be that of the key or of a short string's bytes.
     #[inline]
     unsafe fn slice(self, offset: usize, len: usize) -> &'a [u8] {
-        // SAFETY: those bytes are initialised, and while a handle is borrowed they change only by `value_mut` and `overwrite`, whose
-        // callers see to it that nothing else is borrowed.
+        // SAFETY: those bytes are initialised. While a handle is borrowed, only `value_mut` and `overwrite` change them, and
+        // their callers guarantee that nothing else is borrowed.
         unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(offset), len) }
     }
 
@@ -327,7 +328,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// The value, if it is a hash of which fields may expire.
+    /// The value, if it is a hash whose fields may expire.
     #[inline]
     pub(super) fn timed_hash(self) -> Option<&'a Timed> {
         if self.kind() != Kind::Hash {
@@ -370,7 +371,7 @@ impl<'a> Entry<'a> {
     /// presence of an expiry). The caller handles the expiry's time.
     ///
     /// # Safety
-    /// `value` must not be borrowed from the entry, and nothing else that was may be used afterwards.
+    /// `value` must not be borrowed from the entry, and no earlier borrow from the entry may be used afterwards.
     pub(super) unsafe fn overwrite(self, value: &NewValue<'_>, has_expiry: bool) -> bool {
         let shape = self.shape();
         if shape.has_expiry != has_expiry {
@@ -468,7 +469,7 @@ impl OwnedEntry {
         unsafe { self.entry().value_mut() }
     }
 
-    /// Notes in a hash of which fields expire that a database lists it from now on, and returns under which time.
+    /// For a hash with expiring fields: records the time under which a database indexes it, and returns that time.
     pub(super) fn list_fields(&mut self) -> Option<i64> {
         self.entry().timed_hash()?;
         if let ValueMut::Hash(Hash::Timed(timed)) = self.value_mut() { timed.list().1 } else { None }

@@ -91,7 +91,7 @@ impl Shard {
         }
     }
 
-    /// Evicts the best candidate that is not locked; false when it finds no key that may go.
+    /// Evicts the best candidate that is not locked; false if no key can be evicted.
     pub fn evict_one(&mut self, now: i64, is_locked: IsLocked<'_>) -> bool {
         let policy = self.settings.maxmemory_policy;
         match policy {
@@ -230,7 +230,7 @@ mod tests {
         assert!(!shard(EvictionPolicy::AllkeysLru).evict_one(1000, &unlocked));
     }
 
-    /// What a node of several shards relies on.
+    /// A node with several shards relies on this.
     #[test]
     fn scores_tell_which_shard_has_the_best_key() {
         use EvictionPolicy::*;

@@ -10,10 +10,10 @@
 //! caller's time slice lasts. Examining a key with an expiry reads its entry. Keys without one are recognized by a bit in the
 //! table and cost much less.
 //!
-//! The caller says which keys are locked: an operation that is about to overwrite them has its place in the log and in the stream of replicas
-//! already, and a deletion would come behind it there.
+//! The cycle skips keys that the caller reports as locked: an operation that is about to overwrite them already has its position
+//! in the log and the replication stream, so a deletion would be ordered after it.
 //!
-//! Fields of hashes are removed in the order of their times (see [`expire_fields`](super::expire_fields)), with up to half of the budget.
+//! Hash fields are removed in order of expiry (see [`expire_fields`](super::expire_fields)), using up to half of the budget.
 //!
 //! A replica does not remove keys that its primary will delete. A writable replica removes keys whose expiry its own clients have
 //! set, as the primary does not know of them; a bit in the entry says so.
@@ -280,8 +280,8 @@ mod tests {
         assert_eq!(left, ["counted", "given-back", "persists", "theirs"]);
     }
 
-    /// The simulated node showed the members of an expired set while writes were paused: commands with several keys look each up, which hides it, and
-    /// then read all of them side by side.
+    /// Regression, found by simulation: members of an expired set were returned while writes were paused. Multi-key commands look
+    /// up each key, which only hides an expired one, and then read all the values together.
     #[test]
     fn an_expired_key_that_is_still_there_is_not_read() {
         const READS: &[(&str, &str)] = &[

@@ -1,9 +1,9 @@
 //! Removes fields of hashes that have expired: those that a command names, and, in the active expiry cycle, all others.
 //!
-//! Each database lists the hashes of which fields expire by the time of their next field, so that the cycle meets only those that have
-//! something to remove. Work is limited by the number of fields.
+//! Each database indexes its hashes by their earliest field expiry, so the cycle visits only hashes that have something to
+//! remove. Work is limited by the number of fields.
 //!
-//! Replicas and the append-only file get an HDEL for each field, as from redis-server. A hash goes with its last field.
+//! Replicas and the append-only file get an HDEL for each field, as from redis-server. A hash is deleted with its last field.
 
 use super::{IsLocked, Key, ValueMut};
 use crate::command::{Args, ArgsBuf};
@@ -12,8 +12,8 @@ use crate::shard::Shard;
 use crate::value::Hash;
 
 impl Shard {
-    /// Removes up to about `most` expired fields of all databases. Returns how many, with one for each hash that was left alone. Hashes under locked
-    /// keys stay as they are.
+    /// Removes up to about `most` expired fields of all databases, skipping locked keys. Returns the number removed, plus one for
+    /// each skipped hash.
     pub(super) fn expire_fields_cycle(&mut self, now: i64, most: usize, is_locked: IsLocked<'_>) -> usize {
         let mut done = 0;
         if self.settings.replica != Replica::No {

@@ -1,7 +1,9 @@
-//! What commands have done to a large value since it was copied to another node, so that the copy can follow without being made again.
+//! Records the commands that change a large value after it was copied to another node, so that the copy can be updated rather
+//! than sent again.
 //!
-//! A journal has effects on its key alone. It has nothing of the key's expiry: the other node must not remove its copy while commands are on their way.
-//! A change that cannot be said so *breaks* the journal. The journal of a key that is lent goes with it; where it does not, a change breaks it, too.
+//! A journal holds only effects on its own key. It omits the key's expiry, as the other node must not remove its copy while
+//! commands are in flight. A change that cannot be expressed this way *breaks* the journal. When a key is lent, its journal moves
+//! with it; if the journal stays behind, any change to the key breaks it too.
 
 use super::waiters::{DbKey, Sought};
 use super::{Db, KeyHasher, Value};
@@ -9,14 +11,14 @@ use crate::command::{Divide, Group, KeyAccess, Spec, Split, key_uses};
 use crate::effects::{Effect, Effects};
 use hashbrown::HashMap;
 
-/// A journal that nobody takes breaks at this size.
+/// A journal breaks if its pending commands exceed this size.
 const BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
 pub struct Journal {
-    /// Commands that the other node has not got yet. `None`: the journal is broken, and the value is to be copied again.
+    /// Commands not yet sent to the other node. `None`: the journal is broken, and the value must be copied again.
     pub commands: Option<Effects>,
-    /// How often a copy of the value was begun.
+    /// Number of times that copying the value has started.
     pub copies: u32,
 }
 
@@ -24,7 +26,7 @@ pub struct Journal {
 #[derive(Default)]
 pub struct Journals {
     by_key: HashMap<DbKey, Journal>,
-    /// A command runs whose effects go to [`Journals::add`]: its changes break nothing.
+    /// Set while a command runs whose effects will go to [`Journals::add`], so that its changes do not break journals.
     pub(crate) awaits_effects: bool,
 }
 
@@ -34,7 +36,7 @@ impl Journals {
         self.by_key.is_empty()
     }
 
-    /// A copy of the key's present value begins.
+    /// Starts an empty journal, as copying of the key's current value begins.
     pub fn begin(&mut self, key: &DbKey) {
         let journal = self.by_key.entry(key.clone()).or_default();
         *journal = Journal { commands: Some(Effects::default()), copies: journal.copies + 1 };
@@ -48,7 +50,7 @@ impl Journals {
         if self.is_empty() { None } else { self.by_key.remove_entry(&Sought(db, key)) }
     }
 
-    /// Puts in journals that were [taken](Journals::take).
+    /// Inserts journals that were [taken](Journals::take).
     pub fn install(&mut self, journals: Vec<(DbKey, Journal)>) {
         self.by_key.extend(journals);
     }
@@ -69,7 +71,7 @@ impl Journals {
         self.get(db, key).into_iter().for_each(|journal| journal.commands = None);
     }
 
-    /// Whether a command changes values in place, if it changes any.
+    /// Whether the command only reads values or changes them in place.
     pub(crate) fn can_follow(spec: &Spec) -> bool {
         let is_in_place = |access: KeyAccess| access.has(KeyAccess::RW) || access.has(KeyAccess::RO);
         !spec.spans_databases && !spec.keys.is_empty() && spec.keys.iter().all(|key| is_in_place(key.access))
@@ -88,11 +90,11 @@ impl Journals {
     }
 }
 
-/// Writes what one command has done to the journals of its keys.
+/// Writes one command's effects to the journals of its keys.
 struct Writer<'a> {
     journals: &'a mut Journals,
     group: Group,
-    /// That of `db`.
+    /// The index of `db`.
     number: usize,
     db: &'a Db,
     hasher: &'a KeyHasher,
@@ -102,7 +104,7 @@ impl Writer<'_> {
     fn write(&mut self, key: &[u8], command: &[&[u8]]) {
         let Some(Journal { commands: Some(commands), .. }) = self.journals.get(self.number, key) else { return };
         let entry = self.db.find(&self.hasher.key(key));
-        // SET and HSETEX say a value and its time in one command.
+        // SET and HSETEX carry a value and its expiry in one command.
         let may_have_times = entry.is_some_and(|entry| match entry.value() {
             Value::Hash(hash) => hash.is_timed(),
             _ => self.group == Group::String && entry.has_expiry(),
@@ -110,7 +112,7 @@ impl Writer<'_> {
         if may_have_times || commands.bytes_len() > BYTES_MAX {
             return self.journals.break_off(self.number, key);
         }
-        // Commands for all types that leave a key in place change nothing but its expiry.
+        // A generic (any-type) command that keeps the key can only have changed its expiry.
         if self.group != Group::Generic || entry.is_none() {
             commands.push(self.number, None, command.iter().copied());
         }
@@ -118,7 +120,7 @@ impl Writer<'_> {
 }
 
 impl Divide for Writer<'_> {
-    /// A command that has not changed the value does not change its copy.
+    /// Always true: a command that did not change the value does not change the copy either.
     fn has_changed(&self, _name: &[u8]) -> bool {
         true
     }
@@ -136,7 +138,7 @@ impl Divide for Writer<'_> {
 mod tests {
     use crate::family::testing::{Session, shown_effects};
 
-    /// What the journal of the key "k" has after `change`; `None`: it is broken.
+    /// The journal of the key "k" after `change`; `None` if it is broken.
     fn journal(before: &[&str], change: &str) -> Option<String> {
         let mut s = Session::new();
         before.iter().for_each(|line| _ = s.run(line));

@@ -33,7 +33,7 @@ pub struct StreamRecord {
     pub access: Option<Access>,
 }
 
-/// What a step of a cut has for the file.
+/// The output of one step of a cut.
 #[derive(Default)]
 pub struct CutStep {
     /// Number of keys in the records and in `streams`.

@@ -72,7 +72,7 @@ impl Shard {
             } else if waiter.is_claimed() {
                 self.waiters.remove(waiter.client);
             } else if has_locks && waiter.awaited.is_stream() && !self.dbs[db].contains(&key) {
-                // The stream may have gone, or be lent: the client's core has to look.
+                // The stream may be deleted or merely lent; the client's core must check.
                 served.push(Served::Remote { waiter });
                 place += 1;
             } else if waiter.is_remote() || has_locks && waiter.has_destination() {
@@ -91,13 +91,13 @@ impl Shard {
         changes
     }
 
-    /// Whether a client that waits for a stream is to be answered because of this key.
+    /// Whether this key lets a client blocked on a stream be served.
     fn has_news(&mut self, waiter: &Waiter, key: &Key<'_>, now: i64) -> bool {
         let mut exec = Exec::new(self, waiter.spec, waiter.db, now, waiter.client);
         stream::has_news(waiter.args.args(), key.bytes, exec.peek(key), now)
     }
 
-    /// The command that a client repeats who waits with `args`: what it says of the present state is fixed.
+    /// The command to rerun for a client that blocks with `args`. A stream's `$` is replaced by its current last id.
     pub fn args_to_repeat(&self, db: usize, awaited: Awaited, args: Args<'_>) -> ArgsBuf {
         if !awaited.is_stream() {
             return args.to_buf();
@@ -108,7 +108,7 @@ impl Shard {
         })
     }
 
-    /// The type of the key's value, if clients can be blocked on it to take elements.
+    /// The type of the key's value, if it is one that blocking commands pop from.
     fn held(&mut self, waiter: &Waiter, key: &Key<'_>, now: i64) -> Option<Awaited> {
         let mut exec = Exec::new(self, waiter.spec, waiter.db, now, waiter.client);
         match exec.peek(key)? {

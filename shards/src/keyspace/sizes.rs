@@ -1,7 +1,7 @@
 //! How large the values of a shard are: histograms by database and type, for INFO keysizes (Redis 8.0).
 //!
-//! They are counted on request, by a scan in slices, so that no command pays for them. As with SCAN, a key that comes or goes meanwhile may be
-//! counted or not.
+//! They are counted on request, by a scan in slices, so that no command pays for them. As with SCAN, a key added or removed
+//! during the scan may or may not be counted.
 
 use super::Value;
 use crate::shard::Shard;
@@ -18,13 +18,13 @@ pub type Histogram = BTreeMap<usize, u64>;
 #[derive(Default)]
 pub struct KeySizes(pub BTreeMap<(usize, usize), Histogram>);
 
-/// A database, and a place in it.
+/// A database index and a scan cursor within that database.
 pub type SizesCursor = (usize, Cursor);
 
 pub const START: SizesCursor = (0, Cursor::START);
 
 impl KeySizes {
-    /// Counts about `want` keys of the shard. Returns where to go on; `None`: all are counted.
+    /// Counts about `want` keys of the shard. Returns where to resume; `None` when all are counted.
     pub fn count(&mut self, shard: &Shard, (mut db, mut cursor): SizesCursor, mut want: usize) -> Option<SizesCursor> {
         while want > 0 {
             let next = shard.dbs.get(db)?.scan(cursor, want, &mut |entry| {

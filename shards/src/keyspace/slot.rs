@@ -14,7 +14,7 @@ impl SlotId {
     }
 }
 
-/// How the slots are dealt out to a node's shards: a run of neighbouring slots to each in turn.
+/// How slots are assigned to a node's shards: round-robin, in runs of consecutive slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Partition {
     shards: u16,
@@ -24,7 +24,7 @@ pub struct Partition {
     run_bits: u32,
 }
 
-/// Runs that each shard gets at least where they are long: enough for a node with any part of the slots to have all shards busy alike.
+/// Minimum number of runs per shard with long runs: enough to load the shards evenly whichever part of the slots the node owns.
 const RUNS_MIN: u32 = 32;
 
 impl Partition {
@@ -32,12 +32,12 @@ impl Partition {
         Partition { shards, reciprocal: (1u64 << 32).div_ceil(shards as u64), run_bits }
     }
 
-    /// Runs of one slot: any few slots are on different shards.
+    /// Runs of one slot: neighbouring slots are on different shards.
     pub const fn single(shards: u16) -> Partition {
         Self::new(shards, 0)
     }
 
-    /// Runs so long that few words tell which shard has which slots.
+    /// Long runs, so that a few slot ranges describe which shard owns which slots.
     pub fn runs(shards: u16) -> Partition {
         let longest = u32::from(SLOTS) / (u32::from(shards) * RUNS_MIN);
         Self::new(shards, longest.max(1).ilog2())
@@ -47,8 +47,9 @@ impl Partition {
         self.shards
     }
 
-    /// How many runs of its shard are before the slot's. The result is exact: the reciprocal is too large by less than 1, so the product is too
-    /// large by less than 2^14; but a quotient differs from the next whole number by at least 1/2^14, which is 2^18 in the product.
+    /// Number of runs of the same shard that precede the slot's run. The result is exact: the reciprocal is too large by less
+    /// than 1, so the product is too large by less than 2^14; but a quotient differs from the next whole number by at least
+    /// 1/2^14, which is 2^18 in the product.
     #[inline]
     fn runs_before(self, slot: SlotId) -> u16 {
         const _: () = assert!(SLOTS <= 1 << 14);
@@ -67,7 +68,7 @@ impl Partition {
         u64::from(self.runs_before(slot)) << self.run_bits | u64::from(within_run)
     }
 
-    /// Numbers within a shard are smaller than this.
+    /// Exclusive upper bound of the slot numbers within a shard.
     pub fn numbers(self) -> u32 {
         (u32::from(SLOTS) >> self.run_bits).div_ceil(u32::from(self.shards)) << self.run_bits
     }

@@ -1,10 +1,11 @@
-//! CLIENT TRACKING: which clients may have keys of this shard in caches of their own, and what they are to hear.
+//! CLIENT TRACKING: which clients may have cached keys of this shard, and the invalidations to send them.
 //!
-//! A key is noted when a client that caches reads it, by the same call that gives the client the value: no change can come between. At the next change the
-//! clients of the key are in the [`News`], and the key is forgotten until somebody reads it again. As in Redis keys count by their names: what changes a key in one
-//! database is told to those who have read it in another.
+//! A key is tracked when a caching client reads it, in the same call that returns the value, so no change can come in between.
+//! The next change adds the key's readers to the [`News`], and the key is untracked until it is read again. As in Redis, keys are
+//! tracked by name alone: a change in one database also notifies clients that read the key in another.
 //!
-//! A key that an operation has borrowed is read and changed in a scratch shard. That one only takes [notes](Note), and the key's own shard repeats them when it has the key back.
+//! A key lent to an operation is read and changed in a scratch shard. The scratch shard only takes [notes](Note), which the
+//! owning shard replays when the key returns.
 
 use super::{ClientId, KeyHasher};
 use crate::random::Random;
@@ -12,7 +13,8 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use std::sync::Arc;
 
-/// Tables among which keys are divided. One that has to grow, or is freed, is so small that nobody waits for it: a thousand keys each, with a million in all.
+/// Number of tables over which tracked keys are spread. Each stays small enough (a thousand keys out of a million) to be resized
+/// or freed without a stall.
 const PARTS: usize = 1024;
 
 /// A client that caches what it reads.
@@ -26,18 +28,18 @@ pub struct Reader {
 /// Prefixes of keys.
 pub type Prefixes = Arc<[Box<[u8]>]>;
 
-/// What the shard's core has to pass on to clients that cache.
+/// An invalidation that the shard's core must forward to caching clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum News {
-    /// A key that the client has read is not as it was, or is not watched over any more. `by`: the client that has changed it.
+    /// A key that the client has read has changed or is no longer tracked. `by`: the client that changed it.
     Read { reader: Reader, key: Arc<[u8]>, by: Option<ClientId> },
-    /// A key has changed that begins as clients of this core wish (BCAST).
+    /// A changed key matches a BCAST prefix of clients on this core.
     Broadcast { core: u16, key: Arc<[u8]>, by: Option<ClientId> },
-    /// Databases have changed as a whole: how often that has happened so far.
+    /// Whole databases have changed. Holds the number of such flushes so far.
     Flushed(u64),
 }
 
-/// What has happened to a key while it was lent.
+/// A read or change of a key while it was lent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Note {
     Read(Arc<[u8]>, Reader),
@@ -66,20 +68,20 @@ impl Tracked {
 
 #[derive(Default)]
 pub struct Tracking {
-    /// Empty as long as nobody has read a key to cache it.
+    /// The tables of tracked keys. Empty until a caching client reads a key.
     parts: Vec<HashTable<Tracked>>,
     keys: usize,
     items: usize,
-    /// By core: how the keys begin of which its clients want to hear without having read them.
+    /// For each core, the BCAST prefixes of its clients.
     broadcasts: Arc<[(u16, Prefixes)]>,
-    /// In a scratch shard: what is for the keys' own shards to repeat. `None`: this one has its keys.
+    /// In a scratch shard: the notes for the owning shards to replay. `None`: this shard owns its keys.
     notes: Option<Vec<Note>>,
     news: Vec<News>,
-    /// How often all keys of a database have changed at once.
+    /// Number of times that all keys of a database have changed at once.
     flushes: u64,
-    /// Tables that have been given up, to be freed one at a time.
+    /// Discarded tables, freed one at a time.
     garbage: Vec<HashTable<Tracked>>,
-    /// Somebody may want to hear of changes.
+    /// Whether there are tracked keys, BCAST prefixes or notes, so that changes must be reported.
     is_used: bool,
 }
 
@@ -94,17 +96,17 @@ impl Tracking {
         self.is_used = self.keys > 0 || !self.broadcasts.is_empty() || self.notes.is_some();
     }
 
-    /// Number of keys that some client has read.
+    /// Number of tracked keys.
     pub fn keys(&self) -> usize {
         self.keys
     }
 
-    /// The same, each counted once for each of its clients.
+    /// Number of tracked (key, client) pairs.
     pub fn items(&self) -> usize {
         self.items
     }
 
-    /// A client has read a key, and may keep what it has got.
+    /// Records that a client has read a key and may cache it.
     pub fn read(&mut self, hasher: &KeyHasher, key: &[u8], reader: Reader) {
         if let Some(notes) = &mut self.notes {
             return notes.push(Note::Read(key.into(), reader));
@@ -132,7 +134,7 @@ impl Tracking {
         self.items += 1;
     }
 
-    /// A key has changed, or is gone. `by`: the client whose command has done it; `None`: the shard itself.
+    /// Reports that a key was changed or removed. `by`: the client whose command did it; `None`: the shard itself.
     #[inline]
     pub fn changed(&mut self, hasher: &KeyHasher, key: &[u8], by: Option<ClientId>) {
         if self.is_used {
@@ -159,7 +161,7 @@ impl Tracking {
         }
     }
 
-    /// Tells the clients of a key that has left its table.
+    /// Queues invalidations for the readers of a key that was removed from its table.
     fn forget(&mut self, tracked: &Tracked, by: Option<ClientId>) {
         self.keys -= 1;
         self.items -= 1 + tracked.others.len();
@@ -167,7 +169,7 @@ impl Tracking {
         self.note_use();
     }
 
-    /// Forgets some keys, drawn at random, as there are too many. Their clients hear of it as of a change.
+    /// Untracks random keys when there are too many. Their readers get invalidations, as for a change.
     pub fn forget_some(&mut self, count: usize, random: &mut Random) {
         for _ in 0..count.min(self.keys) {
             let from = random.below(PARTS as u64) as usize;
@@ -183,7 +185,7 @@ impl Tracking {
         }
     }
 
-    /// All keys of a database have changed at once. Whoever caches is to drop everything.
+    /// Reports that all keys of a database have changed at once. All caching clients must drop their caches.
     pub fn flushed(&mut self) {
         self.flushes += 1;
         match self.news.last_mut() {
@@ -193,20 +195,20 @@ impl Tracking {
         self.forget_all();
     }
 
-    /// No client has any of the keys in its cache any more.
+    /// Untracks all keys, for when no client caches any of them.
     pub fn forget_all(&mut self) {
         self.garbage.append(&mut self.parts);
         (self.keys, self.items) = (0, 0);
         self.note_use();
     }
 
-    /// Frees a little of what [`Tracking::forget_all`] has left; true if there is more.
+    /// Frees one table discarded by [`Tracking::forget_all`]; true if more remain.
     pub fn free_some(&mut self) -> bool {
         self.garbage.pop();
         !self.garbage.is_empty()
     }
 
-    /// Sets how the keys begin of which clients want to hear in any case, by core.
+    /// Sets the BCAST prefixes of each core.
     pub fn set_broadcasts(&mut self, broadcasts: Arc<[(u16, Prefixes)]>) {
         self.broadcasts = broadcasts;
         self.note_use();
@@ -217,27 +219,27 @@ impl Tracking {
         !self.news.is_empty()
     }
 
-    /// What clients are to hear, in the order in which it has happened.
+    /// Removes and returns the pending invalidations, in order.
     pub fn take_news(&mut self) -> Vec<News> {
         std::mem::take(&mut self.news)
     }
 
     // ---- keys that are lent ----
 
-    /// From here on, if not before, this shard takes notes for the owners of its keys.
+    /// Makes this shard take notes for the owners of its keys. Idempotent.
     pub fn begin_notes(&mut self) {
         self.notes.get_or_insert_default();
         self.is_used = true;
     }
 
-    /// What it has noted.
+    /// Stops taking notes and returns them.
     pub fn end_notes(&mut self) -> Vec<Note> {
         let notes = self.notes.take().unwrap_or_default();
         self.note_use();
         notes
     }
 
-    /// Repeats what has happened to a key of this shard while it was lent.
+    /// Replays a read or change of a key of this shard that happened while the key was lent.
     pub fn repeat(&mut self, hasher: &KeyHasher, note: &Note) {
         match note {
             Note::Read(key, reader) => self.read(hasher, key, *reader),
@@ -246,7 +248,7 @@ impl Tracking {
     }
 }
 
-/// Tables use the lowest and the highest bits of a hash.
+/// Uses the middle bits, as the tables themselves use the lowest and highest bits of a hash.
 fn part_of(hash: u64) -> usize {
     (hash >> 32) as usize % PARTS
 }

@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub enum Awaited {
     List,
     SortedSet,
-    /// Entries of a stream are read, not taken. Who waits for them is told of any change of the key.
+    /// Stream entries are read, not popped. Clients blocked on a stream are signalled on any change of the key.
     Stream,
-    /// As `Stream`, and pending entries of others will do once they are old enough: see [`Waiters::look_for_claims`].
+    /// As `Stream`, but other consumers' pending entries also qualify once idle long enough; see [`Waiters::look_for_claims`].
     StreamOrClaims,
 }
 
@@ -55,8 +55,8 @@ pub struct Waiter {
     pub db: usize,
     pub resp3: bool,
     pub awaited: Awaited,
-    /// Set by the one that ends the wait: a shard that serves the client, or its own core for a timeout, CLIENT UNBLOCK or a
-    /// disconnection. All shards on which the client is blocked share the flag.
+    /// Set to end the wait, either by a shard that serves the client or by the client's core on a timeout, CLIENT UNBLOCK or a
+    /// disconnect. All shards on which the client is blocked share the flag.
     pub claimed: Arc<AtomicBool>,
     /// The client's own core must serve the client, because the command also needs a key of another shard (BLMOVE), or needed a
     /// key that was lent. Never reset: that core may be serving the client already.
@@ -267,7 +267,8 @@ impl Waiters {
         }
     }
 
-    /// Has those clients looked at again for whom entries may have become old enough meanwhile. To be called about ten times a second.
+    /// Marks the keys of [`Awaited::StreamOrClaims`] clients as ready, as pending entries may have become idle long enough. Call
+    /// it about ten times a second.
     pub fn look_for_claims(&mut self) {
         if self.streams == 0 {
             return;
@@ -285,7 +286,7 @@ impl Waiters {
         }
     }
 
-    /// Whether clients wait for this key to be a stream with new entries.
+    /// Whether clients are blocked on this key for new stream entries.
     pub fn has_readers(&self, db: usize, key: &[u8]) -> bool {
         self.by_key.get(&Sought(db, key)).is_some_and(|queue| queue.has_readers)
     }

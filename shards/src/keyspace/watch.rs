@@ -30,7 +30,7 @@ struct Watching {
     was_expired: bool,
 }
 
-/// What is known of a key for a client that watches it.
+/// Saved WATCH state of one client for one key.
 pub struct Mark {
     client: ClientId,
     is_dirty: bool,
@@ -38,7 +38,7 @@ pub struct Mark {
 }
 
 impl Watch {
-    /// For [`Watch::restore`].
+    /// Saves the WATCH state of a key's watchers, for [`Watch::restore`].
     pub fn marks_of(&self, db: usize, key: &[u8]) -> Vec<Mark> {
         if self.is_empty() {
             return Vec::new();
@@ -47,7 +47,7 @@ impl Watch {
         self.keys.get(&(db, Box::from(key))).into_iter().flatten().map(mark).collect()
     }
 
-    /// The key has not changed, after all, since these were its marks.
+    /// Restores the WATCH state saved in `marks`, after the changes to the key were rolled back.
     pub fn restore(&mut self, db: usize, key: &[u8], marks: Vec<Mark>) {
         if marks.is_empty() {
             return;

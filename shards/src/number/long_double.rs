@@ -43,8 +43,8 @@ impl LongDouble {
     pub const ZERO: LongDouble =
         LongDouble { negative: false, magnitude: Magnitude::Finite { mantissa: 0, exponent: EXTENDED.exponent_min as i32 } };
 
-    /// A number as strtold reads it, taking all of `text`: decimal, hexadecimal or `inf`; `None` for anything else, for
-    /// NaN, and for what overflows or vanishes.
+    /// Parses all of `text` as strtold does: decimal, hexadecimal or `inf`. `None` for anything else, for NaN, and on overflow or
+    /// underflow to zero.
     pub fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() > TEXT_MAX {
             return None;
@@ -92,7 +92,7 @@ impl LongDouble {
         Some(LongDouble { negative, magnitude: Magnitude::Finite { mantissa, exponent } })
     }
 
-    /// A number of seconds as milliseconds: multiplied, then rounded up. `None` for what an i64 can't hold.
+    /// Converts seconds to milliseconds: multiplied, then rounded up. `None` if the result does not fit an i64.
     pub fn to_milliseconds(self) -> Option<i64> {
         let Magnitude::Finite { mantissa, exponent } = self.magnitude else { return None };
         let product = Ratio { mantissa: u128::from(mantissa) * 1000, exponent: i64::from(exponent), inexact: false };
@@ -169,7 +169,7 @@ pub(super) struct Ratio {
 }
 
 impl Ratio {
-    /// What stands after `0x`: hexadecimal digits with an optional point, then an optional binary exponent.
+    /// Parses the text after `0x`: hexadecimal digits with an optional point, then an optional binary exponent.
     pub fn from_hex(text: &[u8]) -> Option<Ratio> {
         let (digits, exponent) = split_exponent(text, b'p')?;
         let mut ratio = Ratio { mantissa: 0, exponent, inexact: false };
@@ -185,7 +185,7 @@ impl Ratio {
         Some(ratio)
     }
 
-    /// As [`Ratio::round`], `None` also for what vanishes without being zero.
+    /// As [`Ratio::round`], but also `None` if a non-zero number underflows to zero.
     pub fn rounded(&self, format: &Format) -> Option<(u64, i32)> {
         self.round(format).filter(|&(mantissa, _)| mantissa > 0 || self.mantissa == 0)
     }

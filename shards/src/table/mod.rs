@@ -379,8 +379,9 @@ impl Table {
         self.scan_below(cursor, want, last, &mut |payload| visit(payload))
     }
 
-    /// Counts elements by the top `bits` bits of their positions, of which there are at most [`DEPTH_MAX`]: `add` gets these and a number of
-    /// elements. Covers at least the positions from `first` to `last`. Elements are read, by `prefix_of`, only where those of a page differ.
+    /// Counts elements by prefix: the top `bits` bits (at most [`DEPTH_MAX`]) of their positions. `add` gets a prefix and a
+    /// number of elements. Covers at least the positions from `first` to `last`. Elements are read, by `prefix_of`, only in pages
+    /// that span several prefixes.
     pub fn count_by_prefix(
         &self,
         bits: u32,
@@ -398,7 +399,7 @@ impl Table {
             } else {
                 node.page.for_each(|payload| add(prefix_of(payload), 1));
             }
-            // The page's other entries follow.
+            // Skip the other directory entries of this page.
             let run = 1usize << (self.depth - node.depth);
             entry = (entry & !(run - 1)) + run;
         }

@@ -248,8 +248,8 @@ mod tests {
         (table, drops)
     }
 
-    /// When the closure panicked, all elements of its page once stayed in the table, and those that it had received were freed
-    /// twice.
+    /// Regression: when the closure panicked, all elements of its page stayed in the table, and those that it had received were
+    /// freed twice.
     #[test]
     fn a_panic_in_a_drain_loses_nothing_and_frees_nothing_twice() {
         let count = if cfg!(miri) { 1000 } else { 20_000 };

@@ -31,7 +31,7 @@ const _: () = assert!(size_of::<Chunk>() == 16);
 
 /// Smallest buffer made, in bytes of elements: a block of 32 bytes.
 const AREA_MIN: usize = 24;
-/// Elements of fewer bytes than this share of the buffer make a pop shrink it.
+/// A pop shrinks the buffer if the elements fill less than 1/`SPARSE` of it.
 const SPARSE: usize = 4;
 const COMPACT: u32 = u32::MAX;
 
@@ -44,9 +44,9 @@ pub enum End {
 /// How a buffer that is full grows.
 #[derive(Clone, Copy, Debug)]
 pub struct Growth {
-    /// By one part in this many, and up to the next size class.
+    /// The buffer grows by 1/`share`, rounded up to the next size class.
     pub share: usize,
-    /// To no more bytes than this, except for what a single element needs.
+    /// Maximum buffer size in bytes, unless a single element needs more.
     pub area_max: usize,
 }
 
@@ -191,7 +191,7 @@ impl Chunk {
         (self.start, self.count) = (0, count as u32);
     }
 
-    /// Gives back the slack.
+    /// Frees the unused capacity.
     pub fn shrink(&mut self) {
         if !self.is_compact() {
             self.relocate(self.used(), 0);

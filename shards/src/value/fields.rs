@@ -1,7 +1,7 @@
 //! A hash as clients see it at a moment: without the fields that have expired.
 //!
-//! The shard removes expired fields when it comes to them, and replicas leave that to their primary; until then reading must not show
-//! them. For a hash of which no field expires each function is that of [`Hash`].
+//! The shard removes expired fields only when it reaches them, and replicas leave that to their primary; until then reads must
+//! not show them. For a hash without expiring fields, each function delegates to [`Hash`].
 
 use super::hash::Hash;
 use super::item::Item;
@@ -18,7 +18,7 @@ pub struct Fields<'a> {
     now: i64,
 }
 
-/// How many random fields are drawn in the hope of one that has not expired.
+/// Maximum number of random draws to find a field that has not expired.
 const TRIES_MAX: usize = 50;
 /// If fewer than one in this many fields is wanted, they are drawn until enough differ.
 const SPARSE: usize = 3;
@@ -28,7 +28,7 @@ impl<'a> Fields<'a> {
         Fields { hash, now }
     }
 
-    /// The whole hash.
+    /// The underlying hash, including expired fields.
     pub fn hash(self) -> &'a Hash {
         self.hash
     }
@@ -38,7 +38,7 @@ impl<'a> Fields<'a> {
         if let Hash::Timed(timed) = self.hash { Some(timed) } else { None }
     }
 
-    /// Whether a field has expired and is still there.
+    /// Whether any field has expired but is not removed yet.
     #[inline]
     pub fn is_overdue(self) -> bool {
         self.timed().is_some_and(|timed| is_past(timed.next(), self.now))
@@ -90,7 +90,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Visits `count` different fields, each choice with the same chance; all of them if there are no more.
+    /// Visits `count` distinct fields chosen uniformly at random, or all fields if there are no more than that.
     pub fn sample(self, count: usize, random: &mut Random, visit: &mut dyn FnMut(Item<'_>, Item<'_>)) {
         let Some(timed) = self.timed() else { return self.hash.sample(count, random, visit) };
         let len = self.len();

@@ -1,11 +1,12 @@
 //! Hashes: fields to values.
 //!
-//! A small hash is one allocation with fields and values in turns, which is searched from the beginning. If other hashes have the
-//! same fields it holds its values only (see [`schema`](super::schema)). A large hash is a table with one allocation for each
-//! field and its value. As in Redis, thresholds decide when a hash becomes large, and it stays large. A hash of which a field has got a
-//! time to live has another form from then on (see [`timed`](super::timed)).
+//! A small hash is one allocation with alternating fields and values, which is searched from the beginning. If other hashes have
+//! the same fields it holds its values only (see [`schema`](super::schema)). A large hash is a table with one allocation for each
+//! field and its value. As in Redis, thresholds decide when a hash becomes large, and it stays large. Once a field gets a time to
+//! live, the hash permanently switches to another form (see [`timed`](super::timed)).
 //!
-//! A field that has expired is there until the shard removes it. Those who read for a client use [`Fields`](super::fields::Fields).
+//! An expired field stays until the shard removes it. Reads on behalf of a client use [`Fields`](super::fields::Fields), which
+//! hides it.
 //!
 //! Cost: small, a walk over at most `hash-max-listpack-entries` fields; large, one table lookup.
 
@@ -96,7 +97,7 @@ impl Hash {
         }
     }
 
-    /// As OBJECT ENCODING names it.
+    /// The name that OBJECT ENCODING returns.
     pub fn encoding(&self) -> &'static str {
         match self {
             Hash::Packed(_) | Hash::Shared(..) => "listpack",
@@ -347,7 +348,7 @@ impl Hash {
         }
     }
 
-    /// Visits `count` different fields, each choice with the same chance; all of them if there are no more.
+    /// Visits `count` distinct fields chosen uniformly at random, or all fields if there are no more than that.
     pub fn sample(&self, count: usize, random: &mut Random, visit: &mut dyn FnMut(Item<'_>, Item<'_>)) {
         match self {
             Hash::Packed(_) | Hash::Shared(..) | Hash::Timed(_) => {

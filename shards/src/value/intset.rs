@@ -1,8 +1,8 @@
 //! `IntSet`: a set of integers as a sorted array of the narrowest width that holds them all.
 //!
-//! Owns the small form of sets of integers. Refuses to know when a set has become too large for it. One allocation, 2, 4 or
-//! 8 bytes per member; the width is the array's size divided by its count and therefore stored nowhere. A member that
-//! needs a greater width rewrites the array once; it never narrows again, as members of one set tend to be alike.
+//! Owns the small form of sets of integers. The caller decides when a set has outgrown it. One allocation, 2, 4 or 8 bytes per
+//! member; the width is the array's size divided by its count, so it is not stored. A member that needs a greater width rewrites
+//! the array once; it never narrows again, as members of one set tend to be alike.
 //!
 //! A look-up is a binary search, an edit one memmove besides.
 

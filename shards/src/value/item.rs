@@ -1,8 +1,8 @@
-//! One element of a packed value: how a byte string stands in a buffer.
+//! One element of a packed value: how a byte string is encoded in a buffer.
 //!
-//! Owns the encoding that `Packed` and `List` share. Refuses to know what lies between elements or how many there are.
-//! Every string has exactly one encoding, so that two elements are equal when their encodings are: a search encodes its needle
-//! once and compares bytes. Canonical decimal integers (what Redis's string2ll accepts) are kept in binary.
+//! Owns the encoding that `Packed` and `List` share. Does not know what lies between elements or how many there are. Every string
+//! has exactly one encoding, so that two elements are equal when their encodings are: a search encodes its needle once and
+//! compares bytes. Canonical decimal integers (what Redis's string2ll accepts) are kept in binary.
 //!
 //! ```text
 //! 00..=b7            string of 0 to 183 bytes, which follow
@@ -119,7 +119,8 @@ impl<'a> Item<'a> {
         Some((Item::Bytes(data.get(head..head + len)?), head + len))
     }
 
-    /// As [`Item::decode`] for an element that stands in two places: `data` starts with what follows its form, which starts `form` (see [`form_len`]).
+    /// As [`Item::decode`] for an element stored in two parts: `form` starts with its form (see [`form_len`]), and `data` with
+    /// the remaining bytes.
     #[inline]
     pub fn decode_apart(form: &[u8], data: &'a [u8]) -> Option<(Item<'a>, usize)> {
         let size = encoded_size(form) - form_len(*form.first()?);
@@ -137,7 +138,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// How many of an encoding's first bytes say how long it is. Elements for which these are equal have the same size.
+/// Length of an encoding's *form*: the leading bytes that determine its size. Elements with equal forms have the same size.
 #[inline]
 pub fn form_len(first: u8) -> usize {
     match first {
@@ -168,7 +169,8 @@ pub fn is_short_string(data: &[u8]) -> bool {
     data.first().is_some_and(|&first| first <= SHORT_MAX)
 }
 
-/// Appends an element without its form, if that is the form of the element at `other`. Returns the size of the whole encoding.
+/// Appends an element without its form, provided that the element at `other` has the same form. Returns the size of the whole
+/// encoding.
 #[inline(always)]
 pub fn append_like(item: Item<'_>, other: usize, data: &mut Vec<u8>) -> Option<usize> {
     // Most are short strings, whose form is their length.
@@ -245,7 +247,7 @@ impl<'a> Encoded<'a> {
         }
     }
 
-    /// The bytes that say how long the encoding is: see [`form_len`].
+    /// The leading bytes that determine the encoding's size; see [`form_len`].
     #[inline]
     pub fn form(&self) -> &[u8] {
         &self.head[..form_len(self.head[0])]
@@ -257,10 +259,10 @@ impl<'a> Encoded<'a> {
         data.first() == Some(&self.head[0]) && (form_len(self.head[0]) == 1 || data.starts_with(self.form()))
     }
 
-    /// Appends the encoding from its byte number `from` on, which is one of its form or the one behind.
+    /// Appends the encoding from byte `from` on. `from` must not exceed the length of the form.
     #[inline]
     pub fn append(&self, from: usize, out: &mut Vec<u8>) {
-        // Mostly none or one: not worth a call.
+        // Usually zero or one byte, so not worth a function call.
         self.head[from..self.head_len as usize].iter().for_each(|byte| out.push(*byte));
         out.extend_from_slice(self.tail);
     }

@@ -1,10 +1,9 @@
 //! `List`: the value of a list key, a deque of chunks.
 //!
-//! Owns the order of the elements and how they are spread over chunks. Refuses to know commands and replies; which limits
-//! apply is an argument. A list of one chunk, as nearly all are, has nothing but that chunk; a longer one has a ring of them.
-//! Pushing and popping touch one chunk at the end. An index is found by skipping whole chunks from the nearer end, their
-//! counts standing next to each other in the ring. A chunk grows while it is an end of the list, and gives its slack back
-//! when it no longer is.
+//! Owns the order of the elements and how they are spread over chunks. Knows nothing of commands and replies; the limits are
+//! passed as an argument. Nearly all lists fit one chunk and consist of just that chunk; a longer list has a ring of chunks.
+//! Pushing and popping touch one chunk at the end. An index is found by skipping whole chunks from the nearer end, whose counts
+//! are adjacent in the ring. A chunk grows while it is an end of the list, and frees its unused capacity when it no longer is.
 //!
 //! Chunks that are two or more away from both ends are kept in a compact form if that saves enough. To read one it is expanded
 //! into a temporary buffer. When a compact chunk becomes an end of the list it is expanded permanently.
@@ -286,7 +285,7 @@ impl List {
         }
     }
 
-    /// Makes a chunk compact if it is far enough inside, and if that pays.
+    /// Makes a chunk compact if it is far enough from both ends and that saves enough space.
     fn compress(&mut self, index: usize) {
         if let Repr::Many(ring) = &mut self.0
             && index >= OPEN_CHUNKS

@@ -20,7 +20,7 @@ pub fn entry_size(item: usize) -> usize {
     }
 }
 
-/// What stands behind an item of this size: the bytes, and how many of them count.
+/// The size suffix for an item of this size: a buffer, and the number of its bytes used.
 #[inline]
 pub fn entry_tail(item: usize) -> ([u8; 5], usize) {
     let [a, b, c, d] = (item as u32).to_le_bytes();

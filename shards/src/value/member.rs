@@ -1,6 +1,6 @@
 //! The large form of sets and hashes: a table of members, each in ONE allocation with its value, if it has one.
 //!
-//! Owns the blocks' layout and all unsafe code of sets and hashes. Refuses to know encodings' names and thresholds.
+//! Owns the blocks' layout and all unsafe code of sets and hashes. Knows neither encoding names nor thresholds.
 //!
 //! ```text
 //! set    [len][member]                        rounded up to 8 bytes
@@ -364,7 +364,7 @@ unsafe impl<const VALUED: bool> Pointer for OwnedBlock<VALUED> {
 
     #[inline]
     unsafe fn from_payload(payload: u64) -> Self {
-        // SAFETY: the word is a non-null address, whose owner is made once, as the caller promises.
+        // SAFETY: the word is a non-null address, and the caller guarantees that only one owner is created from it.
         OwnedBlock(unsafe { NonNull::new_unchecked(payload as *mut u8) })
     }
 
@@ -451,7 +451,7 @@ impl<'a, const VALUED: bool> Block<'a, VALUED> {
     /// Puts `value` in the place of the present one if it needs the same length bytes and the same rounded size.
     ///
     /// # Safety
-    /// `value` must not be borrowed from the block, and nothing else that was may be used afterwards.
+    /// `value` must not be borrowed from the block, and no earlier borrow from the block may be used afterwards.
     unsafe fn overwrite(self, value: &[u8]) -> bool {
         let old = self.head();
         let mut bytes = [0u8; HEAD_MAX];
@@ -550,7 +550,7 @@ mod tests {
         set.check_invariants();
     }
 
-    /// A set's block was once allocated with the value and freed with a size that did not include it.
+    /// Regression: a set's block was allocated with the value, and freed with a size that did not include it.
     #[test]
     fn a_set_s_block_has_no_value_whatever_it_is_given() {
         assert_eq!(OwnedBlock::<false>::new(b"member", b"a value of some length", None).block().value(), b"");

@@ -132,7 +132,7 @@ impl Packed {
         Packed::of_encoded(|| self.encoded(1).skip(first).step_by(2))
     }
 
-    /// The elements of two sequences of one length in turns.
+    /// Interleaves the elements of two sequences of equal length.
     pub fn in_turns(first: &Packed, second: &Packed) -> Packed {
         Packed::of_encoded(|| first.encoded(1).zip(second.encoded(1)).flat_map(|(first, second)| [first, second]))
     }
@@ -148,7 +148,7 @@ impl Packed {
         })
     }
 
-    /// `fill` writes `count` elements, which take up all of the `bytes`: less than 4 GiB, as all callers see to.
+    /// `fill` must write `count` elements that take exactly `bytes` bytes. Callers ensure that this is less than 4 GiB.
     fn filled(count: u32, bytes: usize, fill: impl FnOnce(&mut [u8])) -> Packed {
         let mut packed = Packed::new();
         packed.0.resize(u32::try_from(bytes).expect("less than 4 GiB"));
@@ -186,7 +186,8 @@ impl Packed {
         self.splice(pos.0 as usize, 1, Some(&Encoded::new(bytes)))
     }
 
-    /// Removes `count` elements from `pos` on; false, and none removed, if they are not all there. `pos` is then what followed.
+    /// Removes `count` elements from `pos` on; if there are fewer, removes none and returns false. `pos` then points to the
+    /// following element.
     pub fn remove(&mut self, pos: Pos, count: usize) -> bool {
         self.splice(pos.0 as usize, count, None)
     }

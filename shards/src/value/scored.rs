@@ -1,6 +1,6 @@
 //! `Scored`: a sorted set's member with its score, in one allocation.
 //!
-//! Owns the layout of that block, and the unsafe code that reads it. Refuses to know orders.
+//! Owns the layout of that block, and the unsafe code that reads it. Knows nothing of ordering.
 //!
 //! ```text
 //! pointer ──► head: u8 │ score: i32 or f64 │ byte 0 … len-1                 members of up to 126 bytes
@@ -97,7 +97,7 @@ unsafe impl Pointer for OwnedScored {
 
     #[inline]
     unsafe fn from_payload(payload: u64) -> Self {
-        // SAFETY: the word is a non-null address, whose owner is made once, as the caller promises.
+        // SAFETY: the word is a non-null address, and the caller guarantees that only one owner is created from it.
         OwnedScored(unsafe { NonNull::new_unchecked(payload as *mut u8) })
     }
 
@@ -147,7 +147,7 @@ impl<'a> Scored<'a> {
     #[must_use]
     pub unsafe fn set_score(self, score: f64) -> bool {
         let (narrow, wide) = (narrow(score), self.head() & WIDE != 0);
-        // SAFETY: as in `score`; there are references to members only.
+        // SAFETY: as in `score`; references exist only to the member's bytes, never to the score.
         unsafe {
             match narrow {
                 Some(int) if !wide => self.0.add(HEAD).cast::<i32>().write_unaligned(int),

@@ -1,8 +1,8 @@
 //! `Thin`: a byte buffer behind one 8-byte pointer.
 //!
-//! Owns the allocation of the packed values, and with it all of their unsafe code. Refuses to know what the bytes mean.
-//! A `Vec<u8>` costs 24 bytes beside its heap block, which for a hash of ten fields is a tenth of the value; here length and
-//! one free word (`tag`, used as an element count) stand in the block itself:
+//! Owns the allocation of the packed values, and with it all of their unsafe code. Does not interpret the bytes. A `Vec<u8>`
+//! costs 24 bytes besides its heap block, which for a hash of ten fields is a tenth of the value; here the length and one spare
+//! word (`tag`, used as an element count) are stored in the block itself:
 //!
 //! ```text
 //! pointer ──► len: u32 │ tag: u32 │ byte 0 … byte len-1 │ slack up to the allocator's size class

@@ -1,13 +1,15 @@
 //! The form of a hash that has, or had, fields that expire.
 //!
-//! A field's time stands with the field: in a small hash as a third element behind the value, in a large one in the field's own
-//! allocation. A large one also has its times in order, each with the hash of the field's name, so that expired fields are
-//! counted and found without a look at the others. Other hashes know nothing of times, and pay nothing for them.
+//! A field's expiry time is stored with the field: in a small hash as a third element after the value, in a large one in the
+//! field's own allocation. A large hash also keeps a sorted index of its times, each with the hash of the field's name, so that
+//! expired fields can be counted and found without reading the others. Hashes in other forms store no times and pay nothing for
+//! them.
 //!
-//! Does not know what time it is. [`Fields`](super::fields::Fields) leaves out expired fields for those who read, and the shard removes them.
+//! Does not know the current time. [`Fields`](super::fields::Fields) hides expired fields from readers, and the shard removes
+//! them.
 //!
-//! Cost of a time: in a small hash 8 bytes (1 for a field that does not expire), in a large one 7 bytes of the field's allocation
-//! and 17 to 20 of the order.
+//! Cost of an expiry time: in a small hash 8 bytes (1 for a field that does not expire), in a large one 7 bytes in the field's
+//! allocation and 17 to 20 in the index.
 
 use super::bptree::BPlusTree;
 use super::item::Item;
@@ -19,12 +21,12 @@ use ahash::RandomState;
 
 /// The latest time of a field: 48 bits, as in Redis.
 pub const TIME_MAX: i64 = (1 << 48) - 1;
-/// Stands for no time in a small hash.
+/// Marks a field without expiry in a small hash.
 const NEVER: i64 = 0;
 
 pub struct Timed {
     form: Form,
-    /// The time under which the hash's database lists the hash. `None`: it does not, as no field expires.
+    /// The time under which the database indexes this hash. `None`: not indexed, as no field expires.
     listed_ms: Option<i64>,
 }
 
@@ -175,7 +177,7 @@ impl Timed {
         self.listed_ms
     }
 
-    /// Makes that the time at which the next field expires. Returns the old one and the new one.
+    /// Sets `listed_ms` to the earliest field expiry. Returns its old and new values.
     pub fn list(&mut self) -> (Option<i64>, Option<i64>) {
         let next = self.next();
         (std::mem::replace(&mut self.listed_ms, next), next)
@@ -311,7 +313,7 @@ pub fn is_past(at_ms: Option<i64>, now: i64) -> bool {
     at_ms.is_some_and(|at_ms| at_ms < now)
 }
 
-/// The time as it can be stored. Only files and primaries may give times that are over, and those are all alike.
+/// Clamps a time to the storable range. Only files and primaries can supply past times, and all past times are equivalent.
 fn storable(at_ms: i64) -> i64 {
     at_ms.clamp(NEVER + 1, TIME_MAX)
 }
@@ -320,12 +322,12 @@ fn time_of(item: Item<'_>) -> Option<i64> {
     if let Item::Int(at_ms) = item { Some(at_ms).filter(|&at_ms| at_ms != NEVER) } else { None }
 }
 
-/// The time of the field whose value stands at `value`.
+/// The expiry time of the field whose value is at `value`.
 fn time_behind(packed: &Packed, value: Pos) -> Option<i64> {
     time_of(packed.at(packed.next(value)?)?)
 }
 
-/// Changes that time. False if there is none, which cannot be.
+/// Sets the expiry time of the field whose value is at `value`. False if the time element is missing, which cannot happen.
 fn set_time_behind(packed: &mut Packed, value: Pos, at_ms: Option<i64>) -> bool {
     packed.next(value).is_some_and(|time| packed.replace(time, itoa::Buffer::new().format(at_ms.unwrap_or(NEVER)).as_bytes()))
 }
@@ -334,7 +336,7 @@ fn as_items((field, value, at_ms): TimedField<'_>) -> Field<'_> {
     (Item::Bytes(field), Item::Bytes(value), at_ms)
 }
 
-/// Puts a field from its old time to its new one.
+/// Moves a field's entry in the index from its old time to its new one.
 fn reorder(order: &mut Order, hash: u64, before: Option<i64>, after: Option<i64>) {
     if before != after {
         before.into_iter().for_each(|at_ms| _ = order.remove_by(|item| item.cmp(&(at_ms, hash))));

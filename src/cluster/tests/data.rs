@@ -1,7 +1,7 @@
 //! The data of simulated clusters: each slot has one value, which is the number of the last write to it.
 //!
-//! Clients write everywhere all the time. No node may serve a slot without its last acknowledged write, whatever slots have moved and whoever has taken
-//! over because somebody wanted it. Only what was written just before a primary *failed* may be lost: replication is asynchronous.
+//! Clients write to all nodes all the time. No node may serve a slot without its last acknowledged write, despite slot migrations
+//! and manual failovers. Only writes made just before a primary *failed* may be lost, because replication is asynchronous.
 
 use super::world::{Host, World, slots_of};
 use crate::cluster::departure::{Export, Exported};
@@ -11,22 +11,22 @@ use kvshard::keyspace::slot::{SLOTS, SlotId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Clients use one slot in so many.
+/// Clients use every n-th slot.
 const SLOT_DISTANCE: u16 = 64;
-/// So many keys are copied to another node at a time.
+/// Keys per exported batch.
 const KEYS_AT_ONCE: usize = 2;
 
-/// So many slots are tried at each node at a time.
+/// Write attempts per node and round.
 const TRIES: usize = 50;
 
-/// A node's data, and what its cores know.
+/// A node's data and its cores' slot map.
 #[derive(Default)]
 pub struct Data {
     pub values: BTreeMap<u16, u64>,
-    /// In the replication stream.
+    /// The replication offset.
     pub offset: u64,
     pub map: Option<Arc<SlotMap>>,
-    /// Slots that are on their way to another node, and what was sent of them.
+    /// Slots being exported, each with the value last sent to the target.
     leaving: BTreeMap<u16, Option<u64>>,
 }
 
@@ -66,25 +66,25 @@ impl Data {
     }
 }
 
-/// Who has the last acknowledged write to a slot, and which it is.
+/// The last acknowledged write to a slot, and the node that has it.
 struct Last {
     host: Host,
     value: Option<u64>,
-    /// Nodes that have failed and were replaced, and may not know it yet. What they acknowledge is lost.
+    /// Nodes that have failed and were replaced, but may not know it yet. Writes that they acknowledge are lost.
     replaced: BTreeSet<Host>,
 }
 
-/// What clients know.
+/// The clients' record of acknowledged writes.
 #[derive(Default)]
 pub struct Clients {
     last: BTreeMap<u16, Last>,
     writes: u64,
-    /// Nodes that replace their primaries with all of its data, as somebody wants it.
+    /// Per node: whether it is in a manual failover and has all of its primary's data.
     exact: BTreeMap<Host, bool>,
 }
 
 impl World {
-    /// These primaries have the slots.
+    /// Records the initial slot owners: the first `primaries` hosts.
     pub(super) fn deal_slots(&mut self, primaries: usize) {
         for slot in (0..SLOTS).step_by(usize::from(SLOT_DISTANCE)) {
             let host = (0..primaries).find(|host| usize::from(slot) <= slots_of(*host, primaries).1).unwrap_or_default();
@@ -92,7 +92,7 @@ impl World {
         }
     }
 
-    /// Clients write at every node that takes it, and each replica gets what its primary has.
+    /// Writes to every node that accepts writes, then copies the primaries' data to their replicas.
     pub(super) fn write_and_replicate(&mut self) {
         for host in 0..self.members.len() {
             self.write_somewhere(host);
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// Clients try some slots at a node.
+    /// Tries to write to random slots on one node.
     pub(super) fn write_somewhere(&mut self, host: Host) {
         let member = &self.members[host];
         if !self.works(host) || member.is_paused || member.follows.is_some() {
@@ -139,7 +139,7 @@ impl World {
         self.clients.last.get_mut(&slot).expect("all slots are dealt").value = Some(value);
     }
 
-    /// A line of a node's log may say that it serves other slots from now on.
+    /// Updates the expected slot owners if the node's log line reports a failover or a slot handover.
     pub(super) fn judge(&mut self, host: Host, line: &str) {
         let exact = self.clients.exact.entry(host).or_default();
         if line.starts_with("All master replication stream processed") {

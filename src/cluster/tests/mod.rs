@@ -1,4 +1,4 @@
-//! Whole clusters, simulated: what clients and administrators rely on, whatever fails.
+//! Simulated clusters: checks the guarantees that clients and administrators rely on, under all kinds of failures.
 
 mod data;
 mod world;
@@ -38,7 +38,7 @@ fn a_replica_replaces_a_primary_that_fails_and_that_follows_it_when_it_returns()
     world.run_until(20_000, |world| world.disagreement().is_none() && world.members[0].follows == Some(3));
     assert_eq!(world.id(0), old);
     assert_eq!([0, 3].map(|host| shard(&world, host)), [shards[0]; 2]);
-    // A node that leaves its shard does not take the name along.
+    // A node that leaves its shard gets a new shard id.
     world.ok(0, Cluster::reset, "reset");
     assert!(shard(&world, 0).is_some() && shard(&world, 0) != shards[0]);
 }
@@ -53,7 +53,7 @@ fn the_log_has_the_names_that_people_use() {
     world.run_until(20_000, |world| world.told.iter().any(|(_, _, told)| *told == line));
 }
 
-/// That nothing is lost is what `data` checks with each write. Here two replicas are to take over from one primary, one after the other.
+/// Two replicas of one primary request a manual failover in quick succession. `data` checks on every write that nothing is lost.
 #[test]
 fn a_manual_failover_loses_nothing() {
     for seed in 0..30 {
@@ -62,7 +62,7 @@ fn a_manual_failover_loses_nothing() {
         world.run(delay);
         world.ok(3, Cluster::fail_over, "failover");
         world.run(pause);
-        // Refused if the first one has done it.
+        // Refused if the first replica has already taken over.
         drop(world.ask(6, Cluster::fail_over, "failover"));
         world.run_until(10_000, |world| world.disagreement().is_none() && world.members[0].follows.is_some());
         world.run(6000);
@@ -88,16 +88,16 @@ fn a_forgotten_node_stays_away_and_clusters_do_not_merge() {
     let mut world = World::with_cluster(5, 3, 1);
     let gone = world.id(5);
     world.stop(5);
-    // One tells the others. Whoever asks them, too, as for redis-server 7.0, is told that it is done.
+    // FORGET spreads by gossip. Repeating it on other nodes, as redis-server 7.0 requires, still returns OK.
     world.ok(0, Cluster::forget_node, &format!("forget {gone}"));
     world.run(10_000);
     world.ok(1, Cluster::forget_node, &format!("forget {gone}"));
     assert!((0..5).all(|host| world.machine(host).topology.len() == 5), "{}", world.story(30));
-    // A node that knows others, which do not know it, does not get in.
+    // The forgotten node still knows the others, but cannot rejoin by itself.
     world.start(5, Files::All);
     world.run(10_000);
     assert!((0..5).all(|host| world.machine(host).topology.len() == 5));
-    // Unless it is wanted again: what was said before does not count then.
+    // An explicit MEET brings it back and overrides the earlier FORGET.
     world.ok(0, Cluster::meet, &format!("meet 10.0.0.5 {PORT}"));
     world.run(10_000);
     assert_eq!(world.machine(0).topology.len(), 6, "{}", world.story(30));
@@ -141,7 +141,7 @@ fn a_replica_that_must_not_take_over_or_knows_too_little_does_not() {
 
     let mut world = World::with_cluster(9, 3, 1);
     world.configure(3, |config| config.cluster_replica_validity_factor = 1);
-    // It has not heard its primary for 20 seconds, while others have.
+    // The replica is cut off from its primary for 20 seconds, while the other nodes are not.
     world.cut = [(0, 3), (3, 0)].into();
     world.run(20_000);
     world.stop(0);
@@ -150,7 +150,7 @@ fn a_replica_that_must_not_take_over_or_knows_too_little_does_not() {
     assert!(world.told.iter().any(|(_, host, line)| *host == 3 && line.contains("cluster-replica-validity-factor")));
 }
 
-/// `cluster-link-sendbuf-limit`: a node that takes nothing does not fill the others' memory.
+/// `cluster-link-sendbuf-limit`: a node that does not read its links cannot exhaust the other nodes' memory.
 #[test]
 fn a_link_that_is_not_read_is_closed() {
     let mut world = World::with_cluster(10, 3, 0);
@@ -192,7 +192,7 @@ fn slots_move_as_a_whole() {
         world.run_until(5000, |world| world.owner(from, 5) == Some(id.clone()) && world.disagreement().is_none());
         assert!(!world.members[from].is_paused);
     }
-    // Nothing is left of one whose target can't be reached.
+    // A migration to an unreachable target leaves no trace.
     world.cut = [(0, 1), (1, 0)].into();
     assert_eq!(world.move_slots(0, 1), Ok("+OK\r\n".to_owned()));
     world.run(60_000);
@@ -225,7 +225,7 @@ fn slots_come_that_were_asked_for() {
         let status = world.ask(host, Cluster::migration, &format!("migration status id {name}")).expect("an answer");
         assert!(["0-10 20-20", operation, "completed"].iter().all(|word| status.contains(&format!("\n{word}\r"))), "{status}");
     }
-    // One that was called off does not begin later, when the other node hears of it.
+    // A cancelled import does not start later, when the request reaches the source.
     world.cut = [(1, 2), (2, 1)].into();
     world.ask(1, Cluster::migration, "migration import 16000 16010").expect("a name");
     world.run(500);
@@ -266,7 +266,7 @@ fn hostile_bytes_change_nothing() {
         machine.received(now, connection, &bytes);
         machine.closed(now, connection);
         machine.topology.check_invariants();
-        // Answers would go to nobody.
+        // Discard the replies: the connection has no peer.
         let _unsent = machine.take_outputs();
     }
     let without_times =
@@ -298,7 +298,7 @@ fn a_hundred_nodes_survive_what_a_few_do() {
     }
 }
 
-/// Their replicas ask for votes in the same moment, and a primary has one vote an epoch.
+/// The replicas all request votes at the same moment, and a primary has only one vote per epoch.
 #[test]
 fn ten_of_fifty_primaries_that_fail_together_are_replaced_soon() {
     const PRIMARIES: usize = 50;
@@ -310,8 +310,8 @@ fn ten_of_fifty_primaries_that_fail_together_are_replaced_soon() {
     }
 }
 
-/// What the bus costs while nothing happens, by Redis's rules: each node pings each other one within half of the timeout, and one more a second; each ping is
-/// answered; a packet tells of a tenth of the nodes.
+/// Compares idle bus traffic with Redis's rules: each node pings every other node within half the timeout, plus one extra ping a
+/// second; every ping is answered; each packet gossips about a tenth of the nodes.
 #[test]
 fn a_hundred_idle_nodes_send_no_more_than_redis() {
     const NODES: u64 = 100;
@@ -347,10 +347,10 @@ fn fail_somehow(world: &mut World) {
         }
         4 => drop(world.cut.insert((host, other))),
         5 => world.cut.extend((0..hosts).flat_map(|other| [(host, other), (other, host)])),
-        // Some hear the others, and are not heard.
+        // One-way partition: some nodes receive, but their packets do not arrive.
         6 => world.cut.extend((0..hosts / 4).flat_map(|mute| (hosts / 4..hosts).map(move |other| (mute, other)))),
         7 => world.calm(),
-        // Refused where it makes no sense.
+        // The nodes refuse a failover that does not apply.
         8 | 9 => {
             for host in [host, other].into_iter().filter(|host| world.works(*host)).collect::<Vec<_>>() {
                 drop(world.ask(host, Cluster::fail_over, "failover"));
@@ -370,15 +370,15 @@ fn fail_somehow(world: &mut World) {
     world.check_claims();
 }
 
-/// A node starts anew, without any files, if another one has all that it had.
+/// Restarts a node without its files, provided that another node has all its data.
 fn lose_files(world: &mut World, host: Host) {
     let slots = |seen: Host, of: Host| (0..16384).filter(|slot| world.owner(seen, *slot) == Some(world.id(of))).count();
     let has_heir =
         |heir: &Host| world.works(*heir) && world.members[*heir].follows == Some(host) && slots(*heir, host) == slots(host, host);
     let hosts = world.members.len();
-    // Those that are left must be a majority.
+    // The remaining primaries must form a majority.
     let can_lose = world.forgetful < hosts.div_ceil(20) && (0..hosts).any(|heir| has_heir(&heir));
-    // The heirs of such a primary keep theirs.
+    // Once a primary has lost its files, replicas must keep theirs.
     let is_spare = world.members[host].follows.is_some() && world.forgetful == 0;
     if is_spare || can_lose {
         world.forgetful += usize::from(world.members[host].follows.is_none());
@@ -387,7 +387,7 @@ fn lose_files(world: &mut World, host: Host) {
     }
 }
 
-/// Everything works again, and whoever has forgotten the cluster is brought back: soon all agree.
+/// Heals all faults, reintroduces nodes that lost their configuration, and waits until all nodes agree.
 #[track_caller]
 fn recover(world: &mut World) {
     let hosts = world.members.len();
@@ -395,6 +395,6 @@ fn recover(world: &mut World) {
     (0..hosts).filter(|host| !world.is_up(*host)).collect::<Vec<_>>().into_iter().for_each(|host| world.start(host, Files::All));
     world.bring_back();
     world.run_until(90_000, |world| world.disagreement().is_none());
-    // Everything that was acknowledged is there.
+    // Further writes check that no acknowledged write was lost.
     world.run(1000);
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 pub const TIMEOUT_MS: i64 = 1000;
 const TICK_MS: i64 = 100;
-/// What is sent into a partition is tried again so often.
+/// Retry interval for traffic blocked by a partition.
 const RETRY_MS: i64 = 100;
 pub const PORT: u16 = 7000;
 const DELAY_MS: u64 = 5;
@@ -31,21 +31,21 @@ pub type Host = usize;
 pub struct Member {
     /// `None`: the process does not run.
     pub machine: Option<Cluster>,
-    /// nodes.conf, and as it was when it was last synced.
+    /// The contents of nodes.conf: as last written, and as last fsynced.
     file: Option<String>,
     synced_file: Option<String>,
-    /// Counts its starts: what was meant for an earlier process is void.
+    /// Number of process starts; events meant for an earlier process are dropped.
     start: u64,
-    /// Whom it replicates; `None`: it is a primary.
+    /// The host that this node replicates from; `None`: it is a primary.
     pub follows: Option<Host>,
     pub is_paused: bool,
-    /// The process stands still.
+    /// The process is suspended.
     pub is_frozen: bool,
     pub data: Data,
     pub heard_ms: i64,
 }
 
-/// What a node finds of its files when it starts.
+/// Which of a node's files survive until its next start.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Files {
     All,
@@ -54,7 +54,7 @@ pub enum Files {
     None,
 }
 
-/// One end of a connection: the process, and the number that the connection has there.
+/// One end of a connection: the host, its start count, and the connection's id in that process.
 type End = (Host, u64, ClientId);
 
 enum Event {
@@ -65,7 +65,7 @@ enum Event {
     Deliver(End, Vec<u8>),
     Break(End),
     PausesWrites(Host, u64),
-    /// The core has nothing to copy.
+    /// The core delivers its next batch of exported keys.
     Exports(Host, u64),
 }
 
@@ -77,30 +77,30 @@ pub struct World {
     pub members: Vec<Member>,
     /// The other end of each connection.
     wires: BTreeMap<End, End>,
-    /// Ends of connections to ports for clients, on the side of the node that was called.
+    /// The accepting ends of connections to client ports.
     of_clients: BTreeSet<End>,
-    /// When the last bytes to an end arrive: later ones do not overtake them.
+    /// Per end, the arrival time of the latest bytes sent to it; keeps delivery in order.
     arrivals: BTreeMap<End, i64>,
     /// Connections accepted so far.
     accepted: u64,
     /// Pairs of hosts between which nothing comes through, in this direction.
     pub cut: BTreeSet<(Host, Host)>,
-    /// Lines of the logs: when, who, what.
+    /// Log lines: time, host and text.
     pub told: Vec<(i64, Host, String)>,
-    /// Who has won an election, by its epoch.
+    /// The winner of each election, by epoch.
     winners: BTreeMap<u64, Host>,
     config: Arc<Config>,
     pub clients: Clients,
     pub bytes_sent: u64,
     /// Events handled so far.
     pub steps: u64,
-    /// Nodes do not hear that what they send leaves.
+    /// Do not report sent bytes to the nodes, so that their send buffers appear to grow.
     pub keeps_unsent: bool,
-    /// What is sent arrives within so much.
+    /// Maximum network delay.
     pub delay_ms: u64,
-    /// Of so many packets one is lost, with its connection; 0: none.
+    /// One in this many packets is lost, which breaks its connection; 0: no loss.
     pub loss: u64,
-    /// Primaries that have lost their files.
+    /// Number of primaries that have lost their files.
     pub forgetful: usize,
 }
 
@@ -109,13 +109,13 @@ impl World {
         World::with_files(seed, TIMEOUT_MS, vec![None; hosts])
     }
 
-    /// Nodes that find these nodes.conf.
+    /// Starts one node per entry of `files`, each with that nodes.conf.
     fn with_files(seed: u64, timeout_ms: i64, files: Vec<Option<String>>) -> World {
         let config = Config {
             port: PORT,
             cluster_node_timeout: timeout_ms as u64,
             cluster_enabled: true,
-            // Without a primary that returns, a replica that was cut off for long has to do.
+            // If the primary never returns, even a long-disconnected replica must be able to take over.
             cluster_replica_validity_factor: 0,
             ..Config::default()
         };
@@ -280,7 +280,7 @@ impl World {
         self.now = end;
     }
 
-    /// Says how long it took.
+    /// Runs until `done` holds, for at most `ms`. Returns the elapsed time.
     #[track_caller]
     pub fn run_until(&mut self, ms: i64, done: impl Fn(&World) -> bool) -> i64 {
         let began = self.now;
@@ -372,7 +372,7 @@ impl World {
     fn deliver(&mut self, end: End, bytes: Vec<u8>) {
         let Some(other) = self.wires.get(&end).copied() else { return };
         if self.cut.contains(&(other.0, end.0)) || self.members[end.0].is_frozen {
-            // Nothing overtakes it.
+            // Later bytes must not overtake these.
             let due = self.now + RETRY_MS;
             self.arrivals.insert(end, due.max(self.arrivals[&end]));
             return self.after(RETRY_MS, Event::Deliver(end, bytes));
@@ -384,7 +384,7 @@ impl World {
         self.with(end.0, |machine, now| machine.received(now, end.2, &bytes));
     }
 
-    /// Another node's commands: whole ones, CLUSTER SYNCSLOTS or the keys of a slot that comes.
+    /// Executes complete commands from a migration source: CLUSTER SYNCSLOTS, or SET for an imported key.
     fn serve(&mut self, end: End, mut bytes: &[u8]) {
         while let Ok((Reply::Array(words), length)) = Reply::read(bytes) {
             bytes = &bytes[length..];
@@ -443,7 +443,7 @@ impl World {
                     if pauses {
                         self.after(3, Event::PausesWrites(host, start));
                     } else {
-                        // Clients have waited for it.
+                        // Clients that were blocked by the pause write immediately.
                         self.write_somewhere(host);
                     }
                 }
@@ -463,7 +463,7 @@ impl World {
 
     fn save(&mut self, host: Host, syncs: bool) {
         let text = self.machine(host).stored();
-        // In large clusters only now and then: it takes long.
+        // Parsing is slow, so large clusters check only some of the saves.
         if self.members.len() < 20 || self.steps.is_multiple_of(16) {
             let read = config_file::read(self.now, &text).expect("a good file").expect("with nodes");
             read.topology.check_invariants();
@@ -502,14 +502,14 @@ impl World {
         }
     }
 
-    /// The network and the processes that stood still work again.
+    /// Heals the network and resumes suspended processes.
     pub fn calm(&mut self) {
         self.cut.clear();
         (self.delay_ms, self.loss) = (DELAY_MS, 0);
         self.members.iter_mut().for_each(|member| member.is_frozen = false);
     }
 
-    /// An administrator looks after nodes that know nobody, and after slots that are not on their way any more.
+    /// Acts as an administrator: reintroduces with CLUSTER MEET every node that knows no other node.
     pub fn bring_back(&mut self) {
         let is_alone = |world: &World, host: Host| world.machine(host).topology.len() == 1;
         let known = (0..self.members.len()).find(|host| !is_alone(self, *host)).expect("some know each other");
@@ -520,7 +520,7 @@ impl World {
         }
     }
 
-    // ---- what must be so ----
+    // ---- invariants ----
 
     /// CLUSTER MIGRATESLOTS for some of the slots that a node has.
     pub fn move_slots(&mut self, from: Host, to: Host) -> Result<String, String> {
@@ -529,13 +529,13 @@ impl World {
         self.ask(from, Cluster::migrate_slots, &format!("migrateslots slotsrange {first} {last} node {to}"))
     }
 
-    /// CLUSTER MIGRATION IMPORT for the same.
+    /// CLUSTER MIGRATION IMPORT for the slots that `move_slots` would choose.
     pub fn import_slots(&mut self, to: Host, from: Host) -> Result<String, String> {
         let (first, last) = self.machine(from).topology.own().slots.ranges().first().copied().unwrap_or_default();
         self.ask(to, Cluster::migration, &format!("migration import {first} {}", last.min(first + 200)))
     }
 
-    /// Who has a slot by the word of the nodes that run.
+    /// The id of the slot's owner according to node `seen_by`.
     pub fn owner(&self, seen_by: Host, slot: u16) -> Option<String> {
         let topology = &self.machine(seen_by).topology;
         topology.owner(SlotId(slot)).map(|owner| topology.get(owner).id.to_string())

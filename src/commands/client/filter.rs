@@ -9,7 +9,7 @@ use kvshard::number::parse_i64;
 use kvshard::{Args, Error};
 use std::mem::discriminant;
 
-/// The options that Valkey has brought, for COMMAND DOCS.
+/// The options that Valkey added, for COMMAND DOCS.
 pub const ARGS: [Arg; 10] = [
     optional(Arg::new("maxage", ArgKind::Integer).token("MAXAGE").since("7.4.0")),
     optional(Arg::new("flags", ArgKind::String).token("FLAGS").since("9.0.0")),
@@ -50,9 +50,9 @@ enum Condition {
     Database(usize),
     /// All of these letters of CLIENT LIST's `flags`.
     Flags(Vec<u8>),
-    /// What CLIENT CAPA has said, a letter each.
+    /// Capabilities declared with CLIENT CAPA, one letter each.
     Capabilities(Vec<u8>),
-    /// Seconds since the connection was made, and since it was last used: at least so many.
+    /// Minimum seconds since the connection was created, and since it was last used.
     Age(i64),
     Idle(i64),
 }
@@ -62,11 +62,11 @@ const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
 /// `r`: CLIENT CAPA redirect.
 const CAPABILITIES: &[u8] = b"r";
 
-/// All conditions have to hold, or with `false` beside them not to hold (NOT-…).
+/// Every condition must hold, or must not hold if it is paired with `false` (NOT-…).
 #[derive(Clone, Default, Debug)]
 pub struct Filter {
     conditions: Vec<(bool, Condition)>,
-    /// SKIPME: `None`: it was not given.
+    /// The SKIPME option; `None` if it was not given.
     pub spares_caller: Option<bool>,
 }
 
@@ -76,7 +76,7 @@ impl Filter {
         Filter { conditions: vec![(true, Condition::Peer(address.to_vec()))], spares_caller: Some(false) }
     }
 
-    /// Reads options from argument 2 on. `read_id` says how the command reads a client's number.
+    /// Parses the options from argument 2 on. `read_id` is the command's parser for client ids.
     pub fn parse(
         args: Args<'_>,
         users: &Users,
@@ -106,7 +106,7 @@ impl Filter {
                 b"idle" if is_wanted => Condition::Idle(seconds(value, "idle")?),
                 _ => condition(word, value, users, databases)?,
             };
-            // Given twice, the last one counts.
+            // If an option is given twice, the last one wins.
             let is_same = |known: &(bool, Condition)| known.0 == is_wanted && discriminant(&known.1) == discriminant(&condition);
             filter.conditions.retain(|known| !is_same(known));
             filter.conditions.push((is_wanted, condition));
@@ -114,7 +114,7 @@ impl Filter {
         Ok(filter)
     }
 
-    /// The numbers that were asked for, in their order.
+    /// The requested client ids, in the order given.
     pub fn ids(&self) -> Option<&[u64]> {
         self.conditions.iter().find_map(|known| if let (true, Condition::Ids(ids)) = known { Some(&ids[..]) } else { None })
     }
@@ -125,7 +125,7 @@ impl Filter {
     }
 }
 
-/// Whether a word behind the numbers of clients is the next option.
+/// Whether a word after a list of client ids starts the next option.
 fn is_option(word: &[u8]) -> bool {
     word.first().is_some_and(u8::is_ascii_alphabetic) && parse_i64(word).is_none() && {
         let word = word.to_ascii_lowercase();
@@ -241,7 +241,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Of the other end and of this one.
+    /// The peer's address and the local address.
     fn addresses(self) -> (&'a str, &'a str) {
         match self {
             Subject::Client(connection) => (&connection.link.peer, &connection.link.local),
@@ -249,7 +249,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// `None`: nobody has logged in, as on a connection to the primary.
+    /// `None` if no user is logged in, as on a connection to the primary.
     fn user(self) -> Option<&'a [u8]> {
         match self {
             Subject::Client(connection) => Some(&connection.client.user.name),

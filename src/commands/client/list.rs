@@ -118,7 +118,7 @@ pub static LIST: NodeCommand = Command {
     run: list,
 };
 
-/// No client has a negative number.
+/// Client ids are never negative.
 fn client_id(word: &[u8]) -> Result<u64, Error> {
     let id = kvshard::number::parse_i64(word).ok_or(Error::Text("ERR Invalid client ID"))?;
     Ok(u64::try_from(id).unwrap_or(0))

@@ -13,7 +13,7 @@ fn is_word(text: &[u8]) -> bool {
     text.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
-/// A connection's name; an empty one is none.
+/// Validates a connection name; an empty name gives `None`.
 pub fn name_from(text: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
     if !is_word(text) {
         return Err(Error::Text("ERR Client names cannot contain spaces, newlines or special characters."));
@@ -174,7 +174,7 @@ fn no_touch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Done)
 }
 
-/// Of Valkey 8.1.
+/// From Valkey 8.1.
 pub static IMPORT_SOURCE: NodeCommand = Command {
     spec: Spec {
         name: "client|import-source",
@@ -203,7 +203,7 @@ pub static CAPA: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        // What is not known is no error: the next version may know it.
+        // Unknown capabilities are ignored, as a later version may support them.
         c.client().follows_redirects |= c.args.from(2).iter().any(|word| word.eq_ignore_ascii_case(b"redirect"));
         r.ok();
         Ok(Action::Done)

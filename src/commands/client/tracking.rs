@@ -1,4 +1,4 @@
-//! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO: what a client wants to hear about the keys that it caches.
+//! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO: invalidation settings for client-side caching.
 
 use super::{OWN, SPEC};
 use crate::core::Core;
@@ -55,7 +55,7 @@ struct Options {
 }
 
 impl Options {
-    /// Reads the options as far as they are good. An error comes with what stands before it: a client to redirect to has to exist first.
+    /// Parses the options up to the first error, and returns both: a missing REDIRECT target must be reported before that error.
     fn parse(args: Args<'_>) -> (Options, Result<(), Error>) {
         let mut options = Options::default();
         let result = options.take(args);
@@ -92,7 +92,7 @@ impl Options {
         if self.is_on || args.is(2, "off") { Ok(()) } else { Err(Error::Syntax) }
     }
 
-    /// What the client has then. `now`: what it has chosen before.
+    /// The client's new tracking state. `now` is its current state.
     fn chosen(self, redirect: Option<Redirect>, now: Option<&Tracking>) -> Result<Tracking, Error> {
         let mode_is = |mode| now.is_some_and(|now| now.mode == mode);
         if !self.broadcast && !self.prefixes.is_empty() {
@@ -130,7 +130,7 @@ impl Options {
     }
 }
 
-/// No key may fit two prefixes of a client.
+/// A client's prefixes must not overlap.
 fn check_overlaps(new: &[Box<[u8]>], known: &BTreeSet<Box<[u8]>>) -> Result<(), Error> {
     let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
     let error = |prefix: &[u8], which: &str, other: &[u8]| {
@@ -163,7 +163,7 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         result?;
         return Ok(switch(c.core, c.connection, options, None, r)?.map_or(Action::Done, Action::Gather));
     };
-    // The client that gets the messages stays on its core from now on.
+    // The redirect target stays on its core from now on.
     let find = move |core: &mut Core| -> Part {
         let found = core.connection_of(id);
         found.into_iter().for_each(|index| core.connections[index].client.hears_for_others = true);
@@ -188,7 +188,7 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Gather(gather))
 }
 
-/// Switches tracking on or off. With prefixes the client has its reply when all cores know them.
+/// Switches tracking on or off. With prefixes, the reply waits until all cores have registered them.
 fn switch(
     core: &mut Core,
     index: usize,

@@ -1,4 +1,4 @@
-//! CLIENT UNBLOCK, PAUSE and UNPAUSE: making other clients go on, or wait.
+//! CLIENT UNBLOCK, PAUSE and UNPAUSE: unblocking and pausing other clients.
 
 use super::{ADMIN, SPEC};
 use crate::commands::help;
@@ -107,7 +107,7 @@ fn pause(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(Error::Text("ERR timeout is negative"));
     }
     let now = c.core.now;
-    // As in redis-server, an end beyond 64 bits wraps round into the past.
+    // As in redis-server, a deadline that overflows 64 bits wraps into the past.
     let until_ms = if timeout == 0 { 0 } else { now.wrapping_add(timeout) };
     let pause = &c.core.node.pause;
     let stricter = pause.active(now) == Some(false);
@@ -137,7 +137,7 @@ fn unpause(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(noticed_everywhere())
 }
 
-/// Answers OK when every core has noticed the change: each looks at the node's state after a job.
+/// Replies OK once every core has seen the change; a core checks the node's state after each job.
 fn noticed_everywhere() -> Action {
     let finish = |_: &mut Core, _: usize, _: Vec<()>, reply: &mut Reply<'_>| {
         reply.ok();

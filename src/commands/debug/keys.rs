@@ -17,10 +17,10 @@ use kvshard::shard::Change;
 use kvshard::{Args, Error, Reply, Shard};
 use std::io::Write;
 
-/// Describes a key from its shard, database, name and the time. `None`: there is no such key.
+/// Describes a key, given its shard, database, name and the current time. `None`: there is no such key.
 type Look<T> = fn(&mut Shard, usize, &[u8], i64) -> Option<T>;
 
-/// Has the core that owns a key `look` at it, and replies with `answer`.
+/// Runs `look` on the core that owns the key, and replies with `answer`.
 fn about_key<T: Send + 'static>(
     c: &mut Call<'_>,
     name: &[u8],
@@ -41,7 +41,7 @@ pub fn object(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Ac
     })
 }
 
-/// LISTPACK. Small values are no listpacks in memory here, so their serialized form is printed.
+/// LISTPACK. kvcore does not store small values as listpacks, so this prints their serialized form.
 pub fn print_packed(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let look: Look<_> = |shard, db, name, _| {
         let value = shard.dbs[db].value(&shard.hasher.key(name))?;
@@ -201,7 +201,7 @@ pub fn load_append_only(c: &mut Call<'_>, _args: Args<'_>, _r: &mut Reply<'_>) -
     Ok(order_when_still(Order::ReloadAppendOnly(asker)))
 }
 
-/// Claims the one save that may run, so that none is under way. With this one the node begins to load: other clients are answered -LOADING.
+/// Reserves the node's single save slot, so that no other save runs. This starts the loading phase: other clients get -LOADING.
 fn close_for_loading(c: &mut Call<'_>, saving: Saving) -> Result<(), Error> {
     if c.in_exec {
         return Err(Error::Text("ERR This DEBUG subcommand is not allowed inside a transaction"));
@@ -216,7 +216,7 @@ fn order_when_still(order: Order) -> Action {
     }))
 }
 
-/// Saves the data set and loads the file again, with the code of any save and any start. Other clients get -LOADING meanwhile.
+/// Saves the data set and loads the file again, using the regular save and startup code. Other clients get -LOADING meanwhile.
 pub fn reload(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let (mut saves, mut reload) = (true, Reload { asker: c.asker(), empties: true, replaces: false });
     for index in 0..args.len() {

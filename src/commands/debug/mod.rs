@@ -173,13 +173,13 @@ fn set_active_expire(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Re
     on_shards(c, Gather::all_ok(job))
 }
 
-/// Whether scripts may run commands that they are otherwise refused.
+/// Sets whether scripts may run commands that are normally forbidden in scripts.
 fn allow_all_in_scripts(c: &mut Call<'_>, args: Args<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     c.core.node.scripts.allows_all.store(leading_number(args.at(0)) != 0, Ordering::Relaxed);
     done(r)
 }
 
-/// Whether payloads of RESTORE, and files, are read whose checksums are wrong.
+/// Sets whether RESTORE payloads and files with wrong checksums are accepted.
 fn skip_checksums(_c: &mut Call<'_>, args: Args<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     SKIPS_CHECKSUMS.store(leading_number(args.at(0)) != 0, Ordering::Relaxed);
     done(r)

@@ -27,7 +27,7 @@ pub struct CoreFigures {
     /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.
     pub rates: [u64; 5],
     pub table_bytes: usize,
-    /// Keys on which clients are blocked, and those of them on which consumers of groups are.
+    /// Number of keys with blocked clients, and how many of those have blocked group consumers.
     pub awaited_keys: (usize, usize),
     pub commands_nanos: u64,
     pub cpu: CpuTime,
@@ -124,11 +124,11 @@ pub struct Figures {
     pub table_bytes: usize,
     pub trash_pending: usize,
     pub trash_freed: u64,
-    /// Different names over all cores.
+    /// Distinct names over all cores.
     pub channels: usize,
     pub shard_channels: usize,
     pub patterns: usize,
-    /// Different prefixes of keys of which clients want to hear.
+    /// Distinct key prefixes that clients track.
     pub tracked_prefixes: usize,
     pub memory_used: u64,
     pub memory_peak: u64,

@@ -1,4 +1,4 @@
-//! INFO keysizes: all cores count their keys, a slice a turn.
+//! INFO keysizes: all cores count their keys, one slice per turn.
 
 use super::figures::Figures;
 use crate::core::Core;
@@ -8,16 +8,16 @@ use kvshard::keyspace::sizes::{KINDS, KeySizes, START, SizesCursor};
 /// Keys that a core counts in one turn: about 0.2 ms.
 const KEYS_A_TURN: usize = 2000;
 
-/// Counts the keys of so many cores, and goes on with the gathering that `then` makes of the sizes.
+/// Counts the keys on `cores` cores, then continues with the gather that `then` builds from the sizes.
 pub fn counted(cores: usize, then: impl FnOnce(KeySizes) -> Gather + 'static) -> Gather {
     slice(vec![Some(START); cores], KeySizes::default(), Box::new(then))
 }
 
-/// `cursors`: by core; `None` for one that has counted all.
+/// `cursors` has one entry per core; `None` for a core that has finished.
 fn slice(cursors: Vec<Option<SizesCursor>>, mut sum: KeySizes, then: Box<dyn FnOnce(KeySizes) -> Gather>) -> Gather {
     let job = move |core: &mut Core| {
         let mut sizes = KeySizes::default();
-        // A script that takes long has the shard: the core is asked again.
+        // If a long-running script holds the shard, the core is asked again.
         let next =
             cursors[core.id].and_then(|at| core.shard.as_ref().map_or(Some(at), |shard| sizes.count(shard, at, KEYS_A_TURN)));
         (next, sizes)

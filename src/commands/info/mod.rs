@@ -44,11 +44,11 @@ struct Section {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shown {
-    /// By INFO without arguments.
+    /// Shown by INFO without arguments.
     ByDefault,
-    /// By INFO ALL.
+    /// Shown by INFO ALL.
     WithAll,
-    /// Only if it is named: it takes a look at every key, and monitoring tools ask for all sections every few seconds.
+    /// Shown only if named: it scans every key, and monitoring tools request all sections every few seconds.
     ByName,
 }
 

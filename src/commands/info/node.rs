@@ -77,7 +77,7 @@ fn directive(f: &Figures, name: &str) -> String {
     String::from_utf8_lossy(&value.unwrap_or_default()).into_owned()
 }
 
-/// What scripts and functions need.
+/// Memory usage and counts of scripts and functions.
 struct ScriptFigures {
     scripts: usize,
     scripts_bytes: usize,
@@ -136,7 +136,7 @@ pub fn clients(f: &Figures, text: &mut String) {
     );
 }
 
-/// Why clients are paused, and which, in the words of Valkey 8.1; and until when, if that is known.
+/// The pause's reason and scope, as Valkey 8.1 names them, and its deadline (0 if unknown).
 fn pause(f: &Figures) -> (&'static str, &'static str, i64) {
     let node = &f.node;
     match node.pause.active(f.now) {
@@ -223,7 +223,7 @@ pub fn persistence(f: &Figures, text: &mut String) {
     let rdb = persistence.rdb();
     let running = rdb.running.filter(|running| matches!(running.saving, Saving::Background | Saving::Replicas { .. }));
     let rewriting = rdb.running.filter(|running| matches!(running.saving, Saving::Rewrite { .. }));
-    // Who waits for the end of the rewrite that begins the file must not miss it.
+    // Include a pending initial rewrite, so that a client polling for its end does not stop too early.
     let is_rewriting = rewriting.is_some() || persistence.is_to_begin_appending(f.config.appendonly);
     let aof = persistence.aof();
     let written = persistence.keys_written.load(Ordering::Relaxed) as f64;
@@ -282,7 +282,7 @@ pub fn persistence(f: &Figures, text: &mut String) {
     }
 }
 
-/// How far loading has come.
+/// Writes the loading progress.
 fn loading(progress: &LoadProgress, text: &mut String) {
     let [total, read, used_memory] =
         [&progress.total_bytes, &progress.read_bytes, &progress.rdb_used_memory].map(|figure| figure.load(Ordering::Relaxed));

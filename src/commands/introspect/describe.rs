@@ -41,7 +41,7 @@ fn names<'a>(r: &mut Reply<'_>, names: impl Iterator<Item = &'a str>) {
     names.iter().for_each(|name| r.simple(name));
 }
 
-/// What a command does to a key.
+/// Writes the access flags of a key.
 pub fn access(r: &mut Reply<'_>, access: KeyAccess) {
     names(r, KeyAccess::NAMES.iter().filter(|(bit, _)| access.has(*bit)).map(|(_, name)| *name));
 }
@@ -79,7 +79,7 @@ fn key_spec(r: &mut Reply<'_>, key: &KeySpec) {
     }
 }
 
-/// One step of finding keys, with its numbers.
+/// Writes one step of a key specification, with its numeric parameters.
 fn step(r: &mut Reply<'_>, kind: &str, numbers: &[(&str, i32)]) {
     r.map(2);
     r.text_entry("type", kind);

@@ -97,7 +97,7 @@ pub static COMMAND_LIST: NodeCommand = Command {
 /// The argument of COMMAND LIST FILTERBY.
 enum Filter<'a> {
     All,
-    /// Fits no command: for an unknown category, and for modules, which kvcore does not have.
+    /// Matches no command: for an unknown category, and for modules, which kvcore does not have.
     None,
     Category(AclCategory),
     Pattern(&'a [u8]),

@@ -1,12 +1,12 @@
 //! Loading an append-only directory: its files in the manifest's order, each checked here and run by the first core.
 //!
-//! A file may begin with an RDB; what follows are commands. They are checked on this thread (form, name, number of arguments) and
-//! sent in chunks of whole commands to the first core, where a client without a socket runs them: so routing and
-//! operations over several shards are what they are for every client.
+//! A file may begin with an RDB, followed by commands. This thread validates the commands (form, name, number of arguments) and
+//! sends them in chunks of whole commands to the first core. A client without a socket runs them there, so routing and operations
+//! over several shards work as for any client.
 //!
-//! Before that the incremental files are mended (see [`mend`](super::mend)), so that what is loaded is what any program would load from
-//! them: whole commands, and operations that are whole in all files. A base that ends unexpectedly may be cut, as in Redis, if no file
-//! follows.
+//! The incremental files are repaired first (see [`mend`](super::mend)), so that any program would load the same data from them:
+//! complete commands, and operations that are complete in all files. As in Redis, a base that ends unexpectedly may be truncated
+//! if no file follows it.
 
 use super::mend::{cut_tail, mend};
 use super::source::Source;
@@ -31,16 +31,16 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Bytes of commands that are sent at once: a turn of the first core.
+/// Bytes of commands per message: one turn's work for the first core.
 const COMMANDS_BYTES: usize = 64 << 10;
 const RDB_MAGIC: &[u8] = b"REDIS";
-/// The same for files of Valkey since 9.0.
+/// The magic of RDB files from Valkey 9.0 and later.
 const VALKEY_MAGIC: &[u8] = b"VALKEY";
 
 /// Where the append-only files are.
 pub(super) struct Place {
     pub directory: PathBuf,
-    /// `appendfilename`: what the names of the files begin with.
+    /// `appendfilename`: the prefix of the file names.
     pub stem: String,
     pub manifest: PathBuf,
 }
@@ -58,7 +58,7 @@ impl Place {
     }
 }
 
-/// The manifest, if there is one. Also read when nothing is to be loaded by it: a node may be told later to append.
+/// Reads the manifest, if there is one. Also needed when the AOF is not loaded, as it may be enabled later.
 pub(super) fn manifest(config: &Config) -> Result<Manifest, LoadError> {
     let Place { manifest: path, .. } = Place::of(config);
     let text = match std::fs::read(&path) {
@@ -78,7 +78,7 @@ pub(super) fn manifest(config: &Config) -> Result<Manifest, LoadError> {
 }
 
 impl Coordinator {
-    /// Loads what the manifest names, or a plain file of before Redis 7.
+    /// Loads the files in the manifest, or a plain append-only file from before Redis 7.
     pub(super) fn load_append_only(&self, disk: &mut impl FileLayer, to: LoadTo) -> Result<Loaded, LoadError> {
         let config = self.node.current_config();
         let place = Place::of(&config);
@@ -96,14 +96,14 @@ impl Coordinator {
         let began = Moment::now();
         let rules = LoadRules { keeps_expired: true, replaces: false };
         let bytes = total_bytes(&place, &manifest)?;
-        // A node that runs has whole files.
+        // Only startup needs to repair files; those of a running node are intact.
         let next_operation = match to {
             LoadTo::Shards => mend(disk, &self.node, &config, &place, &manifest)?,
             LoadTo::EmptiedShards | LoadTo::Beside => OperationId::default(),
         };
         let mut session = Session::begin(self, bytes, rules, to);
-        // Commands reach other cores by way of the first one, which is not the way that this came: all must know by then that they load.
-        // And what their logs had still to write is in the files then.
+        // Commands reach the other cores through the first core and could overtake the message that begins the load, so wait
+        // until all cores have handled it. By then their pending log writes are in the files, too.
         let read = session.flush().and_then(|()| session.load_files(disk, &config, &place, &manifest));
         session.finish(read, true)?;
         log::notice(&format!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64()));
@@ -117,7 +117,7 @@ fn upgraded(disk: &mut impl FileLayer, place: &Place, manifest: Manifest) -> Res
     let plain = Path::new(stem);
     let moved = directory.join(stem);
     let is_empty = manifest.base().is_none() && manifest.incremental().is_empty();
-    // The manifest was written by an upgrade that came no further.
+    // The manifest was written by an upgrade that was interrupted.
     let half_done = manifest.incremental().is_empty()
         && manifest.base().is_some_and(|base| base.name == plain.as_os_str().as_bytes())
         && !moved.exists();
@@ -143,7 +143,7 @@ fn upgraded(disk: &mut impl FileLayer, place: &Place, manifest: Manifest) -> Res
     Ok(upgraded)
 }
 
-/// Bytes of all files. One that is missing is fatal: nobody could tell what was in it.
+/// Total size of all files in bytes. A missing file is fatal, as its contents are unknown.
 fn total_bytes(place: &Place, manifest: &Manifest) -> Result<u64, LoadError> {
     manifest.load_order().try_fold(0, |sum, entry| {
         let path = entry.path(&place.directory);
@@ -206,7 +206,7 @@ impl Session<'_> {
         reader.finish().or_else(|corrupt| reading.subject.corrupt(corrupt))
     }
 
-    /// The RDB that a file begins with; says where it ends.
+    /// Loads the file's RDB preamble, and returns the offset of its end.
     fn read_preamble(&mut self, reading: &mut Reading<'_>) -> Result<u64, LoadError> {
         let is_plain = reading.subject.name == reading.subject.place.stem;
         let (what, of) = if is_plain {
@@ -223,7 +223,7 @@ impl Session<'_> {
         Ok(reading.source.used_to())
     }
 
-    /// Takes the whole commands that the reader has.
+    /// Consumes the complete commands that the reader has buffered.
     fn take_commands(&mut self, reader: &mut AofReader, reading: &mut Reading<'_>) -> Result<(), LoadError> {
         loop {
             let step = reader.next().or_else(|corrupt| reading.subject.corrupt(corrupt))?;
@@ -247,7 +247,7 @@ impl Session<'_> {
         self.send(0, Load::Commands(bytes), len)
     }
 
-    /// Whether a command may stand in a file. Those that act on the node or on the connection never do.
+    /// Checks that a command is allowed in a file. Commands that act on the node or on the connection never are.
     fn check(&self, command: &Command<'_>, reading: &Reading<'_>) -> Result<&'static Spec, LoadError> {
         let (args, offset, file) = (command.args, command.offset, &reading.subject.name);
         let name = String::from_utf8_lossy(args.at(0));
@@ -267,7 +267,7 @@ impl Session<'_> {
     }
 }
 
-/// One of the files, as errors name it.
+/// An append-only file, with its name for error messages.
 pub(super) struct Subject<'p> {
     pub name: String,
     pub path: PathBuf,
@@ -305,19 +305,20 @@ impl<'p> Subject<'p> {
     }
 }
 
-/// One file while it is read.
+/// The state of the file being read.
 struct Reading<'p> {
     subject: Subject<'p>,
     source: Source,
     /// Commands to be sent.
     out: Vec<u8>,
-    /// Commands of a transaction whose EXEC has not come.
+    /// Commands of a transaction whose EXEC has not been read yet.
     block: Vec<u8>,
 }
 
 impl Reading<'_> {
-    /// Adds a command to those to be sent. As nobody looks on, a transaction is its commands, once it is whole, and a command that
-    /// does the same to each of its keys is one for each core: so each goes to its shard without waiting for others.
+    /// Queues a command for sending. No client can observe the load, so a complete transaction is sent as its individual
+    /// commands, and a command that treats each key alike is split into one per core. Each then runs on its shard without waiting
+    /// for other shards.
     fn take(&mut self, command: &Command<'_>, spec: &Spec, partition: Partition) {
         let out = match command.transaction {
             None => &mut self.out,
@@ -334,7 +335,7 @@ impl Reading<'_> {
     }
 }
 
-/// The command `name` for each core that owns any of its keys.
+/// Writes one `name` command for each core that owns any of the keys in `args`.
 fn divide(args: Args<'_>, name: &[u8], step: usize, partition: Partition, out: &mut Vec<u8>) {
     let owner = |key: &[u8]| Some(partition.shard_of(SlotId::of_key(key)));
     for (_, command) in by_owner(args, name, step, usize::from(partition.shards()), owner) {

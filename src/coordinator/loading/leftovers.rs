@@ -1,15 +1,16 @@
 //! Temporary files that a process left behind when it was killed.
 //!
-//! They are known by their names alone, and by the process that the name tells being gone; every other file is somebody's.
+//! A file is a leftover only if its name matches a pattern and the process whose pid it contains is gone. All other files are
+//! left alone.
 
 use crate::observe::log;
 use crate::persistence::disk::FileLayer;
 use std::path::Path;
 
-/// Names around the process's number.
+/// Prefix and suffix around the pid in the names of temporary files.
 const TEMPORARY: [(&str, &str); 3] = [("temp-", ".rdb"), ("temp-rewriteaof-bg-", ".aof"), ("temp-rewriteaof-", ".aof")];
 
-/// Removes what is left over in `directory`, with a line in the log for each.
+/// Removes the leftover files in `directory`, and logs each.
 pub fn remove(disk: &mut impl FileLayer, directory: &Path) {
     let Ok(entries) = std::fs::read_dir(directory) else { return };
     for entry in entries.flatten() {
@@ -21,7 +22,7 @@ pub fn remove(disk: &mut impl FileLayer, directory: &Path) {
     }
 }
 
-/// Removes a temporary file that nobody else can have made.
+/// Removes a temporary file that no other program can have created.
 pub fn remove_file(disk: &mut impl FileLayer, path: &Path) {
     let shown = path.strip_prefix(".").unwrap_or(path).display();
     match disk.remove(path) {
@@ -30,18 +31,18 @@ pub fn remove_file(disk: &mut impl FileLayer, path: &Path) {
     }
 }
 
-/// The process that the name of a temporary file tells.
+/// The pid in a temporary file's name.
 fn process_of(name: &str) -> Option<u32> {
     TEMPORARY.iter().find_map(|(prefix, suffix)| {
         let numbers = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
-        // The file for a primary's data set has the time in front of the process: `temp-<seconds>.<process>.rdb`.
+        // The file for a primary's data set has a timestamp before the pid: `temp-<seconds>.<process>.rdb`.
         let (time, process) = numbers.split_once('.').unwrap_or(("", numbers));
         let are_numbers = [time, process].concat().bytes().all(|byte| byte.is_ascii_digit());
         if are_numbers { process.parse().ok() } else { None }
     })
 }
 
-/// This process has just begun: what bears its number is of an earlier one, as often happens in containers.
+/// This process has just started, so a file with its own pid is from an earlier process. Pids often repeat in containers.
 fn is_gone(process: u32) -> bool {
     process == std::process::id() || !Path::new(&format!("/proc/{process}")).exists()
 }

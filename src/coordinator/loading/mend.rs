@@ -1,20 +1,21 @@
 //! Mends the incremental files before they are loaded: after a crash each may have lost its tail, and an operation over several shards
 //! may be in some of them only.
 //!
-//! Every file is read through, several at once. Then
+//! Every file is scanned, several in parallel. Then
 //!
-//! 1. what is unfinished at a file's end is cut off (`aof-load-truncated yes`). Redis cuts the last file only, as it writes to one at a
-//!    time. A kvcore that was killed leaves a cut tail in as many files as it had cores; what each core wrote next to it is in another
-//!    file, so only the last file of each core that holds anything may have one;
-//! 2. operations are made whole: parts that a file has lost are appended to it from the files of the others, or, where what the operation
-//!    had seen is lost as well, the operation and what came after it are cut off (see [`recovery`](crate::persistence::recovery)).
+//! 1. an incomplete tail is truncated (`aof-load-truncated yes`). Redis truncates only the last file, as it writes to one at a
+//!    time. A killed kvcore can leave a torn tail in as many files as it had cores, so each core's last non-empty file may have
+//!    one, but no other file;
+//! 2. operations are completed: parts that a file has lost are appended to it from the other files. If data that the operation
+//!    had seen is lost as well, the operation and everything after it are truncated (see
+//!    [`recovery`](crate::persistence::recovery)).
 //!
-//! The files are then what redis-server would load, too. Nothing is changed in files that need no mending.
+//! Afterwards redis-server would load the same data from the files. Intact files are not modified.
 //!
-//! Segments may be preallocated: zeros at the end of a file are no part of it. Behind a whole command they go even with
-//! `aof-load-truncated no`, as nothing is lost with them.
+//! Segments may be preallocated, so trailing zeros are not part of a file. After a complete command they are truncated even with
+//! `aof-load-truncated no`, as no data is lost.
 //!
-//! Memory: the decoded annotations of all files, about as many bytes as the operations over several shards have in them.
+//! Memory: the decoded annotations of all files, about as many bytes as the operations over several shards occupy in the files.
 
 use super::LoadError;
 use super::aof::{Place, Subject, fatal};
@@ -34,19 +35,19 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Bytes that are looked at at once for the end of a file's zeros.
+/// Bytes read at a time when scanning for a file's trailing zeros.
 const TAIL_BYTES: u64 = 64 << 10;
 
-/// A file that was read through.
+/// The result of scanning one file.
 struct Surveyed<'p> {
     subject: Subject<'p>,
-    /// As it lies on disk.
+    /// The file's size on disk.
     bytes: u64,
     end: End,
     contents: Contents,
 }
 
-/// Mends the incremental files of `manifest`; says which operation comes next.
+/// Repairs the incremental files of `manifest`, and returns the next unused operation id.
 pub(super) fn mend(
     disk: &mut impl FileLayer,
     node: &Node,
@@ -75,12 +76,12 @@ pub(super) fn mend(
             "Operation {operation} had a part in segment {segment}, which the manifest no longer names: it stays incomplete"
         ));
     }
-    // After a process that was killed, the end of a file may be in the system's memory only. Others are about to be completed from it, and the node to
-    // append to further ones: a power failure must not take the end of this file and leave those.
+    // If the process was killed, a file's tail may be in the page cache only. Other files are about to be completed from it, and
+    // the node will append to later ones: a power failure must not lose this tail and keep those writes.
     for subject in &subjects {
         File::open(&subject.path).and_then(|file| disk.sync(&file)).or_else(|error| subject.unreadable(&error))?;
     }
-    // So may names: a power failure must not bring back the manifest before this one.
+    // Directory entries may be unsynced too: a power failure must not restore the previous manifest.
     for directory in [&place.directory, Path::new(".")] {
         let fails = |error| fatal(format!("Fail to fsync AOF directory {}: {}", directory.display(), os_reason(&error)));
         disk.sync_directory(directory).or_else(fails)?;
@@ -89,10 +90,10 @@ pub(super) fn mend(
     Ok(recovery.next_operation)
 }
 
-/// Cuts and completes the files, in an order that lets the next start come to the same result if this one is interrupted.
+/// Truncates and completes the files, in an order that gives the next startup the same result if this one is interrupted.
 ///
-/// Cuts come first, since a completed file looks as if it had lost less. They go from the last file to the first, since the reason to cut a core's
-/// later file may be a block in its earlier one.
+/// Truncation comes first, since a completed file looks as if it had lost less. It goes from the last file to the first, since
+/// the reason to truncate a core's later file may be a block in its earlier one.
 fn repair(
     disk: &mut impl FileLayer,
     config: &Config,
@@ -136,7 +137,7 @@ fn repair(
     Ok(())
 }
 
-/// Reads all files through, as many at once as there are CPUs.
+/// Scans all files, as many in parallel as there are CPUs.
 fn survey_all<'p>(node: &Node, place: &'p Place, entries: &[Entry]) -> Result<Vec<Surveyed<'p>>, LoadError> {
     let (next, threads) = (AtomicUsize::new(0), crate::wait::threads().min(entries.len()));
     let work = || {
@@ -183,7 +184,7 @@ fn survey<'p>(node: &Node, place: &'p Place, entry: &Entry) -> Result<Surveyed<'
                 Step::Command(command) => (survey.command(&command), command.offset),
                 Step::Annotation(annotation) => (survey.annotation(&annotation), annotation.offset),
                 Step::NeedMore => break,
-                // Nothing of kvcore's: its end is seen when it is loaded.
+                // Not a kvcore segment: its tail is checked when it is loaded.
                 Step::Preamble => {
                     return Ok(Surveyed { subject, bytes, end: End::Whole { offset: bytes }, contents: survey.finish(bytes) });
                 }
@@ -206,7 +207,7 @@ fn append(disk: &mut impl FileLayer, subject: &Subject<'_>, bytes: Vec<u8>) -> R
         .or_else(|error| fatal(format!("Can't complete the append only file {}: {}", subject.path.display(), os_reason(&error))))
 }
 
-/// Cuts what does not belong to the file at its end, where that is allowed.
+/// Truncates a file's incomplete tail or trailing zeros, if that is allowed.
 pub(super) fn cut_tail(
     disk: &mut impl FileLayer,
     config: &Config,
@@ -262,7 +263,7 @@ fn truncate(disk: &mut impl FileLayer, subject: &Subject<'_>, offset: u64) -> Re
     cut.or_else(|error| fatal(format!("Error truncating the AOF file {}: {}", subject.name, os_reason(&error))))
 }
 
-/// The length of a file up to the zeros at its end.
+/// The length of a file without its trailing zeros.
 fn without_zeros(path: &Path, len: u64) -> io::Result<u64> {
     let file = File::open(path)?;
     let mut end = len;
@@ -301,7 +302,7 @@ mod tests {
         }
     }
 
-    /// The process had been killed. Then a power cut brought back the manifest of before, after a start had gone by the new one.
+    /// Otherwise, after a kill, a power failure could restore the old manifest although startup has used the new one.
     #[test]
     fn a_start_has_the_files_and_their_names_on_disk() {
         let folder = tempfile::tempdir().expect("a temporary directory");
@@ -314,7 +315,7 @@ mod tests {
         assert_eq!(disk.0, ["sync".to_owned(), format!("sync {}", folder.path().display()), "sync .".to_owned()]);
     }
 
-    /// Otherwise the next start may cut it, as if it went on from what the file before has lost.
+    /// Otherwise the next startup may truncate the file, as if it depended on data that the previous file has lost.
     #[test]
     fn a_start_notes_that_the_files_before_a_file_are_whole() {
         let folder = tempfile::tempdir().expect("a temporary directory");
@@ -333,7 +334,7 @@ mod tests {
         }
     }
 
-    /// A disk of a process that dies after so many writes and syncs. The last write is torn.
+    /// Simulates a process that dies after the given number of writes and syncs. The last write is torn.
     struct Dying(usize);
 
     impl Dying {
@@ -367,7 +368,7 @@ mod tests {
         }
     }
 
-    /// What a power cut leaves of three cores that have written three segments each, by sequence number from 1 on.
+    /// The segments left after a power failure, of three cores with three segments each, ordered by sequence number from 1.
     fn after_a_power_cut(random: &mut Random) -> Vec<Vec<u8>> {
         let (mut texts, mut is_synced) = (Vec::<Vec<u8>>::new(), [false; 9]);
         for first in [0, 3, 6] {
@@ -384,7 +385,7 @@ mod tests {
                 let set = format!("SET key {id}");
                 let parts: Vec<_> = (first..first + 3).filter(|_| random.chance(60)).map(|at| (at as i64 + 1, &*set)).collect();
                 let mut operation = Owned::new(id as u64, &parts);
-                // The others depend on nothing, as MSET.
+                // The remaining operations depend on no earlier data, like MSET.
                 if random.chance(50) {
                     operation.seen_bytes = [0].into_iter().chain(texts.iter().map(|text| text.len() as u64)).collect();
                 }
@@ -411,7 +412,7 @@ mod tests {
         let (node, config) = (lone_engine().0.core.node.clone(), Config::default());
         for seed in 0..60 {
             let texts = after_a_power_cut(&mut Random::new(seed));
-            // Whether the first of two starts gets through, and the files after the second.
+            // Runs two startups; returns whether the first succeeds, and the files after the second.
             let starts = |steps| {
                 for (path, text) in paths.iter().zip(&texts) {
                     let _none_at_first = std::fs::remove_file(path);

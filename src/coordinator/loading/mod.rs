@@ -1,13 +1,13 @@
-//! Loading the data set: what to load, and the way from the files to the cores.
+//! Loading the data set: chooses the files, and passes their contents to the cores.
 //!
-//! One thread reads, checks and cuts; the cores decode and install. Records of an RDB go to their owners in batches, through the
-//! cores' inboxes; commands of an append-only file go to the first core, which runs them as a client's (see [`aof`]).
-//! Until all of it is done the node answers -LOADING.
+//! One thread reads, validates and splits the input; the cores decode and install it. RDB records go in batches to the inboxes of
+//! the cores that own them; commands of an append-only file go to the first core, which runs them like a client's (see [`aof`]).
+//! The node answers -LOADING until the load is complete.
 //!
-//! Refuses to guess: whatever is not as it should be ends the node, with one sentence that says what and where.
+//! Loading never guesses: any inconsistency stops the node, with one sentence that says what is wrong and where.
 //!
-//! Memory: a chunk of the file, a batch for each core, and [`WINDOW_BYTES`] on the way to the cores, or one record or command if
-//! that is larger. What annotations of an append-only file cost is said in [`mend`].
+//! Memory: a chunk of the file, a batch for each core, and [`WINDOW_BYTES`] in flight to the cores, or one record or command if
+//! that is larger. For the cost of an append-only file's annotations, see [`mend`].
 
 mod aof;
 mod leftovers;
@@ -40,39 +40,40 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Bytes on their way to the cores, all together, above which reading waits.
+/// Reading pauses while more than this many bytes are in flight to the cores, in total.
 const WINDOW_BYTES: u64 = 4 << 20;
-/// How often a wait looks whether the node ends.
+/// How often a wait checks for shutdown.
 const LOOK: Duration = Duration::from_millis(20);
-/// How often a full window is looked at: the cores need several milliseconds for what is in it.
+/// Polling interval while the window is full; the cores need several milliseconds to drain it.
 const WINDOW_LOOK: Duration = Duration::from_micros(200);
-/// Delays of single keys are added up to this.
+/// Per-key delays accumulate to this duration before the thread sleeps.
 const DELAY_MIN: Duration = Duration::from_millis(1);
-/// How often the log tells how far loading has come.
+/// Interval between progress messages in the log.
 const TELL: Duration = Duration::from_secs(10);
 
-/// What the start has found on disk and brought into memory.
+/// The result of loading at startup.
 #[derive(Debug, Default)]
 pub struct Loaded {
     /// The files of the append-only directory, also when they were not loaded (`appendonly no`).
     pub manifest: Manifest,
-    /// The first id that no operation over several segments has.
+    /// The first id that no operation over several segments has used.
     pub next_operation: OperationId,
-    /// Where the data set stands in a replication stream, if it says so.
+    /// The data set's position in a replication stream; `None` if the file records none.
     pub stored: Option<Standing>,
 }
 
-/// Why there is no data set.
+/// Why loading failed.
 #[derive(Debug)]
 pub enum LoadError {
-    /// Somebody wants the node to end before it has begun.
+    /// Shutdown was requested during the load.
     NodeEnds,
-    /// A sentence for the user.
+    /// An error message for the user.
     Fatal(String),
 }
 
 impl Coordinator {
-    /// Loads what `config` says: the configuration with which the node was started. `loads`: there was a file then, and the cores are running.
+    /// Loads the data set according to `config`, the startup configuration. `loads` is set if there was something to load at
+    /// startup; the cores are then running.
     pub(super) fn load(&self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<Loaded, LoadError> {
         leftovers::remove(disk, Path::new("."));
         if config.appendonly {
@@ -85,12 +86,12 @@ impl Coordinator {
         let began = Moment::now();
         let path = config.dbfilename.path();
         let (is_replica, stored) = (self.node.replication.is_replica(), rdb::standing_of(path));
-        // Replicas may go on from where the file stands: they are to hear of every key that is gone, and of every change from now on.
+        // Replicas may resume from the file's position, so every key removal and every later change must be propagated to them.
         let rules = LoadRules { keeps_expired: is_replica || stored.is_some(), ..LoadRules::default() };
         if let Some(stored) = stored
             && !is_replica
         {
-            // Before anything is loaded: of the first key that expires replicas are to hear.
+            // Enable the stream before loading, so that even the first expiry reaches replicas.
             self.node.replication.set_mode(Mode { feeds: true, is_replica: false });
             self.node.replication.tell(ToPeers::Restore(stored));
         }
@@ -102,10 +103,10 @@ impl Coordinator {
 }
 
 impl Coordinator {
-    /// DEBUG RELOAD, whose handler has closed the node to all commands but those of a node that loads.
+    /// Runs DEBUG RELOAD. Its handler has already restricted the node to the commands allowed while loading.
     pub(super) fn reload(&self, reload: Reload) {
         let config = self.node.current_config();
-        // The append-only file and replicas have these keys until they are told that they are gone.
+        // Keep expired keys: the append-only file and replicas hold them until their deletion is propagated.
         let (replication, persistence) = (&self.node.replication, &self.node.persistence);
         let has_followers = replication.mode().feeds || persistence.logging.load(Ordering::Acquire);
         let rules = LoadRules { replaces: reload.replaces, keeps_expired: replication.is_replica() || has_followers };
@@ -120,7 +121,7 @@ impl Coordinator {
         self.reopen(reload.asker, if matches!(loaded, Ok(Some(_))) { b"+OK\r\n" } else { failed });
     }
 
-    /// DEBUG LOADAOF, likewise.
+    /// Runs DEBUG LOADAOF; its handler has restricted the node in the same way.
     pub(super) fn reload_append_only(&self, disk: &mut impl FileLayer, asker: Asker) {
         let loaded = self.load_append_only(disk, LoadTo::EmptiedShards);
         match &loaded {
@@ -132,13 +133,13 @@ impl Coordinator {
         self.reopen(asker, if loaded.is_ok() { b"+OK\r\n" } else { failed });
     }
 
-    /// The data set of the primary, in place of what is in memory. The node was closed as for a reload, but for reading where that is
-    /// kept until the other is whole.
+    /// Replaces the data in memory with the primary's data set. The node is already closed as for a reload, except that reads are
+    /// served if the old data is kept until the new set is complete.
     pub(super) fn load_for_replica(&self, disk: &mut impl FileLayer, load: ReplicaLoad) {
         let config = self.node.current_config();
         let rules = LoadRules { keeps_expired: true, ..LoadRules::default() };
         let persistence = &self.node.persistence;
-        // Something else may have opened it since.
+        // The node may have been reopened in the meantime.
         persistence.close_for_another(load.phase());
         let loaded = match load {
             ReplicaLoad::File { path, file } => {
@@ -162,7 +163,7 @@ impl Coordinator {
             Err(LoadError::Fatal(why)) => Err(why),
         };
         if config.appendonly {
-            // What was appended so far has nothing to do with this data: the file begins anew.
+            // The existing append-only file is unrelated to this data set, so it must start over.
             persistence.is_founded.store(false, Ordering::Release);
             persistence.aof().begins_anew = true;
         }
@@ -170,22 +171,22 @@ impl Coordinator {
         self.node.replication.tell(ToPeers::Loaded(loaded));
     }
 
-    /// Lets clients at the data set again; not at the part of one whose load the node's end has cut off.
+    /// Lets clients access the data set again, unless shutdown was requested: the load may then be incomplete.
     fn open(&self) {
         if !self.node.shutdown.is_requested() {
             self.node.persistence.open();
         }
     }
 
-    /// Opens the node again, and answers.
+    /// Reopens the node, and sends `reply` to the client.
     pub(super) fn reopen(&self, to: Asker, reply: &[u8]) {
         self.open();
         self.to_cores.tell(to.core, ToCore::Reply { to, reply: reply.to_vec() });
     }
 }
 
-/// A data set that has come from a primary becomes the node's RDB file. From then on the node says that it has it, so the file has to be
-/// there after a power failure too, under its name.
+/// Renames a data set received from a primary to the node's RDB file. The node reports having this data from then on, so the file
+/// and its name must survive a power failure.
 fn put_in_place(disk: &mut impl FileLayer, temporary: &Path, file: &File, path: &Path) -> Result<(), LoadError> {
     let directory = path.parent().filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let placed = disk.sync(file).and_then(|()| disk.rename(temporary, path)).and_then(|()| disk.sync_directory(directory));
@@ -195,36 +196,36 @@ fn put_in_place(disk: &mut impl FileLayer, temporary: &Path, file: &File, path: 
     })
 }
 
-/// One load: the way to the cores, and what they say.
+/// The state of one load, with the channels to and from the cores.
 struct Session<'c> {
     node: &'c Node,
     to_cores: &'c ToCores,
     reports: Receiver<LoadReport>,
     /// Bytes of records and commands sent.
     sent: u64,
-    /// Bytes of the files before the one that is read.
+    /// Total bytes of the files before the current one.
     before: u64,
     told: Moment,
     delay: Delay,
-    /// Where the data set stands in a replication stream, as far as it has said so.
+    /// The replication position, as far as it has been read from the data set.
     stored: StoredStanding,
-    /// Libraries of functions so far, and where the data set goes.
+    /// The function libraries loaded so far, and the destination of the data set.
     functions: Functions,
     to: LoadTo,
-    /// What is there may be replaced.
+    /// Whether loaded data may replace existing data.
     replaces: bool,
 }
 
-/// `key-load-delay`, by which tests make loading last.
+/// `key-load-delay`, which tests use to slow down loading.
 struct Delay {
     /// Nanoseconds for each key.
     nanos: u64,
-    /// What has not been waited yet.
+    /// Accumulated delay not yet slept.
     due: Duration,
 }
 
 impl Delay {
-    /// From microseconds for each key or, below zero, keys for each microsecond.
+    /// `setting` is microseconds per key or, if negative, keys per microsecond.
     fn new(setting: i32) -> Self {
         let size = u64::from(setting.unsigned_abs());
         let nanos = if setting >= 0 { size * 1000 } else { 1000 / size };
@@ -233,7 +234,7 @@ impl Delay {
 }
 
 impl<'c> Session<'c> {
-    /// Has every core begin. `bytes`: of all files together.
+    /// Tells every core to begin loading. `bytes` is the total size of all files.
     fn begin(coordinator: &'c Coordinator, bytes: u64, rules: LoadRules, to: LoadTo) -> Self {
         let Coordinator { node, to_cores, .. } = coordinator;
         node.persistence.begin_load(clock::wall_ms() / 1000, bytes);
@@ -255,12 +256,12 @@ impl<'c> Session<'c> {
         Session { node, to_cores, reports, sent: 0, before: 0, told, delay, stored, functions, to, replaces: rules.replaces }
     }
 
-    /// Sends the first core something of no size.
+    /// Sends the first core a message that does not count against the window.
     fn tell_first(&self, load: Load) {
         self.to_cores.tell(0, ToCore::Load(load));
     }
 
-    /// Sends something of so many bytes, when there is room on the way.
+    /// Sends a message of `bytes` bytes, first waiting for room in the window.
     fn send(&mut self, core: usize, load: Load, bytes: usize) -> Result<(), LoadError> {
         let applied = &self.node.persistence.load.applied_bytes;
         while self.sent - applied.load(Ordering::Relaxed) > WINDOW_BYTES {
@@ -272,7 +273,7 @@ impl<'c> Session<'c> {
         Ok(())
     }
 
-    /// Whether anything forbids to go on.
+    /// Fails if shutdown was requested or a core has reported a fault.
     fn look(&self) -> Result<(), LoadError> {
         self.look_at_node()?;
         match self.reports.try_recv() {
@@ -281,12 +282,12 @@ impl<'c> Session<'c> {
         }
     }
 
-    /// Whether the node is still to begin. Takes no report: one that somebody waits for would be lost.
+    /// Fails if shutdown was requested. Does not consume a report, as the caller may be waiting for it.
     fn look_at_node(&self) -> Result<(), LoadError> {
         if self.node.shutdown.is_requested() { Err(LoadError::NodeEnds) } else { Ok(()) }
     }
 
-    /// Notes how far the file is read, and tells it from time to time.
+    /// Records the read offset, and logs progress periodically.
     fn read(&mut self, offset: u64) -> Result<(), LoadError> {
         memory::reclaim();
         let progress = &self.node.persistence.load;
@@ -299,7 +300,7 @@ impl<'c> Session<'c> {
         self.look()
     }
 
-    /// A key or command more, which ends at this offset.
+    /// Applies the delay for one key or command, which ends at `offset`.
     #[inline]
     fn delay(&mut self, offset: u64) -> Result<(), LoadError> {
         if self.delay.nanos == 0 {
@@ -313,12 +314,12 @@ impl<'c> Session<'c> {
         Ok(())
     }
 
-    /// Waits until the cores are through with all that was sent.
+    /// Waits until the cores have processed everything sent so far.
     fn flush(&mut self) -> Result<(), LoadError> {
         self.all_answer(|| Load::Flush)
     }
 
-    /// The data set is whole, or nothing more of it comes. `keeps`: then what was loaded stays where it is.
+    /// Ends the load, successful or not. `keeps`: whether the partly loaded data stays after an error.
     fn finish<T>(self, read: Result<T, LoadError>, keeps: bool) -> Result<T, LoadError> {
         match read {
             Ok(found) => self.all_answer(|| Load::End { keeps: true }).map(|()| found),
@@ -329,7 +330,7 @@ impl<'c> Session<'c> {
         }
     }
 
-    /// What was loaded beside the data set takes its place.
+    /// Swaps in the data set that was loaded beside the current one.
     fn take_beside(&self) -> Result<(), LoadError> {
         self.tell_first(Load::TakeBeside);
         self.await_answers(1)?;
@@ -372,7 +373,7 @@ mod tests {
     use crate::persistence::disk::Disk;
     use std::io;
 
-    /// Notes what has to be on disk, and when.
+    /// Records the order of syncs and renames.
     #[derive(Default)]
     pub struct Noting(pub Vec<String>);
 
@@ -401,7 +402,7 @@ mod tests {
         }
     }
 
-    /// The directory was not synced: after a power failure the old file could be there again under the name of the new one.
+    /// Without a directory sync, a power failure could restore the old file under the new file's name.
     #[test]
     fn a_received_data_set_is_on_disk_under_its_name() {
         let directory = tempfile::tempdir().expect("a temporary directory");

@@ -23,11 +23,11 @@ use std::sync::atomic::Ordering;
 
 /// Bytes of records that are sent at once.
 const BATCH_BYTES: usize = 64 << 10;
-/// A stream of so many bytes is decoded by all cores, while it is read.
+/// A stream of at least this many bytes is decoded by all cores while it is read.
 const HUGE_STREAM_BYTES: usize = 3 << 19;
 
 impl Coordinator {
-    /// Loads a file by itself, and says what it has said of replication; `None`: there is no file.
+    /// Loads a standalone RDB file, and returns its replication metadata; `None` if the file does not exist.
     pub(super) fn load_rdb(&self, path: &Path, rules: LoadRules, to: LoadTo) -> Result<Option<StoredStanding>, LoadError> {
         let mut source = match Source::open(path) {
             Ok(source) => source,
@@ -39,7 +39,7 @@ impl Coordinator {
         session.finish(read, true).map(Some)
     }
 
-    /// Loads what a primary sends while it comes. Keeps all of it or nothing.
+    /// Loads a data set as it arrives from a primary. Keeps all of it or nothing.
     pub(super) fn load_stream(&self, mut source: Source, rules: LoadRules, to: LoadTo) -> Result<StoredStanding, LoadError> {
         let mut session = Session::begin(self, source.len, rules, to);
         let read = session.read_rdb(&mut source).and_then(|()| session.expect_end(&mut source));
@@ -49,7 +49,7 @@ impl Coordinator {
     }
 }
 
-/// Where a file stands in a replication stream, as it says before its first key. What is wrong with it is found when it is loaded.
+/// Reads the replication position from the fields before the file's first key. Errors are ignored here; loading reports them.
 pub(super) fn standing_of(path: &Path) -> Option<Standing> {
     let (mut reader, mut stored) = (FileReader::new(Checksum::Off), StoredStanding::default());
     let mut source = Source::open(path).ok()?;
@@ -121,7 +121,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// A library of functions. Those of a data set that is loaded beside another wait for that.
+    /// Loads a function library. When loading beside the current data set, libraries take effect only at the swap.
     fn take_library(&mut self, code: &[u8]) -> Result<(), LoadError> {
         let failed = |why: &str| fatal(&format!("a library of functions can't be loaded: {why}"));
         let mut interpreter = Interpreter::new(usize::MAX / 2, 1).ok_or_else(|| failed("not enough memory"))?;
@@ -167,7 +167,7 @@ impl Session<'_> {
         self.send(batches.stream.len() % self.to_cores.cores(), Load::StreamNodes(nodes, decoded), bytes)
     }
 
-    /// Sends the owner of a huge stream what the cores have decoded, and the record with the rest.
+    /// Sends a huge stream to its owner: the parts that the cores have decoded, and the record with the remainder.
     fn end_stream(&mut self, batches: &mut Batches, record: &Record<'_>, path: &Path) -> Result<(), LoadError> {
         self.flush()?;
         let earlier: Result<_, _> =
@@ -179,7 +179,7 @@ impl Session<'_> {
         self.send(owner, Load::Records { db: batches.db, batch, earlier }, bytes)
     }
 
-    /// What the file says about itself, in Redis's words.
+    /// Handles an AUX field, and logs it with Redis's wording.
     fn take_aux(&mut self, name: &[u8], value: &[u8]) {
         self.stored.field(name, value);
         let text = String::from_utf8_lossy(value);
@@ -215,7 +215,7 @@ struct Batches {
     db: usize,
     by_core: Vec<Vec<u8>>,
     partition: Partition,
-    /// The parts of the huge stream that is being read, in their order.
+    /// Receivers for the decoded parts of the huge stream being read, in order.
     stream: Vec<Receiver<Result<Log, CodecError>>>,
 }
 
@@ -224,7 +224,7 @@ impl Batches {
         Batches { db: 0, by_core: vec![Vec::new(); usize::from(partition.shards())], partition, stream: Vec::new() }
     }
 
-    /// Adds a record; says whose batch is to be sent now.
+    /// Adds a record. Returns the owning core if its batch is full and must be sent.
     #[inline]
     fn add(&mut self, record: &Record<'_>) -> Option<usize> {
         let core = match self.by_core.len() {
@@ -237,7 +237,7 @@ impl Batches {
     }
 }
 
-/// The integer that a text is, else 0.
+/// Parses an integer; 0 if the text is not one.
 fn number(text: &str) -> i64 {
     text.trim().parse().unwrap_or(0)
 }

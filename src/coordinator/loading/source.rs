@@ -1,4 +1,4 @@
-//! A file that is read from its beginning to its end, in large chunks; or a data set on its way from a primary, as it comes.
+//! Input for loading: a file read sequentially in large chunks, or a data set streamed from a primary.
 
 use super::{LOOK, LoadError};
 use crate::config::structures::os_reason;
@@ -14,12 +14,12 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 pub struct Source {
     input: Input,
-    /// For the log.
+    /// Used in log messages.
     pub path: PathBuf,
-    /// What is read of it: the file as long as it was when it was opened, or less.
+    /// Bytes to read: the file's length when it was opened, or a lower limit.
     pub len: u64,
     chunk: Vec<u8>,
-    /// Bytes of the chunk that were used.
+    /// Bytes of the chunk already consumed.
     used: usize,
     /// Bytes read.
     at: u64,
@@ -31,7 +31,7 @@ enum Input {
 }
 
 impl Source {
-    /// What a primary sends. `total`: in bytes, as far as it is known.
+    /// A data set streamed from a primary. `total` is its size in bytes, if known.
     pub fn stream(received: Receiver<Received>, total: u64) -> Self {
         Source { input: Input::Stream(received), path: "the primary's RDB".into(), len: total, chunk: Vec::new(), used: 0, at: 0 }
     }
@@ -42,12 +42,12 @@ impl Source {
         Ok(Source { input: Input::File(file), path: path.to_owned(), len, chunk: Vec::new(), used: 0, at: 0 })
     }
 
-    /// Bytes of the file up to the end of the chunk.
+    /// File offset of the end of the current chunk.
     pub fn offset(&self) -> u64 {
         self.at
     }
 
-    /// Whether the file begins with these bytes. To be asked before anything is read.
+    /// Whether the file begins with these bytes. Must be called before anything is read.
     pub fn begins_with(&mut self, bytes: &[u8]) -> Result<bool, LoadError> {
         let chunk = self.next()?;
         let (begins, len) = (chunk.starts_with(bytes), chunk.len());
@@ -55,7 +55,7 @@ impl Source {
         Ok(begins)
     }
 
-    /// Whether there is something to be read now, or never will be. Waits for a while.
+    /// Whether data is available or the input has ended. Blocks briefly.
     pub fn is_ready(&mut self) -> Result<bool, LoadError> {
         let Input::Stream(received) = &self.input else { return Ok(true) };
         if self.used < self.chunk.len() {
@@ -76,7 +76,8 @@ impl Source {
         }
     }
 
-    /// What was left of the chunk, else the next one; empty at the end. Of a stream when it [is ready](Source::is_ready).
+    /// Returns the rest of the current chunk, else the next chunk; empty at the end. A stream must [be ready](Source::is_ready)
+    /// first.
     pub fn next(&mut self) -> Result<&[u8], LoadError> {
         if self.used < self.chunk.len() {
             return Ok(&self.chunk[std::mem::replace(&mut self.used, self.chunk.len())..]);
@@ -100,12 +101,12 @@ impl Source {
         Ok(&self.chunk)
     }
 
-    /// Bytes of the file up to what [`Source::next`] begins with.
+    /// File offset of the first byte that [`Source::next`] will return.
     pub fn used_to(&self) -> u64 {
         self.at - (self.chunk.len() - self.used) as u64
     }
 
-    /// Lets the file end at `len`, of which no byte was taken yet.
+    /// Treats the file as ending at `len`. No byte beyond that may have been consumed yet.
     pub fn limit(&mut self, len: u64) {
         self.len = self.len.min(len);
         let surplus = self.at.saturating_sub(self.len);
@@ -113,7 +114,7 @@ impl Source {
         self.at -= surplus;
     }
 
-    /// Gives the last bytes of the chunk back: [`Source::next`] begins with them.
+    /// Puts back the last `bytes` bytes of the chunk, so that [`Source::next`] returns them again.
     pub fn keep(&mut self, bytes: usize) {
         self.used = self.chunk.len() - bytes;
     }

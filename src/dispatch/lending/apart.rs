@@ -1,16 +1,16 @@
 //! Commands over several shards of which each shard runs its own share.
 //!
-//! Where what a command does to a key depends on no other key and on nothing that was there, and its answer is known beforehand
-//! ([`Spec::blind`](kvshard::Spec::blind)), nothing has to be gathered. The shards lock its keys as for any operation (see
-//! [`operation`](super::operation)), but lend nothing. When all of them hold their locks, each is told in one message to run
-//! its share and to unlock.
+//! Nothing has to be gathered if a command's effect on a key depends neither on other keys nor on the old value, and its reply is
+//! known in advance ([`Spec::blind`](kvshard::Spec::blind)). The shards lock its keys as for any operation (see
+//! [`operation`](super::operation)), but lend nothing. When all locks are held, each shard gets one message that tells it to run
+//! its share and unlock.
 //!
-//! Strict serializability: the operation's point in the one order is, as always, the moment when all locks are held. From then on
-//! until its share has run nobody reads or writes a key, so nobody can tell that the shares run one after the other. Nothing can stop
-//! a share any more either: such a command does not fail.
+//! Strict serializability: the serialization point is, as always, the moment when all locks are held. Each key then stays locked
+//! until its share has run, so no client can observe that the shares run at different times. Nothing can stop a share after that
+//! point, as such a command cannot fail.
 //!
-//! The log: what the shares do is known before they run, so it is one operation with one id, given to every shard together with
-//! its share. What a share finds expired is overwritten, and needs no mention.
+//! Logging: the shares' effects are known in advance, so they form one logged operation with one id, sent to every shard with its
+//! share. An expired key that a share finds is overwritten, so its expiry need not be logged.
 //!
 //! Measured with MSET of 10 keys on two cores, where lending moves each entry twice and touches five tables: a third less CPU.
 
@@ -37,10 +37,10 @@ use kvshard::split::by_owner;
 use kvshard::{Args, Reply};
 use std::sync::Arc;
 
-/// Length of the answer `+OK`, with its end.
+/// Length of the reply `+OK`, including CRLF.
 const OK_BYTES: u64 = 5;
 
-/// What one shard runs of a command: the same with its own keys.
+/// One shard's part of a command: the same command with only that shard's keys.
 pub struct Share {
     pub command: &'static Registered,
     pub args: ArgsBuf,
@@ -48,11 +48,11 @@ pub struct Share {
 }
 
 impl Engine {
-    /// Begins a command with keys of several shards that each can run by itself. False: it is not such a command.
+    /// Begins a multi-shard command whose shares the shards can run independently. False: it is not such a command.
     pub(super) fn begin_apart(&mut self, index: usize, command: &'static Registered, args: Args<'_>) -> bool {
         let Split::PerKey { name, step, .. } = command.spec.split else { return false };
         let connection = &self.core.connections[index];
-        // Arguments that are no whole number of steps are for the command itself to refuse.
+        // If the argument count is not a multiple of `step`, the command's handler reports the error.
         let fits = (args.len() - 1).is_multiple_of(step);
         if !command.spec.blind || !fits || self.core.loading {
             return false;
@@ -74,8 +74,8 @@ impl Engine {
         true
     }
 
-    /// All shards hold their locks: tells each what to run, and answers. If the command is not to be run any more, the shards
-    /// unlock its keys and nothing else.
+    /// Called when all locks are held: sends each shard its share, and answers the client. If the command may no longer run, the
+    /// shards only unlock its keys.
     pub(super) fn end_apart(&mut self, id: OperationId, standing: Standing) {
         let Some(Operation::Spanning(spanning)) = self.operations.remove(id) else { return };
         if standing != Standing::Run {
@@ -99,7 +99,7 @@ impl Engine {
         let undurable = self.undurable_operation();
         self.feed_operation(undurable.as_ref(), || Encoded::command(db, whole));
         let logged = log.and_then(|log| self.logged(log)).map(Arc::new);
-        // Before this core's share runs, as the events of that wait for the log.
+        // Log before this core's share runs, because the share's keyspace events wait for the log.
         logged.iter().for_each(|logged| self.log_operation(logged));
         let mut out = Vec::new();
         Reply::new(&mut out, false).ok();
@@ -154,8 +154,8 @@ impl Engine {
         }
     }
 
-    /// Runs this shard's share, under its locks. The log has its effect as part of the whole command. `shown`: the arguments for the slow
-    /// log, whose entry is returned if there is to be one.
+    /// Runs this shard's share, under its locks. Its effects are not recorded, as the whole command is logged. `shown`: the
+    /// arguments for the slow log. Returns the slow log entry, if any.
     pub(super) fn run_share(&mut self, share: &Share, shown: Args<'_>, counted: Counted) -> Option<Box<SlowEntry>> {
         let Share { command, session, .. } = *share;
         self.last_stamp = self.clock.nanos();

@@ -1,7 +1,7 @@
-//! The operation's side of lending: how an operation comes to hold all that it needs of several shards.
+//! The operation's side of lending: acquiring locks on several shards.
 //!
-//! A state machine: the shards' answers go in, and what the operation is to do comes out. It does not know what is lent (`G`), nor how
-//! messages travel.
+//! A state machine: it takes the shards' answers and returns the operation's next step. It is independent of the grant type (`G`)
+//! and of message transport.
 //!
 //! ```text
 //!             ask                  all have answered, and granted
@@ -18,9 +18,9 @@ use kvshard::keyspace::ClientId;
 pub struct Borrower<G> {
     /// The operation's age: the smaller, the older. It stays the same when the operation asks again.
     pub ticket: u64,
-    /// What is needed of which shard.
+    /// The shards that the operation needs, each with its scope.
     pub needs: Vec<(usize, Scope)>,
-    /// What shards have granted, with their numbers, in the order of their answers.
+    /// Grants received so far, with their shard ids, in order of arrival.
     granted: Vec<(usize, G)>,
     /// Shards that have not answered yet.
     due: usize,
@@ -35,7 +35,7 @@ pub enum Progress {
     Waits,
     /// All shards have granted what is needed: the operation can run.
     Holds,
-    /// All shards have answered, and some have refused: what others have granted is to be given back.
+    /// All shards have answered, and some have refused: the operation must return the other shards' grants.
     Refused,
 }
 
@@ -44,7 +44,7 @@ impl<G> Borrower<G> {
         Borrower { ticket, needs, granted: Vec::new(), due: 0, is_refused: false }
     }
 
-    /// Asks all shards: the requests, with the shards' numbers.
+    /// Starts an attempt. Returns one request per shard, with the shard's id.
     pub fn ask(&mut self, from: OperationId, lends: bool, check_watch: Option<ClientId>) -> Vec<(usize, LockRequest)> {
         assert!(self.due == 0 && self.granted.is_empty(), "an operation asks when it holds nothing and awaits nothing");
         (self.due, self.is_refused) = (self.needs.len(), false);
@@ -76,7 +76,7 @@ impl<G> Borrower<G> {
         }
     }
 
-    /// Takes out what was granted, in the order of the shards: to run with it, or to give it back.
+    /// Removes and returns the grants, sorted by shard, either to run the operation or to release them.
     pub fn take(&mut self) -> Vec<(usize, G)> {
         assert_eq!(self.due, 0, "every shard has answered");
         self.granted.sort_unstable_by_key(|(shard, _)| *shard);
@@ -88,7 +88,7 @@ impl<G> Borrower<G> {
         self.granted.iter().map(|(_, grant)| grant)
     }
 
-    /// What is needed of a shard that was asked.
+    /// The scope that was requested from this shard.
     pub fn scope(&self, shard: usize) -> &Scope {
         self.needs.iter().find(|(asked, _)| *asked == shard).map(|(_, scope)| scope).expect("the shard was asked")
     }
@@ -100,7 +100,7 @@ impl<G> Borrower<G> {
         self.due
     }
 
-    /// For comparing states: which shards have granted, and what is due.
+    /// Hashes the state for comparison, including which shards have granted and how many answers are pending.
     pub fn hash_state(&self, hasher: &mut impl std::hash::Hasher) {
         use std::hash::Hash;
         let mut granted: Vec<usize> = self.granted.iter().map(|(shard, _)| *shard).collect();

@@ -1,6 +1,6 @@
 //! The shards' side of lending: a core locks keys of its shard for operations, hands over what they need, and takes it back.
 //!
-//! Who gets what, and who has to wait, is decided by [`locks`](super::locks); here the entries move.
+//! [`locks`](super::locks) decides which operation is granted and which waits; this module moves the entries.
 
 use super::locks::Decision;
 use super::{Grant, Lent, LockRequest, LogSwitch, MovedEntry, Release, Returned, Scope};
@@ -23,7 +23,7 @@ impl Engine {
         }
     }
 
-    /// Answers the waiting operations that can be granted what they need, or must be refused, after a change of the locks.
+    /// After the locks have changed, answers the waiting operations that can now be granted or must be refused.
     pub(in crate::dispatch) fn reconsider_waiting(&mut self) {
         let decisions = self.locks.reconsider();
         decisions.into_iter().for_each(|decision| self.answer_operation(decision));
@@ -59,13 +59,13 @@ impl Engine {
         }
         self.core.seal();
         grant.log_bytes = self.core.log.bytes();
-        // What the operation does on the strength of what it sees is not to be durable without that.
+        // The operation's effects must not become durable before the changes that it reads here.
         self.answer_when_durable(to, Answer::Granted(Box::new(grant)));
     }
 
     fn lend_shard(&mut self) -> Lent {
         let mut shard = self.core.shard.take().expect("an unclaimed shard is in place");
-        // A pause may be what the shard is wanted for: see `pause`.
+        // The shard may be requested for a pause, so refresh the pause state: see `pause`.
         self.look_at_node();
         shard.settings.paused = self.core.scratch.settings.paused;
         self.core.shard_lent(&shard);
@@ -73,7 +73,7 @@ impl Engine {
         Lent::Shard(shard)
     }
 
-    /// Takes back what an operation had of this core's shard, and runs what has waited for it.
+    /// Takes back the keys or the shard from an operation, and runs the commands that waited for them.
     pub(in crate::dispatch) fn release(&mut self, release: Release) {
         let Release { ticket, mut returned, logged, confirm, unwatch } = release;
         if let Returned::Shard { log_switch, .. } = &mut returned
@@ -103,7 +103,7 @@ impl Engine {
                 let shard = self.core.shard.as_mut().expect("a shard with locked keys is in place");
                 entries.into_iter().for_each(|(db, entry)| shard.install(db, entry));
                 changed.iter().for_each(|change| shard.changed_elsewhere(change));
-                // Only now: they have these changes already.
+                // Install the journals after reporting the changes: the journals already contain them.
                 shard.journals.install(journals);
                 notes.iter().for_each(|note| shard.tracking.repeat(&shard.hasher, note));
                 if let Some((waiter, keys)) = wait.filter(|(waiter, _)| !waiter.is_claimed()) {
@@ -128,7 +128,7 @@ impl Engine {
     }
 }
 
-/// Takes the entries of `keys`, and the clients that wait for them, out of a shard. `db`: the only database that is meant.
+/// Takes the entries of `keys`, and the clients that wait for them, out of a shard. `db`: `None` for all databases.
 fn lend_entries(shard: &mut Shard, keys: &[Box<[u8]>], db: Option<usize>) -> Lent {
     let dbs = db.map_or(0..shard.dbs.len(), |db| db..db + 1);
     let (mut entries, mut waiters): (Vec<MovedEntry>, _) = (Vec::with_capacity(keys.len()), Vec::new());
@@ -203,7 +203,7 @@ mod tests {
         assert!(matches!(grant.lent, Lent::Entries { waiters, .. } if waiters.len() == 1));
     }
 
-    /// Nobody waits for an older operation.
+    /// An operation never waits for an older one.
     #[test]
     fn who_waits_is_refused_when_an_older_operation_lines_up() {
         let mut engine = asked(AppendFsync::EverySec);

@@ -2,10 +2,11 @@
 //!
 //! # Rules
 //!
-//! An operation asks each of its shards once, in parallel, for all its keys there. A shard grants all or nothing. In a conflict the
-//! older operation (smaller ticket) waits, the younger is refused, gives back what it holds elsewhere and asks again with its old
-//! ticket (wait-die): waits go from older to younger only, so there is no cycle, and the oldest always gets through. A wait that
-//! would turn round, because an older operation is granted first or lines up, ends in a refusal too ([`Locks::reconsider`]).
+//! An operation asks each of its shards once, in parallel, for all its keys there. A shard grants all or nothing. In a conflict
+//! the older operation (smaller ticket) waits; the younger is refused, returns its other grants and retries with its old ticket
+//! (wait-die). Only older operations wait for younger ones, so there is no cycle, and the oldest always makes progress. A waiting
+//! operation is also refused if it would end up waiting for an older one that was granted or queued ahead of it
+//! ([`Locks::reconsider`]).
 //!
 //! Lent keys are not in the shard's tables. (Where each shard runs its own part of an operation they stay there, untouched: see
 //! [`apart`](super::apart).) Commands that need one are parked and run, in order, when it is back, before any waiting operation is
@@ -24,21 +25,22 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Default)]
 #[cfg_attr(test, derive(Clone))]
 pub struct Locks {
-    /// Lent keys, by the ticket they are lent to.
+    /// Maps each lent key to the ticket that holds it.
     held: HashMap<Box<[u8]>, u64>,
     /// The whole shard is lent to this ticket.
     claimed: Option<u64>,
-    /// The shard is in place but stays claimed, during the last save of this number.
+    /// Number of the last save (before shutdown) during which the shard stays claimed although it is back in place.
     frozen: Option<u32>,
     waiting: BTreeMap<u64, LockRequest>,
     parked: VecDeque<Parked>,
     /// Keys of parked commands, with how many commands need them.
     parked_keys: HashMap<Box<[u8]>, usize>,
-    /// Parked commands and jobs that need every key in place. While there are any, nothing more is lent, so that they get their turn.
+    /// Number of parked commands and jobs that need every key in place. While it is nonzero nothing more is lent, so that they
+    /// don't starve.
     parked_whole: usize,
 }
 
-/// What waits for keys to come back.
+/// A command or job that waits for lent keys to be returned.
 #[cfg_attr(test, derive(Clone))]
 pub enum Parked {
     Command {
@@ -53,7 +55,7 @@ pub enum Parked {
         operation: OperationId,
         position: usize,
         job: Job,
-        /// As for a command.
+        /// The job needs every key of the shard in place.
         whole: bool,
     },
 }
@@ -66,10 +68,11 @@ impl Parked {
     }
 }
 
-/// One look at all that is parked, from the oldest to the youngest.
+/// State of one pass over the parked queue, oldest first.
 #[derive(Default)]
 pub struct Sweep {
-    /// So many, the oldest ones, stay parked; `keys` are theirs. What needs one of these keys stays too, so that their order holds.
+    /// Number of items at the front of the queue that stay parked; `keys` holds their keys. Later commands on these keys stay
+    /// parked too, to preserve order.
     stay: usize,
     keys: HashSet<Box<[u8]>>,
 }
@@ -90,7 +93,7 @@ impl Locks {
         self.held.is_empty() && self.claimed.is_none() && self.parked.is_empty()
     }
 
-    /// Whether a command has to be parked, as something that it needs is lent, or a parked command needs it too.
+    /// Whether a command has to be parked because a key that it needs is lent, or is needed by a parked command.
     #[inline]
     pub fn blocks(&self, command: &'static Registered, args: Args<'_>) -> bool {
         !self.is_quiet() && self.has_locked(command, args)
@@ -102,13 +105,13 @@ impl Locks {
         self.claimed.is_some() || route::is_about_all(command, args) || route::keys(command, args).into_iter().any(is_locked)
     }
 
-    /// Whether a command for these keys does not have to wait: the shard has what there is of them.
+    /// Whether a command on these keys can run now: none of them is locked or needed by a parked command.
     pub fn are_free<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
         let is_locked = |key: &[u8]| self.held.contains_key(key) || self.parked_keys.contains_key(key);
         self.is_quiet() || (self.claimed.is_none() && !keys.any(is_locked))
     }
 
-    /// Whether the shard is in place, but for some of its keys.
+    /// Whether individual keys of the shard are locked.
     pub fn lends_keys(&self) -> bool {
         !self.held.is_empty()
     }
@@ -179,13 +182,13 @@ impl Locks {
         rule
     }
 
-    /// Lends the whole shard, of which nothing is lent, to an operation that is younger than all others.
+    /// Lends the whole shard to the youngest operation. Nothing of the shard may be lent already.
     pub fn claim(&mut self, ticket: u64) {
         assert!(self.claimed.is_none() && self.held.is_empty(), "the shard is in place, with all of its keys");
         self.claimed = Some(ticket);
     }
 
-    /// Takes out all that is parked, in order: it is not to wait any longer.
+    /// Removes and returns all parked commands and jobs, in order.
     pub fn take_parked(&mut self) -> VecDeque<Parked> {
         (self.parked_whole, self.parked_keys) = (0, HashMap::default());
         std::mem::take(&mut self.parked)
@@ -217,7 +220,7 @@ impl Locks {
         }
     }
 
-    /// Unlocks the shard, which is in place; or (`freeze`) leaves it claimed during the last save of that number.
+    /// Unlocks the returned shard. With `freeze`, leaves it claimed during the last save of that number.
     pub fn release_shard(&mut self, ticket: u64, freeze: Option<u32>) {
         assert_eq!(self.claimed, Some(ticket), "who gives a shard back has claimed it");
         self.frozen = freeze;
@@ -240,8 +243,8 @@ impl Locks {
         thaws
     }
 
-    /// Takes out the next parked command or job that can run now, in order. To be called until there is none, each time after the last
-    /// one has run: that may have had keys lent which the next one needs. What was looked at and stays is remembered in `sweep`.
+    /// Removes the next parked command or job that can run now, in order. Run each one before calling again, as running it may
+    /// lend keys that the next one needs; repeat until `None`. `sweep` remembers the items that were skipped.
     pub fn next_runnable(&mut self, sweep: &mut Sweep) -> Option<Parked> {
         if self.frozen.is_some() {
             // Jobs only look at the shard, which is in place.
@@ -284,9 +287,9 @@ impl Locks {
         }
     }
 
-    /// Looks at the waiting operations again, oldest first, after something has changed: grants what can be granted now, and
-    /// refuses those that would wait for an older operation from here on (an older one was granted, or waits, before them). Without
-    /// that refusal two operations could wait for each other.
+    /// Re-evaluates the waiting operations, oldest first, after the locks have changed. Grants those that no longer conflict, and
+    /// refuses those that would now wait for an older operation (one that was granted or queued ahead of them). Without that
+    /// refusal two operations could deadlock.
     pub fn reconsider(&mut self) -> Vec<Decision> {
         let mut decisions = Vec::new();
         let tickets: Vec<u64> = self.waiting.keys().copied().collect();
@@ -309,7 +312,7 @@ impl Locks {
         self.is_quiet() && self.waiting.is_empty() && self.parked_keys.is_empty() && self.parked_whole == 0
     }
 
-    /// For comparing states: parked commands by the connection they come from.
+    /// Hashes the state for comparison; a parked command is identified by its connection.
     pub fn hash_state(&self, hasher: &mut impl std::hash::Hasher) {
         use std::hash::Hash;
         let held: BTreeMap<_, _> = self.held.iter().collect();
@@ -411,7 +414,7 @@ mod tests {
         assert!(bench.locks.is_quiet() && bench.locks.parked_keys.is_empty() && bench.locks.parked_whole == 0);
     }
 
-    /// The first of two parked pushes woke a BLMOVE, to which the key was lent at once: the second one ran all the same.
+    /// Regression: the first of two parked pushes woke a BLMOVE, which borrowed the key at once, but the second push ran anyway.
     #[test]
     fn a_key_that_is_lent_meanwhile_keeps_the_next_command_parked() {
         let mut bench = Bench::new();

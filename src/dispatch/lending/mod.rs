@@ -10,13 +10,14 @@
 //!     | ------- Release -----------------> |  takes everything back and runs what has waited: `lender`
 //! ```
 //!
-//! If one shard refuses, the operation gives back what the others have granted and asks all of them again, later, as old as it was.
+//! If one shard refuses, the operation returns the other shards' grants and later asks all shards again, with the same ticket.
 //!
 //! Three kinds of work go this way, and a [`Grant`] and a [`Release`] say which: entries are lent to a scratch shard (`operation`), whole
 //! shards are lent, or nothing is lent and each shard runs its own share under its locks (`apart`).
 //!
-//! Each side is a state machine that knows neither messages' ways nor entries: [`Borrower`](borrower::Borrower) collects the shards' answers, and
-//! [`Locks`](locks::Locks) decides who gets what. `model` takes both through every interleaving of a few operations.
+//! Each side is a state machine that is independent of message transport and of entries: [`Borrower`](borrower::Borrower)
+//! collects the shards' answers, and [`Locks`](locks::Locks) decides which operation gets which lock. `model` runs both through
+//! every interleaving of a few operations.
 
 pub mod apart;
 mod borrower;
@@ -39,7 +40,7 @@ use kvshard::keyspace::{ClientId, OwnedEntry};
 use kvshard::shard::Change;
 use std::sync::Arc;
 
-/// Names of keys, sorted and each once.
+/// Key names, sorted and without duplicates.
 pub type Keys = Arc<[Box<[u8]>]>;
 
 /// An entry on its way between shards, with its database.
@@ -70,7 +71,7 @@ pub struct LockRequest {
     /// The operation's age: the smaller, the older.
     pub ticket: u64,
     pub scope: Scope,
-    /// The entries of the keys are wanted, too; otherwise they stay in their shard.
+    /// Whether the shard also lends the keys' entries; otherwise it only locks the keys.
     pub lends: bool,
     /// The shard is also to say whether a key that this client watches has changed.
     pub check_watch: Option<ClientId>,
@@ -81,10 +82,11 @@ pub struct Grant {
     pub operation: OperationId,
     pub shard_id: usize,
     pub lent: Lent,
-    /// The last moment at which no key that the client watches on this shard has expired, milliseconds since 1970; `i64::MIN`: one has changed.
-    /// The transaction may begin later than this is sent, and would see that the key is gone.
+    /// Last moment before any key that the client watches on this shard expires, milliseconds since 1970; `i64::MIN`: a watched
+    /// key has changed. A deadline is needed because the transaction may start after the grant is sent, and would then see the
+    /// key as expired.
     pub watch_holds_until: i64,
-    /// Length of the shard's segment of the log when it granted this, with what was not written yet, bytes. 0 if nothing is lent.
+    /// Length of the shard's log segment at the time of the grant, including unwritten data, bytes. 0 if nothing is lent.
     pub log_bytes: u64,
 }
 
@@ -98,20 +100,20 @@ pub enum Lent {
         journals: Vec<(DbKey, Journal)>,
     },
     Shard(Box<Shard>),
-    /// The keys are locked, and their entries are where they were.
+    /// The keys are locked, but their entries stay in the shard.
     Locks,
 }
 
-/// An operation has ended, or has to ask anew: a shard gets back what it has lent, and unlocks it.
+/// Returns lent data to a shard and unlocks it, when an operation has ended or has to retry.
 pub struct Release {
-    /// That of the [`LockRequest`].
+    /// The ticket of the [`LockRequest`].
     pub ticket: u64,
     pub returned: Returned,
-    /// What the operation has done, if this shard is to log it.
+    /// The operation's effects, if this shard has to log them.
     pub logged: Option<Arc<LoggedOperation>>,
-    /// The operation that is to hear when this shard's log is durable.
+    /// The operation to notify once this shard's log is durable.
     pub confirm: Option<OperationId>,
-    /// This client watches nothing any more.
+    /// The client whose watches the shard has to clear.
     pub unwatch: Option<ClientId>,
 }
 
@@ -123,21 +125,21 @@ pub enum Returned {
         journals: Vec<(DbKey, Journal)>,
         /// Keys that were changed, with their databases, in the order of their first change.
         changed: Vec<Change>,
-        /// What clients that cache have read and what was changed of it. Empty if there are none.
+        /// Reads and changes of these keys, for CLIENT TRACKING. Empty if no client uses tracking.
         notes: Vec<Note>,
         /// A client that waits for keys of this shard from now on.
         wait: Option<KeysAwaited>,
     },
     Shard {
         shard: Box<Shard>,
-        /// The shard stays claimed during the last save of this number.
+        /// Number of the last save (before shutdown) during which the shard stays claimed. `None`: the shard is unlocked.
         freeze: Option<u32>,
-        /// The shard's log goes on in a new segment, or not at all. `None`: as before.
+        /// Switches the shard's log to a new segment, or off. `None`: no change.
         log_switch: Option<LogSwitch>,
     },
     Locks {
         keys: Keys,
-        /// What the shard is to run before it unlocks the keys. `None`: the operation was called off, or has to ask anew.
+        /// The share that the shard runs before it unlocks the keys. `None`: the operation was cancelled, or has to retry.
         share: Option<Share>,
     },
 }

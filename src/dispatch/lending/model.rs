@@ -1,10 +1,12 @@
-//! Every interleaving of a few operations on a few shards, with the machines of both sides ([`Locks`], [`Borrower`]) as they are.
+//! Model check of every interleaving of a few operations on a few shards, using the real state machines ([`Locks`],
+//! [`Borrower`]).
 //!
-//! A [`World`] holds the machines and the messages between them. From each state every next step is taken: an operation begins, asks again or
-//! ends; the first message of a queue arrives.
+//! A [`World`] holds the state machines and the messages between them. From each state every possible step is taken: an operation
+//! begins, retries or ends, or the first message of a queue arrives.
 //!
-//! Checked in each state: nobody holds what another holds; nobody is given what an older operation, or a scan, waits for; the oldest
-//! operation is never refused. Checked over all states: from each the end can be reached, and there nothing is left over.
+//! Checked in each state: no two operations hold the same lock; no operation is granted a lock that an older operation or a scan
+//! waits for; the oldest operation is never refused. Checked over all states: a final state is reachable from each, and has no
+//! locks or waiters left.
 
 use super::borrower::{Borrower, Progress};
 use super::locks::{Decision, Locks, Parked, Sweep};
@@ -38,7 +40,7 @@ enum Phase {
     NotBegun,
     Asks,
     Holds,
-    /// Was refused, and is to ask again.
+    /// Was refused, and waits to retry.
     Rests,
     Ended,
 }
@@ -133,7 +135,7 @@ impl World {
     fn steps(&self, setting: &Setting<'_>) -> Vec<Step> {
         let cores = self.locks.len();
         let lanes = || (0..cores).flat_map(|from| (0..cores).map(move |to| (from, to)));
-        // An answer that is not the operation's last concerns nobody else: when it comes makes no difference.
+        // An answer other than the operation's last affects nothing else, so its timing need not be varied.
         let is_not_last = |&(from, to): &(usize, usize)| {
             let first: Option<&Answer> = self.answers[from][to].front();
             first.is_some_and(|answer| self.operations[answer.operation()].1.answers_due() > 1)
@@ -333,7 +335,7 @@ impl World {
         hasher.finish()
     }
 
-    /// Nothing is under way any more: then nothing may be left over either.
+    /// Checks a final state: no operation, lock or command may be left over.
     fn assert_at_rest(&self, setting: &Setting<'_>) {
         assert!(self.operations.iter().all(|(phase, _)| *phase == Phase::Ended), "an operation waits for ever");
         assert!(self.locks.iter().all(Locks::is_at_rest), "a lock is left over");
@@ -349,11 +351,11 @@ impl World {
     }
 }
 
-/// Goes through all states; says how many there are.
+/// Explores all states and returns their number.
 fn explore(setting: &Setting<'_>, cores: usize) -> usize {
     let first = World::new(setting, cores);
     let mut numbers = HashMap::from([(first.fingerprint(), 0usize)]);
-    // For each state the step that has led there first, and from where.
+    // For each state, the predecessor and the step by which it was first reached.
     let mut came_by: Vec<Option<(usize, Step)>> = vec![None];
     let mut before: Vec<Vec<usize>> = vec![Vec::new()];
     let mut ends = Vec::new();
@@ -432,7 +434,8 @@ fn sent(from: usize, to: usize, line: &str) -> Sent {
     Sent { from, to, args: ArgsBuf::from_slices(&words) }
 }
 
-/// Every pair of operations on up to two keys of each of two shards, or on both shards whole, wherever they begin.
+/// Every pair of operations on up to two keys of each of two shards, or on both whole shards, begun on the same or different
+/// cores.
 #[test]
 fn two_operations_on_two_shards_always_end() {
     let registry = commands::registry(Mode::Standalone);
@@ -453,7 +456,7 @@ fn two_operations_on_two_shards_always_end() {
     println!("{states} states");
 }
 
-/// The same with commands of one client, and a scan, that come in between.
+/// Two operations, interleaved with one client's commands, including a scan.
 #[test]
 fn commands_between_operations_run_in_order() {
     let registry = commands::registry(Mode::Standalone);
@@ -469,13 +472,13 @@ fn commands_between_operations_run_in_order() {
     println!("{states} states");
 }
 
-/// Three operations that need the same keys, wherever they begin, also on a core whose shard none needs.
+/// Three operations that need the same keys, begun on any cores, including one whose shard is not needed.
 #[test]
 fn three_operations_on_two_shards_always_end() {
     let registry = commands::registry(Mode::Standalone);
     let both = || vec![on(0, &[b"a"]), on(1, &[b"a"])];
     let one = || vec![on(0, &[b"a"])];
-    // While the oldest waits for one key, the next may not have the other.
+    // While the oldest operation waits for one key, a younger one must not get its other key.
     let overlapping = || [vec![on(0, &[b"a", b"b"])], vec![on(0, &[b"b"])], vec![on(0, &[b"a"])]];
     let mut states = 0;
     for needs in

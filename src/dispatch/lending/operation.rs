@@ -1,14 +1,14 @@
 //! Work that spans shards: locking keys everywhere, running in one place, giving everything back.
 //!
-//! An operation asks every shard it needs, in parallel, to lend the entries of its keys (or the whole shard). When all have,
-//! it runs on its own core as if there were one shard: the lent entries are put into the `scratch` shard and the ordinary
-//! handlers run on that. Then every entry goes back to its owner with the news of what changed. Ownership of the entries moves
-//! with the messages, so no core ever sees another's memory in use. See `locks` for why this neither deadlocks nor starves.
-//! Commands that do the same to each key by itself need no such gathering: see [`apart`](super::apart).
+//! An operation asks every shard it needs, in parallel, to lend the entries of its keys (or the whole shard). When all have, it
+//! runs on its own core as if there were one shard: the lent entries are put into a scratch shard and the ordinary handlers run
+//! on that. Then every entry goes back to its owner with a record of the changes. Ownership of the entries moves with the
+//! messages, so no core ever accesses memory that another is using. See `locks` for why this neither deadlocks nor starves.
+//! Commands that treat each key independently need no such gathering: see [`apart`](super::apart).
 //!
 //! Strict serializability: every key is locked from before the first read to after the last write of the operation (two-phase
-//! locking), and a reply is written only after the locks were held together; so the moment when all are held is the operation's
-//! point in the one order.
+//! locking), and a reply is written only after the locks were held together. So the moment when all are held is the operation's
+//! serialization point.
 //!
 //! Jobs on several cores that need no keys (INFO, CLIENT LIST, PUBLISH …) are operations too: see [`gather`](crate::dispatch::gather).
 
@@ -39,13 +39,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Work on keys of several shards.
 pub struct Spanning {
     pub(in crate::dispatch) caller: Caller,
-    /// The operation's way to the keys that it needs.
+    /// Tracks the operation's lock requests and grants.
     pub(super) borrower: Borrower<Grant>,
     pub(in crate::dispatch) check_watch: Option<ClientId>,
     pub(in crate::dispatch) block: Block,
-    /// A blocked client's command is being tried again: the flag of the one who answers the client.
+    /// Set when the operation retries a blocked client's command: the flag that is claimed to answer that client.
     pub(in crate::dispatch) blocked_claim: Option<Arc<AtomicBool>>,
-    /// The block's commands are being run at this moment; a node command among them was answered meanwhile.
+    /// `running`: the block's commands are executing right now. `answered`: a node command among them got its answer during that
+    /// time.
     pub(in crate::dispatch) running: bool,
     pub(in crate::dispatch) answered: bool,
 }
@@ -61,7 +62,8 @@ impl Spanning {
         self.borrower.needs.iter()
     }
 
-    /// Whether a key exists, of an operation that holds its keys. If nothing is lent it does not matter.
+    /// Whether a key exists; the operation must hold its keys. Always true if keys are only locked, as existence does not matter
+    /// then.
     pub(in crate::dispatch) fn has_entry(&self, db: usize, key: &[u8]) -> bool {
         self.borrower.grants().any(|grant| match &grant.lent {
             Lent::Entries { entries, .. } => entries.iter().any(|(of, entry)| *of == db && entry.key() == key),
@@ -92,7 +94,7 @@ impl Engine {
         self.begin_for(caller, needs, Block::new(vec![(command, args)], false), None, None);
     }
 
-    /// Begins one command that has all shards, and new segments of the log if it needs these.
+    /// Begins one command that needs all shards, with new log segments if it requires them.
     pub(in crate::dispatch) fn begin_on_all(&mut self, caller: Caller, command: &'static Registered, args: Args<'_>) {
         let mut block = Block::new(vec![(command, args.to_buf())], false);
         block.flushes = self.flushes(command, args);
@@ -219,7 +221,7 @@ impl Engine {
         }
     }
 
-    /// An operation that cannot run now returns what it was granted. It asks again later.
+    /// Returns the grants of an operation that cannot run now, and queues it for a retry.
     fn give_back(&mut self, id: OperationId) {
         self.return_grants(id);
         self.operations.retries.push(id);
@@ -240,7 +242,8 @@ impl Engine {
         }
     }
 
-    /// Asks again for operations that were refused; once a turn, so that others get on meanwhile. True if any has asked.
+    /// Retries refused operations. Runs once a turn, so that other work makes progress in between. True if any was retried or
+    /// cancelled.
     pub(in crate::dispatch) fn retry_refused(&mut self) -> bool {
         if self.locks.is_frozen() {
             return false;
@@ -279,7 +282,8 @@ impl Engine {
         let spanning = self.operations.spanning(id).expect("called for a live operation");
         let (session, block) = (spanning.caller.session, &mut spanning.block);
         block.place = place;
-        // Segments are new only for what is about all shards, and for cuts, which change nothing. Without segments there is one stream.
+        // New segments are made only for commands that affect all shards, and for cuts, which change nothing. Without segments
+        // there is one stream.
         block.log = keeps_effects.then(|| BlockLog::new(seen_bytes, block.segments.is_some() || !is_logging));
         block.undurable = undurable;
         if let Workplace::Shards(shards) = &mut block.place {
@@ -292,7 +296,7 @@ impl Engine {
                 persistence.logging.store(!segments.is_empty(), Ordering::Release);
                 if segments.is_empty() {
                     persistence.aof().begins_anew = false;
-                    // Not when `logging` is next looked at: a rewrite may have switched it on again by then.
+                    // Clear the flag now, not at the next check of `logging`: a rewrite may have turned logging on again by then.
                     self.turning_off &= !block.commands.is_empty();
                 }
                 shards.iter_mut().for_each(|shard| shard.effects.enabled = is_feeding || !segments.is_empty());
@@ -327,7 +331,7 @@ impl Engine {
         self.continue_block(id);
     }
 
-    /// Brings together what shards have lent, in their order.
+    /// Builds the workplace from the grants, which are sorted by shard.
     fn workplace(&mut self, grants: Vec<(usize, Grant)>) -> Workplace {
         if matches!(grants.first(), Some((_, Grant { lent: Lent::Shard(_), .. }))) {
             let shards = grants.into_iter().map(|(_, grant)| match grant.lent {
@@ -338,7 +342,7 @@ impl Engine {
         }
         let mut scratch = self.operations.spare.pop().unwrap_or_else(|| self.core.new_scratch());
         scratch.settings.clone_from(&self.core.scratch.settings);
-        // This core may not have noticed yet what has changed while all shards were in one place.
+        // This core may not have noticed yet a role change that was made while all shards were in one place.
         scratch.settings.replica = self.core.role(&self.core.config);
         scratch.begin_recording();
         if self.core.node.tracking_clients.load(Ordering::SeqCst) > 0 {
@@ -366,13 +370,13 @@ impl Engine {
             let ended = self.run_block(&mut caller, &mut block, Some(id));
             let spanning = self.operations.spanning(id).expect("it is not removed while it runs");
             (spanning.running, spanning.caller) = (false, caller);
-            // A command that asked this core alone has been answered meanwhile, into the block that stood in.
+            // A command that involved only this core has already been answered, into the placeholder block.
             let stand_in = std::mem::replace(&mut spanning.block, block);
             spanning.block.out.extend_from_slice(&stand_in.out);
             let waits = !ended && !spanning.answered;
             if let Some(connection) = self.core.connections.get_mut(caller.index).filter(|c| c.generation == caller.generation) {
                 connection.client.in_block = waits;
-                // The end of a client that went meanwhile has waited for the block.
+                // If the client disconnected meanwhile, closing its connection was deferred until now.
                 if !waits && connection.link.closing {
                     self.core.to_close.push(caller.index);
                 }
@@ -386,7 +390,8 @@ impl Engine {
         }
     }
 
-    /// Runs a block's commands in its workplace. False: a command asks other cores, and the block goes on when they have answered.
+    /// Runs a block's commands in its workplace. False: a command waits for other cores, and the block resumes when they have
+    /// answered.
     pub(in crate::dispatch) fn run_block(&mut self, caller: &mut Caller, block: &mut Block, parent: Option<OperationId>) -> bool {
         #[cfg(test)]
         let _turn = crate::core::witness::TurnGuard::block(caller.session.client);
@@ -427,7 +432,7 @@ impl Engine {
                 Run::Node(_) => {
                     let has_ended = self.run_node_in_block(*caller, block, command, args.args(), parent);
                     if self.is_alive(*caller) {
-                        // It may have selected another database, or another protocol, for what follows.
+                        // The command may have changed the database or the protocol for the following commands.
                         *caller = self.caller(caller.index);
                     }
                     has_ended
@@ -451,7 +456,7 @@ impl Engine {
         let session = caller.session;
         self.last_stamp = self.clock.nanos();
         let may_block = !block.is_exec && !session.is_loader;
-        // A dropped reply leaves the rest of the block its room: the client hears none of them.
+        // A dropped reply does not count against the limit for the rest of the block: the client gets none of these replies.
         let reply_max = match session.output_max(&self.core.config.client_output_buffer_limit) {
             usize::MAX => usize::MAX,
             most => most.saturating_sub(block.out.len()),
@@ -468,7 +473,7 @@ impl Engine {
         }
     }
 
-    /// Gives everything back, and answers.
+    /// Ends an operation: returns everything that was lent, and answers the client.
     fn end_spanning(&mut self, id: OperationId) {
         let Some(Operation::Spanning(spanning)) = self.operations.remove(id) else { return };
         let Spanning { caller, borrower: Borrower { ticket, needs, .. }, check_watch, mut block, blocked_claim, .. } = *spanning;
@@ -477,7 +482,7 @@ impl Engine {
         }
         let alive = caller.origin.is_some() || self.is_alive(caller);
         let begins_anew = self.take_back_script(caller, &mut block);
-        // Before anything is given back: a shard may serve the client as soon as it knows it.
+        // Block the client before any release: a shard may serve the client as soon as it has the waiter.
         let waiter = block.wait.filter(|_| alive).map(|wait| self.block_caller(caller, &mut block, wait, blocked_claim.as_ref()));
         let waits = waiter.is_some();
         if let Some(claimed) = blocked_claim.as_ref().filter(|_| !waits && !block.out.is_empty()) {
@@ -511,7 +516,7 @@ impl Engine {
             Workplace::Scratch(mut scratch) => {
                 let (mut changed, mut notes) = (scratch.end_recording(), scratch.tracking.end_notes());
                 let waiter = waiter.as_ref().filter(|_| blocked_claim.is_none());
-                // All parts are made before the first is given back: that may start the next operation.
+                // Build all releases before sending the first, as a release may start the next operation.
                 let releases: Vec<_> = needs
                     .into_iter()
                     .map(|(shard_id, scope)| {
@@ -521,7 +526,8 @@ impl Engine {
                     .collect();
                 self.publish_all(scratch.take_events(), until);
                 self.keep_scratch(scratch);
-                // The own part last: it may serve the client at once, and that news must not overtake the others' parts.
+                // Release this core's shard last: it may serve the client at once, and that message must not overtake the other
+                // releases.
                 let (own, others): (Vec<_>, Vec<_>) = releases.into_iter().partition(|(shard_id, _)| *shard_id == self.core.id);
                 for (shard_id, release) in others.into_iter().chain(own) {
                     self.send_release(shard_id, release);
@@ -546,7 +552,7 @@ impl Engine {
         self.operations.spare.push(scratch);
     }
 
-    /// Marks the caller as blocked, and gives the waiter that the shards are to know.
+    /// Marks the caller as blocked, and returns the waiter to register with the shards.
     fn block_caller(
         &mut self,
         caller: Caller,
@@ -556,7 +562,7 @@ impl Engine {
     ) -> Arc<Waiter> {
         let waiter = self.spanning_waiter(caller, block, wait, blocked_claim);
         if blocked_claim.is_some() {
-            // A client that tries again keeps the places it has.
+            // On a retry the client keeps its positions in the wait queues.
             self.goes_on_waiting(caller.index);
         } else {
             let (command, _) = block.commands.pop().expect("the block of a blocking command is that command");
@@ -566,7 +572,8 @@ impl Engine {
         waiter
     }
 
-    /// The waiter for a command that has to wait for keys of several shards. `blocked_claim`: that of a client that waits already.
+    /// Creates the waiter for a command that blocks on keys of several shards. `blocked_claim`: the claim flag, if the client is
+    /// already blocked.
     fn spanning_waiter(&self, caller: Caller, block: &Block, wait: Wait, blocked_claim: Option<&Arc<AtomicBool>>) -> Arc<Waiter> {
         let (command, args) = block.commands.last().expect("the block of a blocking command is that command");
         // Serving a command that only takes elements needs one shard at a time; one that also puts them elsewhere needs both.
@@ -576,13 +583,13 @@ impl Engine {
         let claimed = blocked_claim.cloned().unwrap_or_default();
         let repeated = match &block.place {
             Workplace::Scratch(scratch) => scratch.args_to_repeat(caller.session.db as usize, wait.awaited, args.args()),
-            // Nothing that waits runs there.
+            // No command blocks in these workplaces.
             Workplace::Shards(_) | Workplace::Own | Workplace::Taken(_) => args.clone(),
         };
         Arc::new(new_waiter(self.core.id, caller.session, command, repeated, wait, claimed, remote))
     }
 
-    /// What goes back to one shard out of the scratch shard in which an operation has run.
+    /// Extracts one shard's entries and changes from the scratch shard after the operation has run.
     fn entries_of(
         scratch: &mut Shard,
         scope: Scope,

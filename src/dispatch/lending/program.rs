@@ -1,6 +1,6 @@
-//! Commands that run as one: a command, or a transaction's, with the place where they find their keys and with what comes of them.
+//! A block: a single command or a transaction that runs atomically, with its workplace and its results.
 //!
-//! Owns the state of such a run. Refuses to know how keys come to be there, and go back: see [`operation`](super::operation).
+//! Holds only the state of the run. For how keys are borrowed and returned, see [`operation`](super::operation).
 
 use super::apart::Share;
 use crate::core::Core;
@@ -25,45 +25,47 @@ use kvshard::{Error, Outcome, Reply, Shard};
 pub struct Block {
     pub commands: Vec<(&'static Registered, ArgsBuf)>,
     pub next: usize,
-    /// Commands of a transaction that its client's user may not run any more, in the order of their positions, with their replies.
+    /// Queued commands that the client's ACL user may no longer run: position and error reply, sorted by position.
     pub denied: Vec<(usize, Error)>,
-    /// MULTI/EXEC: replies are framed as one array, and nothing waits.
+    /// MULTI/EXEC: replies are framed as one array, and no command blocks.
     pub is_exec: bool,
     pub out: Vec<u8>,
     pub wait: Option<Wait>,
-    /// The only command has run before, and its client has waited since.
+    /// The block's only command is a retry for a blocked client.
     pub has_waited: bool,
-    /// EXEC itself, while it and the commands are yet to be shown to those who monitor.
+    /// The EXEC command, until it and the queued commands have been fed to MONITOR clients.
     pub unshown: Option<(&'static Registered, ArgsBuf)>,
     pub place: Workplace,
-    /// The script that the block's last command has begun. `None`: it has ended, or is no script. At the end of the block: the script wants more than its place
-    /// has, and is to begin anew.
+    /// The unfinished script started by the block's latest command. `None`: that command has ended, or is not a script. If still
+    /// set when the block ends, the script needs more than its workplace has and must restart.
     pub(in crate::dispatch) script: Option<Box<Running>>,
-    /// The block's script is not the one for which the operation began. `None` for all other blocks.
+    /// Set if the block runs a further script from the client's pipeline instead of the one that started the operation.
     pub(in crate::dispatch) follower: Option<Follower>,
-    /// A command is about every shard's keys: what the block does can only be logged in segments that are loaded after all that there are. FLUSHALL in one of
-    /// several segments would also empty, or spare, what the others have.
+    /// A command affects the keys of all shards, so the block must be logged in new segments, which load after all existing ones.
+    /// Otherwise a FLUSHALL in one segment would wrongly delete, or miss, keys from the other segments.
     pub(in crate::dispatch) flushes: bool,
     /// The time for all commands of the block, milliseconds since 1970: no key expires amid a transaction or a script. `None`: none has run yet.
     pub(in crate::dispatch) now: Option<i64>,
-    /// The shards run the only command each by itself, and lend nothing: their shares, in the order of the shards needed.
+    /// Set if each shard runs its own share of the only command and lends nothing. The shares are in the order of the operation's
+    /// shards.
     pub apart: Option<Vec<Share>>,
     /// Keys that were sent to another node, which has not answered yet.
     pub(in crate::dispatch) moving: Option<OnTheirWay>,
-    /// The next command's value, which another thread decodes, with the command's arguments.
+    /// Receives the next command's arguments and value from the thread that decodes the value.
     pub(in crate::dispatch) preparing: Option<Receiver<(ArgsBuf, Prepared)>>,
-    /// Done first, once all shards are here.
+    /// Callback that runs before the commands, once the operation holds all shards.
     pub on_all_shards: Option<OnAllShards>,
-    /// The shards stay claimed when they are given back; see [`OnAllShards`].
+    /// Number of the last save during which the returned shards stay claimed; see [`OnAllShards`].
     pub freeze: Option<u32>,
-    /// The logs go on in these segments, by shard, from this block on; an empty list: nothing is logged any more.
+    /// New log segments, one per shard, used from this block on. An empty list turns logging off.
     pub segments: Option<Vec<Segment>>,
     /// Appending begins with these segments.
     pub begins_appending: bool,
     pub(in crate::dispatch) log: Option<BlockLog>,
-    /// What the block does is not on disk before its end.
+    /// Token that keeps others from being told of the block's effects before they are on disk.
     pub(in crate::dispatch) undurable: Option<Undurable>,
-    /// Keys of whole shards that the commands have filled and clients wait for, with their shards, in the order of filling.
+    /// With whole shards: keys that the commands filled and that blocked clients wait for, each with its shard, in the order they
+    /// were filled.
     pub(in crate::dispatch) filled: Vec<(usize, DbKey)>,
     /// Keyspace events of commands on whole shards, in their order.
     pub(in crate::dispatch) events: Vec<Event>,
@@ -112,7 +114,7 @@ impl Block {
         }
     }
 
-    /// What a script has done is one group in the log.
+    /// Closes the log group that holds a script's effects.
     pub(in crate::dispatch) fn end_script_group(&mut self) {
         if !self.is_exec && !matches!(self.place, Workplace::Taken(_)) {
             self.log.iter_mut().for_each(BlockLog::end);
@@ -169,7 +171,7 @@ impl Block {
         matches!(self.place, Workplace::Shards(_))
     }
 
-    /// Says who is not to get the effects that follow (`redis.set_repl`).
+    /// Sets whether the following effects are hidden from the log or from replicas (`redis.set_repl`).
     pub(in crate::dispatch) fn hide_effects(&mut self, core: &mut Core, hidden: Hidden) {
         match self.place {
             Workplace::Own | Workplace::Taken(_) => self.only_shard(&mut core.shard).effects.hidden = hidden,
@@ -177,8 +179,8 @@ impl Block {
         }
     }
 
-    /// None of the commands is to be run; the client hears `error`, if it still listens. Says which command was refused, by its
-    /// place in the counters.
+    /// Cancels all commands and replies with `error`, if any. Returns the counter index of the command to count as rejected, if
+    /// there is one.
     pub(in crate::dispatch) fn call_off(&mut self, error: Option<&Error>, resp3: bool) -> Option<usize> {
         let commands = std::mem::take(&mut self.commands);
         self.unshown = None;

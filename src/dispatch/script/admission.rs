@@ -1,4 +1,4 @@
-//! Whether a script may run, and which commands it may run: the rules and texts of Redis.
+//! Checks whether a script may run, and which commands it may run, with the rules and error messages of Redis.
 
 use super::{NOT_FROM_SCRIPTS, Rules, Running};
 use crate::acl::{Context, Denied};
@@ -39,7 +39,7 @@ fn declares_writes(flags: ScriptFlags) -> bool {
 }
 
 impl Engine {
-    /// Whether the script may run now; says whether memory has run out.
+    /// Checks whether the script may run now. `Ok(true)`: it runs, but the node is out of memory.
     pub(super) fn admit_script(&mut self, flags: ScriptFlags, session: Session, is_read_only: bool) -> Result<bool, Error> {
         if session.is_loader {
             return Ok(false);
@@ -56,7 +56,7 @@ impl Engine {
         if let Some(error) = gate::refusal(self.special, any, all) {
             return Err(error);
         }
-        // The shard may know of a new role before this core has looked.
+        // The shard may have a new role before this core has noticed the change.
         let role = self.core.shard.as_ref().map_or_else(|| self.core.role(&self.core.config), |shard| shard.settings.replica);
         if writes && role == Replica::ReadOnly {
             return Err(READ_ONLY);
@@ -67,7 +67,7 @@ impl Engine {
         if writes && is_read_only { Err(WRITES) } else { Ok(is_out_of_memory) }
     }
 
-    /// Why a client in a transaction may not queue this script, or not run the scripts that it has queued: the node takes no writes.
+    /// The error for a client in MULTI that queues or executes a script that declares writes while the node accepts no writes.
     pub(in crate::dispatch) fn refusal_in_transaction(
         &mut self,
         index: usize,
@@ -88,7 +88,7 @@ impl Engine {
         self.wanted_script(command, args).is_ok_and(|wanted| declares_writes(wanted.program.flags()))
     }
 
-    /// The command that a script may run, or why not.
+    /// Checks a command that a script wants to run. Returns the command, or the error that refuses it.
     pub(super) fn refusal_in_script(
         &self,
         found: Option<&'static Registered>,
@@ -127,7 +127,8 @@ impl Engine {
         Ok(command)
     }
 
-    /// In a cluster: whether this node has the keys of a script's command. The script's place has them if the node does.
+    /// In a cluster, checks that this node serves the keys of a script's command. If the node has the keys, they are in the
+    /// script's workplace.
     #[inline]
     pub(super) fn check_slots(
         &mut self,
@@ -148,13 +149,14 @@ impl Engine {
             Some(slot_map::DOWN_FOR_WRITES) => return Err(DOWN_FOR_WRITES),
             Some(_) => return Err(NOT_HERE),
         }
-        // With a shebang a script keeps to one slot, unless it says otherwise.
+        // A script with a shebang is limited to one slot, unless its flags allow more.
         let may_span = rules.flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::ALLOW_CROSS_SLOT_KEYS))
             || self.core.config.cluster_allow_cross_slot;
         if may_span || *rules.slot.get_or_insert(slot) == slot { Ok(()) } else { Err(CROSS_SLOT) }
     }
 
-    /// Whether a script that has all shards is to begin anew, as this command can only be logged in new segments: see [`Block::flushes`].
+    /// Whether a script that holds all shards must restart because this command can only be logged in new segments: see
+    /// [`Block::flushes`].
     pub(super) fn needs_segments(
         &mut self,
         block: &Block,
@@ -166,7 +168,7 @@ impl Engine {
         if is_logged || !self.flushes(command, args) {
             return Ok(false);
         }
-        // What is done can't be taken back.
+        // Earlier writes can't be rolled back.
         if has_written || block.is_exec { Err(UNNAMED_FLUSH) } else { Ok(true) }
     }
 

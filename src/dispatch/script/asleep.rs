@@ -1,7 +1,7 @@
-//! A script on the shard of a core that sleeps, as [`lend`](crate::dispatch::lend) has it for commands.
+//! Runs a script on the shard of a sleeping core, as [`lend`](crate::dispatch::lend) does for commands.
 //!
-//! Also in a long pipeline: a script that is sent to another core stalls its connection, so that no two cores work for it anyway. One that does not end
-//! at once is taken back, and goes the usual way.
+//! This also applies in long pipelines: a script sent to another core stalls its connection, so the two cores would not work in
+//! parallel anyway. A script that does not finish at once is rolled back and takes the normal path.
 
 use super::Progress;
 use crate::core::registry::Registered;
@@ -12,11 +12,12 @@ use crate::dispatch::route::KeyHint;
 use kvshard::Args;
 use kvshard::undo::Undo;
 
-/// After a script that was taken back none is tried for so long: such attempts take a hundredth of the core's time at most.
+/// Backoff after a rolled-back attempt, so that failed attempts take at most 1% of the core's time.
 const PAUSE_NANOS: u64 = 100 * super::SLICE_NANOS;
 
 impl Engine {
-    /// Runs a script whose declared keys are those of core `owner`, and answers. The client's earlier commands have ended. False: nothing has happened.
+    /// Runs a script whose declared keys belong to core `owner`, and replies. The client's earlier commands must have ended.
+    /// False: the script had no effect.
     pub(super) fn run_script_asleep(
         &mut self,
         caller: Caller,
@@ -29,7 +30,7 @@ impl Engine {
         }
         let Some(mut shard) = self.mesh.borrow(owner) else { return false };
         let mut reply = None;
-        // A script makes room before it begins, which is for a shard's own core to do.
+        // A script may evict keys before it starts, and only a shard's own core may do that.
         if !self.special.memory_limited && self.leaves_nothing(&shard) {
             let own = self.core.shard.replace(shard);
             reply = self.try_script(caller, owner, command, args);
@@ -43,7 +44,8 @@ impl Engine {
         true
     }
 
-    /// The reply of a script that runs on the shard in place, which is that of core `owner`.
+    /// Runs a script on the shard of core `owner`, which is temporarily in `core.shard`. Returns the reply, or `None` if the
+    /// script had no effect.
     fn try_script(&mut self, caller: Caller, owner: usize, command: &'static Registered, args: Args<'_>) -> Option<Vec<u8>> {
         let wanted = self.wanted_script(command, args).ok().filter(|wanted| !wanted.program.needs_all())?;
         let ((mut running, step), mut block) = (self.begin_script(caller, wanted, args).ok()?, Block::new(Vec::new(), false));

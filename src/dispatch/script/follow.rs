@@ -1,7 +1,8 @@
 //! Scripts of one pipeline that all need every shard share one operation.
 //!
-//! Getting all shards wakes every core twice, which takes longer than most scripts. Job queues send such scripts by the dozen. So when one has ended, the
-//! operation looks at its client's next command before it gives the shards back, and runs that too if it is such a script and the gate would have nothing to say.
+//! Acquiring all shards wakes every core twice, which takes longer than most scripts. Job queues send such scripts by the dozen.
+//! So after a script ends, the operation peeks at its client's next command before it returns the shards, and also runs that
+//! command if it is such a script and needs no check by the gate.
 
 use super::SLICE_NANOS;
 use crate::core::client::Special;
@@ -14,7 +15,7 @@ use crate::protocol::{Limits, Parsed, Parser};
 use kvshard::Args;
 use kvshard::command::ArgsBuf;
 
-/// An operation takes no further script when its replies have so many bytes.
+/// An operation takes no further script once its replies reach this many bytes.
 const REPLIES_MAX: usize = 64 << 10;
 
 /// A script that an operation has taken from its client's input.
@@ -22,12 +23,12 @@ const REPLIES_MAX: usize = 64 << 10;
 pub struct Follower {
     /// Bytes of the request. They stay in the connection's buffer until the operation has ended.
     request_bytes: usize,
-    /// After this moment of the core's clock the operation takes no further script, nanoseconds.
+    /// Deadline for taking further scripts, nanoseconds on the core's clock.
     until_nanos: u64,
 }
 
 impl Engine {
-    /// The block's last command has ended. True: the block has the client's next script now.
+    /// Called after the block's last command has ended. True: the client's next script was moved into the block.
     pub(in crate::dispatch) fn take_next_script(&mut self, caller: Caller, block: &mut Block) -> bool {
         let until_nanos = block.follower.map_or(self.last_stamp + SLICE_NANOS, |follower| follower.until_nanos);
         if !may_go_on(block) || self.last_stamp > until_nanos || !self.needs_no_gate(caller) {
@@ -47,7 +48,7 @@ impl Engine {
         true
     }
 
-    /// A script that has changed nothing cannot run in this operation after all: the connection reads it again.
+    /// Rewinds the connection's input to a script that has changed nothing and cannot run in this operation after all.
     pub(super) fn put_back_script(&mut self, caller: Caller, follower: Follower) {
         if self.is_alive(caller) {
             self.core.connections[caller.index].link.query_at -= follower.request_bytes;
@@ -55,7 +56,7 @@ impl Engine {
     }
 
     fn needs_no_gate(&self, caller: Caller) -> bool {
-        // Scripts look at the memory by themselves.
+        // Scripts check the memory limit themselves.
         if !self.is_alive(caller) || (NodeSpecial { memory_limited: false, ..self.special }).any() || self.core.slots.is_some() {
             return false;
         }
@@ -63,7 +64,7 @@ impl Engine {
         connection.client.special == Special::default() && connection.client.transaction.is_none() && !connection.link.closing
     }
 
-    /// The connection's next request and its bytes, if it is whole and runs a script.
+    /// Parses the connection's next request. Returns it with its length in bytes, if it is complete and runs a script.
     fn next_script(&mut self, index: usize) -> Option<(&'static Registered, ArgsBuf, usize)> {
         let (link, config) = (&self.core.connections[index].link, &self.core.config);
         let input = Some(&link.query[link.query_at..]).filter(|input| !input.is_empty())?;
@@ -75,7 +76,7 @@ impl Engine {
     }
 }
 
-/// Whether the block is a script that has ended with all shards at hand, and nobody waits for the block's end to be served.
+/// Whether the block is a finished script that holds all shards, and no blocked client waits to be served at the block's end.
 fn may_go_on(block: &Block) -> bool {
     let has_ended = !block.is_exec && block.script.is_none() && matches!(&block.commands[..], [(only, _)] if only.is_script());
     has_ended && block.has_all_shards() && block.segments.is_none() && block.filled.is_empty() && block.out.len() < REPLIES_MAX

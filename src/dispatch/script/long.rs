@@ -1,8 +1,9 @@
-//! Scripts that take long.
+//! Long-running scripts.
 //!
-//! When a script has used up its time its shard is taken out of the core, as if it were lent, and an operation goes on with the script from turn to turn.
-//! The core serves everybody who does not need that shard. Who does waits; after `busy-reply-threshold` milliseconds the answer is BUSY, and SCRIPT KILL
-//! ends the script unless it has written. A core has one such script at most: one that runs on lent keys begins anew with all shards.
+//! When a script has used up its time slice, its shard is taken out of the core, as if it were lent, and an operation resumes the
+//! script on each turn. The core keeps serving clients that do not need that shard. The others wait; after `busy-reply-threshold`
+//! milliseconds they get BUSY, and SCRIPT KILL ends the script unless it has written. A core has at most one such script: a long
+//! script that runs on lent keys restarts with all shards.
 
 use super::{Progress, Running};
 use crate::core::registry::Registered;
@@ -18,23 +19,23 @@ use crate::observe::log;
 use kvshard::command::ArgsBuf;
 use kvshard::{Args, Error};
 
-/// What a core knows of the script that takes long here, and of such scripts elsewhere.
+/// A core's state for its own long-running script, and for one elsewhere that holds its shard.
 #[derive(Default)]
 pub struct LongScript {
-    /// The operation in which it runs, while it has more to do.
+    /// The operation that runs the script. `None`: this core has no long-running script.
     running: Option<OperationId>,
-    /// Milliseconds since 1970.
+    /// When the script started, milliseconds since 1970.
     began_ms: i64,
-    /// Clients have been answered BUSY on its behalf.
+    /// The script has exceeded `busy-reply-threshold`, so clients get BUSY.
     is_busy: bool,
-    /// This core's shard is with a script, here or elsewhere, that keeps others waiting for too long.
+    /// A script, on this core or another, holds this core's shard and has exceeded `busy-reply-threshold`.
     shard_is_busy: bool,
     /// The client that runs scripts' node commands, with its generation.
     pub(super) client: Option<(usize, u32)>,
 }
 
 impl Engine {
-    /// A script on this core's shard goes on as an operation.
+    /// Turns a script that runs on this core's shard into an operation that holds the shard.
     pub(super) fn take_away(
         &mut self,
         caller: Caller,
@@ -46,7 +47,7 @@ impl Engine {
         let ticket = self.core.node.take_ticket();
         self.locks.claim(ticket);
         let mut shard = self.core.shard.take().expect("the script has just run on it");
-        // What others have done before is not to wait for the script.
+        // Earlier commands' effects must not wait for the script.
         let own = shard.effects.split_off(running.effects);
         self.core.take_effects(&mut shard);
         self.core.shard_lent(&shard);
@@ -72,7 +73,7 @@ impl Engine {
         }
     }
 
-    /// A script has used up its time, perhaps once more.
+    /// Records and publishes a long-running script. Called each time the script uses up its time slice.
     pub(super) fn note_long_script(&mut self, id: OperationId, facts: ScriptFacts) {
         (self.long_script.running, self.long_script.began_ms) = (Some(id), facts.began_ms);
         self.own_state().set_script(Some(facts));
@@ -82,7 +83,7 @@ impl Engine {
         &self.core.node.per_core[self.core.id]
     }
 
-    /// The script of this operation has ended, or is to begin anew.
+    /// Clears the long-running state when this operation's script has ended or must restart.
     pub(super) fn script_rests(&mut self, id: OperationId) {
         if self.long_script.running.take_if(|running| *running == id).is_none() {
             return;
@@ -94,7 +95,7 @@ impl Engine {
         }
     }
 
-    /// Lets the script that takes long go on for a while. True if there is one.
+    /// Runs the next time slice of the long-running script. True if there is such a script.
     pub(in crate::dispatch) fn go_on_with_script(&mut self) -> bool {
         let is_busy = self.own_state().is_busy();
         if is_busy != self.long_script.shard_is_busy {
@@ -134,19 +135,19 @@ impl Engine {
         self.long_script.running.is_some()
     }
 
-    /// Whether a script keeps this core's shard for too long.
+    /// Whether a script holds this core's shard and has exceeded `busy-reply-threshold`.
     #[inline]
     pub(in crate::dispatch) fn shard_is_busy(&self) -> bool {
         self.long_script.shard_is_busy
     }
 
-    /// The answer to whoever needs it.
+    /// The BUSY error for clients that need this core's shard.
     #[cold]
     pub(in crate::dispatch) fn busy_error(&self) -> Error {
         self.core.node.busy_error_of(self.core.id)
     }
 
-    /// A script keeps this core's shard for too long: who waits for it is answered.
+    /// If a busy script holds this core's shard, answers the commands, jobs and operations that wait for the shard.
     fn refuse_waiting(&mut self) {
         if !self.long_script.shard_is_busy {
             return;
@@ -167,7 +168,7 @@ impl Engine {
         }
     }
 
-    /// Whether an operation was refused because of such a script: then it is called off, and its client answered.
+    /// If a refused operation needs a shard that a busy script holds, cancels it and replies BUSY. True if it was cancelled.
     pub(in crate::dispatch) fn is_called_off_as_busy(&mut self, id: OperationId) -> bool {
         let node = self.core.node.clone();
         let Some(spanning) = self.operations.spanning_ref(id) else { return false };
@@ -188,8 +189,8 @@ impl Engine {
         true
     }
 
-    /// The operation of a script that was taken away with its shard has ended: gives the shard back, and answers; or has the script run again with all
-    /// shards.
+    /// Ends the operation created by `take_away`: returns the shard, then either answers the client or restarts the script with
+    /// all shards.
     pub(in crate::dispatch) fn end_taken(&mut self, caller: Caller, ticket: u64, mut block: Block) {
         let begins_anew = self.take_back_script(caller, &mut block);
         let Workplace::Taken(mut shard) = block.place else { return };
@@ -203,7 +204,7 @@ impl Engine {
         }
     }
 
-    /// Answers a client of another core whose command has run here for longer than others.
+    /// Sends replies that were delayed here to core `to`, which serves their clients.
     pub(in crate::dispatch) fn send_replies(&mut self, to: usize, mut replies: Box<Replies>) {
         if to == self.core.id {
             self.take_replies(to, &mut replies)

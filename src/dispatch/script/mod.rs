@@ -1,14 +1,17 @@
 //! Running scripts.
 //!
-//! A script runs as one command: on its core if its declared keys are on one, otherwise in an operation to which these keys are lent. The interpreter stops whenever
-//! it wants a command run ([`Engine::drive`]), and that runs in the script's place.
+//! A script runs as one command: on the core that owns its declared keys, or, if they span cores, in an operation to which these
+//! keys are lent. The interpreter yields whenever the script calls a command ([`Engine::drive`]), and the command runs in the
+//! script's workplace.
 //!
-//! A script may use keys that it has not declared. They may be elsewhere, and the script may have written before it comes to them. So a script that does not
-//! have all keys of the node at hand copies what it is about to change ([`Undo`]); if it wants more than it has, its changes are taken back, and it runs again as
-//! an operation that has all shards. That is noted with the script, which begins so the next time. Cost: a copy of each changed value on several cores; two
-//! runs once for each such script, and an operation on all shards (60 to 100 µs) for each further run, or each pipeline of runs: see [`follow`].
+//! A script may use undeclared keys. They may be on other shards, and the script may have written before it reaches them. So a
+//! script that does not hold all of the node's keys copies each value before changing it ([`Undo`]). If it needs a key that it
+//! does not hold, it is rolled back and runs again as an operation on all shards. The script is marked, and starts with all
+//! shards from then on. Cost: with several cores, a copy of each changed value; one extra run for each such script, and an
+//! operation on all shards (60 to 100 µs) for each further run, or each pipeline of runs: see [`follow`].
 //!
-//! A script that has used up its time, or asks other cores, goes on as an operation that holds whole shards: see [`long`].
+//! A script that uses up its time slice, or waits for other cores, continues as an operation that holds whole shards: see
+//! [`long`].
 
 mod admission;
 mod asleep;
@@ -45,9 +48,9 @@ use kvshard::{Args, Error, Flags, Outcome, Reply, Shard};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Time that a script may take in a row.
+/// How long a script may run before it yields.
 const SLICE_NANOS: u64 = 1_000_000;
-/// The client without a socket that runs scripts' commands for the node itself.
+/// The socketless client that runs node commands on behalf of scripts.
 const SCRIPTS_CLIENT: ClientId = ClientId(u64::MAX - 2);
 
 const NOT_FROM_SCRIPTS: Error = Error::Text("ERR This Redis command is not allowed from script");
@@ -59,24 +62,25 @@ pub struct Running {
     program: Program,
     /// How many keys the script has declared.
     keys: usize,
-    /// The place of the first of them, if it is computed already.
+    /// Location of the first declared key, if already computed.
     first_key: Option<KeyHint>,
-    /// What the script has changed. `None`: it has all keys of the node at hand, and is never taken back.
+    /// Undo log of the script's changes. `None`: the script holds all of the node's keys, and is never rolled back.
     undo: Option<Undo>,
     effects: Beginning,
     /// The changes of all its commands.
     outcome: Outcome,
     began_nanos: u64,
-    /// When the script has to let the core serve others, by the core's clock. `None`: it has just done so.
+    /// End of the current time slice, on the core's clock. `None`: the script has just yielded.
     until_nanos: Option<u64>,
-    /// Length of the block's output when the script has asked other cores. Their answer is what follows.
+    /// Length of the block's output when the script sent a request to other cores; their answer is appended from there. `None`:
+    /// no request is pending.
     asked_at: Option<usize>,
 }
 
-/// What a script's commands are judged by.
+/// The state against which a script's commands are checked.
 struct Rules {
     caller: Caller,
-    /// That of the script's client; with the database and the protocol that the script has chosen for its commands.
+    /// The client's session, with the database and the protocol that the script has chosen for its commands.
     session: Session,
     /// The client's user when the script began. `None`: the user may do everything.
     restricted: Option<Arc<User>>,
@@ -86,7 +90,7 @@ struct Rules {
     is_read_only: bool,
     /// The shard on which the script runs, if it runs on one.
     shard: usize,
-    /// The script has run a command that writes: it is not refused any other, and can't be killed.
+    /// The script has run a write command: its further writes are not refused, and it can't be killed.
     has_written: bool,
     is_out_of_memory: bool,
 }
@@ -94,25 +98,25 @@ struct Rules {
 /// How far a script has come.
 enum Progress {
     Ended,
-    /// It has used up its time for now.
+    /// The script has used up its time slice.
     Slice,
-    /// A command of the node itself asks other cores.
+    /// A node command needs answers from other cores.
     Asks(Box<Gather>),
-    /// It wants what its place does not have.
+    /// The script needs keys or log segments that its workplace lacks, and must restart.
     Leaves,
 }
 
-/// Whether a script can run a command where it is.
+/// Whether a script's workplace has everything that a command needs.
 enum AtHand {
     Yes,
     /// An operation has one of the keys at the moment.
     NotNow,
-    /// The script will need all shards the next time, too.
+    /// The command needs all shards, and will on later runs too.
     Never,
 }
 
 impl Engine {
-    /// Begins a script of one of this core's connections. False: it is to be looked at again later.
+    /// Begins a script for one of this core's connections. False: the command has to be retried later.
     pub(super) fn start_script(
         &mut self,
         index: usize,
@@ -126,7 +130,7 @@ impl Engine {
         }
         let caller = self.caller(index);
         if target == Target::One(self.core.id) && !self.locks.blocks(command, args) {
-            // An answer that comes later may come before this call returns.
+            // Stall first: a deferred reply may be delivered before `run_script` returns.
             self.core.connections[index].stall = Stall::Operation;
             if let Some(reply) = self.run_script(caller, command, args, key) {
                 self.core.connections[index].stall = Stall::None;
@@ -164,7 +168,7 @@ impl Engine {
         args: Args<'_>,
         key: Option<KeyHint>,
     ) -> Option<Vec<u8>> {
-        // The key's memory comes while the script is found and started.
+        // Prefetch the key while the script is looked up and started.
         let fetch = |engine: &Engine, step: fn(&Db, &Key<'_>)| {
             if let Some((shard, key)) = engine.core.shard.as_ref().zip(key) {
                 step(&shard.dbs[caller.session.db as usize], &key.key(args));
@@ -202,7 +206,8 @@ impl Engine {
         }
     }
 
-    /// As [`Engine::end_script`], for one that has run on the shard in place: events and blocked clients have their turn.
+    /// Like [`Engine::end_script`], for a script that ran directly on the shard: also publishes events and serves blocked
+    /// clients.
     fn end_script_in_place(&mut self, running: Running, command: &'static Registered, args: Args<'_>) -> Vec<u8> {
         self.core.shard.iter_mut().for_each(|shard| shard.effects.end());
         let reply = self.end_script(running, command, args);
@@ -216,7 +221,7 @@ impl Engine {
         (definition.run)(&mut self.core, args)
     }
 
-    /// Looks whether a script may run, and starts it.
+    /// Checks whether a script may run, and starts it.
     fn begin_script(&mut self, caller: Caller, wanted: Wanted, args: Args<'_>) -> Result<(Running, Step), Error> {
         let Wanted { program, keys, is_read_only } = wanted;
         let is_out_of_memory = self.admit_script(program.flags(), caller.session, is_read_only)?;
@@ -270,7 +275,8 @@ impl Engine {
         reply
     }
 
-    /// Counts a script that has ended, and gives its reply; an empty one if it was longer than the client may have.
+    /// Updates the statistics for a finished script and returns its reply, which is empty if it exceeded the client's output
+    /// limit.
     fn end_script(&mut self, mut running: Running, command: &'static Registered, args: Args<'_>) -> Vec<u8> {
         let (caller, reply) = (running.rules.caller, std::mem::take(running.interpreter.output()));
         if reply.is_empty() && self.is_alive(caller) && self.core.connections[caller.index].client.shows_reply() {
@@ -301,7 +307,7 @@ impl Engine {
         reply
     }
 
-    /// Lets a script run until it ends, or has to wait. `args`: those of the command that runs it.
+    /// Runs a script until it ends or has to wait. `args`: the arguments of the calling command (EVAL, FCALL, ...).
     fn drive(&mut self, block: &mut Block, running: &mut Running, args: Args<'_>, mut step: Step) -> Progress {
         #[cfg(test)]
         let _turn = crate::core::witness::TurnGuard::script(running.rules.session.client);
@@ -328,7 +334,7 @@ impl Engine {
         }
     }
 
-    /// Runs the command that a script wants to run. `None`: its reply is there.
+    /// Runs the command that the script has called. `None`: the reply is ready and the script can continue.
     fn run_for_script(&mut self, block: &mut Block, running: &mut Running, declared: Args<'_>) -> Option<Progress> {
         let Running { interpreter, rules, undo, program, .. } = running;
         rules.session.resp3 = interpreter.wants_resp3();
@@ -371,7 +377,7 @@ impl Engine {
             .filter(|_| command.plan == Plan::OneKey(1) && args.get(1) == declared.get(0))
             .map(|key| KeyHint { at: 1, ..key });
         let run = Execution { command, args, session, may_block: false, key, reply_max: usize::MAX, counted: Counted::Call };
-        // All have to hear of expired keys that a read removes.
+        // Only writes are hidden: the log and replicas must always see the expired keys that a read removes.
         let hides = hidden != Hidden::default() && command.flags().has(Flags::WRITE);
         if hides {
             block.hide_effects(&mut self.core, hidden);
@@ -382,7 +388,7 @@ impl Engine {
         if hides {
             block.hide_effects(&mut self.core, Hidden::default());
         }
-        // A client that caches has read all declared keys as soon as the script reads anything, as in Redis.
+        // As in Redis, any read by the script counts as a read of all declared keys for CLIENT TRACKING.
         if let Some(core) = rules.caller.session.caches.filter(|_| command.flags().has(Flags::READONLY)) {
             let reader = Reader { client: session.client, core };
             declared.iter().for_each(|key| block.shard_of(&mut self.core.shard, key).was_read(key, reader));
@@ -393,7 +399,7 @@ impl Engine {
         None
     }
 
-    /// Copies what a script's command is about to change, if the script's place has all that the command needs.
+    /// Copies the values that a script's command is about to change, if the workplace has everything that the command needs.
     fn keep_for_undo(
         &mut self,
         block: &mut Block,
@@ -403,7 +409,7 @@ impl Engine {
         (command, args): (&'static Registered, Args<'_>),
     ) -> AtHand {
         if let Run::Node(_) = command.run {
-            // What subscribers and replicas have heard can't be taken back.
+            // Messages to subscribers and replicas can't be rolled back.
             return if command.flags().has(Flags::MAY_REPLICATE) { AtHand::Never } else { AtHand::Yes };
         }
         if route::is_about_all(command, args) || command.spec.spans_databases {
@@ -425,7 +431,7 @@ impl Engine {
         AtHand::Yes
     }
 
-    /// Runs a command of the node itself for a script, by a client that nobody sees.
+    /// Runs a node command for a script, through a hidden internal client.
     fn run_node_command_for_script(
         &mut self,
         block: &Block,
@@ -438,7 +444,7 @@ impl Engine {
         let began = self.clock.nanos();
         let mut reply = Reply::new(out, running.rules.session.resp3);
         let action = self.call(index, command, args, Some(block), &mut reply);
-        // SELECT is about the script's further commands, and not about its client.
+        // SELECT applies to the script's later commands, not to its client.
         running.rules.session.db = self.core.connections[index].client.session.db;
         match action {
             Action::Done => {
@@ -456,7 +462,8 @@ impl Engine {
         }
     }
 
-    /// Ends the script that has left an operation's block, if one has. Returns the block in which it is to begin anew, with all shards.
+    /// Rolls back the block's script if it could not finish in this operation. Returns the block in which to restart it with all
+    /// shards.
     pub(in crate::dispatch) fn take_back_script(&mut self, caller: Caller, block: &mut Block) -> Option<Block> {
         let mut running = block.script.take()?;
         let may_flush = running.program.reach().may_flush;
@@ -467,7 +474,7 @@ impl Engine {
             return None;
         }
         let mut anew = Block::new(std::mem::take(&mut block.commands), false);
-        // A script that has all shards leaves only for new segments of the log.
+        // A script that holds all shards restarts only to get new log segments.
         anew.flushes = may_flush || block.has_all_shards();
         Some(anew)
     }
@@ -484,14 +491,14 @@ impl Engine {
         client.0
     }
 
-    /// Asks other cores for a script's command; the answer goes to the operation `id`, in which the script runs.
+    /// Sends a script's command to other cores; the answer goes to operation `id`, which runs the script.
     fn ask_for_script(&mut self, gather: Gather, words: ArgsBuf, id: OperationId) {
         let index = self.scripts_client();
         let command = self.core.node.registry.find(words.args()).expect("it was found before");
         self.gather(index, gather, Measured { command, args: words.args(), nanos: 0 }, Some(id));
     }
 
-    /// Goes on with the script that the block's last command has begun. False: it goes on later.
+    /// Resumes the script started by the block's latest command. False: the script is suspended again.
     pub(super) fn go_on_with_script_in_block(&mut self, caller: Caller, block: &mut Block, id: Option<OperationId>) -> bool {
         let at = block.next - 1;
         let (command, args) = (block.commands[at].0, std::mem::take(&mut block.commands[at].1));
@@ -500,7 +507,7 @@ impl Engine {
         has_ended
     }
 
-    /// Runs a script as a command of an operation's block, or goes on with it. False: the block goes on later.
+    /// Starts or resumes a script as a command of an operation's block. False: the block is suspended, and resumes later.
     pub(in crate::dispatch) fn run_script_in_block(
         &mut self,
         caller: Caller,
@@ -515,7 +522,7 @@ impl Engine {
                     let answer = block.out.split_off(asked_at);
                     running.interpreter.reply().extend_from_slice(&answer);
                 }
-                // The clock comes first: a script may do nothing but ask.
+                // Check the clock first: a script may do nothing but query other cores.
                 (running, Step::Slice)
             }
             None => match self.wanted_script(command, args).and_then(|wanted| self.begin_script(caller, wanted, args)) {
@@ -531,7 +538,7 @@ impl Engine {
                 }
             },
         };
-        // A core has room for one script that waits. Those with whole shards exclude each other.
+        // A core supports only one suspended script. Scripts that hold whole shards exclude each other, so only they may suspend.
         let may_wait = !matches!(block.place, Workplace::Scratch(_));
         match self.drive(block, &mut running, args, step) {
             Progress::Ended => {
@@ -564,7 +571,7 @@ impl Engine {
 }
 
 impl Running {
-    /// Takes back what the script has done in its place. One that has all shards has not written when it leaves.
+    /// Rolls back the script's changes in its workplace. A script that holds all shards restarts only if it has not written.
     fn take_back(&mut self, block: &mut Block, own: &mut Option<Box<Shard>>) {
         #[cfg(test)]
         {
@@ -574,9 +581,9 @@ impl Running {
         let Some(undo) = self.undo.take() else { return };
         match &mut block.place {
             Workplace::Scratch(scratch) => {
-                // The keys' own shards are to hear of no change.
+                // Discard the recorded changes, so that the owning shards are told of none.
                 scratch.begin_recording();
-                // The log stays: the operation may still remove an expired key when it looks after blocked clients.
+                // Clear the log but keep it: the operation may still remove an expired key when it serves blocked clients.
                 block.log.iter_mut().for_each(super::log::BlockLog::clear);
             }
             _ => drop(block.only_shard(own).effects.split_off(self.effects)),
@@ -586,7 +593,7 @@ impl Running {
         undo.take_back(shard);
     }
 
-    /// The interpreter of a script that is not to go on.
+    /// Aborts the script and returns its interpreter.
     fn abandon(mut self) -> Box<Interpreter> {
         self.interpreter.abandon();
         self.interpreter

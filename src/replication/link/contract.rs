@@ -28,7 +28,7 @@ pub enum LoadTo {
     Beside,
 }
 
-/// An event. After [`Output::Close`] there are none of that connection, after [`Output::LoadAborted`] none of that data set.
+/// An event. No events follow for a connection after [`Output::Close`], or for a data set after [`Output::LoadAborted`].
 #[derive(Debug)]
 pub enum Input<'a> {
     /// REPLICAOF host port.
@@ -40,7 +40,7 @@ pub enum Input<'a> {
     /// REPLICAOF NO ONE. Not before the shards have executed every command that was fetched.
     NoOne,
     Connected,
-    /// With the system's text of the error.
+    /// Connecting failed, with the system's error text.
     ConnectFailed(String),
     /// The connection was closed by the other side, or by an error: the text for the log.
     Closed(String),

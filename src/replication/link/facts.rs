@@ -6,7 +6,7 @@ use crate::replication::history::{Offset, Standing};
 /// The progress of a data set that is being received or loaded (`master_sync_…` in INFO).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransferFacts {
-    /// -1: the primary has not said yet; 0: it does not know, and marks the end.
+    /// The data set's size. -1: not announced yet; 0: the primary does not know the size and sends an end mark.
     pub total_bytes: i64,
     pub read_bytes: u64,
     /// Seconds since the last bytes came.
@@ -24,7 +24,7 @@ impl Link {
         matches!(self.state, State::Connected)
     }
 
-    /// ROLE's word for the state.
+    /// The link state as reported by ROLE.
     pub fn state_name(&self) -> &'static str {
         match self.state {
             State::None => "none",
@@ -82,7 +82,7 @@ impl Link {
         (!self.is_up()).then(|| self.down_since_ms.map_or(-1, |since| now.saturating_sub(since).max(0) / 1000))
     }
 
-    /// Whether more bytes may be received: not while a data set is being loaded that was received completely.
+    /// Whether more bytes may be received. False while a fully received data set is being loaded.
     pub fn wants_bytes(&self) -> bool {
         !matches!(self.state, State::Loading(_))
     }

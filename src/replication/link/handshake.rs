@@ -20,7 +20,7 @@ pub(super) enum Step {
 }
 
 impl Step {
-    /// The log's line if the connection ends before the reply.
+    /// The line to log if the connection closes before the reply.
     pub fn no_response(self) -> &'static str {
         match self {
             Step::Psync => "Master did not reply to PSYNC, will try later",
@@ -197,7 +197,7 @@ impl Link {
         self.stream_begins(out);
     }
 
-    /// The next bytes are the stream's.
+    /// Enters the connected state: the bytes that follow are the replication stream.
     pub(super) fn stream_begins(&mut self, out: &mut Vec<Output>) {
         self.state = State::Connected;
         self.down_since_ms = None;

@@ -32,7 +32,7 @@ use handshake::Step;
 use stream::Stream;
 use transfer::Transfer;
 
-/// [`Input::Tick`] has an effect only so often.
+/// Minimum interval between two [`Input::Tick`]s that have an effect.
 const CRON_MS: i64 = 1000;
 
 /// Where another node listens.
@@ -58,7 +58,7 @@ enum State {
     Handshake(Step),
     /// A data set is being received.
     Transfer(Transfer),
-    /// It was received whole and is being loaded.
+    /// The data set was fully received and is being loaded.
     Loading(Transfer),
     /// The stream is being received.
     Connected,
@@ -69,7 +69,7 @@ pub struct Link {
     /// `None`: the node is a primary itself.
     primary: Option<Address>,
     state: State,
-    /// The place in the primary's history up to which commands were fetched; `None`: the node has nothing that could be continued.
+    /// The position in the primary's history up to which commands were fetched; `None`: no partial resync is possible.
     standing: Option<Standing>,
     /// Bytes received that were not used yet.
     stream: Stream,
@@ -77,7 +77,7 @@ pub struct Link {
     applied: Offset,
     /// REPLCONF GETACK has come: an ACK is sent as soon as the shards have reached this offset.
     ack_wanted: Option<Offset>,
-    /// Likewise, as soon as the disk has the stream up to this offset.
+    /// Set by REPLCONF GETACK too: an ACK is sent as soon as the stream is on disk up to this offset.
     disk_ack_wanted: Option<Offset>,
     /// The offset up to which the stream is known to be on this node's disk; `None`: there is no append-only file.
     on_disk: Option<Offset>,
@@ -85,9 +85,9 @@ pub struct Link {
     pub asks_failover: bool,
     /// The primary knows only SYNC, and expects no ACKs.
     is_old: bool,
-    /// The stream is no sequence of commands: the log's line about it. `None` while all is well.
+    /// The line to log if the stream could not be parsed as commands; `None` otherwise.
     corruption: Option<String>,
-    /// When bytes came last.
+    /// When bytes were last received.
     last_io_ms: i64,
     /// When the stream was lost; `None`: it is up, or never was.
     down_since_ms: Option<i64>,
@@ -164,14 +164,14 @@ impl Link {
         out.push(Output::History(HistoryChange::Promote));
     }
 
-    /// Nothing will be continued from where the node stands.
+    /// Forgets the node's position, so that no partial resync is attempted from it.
     fn discard_standing(&mut self, out: &mut Vec<Output>) {
         if self.standing.take().is_some() {
             notice(out, "Discarding previously cached master state.");
         }
     }
 
-    /// Ends the connection, if there is one, and whatever was under way on it.
+    /// Closes the connection, if any, and aborts any transfer or unfinished command on it.
     fn hang_up(&mut self, out: &mut Vec<Output>) {
         let had_connection = !matches!(self.state, State::None | State::Connect);
         if let State::Transfer(transfer) | State::Loading(transfer) = &self.state
@@ -234,7 +234,7 @@ impl Link {
                 warning(out, transfer.broken_line(reason));
                 self.retry(now, out);
             }
-            // The data set was received whole. The stream is asked for when it is loaded.
+            // The data set was fully received. The link reconnects for the stream after the load.
             State::Loading(transfer) => transfer.is_cut_off = true,
             State::Connected => self.lost(now, out),
         }
@@ -246,7 +246,7 @@ impl Link {
         self.connect(now, "Reconnecting to MASTER", " after failure", out);
     }
 
-    /// The connection was lost while the stream came: connects again, to continue it.
+    /// Reconnects to resume the stream after the connection was lost.
     fn lost(&mut self, now: i64, out: &mut Vec<Output>) {
         self.hang_up(out);
         self.down_since_ms = Some(now);
@@ -311,7 +311,7 @@ impl Link {
             }
             State::Connect => self.connect(now, "Connecting to MASTER", "", out),
             State::Connected => self.ack(out),
-            // The primary sees by this that the node is alive, as no ACKs are sent meanwhile.
+            // No ACKs are sent while loading, so newlines show the primary that the node is alive.
             State::Loading(_) => self.newline(now, out),
             State::Transfer(transfer) if transfer.is_loading() => self.newline(now, out),
             _ => {}

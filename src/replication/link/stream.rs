@@ -12,24 +12,24 @@ use crate::protocol::{Args, Limits, Parsed, Parser};
 use crate::replication::history::Offset;
 use std::ops::Range;
 
-/// So many used bytes stay at the buffer's start before the rest is moved there.
+/// Minimum number of consumed bytes at the buffer's start before the buffer is compacted.
 const MOVED_BYTES: usize = 64 << 10;
-/// An empty buffer keeps at most so much memory.
+/// Maximum capacity that an empty buffer keeps.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     bytes: Vec<u8>,
-    /// The bytes before it were fetched.
+    /// Index in `bytes` up to which commands were fetched.
     at: usize,
-    /// The bytes before it were appended to the node's own stream.
+    /// Index up to which `bytes` were appended to the node's own stream.
     taken: usize,
     /// The end of the last command that was fetched, or of the last MULTI … EXEC.
     boundary: usize,
     /// MULTI was fetched, and its EXEC was not.
     in_block: bool,
-    /// The database selected so far in the open MULTI. It becomes the stream's at EXEC: if the connection is lost before, the link continues before
-    /// the MULTI.
+    /// The database selected so far inside the open MULTI. It becomes the stream's database only at EXEC, because after a lost
+    /// connection the link resumes before the MULTI.
     block_db: u32,
     parser: Parser,
 }
@@ -75,7 +75,7 @@ impl Stream {
         taken
     }
 
-    /// Marks bytes as used that are not the stream's.
+    /// Consumes bytes that are not part of the replication stream.
     fn use_up(&mut self, bytes: usize) {
         self.at += bytes;
         (self.taken, self.boundary) = (self.at, self.at);
@@ -112,13 +112,13 @@ impl Stream {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fetched {
     pub kind: Kind,
-    /// The database that is selected behind it.
+    /// The database that is selected after this command.
     pub db: u32,
-    /// The stream's offset behind it.
+    /// The stream offset after this command.
     pub end: Offset,
 }
 
-/// What a command of the stream is to the shards.
+/// How the shards treat a command of the stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// To be executed, or queued if MULTI precedes it.
@@ -131,8 +131,8 @@ pub enum Kind {
 }
 
 impl Link {
-    /// Fetches the next command of the stream, if it was received whole. `args` then has the places of its arguments in the bytes that
-    /// [`Link::fetched_bytes`] gives for the range. When there is none, [`Link::take_stream`] is to be called.
+    /// Fetches the next command of the stream, if it was fully received. `args` then holds the positions of its arguments in the
+    /// bytes that [`Link::fetched_bytes`] returns for the range. After `None`, call [`Link::take_stream`].
     pub fn fetch(&mut self, args: &mut Args, out: &mut Vec<Output>) -> Option<(Fetched, Range<usize>)> {
         if !matches!(self.state, State::Connected) || self.corruption.is_some() {
             return None;
@@ -177,7 +177,8 @@ impl Link {
         self.stream.bytes.get(range).unwrap_or_default()
     }
 
-    /// Carries out what a command means to the link itself. `db`: the database selected so far, which SELECT changes.
+    /// Applies a command's effect on the link itself and returns its kind. `db`: the database selected so far, which SELECT
+    /// changes.
     fn understand(&mut self, db: &mut u32, before: Offset, args: &Args, from: usize, out: &mut Vec<Output>) -> Kind {
         let input = self.stream.bytes.get(from..).unwrap_or_default();
         let Some(name) = (!args.is_empty()).then(|| args.get(input, 0)) else { return Kind::Own };

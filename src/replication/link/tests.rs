@@ -1,4 +1,4 @@
-//! The replica's side as scripts: what happens, then what it says. Lines were taken from redis-server 7.0.15.
+//! Scripted tests of the replica's side: inputs, then the expected outputs. Log lines were taken from redis-server 7.0.15.
 
 use super::stream::Kind;
 use super::*;
@@ -38,7 +38,7 @@ impl Script {
         self.step(Input::ReplicaOf { primary: address(), standing })
     }
 
-    /// Up to the request for the stream.
+    /// Runs the handshake until PSYNC is sent.
     fn shake_hands(&mut self, standing: Option<Standing>) -> &mut Self {
         self.follow(standing).step(Input::Connected).receive("+PONG\r\n").receive("+OK\r\n+OK\r\n")
     }
@@ -62,7 +62,7 @@ impl Script {
         self.out.drain(..).map(words).collect()
     }
 
-    /// The same without the lines for the log.
+    /// Like `said`, without log lines.
     fn done(&mut self) -> Vec<String> {
         self.out.retain(|output| !matches!(output, Output::Log(..)));
         self.said()
@@ -319,7 +319,7 @@ fn loading_beside_the_old_data_keeps_it_until_the_end() {
     assert_eq!(script.step(Input::LoadFinished { db: None }).done()[0], "History(Drop)");
 }
 
-/// A database that was selected in a block whose end never came was taken for the one of the place before the block.
+/// Regression: a SELECT inside a MULTI whose EXEC never arrived was applied to the position before the MULTI.
 #[test]
 fn a_broken_block_has_selected_nothing() {
     let mut script = online();

@@ -13,7 +13,7 @@ pub(super) struct Transfer {
     to: LoadTo,
     /// Bytes received, including the mark's.
     pub read: u64,
-    /// The connection was lost after the data set had been received whole: it is loaded all the same.
+    /// The connection was lost after the data set had been fully received. The data set is loaded anyway.
     pub is_cut_off: bool,
 }
 
@@ -22,9 +22,9 @@ pub(super) struct Transfer {
 enum End {
     /// The first line has not come yet.
     Unknown,
-    /// After so many bytes.
+    /// By its length in bytes.
     After(u64),
-    /// By these bytes.
+    /// By this end mark.
     Mark([u8; ID_DIGITS]),
 }
 
@@ -52,7 +52,7 @@ impl Transfer {
         }
     }
 
-    /// The log's line if the connection ends before all is received.
+    /// The line to log if the connection closes before the data set is complete.
     pub fn broken_line(&self, reason: &str) -> String {
         match self.has_begun() {
             false => format!("I/O error reading bulk count from MASTER: {reason}"),
@@ -134,8 +134,8 @@ impl Link {
                 transfer.read += bytes.len() as u64;
                 (bytes, transfer.read == *length)
             }
-            // The primary sends nothing after the mark until this node acknowledges, so the mark can only be the last bytes received. As many bytes
-            // are kept back, as they may be the beginning of the mark.
+            // The primary sends nothing after the mark until this node acknowledges, so the mark can only be the last bytes
+            // received. A mark's length of bytes is held back, as they may be the beginning of the mark.
             End::Mark(mark) => {
                 let waiting = self.stream.waiting();
                 let is_whole = waiting.ends_with(mark);

@@ -6,7 +6,7 @@ use crate::observe::log::Level;
 use crate::replication::backlog::Chunk;
 use crate::replication::history::Offset;
 
-/// The directives that it needs, by their names.
+/// The directives that the primary's side needs, under their configuration names.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub repl_diskless_sync: bool,
@@ -62,7 +62,7 @@ pub enum OtherSave {
     Rewrite,
 }
 
-/// An event. Those of a replica that is not attached, or not any more, are ignored.
+/// An event. Events for a replica that is not attached, or no longer attached, are ignored.
 #[derive(Debug)]
 pub enum Input<'a> {
     /// A client has sent SYNC or PSYNC, and has had all replies to earlier commands.
@@ -75,7 +75,7 @@ pub enum Input<'a> {
         replica: ReplicaId,
         bytes: &'a [u8],
     },
-    /// `bytes` more of what [`Output`] gave out for the replica were written to its connection.
+    /// `bytes` more bytes of the replica's pending [`Output`] were written to its connection.
     Sent {
         replica: ReplicaId,
         bytes: u64,
@@ -84,7 +84,7 @@ pub enum Input<'a> {
         replica: ReplicaId,
     },
     OtherSave(OtherSave),
-    /// The contents of the snapshot that was ordered are fixed: it has the data of this offset.
+    /// The cut of the requested snapshot was made: the snapshot has the data as of this offset.
     SnapshotBegun {
         at: Offset,
     },
@@ -103,7 +103,7 @@ pub enum Input<'a> {
 /// What the caller is to do, in this order.
 #[derive(Debug)]
 pub enum Output {
-    /// Send these bytes to a replica, after everything that was given out for it before.
+    /// Send these bytes to a replica, after all earlier output for it.
     Send {
         to: ReplicaId,
         bytes: Chunk,
@@ -131,7 +131,7 @@ pub enum Output {
     },
     /// No replica waits for the snapshot any more: give it up. [`Input::SnapshotFailed`] is to follow.
     GiveUpSnapshot,
-    /// Whether the shards' commands are wanted for the stream from now on, as there is a backlog.
+    /// Whether to feed the shards' commands into the stream from here on: true while there is a backlog.
     Feed(#[expect(dead_code, reason = "tests read it in the debug form")] bool),
     Log(Level, String),
 }
@@ -139,9 +139,9 @@ pub enum Output {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Close {
     Now,
-    /// When everything given out for it has been sent.
+    /// After all pending output has been sent.
     AfterOutput,
-    /// As `Now`, and the log has a line: it has exceeded `client-output-buffer-limit replica`.
+    /// As `Now`, and log that the replica has exceeded `client-output-buffer-limit replica`.
     OverLimit,
 }
 
@@ -150,7 +150,7 @@ pub enum Close {
 pub enum Target {
     /// To a file, which is then sent.
     Disk,
-    /// To the replicas' connections at once (`repl-diskless-sync`).
+    /// Directly to the replicas' connections (`repl-diskless-sync`).
     Sockets,
 }
 

@@ -12,11 +12,11 @@ pub struct ReplicaFacts {
     pub state: &'static str,
     /// The offset that the replica has acknowledged.
     pub offset: Offset,
-    /// The offset that it has acknowledged as being on its disk; `None`: it has never told one.
+    /// The offset that the replica has acknowledged as being on its disk; `None`: it has never reported one.
     pub on_disk: Option<Offset>,
     /// Seconds since its last acknowledgement.
     pub lag_s: i64,
-    /// It has the data set and receives the stream. ROLE shows only such replicas.
+    /// The replica has the data set and receives the stream. ROLE shows only such replicas.
     pub is_online: bool,
 }
 
@@ -52,7 +52,7 @@ impl Primary {
         self.online().filter(|replica| replica.acked_on_disk.is_some_and(|on_disk| on_disk >= place)).count()
     }
 
-    /// How many replicas there are, and a line for the log for each that has not acknowledged this offset.
+    /// The number of replicas, and a log line for each one that has not acknowledged this offset.
     pub fn lagging(&self, place: Offset, now: i64) -> (usize, Vec<String>) {
         let shown = self.replicas.iter().filter_map(|(_, replica)| Some((replica, replica.state_name()?)));
         let behind = shown.clone().filter(|(replica, _)| replica.acked < place);

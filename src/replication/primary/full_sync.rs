@@ -14,7 +14,7 @@ use crate::replication::history::{Offset, ReplId};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Snapshot {
     None,
-    /// It was ordered, and its contents are not fixed yet.
+    /// Requested, but the cut has not been made yet.
     Ordered {
         target: Target,
         contents: Contents,
@@ -36,7 +36,7 @@ impl Snapshot {
 }
 
 impl Primary {
-    /// Orders a snapshot for a new replica, or has it join one, or wait for the next.
+    /// Requests a snapshot for a new replica, or lets the replica join the running one or wait for the next.
     pub(super) fn wait_for_snapshot(&mut self, now: i64, id: ReplicaId, out: &mut Vec<Output>) {
         let Some(about) = self.find(id).map(|replica| replica.about.clone()) else { return };
         let notice = |out: &mut Vec<Output>, message: &str| log(out, Level::Notice, message.to_owned());
@@ -79,8 +79,8 @@ impl Primary {
         out.push(Output::BeginSnapshot { target, contents });
     }
 
-    /// Orders the snapshot that replicas wait for, when it is time. A streamed one is delayed (`repl-diskless-sync-delay`) so that more replicas
-    /// share it.
+    /// Requests the snapshot that replicas wait for, once it is due. A streamed one is delayed (`repl-diskless-sync-delay`) so
+    /// that more replicas share it.
     pub(super) fn begin_pending(&mut self, now: i64, out: &mut Vec<Output>) {
         if self.snapshot != Snapshot::None || self.other_save != OtherSave::None {
             return;
@@ -239,7 +239,8 @@ impl Primary {
         }
     }
 
-    /// A replica has the snapshot, or the rest of it has been given out: it receives the stream from now on. `until_ack`: after its first ACK.
+    /// Starts sending the stream to a replica whose snapshot has been sent or completely queued. `until_ack`: wait for its first
+    /// ACK before sending.
     pub(super) fn put_online(&mut self, now: i64, id: ReplicaId, until_ack: bool, out: &mut Vec<Output>) {
         let Some(replica) = self.find(id) else { return };
         let name = replica.name();

@@ -1,7 +1,8 @@
 //! The primary's side of replication: the replicas of this node.
 //!
-//! It owns the node's history, the backlog and the attached replicas. A node that is itself a replica has the same; its stream then comes from
-//! [`link`](super::link). It knows no sockets, shards or files: [`Input`] is an event, [`Output`] an order to the caller.
+//! [`Primary`] owns the node's history, the backlog and the attached replicas. A node that is itself a replica has one too; its
+//! stream then comes from [`link`](super::link). `Primary` knows no sockets, shards or files: [`Input`] is an event, [`Output`]
+//! an order to the caller.
 //!
 //! ```text
 //! PSYNC ─┬─ the backlog has what follows ─────────────────── +CONTINUE ──▶ online
@@ -9,9 +10,9 @@
 //!                                                                                             └─ a file: is sent it ─▶ online
 //! ```
 //!
-//! From the snapshot's cut on each replica has an offset in the stream. It is given [`Chunk`](super::backlog::Chunk)s of the backlog, at most
-//! [`WINDOW_BYTES`] before its connection has taken them. What a slow connection has not taken stays in the backlog, once for all replicas;
-//! `client-output-buffer-limit replica` limits how much that may be.
+//! From the snapshot's cut on, each replica has an offset in the stream. It is sent [`Chunk`](super::backlog::Chunk)s of the
+//! backlog, with at most [`WINDOW_BYTES`] in flight. Bytes that a slow connection has not accepted stay in the backlog, in one
+//! copy for all replicas; `client-output-buffer-limit replica` limits their amount.
 //!
 //! Time is in milliseconds of any clock that does not go back.
 
@@ -34,9 +35,10 @@ use replica::{Replica, State};
 use request::{About, Request};
 use std::collections::BTreeMap;
 
-/// Bytes of the stream, or of a streamed snapshot, that are given out for a replica before any of them is sent.
+/// Maximum bytes of the stream, or of a streamed snapshot, in flight to one replica: emitted but not yet written to its
+/// connection.
 pub const WINDOW_BYTES: u64 = 256 << 10;
-/// [`Input::Tick`] has an effect only so often.
+/// Minimum interval between two [`Input::Tick`]s that have an effect.
 const CRON_MS: i64 = 1000;
 
 const PING: &[u8] = b"*1\r\n$4\r\nping\r\n";
@@ -50,8 +52,8 @@ pub struct Primary {
     pub counts: Counts,
     /// No PINGs are sent: FAILOVER waits until a replica has the whole stream, and a PING would make it longer.
     pub holds_pings: bool,
-    /// No PINGs are sent: the node is ending, and its last RDB file has the present offset. With a PING the replicas would be ahead of it, and
-    /// could not continue after the restart.
+    /// No PINGs are sent: the node is shutting down, and its last RDB file records the current offset. A PING would put the
+    /// replicas ahead of the file, so they could not resync partially after the restart.
     pub is_ending: bool,
     history: History,
     /// `None`: there has been no replica yet, or not for `repl-backlog-ttl`. The shards' commands are not counted then.
@@ -63,7 +65,7 @@ pub struct Primary {
     other_save: OtherSave,
     /// The offset up to which another node is known to have the history.
     acknowledged: Offset,
-    /// When the last replica left. Counts only while there are none.
+    /// When the last replica left. Meaningful only while there are no replicas.
     no_replicas_since: i64,
     next_cron_ms: i64,
     /// Counts ticks that had an effect, to send PINGs at their period.
@@ -106,7 +108,7 @@ impl Primary {
         self.acknowledged
     }
 
-    /// Whether the shards' commands are wanted for the stream.
+    /// Whether the shards' commands are fed into the stream.
     pub fn is_fed(&self) -> bool {
         self.backlog.is_some()
     }
@@ -139,7 +141,7 @@ impl Primary {
         self.trim();
     }
 
-    /// Asks the replicas to acknowledge what they have, as a client waits for it.
+    /// Asks the replicas to acknowledge their offsets, because a client is waiting for that.
     pub fn request_acks(&mut self, now: i64, out: &mut Vec<Output>) {
         if self.upstream == Upstream::None && !self.replicas.is_empty() {
             self.append(now, GETACK, out);
@@ -148,7 +150,7 @@ impl Primary {
 
     // ---- the node's own role ----
 
-    /// The directives have changed.
+    /// Applies a configuration change.
     pub fn configure(&mut self, config: Config) {
         if let Some(backlog) = &mut self.backlog {
             backlog.resize(config.repl_backlog_size);
@@ -180,7 +182,7 @@ impl Primary {
         self.no_replicas_since = now;
     }
 
-    /// The node's primary has taken another id: the history continues under that.
+    /// Continues the history under the new id that the node's primary has taken.
     pub fn continue_as(&mut self, now: i64, id: ReplId, out: &mut Vec<Output>) {
         self.history.continue_as(id);
         self.disconnect_all(now, out);
@@ -195,7 +197,7 @@ impl Primary {
         }
     }
 
-    /// The node has loaded its primary's data set, of this place.
+    /// Adopts the id and offset of the primary's data set, which the node has loaded.
     pub fn adopt(&mut self, id: ReplId, offset: Offset, out: &mut Vec<Output>) {
         self.history.adopt(id, offset);
         self.acknowledged = offset;
@@ -346,7 +348,7 @@ impl Primary {
         self.trim();
     }
 
-    /// Gives out more of the stream for each replica whose connection has taken enough of what was given out before.
+    /// Emits more of the stream for each replica that has less than [`WINDOW_BYTES`] in flight.
     fn pump_all(&mut self, now: i64, out: &mut Vec<Output>) {
         let Some(backlog) = &self.backlog else { return };
         for (id, replica) in &mut self.replicas {
@@ -371,7 +373,7 @@ impl Primary {
         }
     }
 
-    /// Has the backlog drop what neither its size nor a replica needs.
+    /// Trims the backlog to its configured size, keeping the bytes that replicas still need.
     fn trim(&mut self) {
         let needed = self.replicas.iter().filter(|(_, replica)| replica.needs_stream()).map(|(_, replica)| replica.place).min();
         if let Some(backlog) = &mut self.backlog {
@@ -381,7 +383,7 @@ impl Primary {
 
     fn close_over_limit(&mut self, now: i64, out: &mut Vec<Output>) {
         let (config, end) = (&self.config, self.history.offset());
-        // A limit below the backlog's size would cut off whoever has just continued from it.
+        // A limit below the backlog's size would disconnect a replica right after its partial resync.
         let hard_bytes = config.hard_bytes.max(config.repl_backlog_size);
         let mut over = Vec::new();
         for (id, replica) in &mut self.replicas {

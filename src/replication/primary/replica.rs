@@ -4,11 +4,11 @@ use super::request::{About, Contents, integer};
 use crate::protocol::{Args, Limits, Parsed, Parser};
 use crate::replication::history::Offset;
 
-/// A number for a replica's connection. The caller chooses it, and uses none twice.
+/// Identifies a replica's connection. The caller chooses the number and never reuses it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReplicaId(pub u64);
 
-/// How far a replica's synchronization is.
+/// The stage of a replica's synchronization.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum State {
     /// It waits for the next snapshot to be begun.
@@ -26,16 +26,16 @@ pub(super) enum State {
 #[derive(Debug)]
 pub(super) struct Replica {
     pub about: About,
-    /// It has sent SYNC instead of PSYNC, and never acknowledges.
+    /// The replica sent SYNC instead of PSYNC, and never acknowledges.
     pub is_old: bool,
     pub state: State,
-    /// The offset up to which the stream was given out for it.
+    /// The offset up to which the stream has been emitted for this replica.
     pub place: Offset,
-    /// Bytes that were given out for it and not written to its connection yet.
+    /// Bytes emitted for this replica but not yet written to its connection.
     pub in_flight: u64,
-    /// Since when none of them could be written; `None`: there are none.
+    /// The time since which none of the bytes in flight could be written; `None`: nothing is in flight.
     pub stuck_since: Option<i64>,
-    /// When bytes last came from it.
+    /// When bytes were last received from the replica.
     pub heard_ms: i64,
     /// The offset that it has acknowledged.
     pub acked: Offset,
@@ -43,7 +43,7 @@ pub(super) struct Replica {
     pub acked_on_disk: Option<Offset>,
     /// When it last acknowledged, or began to receive the stream.
     pub acked_ms: i64,
-    /// Since when its output exceeds the soft limit; `None`: it does not.
+    /// When the replica's output began to exceed the soft limit; `None`: it is within the limit.
     pub soft_since: Option<i64>,
     pub input: Input,
 }
@@ -76,9 +76,9 @@ enum Said {
 }
 
 impl Input {
-    /// Reads bytes from the replica and gives its acknowledgements to `seen`. Replicas send those and empty lines. As in Redis, a connection that
-    /// sends a command which needs a reply is not a replica: an error. An incomplete command may be as long as that of a client that has not
-    /// authenticated.
+    /// Parses bytes from the replica and passes its acknowledgements to `seen`. Replicas send only acknowledgements and empty
+    /// lines. As in Redis, a command that needs a reply is an error. An incomplete command has the same size limit as for an
+    /// unauthenticated client.
     pub fn acks(&mut self, bytes: &[u8], mut seen: impl FnMut(Ack)) -> Result<(), Nonsense> {
         let (limits, mut args, mut at) = (Limits::default().for_client(false), Args::new(), 0);
         self.bytes.extend_from_slice(bytes);
@@ -107,7 +107,7 @@ fn understand(args: &Args, input: &[u8]) -> Said {
     let mut words = args.iter(input);
     let name = words.next().unwrap_or_default().to_ascii_lowercase();
     match (&name[..], args.len()) {
-        // It is being synchronized already.
+        // The replica is already being synchronized.
         (b"sync", 1) | (b"psync", 3..) => return Said::Nothing,
         (b"replconf", len) if len % 2 == 1 => {}
         _ => return Said::WantsAnswer,
@@ -151,7 +151,7 @@ impl Replica {
         self.about.name()
     }
 
-    /// Whether the backlog has to keep the stream behind `place` for it.
+    /// Whether the backlog has to keep the stream from `place` on for this replica.
     pub fn needs_stream(&self) -> bool {
         let begun = matches!(self.state, State::WaitsForEnd | State::File | State::Online { .. });
         begun && !self.about.rdb_only
@@ -161,7 +161,7 @@ impl Replica {
         matches!(self.state, State::Online { .. })
     }
 
-    /// INFO's word for the state; `None`: INFO does not show the replica.
+    /// The state's name in INFO; `None`: INFO does not show the replica.
     pub fn state_name(&self) -> Option<&'static str> {
         match self.state {
             State::WaitsForCut | State::WaitsForEnd => Some("wait_bgsave"),
@@ -176,13 +176,13 @@ impl Replica {
         if self.is_online() { now.saturating_sub(self.acked_ms).max(0) / 1000 } else { 0 }
     }
 
-    /// Bytes of the stream that were given out and not written yet. While it waits for its snapshot there are none: a snapshot in flight takes up no
-    /// memory of the backlog.
+    /// Bytes of the stream that were emitted but not yet written. 0 while the replica waits for its snapshot: a snapshot in
+    /// flight uses no backlog memory.
     pub fn stream_in_flight(&self) -> u64 {
         if self.state == (State::Online { until_ack: false }) { self.in_flight } else { 0 }
     }
 
-    /// Counts bytes that were given out for it.
+    /// Counts bytes that were emitted for the replica.
     pub fn gave_out(&mut self, bytes: u64, now: i64) {
         self.in_flight += bytes;
         self.stuck_since.get_or_insert(now);

@@ -3,7 +3,7 @@
 /// What a replica has told about itself by REPLCONF.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct About {
-    /// The port it listens on; 0: it has told none.
+    /// The port that the replica listens on; 0: not reported.
     pub port: u16,
     /// The address to be shown instead of `peer_ip`.
     pub announced_ip: Option<String>,
@@ -58,7 +58,7 @@ impl About {
         self.announced_ip.as_deref().unwrap_or(&self.peer_ip)
     }
 
-    /// REPLCONF; `args` without the command's name. Options before a wrong one take effect.
+    /// Handles REPLCONF; `args` excludes the command's name. Options before an invalid one still take effect.
     pub fn replconf(&mut self, args: &[&[u8]]) -> Answer {
         if !args.len().is_multiple_of(2) {
             return Answer::Error(b"syntax error".to_vec());
@@ -124,7 +124,7 @@ impl About {
 /// SYNC or PSYNC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Of replicas before Redis 2.8, which never acknowledge.
+    /// Sent by replicas older than Redis 2.8, which never acknowledge.
     Sync,
     Psync {
         id: Vec<u8>,

@@ -1,4 +1,5 @@
-//! The primary's side as scripts: what happens, then what it says. Bytes and lines were taken from redis-server 7.0.15.
+//! Scripted tests of the primary's side: inputs, then the expected outputs. Bytes and log lines were taken from redis-server
+//! 7.0.15.
 
 use super::request::Contents;
 use super::*;
@@ -56,7 +57,7 @@ impl Script {
         self
     }
 
-    /// What has come out, in words; what is sent to one replica one behind the other is joined.
+    /// Drains the outputs as text, joining consecutive sends to the same replica.
     fn said(&mut self) -> Vec<String> {
         let mut said: Vec<String> = Vec::new();
         for output in self.out.drain(..) {
@@ -81,7 +82,7 @@ impl Script {
         said
     }
 
-    /// The same without the lines for the log.
+    /// Like `said`, without log lines.
     fn done(&mut self) -> Vec<String> {
         self.out.retain(|output| !matches!(output, Output::Log(..)));
         self.said()
@@ -92,7 +93,7 @@ fn at_once() -> Config {
     Config { repl_diskless_sync_delay_s: 0, repl_ping_replica_period_s: 1_000_000, ..Config::default() }
 }
 
-/// With one replica that has had a snapshot and acknowledges.
+/// A primary with one replica that has received a snapshot and acknowledged it.
 fn online(config: Config) -> Script {
     let mut script = Script::new(config);
     script.sync(1, about(7001), psync("?", -1)).begun().step(Input::SnapshotDone { file_bytes: 3 }).sent_all(1).ack(1, 0);
@@ -278,7 +279,8 @@ fn a_replica_that_takes_nothing_is_cut_off_and_memory_stays_bounded() {
     assert!(script.seconds(1).done().contains(&"close 1 OverLimit".to_owned()));
 }
 
-/// A replica whose snapshot was larger than the limit was cut off as soon as that was given out, and asked for it again.
+/// Regression: a replica was disconnected as soon as a snapshot larger than the output limit was queued for it, and then asked
+/// for the snapshot again.
 #[test]
 fn a_snapshot_is_no_output_that_waits() {
     let mut script =

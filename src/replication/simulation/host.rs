@@ -1,4 +1,4 @@
-//! One simulated server: a node, a small data set, what it saves, loads and applies, each in its own time.
+//! One simulated server: a replicator and a small data set. Saving, loading and applying each have their own delays.
 
 use super::super::applying::Part;
 use super::super::encoded::Encoded;
@@ -13,14 +13,14 @@ use crate::simulation::random::Random;
 use kvshard::Effects;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Keys with values that tell the order of what was done to them, and how often.
+/// Each key's value is a hash of the changes applied to it, so it reflects their order and number.
 pub type Data = BTreeMap<u64, u64>;
 
-/// Keys of a database, and databases. Keys are numbered through all of them.
+/// Keys per database, and the number of databases. Keys are numbered consecutively across databases.
 const KEYS: u64 = 3;
 const DATABASES: u64 = 2;
 
-/// One change: what is added to a key's history.
+/// One change: a key, and the number that is mixed into its value.
 pub type Change = (u64, u64);
 
 pub fn change(data: &mut Data, (key, by): Change) {
@@ -34,14 +34,14 @@ pub struct Host {
     /// Parts of the primary's stream that the shards have not run.
     parts: VecDeque<Part>,
     client: StreamClient,
-    /// What the shards are, and what they are to be some time later.
+    /// The shards' current mode, and the pending mode with the time at which they switch to it.
     mode: Mode,
     ordered: Option<(i64, Mode)>,
     next_change: u64,
-    /// The node keeps an append-only file. When what a mark is about is on disk.
+    /// Whether the node keeps an append-only file, and the time at which the last mark is synced.
     appends: bool,
     synced_at: i64,
-    /// What is being saved for replicas.
+    /// The running save for replicas, if any.
     pub saving: Option<Saving>,
     /// The last data set saved on disk for replicas.
     pub file: Vec<u8>,
@@ -50,15 +50,15 @@ pub struct Host {
     /// The last REPLICAOF, until it is accepted; the inner `None`: NO ONE.
     replica_of: Option<Option<usize>>,
     pub slow_until: i64,
-    /// What a restart finds.
+    /// The saved data set and its stream position, which a restart loads.
     disk: Option<(Data, Option<Standing>)>,
 }
 
-/// Who runs the primary's stream on the shards.
+/// The client that runs the primary's stream on the shards.
 #[derive(Default)]
 struct StreamClient {
     db: u64,
-    /// What EXEC is to do, in an open block.
+    /// The changes queued for EXEC; `None` outside MULTI.
     block: Option<Vec<Change>>,
 }
 
@@ -73,7 +73,7 @@ pub struct Saving {
 struct Load {
     bytes: Vec<u8>,
     to: LoadTo,
-    /// When it is through, once all is here or nothing more comes.
+    /// When the load finishes; `None` until the transfer is complete or aborted.
     ends_at: Option<i64>,
     fails: bool,
 }
@@ -158,7 +158,7 @@ impl Host {
         }
     }
 
-    /// The shards run so many parts of the stream.
+    /// Runs up to `count` parts of the stream on the shards.
     pub fn apply(&mut self, now: i64, count: usize, out: &mut Vec<Output>) {
         let mut applied = (0, Offset(0));
         for Part { bytes, end } in self.parts.drain(..count.min(self.parts.len())) {
@@ -183,7 +183,7 @@ impl Host {
         self.machine.look_at_disk(now, self.appends, self.synced_at <= now, out);
     }
 
-    /// REPLICAOF is refused while the node loads; it is tried again until it is not.
+    /// Issues REPLICAOF. The command is refused while the node loads, and is retried until accepted.
     pub fn follow(&mut self, now: i64, primary: Option<usize>, out: &mut Vec<Output>) {
         self.replica_of = Some(primary);
         self.try_to_follow(now, out);
@@ -196,14 +196,14 @@ impl Host {
         }
     }
 
-    /// What is where, for a save of its own.
+    /// Saves the data and its stream position for a restart.
     pub fn save(&mut self) {
         if self.loads.is_empty() {
             self.disk = Some((self.data.clone(), self.machine.standing()));
         }
     }
 
-    /// A new process with what the old one has saved.
+    /// Replaces the host with a new process, which may load the old one's save.
     pub fn restarted(&mut self, now: i64, follows: Option<usize>, random: &mut Random, out: &mut Vec<Output>) {
         let disk = self.disk.take().filter(|_| random.chance(75));
         *self = Host::new(now, random);
@@ -222,7 +222,7 @@ impl Host {
         }
     }
 
-    // ---- what outputs ask for ----
+    // ---- carrying out outputs ----
 
     pub fn perform(&mut self, now: i64, output: Output, random: &mut Random) {
         match output {
@@ -286,7 +286,7 @@ impl Host {
         }
     }
 
-    /// Whatever the link says about data sets.
+    /// Handles the link's outputs about data set transfers.
     fn loading(&mut self, now: i64, output: link::Output, random: &mut Random) {
         match output {
             link::Output::LoadBegins { to, .. } => {
@@ -304,7 +304,7 @@ impl Host {
                     (load.ends_at, load.fails) = (Some(now + random.below(100) as i64), true);
                 }
                 Some(load) if !load.closes() => drop(self.loads.pop_back()),
-                // It is loaded all the same, or has failed.
+                // The load completes anyway, or has failed.
                 _ => {}
             },
             _ => {}
@@ -325,7 +325,7 @@ impl Host {
         self.machine.loaded(now, loaded, out);
     }
 
-    /// A place in a history at which the data is known to be what it is, if there is one.
+    /// The history id and offset that the host's data corresponds to, if known.
     pub fn place(&self) -> Option<(ReplId, Offset)> {
         let standing = if self.loads.is_empty() { self.machine.standing() } else { None };
         standing.map(|standing| (standing.id, standing.offset))
@@ -362,7 +362,7 @@ pub fn address(host: usize) -> Address {
     Address { host: host.to_string(), port: 7000 }
 }
 
-/// A data set with the database that the stream has selected there.
+/// Encodes a data set together with the database that the stream has selected at its position.
 fn encode(data: &Data, db: u32) -> Vec<u8> {
     let entries = data.iter().map(|(key, value)| format!("{key}={value};"));
     format!("RDB{db}:{}.", entries.collect::<String>()).into_bytes()

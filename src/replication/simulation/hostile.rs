@@ -1,5 +1,5 @@
-//! Peers that send anything: garbage, huge lengths, wrong offsets, half a data set. The fuzz targets' claims on the stable
-//! toolchain, in seconds.
+//! Peers that send anything: garbage, huge lengths, wrong offsets, half a data set. Checks the fuzz targets' properties on the
+//! stable toolchain, in seconds.
 
 use super::talk::{FIRST_OTHER, FIRST_WORD, Verdict, WORDS, check, from_primary, from_replicas};
 use crate::simulation::random::Random;
@@ -7,13 +7,13 @@ use crate::simulation::random::Random;
 const TALKS: u64 = 1000;
 const STEPS: usize = 150;
 
-/// A piece that a peer sends.
+/// Encodes an event in which the peer sends `bytes`.
 fn said(bytes: &[u8]) -> Vec<u8> {
     let bytes = &bytes[..bytes.len().min(usize::from(FIRST_WORD) - 1)];
     [&[bytes.len() as u8], bytes].concat()
 }
 
-/// Something else that happens.
+/// Encodes an event other than input from the peer.
 fn other(what: u8) -> Vec<u8> {
     vec![FIRST_OTHER + what, 0]
 }
@@ -35,7 +35,8 @@ fn event(random: &mut Random, good: &[Vec<u8>]) -> Vec<u8> {
     }
 }
 
-/// Talks of pieces of good ones and of anything; what they are to come to is in the outputs of some.
+/// Runs conversations that mix `good` sequences with random events. Each string in `wanted` must appear in the outputs of some of
+/// them.
 fn talks(good: &[Vec<u8>], from_peer: impl Fn(&[u8], usize) -> Verdict, wanted: &[&str]) {
     let mut seen = vec![0; wanted.len()];
     for seed in 0..TALKS {

@@ -1,9 +1,9 @@
-//! A whole network of nodes in one thread, from one seed: writes, delays, cut and silent links, restarts with and without what was
-//! saved, slow replicas, promotions, chains, snapshots and loads that fail.
+//! Simulates a whole network of nodes in one thread, from one seed: writes, delays, broken and silent links, restarts with and
+//! without saved data, slow replicas, promotions, chains, failing snapshots and loads.
 //!
-//! Checked after everything that happens: two nodes at the same place of the same history have the same data, and had the same
-//! bytes before it; whoever asks for what the backlog has is given it. At the end the network heals, and after some time
-//! all nodes are equal. A failure prints its seed; `KVCORE_SEED=<seed> cargo test replication::simulation` replays it.
+//! Checked after every event: two nodes at the same offset of the same history have the same data, and saw the same stream bytes
+//! before it; a PSYNC that the backlog covers gets a partial resync. At the end the network heals, and after some time all nodes
+//! are equal. A failure prints its seed; `KVCORE_SEED=<seed> cargo test replication::simulation` replays it.
 
 mod host;
 mod hostile;
@@ -36,9 +36,9 @@ struct Connection {
     to: usize,
     requests: Pipe,
     stream: Pipe,
-    /// What the server end knows of a client that is no replica yet.
+    /// The client's REPLCONF data and unparsed input on the server side; `None` once the client is a replica.
     handshake: Option<(About, Vec<u8>)>,
-    /// When each end hears that it is over.
+    /// When each end learns that the connection is closed.
     ends: [Option<i64>; 2],
 }
 
@@ -56,12 +56,12 @@ struct World {
     random: Random,
     now: i64,
     hosts: Vec<Host>,
-    /// By the number that names the replica at its primary.
+    /// Indexed by the replica's id at its primary.
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
-    /// Pairs of hosts between which nothing passes until then.
+    /// Partitioned pairs of hosts, each with the time at which the partition ends.
     silent: BTreeMap<(usize, usize), i64>,
-    /// Everything ever seen of a history, and the data at places of it.
+    /// All stream bytes seen of each history, and the data seen at each of its offsets.
     bytes: HashMap<ReplId, Vec<Option<u8>>>,
     data: HashMap<(ReplId, Offset), host::Data>,
     seen: Vec<(ReplId, Offset)>,
@@ -92,7 +92,7 @@ impl World {
         world
     }
 
-    /// Something happens at a host; what it asks for is done, and what it has become is looked at.
+    /// Runs an event on host `at`, checks the invariants, and carries out the outputs.
     fn act(&mut self, at: usize, act: impl FnOnce(&mut Host, i64, &mut Random, &mut Vec<Output>)) {
         let mut out = Vec::new();
         act(&mut self.hosts[at], self.now, &mut self.random, &mut out);
@@ -166,7 +166,7 @@ impl World {
         own.next_back().map(|(id, _)| *id)
     }
 
-    /// One end closes: it hears no more, the other does not yet.
+    /// Closes end `by` of a connection. That end receives nothing more; the other end notices after a delay.
     fn end(&mut self, id: u64, by: usize) {
         let most = if self.random.chance(25) { 15_000 } else { 100 };
         let heard_at = self.now + self.random.below(most) as i64;
@@ -241,7 +241,7 @@ impl World {
         }
     }
 
-    /// What has come through one direction of a connection whose receiver still listens.
+    /// The bytes that have arrived in one direction of a connection, unless the receiver has closed its end.
     fn arrived(&mut self, id: u64, direction: usize) -> Option<Vec<u8>> {
         let now = self.now;
         let connection = self.connections.get_mut(&id)?;
@@ -312,7 +312,7 @@ impl World {
         }
     }
 
-    // ---- what must hold ----
+    // ---- invariants ----
 
     fn look(&mut self, at: usize) {
         let host = &self.hosts[at];
@@ -336,7 +336,7 @@ impl World {
         }
     }
 
-    // ---- what happens ----
+    // ---- random events ----
 
     fn step(&mut self) {
         let at = self.random.below(self.hosts.len());
@@ -398,7 +398,7 @@ impl World {
         self.act(at, |host, now, random, out| host.restarted(now, follows, random, out));
     }
 
-    /// Nothing more goes wrong: after a while all are equal.
+    /// Stops injecting faults, and checks that all hosts converge.
     fn heal(&mut self) {
         self.is_healed = true;
         self.silent.clear();
@@ -416,7 +416,7 @@ impl World {
                 self.act(first, |host, now, random, out| host.write(now, random, out));
             }
             if round == 2350 {
-                // Not for as long as the timeouts are.
+                // Stop PINGs for the last rounds, which take less time than the timeouts.
                 self.hosts.iter_mut().for_each(|host| host.machine.endpoint_mut().primary_mut().holds_pings = true);
             }
             self.pass(50);
@@ -435,7 +435,7 @@ impl Pipe {
         self.packets.front().is_some_and(|(at, _)| *at <= now).then(|| self.packets.pop_front()).flatten()
     }
 
-    /// Nothing overtakes anything.
+    /// Queues bytes for delivery at `at`, but never before earlier packets.
     fn send(&mut self, at: i64, bytes: Vec<u8>) {
         self.last_at = self.last_at.max(at);
         self.packets.push_back((self.last_at, bytes));

@@ -1,5 +1,5 @@
-//! Talks with hostile peers, written as bytes, and what holds of each: neither side panics, holds much, or says much; and how a
-//! peer's bytes are cut into pieces makes no difference.
+//! Conversations with hostile peers, encoded as bytes, and their invariants: neither side panics, uses much memory or produces
+//! much output, and the result does not depend on how a peer's bytes are split into pieces.
 //!
 //! ```text
 //! 0..=127  so many bytes, which follow, come from the peer
@@ -17,7 +17,7 @@ use crate::replication::primary::facts::ReplicaFacts;
 use crate::replication::primary::request::{About, Request};
 use crate::replication::primary::{self, Config, OtherSave, Primary, ReplicaId};
 
-/// What peers say, and things that look like it.
+/// Messages that peers send, and near misses.
 pub const WORDS: &[&str] = &[
     "+PONG\r\n",
     "+OK\r\n",
@@ -62,9 +62,9 @@ pub const WORDS: &[&str] = &[
 pub const FIRST_WORD: u8 = 128;
 pub const FIRST_OTHER: u8 = FIRST_WORD + WORDS.len() as u8;
 
-/// So many replicas attach at most.
+/// Maximum number of replicas that attach.
 const REPLICAS: u8 = 4;
-/// What each event may cost beside a multiple of the bytes that have come: a few lines for the log, and a backlog.
+/// Byte budgets on top of a multiple of the bytes received: per event for a few log lines, and per node for a backlog.
 const EVENT_BYTES: usize = 4 << 10;
 const NODE_BYTES: usize = 256 << 10;
 
@@ -94,7 +94,7 @@ impl<'t> Iterator for Events<'t> {
     }
 }
 
-/// What came of a talk, as far as it does not depend on how bytes were cut.
+/// The results of a conversation that do not depend on how its bytes were split.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct Verdict {
     pub outputs: Vec<String>,
@@ -108,7 +108,7 @@ struct Talk {
     now: i64,
     out: Vec<Output>,
     verdict: Verdict,
-    /// Bytes that may have been held or said so far, and that were said as outputs.
+    /// The budget so far for bytes in memory plus output, and the bytes of output produced.
     allowed: usize,
     said: usize,
 }
@@ -127,7 +127,7 @@ impl Talk {
         Talk { node, now: 0, out: Vec::new(), verdict: Verdict::default(), allowed: NODE_BYTES, said: 0 }
     }
 
-    /// The peer has sent this, which comes in pieces.
+    /// Delivers the peer's bytes `said` in pieces of `piece_bytes`.
     fn received(&mut self, said: &[u8], piece_bytes: usize, mut step: impl FnMut(&mut Talk, &[u8])) {
         self.allowed += 16 * said.len();
         for piece in said.chunks(piece_bytes) {
@@ -141,7 +141,7 @@ impl Talk {
         self.node.replica_of(self.now, primary, &mut self.out);
     }
 
-    /// Fetches what there is, and notes what came out.
+    /// Fetches all available commands and records the outputs.
     fn settle(&mut self) {
         let mut args = Args::new();
         while let Some((fetched, input)) = self.node.next(self.now, &mut args, &mut self.out) {
@@ -175,7 +175,7 @@ impl Talk {
     }
 }
 
-/// A primary talks to a node. Whatever it says comes in pieces of so many bytes.
+/// Runs a conversation in which a primary talks to a node. The primary's bytes arrive in pieces of `piece_bytes`.
 pub fn from_primary(talk: &[u8], piece_bytes: usize) -> Verdict {
     let (&options, events) = talk.split_first().unwrap_or((&0, talk));
     let mut talk = Talk::new(options);
@@ -215,7 +215,7 @@ pub fn from_primary(talk: &[u8], piece_bytes: usize) -> Verdict {
     talk.end()
 }
 
-/// Replicas talk to a node, which perhaps follows another; clients before they ask to be replicas, too.
+/// Runs a conversation in which replicas, and clients about to become replicas, talk to a node that may itself be a replica.
 pub fn from_replicas(talk: &[u8], piece_bytes: usize) -> Verdict {
     let (&options, events) = talk.split_first().unwrap_or((&0, talk));
     let mut talk = Talk::new(options);
@@ -286,8 +286,8 @@ pub fn from_replicas(talk: &[u8], piece_bytes: usize) -> Verdict {
     talk.end()
 }
 
-/// What comes of the talk, whole or in pieces of so many bytes. Where a data set with a mark ends depends on the pieces, as nothing
-/// may follow the mark before it is answered.
+/// Runs a conversation unsplit and in pieces of `piece_bytes`, and compares the results. Skips the comparison for a data set with
+/// an end mark: where that ends depends on the pieces, as nothing may follow the mark before it is acknowledged.
 pub fn check(talk: &[u8], from_peer: impl Fn(&[u8], usize) -> Verdict, piece_bytes: usize) -> Verdict {
     let (whole, in_pieces) = (from_peer(talk, usize::MAX), from_peer(talk, piece_bytes));
     if !whole.outputs.iter().any(|words| words.contains("LoadBegins { bytes: None")) {

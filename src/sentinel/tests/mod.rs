@@ -60,7 +60,7 @@ fn a_dead_primary_is_replaced() {
         "+slave",
         "+sdown",
     ];
-    // When INFO comes, and when the others first say that they have another primary, is chance.
+    // The timing of INFO replies, and of the other Sentinels' switch to the new primary, is random.
     let is_chance = |name: &&str| ["-role-change", "+role-change", "-odown"].contains(name);
     let names: Vec<_> = world.names(leader).into_iter().filter(|name| !is_chance(name)).collect();
     assert_eq!(names, expected);
@@ -71,8 +71,9 @@ fn a_dead_primary_is_replaced() {
     assert!(world.told.iter().any(|(_, name, _)| *name == "+convert-to-slave"));
 }
 
-/// However many notice at the same moment that the primary is dead, it is soon replaced, and once only. A vote that was split was repeated after twice the
-/// `failover-timeout`, and a new primary could be found to be down before anybody had connected to it.
+/// However many Sentinels detect the failure at the same moment, the primary is replaced quickly and only once. A split vote must
+/// not delay the retry by twice the `failover-timeout`, and a new primary must not be marked down before any Sentinel has
+/// connected to it.
 #[test]
 fn elections_end_soon() {
     for (sentinels, quorum) in [(3, 2), (4, 2), (5, 3), (9, 5)] {
@@ -96,7 +97,7 @@ fn elections_end_soon() {
     }
 }
 
-/// PING, reconnections and the switch to a new primary leave an instance time to answer also if it has little.
+/// Even with a short `down-after-milliseconds`, PING, reconnects and the switch to a new primary leave an instance time to reply.
 #[test]
 fn half_a_second_of_patience_is_enough() {
     for seed in 0..20 {
@@ -120,7 +121,7 @@ fn half_a_second_of_patience_is_enough() {
     }
 }
 
-/// With the quorum 1 the Sentinel that is the first to lose patience leads; without it the next one.
+/// With quorum 1, the Sentinel with the shortest `down-after-milliseconds` leads; once it is stopped, the next one does.
 #[test]
 fn the_least_patient_sentinel_leads() {
     for seed in 0..20 {
@@ -155,7 +156,7 @@ fn a_minority_replaces_nothing() {
     world.cut.clear();
     world.run_for(5000);
     assert_eq!(world.names(0), ["+sdown", "-sdown"]);
-    // Two agree that it is down, but do not reach each other's votes.
+    // With two Sentinels stopped, the remaining one cannot reach the quorum.
     world.stop_sentinel(1);
     world.stop_sentinel(2);
     world.stop_node(0);
@@ -274,7 +275,8 @@ fn random_faults_end_in_agreement() {
     }
 }
 
-/// While nothing fails a primary's lease goes on, also with the least patience that is tested; and a new one gets it soon.
+/// Without faults a primary's lease never lapses, even with the shortest timeout tested; after a failover the new primary gets a
+/// lease quickly.
 #[test]
 fn a_lease_does_not_end_without_a_reason() {
     for seed in 0..10 {
@@ -292,12 +294,13 @@ fn a_lease_does_not_end_without_a_reason() {
     }
 }
 
-/// However nodes, Sentinels and the network fail, and for how long a node stands still: never do two nodes take writes at the same time.
+/// Two nodes never accept writes at the same time, however nodes, Sentinels and the network fail and however long a node is
+/// suspended.
 /// `KVCORE_SIMULATE_SENTINELS` histories; `KVCORE_SIMULATE_SEED`: the first.
 #[test]
 fn two_fenced_nodes_never_write_at_the_same_time() {
     let (mut promotions, mut written) = (0, 0);
-    // What others had said of an earlier failure counted: found after 640,000 faults.
+    // Regression seed, found after 640,000 faults: down reports about an earlier outage must not count.
     const RARE: u64 = 15_934;
     for seed in seeds().chain([RARE]) {
         let mut world = settled(seed, 3);
@@ -322,7 +325,7 @@ fn two_fenced_nodes_never_write_at_the_same_time() {
     assert!(promotions > 0 && written > 0, "something has happened: {promotions}, {written}");
 }
 
-/// Whatever comes by a connection, the machine neither panics nor believes it.
+/// Malformed or forged input neither panics the state machine nor misleads it.
 #[test]
 fn hostile_instances_are_survived() {
     let id = Name::from("f".repeat(40));

@@ -1,7 +1,7 @@
 //! Several Sentinels, and the nodes that they watch, in one thread: connected by a network with delays, partitions and failures, all from one seed.
 //!
-//! The Sentinels are the production code. A node is a model: it has a role, a primary that it follows, and an offset, and it answers what Sentinels ask.
-//! What it asks them itself, for its lease, is production code again.
+//! The Sentinels are the production code. A node is a model with a role, a primary and an offset, which answers the Sentinels'
+//! commands. Its lease polling is production code too.
 
 use crate::config::load::Declaration;
 use crate::observe::log::Level;
@@ -17,28 +17,28 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub const DOWN_AFTER_MS: i64 = 1000;
 pub const FAILOVER_TIMEOUT_MS: i64 = 5000;
 const TICK_MS: i64 = 100;
-/// The model of replication moves on so often.
+/// Interval between steps of the replication model.
 const STREAM_MS: i64 = 100;
-/// What is sent into a partition is tried again so often.
+/// Retry interval for traffic blocked by a partition.
 const RETRY_MS: i64 = 100;
-/// Nodes look at their lease so often.
+/// Interval between a node's lease ticks.
 const LEASE_MS: i64 = 100;
 
-/// A machine: first the Sentinels', then the nodes'.
+/// A host index: the Sentinels come first, then the nodes.
 pub type Host = usize;
 
 pub struct Node {
     pub is_up: bool,
-    /// Whom it follows; `None`: it is a primary.
+    /// The host that this node replicates from; `None`: it is a primary.
     pub follows: Option<Host>,
-    /// The same as its configuration file has it, with which it starts.
+    /// The value of `follows` in the node's configuration file, restored at startup.
     stored: Option<Host>,
     pub offset: u64,
     pub priority: i64,
     run_id: u64,
     is_link_up: bool,
     lost_ms: i64,
-    /// The process does not go on, as after SIGSTOP.
+    /// The process is suspended, as after SIGSTOP.
     pub is_stopped: bool,
     holder: Holder,
 }
@@ -48,9 +48,9 @@ struct Watcher {
     machine: Option<Sentinel>,
     /// The lines of its configuration file.
     file: Vec<Declaration>,
-    /// Counts its starts: what was meant for an earlier process is void.
+    /// Number of process starts; events meant for an earlier process are dropped.
     start: u64,
-    /// Its clock is so much ahead.
+    /// How far this Sentinel's clock is ahead of simulated time.
     skew_ms: i64,
 }
 
@@ -60,14 +60,14 @@ struct Wire {
     is_established: bool,
     /// It has sent SUBSCRIBE.
     listens: bool,
-    /// Bytes under way.
+    /// Bytes in flight: requests (`there`) and replies (`back`).
     there: Vec<u8>,
     back: Vec<u8>,
     /// An open MULTI.
     queued: Option<Vec<Vec<Vec<u8>>>>,
 }
 
-/// A connection, by who has made it, its start (0 for a node), and the number it has there.
+/// Identifies a connection: the initiating host, its start count (0 for a node), and the connection's id in that process.
 type Key = (Host, u64, ClientId);
 
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +90,7 @@ pub struct World {
     wires: BTreeMap<Key, Wire>,
     /// Pairs of machines between which nothing comes through, in this direction.
     pub cut: BTreeSet<(Host, Host)>,
-    /// Events of the Sentinels: who, which, and the text.
+    /// The Sentinels' events: host, event name and text.
     pub told: Vec<(Host, &'static str, String)>,
     /// The highest config epoch of each Sentinel.
     config_epochs: Vec<u64>,
@@ -171,7 +171,7 @@ impl World {
         self.drop_wires_to(host);
     }
 
-    /// It starts with what its configuration file has.
+    /// Starts a stopped node with the role in its configuration file.
     pub fn start_node(&mut self, node: usize) {
         let run_id = self.random.next();
         let node = &mut self.nodes[node];
@@ -276,7 +276,7 @@ impl World {
         self.nodes[node].holder.take_actions().into_iter().for_each(|action| self.act(host, 0, action));
     }
 
-    /// Why a node takes writes, or does not.
+    /// A dump of the node's lease state, for failure messages.
     pub fn lease_of(&self, node: usize) -> String {
         format!("node {node} at {}: {:#?}", self.now, self.nodes[node].holder)
     }
@@ -289,7 +289,7 @@ impl World {
         (0..self.nodes.len()).filter(|node| takes_writes(&self.nodes[*node])).collect()
     }
 
-    /// Primaries write, and the replicas that reach theirs have what it has.
+    /// Advances the primaries' offsets, and copies them to the replicas that can reach their primary.
     fn replicate(&mut self) {
         let first = self.sentinels.len();
         for index in 0..self.nodes.len() {
@@ -447,7 +447,7 @@ impl World {
         reply.expect("a good request")
     }
 
-    /// What a client of a Sentinel gets.
+    /// Runs a client request on a Sentinel and returns the reply.
     pub fn request(&mut self, host: Host, request: Request, words: &[&[u8]]) -> Result<Vec<u8>, String> {
         let (mut out, now) = (Vec::new(), self.clock(host));
         let machine = self.sentinels[host].machine.as_mut().expect("it runs");
@@ -540,7 +540,7 @@ impl World {
         format!("${}\r\n{text}\r\n", text.len()).into_bytes()
     }
 
-    /// Adds text to all that the nodes answer, on all connections.
+    /// Injects `text` into the reply stream of every connection.
     pub fn inject(&mut self, text: &str) {
         for key in self.wires.keys().copied().collect::<Vec<_>>() {
             self.wires.get_mut(&key).into_iter().for_each(|wire| wire.back.extend_from_slice(text.as_bytes()));
@@ -548,7 +548,7 @@ impl World {
         }
     }
 
-    // ---- what must be so ----
+    // ---- invariants ----
 
     /// The node that a Sentinel calls the primary.
     pub fn primary_of(&mut self, host: Host) -> usize {
@@ -580,7 +580,7 @@ impl World {
     }
 }
 
-/// With the run id that INFO shows.
+/// A lease holder with the run id that the node's INFO reports.
 fn holder(run_id: u64) -> Holder {
     Holder::new(format!("{run_id:040x}"))
 }

@@ -54,7 +54,7 @@ enum Token {
 }
 
 impl Token {
-    /// As errors name it.
+    /// The token's name in error messages.
     fn name(self) -> &'static CStr {
         match self {
             Token::ObjectBegins => c"T_OBJ_BEGIN",
@@ -79,7 +79,7 @@ struct Decoder<'a> {
     /// Ends before the first zero byte.
     source: &'a [u8],
     at: usize,
-    /// Where the last token begins, or what is wrong with it.
+    /// Offset of the last token, or of the error within it.
     token_at: usize,
     /// Arrays and objects that are open.
     depth: c_int,
@@ -140,7 +140,7 @@ impl Decoder<'_> {
         if accepts_all && is_no_json_number(rest) { self.number() } else { self.wrong(c"invalid token") }
     }
 
-    /// Whatever C takes for a number.
+    /// Parses any number that C accepts.
     fn number(&mut self) -> Token {
         let mut end = std::ptr::null_mut();
         // SAFETY: the source is a string of Lua, which ends with a zero byte.
@@ -206,7 +206,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// Pushes the table for an array or object. `slots`: what it needs of the stack.
+    /// Pushes the table for an array or object. `slots`: the Lua stack slots needed.
     unsafe fn descend(&mut self, slots: c_int) {
         // SAFETY: called by Lua.
         unsafe {
@@ -270,7 +270,8 @@ impl Decoder<'_> {
     }
 }
 
-/// Whether C takes what begins here for a number, but JSON does not: infinite, hexadecimal, with a plus or with zeros in front.
+/// Whether the text starts with a number that C accepts but JSON does not: infinite, hexadecimal, or with a leading plus or
+/// leading zeros.
 fn is_no_json_number(text: &[u8]) -> bool {
     match text.strip_prefix(b"-").unwrap_or(text) {
         [b'+', ..] => text[0] == b'+',
@@ -285,7 +286,7 @@ fn code_unit(escape: &[u8]) -> Option<u32> {
     digits.iter().try_fold(0, |code, &digit| Some(code << 4 | char::from(digit).to_digit(16)?))
 }
 
-/// The letter that begins with an escape, and the bytes that stand for it: two escapes for a pair of surrogates.
+/// Decodes a `\u` escape, or two for a surrogate pair. Returns the character and the number of bytes consumed.
 fn unicode(escape: &[u8]) -> Option<(char, usize)> {
     let first = code_unit(escape)?;
     if let Some(letter) = char::from_u32(first) {

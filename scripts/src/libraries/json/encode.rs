@@ -93,7 +93,7 @@ impl Encoder {
                     lua_pop(lua, 1);
                     return -1;
                 }
-                // As the conversion of a processor does: keys beyond the range make an object.
+                // Mimics the processor's conversion to int: keys out of range make the table an object.
                 if key > f64::from(max) {
                     max = if key > f64::from(c_int::MAX) { c_int::MIN } else { key as c_int };
                 }

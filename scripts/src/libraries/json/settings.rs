@@ -1,4 +1,4 @@
-//! What scripts can set of `cjson`, and the functions that do it. Each gives what is set, and changes it only if it has an argument.
+//! The `cjson` settings and their accessor functions. Each returns the setting, and changes it only if given an argument.
 
 use mlua_sys::*;
 use std::ffi::{c_char, c_int};
@@ -8,9 +8,9 @@ use std::ptr::null;
 pub(super) struct Settings {
     /// Whether extremely sparse arrays become objects; they are an error otherwise.
     pub encode_sparse_convert: c_int,
-    /// Slots for each element from which on an array is sparse; 0: none is.
+    /// Ratio of slots to elements beyond which an array counts as sparse; 0: never.
     pub encode_sparse_ratio: c_int,
-    /// Arrays of this length are never sparse.
+    /// Arrays up to this length are never sparse.
     pub encode_sparse_safe: c_int,
     pub encode_max_depth: c_int,
     /// Infinite numbers and such are an error (0), themselves (1) or `null` (2).

@@ -1,4 +1,5 @@
-//! Matches a pattern by trying all ways, as Lua does: the time can grow with a power of the text's length. So the host looks at the clock in between.
+//! Matches a pattern by backtracking, as Lua does. The time can grow with a power of the text's length, so the matcher yields to
+//! the host periodically.
 
 use crate::host::{Host, count_steps, is_deep};
 use crate::stack::raise;
@@ -8,10 +9,10 @@ use std::ffi::CStr;
 /// Captures that a pattern may have.
 const CAPTURES_MAX: usize = 32;
 
-/// What a pair of brackets has caught.
+/// The result of one capture.
 pub(super) enum Capture<'a> {
     Text(&'a [u8]),
-    /// Of `()`: counts from 1.
+    /// A position capture, `()`; counts from 1.
     Place(usize),
 }
 
@@ -35,7 +36,8 @@ pub(super) struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     /// # Safety
-    /// Called by Lua, and as long as this lives nothing lives in the functions between that needs to be dropped: each method can raise an error.
+    /// Called by Lua. Each method can raise an error, so while the `Matcher` lives, the Rust frames up to Lua must hold nothing
+    /// that needs to be dropped.
     pub unsafe fn new(lua: *mut lua_State, source: &'a [u8], pattern: &'a [u8]) -> Matcher<'a> {
         // SAFETY: the caller's promise.
         let host = unsafe { Host::of(lua) };
@@ -182,7 +184,7 @@ impl<'a> Matcher<'a> {
         found
     }
 
-    /// `%1`: the text of a capture once more. Gives its end.
+    /// `%1`: matches the text of an earlier capture again. Returns the end of the match.
     fn same_again(&mut self, at: usize, digit: u8) -> Option<usize> {
         let index = usize::from(digit).wrapping_sub(usize::from(b'1'));
         let (start, end) = match self.brackets[..self.count].get(index) {
@@ -194,7 +196,7 @@ impl<'a> Matcher<'a> {
         self.source[at..].starts_with(&self.source[start..end]).then_some(at + end - start)
     }
 
-    /// `%bxy`: from an x to the y that belongs to it. Gives the end.
+    /// `%bxy`: matches from an x to its balancing y. Returns the end of the match.
     fn balanced(&mut self, at: usize, item: usize) -> Option<usize> {
         let (opens, closes) = (self.item(item), self.item(item + 1));
         if opens == 0 || closes == 0 {
@@ -216,7 +218,7 @@ impl<'a> Matcher<'a> {
         len.map(|len| at + len + 2)
     }
 
-    /// `%f[set]`: a place where the set begins to fit. Gives the next item.
+    /// `%f[set]`: matches a position where the set starts to match. Returns the next item.
     fn frontier(&mut self, at: usize, item: usize) -> Option<usize> {
         if self.item(item) != b'[' {
             self.fail(c"missing '[' after '%f' in pattern");
@@ -287,7 +289,7 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// `%a` and such: an upper-case letter stands for all other bytes. What is no letter of a class stands for itself.
+/// `%a` and the like. An upper-case letter means the complement; a byte that names no class matches itself.
 fn is_in_class(byte: u8, class: u8) -> bool {
     let is_member = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

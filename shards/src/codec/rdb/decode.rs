@@ -57,7 +57,7 @@ pub enum Decoded<'a> {
     Object(Object),
 }
 
-/// A value that a command's argument holds, or the error that the client gets.
+/// A value decoded from a command's argument, or the error for the client.
 pub type Prepared = Result<Decoded<'static>, Error>;
 
 impl Decoded<'_> {
@@ -248,8 +248,8 @@ fn field_time(at_ms: u64) -> Result<Option<i64>, CodecError> {
     }
 }
 
-/// In Redis's form the first time comes first, and the others are counted from there, 0 for none. In Valkey's each field's time stands behind its value,
-/// -1 for none.
+/// Redis's form starts with the earliest expiry, and field times are relative to it (0: none). In Valkey's form each field's time
+/// follows its value (-1: none).
 fn timed_hash(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Hash, CodecError> {
     let first_ms = if kind == kind::HASH_TIMED { Some(u64::from_le_bytes(reader.array()?)) } else { None };
     let (mut hash, fields) = (Hash::new(), reader.length()?);

@@ -88,7 +88,8 @@ pub fn encode_value(value: Value<'_>, compression: Compression, out: &mut Vec<u8
     }
 }
 
-/// Appends a stream, without its type. `drain` is called after each block of entries, and may take bytes out of the buffer; its error ends the work.
+/// Appends a stream, without its type. `drain` is called after each block of entries and may take bytes out of the buffer; an
+/// error from it aborts the encoding.
 pub fn encode_stream<E>(
     stream: &Stream,
     compression: Compression,
@@ -187,7 +188,7 @@ impl Encoder<'_> {
     }
 
     fn list(&mut self, list: &List) {
-        // The number of nodes stands before them.
+        // The node count precedes the nodes.
         let (mut nodes, mut body) = (0, Vec::new());
         let mut inner = Encoder { out: &mut body, compression: self.compression, scratch: Vec::new() };
         let mut node = Writer::default();
@@ -237,8 +238,8 @@ impl Encoder<'_> {
         });
     }
 
-    /// The first time, then for each field its time, 0 if it has none. In a listpack the fields come in the order of their times, those without behind
-    /// all others; times of a large hash are counted from the first, which is 1.
+    /// Writes the earliest expiry, then each field with its time (0 if none). In a listpack the fields are sorted by time, those
+    /// without one last. In a large hash, times are offsets from the earliest, plus 1.
     fn timed_hash(&mut self, timed: &Timed, first_ms: i64) {
         self.out.extend_from_slice(&first_ms.to_le_bytes());
         if timed.is_small() {

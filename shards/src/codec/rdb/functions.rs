@@ -27,12 +27,12 @@ pub fn libraries_payload<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     payload
 }
 
-/// Why a payload is none.
+/// Why a payload is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PayloadError {
-    /// Its version or its checksum.
+    /// The version or the checksum is wrong.
     Footer,
-    /// Something else than a library is in it.
+    /// The payload contains something other than a library.
     NoFunction,
     /// It ends too early, or is damaged.
     Damaged,

@@ -7,9 +7,9 @@
 //!          c3: compressed length, length, LZF data
 //! ```
 //!
-//! Only values: [`file`] has the rest of an RDB file, the DUMP command its footer. Writes what redis-server 7.0 reads, and, for
-//! hashes with fields that expire, what 7.4 does, for streams with producers what 8.6 does. Reads what any Redis up to 8.6 and Valkey 9.0 write, except values of modules, which kvcore does
-//! not have.
+//! Only values: [`file`] handles the rest of an RDB file, and the DUMP command its footer. Writes the format of redis-server 7.0,
+//! except for hashes with expiring fields (7.4) and streams with producers (8.6). Reads the formats of any Redis up to 8.6 and of
+//! Valkey 9.0, except module values, which kvcore does not support.
 
 mod decode;
 mod encode;
@@ -31,7 +31,7 @@ pub const RDB_VERSION: u16 = 10;
 pub const TIMED_VERSION: u16 = 12;
 /// The version that is written where a stream remembers messages of producers: that of Redis 8.6.
 pub const PRODUCERS_VERSION: u16 = 13;
-/// What Valkey 9 writes. Its versions and Redis's go separate ways from 11 on.
+/// The version that Valkey 9 writes. Valkey's and Redis's version numbers diverge from 11 on.
 pub const VALKEY_VERSION: u16 = 80;
 /// The versions of Redis that are read. 7.2 writes 11, 7.4 to 8.2 write 12, 8.6 writes 13.
 pub const VERSIONS_READ: std::ops::RangeInclusive<u16> = 1..=13;
@@ -79,7 +79,7 @@ const NODE_PACKED: u64 = 2;
 /// Flags of an entry in a stream's listpack: it was deleted; it has the field names of the first.
 const STREAM_DELETED: i64 = 1;
 const STREAM_SAME_NAMES: i64 = 2;
-/// A group's entries read if nobody knows them.
+/// The value stored for a group's entries-read counter when it is unknown.
 const STREAM_READ_UNKNOWN: u64 = u64::MAX;
 
 const LENGTH_32: u8 = 0x80;

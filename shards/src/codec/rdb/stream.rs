@@ -38,7 +38,8 @@ pub struct StreamNodes {
 }
 
 impl StreamNodes {
-    /// Removes the whole nodes from the beginning of a record (type, key, value). `None`: it has none, or is no stream's.
+    /// Removes the complete nodes from the start of a record (type, key, value). `None`: there are none, or the record is not a
+    /// stream.
     pub(super) fn take(record: &mut Vec<u8>) -> Option<StreamNodes> {
         const STREAMS: [u8; 4] =
             [kind::STREAM_LISTPACKS, kind::STREAM_LISTPACKS_2, kind::STREAM_LISTPACKS_3, kind::STREAM_LISTPACKS_4];
@@ -84,7 +85,7 @@ pub fn decode_stream(kind: u8, earlier: Vec<Log>, reader: &mut Reader<'_>, limit
         return Err(DAMAGED);
     }
     let log = &mut stream.log;
-    // As in redis-server no number of entries has to be right; here those that are there have been counted.
+    // As in redis-server, the stored entry count is not validated; the entries actually read have been counted instead.
     let _entries = reader.length()?;
     let last_id = read_id(reader)?;
     if last_id < log.newest() {
@@ -110,7 +111,7 @@ pub fn decode_stream(kind: u8, earlier: Vec<Log>, reader: &mut Reader<'_>, limit
     Ok(stream)
 }
 
-/// `None`: the stream has never had any, and older servers can read it.
+/// `None`: the stream has never had producers, so older servers can read it.
 fn read_producers(reader: &mut Reader<'_>) -> Result<Option<Box<Producers>>, CodecError> {
     let mut limit =
         |bounds: RangeInclusive<u32>| u32::try_from(reader.length()?).ok().filter(|limit| bounds.contains(limit)).ok_or(DAMAGED);
@@ -194,7 +195,7 @@ fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &Stream) -> Result<Grou
         _ => Some(reader.length()?).filter(|read| *read != STREAM_READ_UNKNOWN),
     };
     let mut group = Group::new(last_id, entries_read);
-    // The consumers follow their entries.
+    // The file lists the consumers after the pending entries.
     let mut unowned = Vec::new();
     for _ in 0..reader.length()? {
         let (id, delivered_ms) = (StreamId::from_bytes(reader.array()?), i64::from_le_bytes(reader.array()?));

@@ -25,7 +25,7 @@ fn entry(value: NewValue<'_>) -> OwnedEntry {
     OwnedEntry::new(b"k", value, None)
 }
 
-/// What a value holds, in an order of its own.
+/// The contents of a value, in a canonical order.
 pub(super) fn contents(value: Value<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut out = Vec::new();
     let mut sort = true;

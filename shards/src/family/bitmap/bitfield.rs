@@ -281,7 +281,7 @@ impl Field {
         Ok(Field { signed, bits: bits as u32, offset: check_offset(x, offset)? })
     }
 
-    /// The bytes that hold it, and how many bits follow it in the last one.
+    /// The range of bytes that hold the field, and the number of bits after it in the last byte.
     fn place(self) -> (usize, usize, usize) {
         let end = self.offset + self.bits as usize;
         let last = (end - 1) / 8;

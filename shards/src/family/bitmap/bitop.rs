@@ -73,7 +73,7 @@ impl Operation {
         }
     }
 
-    /// Whether older servers do not know it.
+    /// Whether the operation is unknown to older servers.
     fn is_new(self) -> bool {
         matches!(self, Operation::Diff | Operation::Diff1 | Operation::AndOr | Operation::One)
     }

@@ -69,7 +69,7 @@ fn flushdb(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Of Valkey 9. Replicas and files get a DEL for each key.
+/// From Valkey 9. Replicas and files get a DEL for each key.
 pub static CLUSTER_FLUSHSLOT: ShardCommand = Command {
     spec: Spec {
         name: "cluster|flushslot",
@@ -97,7 +97,8 @@ fn flush_slot(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
     Ok(())
 }
 
-/// Of Redis 8.4, whose primaries send it to replicas and files when slots have moved away. kvcore removes such keys by itself, with a DEL for each.
+/// From Redis 8.4, whose primaries send it to replicas and files when slots have moved away. kvcore removes such keys by itself,
+/// with a DEL for each.
 pub static TRIMSLOTS: ShardCommand = Command {
     spec: Spec {
         name: "trimslots",

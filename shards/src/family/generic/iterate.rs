@@ -141,12 +141,12 @@ fn scan(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 #[derive(Default)]
 pub struct SlotScan {
     pub found: Vec<(SlotId, Box<[u8]>)>,
-    /// The slot in which the next piece begins, and the place there. `None`: there is none.
+    /// The slot and cursor at which the scan resumes. `None`: the scan is complete.
     pub next: Option<(SlotId, u64)>,
 }
 
-/// Keys of a database from a place in one of the shard's slots on, as far as before slot `end`. The place is that of a [`SlotScan::next`]; other numbers
-/// stand for the slot's beginning.
+/// Scans a database's keys from `from` (a slot of this shard and a cursor) up to slot `end` (exclusive). The cursor comes from a
+/// [`SlotScan::next`]; any other number means the slot's beginning.
 pub fn scan_slots(shard: &Shard, db: usize, from: (SlotId, u64), end: u16, options: &ScanOptions<'_>, now: i64) -> SlotScan {
     let mut found = Vec::new();
     let (slot, cursor) = (from.0, Cursor::from_number(from.1, Cursor::BITS));

@@ -213,13 +213,13 @@ fn parse_db(x: &Exec<'_>, text: &[u8]) -> Result<usize, Error> {
     let number = parse_int(text)?;
     let in_range = usize::try_from(number).ok().filter(|&db| db < x.shard.dbs.len());
     in_range.ok_or(match is_single_in_cluster(x) {
-        // MOVE has been refused before.
+        // Only COPY gets here; MOVE was refused earlier.
         true => Error::Text("ERR Copying to another database is not allowed in cluster mode"),
         false => Error::Text("ERR DB index is out of range"),
     })
 }
 
-/// Whether the node is in a cluster in which nobody may use another database than 0 (`cluster-databases 1`).
+/// Whether the node is in a cluster that allows only database 0 (`cluster-databases 1`).
 fn is_single_in_cluster(x: &Exec<'_>) -> bool {
     x.settings().cluster_enabled && x.shard.dbs.len() == 1
 }

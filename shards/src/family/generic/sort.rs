@@ -304,7 +304,7 @@ fn enlarge(x: &mut Exec<'_>, key: &Key<'_>) {
     }
 }
 
-/// The elements of a list, set or sorted set in its own order, or backwards (sets have no order to turn).
+/// The elements of a list, set or sorted set in their own order, or reversed (sets have no order to reverse).
 fn load(value: Value<'_>, backwards: bool) -> Result<Texts, Error> {
     let mut texts = Texts::default();
     let mut put = |item: crate::value::item::Item<'_>| {

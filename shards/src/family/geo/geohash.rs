@@ -155,7 +155,8 @@ impl Shape {
         };
         const ORDER: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
         let mut cells: Vec<Cell> = Vec::with_capacity(ORDER.len());
-        // Round the whole globe, neighbours may be the same cell; the center's cell is not compared with the one after it.
+        // Cells wrap around the globe, so consecutive neighbours may be the same cell. The center's cell is not compared with the
+        // one after it.
         let mut last = None;
         for (index, (east, north)) in ORDER.into_iter().enumerate() {
             let next = cell.moved(east, north);
@@ -199,7 +200,7 @@ pub struct Area {
 }
 
 impl Area {
-    /// The cells of its corners, which are so large that they cover it.
+    /// The cells of the area's corners, at a size large enough to cover the area.
     pub fn cells(self) -> Vec<Cell> {
         let share = ((self.east - self.west) / LONGITUDE_MAX).max((self.north - self.south) / LATITUDE_MAX) / 2.0;
         let steps = (-share.log2() as u32).min(STEPS_MAX);

@@ -10,7 +10,7 @@ use crate::number::parse_i64;
 pub struct Polygon(Vec<Position>);
 
 impl Polygon {
-    /// Reads the number of vertices at `at`, and these.
+    /// Reads the number of vertices at `at`, then the vertices.
     pub fn parse(a: Args<'_>, at: usize) -> Result<Polygon, Error> {
         let count = parse_i64(a.at(at)).ok_or(Error::Text("ERR invalid number of vertices"))?;
         let count = usize::try_from(count).ok().filter(|count| (3..=(a.len() - at - 1) / 2).contains(count));
@@ -18,12 +18,12 @@ impl Polygon {
         (0..count).map(|number| parse_position(a, at + 1 + 2 * number)).collect::<Result<_, _>>().map(Polygon)
     }
 
-    /// How many arguments it was read from.
+    /// Number of arguments that the polygon was parsed from.
     pub fn words(&self) -> usize {
         1 + 2 * self.0.len()
     }
 
-    /// From where distances are measured: the place above the mean of the vertices in space.
+    /// The origin for distances: the mean of the vertices in 3D, projected onto the globe.
     pub fn center(&self) -> Position {
         let (mut x, mut y, mut z) = (0.0_f64, 0.0_f64, 0.0_f64);
         for vertex in &self.0 {
@@ -45,7 +45,7 @@ impl Polygon {
         })
     }
 
-    /// By the even-odd rule: the way east from a point inside crosses an odd number of edges.
+    /// Even-odd rule: a ray going east from an inside point crosses an odd number of edges.
     pub fn contains(&self, point: Position) -> bool {
         let is_crossed = |(from, to): &(&Position, &Position)| {
             let share = (point.latitude - from.latitude) / (to.latitude - from.latitude);

@@ -302,7 +302,7 @@ fn search(x: &mut Exec<'_>, a: Args<'_>, form: Form, r: &mut Reply<'_>) -> Comma
     Ok(())
 }
 
-/// No redis-server knows polygons: replicas and files get what was found.
+/// redis-server does not support polygons, so replicas and files get the search result instead of the command.
 fn effects_of_result(x: &mut Exec<'_>, target: &[u8], result: &SortedSet) {
     x.effect_before_storing(&x.key(target), &[b"DEL", target]);
     let mut text = Vec::new();

@@ -67,7 +67,7 @@ fn hmget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Whether fields have expired that are still there. Those that a command names are then removed, when it has read them.
+/// Whether the hash still holds expired fields. If so, a command removes the expired fields that it names, after reading them.
 #[inline]
 fn is_overdue(hash: Option<Fields<'_>>) -> bool {
     hash.is_some_and(Fields::is_overdue)

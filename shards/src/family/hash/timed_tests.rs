@@ -193,7 +193,7 @@ fn an_expired_field_is_not_there_for_who_asks() {
             ("HSETEX h FXX FIELDS 1 a 1", ":0", 3),
             ("HSETEX h FNX FIELDS 1 a 1", ":1", 4),
             ("HSETEX h KEEPTTL FIELDS 1 a 1", ":1", 4),
-            // As in Redis, which does not look at the time there.
+            // As in Redis, HDEL does not check the fields' expiry.
             ("HDEL h a c", ":2", 2),
             ("SORT_RO l BY nosort GET h*->b GET h*->c", "*2 $-1 $1 3", 3),
         ] {
@@ -294,7 +294,8 @@ fn times_go_with_the_value() {
     }
 }
 
-/// A replica shows its clients what has not expired, and its primary all; it removes nothing by itself. Nor does a node whose writes are paused.
+/// A replica hides expired fields from its clients but not from its primary, and removes nothing by itself. A node whose writes
+/// are paused removes nothing either.
 #[test]
 fn only_who_may_removes_expired_fields() {
     for (replica, paused) in [(Replica::ReadOnly, false), (Replica::Writable, false), (Replica::No, true)] {
@@ -382,7 +383,7 @@ fn pass(model: &mut Model, now: i64) {
     model.retain(|_, (_, at_ms)| at_ms.is_none_or(|at_ms| at_ms >= now));
 }
 
-/// Runs a random command, and returns what the model says to it.
+/// Runs a random command, and returns the model's expected reply for it.
 fn step(s: &mut Session, model: &mut Model, random: &mut Random) -> (String, String) {
     let field = format!("f{}", random.below(12));
     let (value, ttl) = (random.below(100) as i64, random.below(30) as i64);

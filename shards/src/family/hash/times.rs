@@ -1,6 +1,6 @@
-//! Commands about the times at which fields of a hash expire: HEXPIRE and its kind, HTTL and its kind, HPERSIST.
+//! Commands on the expiry of hash fields: HEXPIRE, HTTL, their variants, and HPERSIST.
 //!
-//! Replicas and the append-only file get HPEXPIREAT with the fields that have got a time, and HDEL for those that are removed.
+//! Replicas and the append-only file get HPEXPIREAT for the fields whose expiry was set, and HDEL for those that were removed.
 
 use super::READ;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
@@ -39,7 +39,7 @@ const CONDITION: Arg = Arg::new(
 )
 .flags(ArgFlags::OPTIONAL);
 
-/// What the commands that set times have in common.
+/// The common part of the specs of commands that set a field's expiry.
 const SETTING: Spec = Spec {
     group: Group::Hash,
     since: "7.4.0",
@@ -51,7 +51,7 @@ const SETTING: Spec = Spec {
     ..Spec::DEFAULT
 };
 
-/// What the commands that tell times have in common.
+/// The common part of the specs of commands that return a field's expiry.
 const TELLING: Spec = Spec {
     group: Group::Hash,
     since: "7.4.0",
@@ -156,7 +156,7 @@ fn set_times(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, unit: Unit, base_
     settle(x, &key)
 }
 
-/// Reports fields that were removed, as their new time was over.
+/// Reports fields that were removed because their new expiry is in the past.
 pub(super) fn tell_removed(x: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     if fields.is_empty() {
         return;
@@ -179,7 +179,7 @@ pub(super) fn tell_times(x: &mut Exec<'_>, key: &Key<'_>, at_ms: i64, options: A
     x.event(NotifyFlags::HASH, "hexpire", key);
 }
 
-/// To be called when times of fields were changed or fields removed. The hash goes with its last field.
+/// Call it after changing field expiries or removing fields. Deletes the hash if no field is left.
 pub(super) fn settle(x: &mut Exec<'_>, key: &Key<'_>) -> CommandResult {
     match x.hash_mut(key)? {
         Some((hash, _)) if hash.is_empty() => x.delete_emptied(key),
@@ -199,8 +199,8 @@ pub(super) fn parse_time(x: &Exec<'_>, text: &[u8], unit: Unit, base_ms: i64) ->
     at_ms.ok_or(Error::InvalidExpire(x.spec.name))
 }
 
-/// The fields behind `FIELDS` and their number, which begin at position `at` and are the last arguments. `no_number` is the error for a number that is
-/// none.
+/// Parses the trailing arguments `FIELDS numfields field…`, which begin at position `at`, and returns the fields. `no_number` is
+/// the error for an invalid count.
 pub(super) fn named_fields<'a>(a: Args<'a>, at: usize, no_number: &'static str) -> Result<Args<'a>, Error> {
     if !a.is(at, "fields") {
         return Err(Error::Text("ERR Mandatory argument FIELDS is missing or not at the right position"));
@@ -261,7 +261,7 @@ fn hpexpiretime(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResu
     times(x, a, r, Unit::Milliseconds, 0)
 }
 
-/// Replies with the time between `base_ms` and the expiry of each field. A second that has begun counts.
+/// Replies with the time from `base_ms` to the expiry of each field. Seconds are rounded up.
 fn times(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, unit: Unit, base_ms: i64) -> CommandResult {
     let hash = x.hash(&x.key(a.at(1)))?;
     let fields = named_fields(a, 2, NO_NUMBER)?;

@@ -13,7 +13,7 @@ use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::value::Hash;
 
-/// The options that give a time: their names, unit, and whether it is counted from now on.
+/// The expiry options: name, unit, and whether the time is relative to now.
 const TIMES: [(&str, Unit, bool); 4] = [
     ("ex", Unit::Seconds, true),
     ("px", Unit::Milliseconds, true),
@@ -21,7 +21,7 @@ const TIMES: [(&str, Unit, bool); 4] = [
     ("pxat", Unit::Milliseconds, false),
 ];
 
-/// The time, milliseconds since 1970, if the argument at `at` is an option that gives one. It has one argument behind it.
+/// The expiry in milliseconds since 1970, if the argument at `at` is an expiry option. The option's value is the next argument.
 fn time_option(x: &Exec<'_>, a: Args<'_>, at: usize) -> Result<Option<i64>, Error> {
     let Some((_, unit, is_relative)) = TIMES.iter().find(|(name, ..)| a.is(at, name)) else { return Ok(None) };
     parse_time(x, a.at(at + 1), *unit, if *is_relative { x.now } else { 0 }).map(Some)
@@ -241,7 +241,7 @@ impl<'a> SetOptions<'a> {
         Ok(options)
     }
 
-    /// The command with its time as one since 1970, and without NX and XX, which a redis-server does not know.
+    /// The effect: the command with an absolute expiry, and without NX and XX, which redis-server does not support.
     fn effect<'e>(&'e self, key: &'e [u8], time: &'e [u8], count: &'e [u8]) -> Vec<&'e [u8]> {
         let mut effect = vec![b"HSETEX", key];
         effect.extend(self.fields_exist.map(|exist| if exist { &b"FXX"[..] } else { b"FNX" }));

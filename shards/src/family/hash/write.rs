@@ -99,7 +99,7 @@ pub(super) fn edit<R>(
     make_or_edit(x, key, Some(pairs), |_, _| None, edit)
 }
 
-/// As [`edit`], with a faster way to create a new hash. `pairs` is `None` when those of the fields that had expired are removed.
+/// As [`edit`], with a faster way to create a new hash. `pairs` is `None` once the expired fields among them have been removed.
 #[inline]
 fn make_or_edit<R>(
     x: &mut Exec<'_>,

@@ -60,7 +60,7 @@ fn pfdebug(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The runs of a sparse value: `Z:` and `z:` zeros in the long and the short form, `v:` a rank and how often it stands.
+/// The runs of a sparse value: `Z:` and `z:` are zeros in the long and the short form, `v:` is a rank and its run length.
 fn decoded(value: &[u8]) -> String {
     let run = |run: Run| match (run.rank, run.size) {
         (0, 2) => format!("Z:{}", run.len),

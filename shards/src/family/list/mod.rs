@@ -49,7 +49,7 @@ pub static COMMANDS: &[&ShardCommand] = &[
 
 /// Longest element, in bytes: two of them and a whole chunk must fit into the buffer of an edit.
 const ELEMENT_MAX: usize = (u32::MAX as usize - CHUNK_MAX) / 2;
-/// More than the bytes of a chunk of several elements under any `list-max-listpack-size`, and their sizes.
+/// Upper bound on the bytes of a multi-element chunk, including the size suffixes, under any `list-max-listpack-size`.
 const CHUNK_MAX: usize = 1 << 17;
 
 /// The argument LEFT or RIGHT, for COMMAND DOCS.

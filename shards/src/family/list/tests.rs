@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// A session in which `line` fills lists, and a string is at `s`.
+/// A session with a string at `s`, and lists filled by `lines`.
 fn with(lines: &[&str]) -> Session {
     let mut s = Session::new();
     s.run("SET s text");

@@ -118,7 +118,7 @@ fn draw(set: &SortedSet, random: &mut Random, wish: Wish, r: &mut Reply<'_>) {
         }
         return;
     }
-    // Walks through the set once. Each member is taken with the probability of members still wanted to members still to come.
+    // One pass over the set. Each member is chosen with probability (members still wanted) / (members left).
     let (mut left, mut wanted) = (len, count);
     for (member, score) in set.iter() {
         if random.below(left) < wanted {

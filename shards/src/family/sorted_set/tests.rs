@@ -266,7 +266,7 @@ fn thresholds_events_and_effects() {
     );
 }
 
-/// A blocked client once got the error WRONGTYPE when another of its keys had become a hash meanwhile.
+/// Regression: a blocked client got WRONGTYPE when another of its keys had become a hash meanwhile.
 #[test]
 fn a_served_client_takes_from_the_key_that_was_filled() {
     let mut s = Session::new();

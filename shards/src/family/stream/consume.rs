@@ -1,6 +1,7 @@
 //! The commands of a group's consumers: XREADGROUP, XACK, XPENDING, XCLAIM, XAUTOCLAIM.
 //!
-//! Effects are those of redis-server: an XCLAIM for each entry that was delivered, with all that is known of it. Its LASTID says how far the group has read.
+//! Effects are those of redis-server: an XCLAIM for each delivered entry, with its full pending state. Its LASTID carries the
+//! group's read position.
 
 use super::group::{XGROUP_CREATECONSUMER, XGROUP_SETID};
 use super::read::{READ, Reading, STREAMS, find_keys, write_key};
@@ -19,7 +20,8 @@ use crate::value::stream::{ConsumerId, Entry, Group, Log, Pending, StreamId};
 
 const OF_CONSUMERS: Spec = Spec { group: CommandGroup::Stream, since: "5.0.0", acl: AclCategory::STREAM, ..Spec::DEFAULT };
 
-/// Log and group for changing them, if there is that group. Redis-server counts the look-up as reading: callers do before.
+/// The stream's log and the mutable group, if the group exists. redis-server counts this lookup as a read; callers must count it
+/// beforehand.
 fn group_mut<'x>(x: &'x mut Exec<'_>, key: &Key<'_>, name: &[u8]) -> Result<Option<(&'x Log, &'x mut Group)>, Error> {
     Ok(x.stream_mut(key)?.and_then(|stream| Some((&stream.log, stream.groups.get_mut(name)?))))
 }
@@ -28,25 +30,26 @@ fn no_key_or_group(key: &[u8], group: &[u8]) -> Error {
     no_group("NOGROUP No such key '", key, "' or consumer group '", group, "'")
 }
 
-/// What a command has done to a group's entries, to be told when they are not borrowed any more.
+/// A command's changes to a group, to be reported once the group is no longer borrowed.
 #[derive(Default)]
 struct Done {
-    /// Entries that are pending now, and some that are not any more as they were deleted.
+    /// Entries that are now pending, and deleted entries that were dropped from the pending list.
     claims: Vec<(Pending, StreamId)>,
-    /// The consumer was made.
+    /// Whether the command created the consumer.
     has_consumer: bool,
-    /// How far the group has read, if no claim says so.
+    /// The group's new read position, if no claim carries it.
     read: Option<(StreamId, Option<u64>)>,
 }
 
 impl Done {
-    /// Publishes events, counts changes and gives effects.
+    /// Publishes events, counts changes and records effects.
     fn tell(self, x: &mut Exec<'_>, key: &Key<'_>, group: &[u8], consumer: &[u8]) {
         x.effect_is_not_own_text();
         if self.has_consumer {
             x.event(NotifyFlags::STREAM, "xgroup-createconsumer", key);
             x.changed_quietly(key, 1);
-            // An XCLAIM makes the consumer, too. As with redis-server 7.0 nobody else hears of one that was made by asking for its history.
+            // A replayed XCLAIM creates the consumer too. As in redis-server 7.0, a consumer created by reading its history is
+            // not propagated.
             if self.read.is_some() || (is_7_2(x) && self.claims.is_empty()) {
                 x.effect_of(&XGROUP_CREATECONSUMER.spec, &[b"XGROUP", b"CREATECONSUMER", key.bytes, group, consumer]);
             }
@@ -86,7 +89,7 @@ impl Done {
     }
 }
 
-/// The consumer of this name, and whether it had to be made. Notes that it was seen.
+/// Finds or creates the named consumer and updates its seen time. Also returns whether it was created.
 fn consumer_of(group: &mut Group, name: &[u8], now: i64) -> (ConsumerId, bool) {
     let known = group.find(name);
     let id = known.or_else(|| group.add_consumer(name, now)).expect("a consumer is there or can be made");
@@ -145,7 +148,7 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
                 ));
             }
             b">" => None,
-            // The greatest id is another word for `>`.
+            // The maximum id is a synonym for `>`.
             _ => Some(parse_id(id, 0)?).filter(|id| *id != StreamId::MAX),
         }));
     }
@@ -177,7 +180,7 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
     Ok(())
 }
 
-/// Fails if the key has no such group. A client that has waited hears what has changed.
+/// Fails if the key has no such group. For a client that was blocked, the error says what has changed.
 fn check_group(x: &mut Exec<'_>, key: &Key<'_>, group: &[u8]) -> CommandResult {
     let is_served = x.is_served() && !is_7_2(x);
     x.count_reading(key);
@@ -194,7 +197,7 @@ fn check_group(x: &mut Exec<'_>, key: &Key<'_>, group: &[u8]) -> CommandResult {
     }
 }
 
-/// How a consumer gets the next entries, and with CLAIM pending ones before.
+/// Delivers new entries to a consumer, preceded with CLAIM by idle pending ones.
 struct Delivery {
     consumer: ConsumerId,
     most: usize,
@@ -226,7 +229,7 @@ impl Delivery {
         done
     }
 
-    /// Delivers entries once more that have been pending for long, those first that were delivered first. Returns their number.
+    /// Redelivers entries that have been idle for at least `idle_ms`, oldest delivery first. Returns their number.
     fn claim(&self, r: &mut Reply<'_>, log: &Log, group: &mut Group, idle_ms: i64, done: &mut Done) -> usize {
         let ids = group.take_idle(log, self.now, idle_ms, self.most);
         for id in &ids {
@@ -241,7 +244,7 @@ impl Delivery {
     }
 }
 
-/// An entry, how long ago it was delivered last (in milliseconds), and how often it was.
+/// Writes an entry with its idle time (milliseconds) and delivery count.
 fn write_delivered(r: &mut Reply<'_>, entry: &Entry<'_>, idle_ms: i64, deliveries: u32) {
     r.array(4);
     write_content(r, entry);
@@ -249,7 +252,7 @@ fn write_delivered(r: &mut Reply<'_>, entry: &Entry<'_>, idle_ms: i64, deliverie
     r.integer(deliveries.into());
 }
 
-/// Shows a consumer its pending entries behind `after` once more. As with redis-server, replicas and files do not hear of it.
+/// Redelivers a consumer's own pending entries after `after`. As in redis-server, this is not propagated to replicas or files.
 fn write_history(
     r: &mut Reply<'_>,
     log: &Log,
@@ -437,13 +440,13 @@ pub static XCLAIM: ShardCommand = Command {
 struct Claim<'a> {
     consumer: &'a [u8],
     now: i64,
-    /// Only entries that were delivered so many milliseconds ago, or earlier.
+    /// Minimum idle time of a claimed entry, in milliseconds.
     idle_min: i64,
-    /// When they count as delivered, in milliseconds since 1970.
+    /// The delivery time to record, in milliseconds since 1970.
     delivered_ms: i64,
-    /// `None`: one more than before, unless `only_ids`.
+    /// The delivery count to record. `None`: increment it, unless `only_ids` is set.
     deliveries: Option<u32>,
-    /// Entries that are not pending become so.
+    /// FORCE: also claim entries that are not pending.
     forced: bool,
     only_ids: bool,
     last_id: StreamId,
@@ -524,13 +527,13 @@ fn xclaim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let ids: Vec<StreamId> = a.from(5).iter().map_while(|id| parse_id(id, 0).ok()).collect();
     let (mut claim, mut done) = (Claim::new(a.at(3), idle_min, now), Done::default());
     claim.parse(a.from(5 + ids.len()))?;
-    // The clock there may have been before this one.
+    // A replayed time may lie in the future, as the origin's clock may be ahead of this one.
     if claim.delivered_ms < 0 || claim.delivered_ms > now && !is_replayed {
         claim.delivered_ms = now;
     }
     let has_read = claim.last_id > group.last_id;
     if has_read && is_replayed {
-        // The entry was delivered there: the group has read one more.
+        // The origin delivered this entry, so the group has read one more.
         group.reads(claim.last_id, log);
     } else if has_read {
         group.last_id = claim.last_id;
@@ -583,7 +586,7 @@ pub static XAUTOCLAIM: ShardCommand = Command {
     run: xautoclaim,
 };
 
-/// XAUTOCLAIM looks at so many entries for each that it may claim.
+/// XAUTOCLAIM scans this many pending entries for each one that it may claim.
 const LOOKS_PER_CLAIM: usize = 10;
 /// More than this is refused as a count.
 const COUNT_MAX: i64 = i64::MAX / 16;

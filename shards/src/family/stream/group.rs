@@ -112,7 +112,7 @@ fn options(a: Args<'_>, may_make: bool) -> Result<(bool, Option<u64>), Error> {
             return Err(wrong_form(a));
         }
     }
-    // One option twice.
+    // More arguments than this mean that an option was repeated.
     let most = if may_make { 8 } else { 7 };
     if a.len() > most { Err(wrong_form(a)) } else { Ok((makes_stream, entries_read)) }
 }
@@ -182,7 +182,7 @@ fn destroy(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             .discard_object(Object::Stream(Box::new(Stream { groups: group.into_iter().collect(), ..Stream::default() })));
         x.event(NotifyFlags::STREAM, "xgroup-destroy", &key);
         x.changed_quietly(&key, 1);
-        // Who waits for entries as a consumer of the group hears of it.
+        // Wake the group's blocked consumers.
         x.shard.waiters.filled(x.db, key.bytes, Awaited::Stream);
     }
     r.integer(i64::from(is_gone));

@@ -1,4 +1,4 @@
-//! XINFO: what is known of a stream, its groups and their consumers.
+//! XINFO: information about a stream, its groups and their consumers.
 
 use super::produce::default_window;
 use super::read::READ;
@@ -109,7 +109,7 @@ fn id_entry(r: &mut Reply<'_>, name: &str, id: StreamId) {
     write_id(r, id);
 }
 
-/// An entry of a map: a number, or null if nobody knows it.
+/// Writes a map entry: a number, or null if unknown.
 fn known_entry(r: &mut Reply<'_>, name: &str, value: Option<i64>) {
     r.bulk(name.as_bytes());
     match value {

@@ -89,7 +89,7 @@ fn parse_id_or_end(text: &[u8], missing_seq: u64) -> Result<StreamId, Error> {
     }
 }
 
-/// Reads the first id of an interval. With `(` in front it is the one behind.
+/// Parses the start of an interval. A leading `(` makes it exclusive: the result is the next id.
 fn parse_start(text: &[u8]) -> Result<StreamId, Error> {
     match text {
         [b'(', id @ ..] if !id.is_empty() => parse_id(id, 0)?.next().ok_or(Error::Text("ERR invalid start ID for the interval")),
@@ -97,7 +97,7 @@ fn parse_start(text: &[u8]) -> Result<StreamId, Error> {
     }
 }
 
-/// Reads the last id of an interval. With `(` in front it is the one before.
+/// Parses the end of an interval. A leading `(` makes it exclusive: the result is the previous id.
 fn parse_end(text: &[u8]) -> Result<StreamId, Error> {
     match text {
         [b'(', id @ ..] if !id.is_empty() => {
@@ -121,18 +121,18 @@ fn at_most(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
 }
 
-/// Whether the command comes from a primary, a file, or a node whose data is imported: it is to have the effect that it had there.
+/// Whether the command comes from a primary, a file or an import source, and so must reproduce its original effect.
 fn is_replayed(x: &Exec<'_>) -> bool {
     x.client == ClientId::PRIMARY || x.settings().loading || x.imports
 }
 
-/// Whether streams behave as since Redis 7.2: a consumer is made when it first asks for entries, not when it first gets some; and a client that has waited is
-/// answered as if its command had just come.
+/// Whether streams behave as in Redis 7.2 and later: a consumer is created by its first read, not by its first delivery; and a
+/// blocked client is answered as if its command had just arrived.
 fn is_7_2(x: &Exec<'_>) -> bool {
     x.settings().version >= (7, 2)
 }
 
-/// An error that repeats two words.
+/// An error that quotes two of the client's arguments.
 fn no_group(before: &str, first: &[u8], between: &str, second: &[u8], after: &str) -> Error {
     let [first, second] = [first, second].map(until_nul);
     Error::Bytes([before.as_bytes(), first, between.as_bytes(), second, after.as_bytes()].concat())

@@ -36,19 +36,19 @@ pub(super) fn parse_option(a: Args<'_>, at: usize, is_second: bool) -> Result<Op
     }
 }
 
-/// What XADD is to add at most once.
+/// A message that XADD must add at most once.
 pub(super) struct Message<'a> {
     producer: &'a [u8],
     name: Cow<'a, [u8]>,
 }
 
 impl<'a> Message<'a> {
-    /// `option`: what [`parse_option`] has found. `fields`: names and values in turns.
+    /// `option`: the arguments found by [`parse_option`]. `fields`: alternating names and values.
     pub fn new(option: Args<'a>, fields: Args<'_>) -> Self {
         Message { producer: option.at(1), name: option.get(2).map_or_else(|| digest(fields).into(), Cow::from) }
     }
 
-    /// The entry that the message has become before, if it is a repetition; counts that.
+    /// If the message is a duplicate, counts it and returns the id of the original entry.
     pub fn repeats(&self, x: &mut Exec<'_>, key: &Key<'_>) -> Result<Option<StreamId>, Error> {
         let now = x.now;
         let Some(producers) = x.stream_mut(key)?.and_then(|stream| stream.producers.as_mut()) else { return Ok(None) };
@@ -58,7 +58,7 @@ impl<'a> Message<'a> {
     }
 
     pub fn record(&self, x: &mut Exec<'_>, key: &Key<'_>, entry: StreamId) -> CommandResult {
-        // By the entry's time, so that a replica frees the same.
+        // Uses the entry's time, so that a replica sweeps the same producers.
         let now = x.now.min(entry.ms.try_into().unwrap_or(i64::MAX));
         change_producers(x, key, |producers| {
             producers.sweep(now);
@@ -86,7 +86,7 @@ pub(super) fn default_window(settings: &Settings) -> Window {
     Window { seconds: settings.stream_idmp_duration, messages: settings.stream_idmp_maxsize }
 }
 
-/// Changes what a stream knows of producers, which may have been nothing.
+/// Changes a stream's producer state, creating it if necessary.
 fn change_producers(x: &mut Exec<'_>, key: &Key<'_>, change: impl FnOnce(&mut Producers)) -> CommandResult {
     let window = default_window(x.settings());
     let producers = &mut x.stream_mut(key)?.ok_or(Error::NoSuchKey)?.producers;
@@ -173,7 +173,8 @@ fn xidmprecord(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     }
     let (now, is_replayed) = (x.now, is_replayed(x));
     let stream = x.stream_mut(&key)?.ok_or(Error::NoSuchKey)?;
-    // An entry that was deleted will do, unlike in Redis: its message stays known when the stream is written as commands.
+    // Unlike in Redis, a deleted entry is accepted, so that its message is still remembered after the stream is rewritten as
+    // commands.
     if entry > stream.log.last_id && !is_replayed {
         return Err(Error::Text("ERR No such message in stream"));
     }

@@ -1,7 +1,7 @@
-//! Reading entries: XLEN, XRANGE, XREVRANGE, XREAD; and what XREAD and XREADGROUP have in common, above all how their clients wait.
+//! Reading entries: XLEN, XRANGE, XREVRANGE, XREAD; and the code shared by XREAD and XREADGROUP, mainly blocking.
 //!
-//! Nobody takes entries from a stream, so all who wait for them are served. Who waits is served if [`has_news`] says so for the key that has changed. A client
-//! of a group also hears if the group or the stream has gone.
+//! Reading does not consume entries, so all blocked clients can be served. A blocked client is served if [`has_news`] is true for
+//! the changed key. A group's consumer is also answered if the group or the stream is deleted.
 
 use super::{at_most, count, is_7_2, parse_end, parse_id, parse_start, write_entry};
 use crate::command::{
@@ -82,7 +82,7 @@ pub static XREVRANGE: ShardCommand = Command {
     run: |x, a, r| range(x, a, r, [3, 2], true),
 };
 
-/// `ends`: where start and end of the interval stand.
+/// `ends`: the argument positions of the interval's start and end.
 fn range(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, ends: [usize; 2], newest_first: bool) -> CommandResult {
     let (start, end) = (parse_start(a.at(ends[0]))?, parse_end(a.at(ends[1]))?);
     let mut most = None;
@@ -118,18 +118,18 @@ fn range(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, ends: [usize; 2], new
 pub(super) struct Reading<'a> {
     /// Group and consumer.
     pub group: Option<(&'a [u8], &'a [u8])>,
-    /// Entries of each stream; 0: all.
+    /// Maximum entries per stream; 0: all.
     pub count: usize,
     /// How long to wait, in milliseconds; 0: for ever. `None`: not at all.
     pub block_ms: Option<i64>,
     pub no_ack: bool,
-    /// CLAIM: pending entries that were delivered so many milliseconds ago are wanted, too.
+    /// CLAIM: also deliver pending entries that have been idle for this many milliseconds.
     pub claim_idle_ms: Option<i64>,
     pub keys: Args<'a>,
     pub ids: Args<'a>,
 }
 
-/// Entries that a client gets at most that has waited and has not said how many it wants.
+/// Maximum number of entries served to a blocked client that gave no COUNT.
 const SERVED_MAX: usize = 1000;
 
 const UNBALANCED: Error =
@@ -206,7 +206,7 @@ impl<'a> Reading<'a> {
         if self.count == 0 && x.is_served() && !is_7_2(x) { SERVED_MAX } else { at_most(self.count) }
     }
 
-    /// Ends a reply of `streams` streams. If there are none the client waits, or hears so.
+    /// Finishes a reply of `streams` streams. If there are none, blocks the client or, without BLOCK, replies null.
     pub fn finish(&self, x: &mut Exec<'_>, r: &mut Reply<'_>, at: Deferred, streams: usize) {
         match self.block_ms {
             _ if streams > 0 => r.finish(at, if r.resp3 { Aggregate::Map } else { Aggregate::Array }, streams),
@@ -235,7 +235,7 @@ pub(super) fn write_key(r: &mut Reply<'_>, key: &[u8]) {
     r.bulk(key);
 }
 
-/// Where an option of XREAD or XREADGROUP stands.
+/// The argument position of an option of XREAD or XREADGROUP.
 fn find_option(a: Args<'_>, option: &str) -> Option<usize> {
     let mut at = 1;
     while at < a.len() && !a.is(at, option) {
@@ -252,7 +252,7 @@ fn find_option(a: Args<'_>, option: &str) -> Option<usize> {
     (at < a.len()).then_some(at)
 }
 
-/// The keys stand behind STREAMS, which may also be the name of a group.
+/// The keys follow STREAMS; that word may also occur as a group name.
 pub(super) fn find_keys(a: Args<'_>, out: &mut Vec<KeyUse>) -> Result<(), InvalidKeys> {
     // Without STREAMS the command can only answer an error.
     let Some(at) = find_option(a, "streams") else { return Ok(()) };
@@ -273,7 +273,7 @@ pub fn has_news(a: Args<'_>, name: &[u8], value: Option<Value<'_>>, now: i64) ->
     let Ok(reading) = Reading::parse(a, true).or_else(|_| Reading::parse(a, false)) else { return false };
     let stream = if let Some(Value::Stream(stream)) = value { Some(stream) } else { None };
     if let Some((group, _)) = reading.group {
-        // If there is none the client hears that.
+        // If the group or the stream is gone, the client is served with an error.
         let group = stream.and_then(|stream| Some((stream, stream.groups.get(group)?)));
         let is_old = |stream: &Stream, group: &ConsumerGroup| {
             reading.claim_idle_ms.is_some_and(|idle_ms| group.has_idle(&stream.log, now, idle_ms))
@@ -285,7 +285,8 @@ pub fn has_news(a: Args<'_>, name: &[u8], value: Option<Value<'_>>, now: i64) ->
     ids.any(|(_, id)| id == LAST && !stream.log.is_empty() || parse_id(id, 0).is_ok_and(|id| stream.log.newest() > id))
 }
 
-/// The arguments with which a client of XREAD or XREADGROUP waits: `$` is the last id that a stream has now. `last_id` tells it.
+/// The arguments to rerun for a blocked XREAD or XREADGROUP: each `$` is replaced by the stream's current last id, which
+/// `last_id` returns.
 pub fn args_to_repeat(a: Args<'_>, last_id: impl Fn(&[u8]) -> StreamId) -> ArgsBuf {
     let mut uses = Vec::new();
     let _no_keys = find_keys(a, &mut uses);
@@ -300,7 +301,7 @@ pub fn args_to_repeat(a: Args<'_>, last_id: impl Fn(&[u8]) -> StreamId) -> ArgsB
     repeated
 }
 
-/// In place of an id: the client wants the last entry that the stream has, whatever came before.
+/// Special id that requests the stream's last entry.
 const LAST: &[u8] = b"+";
 
 pub static XREAD: ShardCommand = Command {

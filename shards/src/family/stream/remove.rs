@@ -1,7 +1,7 @@
 //! Deleting entries with regard to the groups that still need them: the options KEEPREF, DELREF and ACKED, XDELEX and XACKDEL.
 //!
-//! Replicas and files get an XACK for each group and an XDEL, which older servers know. XDEL also notes the greatest deleted id: so that is kept for entries that are
-//! trimmed with DELREF or ACKED, too, where Redis does not.
+//! Replicas and files get an XACK for each group and an XDEL, which older servers understand. XDEL also updates the greatest
+//! deleted id, so trimming with DELREF or ACKED updates it too, unlike in Redis.
 
 use super::{integer, parse_id};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
@@ -30,7 +30,7 @@ pub(super) fn parse_references(a: Args<'_>, at: usize) -> Option<References> {
     options.into_iter().find(|(name, _)| a.is(at, name)).map(|(_, references)| references)
 }
 
-/// What was deleted from a stream, one by one.
+/// The entries deleted individually from a stream.
 #[derive(Default)]
 pub(super) struct Removed {
     pub ids: Vec<StreamId>,
@@ -39,7 +39,7 @@ pub(super) struct Removed {
 }
 
 impl Removed {
-    /// Deletes an entry if the groups that need it allow that. `None`: they do not. `Some(false)`: there is no such entry.
+    /// Deletes an entry unless its group references forbid it. `None`: they forbid it. `Some(false)`: there is no such entry.
     fn delete(&mut self, stream: &mut Stream, id: StreamId, references: References) -> Option<bool> {
         if !stream.release(id, references, |group| self.acknowledged.push((group.into(), id))) {
             return None;
@@ -49,8 +49,9 @@ impl Removed {
         Some(is_gone)
     }
 
-    /// Removes the oldest entries that the groups allow to be deleted. As in Redis entries that stay are passed over, but the search ends with the first block
-    /// that is not superfluous as a whole; with `whole_blocks` before it. `limit`, unless it is 0, ends it before a block that would make it more than so many entries.
+    /// Removes the oldest entries that the groups allow to be deleted. As in Redis, entries that must stay are skipped, but the
+    /// search ends with the first block that is not entirely beyond the threshold (before it, with `whole_blocks`). A non-zero
+    /// `limit` stops it before a block that would take the total above `limit` entries.
     pub fn trim(stream: &mut Stream, keep: Keep, references: References, whole_blocks: bool, limit: u64) -> Removed {
         let mut removed = Removed::default();
         let blocks = superfluous(stream, keep, whole_blocks);
@@ -69,7 +70,7 @@ impl Removed {
         removed
     }
 
-    /// Gives the effects: what the commands named in the module's description do.
+    /// Records the effects: an XACK for each group, then XDEL.
     pub fn give_effects(mut self, x: &mut Exec<'_>, key: &Key<'_>) {
         x.effect_is_not_own_text();
         if !x.wants_effects() {
@@ -84,7 +85,7 @@ impl Removed {
     }
 }
 
-/// Ids in one command of an effect.
+/// Maximum number of ids in one effect command.
 const IDS_PER_COMMAND: usize = 1000;
 
 fn effect_on(x: &mut Exec<'_>, command: &[&[u8]], ids: &[StreamId]) {
@@ -94,7 +95,8 @@ fn effect_on(x: &mut Exec<'_>, command: &[&[u8]], ids: &[StreamId]) {
     }
 }
 
-/// The entries of the blocks that are not to stay, and, without `whole_blocks`, those of the next one, of which some are not.
+/// The ids to trim, by block: all blocks entirely beyond the threshold and, unless `whole_blocks` is set, the candidates in the
+/// next block.
 fn superfluous(stream: &Stream, keep: Keep, whole_blocks: bool) -> Vec<Vec<StreamId>> {
     let (mut left, mut blocks) = (stream.log.len() as u64, Vec::new());
     for block in stream.log.blocks() {
@@ -162,7 +164,7 @@ const NOT_THERE: i64 = -1;
 const DELETED: i64 = 1;
 const STILL_NEEDED: i64 = 2;
 
-/// Ends XDELEX and XACKDEL: answers, and says what was done.
+/// Finishes XDELEX and XACKDEL: replies, and reports the changes, event and effects.
 fn finish(x: &mut Exec<'_>, key: &Key<'_>, r: &mut Reply<'_>, results: &[i64], removed: Removed) {
     r.array(results.len());
     results.iter().for_each(|result| r.integer(*result));

@@ -89,7 +89,7 @@ fn xadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     let (key, now, limits) = (x.key(a.at(1)), x.now, BlockLimits::new(x.settings()));
     let message = (!options.idmp.is_empty()).then(|| Message::new(a.slice(options.idmp.start, options.idmp.end), fields));
-    // In a file or a primary's stream a message has the id of its entry, unless it was a repetition there.
+    // A replayed XADD (from a file or a primary) has an explicit id, unless it was a duplicate at its origin.
     if let (Some(message), NewId::Any) = (&message, options.id)
         && let Some(id) = message.repeats(x, &key)?.or(is_replayed(x).then_some(StreamId::MIN))
     {
@@ -130,7 +130,7 @@ fn xadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 #[derive(Clone, Copy)]
 enum NewId {
     Given(StreamId),
-    /// The next one of this millisecond.
+    /// The next sequence number within this millisecond.
     Of(u64),
     Any,
 }
@@ -154,16 +154,16 @@ impl NewId {
 /// The options of XADD and XTRIM.
 struct Options {
     keep: Option<Keep>,
-    /// Where in the arguments the threshold stands.
+    /// Argument position of the threshold.
     threshold_at: usize,
     /// `~`: only whole blocks are removed.
     is_rough: bool,
     /// Entries to remove at most; 0: no limit.
     limit: u64,
-    /// What becomes of trimmed entries that groups need. `None`: not said, which means [`References::Keep`].
+    /// How to trim entries that groups still reference. `None`: not given, which means [`References::Keep`].
     references: Option<References>,
     references_at: Option<usize>,
-    /// Where IDMP or IDMPAUTO stands with its values; empty: nowhere.
+    /// Argument positions of IDMP or IDMPAUTO and its values; empty if absent.
     idmp: Range<usize>,
     /// NOMKSTREAM
     needs_stream: bool,
@@ -172,15 +172,15 @@ struct Options {
     end: usize,
 }
 
-/// What trimming has done.
+/// The result of a trim.
 #[derive(Default)]
 struct Trimmed {
     count: usize,
-    /// Entries that are gone, and still to be freed.
+    /// Removed entries that are not freed yet.
     oldest: Log,
-    /// The threshold that has the same effect.
+    /// The exact threshold that reproduces this trim.
     threshold: Vec<u8>,
-    /// What was deleted one by one. `None`: the oldest entries are gone, whoever needs them.
+    /// The entries deleted individually. `None`: the oldest entries were removed regardless of references.
     removed: Option<Removed>,
 }
 
@@ -291,8 +291,8 @@ impl Options {
         Trimmed { count, oldest, threshold, removed: None }
     }
 
-    /// Frees what was trimmed, and gives the effect. That has the id that was found, and trims exactly. A limit stays there, and has no effect on who replays it. Older servers know nothing of
-    /// references.
+    /// Frees the trimmed entries and records the effect. The effect has the generated id and an exact threshold. It keeps any
+    /// LIMIT, which is ignored on replay, but omits the references option, which older servers do not know.
     fn finish(&self, x: &mut Exec<'_>, a: Args<'_>, key: &Key<'_>, trimmed: Trimmed, id: Option<StreamId>) {
         if !trimmed.oldest.is_empty() {
             x.shard.trash.discard_object(Object::Stream(Box::new(Stream { log: trimmed.oldest, ..Stream::default() })));
@@ -331,13 +331,13 @@ impl Options {
     }
 }
 
-/// Of a stream with more entries than this those that are trimmed are freed in slices.
+/// If a stream has more entries than this, its trimmed entries are freed in slices.
 const TRIMMED_AT_ONCE: usize = 100_000;
-/// Without LIMIT a rough trim removes as many entries as so many full nodes have, …
+/// Default LIMIT of an approximate trim, in full nodes.
 const LIMIT_NODES: u64 = 100;
-/// … at most so many, …
+/// Upper bound of the default LIMIT, in entries.
 const LIMIT_MAX: u64 = 1_000_000;
-/// … and so many if nodes have any number of entries.
+/// Default LIMIT, in entries, if the number of entries per node is unlimited.
 const LIMIT_WITHOUT_NODES: u64 = 10_000;
 
 pub static XTRIM: ShardCommand = Command {

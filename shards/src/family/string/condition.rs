@@ -1,7 +1,7 @@
-//! Conditions on the string that a key has (the options IFEQ, IFNE, IFDEQ and IFDNE of SET), and the commands that serve comparing:
-//! DELEX, DELIFEQ and DIGEST.
+//! Conditions on a key's string value (SET's options IFEQ, IFNE, IFDEQ and IFDNE), and the related commands DELEX, DELIFEQ and
+//! DIGEST.
 //!
-//! A digest is the XXH3 hash of the string in 16 hexadecimal digits. By it a client compares a long string without sending it.
+//! A digest is the XXH3 hash of the string in 16 hexadecimal digits. It lets a client compare a long string without sending it.
 
 use super::string_bytes;
 use crate::command::{
@@ -38,8 +38,8 @@ impl<'a> Condition<'a> {
         Arg::new("ifdne-digest", ArgKind::String).token("IFDNE"),
     ];
 
-    /// Reads IFEQ, IFNE, IFDEQ or IFDNE at argument `at`, and what is compared with behind it. `earlier` is the command's previous
-    /// such option, which may only be repeated in the same form.
+    /// Reads IFEQ, IFNE, IFDEQ or IFDNE at argument `at`, and the operand that follows. `earlier` is the command's previous such
+    /// option, which may only be repeated in the same form.
     pub fn parse(a: Args<'a>, at: usize, earlier: Option<Condition<'_>>) -> Option<Self> {
         let condition = Condition { comparison: comparison(a.get(at)?)?, operand: a.get(at + 1)? };
         earlier.is_none_or(|earlier| earlier.comparison == condition.comparison).then_some(condition)
@@ -131,7 +131,7 @@ pub static DELEX: ShardCommand = Command {
     run: delex,
 };
 
-/// The key; with a condition as read too.
+/// Finds the key, and marks it as also read if there is a condition.
 fn delex_keys(a: Args<'_>, out: &mut Vec<KeyUse>) -> Result<(), InvalidKeys> {
     let access = if names_condition(a, 2) { KeyAccess::RW } else { KeyAccess::RM };
     out.push(KeyUse { index: 1, access: access.with(KeyAccess::DELETE) });

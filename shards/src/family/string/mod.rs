@@ -46,7 +46,7 @@ pub static COMMANDS: &[&ShardCommand] = &[
     &lcs::LCS,
 ];
 
-// ---- seeing a string ----
+// ---- reading a string ----
 
 fn is_string(value: Value<'_>) -> bool {
     matches!(value, Value::Short(_) | Value::Long(_) | Value::Integer(_))
@@ -85,8 +85,8 @@ pub(super) fn string_bytes<'a>(value: Value<'a>, digits: &'a mut itoa::Buffer) -
     }
 }
 
-/// The part of `len` bytes (or bits) that `start` to `end` means: both included, negative ones counted from the end, clipped
-/// to what is there. `None` when nothing is left.
+/// Resolves the inclusive range `start` to `end` within `len` bytes (or bits). Negative positions count from the end, and the
+/// range is clipped. `None` if it is empty.
 fn clip_range(start: i64, end: i64, len: usize) -> Option<(usize, usize)> {
     if start < 0 && end < 0 && start > end { None } else { clip_to(start, end, len) }
 }
@@ -158,7 +158,7 @@ pub(super) fn grow(bytes: &mut Vec<u8>, len: usize) {
     }
 }
 
-/// The sum of two lengths, if a string may be as long as that.
+/// The sum of two lengths; an error if it exceeds the maximum string length.
 fn checked_len(x: &Exec<'_>, len: usize, added: usize) -> Result<usize, Error> {
     let sum = len.checked_add(added).filter(|&sum| sum as u64 <= x.settings().proto_max_bulk_len);
     sum.ok_or(Error::StringTooLong)

@@ -65,7 +65,7 @@ pub static SET: ShardCommand = Command {
     run: set,
 };
 
-/// The key; with the option GET or a condition as read too.
+/// Finds the key, and marks it as also read if there is a GET option or a condition.
 fn set_keys(args: Args<'_>, out: &mut Vec<KeyUse>) -> Result<(), InvalidKeys> {
     let access = if args.from(3).iter().any(|arg| arg.eq_ignore_ascii_case(b"get")) {
         KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE)
@@ -168,7 +168,7 @@ fn set(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Gives what has been done as a SET without conditions, which older servers know.
+/// Records the effect as an unconditional SET, which older servers understand.
 fn effect_of_set(x: &mut Exec<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
     match expiry {
         Expiry::Keep => x.effect(&[b"SET", key.bytes, bytes, b"KEEPTTL"]),

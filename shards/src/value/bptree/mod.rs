@@ -1,8 +1,8 @@
 //! An order-statistic B+-tree: a sorted sequence of small items in which rank and position are found in logarithmic time.
 //!
-//! Owns the order of a large sorted set. Refuses to know what an item is: an item is a small `Copy` handle, and its order comes
-//! in as a closure with each call that needs it, so a handle may be a pointer to a block that carries score and member.
-//! Each structure has to be used with one order only.
+//! Owns the order of a large sorted set. Items are opaque: an item is a small `Copy` handle, and the order is passed as a closure
+//! to each call that needs it, so a handle may be a pointer to a block that carries score and member. Each tree must be used with
+//! one order only.
 //!
 //! **Handles.** The tree never frees what a handle points to. Inner nodes hold copies of items as separators, and each of them is
 //! the very first item below it, never a leftover. So what a handle points to may be freed as soon as the tree has returned the

@@ -451,7 +451,7 @@ impl<T: Copy> Node<T> {
         }
     }
 
-    /// Empties up to `budget` leaves from the end; returns how many items went.
+    /// Empties up to `budget` leaves from the end; returns the number of items removed.
     pub fn free_last_leaves(&mut self, budget: &mut usize, tally: &mut Tally) -> usize {
         match self {
             Node::Leaf(leaf) => {

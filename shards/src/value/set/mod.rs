@@ -42,7 +42,7 @@ impl SetLimits {
     }
 }
 
-/// Members of a set of integers, however the threshold is set.
+/// Maximum number of members of an intset, whatever the configured threshold.
 const INTSET_ENTRIES_MAX: usize = 1 << 28;
 /// Members of a packed set: walking over more would cost more than a table lookup by far.
 const PACKED_ENTRIES_MAX: usize = 64;
@@ -79,7 +79,7 @@ impl Set {
         if let Set::Table(members) = self { Some(members.table()) } else { None }
     }
 
-    /// As OBJECT ENCODING names it.
+    /// The name that OBJECT ENCODING returns.
     pub fn encoding(&self) -> &'static str {
         match self {
             Set::Ints(_) => "intset",

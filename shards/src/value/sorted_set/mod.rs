@@ -99,8 +99,7 @@ impl SortedSet {
         }
     }
 
-    /// The small form of members that stand in order and are distinct, whatever the thresholds say (loading); `None` if they
-    /// do not fit.
+    /// Builds the small form from sorted, distinct members, ignoring the thresholds (for loading); `None` if they do not fit.
     pub fn from_sorted<'a>(members: impl IntoIterator<Item = (Item<'a>, f64)>) -> Option<Self> {
         let mut packed = Packed::new();
         let fits = members.into_iter().all(|(member, score)| small::append(&mut packed, member, score));
@@ -124,7 +123,7 @@ impl SortedSet {
         if let Form::Tree(tree) = &self.0 { Some(tree.table()) } else { None }
     }
 
-    /// As OBJECT ENCODING names it.
+    /// The name that OBJECT ENCODING returns.
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
             Form::Packed(_) => "listpack",

@@ -188,8 +188,8 @@ fn a_large_set_is_freed_in_slices_and_scanned() {
     assert!(calls > 50, "freed in slices: {calls}");
 }
 
-/// A member with such a score, or a second one of the same name, was once not found in the order when it was removed, so that the
-/// order pointed to a freed block.
+/// Regression: a member with such a score, or a duplicate member, was not found in the order on removal, so the order pointed to
+/// a freed block.
 #[test]
 fn what_has_no_place_in_the_order_is_refused() {
     let limits = limits(0);

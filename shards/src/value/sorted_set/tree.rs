@@ -61,7 +61,7 @@ impl Ranked {
     }
 
     /// # Safety
-    /// The item must stand in the order of a tree that keeps its members during `'a`, or point to a block that lives as long.
+    /// The item must be in the order of a tree that keeps its members during `'a`, or point to a block that lives as long.
     #[inline]
     unsafe fn block<'a>(self) -> Scored<'a> {
         // SAFETY: the pointer is that of a live block, as the caller promises.
@@ -108,7 +108,7 @@ unsafe fn put_in_order(order: &mut BPlusTree<Ranked>, item: Ranked, score: f64, 
     assert!(added, "a member stands in the order once");
 }
 
-/// Takes the item of a block out, before the block goes or gets another score.
+/// Removes a block's item from the order, before the block is freed or its score changes.
 fn take_out_of_order(order: &mut BPlusTree<Ranked>, block: Scored<'_>) {
     // SAFETY: an order's items point to live blocks.
     let removed = order.remove_by(unsafe { probe(block) });

@@ -1,8 +1,8 @@
 //! A run of stream entries in one buffer.
 //!
-//! Most entries of a stream have the same fields, and many have values of the same lengths. So an entry repeats neither: it takes its field names from the last
-//! entry that has some of its own (`FULL`), and the forms of its values, which say how long they are (see [`item`](crate::value::item)), from the last entry
-//! that has these (`FULL` or `NAMED`).
+//! Most entries of a stream have the same fields, and many have values of the same lengths. So an entry repeats neither: it takes
+//! its field names from the last entry that stores names (`FULL`), and the forms of its values (their length headers, see
+//! [`item`](crate::value::item)) from the last entry that stores forms (`FULL` or `NAMED`).
 //!
 //! ```text
 //! FULL    head  id?  number of fields  names …  values …
@@ -15,9 +15,10 @@
 //!         63       two numbers follow: the milliseconds between, and the sequence number (if it is the same millisecond: the difference)
 //! ```
 //!
-//! Numbers have 7 bits in each byte, the lowest first. The id before the first entry's is the one before the block's own.
+//! Numbers use 7 bits per byte, lowest first. The first entry's id is relative to the predecessor of the block's id.
 //!
-//! Entries are removed from the front by being counted; any other removal writes the block anew. A block is small, and this is all that has to be said of it.
+//! Removing entries from the front only increments a counter; any other removal rewrites the block, which is cheap as blocks are
+//! small.
 
 use super::id::StreamId;
 use super::sorted::HasId;
@@ -48,16 +49,16 @@ impl BlockLimits {
     }
 }
 
-/// Bytes that the fields of one entry may have, names and values together. So a block fits offsets of 32 bits.
+/// Maximum size of one entry's names and values together, so that offsets within a block fit 32 bits.
 pub const ENTRY_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Clone)]
 pub struct Block {
-    /// That of the entry with which the block began.
+    /// The id of the first entry ever added to the block.
     id: StreamId,
     last: StreamId,
     data: Vec<u8>,
-    /// What an entry behind the last one can refer to.
+    /// The names and forms that the next entry can reuse.
     shared: Shared,
     /// Entries in `data`.
     count: u32,
@@ -67,7 +68,7 @@ pub struct Block {
     added: u32,
 }
 
-/// Where the parts are that an entry takes from those before it.
+/// Locates the names and forms that an entry reuses from earlier entries.
 #[derive(Clone, Copy, Default, Debug)]
 struct Shared {
     names: u32,
@@ -141,7 +142,8 @@ impl Block {
         true
     }
 
-    /// Adds an entry that has the field names of the last one, in one pass. False, and nothing is changed, if its values have other forms, or the block is full.
+    /// Adds an entry with the same field names as the last one, in one pass. Returns false and changes nothing if its values have
+    /// different forms or the block is full.
     #[inline]
     pub fn push_like(&mut self, id: StreamId, values: &[Item<'_>], limits: &BlockLimits) -> bool {
         debug_assert_eq!(values.len(), self.shared.fields as usize);
@@ -223,7 +225,7 @@ impl Block {
         true
     }
 
-    /// The block gets no more entries: gives back the room for them.
+    /// Frees the spare capacity of a block that will get no more entries.
     pub fn finish(&mut self) {
         self.data.shrink_to_fit();
     }
@@ -245,7 +247,7 @@ impl Block {
 struct Plan {
     form: u8,
     fields: u32,
-    /// Bytes behind its head and id.
+    /// Size of the entry in bytes, without its head and id.
     size: usize,
     like_size: u32,
 }
@@ -285,7 +287,7 @@ pub struct Fields<'a> {
     left: usize,
     name_at: usize,
     form_at: usize,
-    /// Where the next value stands without its form; `None`: it is at `form_at`, as a whole.
+    /// Offset of the next value, stored without its form. `None`: the whole value is at `form_at`.
     value_at: Option<usize>,
 }
 
@@ -325,7 +327,7 @@ struct Entries<'a> {
 }
 
 impl Entries<'_> {
-    /// Passes `count` elements; returns their bytes without their forms.
+    /// Skips `count` elements; returns their size in bytes without their forms.
     fn pass(&mut self, count: u32) -> u32 {
         let start = self.at;
         let mut forms = 0;

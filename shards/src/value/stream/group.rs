@@ -1,6 +1,7 @@
-//! Consumer groups: how far a group has read, and which entries its consumers have got and not acknowledged.
+//! Consumer groups: how far a group has read, and which entries were delivered to its consumers but not acknowledged.
 //!
-//! The pending entries of a group are in one order, with the number of the consumer that has each; a consumer has the ids of its own. Both change together.
+//! A group keeps all its pending entries in one sorted collection, each with its owner's consumer number. Each consumer also
+//! keeps the ids of its own pending entries. Both are updated together.
 
 use super::id::StreamId;
 use super::log::Log;
@@ -8,7 +9,7 @@ use super::sorted::{HasId, Sorted};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// An entry that a consumer has got and not acknowledged.
+/// An entry that was delivered to a consumer and not acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pending {
     pub id: StreamId,
@@ -24,7 +25,7 @@ impl HasId for Pending {
     }
 }
 
-/// A consumer's number in its group. Another one may have it after the consumer was removed.
+/// A consumer's number in its group. May be reused after the consumer is removed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ConsumerId(u32);
 
@@ -33,7 +34,7 @@ pub struct Consumer {
     pub name: Box<[u8]>,
     /// When it last asked for entries, in milliseconds since 1970.
     pub seen_ms: i64,
-    /// When it last got some; `None`: it never has.
+    /// When entries were last delivered to the consumer; `None`: never.
     pub active_ms: Option<i64>,
     pending: Sorted<StreamId>,
 }
@@ -49,10 +50,10 @@ impl Consumer {
 pub struct Group {
     /// The last entry that was delivered.
     pub last_id: StreamId,
-    /// How many of the stream's entries ever added the group has read; `None`: nobody knows.
+    /// Number of entries that the group has read, out of all ever added; `None`: unknown.
     pub entries_read: Option<u64>,
     pending: Sorted<Pending>,
-    /// By their numbers; `None`: the number is free.
+    /// Indexed by consumer number; `None`: the number is free.
     consumers: Vec<Option<Consumer>>,
     by_name: BTreeMap<Box<[u8]>, ConsumerId>,
 }
@@ -64,7 +65,7 @@ impl Group {
 
     // ---- what was read ----
 
-    /// Entry `id` is delivered. If it is a new one the group has read up to there.
+    /// Records the delivery of entry `id`. If the entry is new to the group, advances the group's read position to it.
     pub fn reads(&mut self, id: StreamId, log: &Log) {
         if id <= self.last_id {
             return;
@@ -77,7 +78,7 @@ impl Group {
         self.last_id = id;
     }
 
-    /// How many entries the group has still to read; `None`: nobody knows.
+    /// Number of entries that the group has yet to read; `None`: unknown.
     pub fn lag(&self, log: &Log) -> Option<i64> {
         if log.added == 0 {
             return Some(0);
@@ -152,21 +153,21 @@ impl Group {
         self.pending.iter().filter(move |pending| now.wrapping_sub(pending.delivered_ms) >= idle_ms)
     }
 
-    /// Whether there are such entries that were not deleted meanwhile.
+    /// Whether any [idle](Group::idle) entry still exists in the stream.
     pub fn has_idle(&self, log: &Log, now: i64, idle_ms: i64) -> bool {
         self.idle(now, idle_ms).any(|pending| log.get(pending.id).is_some())
     }
 
-    /// The ids of such entries, the one first that was delivered first.
+    /// The ids of up to `most` idle entries that still exist, oldest delivery first.
     pub fn take_idle(&self, log: &Log, now: i64, idle_ms: i64, most: usize) -> Vec<StreamId> {
-        // Mostly few of many are wanted: these are found without sorting all.
+        // Usually few of many are wanted; a heap finds them without sorting all.
         let mut idle: BinaryHeap<_> =
             self.idle(now, idle_ms).map(|pending| Reverse((pending.delivered_ms, pending.id))).collect();
         let oldest = std::iter::from_fn(|| idle.pop().map(|Reverse((_, id))| id));
         oldest.filter(|id| log.get(*id).is_some()).take(most).collect()
     }
 
-    /// Makes an entry pending, or changes what is known of one that is, also whose it is.
+    /// Adds a pending entry, or updates an existing one, including its owner.
     pub fn set_pending(&mut self, pending: Pending) {
         let Pending { id, consumer, .. } = pending;
         match self.pending.get_mut(id) {
@@ -182,7 +183,7 @@ impl Group {
         self.consumer_mut(consumer).pending.insert(id);
     }
 
-    /// An entry is not pending any more; `None`: it was not.
+    /// Removes and returns a pending entry; `None` if it was not pending.
     pub fn acknowledge(&mut self, id: StreamId) -> Option<Pending> {
         let pending = self.pending.remove(id)?;
         self.consumer_mut(pending.consumer).pending.remove(id);

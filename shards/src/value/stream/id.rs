@@ -32,7 +32,7 @@ impl StreamId {
         }
     }
 
-    /// As clients see it: `1526919030474-55`.
+    /// The text form that clients see: `1526919030474-55`.
     pub fn text(self) -> IdText {
         let mut text = IdText { bytes: [0; TEXT_MAX], len: 0 };
         text.push(itoa::Buffer::new().format(self.ms).as_bytes());
@@ -41,7 +41,7 @@ impl StreamId {
         text
     }
 
-    /// As RDB files hold it: both parts with their highest byte first.
+    /// The form used in RDB files: both parts big-endian.
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
@@ -52,7 +52,7 @@ impl StreamId {
     }
 }
 
-/// Two numbers of 20 digits, and what stands between them.
+/// Two numbers of 20 digits, and the separator.
 const TEXT_MAX: usize = 41;
 
 /// The text of an id, without an allocation.

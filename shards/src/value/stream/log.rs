@@ -1,11 +1,11 @@
-//! The entries of a stream, in blocks, and the figures that tell what was added and removed before.
+//! The entries of a stream, in blocks, and metadata about past additions and deletions.
 
 use super::block::{Block, BlockLimits, Entry};
 use super::id::StreamId;
 use super::sorted::{HasId, Sorted};
 use crate::value::item::Item;
 
-/// Bytes that a new block gets at most before it needs them.
+/// Maximum number of bytes preallocated for a new block.
 const RESERVED_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Default)]
@@ -14,7 +14,7 @@ pub struct Log {
     len: usize,
     /// The greatest id that the stream has had; new entries have greater ones.
     pub last_id: StreamId,
-    /// The greatest id that was deleted one by one; 0-0: none was.
+    /// The greatest id deleted individually (not by trimming the front); 0-0 if none.
     pub max_deleted_id: StreamId,
     /// Entries that were ever added.
     pub added: u64,
@@ -46,7 +46,7 @@ impl Log {
         self.blocks.len()
     }
 
-    /// Nodes of what orders the blocks.
+    /// Number of nodes in the index of blocks.
     pub fn node_count(&self) -> usize {
         1 + self.blocks.run_count()
     }
@@ -91,7 +91,8 @@ impl Log {
         is_in
     }
 
-    /// Adds the entries of a log from which none was removed. False, and nothing is changed, if they are not all behind `last_id`.
+    /// Appends a log from which no entry was removed. Returns false and changes nothing unless all its ids are greater than
+    /// `last_id`.
     pub fn append(&mut self, later: Log) -> bool {
         if later.is_empty() || later.first() <= self.last_id {
             return later.is_empty();
@@ -122,7 +123,7 @@ impl Log {
         true
     }
 
-    /// Begins a trim without a limit: removes thousands of the oldest entries at a time, and returns them so that they can be freed later.
+    /// First step of an unlimited trim: detaches the oldest entries thousands at a time, and returns them to be freed later.
     pub fn take_oldest(&mut self, keep: Keep) -> Log {
         let (before, len) = (self.len, &mut self.len);
         let blocks = self.blocks.take_runs(|run| {
@@ -137,8 +138,8 @@ impl Log {
         Log { blocks, len: before - self.len, ..Log::default() }
     }
 
-    /// Removes the oldest entries. `whole_blocks`: only as far as whole blocks can go. `limit`: does not begin with a block that would make it more than so many
-    /// entries; 0: no limit. Returns how many are gone.
+    /// Removes the oldest entries and returns their number. `whole_blocks`: removes whole blocks only. `limit`: stops before a
+    /// block that would take the total above this many entries; 0: no limit.
     pub fn trim(&mut self, keep: Keep, whole_blocks: bool, limit: u64) -> usize {
         let before = self.len;
         while let Some(block) = self.blocks.first_mut() {
@@ -180,7 +181,7 @@ impl Log {
         self.range(id, id).next()
     }
 
-    /// Whether an entry behind `id` may have been deleted one by one, so that nobody knows how many came after `id`.
+    /// Whether an entry from `id` on may have been deleted individually, so that the number of entries after `id` is unknown.
     pub(super) fn may_lack_after(&self, id: StreamId) -> bool {
         let deleted = self.max_deleted_id;
         self.len > 0 && deleted != StreamId::MIN && self.first() <= deleted && id <= deleted

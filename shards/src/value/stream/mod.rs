@@ -1,6 +1,7 @@
 //! Streams: entries under growing ids, and groups of consumers that read them.
 //!
-//! [`log`] has the entries, [`block`] how they are stored, [`group`] who has read what. A stream without entries is a value like any other.
+//! [`log`] holds the entries, [`block`] defines their storage format, and [`group`] tracks what consumers have read. An empty
+//! stream is a valid value.
 
 pub mod block;
 pub mod group;
@@ -21,19 +22,19 @@ use std::collections::BTreeMap;
 pub struct Stream {
     pub log: Log,
     pub groups: BTreeMap<Box<[u8]>, Group>,
-    /// `None`: no producer has asked for its messages to be added at most once. Only Redis 8.6 and later read a stream that has some.
+    /// `None`: no producer has used at-most-once adding. Only Redis 8.6 and later can read a stream with producers.
     pub producers: Option<Box<Producers>>,
 }
 
 /// What becomes of an entry's references (groups that have it pending) when the entry is to be deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum References {
-    /// They stay, although the entry is gone.
+    /// The references stay, although the entry is deleted.
     #[default]
     Keep,
-    /// They go with the entry.
+    /// The references are removed with the entry.
     Remove,
-    /// The entry is only deleted if there are none, and every group has read it.
+    /// The entry is deleted only if it has no references and every group has read it.
     Respect,
 }
 
@@ -43,7 +44,8 @@ impl Stream {
         self.groups.values().any(|group| group.last_id < id || group.pending().get(id).is_some())
     }
 
-    /// Prepares the deletion of an entry. The names of groups that do not have it pending any more are given to `released`. False: the entry must stay.
+    /// Prepares the deletion of an entry. Calls `released` with the name of each group whose pending entry was removed. False:
+    /// the entry must stay.
     pub fn release(&mut self, id: StreamId, references: References, mut released: impl FnMut(&[u8])) -> bool {
         match references {
             References::Keep => true,
@@ -89,7 +91,7 @@ impl Stream {
     }
 }
 
-/// As many allocations are freed in one step.
+/// Number of elements that one freeing step counts as.
 const FREED_TOGETHER: usize = 64;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The messages that producers have lately added to a stream, so that one which is sent again is not added twice (`XADD … IDMP`, Redis 8.6).
+//! The messages that producers have recently added to a stream, so that a resent message is not added twice (`XADD … IDMP`, Redis
+//! 8.6).
 //!
 //! A message is remembered for [`Window::seconds`] after the time in its entry's id, as long as it is among its producer's last [`Window::messages`]. Messages
 //! that are too old count as forgotten at once; their memory is freed as others are recorded.
@@ -30,9 +31,9 @@ impl Window {
 pub struct Producers {
     window: Window,
     by_name: BTreeMap<Arc<[u8]>, Producer>,
-    /// The producer that was last looked at for old messages.
+    /// The producer that the sweep for old messages checked last.
     swept: Arc<[u8]>,
-    /// Messages that were ever recorded, and those that were ever refused as repetitions.
+    /// Total messages recorded, and total messages refused as duplicates.
     pub added: u64,
     pub repeated: u64,
 }
@@ -56,7 +57,7 @@ impl Producer {
     }
 }
 
-/// Producers that are looked at for each new message: more than can come with it.
+/// Producers swept per new message. A message adds at most one producer, so the sweep keeps up.
 const SWEPT_AT_ONCE: usize = 2;
 
 impl Producers {
@@ -74,12 +75,12 @@ impl Producers {
         self.by_name.clear();
     }
 
-    /// The entry that a producer's message has become, if that is remembered at `now`.
+    /// The id of the entry created for a producer's message, if still remembered at `now`.
     pub fn find(&self, producer: &[u8], message: &[u8], now: i64) -> Option<StreamId> {
         self.by_name.get(producer)?.entries.get(message).copied().filter(|entry| self.window.has(*entry, now))
     }
 
-    /// Remembers the entry that a message has become.
+    /// Records the id of the entry created for a message.
     pub fn record(&mut self, producer: &[u8], message: &[u8], entry: StreamId) {
         let (Producer { entries, order }, name) = (self.by_name.entry(producer.into()).or_default(), Arc::<[u8]>::from(message));
         if entries.insert(name.clone(), entry).is_some() {

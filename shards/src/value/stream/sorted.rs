@@ -1,11 +1,11 @@
-//! What has an id, in the order of the ids: a stream's blocks, and the pending entries of its groups.
+//! A collection sorted by stream id, used for a stream's blocks and for the pending entries of its groups.
 //!
-//! The elements are in runs of at most [`RUN_MAX`], which a tree finds by the id of the first. Nearly all are added behind the last one: a run is then full
-//! before the next begins, so that little memory is lost, and nothing is ever moved as a whole. A run keeps the key under which it was made, also if its first
-//! element is removed.
+//! Elements are stored in runs of at most [`RUN_MAX`], indexed in a tree by the id of their first element. Nearly all elements
+//! are appended, so a run fills up before the next begins; little memory is wasted, and the collection is never moved as a whole.
+//! A run keeps its original key even if its first element is removed.
 //!
-//! A copy shares the runs with the original, and whichever of them changes a run copies that run first. So a save takes a stream of ten million entries in the time
-//! that two thousand pointers need.
+//! A clone shares its runs with the original, copy-on-write. So a save can snapshot a stream of ten million entries by copying
+//! two thousand pointers.
 //!
 //! Cost: O(log N) to find the run, then a search within it; adding or removing amid a run moves the elements behind.
 
@@ -73,7 +73,7 @@ impl<T: HasId + Clone> Sorted<T> {
         Arc::make_mut(self.runs.last_entry()?.into_mut()).last_mut()
     }
 
-    /// The run in which `id` is, if it is anywhere, and the index of the first element that is not before `id`.
+    /// The run that would contain `id`, and the index of its first element not less than `id`.
     fn place(&self, id: StreamId) -> Option<(StreamId, usize)> {
         let (key, run) = self.runs.range(..=id).next_back()?;
         Some((*key, run.partition_point(|element| element.id() < id)))
@@ -91,9 +91,10 @@ impl<T: HasId + Clone> Sorted<T> {
         Arc::make_mut(run).get_mut(at)
     }
 
-    /// The last element that is not behind `id`.
+    /// The last element whose id is at most `id`.
     pub fn at_or_before(&mut self, id: StreamId) -> Option<&mut T> {
-        // The first element of a run may be behind `id`, and the run's key before: then it is the last one of the run before.
+        // A run's key may be at most `id` while its first element is greater; the result is then the last element of the previous
+        // run.
         self.runs.range_mut(..=id).rev().find_map(|(_, run)| {
             let after = run.partition_point(|element| element.id() <= id);
             Arc::make_mut(run).get_mut(after.checked_sub(1)?)
@@ -144,7 +145,7 @@ impl<T: HasId + Clone> Sorted<T> {
         self.runs.values().flat_map(|run| run.iter())
     }
 
-    /// The elements from `id` on. The first one may be the one before `id`.
+    /// The elements from `id` on, possibly preceded by the last element before `id`.
     pub fn from(&self, id: StreamId) -> impl Iterator<Item = &T> {
         let (key, at) = self.place(id).unwrap_or_default();
         self.runs.range(key..).flat_map(|(_, run)| run.iter()).skip(at.saturating_sub(1))
@@ -155,7 +156,7 @@ impl<T: HasId + Clone> Sorted<T> {
         self.runs.range(..=id).rev().flat_map(|(_, run)| run.iter().rev()).skip_while(move |element| element.id() > id)
     }
 
-    /// Removes the first runs, as long as `goes` says so of each, and returns them.
+    /// Removes and returns the leading runs for which `goes` is true.
     pub fn take_runs(&mut self, mut goes: impl FnMut(&[T]) -> bool) -> Sorted<T> {
         let mut taken = Sorted::default();
         while let Some(first) = self.runs.first_entry().filter(|first| goes(first.get())) {

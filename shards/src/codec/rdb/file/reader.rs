@@ -88,7 +88,8 @@ impl Record<'_> {
         self.entry_behind(Vec::new(), limits)
     }
 
-    /// The same for a record that lacks the `earlier` entries of its stream: see [`FileReader::take_stream_nodes`].
+    /// As [`Record::entry`], for a stream whose `earlier` entries were taken out of the record; see
+    /// [`FileReader::take_stream_nodes`].
     pub fn entry_behind(&self, earlier: Vec<Log>, limits: &ValueLimits) -> Result<OwnedEntry, FileError> {
         if let Some(what) = self.unsupported() {
             return Err(self.error(0, Cause::Unsupported(what)));
@@ -421,15 +422,15 @@ impl FileReader {
         self.cutter.event(token, began)
     }
 
-    /// Between two chunks: if a stream has begun and not ended, removes the nodes that have come, provided that it has `bytes_min` bytes so far. The
-    /// stream's [`Record`] will lack their entries.
+    /// Call between chunks. If a partly received stream has at least `bytes_min` bytes buffered, removes and returns its complete
+    /// nodes. The stream's [`Record`] will lack their entries.
     pub fn take_stream_nodes(&mut self, bytes_min: usize) -> Option<StreamNodes> {
         self.cutter.inside.filter(|_| self.gathered.len() >= bytes_min)?;
         let before = self.gathered.len();
         let nodes = StreamNodes::take(&mut self.gathered)?;
         self.offset += (before - self.gathered.len()) as u64;
         self.cutter.inside = None;
-        // The skipper begins anew. Should it meet damage, the next chunk brings it there again.
+        // Restart the skipper. An error can be ignored here: it recurs with the next chunk.
         (self.need, self.cutter.inside) = match self.cutter.cut(&self.gathered, self.offset) {
             Ok(Step::Need(need)) => (need, self.cutter.inside),
             _ => (0, None),
@@ -529,7 +530,7 @@ impl FileReader {
             match step? {
                 Step::Need(need) => self.need = need,
                 Step::Done(len) => {
-                    // What was copied too much is from the last piece, as the token was incomplete before it.
+                    // Any excess bytes came from the last piece, as the token was incomplete before it.
                     self.at -= self.gathered.len() - len;
                     self.gathered.truncate(len);
                     return Ok(Some(Place::Gathered));

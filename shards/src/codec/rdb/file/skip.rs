@@ -325,7 +325,7 @@ impl Cursor<'_> {
 mod tests {
     use super::*;
 
-    /// Where the token ends when it comes byte by byte; each byte is asked for in vain at most once per length or header.
+    /// Feeds the token byte by byte to find its end. Checks that the skipper never asks for bytes that it already has.
     fn end_of(token: &[u8]) -> Result<Step, &'static str> {
         let mut skipper = Skipper::default();
         skipper.begin(form(token[0]).ok_or("no such token")?);

@@ -330,7 +330,7 @@ fn errors_say_where_and_what() {
     assert!(verdict.events[1].ends_with(empty), "{}", verdict.events[1]);
 }
 
-/// The whole value must be held, but no more than twice, and not before it has come.
+/// The reader must buffer the whole value, but in at most twice its size, and must not allocate before the data arrives.
 #[test]
 fn a_value_larger_than_any_chunk() {
     const LEN: usize = 20 << 20;
