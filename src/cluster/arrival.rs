@@ -98,7 +98,8 @@ impl Cluster {
     pub(super) fn watch_arrivals(&mut self) {
         let is_over = |job: &Job| job.outcome.is_none() && (self.is_replica() || self.now - job.heard_ms > SILENCE_MAX_MS);
         if let Some(at) = self.arrivals.iter().position(is_over) {
-            self.drop_arrival(at, Outcome::Failed, "The source node says nothing any more");
+            let why = if self.is_replica() { "This node has become a replica" } else { "The source node does not respond" };
+            self.drop_arrival(at, Outcome::Failed, why);
         }
     }
 }

@@ -420,7 +420,8 @@ impl Cluster {
             // Do not reclaim in a minority partition: this node may have been replaced, and a newer claim would take the slots
             // from its successor.
             Step::Ends if passed_ms > 2 * self.timeout_ms().max(PAUSE_MAX_MS) && self.health.is_up => {
-                // The target may have claimed the slots without any node hearing of it; bump the epoch to supersede that claim.
+                // The target may have claimed the slots in the next epoch without any node hearing of it. Skip that epoch.
+                self.current_epoch += 1;
                 self.bump_epoch();
                 self.end_departure(Outcome::Failed, "The target node has gone at the end");
             }

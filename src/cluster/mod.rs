@@ -669,7 +669,8 @@ impl Cluster {
     // ---- helpers ----
 
     fn timeout_ms(&self) -> i64 {
-        i64::try_from(self.config.cluster_node_timeout).unwrap_or(i64::MAX / 16)
+        // Capped, so that sums of a few timeouts do not overflow.
+        self.config.cluster_node_timeout.min(1 << 53) as i64
     }
 
     fn address_of(&self, key: NodeKey) -> Address {

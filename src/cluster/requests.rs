@@ -119,7 +119,7 @@ impl Cluster {
             parse_i64(args.at(at)).ok_or_else(wrong)
         };
         let port = number(3, "TCP base")?;
-        let bus_port = if args.len() > 4 { number(4, "TCP bus")? } else { port + i64::from(BUS_PORT_DISTANCE) };
+        let bus_port = if args.len() > 4 { number(4, "TCP bus")? } else { port.saturating_add(BUS_PORT_DISTANCE.into()) };
         let ip = std::str::from_utf8(args.at(2)).ok().and_then(|ip| ip.parse::<IpAddr>().ok());
         let ports =
             u16::try_from(port).ok().zip(u16::try_from(bus_port).ok()).filter(|(port, bus_port)| *port > 0 && *bus_port > 0);

@@ -4,6 +4,7 @@
 use super::context::Context;
 use super::group::Group;
 use super::hello::RUN_ID_DIGITS;
+use super::timing::LONGEST_MS;
 use super::{Name, Sentinel};
 use crate::config::load::{Declaration, LoadError};
 use crate::config::rewrite::SentinelLine;
@@ -137,7 +138,7 @@ impl Group {
     /// A directive that names this primary.
     fn read(&mut self, name: &str, values: &[&str], context: &mut Context) -> Result<(), &'static str> {
         let value = values[0];
-        let number = parse_i64(value.as_bytes()).unwrap_or(0);
+        let number = parse_i64(value.as_bytes()).unwrap_or(0).min(LONGEST_MS);
         let positive = Some(number).filter(|number| *number > 0).ok_or(NOT_POSITIVE);
         let options = &mut self.options;
         match name {

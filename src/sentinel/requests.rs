@@ -36,7 +36,7 @@ fn text(word: &[u8]) -> String {
 }
 
 fn positive(word: &[u8]) -> Option<i64> {
-    parse_i64(word).filter(|number| *number > 0)
+    parse_i64(word).filter(|number| *number > 0).map(|number| number.min(timing::LONGEST_MS))
 }
 
 impl Sentinel {

@@ -1,5 +1,8 @@
 //! The periods and limits of a Sentinel, in milliseconds. SENTINEL DEBUG shows and changes them.
 
+/// Longer periods are capped to this (285,000 years), so that their sums and multiples do not overflow.
+pub const LONGEST_MS: i64 = 1 << 53;
+
 /// All in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {

@@ -8,7 +8,7 @@ use super::packet::{GOSSIP_BYTES, HEAD_BYTES};
 use super::slot_map::{ByKeys, SlotMap, Verdict, Wanted};
 use kvshard::keyspace::slot::SlotId;
 use std::env;
-use world::{Files, Host, PORT, TIMEOUT_MS, World};
+use world::{Files, Host, PORT, TIMEOUT_MS, World, slots_of};
 
 #[test]
 fn nodes_that_meet_become_a_cluster() {
@@ -199,6 +199,44 @@ fn slots_move_as_a_whole() {
     world.cut.clear();
     world.run_until(60_000, |world| world.disagreement().is_none());
     assert_eq!(world.owner(1, 5), Some(world.id(0)));
+}
+
+/// The target takes the slots and dies before any node hears of it, so the source reclaims them and acknowledges writes.
+#[test]
+fn a_target_that_returns_does_not_win_reclaimed_slots() {
+    for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1), (2, 0), (0, 2)] {
+        let mut world = World::with_cluster(7, 3, 0);
+        (0..3).for_each(|host| world.configure(host, |config| config.cluster_require_full_coverage = false));
+        let (slot, source) = (slots_of(from, 3).0 as u16, Some(world.id(from)));
+        assert_eq!(world.move_slots(from, to), Ok("+OK\r\n".to_owned()));
+        let end_is_sent = (0..5000).any(|_| {
+            world.run(1);
+            world.machine(from).departures.closed().is_some()
+        });
+        assert!(end_is_sent);
+        world.cut = [(to, from), (to, 3 - from - to)].into();
+        world.run_until(1000, |world| world.owner(to, slot) != source);
+        world.stop(to);
+        world.run_until(60_000, |world| !world.machine(from).departures.is_any());
+        assert_eq!(world.owner(from, slot), source);
+        world.run(1000);
+        world.cut.clear();
+        world.start(to, Files::All);
+        world.run_until(60_000, |world| world.disagreement().is_none());
+        assert_eq!(world.owner(to, slot), source, "from {from} to {to}");
+    }
+}
+
+#[test]
+fn huge_numbers_do_not_overflow() {
+    let mut world = World::with_cluster(1, 3, 1);
+    let refused = world.ask(0, Cluster::meet, &format!("meet 10.0.0.9 {}", i64::MAX));
+    assert_eq!(refused, Err(format!("ERR Invalid node address specified: 10.0.0.9:{}", i64::MAX)));
+    world.configure(1, |config| config.cluster_node_timeout = i64::MAX as u64);
+    let owner = world.owner(1, 0);
+    world.stop(0);
+    world.run(4 * TIMEOUT_MS);
+    assert_eq!(world.owner(1, 0), owner, "one of two primaries never suspects the third");
 }
 
 #[test]

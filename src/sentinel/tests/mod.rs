@@ -195,6 +195,19 @@ fn a_restarted_sentinel_knows_what_it_knew() {
 }
 
 #[test]
+fn the_longest_timeout_does_not_overflow() {
+    let (mut world, longest) = (settled(5, 3), i64::MAX.to_string());
+    let order: [&[u8]; 5] = [b"SENTINEL", b"set", b"m", b"failover-timeout", longest.as_bytes()];
+    (0..3).for_each(|host| drop(world.request(host, Sentinel::set, &order).expect("accepted")));
+    world.request(1, Sentinel::force_failover, &[b"SENTINEL", b"failover", b"m"]).expect("accepted");
+    world.run_for(30_000);
+    let primary = world.primary_of(1);
+    world.stop_node(primary);
+    world.run_for(30_000);
+    assert!(world.names(1).contains(&"+odown"));
+}
+
+#[test]
 fn a_forced_failover_needs_no_failure() {
     let mut world = settled(5, 3);
     let order: [&[u8]; 3] = [b"SENTINEL", b"failover", b"m"];
