@@ -120,6 +120,8 @@ fn an_empty_data_set_is_taken_where_it_is_meant() {
     wait_until("FLUSHALL is followed", || has(Value::Null));
     primary.client().run("SET a 2");
     wait_until("it follows", || has(Value::bulk("2")));
+    // A REPLICAOF that changes nothing does not permit the next empty data set.
+    replica.follow(primary.port);
     // It counts its keys several times a second.
     std::thread::sleep(Duration::from_millis(300));
     primary.kill();

@@ -114,7 +114,6 @@ impl<T: Transport> Peers<T> {
 
     pub(super) fn replica_of(&mut self, primary: Option<PrimaryAddress>, asker: Option<Asker>) {
         self.following.orders.push_back(ReplicaOf { primary: primary.clone(), asker });
-        self.following.is_ordered = true;
         if let Err(text) = self.machine.replica_of(self.now, primary.map(address), &mut self.outputs) {
             self.following.orders.pop_back();
             self.answer(asker, format!("-ERR {text}\r\n").as_bytes());
@@ -125,6 +124,8 @@ impl<T: Transport> Peers<T> {
     /// The oldest REPLICAOF has taken effect.
     pub(super) fn replica_of_done(&mut self, reply: &str) {
         if let Some(order) = self.following.orders.pop_front() {
+            // If the link is up, the command has only repeated the current primary.
+            self.following.is_ordered = !self.machine.endpoint().link().is_up();
             // First, so that a client that has the answer finds the new role in INFO.
             self.publish();
             self.answer(order.asker, reply.as_bytes());

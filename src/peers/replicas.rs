@@ -27,7 +27,7 @@ pub(super) struct Replicas {
     /// The last piece of the streamed snapshot has come.
     is_whole: bool,
     /// The last snapshot that was written to disk for replicas.
-    file: Option<File>,
+    file: Option<Arc<File>>,
 }
 
 /// A SHUTDOWN that waits for the replicas.
@@ -61,7 +61,7 @@ impl<T: Transport> Peers<T> {
         match output {
             Output::Send { to, bytes } => self.post(to, Post::Bytes(bytes)),
             Output::SendFile { to, bytes } => {
-                if let Some(file) = self.replicas.file.as_ref().and_then(|file| file.try_clone().ok()) {
+                if let Some(file) = self.replicas.file.clone() {
                     self.post(to, Post::File { file, bytes });
                 }
             }
@@ -130,7 +130,7 @@ impl<T: Transport> Peers<T> {
                 let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
                 match opened {
                     Ok((file_bytes, file)) => {
-                        self.replicas.file = Some(file);
+                        self.replicas.file = Some(Arc::new(file));
                         if self.config.rdb_del_sync_files && !self.config.keeps_data() {
                             let name = path.file_name().unwrap_or_default().to_string_lossy();
                             log::notice(&format!(

@@ -310,7 +310,7 @@ async fn write(line: Line, mut socket: io::WriteHalf<net::TcpStream>, posted: Lo
                 let written = socket.write_all(&bytes).await;
                 written.inspect(|()| line.sent(bytes.len() as u64))
             }
-            Some(Post::File { file, bytes }) => write_file(&line, &mut socket, file, bytes).await,
+            Some(Post::File { file, bytes }) => write_file(&line, &mut socket, &file, bytes).await,
             Some(Post::End) => break String::new(),
             // The connection was shut down.
             None => return,
@@ -322,7 +322,7 @@ async fn write(line: Line, mut socket: io::WriteHalf<net::TcpStream>, posted: Lo
     line.closed(&why);
 }
 
-async fn write_file(line: &Line, socket: &mut io::WriteHalf<net::TcpStream>, file: File, bytes: u64) -> io::Result<()> {
+async fn write_file(line: &Line, socket: &mut io::WriteHalf<net::TcpStream>, file: &File, bytes: u64) -> io::Result<()> {
     let (mut left, mut buffer) = (bytes, vec![0; FILE_BYTES]);
     let mut at = 0;
     while left > 0 {

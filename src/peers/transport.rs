@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 /// Connections to other nodes. Each is named by its client id (`id=` in CLIENT LIST), which no other connection ever has.
 ///
@@ -42,7 +43,7 @@ pub enum Post {
     Bytes(Chunk),
     /// The first `bytes` bytes of a file.
     File {
-        file: File,
+        file: Arc<File>,
         bytes: u64,
     },
     /// The connection is to be closed when everything before has been sent. `closed` follows.
