@@ -11,11 +11,10 @@ use hashbrown::HashMap;
 use kvscript::{Digest, Interpreter, ScriptFlags, Shebang};
 use kvshard::Error;
 use sha1::{Digest as _, Sha1};
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Scripts of EVAL that are kept; older ones are forgotten, as in Redis since 7.4. Those of SCRIPT LOAD stay.
+/// Scripts of EVAL that are kept; the least recently used are evicted, as in Redis since 7.4. Those of SCRIPT LOAD stay.
 const EVALS_MAX: usize = 500;
 /// Bytes that the scripts of one interpreter may use.
 const MEMORY_MAX: usize = 1 << 30;
@@ -38,6 +37,15 @@ pub struct Script {
     /// Bytes of the shebang, which is not compiled.
     skipped: usize,
     reach: Arc<Reach>,
+    usage: Arc<Usage>,
+}
+
+/// Eviction state, shared by all cores' copies of a script. It changes only after scripts were added, so cores mostly just read it.
+#[derive(Default)]
+struct Usage {
+    /// The value of [`ScriptCache::added`] when the script was last used.
+    used_at: AtomicU64,
+    is_evicted: AtomicBool,
 }
 
 impl Script {
@@ -45,7 +53,7 @@ impl Script {
         let shebang = Shebang::of_script(text).map_err(|error| Error::Owned(format!("ERR {error}")))?;
         let digest = Sha1::digest(text).into();
         let (name, reach) = (hex::encode(digest), Reach::of(text));
-        Ok(Script { digest, name, text: text.into(), flags: shebang.flags, skipped: shebang.len, reach })
+        Ok(Script { digest, name, text: text.into(), flags: shebang.flags, skipped: shebang.len, reach, usage: Arc::default() })
     }
 }
 
@@ -109,6 +117,8 @@ pub struct ScriptCache {
     cached: Mutex<Cached>,
     /// Incremented by SCRIPT FLUSH, which invalidates the cores' local caches.
     flushes: AtomicU64,
+    /// Number of scripts that EVAL has added: the clock for [`Usage::used_at`].
+    added: AtomicU64,
     /// Scripts of EVAL that were forgotten to keep their number small.
     pub evicted: AtomicU64,
     /// Scripts may run `noscript` commands (DEBUG SET-DISABLE-DENY-SCRIPTS).
@@ -119,7 +129,7 @@ pub struct ScriptCache {
 struct Cached {
     scripts: HashMap<Digest, Arc<Script>>,
     /// Scripts added only by EVAL, oldest first.
-    evals: VecDeque<Digest>,
+    evals: Vec<Arc<Script>>,
 }
 
 impl ScriptCache {
@@ -137,17 +147,34 @@ impl ScriptCache {
         let (digest, is_new) = (script.digest, !cached.scripts.contains_key(&script.digest));
         let script = cached.scripts.entry(digest).or_insert(script).clone();
         if stays {
-            cached.evals.retain(|other| *other != digest);
+            cached.evals.retain(|other| other.digest != digest);
         } else if is_new {
-            cached.evals.push_back(digest);
-            if cached.evals.len() > EVALS_MAX
-                && let Some(oldest) = cached.evals.pop_front()
-            {
-                cached.scripts.remove(&oldest);
-                self.evicted.fetch_add(1, Ordering::Relaxed);
+            if cached.evals.len() == EVALS_MAX {
+                self.evict(&mut cached);
             }
+            self.added.fetch_add(1, Ordering::Relaxed);
+            self.touch(&script);
+            cached.evals.push(script.clone());
         }
         script
+    }
+
+    /// Evicts the least recently used script of EVAL.
+    fn evict(&self, cached: &mut Cached) {
+        let oldest = (0..cached.evals.len()).min_by_key(|at| cached.evals[*at].usage.used_at.load(Ordering::Relaxed));
+        if let Some(script) = oldest.map(|at| cached.evals.remove(at)) {
+            script.usage.is_evicted.store(true, Ordering::Relaxed);
+            cached.scripts.remove(&script.digest);
+            self.evicted.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Records a use of the script.
+    fn touch(&self, script: &Script) {
+        let now = self.added.load(Ordering::Relaxed);
+        if script.usage.used_at.load(Ordering::Relaxed) != now {
+            script.usage.used_at.store(now, Ordering::Relaxed);
+        }
     }
 
     pub fn flush(&self) {
@@ -193,10 +220,12 @@ impl Scripts {
     /// The script with this digest.
     pub fn find(&mut self, cache: &ScriptCache, digest: &Digest) -> Option<Arc<Script>> {
         self.look_at_flushes(cache);
-        if let Some(script) = self.known.get(digest) {
+        if let Some(script) = self.known.get(digest).filter(|script| !script.usage.is_evicted.load(Ordering::Relaxed)) {
+            cache.touch(script);
             return Some(script.clone());
         }
         let script = cache.find(digest)?;
+        cache.touch(&script);
         self.remember(cache, &script);
         Some(script)
     }
@@ -333,5 +362,21 @@ mod tests {
         assert!(other.find(&cache, &script.digest).is_none() && one.find(&cache, &script.digest).is_none());
         let error = one.of_text(&cache, b"return (", false, 1).err().map(|error| error.text().into_owned());
         assert!(error.is_some_and(|error| error.starts_with("ERR Error compiling script (new function): user_script:1:")));
+    }
+
+    /// Regression: a core kept its copy of an evicted script, so EVAL did not add it again, and other cores answered NOSCRIPT.
+    #[test]
+    fn the_least_recently_used_script_is_evicted_on_all_cores() {
+        let (cache, mut one, mut other) = (ScriptCache::default(), Scripts::default(), Scripts::default());
+        let eval = |core: &mut Scripts, text: &str| core.of_text(&cache, text.as_bytes(), false, 1).expect("it compiles").digest;
+        let (hot, cold) = (eval(&mut one, "return 'hot'"), eval(&mut one, "return 'cold'"));
+        for number in 0..2 * EVALS_MAX {
+            eval(&mut other, &format!("return {number}"));
+            assert!(one.find(&cache, &hot).is_some());
+        }
+        assert!(other.find(&cache, &hot).is_some());
+        assert!(one.find(&cache, &cold).is_none() && other.find(&cache, &cold).is_none());
+        eval(&mut one, "return 'cold'");
+        assert!(other.find(&cache, &cold).is_some());
     }
 }
