@@ -41,7 +41,6 @@ pub struct Client {
     /// Other clients redirect their invalidation messages to this one (REDIRECT).
     pub hears_for_others: bool,
     pub last_command: Option<&'static Registered>,
-    pub total_commands: u64,
     /// Replica details that the client has announced with REPLCONF. `None`: it has announced none.
     pub(super) about: Option<Box<About>>,
 }
@@ -155,7 +154,6 @@ impl Client {
             tracking: None,
             hears_for_others: false,
             last_command: None,
-            total_commands: 0,
             about: None,
         }
     }

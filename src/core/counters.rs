@@ -73,7 +73,7 @@ impl Ending {
 
 /// Buckets of a latency histogram: 8 of 128 ns each up to 1 µs, then 8 per doubling to above 8 s.
 pub const BUCKETS: usize = 8 * 24;
-const STEPS_PER_DOUBLING: u32 = 3;
+const STEP_BITS: u32 = 3;
 
 /// The bucket of a latency.
 pub fn bucket(nanos: u64) -> usize {
@@ -82,8 +82,8 @@ pub fn bucket(nanos: u64) -> usize {
         return value as usize;
     }
     let magnitude = 63 - value.leading_zeros();
-    let step = (value >> (magnitude - STEPS_PER_DOUBLING)) & 7;
-    (((magnitude - STEPS_PER_DOUBLING + 1) as usize) * 8 + step as usize).min(BUCKETS - 1)
+    let step = (value >> (magnitude - STEP_BITS)) & 7;
+    (((magnitude - STEP_BITS + 1) as usize) * 8 + step as usize).min(BUCKETS - 1)
 }
 
 /// The largest latency of a bucket, nanoseconds.
@@ -91,8 +91,8 @@ pub fn bucket_end(bucket: usize) -> u64 {
     if bucket < 8 {
         return ((bucket as u64 + 1) << 7) - 1;
     }
-    let (magnitude, step) = (bucket as u32 / 8 - 1 + STEPS_PER_DOUBLING, bucket as u64 % 8);
-    ((((8 + step + 1) << (magnitude - STEPS_PER_DOUBLING)) << 7) - 1).max(1)
+    let (magnitude, step) = (bucket as u32 / 8 - 1 + STEP_BITS, bucket as u64 % 8);
+    ((((8 + step + 1) << (magnitude - STEP_BITS)) << 7) - 1).max(1)
 }
 
 /// The latency that `percent` of the calls did not exceed, nanoseconds; 0 without calls.

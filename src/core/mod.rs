@@ -287,10 +287,7 @@ impl Core {
     pub fn close(&mut self, index: usize, after_output: bool) {
         if let Some(connection) = self.connections.get_mut(index) {
             connection.link.closing = true;
-            connection.link.close_after_output |= after_output;
-            if !after_output {
-                connection.link.close_after_output = false;
-            }
+            connection.link.close_after_output = after_output;
             self.to_close.push(index);
         }
     }

@@ -480,7 +480,6 @@ impl Engine {
             return false;
         }
         connection.client.last_command = Some(command);
-        connection.client.total_commands += 1;
         if command.is_script() {
             return self.start_script(index, command, args, target, key);
         }

@@ -9,6 +9,7 @@
 
 use std::fmt;
 use std::io::{self, Write};
+use std::mem::ManuallyDrop;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -326,7 +327,8 @@ fn cancel_fd_works(ring: &mut IoUring) -> io::Result<bool> {
 fn buffer_ring_works(ring: &mut IoUring, multishot: bool) -> io::Result<bool> {
     const BUFFERS: u16 = 2;
     const BUFFER_BYTES: u32 = 64;
-    let pool = BufferPool::new(BUFFERS, BUFFER_BYTES, true)?;
+    // An error leaks the pool, as the kernel may still write to it.
+    let pool = ManuallyDrop::new(BufferPool::new(BUFFERS, BUFFER_BYTES, true)?);
     let (address, entries) = pool.shared_ring().expect("a shared pool was asked for");
     // SAFETY: the mapping at `address` holds `entries` entries and lives until the group is unregistered below.
     unsafe { ring.submitter().register_buf_ring_with_flags(address, entries, BUFFER_GROUP, 0) }?;
@@ -348,6 +350,7 @@ fn buffer_ring_works(ring: &mut IoUring, multishot: bool) -> io::Result<bool> {
         ring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&patience))?;
     }
     ring.submitter().unregister_buf_ring(BUFFER_GROUP)?;
+    drop(ManuallyDrop::into_inner(pool));
     let cqe = outcome?;
     Ok(cqe.result() == 1 && cqueue::buffer_select(cqe.flags()).is_some() && cqueue::more(cqe.flags()) == multishot)
 }

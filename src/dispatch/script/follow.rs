@@ -42,7 +42,6 @@ impl Engine {
         let connection = &mut self.core.connections[caller.index];
         connection.link.query_at += request_bytes;
         connection.client.last_command = Some(command);
-        connection.client.total_commands += 1;
         (block.commands[0], block.next, block.now) = ((command, args), 0, None);
         block.follower = Some(Follower { request_bytes, until_nanos });
         true
