@@ -531,6 +531,27 @@ mod tests {
     }
 
     #[test]
+    fn a_segment_is_settled_only_when_all_before_it_are_synced() {
+        let mut log = Log::default();
+        for seq in 1..=3 {
+            log.switch(Some(segment(seq)), false);
+            log.append(0, &mut effects("a"));
+            if seq == 2 {
+                assert!(matches!(log.next_operation(0, AppendFsync::No, false), Some(LogOperation::Sync { .. })));
+            }
+            let write = log.next_operation(0, AppendFsync::No, false);
+            written(&mut log, write);
+        }
+        log.synced(0, Ok(0));
+        assert!(!log.is_pending(), "the second segment is only written");
+        let sync = log.next_operation(0, AppendFsync::No, false);
+        assert!(matches!(sync, Some(LogOperation::Sync { segment }) if segment.seq.0 == 2));
+        log.synced(0, Ok(0));
+        let write = log.next_operation(0, AppendFsync::No, false);
+        assert!(written(&mut log, write).ends_with(": #KVSETTLED "));
+    }
+
+    #[test]
     fn a_failure_is_tried_again_from_the_same_place() {
         let policy = AppendFsync::Always;
         let mut log = Log::default();

@@ -673,3 +673,18 @@ fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
     ];
     NotifyFlags(PAIRS.iter().filter(|(from, _)| events.any(*from)).fold(0, |bits, (_, to)| bits | to.0))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shutdown_is_either_aborted_or_final() {
+        let [aborted, decided] = [(); 2].map(|()| Shutdown::default());
+        [&aborted, &decided].into_iter().for_each(|shutdown| shutdown.want(ShutdownOptions::default(), None));
+        assert!(aborted.abort());
+        [&aborted, &decided].into_iter().for_each(Shutdown::decide);
+        assert!(!aborted.is_requested());
+        assert!(decided.is_requested() && !decided.abort());
+    }
+}

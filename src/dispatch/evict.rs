@@ -320,8 +320,61 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Config;
     use crate::exchange::replication::Mode;
-    use crate::simulation::node::lone_engine;
+    use crate::simulation::node::{REGISTRY, args_of, lone_engine, run_on};
+    use kvshard::Shard;
+    use kvshard::keyspace::ClientId;
+    use std::sync::Arc;
+
+    /// A core with the key "a", above its memory limit.
+    fn full(maxmemory_policy: MaxmemoryPolicy) -> Engine {
+        let (mut engine, _to_peers) = lone_engine();
+        run_on(shard(&mut engine), "SET a 1");
+        engine.core.apply_config(Arc::new(Config { maxmemory: 1, maxmemory_policy, ..Config::default() }));
+        engine.look_at_node();
+        engine.publish_candidate();
+        engine
+    }
+
+    fn shard(engine: &mut Engine) -> &mut Shard {
+        engine.core.shard.as_mut().expect("nothing is lent")
+    }
+
+    #[test]
+    fn a_core_that_is_asked_for_memory_evicts_nothing_during_a_pause() {
+        for is_paused in [true, false] {
+            let mut engine = full(MaxmemoryPolicy::AllkeysRandom);
+            engine.core.node.replication.pauses_writes.store(is_paused, Ordering::Release);
+            engine.look_at_node();
+            engine.ask_core(0, 1 << 20);
+            engine.continue_eviction();
+            assert_eq!(shard(&mut engine).key_count(), usize::from(is_paused));
+        }
+    }
+
+    #[test]
+    fn evicting_a_watched_key_breaks_the_transaction() {
+        let mut engine = full(MaxmemoryPolicy::AllkeysRandom);
+        let (client, now) = (ClientId(1), engine.core.now);
+        shard(&mut engine).watch_key(client, 0, b"a", now);
+        assert!(!shard(&mut engine).watch_is_broken(client, now));
+        engine.evict_here(1 << 20, u64::MAX);
+        assert!(shard(&mut engine).watch_is_broken(client, now));
+    }
+
+    /// Memory may run out after the gate has admitted the operation.
+    #[test]
+    fn an_operation_that_needs_memory_is_refused_when_it_has_its_keys() {
+        for (line, keys) in [("SET b 1", 1), ("DEL a", 0)] {
+            let (mut engine, args) = (full(MaxmemoryPolicy::NoEviction), args_of(line));
+            let (index, _) = engine.inner_client(ClientId(1));
+            engine.core.connections[index].client.session.is_loader = false;
+            engine.begin_on_all(engine.caller(index), REGISTRY.find(args.args()).expect("a command"), args.args());
+            while engine.take_own_answers() {}
+            assert_eq!(shard(&mut engine).key_count(), keys, "{line}");
+        }
+    }
 
     #[test]
     fn a_core_that_knows_of_no_limit_does_not_say_that_it_has_nothing() {

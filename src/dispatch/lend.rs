@@ -99,10 +99,12 @@ impl Engine {
 mod tests {
     use crate::dispatch::block::tests::blpop;
     use crate::dispatch::mesh::{Doorbell, meshes};
+    use crate::dispatch::route::KeyHint;
     use crate::persistence::segment::testing::groups;
     use crate::reactor::Wake;
-    use crate::simulation::node::lone_engine;
+    use crate::simulation::node::{REGISTRY, args_of, lone_engine, run_on};
     use kvshard::Shard;
+    use kvshard::keyspace::ClientId;
     use std::sync::Arc;
 
     fn is_left_after(change: impl FnOnce(&mut Shard)) -> bool {
@@ -110,6 +112,26 @@ mod tests {
         engine.mesh = meshes(2, Arc::new([(); 2].map(|()| Doorbell::new(Wake::simulated())).into())).remove(0);
         change(engine.core.shard.as_mut().expect("nothing is lent"));
         engine.leave_shard()
+    }
+
+    /// The read would remove the key, and the sleeping core would not log that.
+    #[test]
+    fn an_expired_key_is_not_read_on_a_borrowed_shard() {
+        for (now, is_read) in [(1, true), (1000, false)] {
+            let ((mut engine, _to_peers), (mut owner, _its_peers)) = (lone_engine(), lone_engine());
+            let mut meshes = meshes(2, Arc::new([(); 2].map(|()| Doorbell::new(Wake::simulated())).into()));
+            (owner.mesh, engine.mesh) = (meshes.remove(1), meshes.remove(0));
+            let shard = owner.core.shard.as_mut().expect("nothing is lent");
+            run_on(shard, "SET a 1 PXAT 5");
+            shard.effects.enabled = true;
+            let key = shard.hasher.key(b"a");
+            let hint = KeyHint { at: 1, slot: key.slot, place: key.place };
+            assert!(owner.leave_shard() && owner.mesh.sleep());
+            let ((index, _), args) = (engine.inner_client(ClientId(1)), args_of("GET a"));
+            (engine.core.now, engine.pipeline_is_short) = (now, true);
+            let get = REGISTRY.find(args.args()).expect("a command");
+            assert_eq!(engine.run_asleep(index, 1, get, args.args(), Some(hint), &[]), is_read);
+        }
     }
 
     #[test]

@@ -582,7 +582,7 @@ mod tests {
     use super::*;
     use crate::exchange::peers::ToPeers;
     use crate::persistence::segment::testing::groups;
-    use crate::simulation::node::lone_engine;
+    use crate::simulation::node::{args_of, lone_engine};
     use kvshard::command::ArgsBuf;
     use kvshard::effects::write_command;
     use kvshard::keyspace::ClientId;
@@ -611,10 +611,7 @@ mod tests {
         let (client, _) = engine.inner_client(ClientId(9));
         let mut query = Vec::new();
         for line in ["MULTI", "SET a 1", "SET b 1", "EXEC"] {
-            write_command(
-                &mut query,
-                ArgsBuf::from_slices(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).args().iter(),
-            );
+            write_command(&mut query, args_of(line).args().iter());
         }
         engine.core.connections[client].link.query = query;
         engine.continue_input(client);
@@ -652,7 +649,7 @@ mod tests {
         let mut log = BlockLog::new(vec![0, 70], false);
         log.push(1, 0, ArgsBuf::from_slices(&[b"SET", b"a", b"1"]).args());
         let logged = engine.logged(log).expect("it has changed something");
-        engine.log_operation(&logged);
+        engine.log_for_others(Some(&Arc::new(logged)), &[(1, Scope::Shard)]);
         assert!(engine.core.log.waiting_bytes() > 0);
     }
 }

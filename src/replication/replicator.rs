@@ -517,6 +517,12 @@ mod tests {
         node.step_link(0, link::Input::Received(text.as_bytes()), out);
     }
 
+    /// The parts of the stream that the shards are told to apply.
+    fn parts(out: Vec<Output>) -> Vec<String> {
+        let text = |output| if let Output::Apply(part) = output { String::from_utf8(part.bytes).ok() } else { None };
+        out.into_iter().filter_map(text).collect()
+    }
+
     #[test]
     fn a_transaction_that_a_lost_connection_has_cut_short_is_discarded() {
         let (mut node, mut out) = (Replicator::new(node()), Vec::new());
@@ -526,11 +532,19 @@ mod tests {
         let begun = "*1\r\n$5\r\nMULTI\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n";
         received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n{begun}"), &mut out);
         node.step_link(0, link::Input::Closed("reset".to_owned()), &mut out);
-        let parts = out.into_iter().filter_map(|output| match output {
-            Output::Apply(part) => Some(String::from_utf8(part.bytes).expect("text")),
-            _ => None,
-        });
-        assert_eq!(parts.collect::<Vec<_>>(), [begun, "*1\r\n$7\r\nDISCARD\r\n"]);
+        assert_eq!(parts(out), [begun, "*1\r\n$7\r\nDISCARD\r\n"]);
+    }
+
+    /// The primary sends no SELECT when it continues a stream, but the client that applies the stream begins in database 0.
+    #[test]
+    fn a_continued_stream_runs_in_the_stored_database() {
+        let (mut node, mut out) = (Replicator::new(node()), Vec::new());
+        let stored = Standing { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 3 };
+        node.start_as_replica(0, address(), Some(stored), &mut out);
+        node.step_link(0, link::Input::Connected, &mut out);
+        let delete = "*2\r\n$3\r\nDEL\r\n$1\r\na\r\n";
+        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n{delete}"), &mut out);
+        assert_eq!(parts(out), [format!("*2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n{delete}")]);
     }
 
     /// Regression: the replica waited for ever.

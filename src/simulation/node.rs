@@ -8,6 +8,7 @@ use crate::commands;
 use crate::config::{Config, Mode};
 use crate::coordinator::Coordinator;
 use crate::core::registry::Registry;
+use crate::core::session::Session;
 use crate::core::shared::Node;
 use crate::core::witness;
 use crate::dispatch::Engine;
@@ -29,6 +30,8 @@ use crate::reactor::runtime::{Entrance, Runtime};
 use crate::replication::history::ReplId;
 use crate::wait;
 use crossbeam_channel::{Receiver, TryRecvError};
+use kvshard::Shard;
+use kvshard::command::ArgsBuf;
 use kvshard::keyspace::{ClientId, KeyHasher};
 use std::cell::RefCell;
 use std::fs::File;
@@ -212,6 +215,18 @@ impl Life {
         let has_ended = self.threads.iter().all(Thread::has_ended);
         has_ended.then(|| self.failure.borrow().clone().map_or(Ok(()), Err))
     }
+}
+
+/// The words of a command.
+pub fn args_of(line: &str) -> ArgsBuf {
+    ArgsBuf::from_slices(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+}
+
+/// Runs a command on a shard, at the time 0.
+pub fn run_on(shard: &mut Shard, line: &str) {
+    let args = args_of(line);
+    let command = kvshard::family::commands().find(|command| args.args().is(0, command.spec.name)).expect("a shard's command");
+    shard.execute(Session::NOBODY.request(command, args.args(), 0), &mut Vec::new());
 }
 
 /// Builds the engine of a one-core node for tests of single steps, and the receiver of its messages to `Peers`.

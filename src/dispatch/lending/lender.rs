@@ -156,7 +156,7 @@ mod tests {
     use crate::exchange::durability::Segment;
     use crate::persistence::segment::testing::groups;
     use crate::persistence::spanning::SegmentSeq;
-    use crate::simulation::node::lone_engine;
+    use crate::simulation::node::{lone_engine, run_on};
     use kvshard::command::ArgsBuf;
     use kvshard::family;
     use kvshard::keyspace::ClientId;
@@ -223,13 +223,24 @@ mod tests {
         waiter.remote.store(false, std::sync::atomic::Ordering::Relaxed);
         let shard = engine.core.shard.as_mut().expect("nothing is lent");
         shard.waiters.add(waiter.clone(), [&b"a"[..]].into_iter());
-        let rpush = family::commands().find(|command| command.spec.name == "rpush").expect("exists");
-        let args = ArgsBuf::from_slices(&[b"RPUSH", b"a", b"1"]);
-        shard.execute(crate::core::session::Session::NOBODY.request(rpush, args.args(), 0), &mut Vec::new());
+        run_on(shard, "RPUSH a 1");
         engine.lock(LockRequest { lends: false, ..wants_a(9) });
         engine.serve_left();
         assert!(!waiter.is_claimed());
         assert!(engine.core.shard.as_ref().is_some_and(|shard| shard.waiters.has_ready()), "it is looked at again");
+    }
+
+    /// Replicas may have the MSET that has locked the key already, and would get the deletion after the new value.
+    #[test]
+    fn the_expiry_cycle_spares_a_locked_key() {
+        let (mut engine, _to_peers) = lone_engine();
+        let shard = engine.core.shard.as_mut().expect("nothing is lent");
+        ["SET a 1 PXAT 5", "SET b 1 PXAT 5"].into_iter().for_each(|line| run_on(shard, line));
+        engine.lock(LockRequest { lends: false, ..wants_a(9) });
+        engine.core.now = 1000;
+        (0..100).for_each(|_| engine.cron());
+        let shard = engine.core.shard.as_ref().expect("only a key is locked");
+        assert_eq!([b"a", b"b"].map(|key| shard.dbs[0].contains(&shard.hasher.key(key))), [true, false]);
     }
 
     #[test]
