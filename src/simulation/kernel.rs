@@ -247,6 +247,12 @@ impl World {
         }
     }
 
+    /// Resets the abandoned sockets whose clients had only closed their sending side.
+    pub fn reset_abandoned(&mut self) {
+        let abandoned: Vec<usize> = self.sockets.iter().filter(|(_, socket)| socket.is_left).map(|(index, _)| index).collect();
+        abandoned.into_iter().for_each(|index| self.client_ends(index, ClientEnd::Reset));
+    }
+
     /// The client abandons the socket, and resets it unless its side is already closed.
     pub fn client_leaves(&mut self, index: usize) {
         self.sockets[index].is_left = true;

@@ -86,6 +86,8 @@ impl Replica {
     /// Swaps this replica with the clients' node after a failover.
     pub fn change_places(&mut self, world: &mut Rc<RefCell<World>>, life: &mut Option<Life>, config: &mut Config) {
         story::note(|| "the nodes change places".to_owned());
+        // A half-closed client's pipeline could otherwise outlast the node's time as a replica: see `has_clients`.
+        world.borrow_mut().reset_abandoned();
         std::mem::swap(&mut self.world, world);
         std::mem::swap(&mut self.life, life);
         std::mem::swap(&mut self.config, config);

@@ -378,7 +378,9 @@ impl Simulation {
         // `second_offset` is counted as in PSYNC: one past the last byte of the old history.
         let facts = self.replica(heir).life().node.replication.facts();
         let reached = places.iter().rfind(|(offset, _)| *offset < facts.second_offset);
-        Ok((facts.second_id == history).then(|| reached.map_or(0, |(_, answers)| *answers)))
+        // A full sync that ends during the promotion replaces the data and drops the backlog, but keeps the ids.
+        let has_backlog = self.replica(heir).life().node.replication.place().1.is_some();
+        Ok((facts.second_id == history && has_backlog).then(|| reached.map_or(0, |(_, answers)| *answers)))
     }
 
     /// Makes the clients' node a replica of `heir`. The clients then disconnect, because the node discards the writes that the
