@@ -315,8 +315,11 @@ impl Replicator {
 
     /// Lets a fully received data set replace the node's data once the shards have nothing left to execute. Does nothing while a
     /// REPLICAOF is pending: REPLICAOF aborts the load, as the next primary may be able to continue from the node's current data.
+    ///
+    /// A REPLICAOF that waits for a mode switch does not count, because the shards switch only after the load.
     fn hand_over_load(&mut self, out: &mut Vec<Output>) {
-        if self.load == Load::Whole && self.applying.is_done() && self.changes.is_empty() {
+        let is_aborted_soon = !self.changes.is_empty() && self.ordered.is_none();
+        if self.load == Load::Whole && self.applying.is_done() && !is_aborted_soon {
             self.load = Load::Loading;
             out.push(Output::Link(link::Output::LoadEnds));
         }
@@ -567,6 +570,26 @@ mod tests {
         assert!(!ends(&out));
         node.applied(2000, 1, Offset(120), &mut out);
         assert!(ends(&out), "{out:?}");
+    }
+
+    /// Regression: the data set waited for the REPLICAOF, that for the mode switch, and the switch for the end of the load.
+    #[test]
+    fn a_data_set_is_taken_while_replicaof_waits_for_a_mode_switch() {
+        for next in [Some(address()), None] {
+            let (mut node, mut out) = (Replicator::new(node()), Vec::new());
+            node.endpoint_mut().link_mut().config.load_to = LoadTo::Beside;
+            node.start_as_replica(0, address(), None, &mut out);
+            let mode = Mode { feeds: false, is_replica: true };
+            node.order(mode, &mut out);
+            node.replica_of(0, next, &mut out).expect("accepted");
+            node.step_link(0, link::Input::Connected, &mut out);
+            received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$3\r\nrdb", "7".repeat(40)), &mut out);
+            assert!(out.iter().any(|output| matches!(output, Output::Link(link::Output::LoadEnds))), "{out:?}");
+            node.loaded(0, Ok(None), &mut out);
+            node.switched(0, mode, &mut out);
+            node.switched(0, Mode { feeds: true, is_replica: false }, &mut out);
+            assert!(out.iter().any(|output| matches!(output, Output::Changed(_))), "{out:?}");
+        }
     }
 
     /// Regression: the next load's completion was attributed to the load that never began, and the replica stayed in the state
