@@ -270,6 +270,18 @@ fn whatever_happens_the_node_is_what_one_shard_would_be() {
     }
 }
 
+/// A change of the simulation gives a seed another history.
+#[test]
+fn seeds_that_have_found_faults_pass() {
+    keep_panics();
+    for (seed, fault) in [
+        (361_594_687_384_764, "a streamed data set, a REPLICAOF and a mode switch wait for each other"),
+        (447_233_557_354_934, "SHUTDOWN ABORT lets a parked write run during an acknowledged pause"),
+    ] {
+        assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
+    }
+}
+
 #[test]
 fn a_seed_repeats_everything() {
     keep_panics();

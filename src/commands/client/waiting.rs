@@ -5,7 +5,6 @@ use crate::commands::help;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::counters::Ending;
-use crate::exchange::phase::Phase;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::ClientId;
 use kvshard::{Error, Reply, Spec};
@@ -113,9 +112,9 @@ fn pause(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let stricter = pause.active(now) == Some(false);
     pause.writes_only.store(writes_only && !stricter, Ordering::SeqCst);
     pause.until_ms.fetch_max(until_ms, Ordering::SeqCst);
-    // A transaction cannot wait for commands that wait for it; and while data is being loaded or held for the last save, no
-    // command runs that the pause would have to wait for.
-    let is_data_there = c.core.node.persistence.phase() == Phase::Serving;
+    // A transaction cannot wait for commands that wait for it; and while data is being loaded, no command runs that the pause
+    // would have to wait for. During the last save it has to wait: SHUTDOWN ABORT lets the parked writes run.
+    let is_data_there = !c.core.node.persistence.phase().is_loading();
     Ok(if is_data_there && !c.in_exec { Action::Pause } else { noticed_everywhere() })
 }
 
