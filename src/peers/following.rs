@@ -45,8 +45,8 @@ pub(super) struct Following {
     orders: VecDeque<ReplicaOf>,
     /// Number of write pauses requested so far, by FAILOVER or the cluster. Identifies the latest pause.
     pauses: u64,
-    /// Set by REPLICAOF and cleared when the link comes up. While it is set, the primary's data set is accepted even if it is
-    /// empty.
+    /// Set by a REPLICAOF that leaves the link down, and cleared when the link comes up. While it is set, the primary's data set
+    /// is accepted even if it is empty.
     is_ordered: bool,
 }
 
