@@ -26,10 +26,9 @@ struct Prepared {
 }
 
 fn prepare(line: &str) -> Prepared {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     let name = line.split(' ').next().expect("a name").to_lowercase();
     let command = commands().find(|command| command.spec.name == name).expect("a command of a shard");
-    Prepared { command, args: ArgsBuf::from_slices(&words) }
+    Prepared { command, args: ArgsBuf::from_line(line) }
 }
 
 impl Bench {

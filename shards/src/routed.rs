@@ -57,10 +57,10 @@ mod tests {
     use crate::family::commands;
 
     fn check(line: &str, key: &str) {
-        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let name = words[0].to_ascii_lowercase();
+        let args = ArgsBuf::from_line(line);
+        let name = args.args().at(0).to_ascii_lowercase();
         let spec = &commands().find(|command| command.spec.name.as_bytes() == name).expect("a command").spec;
-        RoutedKeys::of(spec, ArgsBuf::from_slices(&words).args()).check(spec, key.as_bytes());
+        RoutedKeys::of(spec, args.args()).check(spec, key.as_bytes());
     }
 
     #[test]

@@ -62,7 +62,7 @@ fn a_user_may_do_what_a_selector_allows() {
     let (registry, mut users) = (commands::registry(Mode::Standalone), users());
     set(&mut users, "u", "~r* +get (%W~w* +set +incr) (&c* +publish +psubscribe)").expect("good rules");
     let check = |line: &str| {
-        let words = ArgsBuf::from_slices(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        let words = ArgsBuf::from_line(line);
         registry.find(words.args()).expect("a command").is_allowed(users.get(b"u").expect("a user"), words.args())
     };
     for line in ["get r1", "set w1 x", "publish c1 x", "psubscribe c*", "auth x", "hello 3 auth r w"] {

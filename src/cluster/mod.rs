@@ -38,7 +38,7 @@ use crate::config::Config;
 use crate::config::load::BUS_PORT_DISTANCE;
 use crate::observe::log::Level;
 use crate::replication::link::Address;
-use crate::sentinel::Action;
+use crate::sentinel::{Action, LONGEST_MS};
 use config_file::Stored;
 use departure::{Departures, Export, Job};
 use election::Election;
@@ -669,8 +669,7 @@ impl Cluster {
     // ---- helpers ----
 
     fn timeout_ms(&self) -> i64 {
-        // Capped, so that sums of a few timeouts do not overflow.
-        self.config.cluster_node_timeout.min(1 << 53) as i64
+        self.config.cluster_node_timeout.min(LONGEST_MS as u64) as i64
     }
 
     fn address_of(&self, key: NodeKey) -> Address {

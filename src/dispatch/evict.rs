@@ -322,8 +322,9 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::exchange::replication::Mode;
-    use crate::simulation::node::{REGISTRY, args_of, lone_engine, run_on};
+    use crate::simulation::node::{REGISTRY, lone_engine, run_on};
     use kvshard::Shard;
+    use kvshard::command::ArgsBuf;
     use kvshard::keyspace::ClientId;
     use std::sync::Arc;
 
@@ -367,7 +368,7 @@ mod tests {
     #[test]
     fn an_operation_that_needs_memory_is_refused_when_it_has_its_keys() {
         for (line, keys) in [("SET b 1", 1), ("DEL a", 0)] {
-            let (mut engine, args) = (full(MaxmemoryPolicy::NoEviction), args_of(line));
+            let (mut engine, args) = (full(MaxmemoryPolicy::NoEviction), ArgsBuf::from_line(line));
             let (index, _) = engine.inner_client(ClientId(1));
             engine.core.connections[index].client.session.is_loader = false;
             engine.begin_on_all(engine.caller(index), REGISTRY.find(args.args()).expect("a command"), args.args());

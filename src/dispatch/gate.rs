@@ -295,8 +295,7 @@ mod tests {
     use kvshard::keyspace::ClientId;
 
     fn verdict(connection: &Connection, words: &str, node: NodeSpecial) -> Verdict {
-        let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
-        let args = ArgsBuf::from_slices(&words);
+        let args = ArgsBuf::from_line(words);
         let registry = commands::registry(Mode::Standalone);
         check(connection, registry.find(args.args()).expect("exists"), args.args(), node)
     }

@@ -102,8 +102,9 @@ mod tests {
     use crate::dispatch::route::KeyHint;
     use crate::persistence::segment::testing::groups;
     use crate::reactor::Wake;
-    use crate::simulation::node::{REGISTRY, args_of, lone_engine, run_on};
+    use crate::simulation::node::{REGISTRY, lone_engine, run_on};
     use kvshard::Shard;
+    use kvshard::command::ArgsBuf;
     use kvshard::keyspace::ClientId;
     use std::sync::Arc;
 
@@ -127,7 +128,7 @@ mod tests {
             let key = shard.hasher.key(b"a");
             let hint = KeyHint { at: 1, slot: key.slot, place: key.place };
             assert!(owner.leave_shard() && owner.mesh.sleep());
-            let ((index, _), args) = (engine.inner_client(ClientId(1)), args_of("GET a"));
+            let ((index, _), args) = (engine.inner_client(ClientId(1)), ArgsBuf::from_line("GET a"));
             (engine.core.now, engine.pipeline_is_short) = (now, true);
             let get = REGISTRY.find(args.args()).expect("a command");
             assert_eq!(engine.run_asleep(index, 1, get, args.args(), Some(hint), &[]), is_read);

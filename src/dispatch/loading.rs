@@ -267,8 +267,16 @@ impl Engine {
         self.refuse_load("a command has ended the client that runs the file".to_owned());
     }
 
+    /// Fails the load if connection `index` runs its file. An error in the primary's stream, which can still be applied while a
+    /// data set is loaded beside the present one, says nothing about that data set.
+    pub(super) fn node_command_failed(&mut self, index: usize, command: &Registered) {
+        if self.loading_client() == Some(index) {
+            self.refuse_load(format!("'{}' can't be run", command.spec.name));
+        }
+    }
+
     /// Fails the load because a command of an append-only file cannot be run.
-    pub(super) fn refuse_load(&mut self, what: String) {
+    fn refuse_load(&mut self, what: String) {
         if let Some(begun) = &mut self.loader.begun {
             begun.faulty = true;
             self.report(LoadReport::Fault(Fault::Command(what)));
@@ -285,4 +293,28 @@ pub(super) fn tell_error(client: ClientId, command: &Registered, reply: &[u8]) {
     log::warning(&format!(
         "== CRITICAL == This {this} is sending an error to its {to}: '{text}' after processing the command '{name}'"
     ));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulation::node::lone_engine;
+
+    #[test]
+    fn a_failed_select_fails_the_load_only_if_it_is_in_the_file() {
+        let (mut engine, _to_peers) = lone_engine();
+        let (reports, reported) = crossbeam_channel::unbounded();
+        engine.begin_load(BeginLoad { rules: LoadRules::default(), to: LoadTo::Beside, reports });
+        engine.begin_file();
+        let select = b"*2\r\n$6\r\nSELECT\r\n$2\r\n99\r\n";
+
+        let (stream, _) = engine.inner_client(ClientId::PRIMARY);
+        engine.core.connections[stream].link.query = select.to_vec();
+        engine.continue_input(stream);
+        assert_eq!(engine.core.connections[stream].link.pending_input(), 0);
+        assert!(reported.is_empty());
+
+        engine.run_commands(select.to_vec());
+        assert!(matches!(reported.try_recv(), Ok(LoadReport::Fault(Fault::Command(what))) if what == "'select' can't be run"));
+    }
 }

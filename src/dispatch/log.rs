@@ -582,7 +582,7 @@ mod tests {
     use super::*;
     use crate::exchange::peers::ToPeers;
     use crate::persistence::segment::testing::groups;
-    use crate::simulation::node::{args_of, lone_engine};
+    use crate::simulation::node::lone_engine;
     use kvshard::command::ArgsBuf;
     use kvshard::effects::write_command;
     use kvshard::keyspace::ClientId;
@@ -611,7 +611,7 @@ mod tests {
         let (client, _) = engine.inner_client(ClientId(9));
         let mut query = Vec::new();
         for line in ["MULTI", "SET a 1", "SET b 1", "EXEC"] {
-            write_command(&mut query, args_of(line).args().iter());
+            write_command(&mut query, ArgsBuf::from_line(line).args().iter());
         }
         engine.core.connections[client].link.query = query;
         engine.continue_input(client);

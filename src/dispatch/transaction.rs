@@ -92,11 +92,12 @@ impl Engine {
         reply: &[u8],
     ) {
         let ending = Ending::of_reply(reply);
-        let loads = |index| self.core.connections.get(index).is_some_and(|c: &Connection| c.client.special.has(Special::LOADER));
-        if index.is_some_and(loads) {
+        let loads =
+            |index: &usize| self.core.connections.get(*index).is_some_and(|c: &Connection| c.client.special.has(Special::LOADER));
+        if let Some(index) = index.filter(loads) {
             if ending == Ending::Failed {
                 // For example a failed SELECT: the commands that follow would go to the wrong database.
-                self.refuse_load(format!("'{}' can't be run", command.spec.name));
+                self.node_command_failed(index, command);
             }
             return;
         }

@@ -100,7 +100,7 @@ impl Script {
     }
 
     fn feed(&mut self, command: &str, until: Until) {
-        let words = ArgsBuf::from_slices(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        let words = ArgsBuf::from_line(command);
         let done = Encoded::command(0, words.args()).expect("a command");
         self.node.replication.queued_bytes.fetch_add(done.bytes_len(), Ordering::Relaxed);
         self.take(ToPeers::Feed { done, until });

@@ -33,6 +33,7 @@ pub mod wire;
 
 pub use link::Action;
 pub use requests::{Answer, Request};
+pub use timing::LONGEST_MS;
 
 use crate::observe::log::Level;
 use context::{Context, Options, Outside};

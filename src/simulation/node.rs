@@ -2,6 +2,7 @@
 
 use super::kernel::{SimulatedKernel, World};
 use super::network::{Event, Way};
+use super::oracle::command_of;
 use super::random::Random;
 use super::threads::{self, Thread, Wait, pause};
 use crate::commands;
@@ -217,16 +218,10 @@ impl Life {
     }
 }
 
-/// The words of a command.
-pub fn args_of(line: &str) -> ArgsBuf {
-    ArgsBuf::from_slices(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
-}
-
 /// Runs a command on a shard, at the time 0.
 pub fn run_on(shard: &mut Shard, line: &str) {
-    let args = args_of(line);
-    let command = kvshard::family::commands().find(|command| args.args().is(0, command.spec.name)).expect("a shard's command");
-    shard.execute(Session::NOBODY.request(command, args.args(), 0), &mut Vec::new());
+    let args = ArgsBuf::from_line(line);
+    shard.execute(Session::NOBODY.request(command_of(args.args().at(0)), args.args(), 0), &mut Vec::new());
 }
 
 /// Builds the engine of a one-core node for tests of single steps, and the receiver of its messages to `Peers`.

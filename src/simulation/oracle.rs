@@ -737,7 +737,8 @@ fn settings(config: &Config) -> (Settings, NotifyFlags) {
     (Settings { removed: |_, _, _| {}, fields_removed, paused: true, notify, ..settings }, settings.notify)
 }
 
-fn command_of(name: &[u8]) -> &'static ShardCommand {
+/// The shard command called `name`, in any case. Panics if there is none.
+pub fn command_of(name: &[u8]) -> &'static ShardCommand {
     let is_it = |command: &&ShardCommand| command.spec.name.as_bytes().eq_ignore_ascii_case(name);
     kvshard::family::commands().find(is_it).expect("a command of the shards")
 }

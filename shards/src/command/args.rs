@@ -113,6 +113,11 @@ impl ArgsBuf {
         Self::of(args.iter().copied())
     }
 
+    /// Splits `line` at every space, without quoting rules. For tests and benches.
+    pub fn from_line(line: &str) -> Self {
+        Self::from_slices(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+    }
+
     fn of<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> Self {
         let bytes = args.clone().map(<[u8]>::len).sum();
         let mut buf = ArgsBuf { bytes: Vec::with_capacity(bytes), ranges: Vec::with_capacity(args.len()) };

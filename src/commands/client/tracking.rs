@@ -315,8 +315,7 @@ mod tests {
     use kvshard::command::ArgsBuf;
 
     fn chosen(line: &str, now: Option<&Tracking>) -> Result<Tracking, String> {
-        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let (options, result) = Options::parse(ArgsBuf::from_slices(&words).args());
+        let (options, result) = Options::parse(ArgsBuf::from_line(line).args());
         result.and_then(|()| options.chosen(None, now)).map_err(|error| error.text().into_owned())
     }
 

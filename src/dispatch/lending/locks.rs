@@ -360,8 +360,7 @@ mod tests {
         }
 
         fn park(&mut self, line: &str) {
-            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            let args = ArgsBuf::from_slices(&words);
+            let args = ArgsBuf::from_line(line);
             let command = self.registry.find(args.args()).expect("a command");
             let origin = Origin { core: 0, index: 0, generation: 0, place: 0 };
             let item = Item::alone(NewItem { origin, session: Session::NOBODY, command, may_block: false, key: None });

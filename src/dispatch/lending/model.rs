@@ -430,8 +430,7 @@ fn whole(cores: usize) -> Vec<(usize, Scope)> {
 }
 
 fn sent(from: usize, to: usize, line: &str) -> Sent {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    Sent { from, to, args: ArgsBuf::from_slices(&words) }
+    Sent { from, to, args: ArgsBuf::from_line(line) }
 }
 
 /// Every pair of operations on up to two keys of each of two shards, or on both whole shards, begun on the same or different

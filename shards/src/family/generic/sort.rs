@@ -576,7 +576,7 @@ mod tests {
     #[test]
     fn keys_of_patterns_and_of_the_command() {
         let mut s = filled();
-        let args = |line: &str| crate::command::ArgsBuf::from_slices(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        let args = crate::command::ArgsBuf::from_line;
         let keys = |s: &mut Session, line: &str| {
             let buf = args(line);
             let value = s.shard.dbs[0].value(&s.shard.hasher.key(buf.args().at(1))).expect("a key of the test");
