@@ -23,12 +23,21 @@ const STACK_RESERVE_BYTES: usize = 512 << 10;
 /// Lua's own alignment: that of doubles and pointers.
 const ALIGNMENT: usize = align_of::<f64>();
 
-/// What the interpreter is to do next.
+/// A compiled script or a library's function. Valid for the interpreter that has returned it, until that forgets the code.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Callable {
+    /// The reference in the Lua registry.
+    pub(crate) reference: c_int,
+    pub(crate) is_script: bool,
+}
+
+/// What the interpreter is to do next. `Fail` never comes from the host: it turns the running script's error into its reply.
+#[derive(Clone, Copy)]
 pub(crate) enum Turn {
     GoOn,
-    Open,
     Compile { source: *const [u8] },
-    Run { function: c_int, args: *const Args<'static>, keys: usize, is_script: bool },
+    Run { callable: Callable, args: *const Args<'static>, keys: usize },
+    Fail,
     Load { source: *const [u8] },
     Forget { function: c_int },
 }
@@ -89,7 +98,10 @@ pub(crate) struct Host {
     steps: usize,
     /// The state whose instructions are counted; null while no script runs.
     counted: *mut lua_State,
+    /// A script has started, and its reply is not complete yet.
     pub runs: bool,
+    /// The script's own code is running, so an error is the script's.
+    pub is_in_call: bool,
     pub killed: bool,
     /// The script ended with a command's error reply, which the error statistics have already counted.
     pub is_counted: bool,
@@ -101,8 +113,8 @@ pub(crate) struct Host {
     pub replicates: u8,
     /// Tables that scripts may not change.
     pub sealed: Vec<*const c_void>,
-    /// Registry references of the interpreter's own functions: the protected-mode entry point, and the error handler.
-    pub protected: c_int,
+    /// Registry references of the interpreter's own functions: the loop over its tasks, and the error handler.
+    pub serve: c_int,
     pub describe_error: c_int,
     /// The table of the real globals, and the one that scripts see.
     pub globals: c_int,
@@ -141,13 +153,14 @@ impl Host {
             steps: 0,
             counted: std::ptr::null_mut(),
             runs: false,
+            is_in_call: false,
             killed: false,
             is_counted: false,
             works: 0,
             random: seed,
             replicates: 3,
             sealed: Vec::new(),
-            protected: LUA_REFNIL,
+            serve: LUA_REFNIL,
             describe_error: LUA_REFNIL,
             globals: LUA_REFNIL,
             seen_globals: LUA_REFNIL,
@@ -207,17 +220,24 @@ pub(crate) unsafe extern "C" fn allocate(host: *mut c_void, old: *mut c_void, ol
     }
 }
 
-/// Suspends the script until its host resumes it.
+/// Suspends the interpreter until its host resumes it, and returns what it is to do then.
 ///
 /// # Safety
 /// Called on the interpreter's stack.
-pub(crate) unsafe fn stop(host: *mut Host, why: Step) {
+#[inline(always)]
+pub(crate) unsafe fn suspend(host: *mut Host, why: Step) -> Turn {
     // SAFETY: `way` is set once the interpreter has started, and lives as long as its stack.
-    unsafe {
-        let way = (*host).way.expect("the interpreter has begun");
-        let turn = (*way).suspend(why);
-        debug_assert!(matches!(turn, Turn::GoOn));
-    }
+    unsafe { (*(*host).way.expect("the interpreter has begun")).suspend(why) }
+}
+
+/// Suspends the script until its host resumes it.
+///
+/// # Safety
+/// As for [`suspend`].
+pub(crate) unsafe fn stop(host: *mut Host, why: Step) {
+    // SAFETY: the caller's promise.
+    let turn = unsafe { suspend(host, why) };
+    debug_assert!(matches!(turn, Turn::GoOn));
 }
 
 /// Installs the hook that suspends the script periodically.

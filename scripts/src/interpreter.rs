@@ -1,7 +1,7 @@
 //! One interpreter: compiles scripts, runs one at a time, and stops when the script needs its host.
 
 use crate::functions::Function;
-use crate::host::{Host, KILLED, LOADS_TOO_LONG, Step, Turn, Way, allocate, begin_slices, end_slices};
+use crate::host::{Callable, Host, KILLED, LOADS_TOO_LONG, Step, Turn, Way, allocate, begin_slices, end_slices, suspend};
 use crate::{convert, functions, sandbox, stack};
 use ahash::HashMap;
 use corosensei::stack::{DefaultStack, Stack};
@@ -20,6 +20,9 @@ const GC_PERIOD: u32 = 50;
 /// Up to this heap size, collection is left to Lua: each step would traverse the whole heap, costing an eighth of a short
 /// script's time.
 const SMALL_HEAP_BYTES: usize = 256 << 10;
+
+/// The memory limit while the interpreter works for itself.
+const NO_LIMIT: usize = usize::MAX / 2;
 
 /// SHA-1 of a script's text: its name.
 pub type Digest = [u8; 20];
@@ -61,7 +64,7 @@ impl Interpreter {
     /// `None`: there is no memory for it.
     pub fn new(memory_max: usize, seed: u64) -> Option<Interpreter> {
         let fiber_stack = DefaultStack::new(STACK_BYTES).ok()?;
-        let host = Box::into_raw(Box::new(Host::new(usize::MAX / 2, seed, fiber_stack.limit().get())));
+        let host = Box::into_raw(Box::new(Host::new(NO_LIMIT, seed, fiber_stack.limit().get())));
         // SAFETY: the host lives until `drop` has closed the state.
         let lua = unsafe { lua_newstate(allocate, host.cast::<c_void>()) };
         if lua.is_null() {
@@ -73,6 +76,8 @@ impl Interpreter {
             // SAFETY: the state and the host live as long as this stack, which nobody else runs on. Lua runs here only.
             unsafe {
                 (*host).way = Some(way);
+                // If this fails, so does every task.
+                lua_cpcall(lua, open, std::ptr::null_mut());
                 loop {
                     work(lua, host, turn);
                     turn = way.suspend(Step::Ended);
@@ -86,7 +91,7 @@ impl Interpreter {
             scripts: HashMap::default(),
             libraries: HashMap::default(),
         };
-        interpreter.resume(Turn::Open);
+        interpreter.resume(Turn::GoOn);
         interpreter.host().memory_max = memory_max;
         Some(interpreter)
     }
@@ -96,6 +101,7 @@ impl Interpreter {
         unsafe { &mut *self.host }
     }
 
+    #[inline(always)]
     fn resume(&mut self, turn: Turn) -> Step {
         match self.fiber.resume(turn) {
             CoroutineResult::Yield(step) => step,
@@ -105,20 +111,20 @@ impl Interpreter {
 
     /// Compiles a script, unless it is compiled already. `source`: its text without the shebang, but with that line's newline.
     /// The error is Lua's message.
-    pub fn prepare(&mut self, digest: &Digest, source: &[u8]) -> Result<(), String> {
-        if self.scripts.contains_key(digest) {
-            return Ok(());
-        }
+    pub fn prepare(&mut self, digest: &Digest, source: &[u8]) -> Result<Callable, String> {
+        let known = self.scripts.get(digest).copied();
+        let reference = known.map_or_else(|| self.compile(digest, source), Ok)?;
+        Ok(Callable { reference, is_script: true })
+    }
+
+    #[cold]
+    fn compile(&mut self, digest: &Digest, source: &[u8]) -> Result<c_int, String> {
         self.host().compiled = None;
         self.host().out.clear();
         self.resume(Turn::Compile { source });
-        match self.host().compiled.take() {
-            Some(function) => {
-                self.scripts.insert(*digest, function);
-                Ok(())
-            }
-            None => Err(String::from_utf8_lossy(&self.host().out).into_owned()),
-        }
+        let reference = self.host().compiled.take().ok_or_else(|| String::from_utf8_lossy(&self.host().out).into_owned())?;
+        self.scripts.insert(*digest, reference);
+        Ok(reference)
     }
 
     /// Loads a function library, unless it is loaded already, and returns its functions. `source` as for
@@ -154,10 +160,6 @@ impl Interpreter {
         Ok(&self.libraries[digest])
     }
 
-    pub fn has_library(&self, digest: &Digest) -> bool {
-        self.libraries.contains_key(digest)
-    }
-
     /// Unloads the libraries for which `stays` returns false.
     pub fn keep_libraries(&mut self, stays: impl Fn(&Digest) -> bool) {
         let gone: Vec<Function> =
@@ -172,23 +174,18 @@ impl Interpreter {
         }
     }
 
-    /// Starts a script that was [prepared](Interpreter::prepare); none is running.
-    pub fn start(&mut self, digest: &Digest, start: &Start<'_>) -> Step {
-        self.begin(self.scripts[digest], start, true)
+    /// A function of a library. `None`: the library is not [loaded](Interpreter::load), or has no function of this name.
+    pub fn function(&self, library: &Digest, name: &str) -> Option<Callable> {
+        let function = self.libraries.get(library)?.iter().find(|function| function.name.eq_ignore_ascii_case(name))?;
+        Some(Callable { reference: function.reference, is_script: false })
     }
 
-    /// Starts a function of a library that was [loaded](Interpreter::load). `None`: the library has none of this name.
-    pub fn start_function(&mut self, library: &Digest, start: &Start<'_>) -> Option<Step> {
-        let function = self
-            .libraries
-            .get(library)?
-            .iter()
-            .find(|function| function.name.as_bytes().eq_ignore_ascii_case(start.name))?
-            .reference;
-        Some(self.begin(function, start, false))
-    }
-
-    fn begin(&mut self, function: c_int, start: &Start<'_>, is_script: bool) -> Step {
+    /// Starts a script or function of this interpreter; none is running.
+    ///
+    /// Call this and [`Interpreter::go_on`] from the same function. If the host returns from frames while the script is suspended,
+    /// the processor mispredicts the returns on both stacks.
+    #[inline(always)]
+    pub fn start(&mut self, callable: Callable, start: &Start<'_>) -> Step {
         let Start { name, args, keys, resp3, reply_max } = start;
         let host = self.host();
         host.name.clear();
@@ -198,10 +195,11 @@ impl Interpreter {
         (host.killed, host.is_counted, host.replicates) = (false, false, 3);
         // The arguments are read before the script stops for the first time.
         let args: *const Args<'_> = args;
-        self.resume(Turn::Run { function, args: args.cast(), keys: *keys, is_script })
+        self.resume(Turn::Run { callable, args: args.cast(), keys: *keys })
     }
 
     /// Resumes the script. After [`Step::Command`], the reply must be in [`Interpreter::reply`].
+    #[inline(always)]
     pub fn go_on(&mut self) -> Step {
         self.resume(Turn::GoOn)
     }
@@ -273,77 +271,108 @@ impl Drop for Interpreter {
     }
 }
 
-/// What Lua does in protected mode.
-struct Task {
-    host: *mut Host,
-    turn: Turn,
+/// Upvalues of [`serve`]: what every script's start needs, without a lookup.
+const GLOBALS: c_int = lua_upvalueindex(1);
+const SEEN_GLOBALS: c_int = lua_upvalueindex(2);
+const KEYS_NAME: c_int = lua_upvalueindex(3);
+const ARGV_NAME: c_int = lua_upvalueindex(4);
+
+/// Fills a new state.
+unsafe extern "C-unwind" fn open(lua: *mut lua_State) -> c_int {
+    // SAFETY: called by Lua in protected mode.
+    unsafe {
+        let host = Host::of(lua);
+        lua_settop(lua, 0);
+        sandbox::open(lua, host);
+        lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).globals);
+        lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).seen_globals);
+        stack::push(lua, b"KEYS");
+        stack::push(lua, b"ARGV");
+        lua_pushcclosure(lua, serve, 4);
+        (*host).serve = luaL_ref(lua, LUA_REGISTRYINDEX);
+        lua_pushcclosure(lua, describe_error, 0);
+        (*host).describe_error = luaL_ref(lua, LUA_REGISTRYINDEX);
+    }
+    0
 }
 
-/// Runs one task. Any error is written to the output.
+/// Runs tasks, beginning with `turn`, until one fails other than by a script's error. That failure is written to the output.
+///
+/// All tasks share one protected call, which only an error ends. So a script that succeeds pays for none.
 ///
 /// # Safety
 /// `lua` and `host` belong together and live; called on the interpreter's stack.
-unsafe fn work(lua: *mut lua_State, host: *mut Host, turn: Turn) {
-    let mut task = Task { host, turn };
-    // SAFETY: the caller's promise.
+unsafe fn work(lua: *mut lua_State, host: *mut Host, mut turn: Turn) {
+    // SAFETY: the caller's promise. The stack holds the error handler, and the latest error or nil. Nothing here allocates.
     unsafe {
-        (*host).runs = matches!(task.turn, Turn::Run { .. });
-        let status = if let Turn::Open = task.turn {
-            lua_cpcall(lua, protected, (&raw mut task).cast())
-        } else {
-            // `lua_cpcall` would make a new closure each time.
-            lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).protected);
-            lua_pushlightuserdata(lua, (&raw mut task).cast());
-            lua_pcall(lua, 1, 0, 0)
-        };
-        if status != LUA_OK {
-            // Outside of the script's own call: memory has run out, or the script was ended while its reply was made.
-            let text = stack::bytes(lua, -1).unwrap_or(b"not enough memory");
-            let error = if (*host).killed { (*host).end.to_vec() } else { [b"ERR ", text].concat() };
-            (*host).out = Vec::new();
-            Reply::new(&mut (*host).out, false).error(&Error::Bytes(error));
+        lua_settop(lua, 0);
+        lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).describe_error);
+        lua_pushnil(lua);
+        loop {
+            lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).serve);
+            lua_insert(lua, 2);
+            lua_pushlightuserdata(lua, (&raw mut turn).cast());
+            lua_pcall(lua, 2, 0, 1);
+            if !std::mem::take(&mut (*host).is_in_call) {
+                break;
+            }
+            turn = Turn::Fail;
         }
+        // Outside of the script's own call: memory has run out, or the script was ended while its reply was made.
+        let text = stack::bytes(lua, -1).unwrap_or(b"not enough memory");
+        let error = if (*host).killed { (*host).end.to_vec() } else { [b"ERR ", text].concat() };
+        (*host).out = Vec::new();
+        Reply::new(&mut (*host).out, false).error(&Error::Bytes(error));
+        clean_up(lua, host);
+    }
+}
+
+/// Runs one task after the other, and suspends between them. Ends only by an error. Arguments: the error for [`Turn::Fail`], and
+/// a pointer to the first task.
+unsafe extern "C-unwind" fn serve(lua: *mut lua_State) -> c_int {
+    // SAFETY: called by `work`. A task's data lives until the script stops for the first time.
+    unsafe {
+        let (host, mut turn) = (Host::of(lua), *lua_touserdata(lua, 2).cast::<Turn>());
+        lua_settop(lua, c_int::from(matches!(turn, Turn::Fail)));
+        loop {
+            match turn {
+                Turn::Compile { source } => compile(lua, host, &*source),
+                Turn::Run { callable, args, keys } => run(lua, host, callable, &*args, keys),
+                Turn::Fail => write_error(lua, host),
+                Turn::Load { source } => functions::load(lua, host, &*source),
+                Turn::Forget { function } => luaL_unref(lua, LUA_REGISTRYINDEX, function),
+                Turn::GoOn => {}
+            }
+            clean_up(lua, host);
+            turn = suspend(host, Step::Ended);
+        }
+    }
+}
+
+/// Ends a task: empties Lua's stack and collects garbage.
+unsafe fn clean_up(lua: *mut lua_State, host: *mut Host) {
+    // SAFETY: as for `work`.
+    unsafe {
         end_slices(lua, host);
         (*host).runs = false;
         lua_settop(lua, 0);
+        // The collector allocates when it shrinks Lua's string table, and that must not fail for the limit.
+        let memory_max = std::mem::replace(&mut (*host).memory_max, NO_LIMIT);
         // Collect in small steps: Lua's own collection starts late and does much at once.
         (*host).works = (*host).works.wrapping_add(1);
         if (*host).works.is_multiple_of(GC_PERIOD) && (*host).memory_used > SMALL_HEAP_BYTES {
             lua_gc(lua, LUA_GCSTEP, GC_PERIOD as c_int);
         }
         // Lua 5.1 does not collect garbage when an allocation fails, so make room for the next script.
-        if (*host).memory_used > (*host).memory_max / 2 {
+        if (*host).memory_used > memory_max / 2 {
             lua_gc(lua, LUA_GCCOLLECT, 0);
         }
+        (*host).memory_max = memory_max;
     }
-}
-
-unsafe extern "C-unwind" fn protected(lua: *mut lua_State) -> c_int {
-    // SAFETY: `lua_cpcall` passes on the pointer from `work`. The task's data lives until the script stops for the first time.
-    unsafe {
-        let task = lua_touserdata(lua, 1).cast::<Task>();
-        let host = (*task).host;
-        lua_settop(lua, 0);
-        match (*task).turn {
-            Turn::Open => {
-                sandbox::open(lua, host);
-                lua_pushcclosure(lua, protected, 0);
-                (*host).protected = luaL_ref(lua, LUA_REGISTRYINDEX);
-                lua_pushcclosure(lua, describe_error, 0);
-                (*host).describe_error = luaL_ref(lua, LUA_REGISTRYINDEX);
-            }
-            Turn::Compile { source } => compile(lua, host, &*source),
-            Turn::Run { function, args, keys, is_script } => run(lua, host, function, &*args, keys, is_script),
-            Turn::Load { source } => functions::load(lua, host, &*source),
-            Turn::Forget { function } => luaL_unref(lua, LUA_REGISTRYINDEX, function),
-            Turn::GoOn => {}
-        }
-    }
-    0
 }
 
 unsafe fn compile(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
-    // SAFETY: as for `protected`. Compiled Lua is refused: it can break the interpreter.
+    // SAFETY: as for `serve`. Compiled Lua is refused: it can break the interpreter.
     unsafe {
         if source.starts_with(&LUA_SIGNATURE[..1]) {
             (*host).out.extend_from_slice(b"user_script:1: unexpected symbol near 'char(27)'");
@@ -355,55 +384,60 @@ unsafe fn compile(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
     }
 }
 
-/// Runs a script (arguments in globals) or a function (arguments as parameters).
-unsafe fn run(lua: *mut lua_State, host: *mut Host, function: c_int, args: &Args<'_>, keys: usize, is_script: bool) {
-    // SAFETY: as for `protected`.
+/// Runs a script (arguments in globals) or a function (arguments as parameters). An error ends [`serve`].
+unsafe fn run(lua: *mut lua_State, host: *mut Host, callable: Callable, args: &Args<'_>, keys: usize) {
+    // SAFETY: as for `serve`.
     unsafe {
-        lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).describe_error);
-        lua_rawgeti_(lua, LUA_REGISTRYINDEX, function);
-        let passed = if is_script {
-            prepare_globals(lua, host, args, keys);
+        (*host).runs = true;
+        lua_rawgeti_(lua, LUA_REGISTRYINDEX, callable.reference);
+        let passed = if callable.is_script {
+            prepare_globals(lua, args, keys);
             0
         } else {
             functions::push_arguments(lua, host, args, keys);
             2
         };
         begin_slices(lua);
-        let status = lua_pcall(lua, passed, 1, 1);
+        (*host).is_in_call = true;
+        lua_call(lua, passed, 1);
+        (*host).is_in_call = false;
         let mut reply = Reply::bounded(&mut (*host).out, (*host).out_resp3, (*host).out_max);
-        if status == LUA_OK {
-            convert::write_reply(lua, host, &mut reply);
-            if reply.is_dropped() {
-                (*host).out.clear();
-            }
-            return;
+        convert::write_reply(lua, host, &mut reply);
+        if reply.is_dropped() {
+            (*host).out.clear();
         }
-        let error = error_text(lua, host);
-        reply.error(&Error::Bytes(error));
     }
 }
 
 /// Sets the globals of the script on top of the stack.
-unsafe fn prepare_globals(lua: *mut lua_State, host: *mut Host, args: &Args<'_>, keys: usize) {
-    // SAFETY: as for `protected`.
+unsafe fn prepare_globals(lua: *mut lua_State, args: &Args<'_>, keys: usize) {
+    // SAFETY: as for `serve`, whose upvalues are used here.
     unsafe {
-        lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).globals);
-        stack::push_words(lua, args.slice(0, keys));
-        lua_setfield(lua, -2, c"KEYS".as_ptr());
-        stack::push_words(lua, args.from(keys));
-        lua_setfield(lua, -2, c"ARGV".as_ptr());
-        lua_pop(lua, 1);
+        for (name, words) in [(KEYS_NAME, args.slice(0, keys)), (ARGV_NAME, args.from(keys))] {
+            lua_pushvalue(lua, name);
+            stack::push_words(lua, words);
+            lua_rawset(lua, GLOBALS);
+        }
         // An earlier run may have changed what the script sees as its globals.
-        lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).seen_globals);
-        lua_pushvalue(lua, -1);
+        lua_pushvalue(lua, SEEN_GLOBALS);
         lua_replace(lua, LUA_GLOBALSINDEX);
+        lua_pushvalue(lua, SEEN_GLOBALS);
         lua_setfenv(lua, -2);
+    }
+}
+
+/// Writes the error on top of the stack as the script's reply.
+unsafe fn write_error(lua: *mut lua_State, host: *mut Host) {
+    // SAFETY: as for `serve`.
+    unsafe {
+        let error = Error::Bytes(error_text(lua, host));
+        Reply::bounded(&mut (*host).out, (*host).out_resp3, (*host).out_max).error(&error);
     }
 }
 
 /// The error on top of the stack, as clients see it.
 unsafe fn error_text(lua: *mut lua_State, host: *mut Host) -> Vec<u8> {
-    // SAFETY: as for `protected`. The fields were made by `describe_error` or by `push_error`; nothing is allocated while the text lives.
+    // SAFETY: as for `serve`. The fields were made by `describe_error` or by `push_error`; nothing is allocated while the text lives.
     unsafe {
         if lua_type(lua, -1) != LUA_TTABLE {
             return [b"ERR ", stack::bytes(lua, -1).unwrap_or(b"unknown error")].concat();
@@ -426,10 +460,13 @@ unsafe fn error_text(lua: *mut lua_State, host: *mut Host) -> Vec<u8> {
     }
 }
 
-/// Error handler: converts an error to a table with its message and location.
+/// Error handler: converts a script's error to a table with its message and location. Other errors stay as they are.
 unsafe extern "C-unwind" fn describe_error(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua with the error as the only argument. `lua_Debug` is filled by Lua before it is read, and needs no destructor.
     unsafe {
+        if !(*Host::of(lua)).is_in_call {
+            return 1;
+        }
         let mut place: lua_Debug = std::mem::zeroed();
         let mut is_known = lua_getstack(lua, 1, &raw mut place) != 0 && lua_getinfo(lua, c"nSl".as_ptr(), &raw mut place) != 0;
         // A library function raised the error: report the location of its caller.

@@ -30,7 +30,7 @@ mod shebang;
 mod stack;
 
 pub use functions::{Function, is_name};
-pub use host::{Log, Step};
+pub use host::{Callable, Log, Step};
 pub use interpreter::{Digest, Interpreter, Start, digest_of_hex};
 pub use redis::tell_version;
 pub use shebang::{ScriptFlags, Shebang};

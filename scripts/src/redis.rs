@@ -2,7 +2,7 @@
 
 use crate::convert::push_reply;
 use crate::host::{Host, Log, Step, end_if_killed, stop};
-use crate::stack::{bytes, push, push_error, raise_error, set_function, set_number, set_text};
+use crate::stack::{bytes, is_result_discarded, push, push_error, raise_error, set_function, set_number, set_text};
 use mlua_sys::*;
 use sha1::{Digest as _, Sha1};
 use std::ffi::{CStr, CString, c_int};
@@ -143,8 +143,11 @@ unsafe fn command(lua: *mut lua_State, raises: bool) -> c_int {
             (*host).reply.clear();
             stop(host, Step::Command);
             end_if_killed(lua);
-            push_reply(lua, &(*host).reply, 0);
             fails = (*host).reply.first() == Some(&b'-');
+            if !fails && is_result_discarded(lua) {
+                return 0;
+            }
+            push_reply(lua, &(*host).reply, 0);
         }
         if raises && fails {
             lua_error(lua);

@@ -3,7 +3,7 @@
 use kvshard::Args;
 use kvshard::error::until_nul;
 use mlua_sys::*;
-use std::ffi::{CStr, c_char, c_int};
+use std::ffi::{CStr, c_char, c_int, c_void};
 
 /// The string or number at `index` as bytes. `None`: it is something else. A number becomes a string in its place.
 ///
@@ -23,6 +23,31 @@ pub(crate) unsafe fn bytes<'a>(lua: *mut lua_State, index: c_int) -> Option<&'a 
 pub(crate) unsafe fn push(lua: *mut lua_State, bytes: &[u8]) {
     // SAFETY: Lua copies the bytes.
     unsafe { lua_pushlstring_(lua, bytes.as_ptr().cast::<c_char>(), bytes.len()) }
+}
+
+/// The first fields of Lua 5.1's `lua_State` (`lstate.h`).
+#[repr(C)]
+struct State {
+    next: *const c_void,
+    type_marks_status: [u8; 3],
+    top_base_global: [*const c_void; 3],
+    call: *const CallInfo,
+}
+
+/// The first fields of Lua 5.1's `CallInfo` (`lstate.h`).
+#[repr(C)]
+struct CallInfo {
+    base_function_top_counter: [*const c_void; 4],
+    results_wanted: c_int,
+}
+
+/// Whether the running function was called as a statement, so that it need not build a result. Lua's API does not tell this.
+///
+/// # Safety
+/// Called by a function that Lua has called.
+pub(crate) unsafe fn is_result_discarded(lua: *mut lua_State) -> bool {
+    // SAFETY: a running function has a `CallInfo`. The layout is that of the vendored 5.1.5, the last release of Lua 5.1.
+    unsafe { (*(*lua.cast::<State>()).call).results_wanted == 0 }
 }
 
 /// Raises an error with the calling script's source position, as `error` does.

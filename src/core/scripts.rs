@@ -8,7 +8,7 @@ use crate::exchange::functions::{Functions, Library, NewestFunctions, Reach};
 use crate::observe::clock::Moment;
 use crate::observe::log;
 use hashbrown::HashMap;
-use kvscript::{Digest, Interpreter, ScriptFlags, Shebang};
+use kvscript::{Callable, Digest, Interpreter, ScriptFlags, Shebang};
 use kvshard::Error;
 use sha1::{Digest as _, Sha1};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -202,9 +202,18 @@ pub struct Scripts {
     functions_version: u64,
 }
 
-fn compile(script: &Script, interpreter: &mut Interpreter) -> Result<(), Error> {
+fn compile(script: &Script, interpreter: &mut Interpreter) -> Result<Callable, Error> {
     let compiled = interpreter.prepare(&script.digest, &script.text[script.skipped..]);
     compiled.map_err(|error| Error::Owned(format!("ERR Error compiling script (new function): {error}")))
+}
+
+/// Finds a function in an interpreter, which loads the library at its first use.
+fn load_function(library: &Library, name: &str, interpreter: &mut Interpreter) -> Result<Callable, Error> {
+    if let Some(callable) = interpreter.function(&library.digest, name) {
+        return Ok(callable);
+    }
+    interpreter.load(&library.digest, library.source(), &mut || true).map_err(|error| Error::Owned(format!("ERR {error}")))?;
+    interpreter.function(&library.digest, name).ok_or(NO_FUNCTION)
 }
 
 impl Scripts {
@@ -267,19 +276,15 @@ impl Scripts {
         self.idle.pop().map_or_else(new, Ok)
     }
 
-    /// An interpreter that is ready to run a script or function.
-    pub fn take(&mut self, program: &Program, seed: u64) -> Result<Box<Interpreter>, Error> {
+    /// An interpreter, and the program as that interpreter has compiled it.
+    pub fn take(&mut self, program: &Program, seed: u64) -> Result<(Box<Interpreter>, Callable), Error> {
         let mut interpreter = self.interpreter(seed)?;
         let ready = match program {
             Program::Script(script) => compile(script, &mut interpreter),
-            Program::Function { library, .. } if interpreter.has_library(&library.digest) => Ok(()),
-            Program::Function { library, .. } => interpreter
-                .load(&library.digest, library.source(), &mut || true)
-                .map(|_functions| ())
-                .map_err(|error| Error::Owned(format!("ERR {error}"))),
+            Program::Function { library, .. } => load_function(library, program.name(), &mut interpreter),
         };
         match ready {
-            Ok(()) => Ok(interpreter),
+            Ok(callable) => Ok((interpreter, callable)),
             Err(error) => {
                 self.give_back(interpreter);
                 Err(error)

@@ -19,13 +19,14 @@ fn run_with(
     mut answer: impl FnMut(Vec<String>) -> String,
 ) -> String {
     let digest: Digest = <sha1::Sha1 as sha1::Digest>::digest(script.as_bytes()).into();
-    if let Err(error) = interpreter.prepare(&digest, script.as_bytes()) {
-        return format!("does not compile: {error}");
-    }
+    let callable = match interpreter.prepare(&digest, script.as_bytes()) {
+        Ok(callable) => callable,
+        Err(error) => return format!("does not compile: {error}"),
+    };
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let args = ArgsBuf::from_slices(&words);
     let start = Start { name: b"sha", args: args.args(), keys, resp3: false, reply_max: usize::MAX };
-    let mut step = interpreter.start(&digest, &start);
+    let mut step = interpreter.start(callable, &start);
     let mut slices = 0;
     while step != Step::Ended {
         match step {
@@ -54,9 +55,9 @@ pub(crate) fn run(script: &str) -> String {
 /// Checks that a script stops for its host again and again, and ends when it is killed.
 pub(crate) fn check_killable(script: &str) {
     let (mut interpreter, digest, args) = (interpreter(), Digest::default(), ArgsBuf::default());
-    interpreter.prepare(&digest, script.as_bytes()).expect("it compiles");
+    let callable = interpreter.prepare(&digest, script.as_bytes()).expect("it compiles");
     let start = Start { name: b"sha", args: args.args(), keys: 0, resp3: false, reply_max: usize::MAX };
-    assert_eq!(interpreter.start(&digest, &start), Step::Slice, "{script}");
+    assert_eq!(interpreter.start(callable, &start), Step::Slice, "{script}");
     assert!((0..100).all(|_| interpreter.go_on() == Step::Slice), "{script}");
     interpreter.kill();
     assert_eq!(interpreter.go_on(), Step::Ended, "{script}");
@@ -95,6 +96,41 @@ fn values_become_replies() {
         ("return redis.sha1hex('')", "$40\r\nda39a3ee5e6b4b0d3255bfef95601890afd80709\r\n"),
     ] {
         assert_eq!(run(script), reply, "{script}");
+    }
+}
+
+#[test]
+fn a_reply_is_converted_unless_the_call_is_a_statement() {
+    let long = format!("$1000000\r\n{}\r\n", "x".repeat(1_000_000));
+    let converts = |code: &str| {
+        let script = format!("collectgarbage('stop') {code} return collectgarbage('count') > 900");
+        run_with(&mut interpreter(), &script, &[], 0, |_| long.clone()) == ":1\r\n"
+    };
+    assert!(!converts("redis.call('get', 'k')") && !converts("redis.pcall('get', 'k')"));
+    assert!(!converts("coroutine.wrap(function() redis.call('get', 'k') end)()"));
+    for code in ["local a = redis.call('get', 'k')", "local a, b = redis.pcall('get', 'k')", "local t = {redis.call('get', 'k')}"]
+    {
+        assert!(converts(code), "{code}");
+    }
+    let fails = |script| run_with(&mut interpreter(), script, &[], 0, |_| "-ERR no\r\n".to_owned());
+    assert!(fails("redis.call('get', 'k') return 1").starts_with("-ERR no script: sha"));
+    assert_eq!(fails("redis.pcall('get', 'k') return 1"), ":1\r\n");
+}
+
+#[test]
+fn an_interpreter_works_after_every_kind_of_failure() {
+    let mut interpreter = interpreter();
+    let failures = [
+        ("error('own')", "-ERR user_script:1: own script: sha"),
+        ("error(setmetatable({}, {__index = function() error('again', 0) end}))", "-ERR again\r\n"),
+        ("local s = 'x' while true do s = s .. s end", "-ERR not enough memory\r\n"),
+        ("local t = {string.rep('x', 1e6)} for i = 1, 9 do t = {t, t} end return t", "reply is too long\r\n"),
+        ("while true do end", "-ERR Script killed"),
+    ];
+    for (script, error) in failures.into_iter().flat_map(|failure| [failure; 2]) {
+        let reply = run_with(&mut interpreter, script, &[], 0, |_| String::new());
+        assert!(reply.starts_with('-') && reply.contains(error), "{script}: {reply:?}");
+        assert_eq!(run_with(&mut interpreter, "return KEYS[1]", &["k"], 1, |_| String::new()), "$1\r\nk\r\n", "after {script}");
     }
 }
 
@@ -197,7 +233,8 @@ fn libraries_register_functions() {
     let mut call = |name: &str, words: &[&[u8]], keys| {
         let args = ArgsBuf::from_slices(words);
         let start = Start { name: name.as_bytes(), args: args.args(), keys, resp3: false, reply_max: usize::MAX };
-        assert_eq!(interpreter.start_function(&[1; 20], &start), Some(Step::Ended));
+        let callable = interpreter.function(&[1; 20], name).expect("it was registered");
+        assert_eq!(interpreter.start(callable, &start), Step::Ended);
         String::from_utf8_lossy(interpreter.output()).into_owned()
     };
     assert_eq!(call("double", &[b"21"], 0), ":42\r\n");

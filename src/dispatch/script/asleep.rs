@@ -48,10 +48,10 @@ impl Engine {
     /// script had no effect.
     fn try_script(&mut self, caller: Caller, owner: usize, command: &'static Registered, args: Args<'_>) -> Option<Vec<u8>> {
         let wanted = self.wanted_script(command, args).ok().filter(|wanted| !wanted.program.needs_all())?;
-        let ((mut running, step), mut block) = (self.begin_script(caller, wanted, args).ok()?, Block::new(Vec::new(), false));
+        let (mut running, mut block) = (self.begin_script(caller, wanted, args).ok()?, Block::new(Vec::new(), false));
         (running.undo, running.rules.shard) = (Some(Undo::default()), owner);
         running.effects = block.only_shard(&mut self.core.shard).effects.begin_removable();
-        if let Progress::Ended = self.drive(&mut block, &mut running, args, step) {
+        if let Progress::Ended = self.drive(&mut block, &mut running, args) {
             return Some(self.end_script_in_place(running, command, args));
         }
         running.take_back(&mut block, &mut self.core.shard);

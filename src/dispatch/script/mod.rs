@@ -34,10 +34,10 @@ use crate::core::command::{Action, Gather};
 use crate::core::connection::Stall;
 use crate::core::counters::Ending;
 use crate::core::registry::{Plan, Registered, Run};
-use crate::core::scripts::{KEYS_AT, NO_FUNCTION, Program, Wanted, log_line};
+use crate::core::scripts::{KEYS_AT, Program, Wanted, log_line};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
-use kvscript::{Interpreter, ScriptFlags, Start, Step};
+use kvscript::{Callable, Interpreter, ScriptFlags, Start, Step};
 use kvshard::command::ArgsBuf;
 use kvshard::effects::{Beginning, Hidden};
 use kvshard::keyspace::slot::SlotId;
@@ -58,6 +58,8 @@ const NOT_FROM_SCRIPTS: Error = Error::Text("ERR This Redis command is not allow
 /// A script that has begun.
 pub struct Running {
     interpreter: Box<Interpreter>,
+    /// The script's code, until [`Engine::drive`] starts it.
+    unstarted: Option<Callable>,
     rules: Rules,
     program: Program,
     /// How many keys the script has declared.
@@ -183,15 +185,15 @@ impl Engine {
             return None;
         }
         fetch(self, Db::prefetch_entry);
-        let (mut running, step) = match wanted.and_then(|wanted| self.begin_script(caller, wanted, args)) {
-            Ok(begun) => begun,
+        let mut running = match wanted.and_then(|wanted| self.begin_script(caller, wanted, args)) {
+            Ok(running) => running,
             Err(error) => return Some(self.refuse_script(caller, command, &error)),
         };
         running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
         running.undo = (is_one_of_several || !self.locks.is_quiet()).then(Undo::default);
         let shard = self.core.shard.as_mut().expect("the script is parked otherwise");
         running.effects = shard.effects.begin_removable();
-        match self.drive(&mut block, &mut running, args, step) {
+        match self.drive(&mut block, &mut running, args) {
             Progress::Ended => Some(self.end_script_in_place(running, command, args)),
             progress @ (Progress::Slice | Progress::Asks(_)) if !self.locks.lends_keys() => {
                 self.take_away(caller, (command, args.to_buf()), block, running, progress);
@@ -221,24 +223,13 @@ impl Engine {
         (definition.run)(&mut self.core, args)
     }
 
-    /// Checks whether a script may run, and starts it.
-    fn begin_script(&mut self, caller: Caller, wanted: Wanted, args: Args<'_>) -> Result<(Running, Step), Error> {
+    /// Checks whether a script may run, and prepares it for [`Engine::drive`].
+    fn begin_script(&mut self, caller: Caller, wanted: Wanted, args: Args<'_>) -> Result<Running, Error> {
         let Wanted { program, keys, is_read_only } = wanted;
         let is_out_of_memory = self.admit_script(program.flags(), caller.session, is_read_only)?;
         let seed = self.core.scratch.random.next();
-        let mut interpreter = self.core.scripts.take(&program, seed)?;
-        let start = Start {
-            name: program.name().as_bytes(),
-            args: args.from(KEYS_AT),
-            keys,
-            resp3: caller.session.resp3,
-            reply_max: caller.session.output_max(&self.core.config.client_output_buffer_limit),
-        };
+        let (interpreter, callable) = self.core.scripts.take(&program, seed)?;
         let began_nanos = self.clock.nanos();
-        let step = match &program {
-            Program::Script(script) => interpreter.start(&script.digest, &start),
-            Program::Function { library, .. } => interpreter.start_function(&library.digest, &start).ok_or(NO_FUNCTION)?,
-        };
         let is_restricted = self.is_alive(caller) && self.is_restricted(caller.index);
         let rules = Rules {
             caller,
@@ -251,8 +242,9 @@ impl Engine {
             has_written: false,
             is_out_of_memory,
         };
-        let running = Running {
+        Ok(Running {
             interpreter,
+            unstarted: Some(callable),
             rules,
             program,
             keys,
@@ -263,8 +255,7 @@ impl Engine {
             began_nanos,
             until_nanos: Some(began_nanos + SLICE_NANOS),
             asked_at: None,
-        };
-        Ok((running, step))
+        })
     }
 
     fn refuse_script(&mut self, caller: Caller, command: &'static Registered, error: &Error) -> Vec<u8> {
@@ -308,12 +299,23 @@ impl Engine {
     }
 
     /// Runs a script until it ends or has to wait. `args`: the arguments of the calling command (EVAL, FCALL, ...).
-    fn drive(&mut self, block: &mut Block, running: &mut Running, args: Args<'_>, mut step: Step) -> Progress {
+    fn drive(&mut self, block: &mut Block, running: &mut Running, args: Args<'_>) -> Progress {
         #[cfg(test)]
         let _turn = crate::core::witness::TurnGuard::script(running.rules.session.client);
         block.now.get_or_insert(self.core.now);
         let until = *running.until_nanos.get_or_insert_with(|| self.clock.nanos() + SLICE_NANOS);
         let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);
+        let mut step = match running.unstarted.take() {
+            Some(callable) => {
+                let (name, keys, session) = (running.program.name().as_bytes(), running.keys, running.rules.caller.session);
+                let reply_max = session.output_max(&self.core.config.client_output_buffer_limit);
+                running
+                    .interpreter
+                    .start(callable, &Start { name, args: args.from(KEYS_AT), keys, resp3: session.resp3, reply_max })
+            }
+            // Check the clock first: a script may do nothing but query other cores.
+            None => Step::Slice,
+        };
         loop {
             match step {
                 Step::Ended => return Progress::Ended,
@@ -516,20 +518,19 @@ impl Engine {
         id: Option<OperationId>,
     ) -> bool {
         let id = id.expect("a transaction with scripts is an operation");
-        let (mut running, step) = match block.script.take() {
+        let mut running = match block.script.take() {
             Some(mut running) => {
                 if let Some(asked_at) = running.asked_at.take() {
                     let answer = block.out.split_off(asked_at);
                     running.interpreter.reply().extend_from_slice(&answer);
                 }
-                // Check the clock first: a script may do nothing but query other cores.
-                (running, Step::Slice)
+                running
             }
             None => match self.wanted_script(command, args).and_then(|wanted| self.begin_script(caller, wanted, args)) {
-                Ok((mut running, step)) => {
+                Ok(mut running) => {
                     running.undo = (!block.has_all_shards()).then(Undo::default);
                     block.log.iter_mut().filter(|_| !block.is_exec).for_each(super::log::BlockLog::begin);
-                    (Box::new(running), step)
+                    Box::new(running)
                 }
                 Err(error) => {
                     let reply = self.refuse_script(caller, command, &error);
@@ -540,12 +541,13 @@ impl Engine {
         };
         // A core supports only one suspended script. Scripts that hold whole shards exclude each other, so only they may suspend.
         let may_wait = !matches!(block.place, Workplace::Scratch(_));
-        match self.drive(block, &mut running, args, step) {
+        match self.drive(block, &mut running, args) {
             Progress::Ended => {
                 self.script_rests(id);
                 block.end_script_group();
                 let reply = self.end_script(*running, command, args);
                 block.out.extend_from_slice(&reply);
+                self.core.scripts.recycle(reply);
                 true
             }
             Progress::Slice if may_wait => {
