@@ -15,12 +15,10 @@ use super::stalled::WaitsFor;
 use crate::acl::Context;
 use crate::core::client::{ReplyMode, Special};
 use crate::core::connection::Stall;
-use crate::core::registry::{Plan, Registered};
-use crate::core::scripts::KEYS_AT;
+use crate::core::registry::Registered;
 use crate::protocol::{Limits, Parsed, ProtocolError};
 use crate::replication::failover::NO_FAILOVER;
 use kvshard::command::KeyUse;
-use kvshard::keyspace::Key;
 use kvshard::table::Place;
 use kvshard::{Args, Error, Flags, Reply};
 
@@ -344,16 +342,10 @@ impl Engine {
             let args = parcel.args(input, inline_text, ranges);
             parcel.command = self.core.node.registry.find(args);
             let Some(command) = parcel.command else { continue };
-            let at = match command.plan {
-                Plan::OneKey(at) => at,
-                _ if command.is_script() && args.get(KEYS_AT - 1) == Some(b"1") => KEYS_AT,
-                _ => continue,
-            };
-            let Some(bytes) = args.get(at) else { continue };
-            let key = hasher.key(bytes);
-            parcel.key = Some(KeyHint { at: at as u32, slot: key.slot, place: key.place });
+            parcel.key = route::only_key(command, args, hasher);
+            let Some(key) = parcel.key else { continue };
             if let Some(db) = db.filter(|_| hasher.shard_of(key.slot) == own) {
-                db.prefetch(&key);
+                db.prefetch(&key.without_name());
                 if command.spec.member_at > 0 {
                     members.push((position, None));
                 }
@@ -361,7 +353,7 @@ impl Engine {
         }
         let Some(db) = db else { return };
         let own_keys = commands.iter().filter_map(|parcel| parcel.key).filter(|key| hasher.shard_of(key.slot) == own);
-        own_keys.for_each(|key| db.prefetch_entry(&Key { bytes: &[], slot: key.slot, place: key.place }));
+        own_keys.for_each(|key| db.prefetch_entry(&key.without_name()));
         // For large values, also prefetch the fields and members that the commands name.
         let named = |position: usize| {
             let parcel: &Parcel = &commands[position];

@@ -25,6 +25,7 @@ mod migrate;
 pub mod node;
 pub mod operations;
 pub mod pause;
+pub mod prefetch;
 mod prepare;
 mod publish;
 mod redirect;

@@ -1,6 +1,7 @@
 //! Routes commands to shards by their keys.
 
 use crate::core::registry::{Plan, Registered};
+use crate::core::scripts::KEYS_AT;
 use kvshard::command::{KeyUse, key_uses};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{Key, KeyHasher, waiters};
@@ -124,6 +125,24 @@ impl KeyHint {
     pub fn key(self, args: Args<'_>) -> Key<'_> {
         Key { bytes: args.at(self.at as usize), slot: self.slot, place: self.place }
     }
+
+    /// The key with an empty name, which is enough for prefetching.
+    #[inline]
+    pub fn without_name(self) -> Key<'static> {
+        Key { bytes: &[], slot: self.slot, place: self.place }
+    }
+}
+
+/// Hashes the key of a command or script that has exactly one. `None`: the command has none, or may have several.
+#[inline]
+pub fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Option<KeyHint> {
+    let at = match command.plan {
+        Plan::OneKey(at) => at,
+        _ if command.is_script() && args.get(KEYS_AT - 1) == Some(b"1") => KEYS_AT,
+        _ => return None,
+    };
+    let key = hasher.key(args.get(at)?);
+    Some(KeyHint { at: at as u32, slot: key.slot, place: key.place })
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use crate::core::connection::{Connection, Stall};
 use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::Adopted;
+use crate::dispatch::prefetch::READS_MAX;
 use crate::observe::{clock, log};
 use slab::Slab;
 use std::os::fd::RawFd;
@@ -48,6 +49,8 @@ pub struct Runtime<K> {
     next_listener: u32,
     paused_listeners: Vec<usize>,
     accept_again_ms: i64,
+    /// The completions that are being handled; memory reused from turn to turn.
+    completions: Vec<Completion>,
     coalescer: Coalescer,
     outgoing: Outgoing,
     last_cron_ms: i64,
@@ -92,6 +95,7 @@ impl<K: Kernel> Runtime<K> {
             next_listener: 0,
             paused_listeners: Vec::new(),
             accept_again_ms: 0,
+            completions: Vec::new(),
             coalescer: Coalescer::new(),
             outgoing: Outgoing::default(),
             last_cron_ms: 0,
@@ -103,9 +107,7 @@ impl<K: Kernel> Runtime<K> {
         loop {
             self.follow_listening();
             let mut busy = self.engine.turn();
-            while let Some(completion) = self.ring.next_completion() {
-                self.complete(completion);
-            }
+            self.complete_all();
             busy |= self.engine.read_mail();
             busy |= self.engine.read_inbox();
             busy |= self.engine.resume_connections();
@@ -219,6 +221,24 @@ impl<K: Kernel> Runtime<K> {
                 self.arm_accept(index);
             }
         }
+    }
+
+    /// Handles all completions in their order, after prefetching the keys that the received commands name.
+    fn complete_all(&mut self) {
+        let mut completions = std::mem::take(&mut self.completions);
+        loop {
+            completions.extend(std::iter::from_fn(|| self.ring.next_completion()).take(READS_MAX));
+            match completions.len() {
+                0 => break,
+                1 => {}
+                _ => self.engine.prefetch_reads(completions.iter().filter_map(|Completion { token, received, .. }| {
+                    let received = received.as_ref().filter(|_| token.kind() == kind::RECEIVE)?;
+                    Some((token.index() as usize, self.ring.bytes(received)))
+                })),
+            }
+            completions.drain(..).for_each(|completion| self.complete(completion));
+        }
+        self.completions = completions;
     }
 
     fn complete(&mut self, completion: Completion) {
