@@ -381,9 +381,6 @@ impl Core {
         published.log_waiting.store(self.log.waiting_bytes() as u64, Ordering::Relaxed);
         published.log_delays.store(self.log.delayed_syncs, Ordering::Relaxed);
         published.log_syncs.store(u64::from(self.log.is_syncing()), Ordering::Relaxed);
-        if let Some(shard) = &self.shard {
-            published.keys.store(shard.key_count(), Ordering::Relaxed);
-        }
         if self.id == 0 {
             self.node.peak_memory.note(memory::used(), self.now);
         }

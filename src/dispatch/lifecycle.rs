@@ -334,11 +334,7 @@ impl Engine {
         }
         self.core.sample_figures();
         self.core.show_later_messages();
-        self.expire_cycle();
-        if let Some(shard) = &mut self.core.shard {
-            shard.waiters.look_for_claims();
-        }
-        self.tell_of_newer_forms();
+        self.tend_shard();
         self.migrations.tick(self.core.now);
         self.check_clients();
         self.evict_clients();
@@ -352,6 +348,18 @@ impl Engine {
         self.parse_args.trim();
         self.pipeline.trim();
         self.tidy();
+    }
+
+    /// Does the periodic work that needs the shard. If the shard is lent, the work is done when it returns: a core that only
+    /// operations on all shards wake has lent its shard whenever its cron runs.
+    pub(super) fn tend_shard(&mut self) {
+        self.is_tending_due = self.core.shard.is_none();
+        self.expire_cycle();
+        if let Some(shard) = &mut self.core.shard {
+            shard.waiters.look_for_claims();
+            self.core.node.per_core[self.core.id].keys.store(shard.key_count(), Ordering::Relaxed);
+        }
+        self.tell_of_newer_forms();
     }
 
     /// Returns free memory to the system when the core has just become idle or much has been freed, unless there is too much

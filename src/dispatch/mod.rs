@@ -120,6 +120,8 @@ pub struct Engine {
     /// [`script`].
     sends_scripts_until: u64,
     rest: Rest,
+    /// The shard was lent when the cron last ran; see [`Engine::tend_shard`].
+    is_tending_due: bool,
 }
 
 /// Whether the core is idle, as of the last cron run.
@@ -170,6 +172,7 @@ impl Engine {
             awaiting_segments: VecDeque::new(),
             turning_off: false,
             rest: Rest { processed: 0, tidied: true, used_most: 0, trash_freed: 0 },
+            is_tending_due: false,
             loader: loading::Loader::default(),
             applier: apply::Applier::default(),
             slots_are_new: false,

@@ -96,6 +96,9 @@ impl Engine {
                 self.core.shard_returned(shard);
                 self.publish_events();
                 self.locks.release_shard(ticket, freeze);
+                if self.is_tending_due && freeze.is_none() {
+                    self.tend_shard();
+                }
             }
             // An operation that needs no key here has not kept others from claiming the shard.
             Returned::Entries { keys, .. } if keys.is_empty() => {}
@@ -241,6 +244,29 @@ mod tests {
         (0..100).for_each(|_| engine.cron());
         let shard = engine.core.shard.as_ref().expect("only a key is locked");
         assert_eq!([b"a", b"b"].map(|key| shard.dbs[0].contains(&shard.hasher.key(key))), [true, false]);
+    }
+
+    /// Regression: nothing expired on a core that lent its shard more often than its cron ran.
+    #[test]
+    fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_lent_again() {
+        let (mut engine, _to_peers) = lone_engine();
+        run_on(engine.core.shard.as_mut().expect("nothing is lent"), "SET a 1 PXAT 5");
+        engine.core.now = 1000;
+        let wants_shard = |ticket| LockRequest { scope: Scope::Shard, ..wants_a(ticket) };
+        let lent = |engine: &mut Engine| match engine.operations.own_answers.pop_front() {
+            Some(Answer::Granted(grant)) => match grant.lent {
+                Lent::Shard(shard) => shard,
+                _ => panic!("the shard was asked for"),
+            },
+            _ => panic!("the shard is free"),
+        };
+        engine.lock(wants_shard(9));
+        let shard = lent(&mut engine);
+        engine.cron();
+        engine.lock(wants_shard(5));
+        assert_eq!(shard.key_count(), 1);
+        engine.release(Release::new(9, Returned::Shard { shard, freeze: None, log_switch: None }));
+        assert_eq!(lent(&mut engine).key_count(), 0);
     }
 
     #[test]
