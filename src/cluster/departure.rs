@@ -417,9 +417,9 @@ impl Cluster {
         match way.step {
             // The bus has already reported the new owner.
             Step::Ends if has_none => self.end_departure(Outcome::Success, ""),
-            // Do not reclaim in a minority partition: this node may have been replaced, and a newer claim would take the slots
-            // from its successor.
-            Step::Ends if passed_ms > 2 * self.timeout_ms().max(PAUSE_MAX_MS) && self.health.is_up => {
+            // Do not reclaim in a minority partition or during a manual failover: this node may have been replaced, and a newer
+            // claim would take the slots from its successor.
+            Step::Ends if passed_ms > 2 * self.timeout_ms().max(PAUSE_MAX_MS) && self.health.is_up && !self.is_handing_over() => {
                 // The target may have claimed the slots in the next epoch without any node hearing of it. Skip that epoch.
                 self.current_epoch += 1;
                 self.bump_epoch();
@@ -631,7 +631,7 @@ impl Cluster {
 
     /// Advances to the next step if all cores are ready for it.
     fn conclude_departure(&mut self) {
-        let has_other_pause = self.manual.replica.is_some();
+        let has_other_pause = self.is_handing_over();
         let Some(way) = &mut self.departures.way else { return };
         match way.step {
             Step::Copies if !has_other_pause && way.cores.iter().all(|core| core.left <= FEW_KEYS) => {

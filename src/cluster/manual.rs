@@ -74,6 +74,11 @@ impl Cluster {
         }
     }
 
+    /// Whether a replica is taking over from this node by a manual failover.
+    pub(super) fn is_handing_over(&self) -> bool {
+        self.manual.replica.is_some()
+    }
+
     /// A replica of this node wants to take over.
     pub(super) fn begin_to_hand_over(&mut self, replica: NodeKey) {
         if self.topology.get(replica).primary != Some(self.topology.own_key()) {

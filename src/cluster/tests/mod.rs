@@ -315,7 +315,8 @@ fn hostile_bytes_change_nothing() {
 /// Nodes and the network fail at random, several at a time; afterwards all agree again, and no epoch had two winners.
 #[test]
 fn random_faults_end_in_agreement() {
-    for seed in seeds(30) {
+    // Regression: slots arrive at a primary whose replica has just won a manual failover.
+    for seed in seeds(30).chain([1_798_279_860]) {
         let mut world = World::with_cluster(seed, 3 + seed as usize % 4, 1 + seed as usize % 2);
         (0..10).for_each(|_| fail_somehow(&mut world));
         println!("seed {seed}");
