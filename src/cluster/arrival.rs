@@ -29,9 +29,10 @@ impl Cluster {
             (b"keep", Some(at)) => self.arrivals[at].heard_ms = self.now,
             // In a minority partition this node cannot know whether the source has been replaced. The source retries.
             (b"end", Some(_)) if !self.health.is_up => return Err(Error::Text("CLUSTERDOWN The cluster is down")),
-            // The replica may have won already, and a newer epoch would take all slots back from it. The source retries.
-            (b"end", Some(_)) if self.is_handing_over() => return Err(Error::Text("TRYAGAIN A manual failover is in progress")),
-            (b"end", Some(at)) => self.take_arrived(at),
+            (b"end", Some(at)) => {
+                self.check_epoch_may_rise()?;
+                self.take_arrived(at);
+            }
             // The answer to the first END was lost.
             (b"end", None) if slots.iter().all(|slot| self.topology.owner(slot) == Some(self.topology.own_key())) => {}
             (b"cancel", Some(at)) => self.drop_arrival(at, Outcome::Failed, "Cancelled by the source node"),

@@ -150,11 +150,12 @@ impl Cluster {
 
     // ---- epochs ----
 
-    /// Resolves a config epoch collision between two primaries: the one with the smaller id takes a new epoch.
+    /// Resolves a config epoch collision between two primaries: the one with the smaller id takes a new epoch, but not
+    /// while its replica takes over.
     pub(super) fn avoid_collision(&mut self, sender: NodeKey, head: &Head) {
         let (own, other) = (self.topology.own(), self.topology.get(sender));
         let collide = own.is_primary() && other.is_primary() && own.config_epoch == head.config_epoch;
-        if !collide || other.id <= own.id {
+        if !collide || other.id <= own.id || self.is_handing_over() {
             return;
         }
         let id = other.id;
@@ -166,7 +167,9 @@ impl Cluster {
     }
 
     /// Gives this node the highest config epoch without an election. Returns false if it already had it.
+    /// A primary must not call this while its replica takes over: see [`Cluster::check_epoch_may_rise`].
     pub(super) fn bump_epoch(&mut self) -> bool {
+        debug_assert!(self.is_replica() || !self.is_handing_over());
         let highest = self.topology.iter().map(|(_, node)| node.config_epoch).max().unwrap_or_default().max(self.current_epoch);
         let own = self.topology.own().config_epoch;
         if own != 0 && own == highest {

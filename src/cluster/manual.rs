@@ -9,6 +9,7 @@ use super::packet::{Body, Head, Kind};
 use super::topology::NodeKey;
 use super::{Cluster, Output};
 use crate::observe::log::Level;
+use kvshard::Error;
 
 /// After this time both sides abort the manual failover and resume normal operation.
 const TIMEOUT_MS: i64 = 5000;
@@ -79,6 +80,12 @@ impl Cluster {
         self.manual.replica.is_some()
     }
 
+    /// Refuses a request that would raise this node's config epoch while a replica takes over. The replica may have won already
+    /// and acknowledged writes; a newer epoch would take all slots back from it.
+    pub(super) fn check_epoch_may_rise(&self) -> Result<(), Error> {
+        if self.is_handing_over() { Err(Error::Text("TRYAGAIN A manual failover is in progress")) } else { Ok(()) }
+    }
+
     /// A replica of this node wants to take over.
     pub(super) fn begin_to_hand_over(&mut self, replica: NodeKey) {
         if self.topology.get(replica).primary != Some(self.topology.own_key()) {
@@ -86,7 +93,7 @@ impl Cluster {
         }
         self.give_up_departure_in_pause();
         // If another replica asked earlier, it may still win, so writes stay paused without a gap.
-        if self.manual.replica.is_none() {
+        if !self.is_handing_over() {
             self.out.push(Output::PauseWrites(true));
         }
         (self.manual.ends_ms, self.manual.replica) = (self.now + TIMEOUT_MS, Some(replica));

@@ -354,6 +354,9 @@ impl Cluster {
                 slot.0
             )));
         }
+        if to == own && self.topology.importing.contains_key(&slot) {
+            self.check_epoch_may_rise()?;
+        }
         if keys == 0 {
             self.topology.migrating.remove(&slot);
         }
@@ -374,6 +377,7 @@ impl Cluster {
     // ---- epochs and the file ----
 
     pub fn bump(&mut self, _: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
+        self.check_epoch_may_rise()?;
         let word = if self.bump_epoch() { "BUMPED" } else { "STILL" };
         r.simple(&format!("{word} {}", self.topology.own().config_epoch));
         Ok(())

@@ -70,6 +70,28 @@ fn a_manual_failover_loses_nothing() {
     }
 }
 
+/// The replica has won, but its primary has not heard of that. `data` checks that the replica's writes stay.
+#[test]
+fn a_primary_that_hands_over_refuses_what_would_raise_its_epoch() {
+    let mut world = World::with_cluster(3, 3, 1);
+    let (old, new, source, slot) = (world.id(0), world.id(3), world.id(2), 16383);
+    world.ok(0, Cluster::set_slot, &format!("setslot {slot} importing {source}"));
+    world.ok(3, Cluster::fail_over, "failover");
+    for _ in 0..1000 {
+        if !world.machine(3).is_replica() {
+            break;
+        }
+        world.run(1);
+    }
+    assert!(world.machine(0).is_handing_over() && !world.machine(3).is_replica());
+
+    let refusal = Err("TRYAGAIN A manual failover is in progress".to_owned());
+    assert_eq!(world.ask(0, Cluster::set_slot, &format!("setslot {slot} node {old}")), refusal);
+    assert_eq!(world.ask(0, Cluster::bump, "bumpepoch"), refusal);
+    world.run_until(10_000, |world| world.disagreement().is_none());
+    assert_eq!([0, slot].map(|slot| world.owner(1, slot)), [Some(new), Some(source)]);
+}
+
 #[test]
 fn a_minority_serves_nobody() {
     let mut world = World::with_cluster(4, 3, 1);
