@@ -101,7 +101,7 @@ pub(crate) struct Host {
     /// A script has started, and its reply is not complete yet.
     pub runs: bool,
     /// The script's own code is running, so an error is the script's.
-    pub is_in_call: bool,
+    pub is_in_script: bool,
     pub killed: bool,
     /// The script ended with a command's error reply, which the error statistics have already counted.
     pub is_counted: bool,
@@ -153,7 +153,7 @@ impl Host {
             steps: 0,
             counted: std::ptr::null_mut(),
             runs: false,
-            is_in_call: false,
+            is_in_script: false,
             killed: false,
             is_counted: false,
             works: 0,

@@ -313,7 +313,7 @@ unsafe fn work(lua: *mut lua_State, host: *mut Host, mut turn: Turn) {
             lua_insert(lua, 2);
             lua_pushlightuserdata(lua, (&raw mut turn).cast());
             lua_pcall(lua, 2, 0, 1);
-            if !std::mem::take(&mut (*host).is_in_call) {
+            if !std::mem::take(&mut (*host).is_in_script) {
                 break;
             }
             turn = Turn::Fail;
@@ -398,9 +398,9 @@ unsafe fn run(lua: *mut lua_State, host: *mut Host, callable: Callable, args: &A
             2
         };
         begin_slices(lua);
-        (*host).is_in_call = true;
+        (*host).is_in_script = true;
         lua_call(lua, passed, 1);
-        (*host).is_in_call = false;
+        (*host).is_in_script = false;
         let mut reply = Reply::bounded(&mut (*host).out, (*host).out_resp3, (*host).out_max);
         convert::write_reply(lua, host, &mut reply);
         if reply.is_dropped() {
@@ -464,7 +464,7 @@ unsafe fn error_text(lua: *mut lua_State, host: *mut Host) -> Vec<u8> {
 unsafe extern "C-unwind" fn describe_error(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua with the error as the only argument. `lua_Debug` is filled by Lua before it is read, and needs no destructor.
     unsafe {
-        if !(*Host::of(lua)).is_in_call {
+        if !(*Host::of(lua)).is_in_script {
             return 1;
         }
         let mut place: lua_Debug = std::mem::zeroed();

@@ -277,6 +277,10 @@ impl Scripts {
     }
 
     /// An interpreter, and the program as that interpreter has compiled it.
+    ///
+    /// # Errors
+    /// The client's error reply: there is no memory for an interpreter, the script does not compile, or the function's library
+    /// does not load or lacks the function.
     pub fn take(&mut self, program: &Program, seed: u64) -> Result<(Box<Interpreter>, Callable), Error> {
         let mut interpreter = self.interpreter(seed)?;
         let ready = match program {

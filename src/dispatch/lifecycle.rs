@@ -355,10 +355,9 @@ impl Engine {
     pub(super) fn tend_shard(&mut self) {
         self.is_tending_due = self.core.shard.is_none();
         self.expire_cycle();
-        if let Some(shard) = &mut self.core.shard {
-            shard.waiters.look_for_claims();
-            self.core.node.per_core[self.core.id].keys.store(shard.key_count(), Ordering::Relaxed);
-        }
+        let Some(shard) = &mut self.core.shard else { return };
+        shard.waiters.look_for_claims();
+        self.core.node.per_core[self.core.id].keys.store(shard.key_count(), Ordering::Relaxed);
         self.tell_of_newer_forms();
     }
 

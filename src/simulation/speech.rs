@@ -118,6 +118,9 @@ const COMMANDS: &[&str] = &[
     "SWAPDB 0 1",
     "PING",
 ];
+/// The lines of `COMMANDS` whose replies the oracle cannot give exactly, and so cannot check inside a script's reply: one depends on
+/// which expired keys have been removed, the other is not a shard's command.
+const NOT_IN_SCRIPTS: &[&str] = &["DBSIZE", "PING"];
 /// Commands that deal with expiry. `ms` stands for a short duration, `at` for a time in the near future or just past, `dump` for
 /// a DUMP payload.
 const EXPIRING: &[&str] = &[
@@ -366,8 +369,7 @@ impl Grammar {
 
     /// Generates an EVAL that declares all, some or none of its keys.
     fn script(&self, random: &mut Random, in_multi: bool) -> Vec<Vec<u8>> {
-        // DBSIZE is excluded because its reply depends on which expired keys have been removed.
-        let may_run = |(line, does): &&(&str, Does)| *does == Does::Nothing && !matches!(*line, "DBSIZE" | "PING");
+        let may_run = |(line, does): &&(&str, Does)| *does == Does::Nothing && !NOT_IN_SCRIPTS.contains(line);
         let all: Vec<&str> = self.commands.iter().filter(may_run).map(|(line, _)| *line).collect();
         let (mut keys, mut words) = (Vec::new(), Vec::new());
         let named = [100, 50, 0][random.below(3)];

@@ -59,7 +59,7 @@ const NOT_FROM_SCRIPTS: Error = Error::Text("ERR This Redis command is not allow
 pub struct Running {
     interpreter: Box<Interpreter>,
     /// The script's code, until [`Engine::drive`] starts it.
-    unstarted: Option<Callable>,
+    to_start: Option<Callable>,
     rules: Rules,
     program: Program,
     /// How many keys the script has declared.
@@ -244,7 +244,7 @@ impl Engine {
         };
         Ok(Running {
             interpreter,
-            unstarted: Some(callable),
+            to_start: Some(callable),
             rules,
             program,
             keys,
@@ -305,7 +305,7 @@ impl Engine {
         block.now.get_or_insert(self.core.now);
         let until = *running.until_nanos.get_or_insert_with(|| self.clock.nanos() + SLICE_NANOS);
         let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);
-        let mut step = match running.unstarted.take() {
+        let mut step = match running.to_start.take() {
             Some(callable) => {
                 let (name, keys, session) = (running.program.name().as_bytes(), running.keys, running.rules.caller.session);
                 let reply_max = session.output_max(&self.core.config.client_output_buffer_limit);
