@@ -6,7 +6,10 @@ use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::Waiter;
 use kvshard::settings::{Names, Removal};
 use kvshard::{Args, Shard};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+
+/// The entry of [`Event::Turn`]'s `under_way` for scripts of other cores' clients that have become operations.
+pub const SENT_SCRIPTS: &str = "scripts of other cores' clients";
 
 /// An atomic step of a shard: no client sees a part of it. `now`: milliseconds since 1970.
 pub enum Event<'a> {
@@ -108,6 +111,8 @@ type Witness = Box<dyn FnMut(Event<'_>)>;
 
 thread_local! {
     static WITNESS: RefCell<Option<Witness>> = const { RefCell::new(None) };
+    /// Whether the last turn had [`SENT_SCRIPTS`] under way. Also set without a witness. `None`: no turn since it was taken.
+    pub static HAS_SENT_SCRIPTS: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
 /// Installs the callback for all events of this thread, or removes it (`None`). Returns the previous callback.
@@ -119,6 +124,9 @@ pub fn set(witness: Option<Witness>) -> Option<Witness> {
 }
 
 pub fn tell(event: Event<'_>) {
+    if let Event::Turn { under_way, .. } = &event {
+        HAS_SENT_SCRIPTS.set(Some(under_way.contains(&SENT_SCRIPTS)));
+    }
     WITNESS.with_borrow_mut(|witness| {
         if let Some(witness) = witness {
             witness(event);

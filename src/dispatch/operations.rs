@@ -99,6 +99,12 @@ impl Operations {
     pub(super) fn is_at_rest(&self) -> bool {
         self.slots.is_empty() && self.retries.is_empty() && self.own_answers.is_empty()
     }
+
+    /// Whether a script that a client of another core has sent runs as an operation. It is not cancelled if that client leaves.
+    pub(super) fn has_sent_scripts(&self) -> bool {
+        let is_sent = |caller: Caller| caller.origin.is_some() && !caller.session.is_loader;
+        self.slots.iter().any(|(_, (_, operation))| matches!(operation, Operation::Spanning(it) if is_sent(it.caller)))
+    }
 }
 
 impl Engine {

@@ -6,8 +6,8 @@
 //! when all its keys are locked, a single-shard command when that shard is about to run it.
 //!
 //! If the client has disconnected, an operation that does not hold all its keys yet is cancelled, and one that does runs to
-//! completion. A command already sent to its shard runs. So a prefix of the client's commands is executed, each completely or not
-//! at all.
+//! completion. A command or script already sent to its shard runs, even if the script becomes an operation there. So a prefix of
+//! the client's commands is executed, each completely or not at all.
 
 use super::Engine;
 use super::evict::Room;

@@ -3,6 +3,7 @@
 use super::Engine;
 use super::stalled::WaitsFor;
 use crate::core::connection::{Connection, Stall};
+use crate::core::witness::SENT_SCRIPTS;
 
 impl Engine {
     pub(super) fn under_way(&self) -> Vec<&'static str> {
@@ -11,6 +12,7 @@ impl Engine {
         let all = [
             ("locks", !self.locks.is_at_rest()),
             ("operations", !self.operations.is_at_rest()),
+            (SENT_SCRIPTS, self.operations.has_sent_scripts()),
             ("pauses that are not answered", !self.pauses.is_at_rest()),
             ("a shard that is lent", shard.is_none()),
             ("clients that wait for keys", shard.is_some_and(|shard| !shard.waiters.is_empty())),

@@ -58,6 +58,8 @@ pub struct Life {
     /// The CPU time of each core, and whether it is busy now.
     worked: Vec<(Duration, bool)>,
     wakes: Vec<Wake>,
+    /// For each core: it has a script of another core's client under way, as of its last turn.
+    pub has_sent_scripts: Vec<bool>,
     cores: usize,
     /// Whether clients talk to this node. If so, its shards report what they do to the oracle.
     pub is_witnessed: bool,
@@ -120,8 +122,20 @@ impl Life {
         let (mut disk, failure) = (SlowDisk { world: world.clone() }, Rc::new(RefCell::new(None)));
         let why = failure.clone();
         threads.push(Thread::new(move || *why.borrow_mut() = coordinator.run(&mut disk, barrier, || {}).err()));
-        let worked = vec![(Duration::ZERO, false); cores];
-        Life { node, threads, worked, wakes, cores, is_witnessed: false, first_actor, starved: None, folder, failure }
+        let (worked, has_sent_scripts) = (vec![(Duration::ZERO, false); cores], vec![false; cores]);
+        Life {
+            node,
+            threads,
+            worked,
+            wakes,
+            has_sent_scripts,
+            cores,
+            is_witnessed: false,
+            first_actor,
+            starved: None,
+            folder,
+            failure,
+        }
     }
 
     /// Collects the runnable threads.
@@ -182,6 +196,9 @@ impl Life {
         story::acts(Some(self.first_actor + thread));
         self.threads[thread].run();
         story::acts(None);
+        if let Some(has) = witness::HAS_SENT_SCRIPTS.take() {
+            self.has_sent_scripts[thread] = has;
+        }
         if !self.is_witnessed {
             witness::set(oracle);
         }

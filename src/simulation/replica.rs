@@ -115,8 +115,11 @@ impl Replica {
     }
 
     /// Whether the node may still run commands from clients that it had as a primary. The oracle would not see them.
+    /// A script that was sent to another core outlives its connection, and a pause can hold it back until the next promotion.
     pub fn has_clients(&self) -> bool {
-        self.world.borrow().sockets.iter().any(|(_, socket)| socket.client_end == Some(ClientEnd::Reset) && !socket.is_closed)
+        let world = self.world.borrow();
+        let has_open = world.sockets.iter().any(|(_, socket)| socket.client_end == Some(ClientEnd::Reset) && !socket.is_closed);
+        has_open || self.life.as_ref().is_some_and(|life| life.has_sent_scripts.contains(&true))
     }
 
     /// Whether the replica's offset exceeds its primary's in the same history, which means that one of them counts wrongly.

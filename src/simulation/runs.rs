@@ -278,6 +278,7 @@ fn seeds_that_have_found_faults_pass() {
         (361_594_687_384_764, "a streamed data set, a REPLICAOF and a mode switch wait for each other"),
         (447_233_557_354_934, "SHUTDOWN ABORT lets a parked write run during an acknowledged pause"),
         (862_588_054_161_807, "a key never expires on a core that lends its shard at every cron"),
+        (318_445_796_569_340, "false alarm: a paused script of a client that has left outlasts its node's time as a replica"),
     ] {
         assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
     }
