@@ -184,6 +184,29 @@ fn replicas_send_clients_that_can_follow_to_the_primary() {
     }
 }
 
+/// Regression: a core retried a waiting command without a pause, and so took a whole CPU for as long as the wait lasted.
+#[test]
+fn a_core_sleeps_while_a_redirection_waits_for_a_failover() {
+    let (primary, replica) = (Server::following(ONE, &[]), Server::following(ONE, &[]));
+    replica.follow(primary.port);
+    replica.linked();
+    replica.signal("STOP");
+    let mut client = primary.client();
+    ok(&mut client, "CLIENT CAPA redirect");
+    ok(&mut client, "SET k v");
+    ok(&mut client, &format!("FAILOVER TO 127.0.0.1 {} FORCE TIMEOUT 1", replica.port));
+    wait_until("the primary has stepped down", || primary.client().run("HELLO").items().contains(&Value::bulk("replica")));
+
+    let (began, before) = (Instant::now(), primary.info_number("eventloop_cycles"));
+    client.send(&["GET", "k"]);
+    assert_eq!(client.message_within(Duration::from_millis(300)), None, "the new primary is not known yet");
+    let turns = primary.info_number("eventloop_cycles") - before;
+    assert!(turns < 5 * began.elapsed().as_millis() as i64, "{turns} turns; one a millisecond is enough");
+
+    replica.signal("CONT");
+    assert_eq!(client.reply().to_string(), format!("-REDIRECT 127.0.0.1:{}", replica.port));
+}
+
 #[test]
 fn connections_of_all_cores_are_chosen_by_what_they_are() {
     let server = Server::kvcore(2, &[]);

@@ -284,16 +284,23 @@ impl Engine {
             || self.migrations.has_news()
     }
 
-    /// Resumes the connections whose stall has ended.
+    /// Resumes the connections whose stall has ended. True if the core should turn again at once.
+    ///
+    /// A command that has to wait again does not count: it may wait for seconds, and [`Engine::sleep`] has it retried every
+    /// millisecond. Only memory that other cores are freeing is worth polling for without a pause.
     pub fn resume_connections(&mut self) -> bool {
-        let mut any = false;
+        let mut is_busy = false;
         while !self.core.to_resume.is_empty() {
-            any = true;
             for index in std::mem::take(&mut self.core.to_resume) {
+                let before = self.core.connections.get(index).map(|connection| connection.link.pending_input());
                 self.continue_input(index);
+                let waits_again = self.core.connections.get(index).is_some_and(|connection| {
+                    connection.stall == Stall::BackPressure && Some(connection.link.pending_input()) == before
+                });
+                is_busy |= !waits_again || self.is_much_owed();
             }
         }
-        any
+        is_busy
     }
 
     /// Does the follow-up work that a job or a gathering's `finish` callback may have left.

@@ -7,7 +7,8 @@ use slab::Slab;
 /// What a connection's next command waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WaitsFor {
-    /// Queues to other cores must drain, replies from other cores must arrive, or other cores must evict keys.
+    /// Queues to other cores must drain, replies from other cores must arrive, or other cores must evict keys. Also any other
+    /// condition that only retrying the command reveals, such as the end of a handover to another node.
     Room,
     /// All of the connection's earlier commands must be answered first.
     Replies,
