@@ -85,7 +85,7 @@ impl Cluster {
     fn take_claim(&mut self, sender: NodeKey, config_epoch: u64, claimed: &SlotSet) {
         let own = self.topology.own_key();
         let shard = self.topology.primary_of(own);
-        let (mut lost, mut lost_by_shard) = (Vec::new(), 0);
+        let (mut lost, mut lost_by_shard, mut has_gained) = (Vec::new(), 0, false);
         for slot in slots::all() {
             let owner = self.topology.owner(slot);
             match (claimed.contains(slot), owner == Some(sender)) {
@@ -102,9 +102,12 @@ impl Cluster {
                     lost_by_shard += usize::from(owner.is_some() && owner == shard);
                     lost.extend((owner == Some(own)).then_some(slot));
                     self.topology.assign(slot, Some(sender));
-                    self.changed();
+                    has_gained = true;
                 }
             }
+        }
+        if has_gained {
+            self.changed();
         }
         self.adapt_to_loss(sender, claimed.len(), lost_by_shard, lost);
     }

@@ -2,7 +2,6 @@
 
 use super::gate::{DiskError, NodeSpecial};
 use super::mesh::{Adopted, Answer, Request};
-use super::remote::RECEIPT_PAUSE;
 use super::stalled::WaitsFor;
 use super::{Engine, Rest};
 use crate::commands::client;
@@ -42,6 +41,8 @@ const WORTH_INTERRUPTING: u64 = 64 << 20;
 const QUEUED_STREAM_MAX: usize = 32 << 20;
 /// Minimum number of connections that one run of the periodic client check visits.
 const CHECKED_MIN: usize = 5;
+/// Longest sleep of a core that waits for another core to consume its replies, or that deletes the keys of lost slots.
+const SHORT_SLEEP: Duration = Duration::from_micros(100);
 /// Clients get -LOADING only once loading has taken this long, or has read `BRIEF_LOAD_BYTES`. Until then they wait.
 const BRIEF_LOAD_MS: i64 = 1000;
 const BRIEF_LOAD_BYTES: u64 = 2 << 20;
@@ -143,8 +144,8 @@ impl Engine {
         self.run_later_jobs();
         let retried = self.retry_refused() | self.go_on_with_script();
         self.resume_stalled();
-        let mut busy =
-            retried | self.continue_snapshot() | self.continue_eviction() | self.go_on_dropping() | self.go_on_exporting();
+        self.go_on_dropping();
+        let mut busy = retried | self.continue_snapshot() | self.continue_eviction() | self.go_on_exporting();
         busy |= self.free_trash();
         if let Some(shard) = &mut self.core.shard {
             busy |= shard.tracking.free_some();
@@ -316,13 +317,13 @@ impl Engine {
 
     /// How long the core may sleep if no event arrives.
     pub fn sleep(&self) -> Duration {
-        if self.has_unfinished_batches() {
-            return RECEIPT_PAUSE;
+        if self.has_unfinished_batches() || !self.slots_to_drop.is_empty() {
+            return SHORT_SLEEP;
         }
         let cron = 1000 / u64::from(self.core.config.hz.max(1));
         let deadline = self.blocked.next_deadline().map_or(cron, |deadline| deadline.saturating_sub(self.core.now).max(0) as u64);
         let pause_until = self.core.node.pause.until_ms.load(Ordering::Relaxed);
-        // Poll soon for a pause that has no deadline, and for the memory that clients wait for.
+        // Poll soon for a pause that has no deadline, and for whatever else stalled clients wait for.
         let pause_end = if self.stalled.has(WaitsFor::Room) || self.stalled.has(WaitsFor::Replies) {
             1
         } else if !self.stalled.has(WaitsFor::PauseEnd) && !self.operations.has_held_back() {

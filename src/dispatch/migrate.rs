@@ -36,7 +36,7 @@ impl Engine {
         parent: OperationId,
     ) -> bool {
         let (now, db) = (*block.now.get_or_insert(self.core.now), caller.session.db as usize);
-        let mut entries = Vec::new();
+        let mut entries = Vec::with_capacity(wanted.keys.len());
         for key in wanted.keys {
             let shard = block.shard_of(&mut self.core.shard, &key);
             if shard.living(db, &key, now).is_some() {
@@ -79,12 +79,11 @@ impl Engine {
     pub(super) fn keys_have_moved(&mut self, caller: Caller, block: &mut Block, moving: OnTheirWay) {
         let OnTheirWay { copies, outcome } = moving;
         let Moved { entries, has_it, error } = outcome.try_recv().expect("the block goes on when the outcome is there");
-        let (mut has_it, mut args) = (has_it.into_iter(), ArgsBuf::default());
-        args.push(b"DEL");
+        let mut words = Vec::with_capacity(1 + entries.len());
+        words.push(&b"DEL"[..]);
+        words.extend(entries.iter().zip(has_it).filter(|(_, has_it)| *has_it).map(|(entry, _)| entry.key()));
+        let args = ArgsBuf::from_slices(&words);
         for entry in entries {
-            if has_it.next() == Some(true) {
-                args.push(entry.key());
-            }
             block.shard_of(&mut self.core.shard, entry.key()).install(caller.session.db as usize, entry);
         }
         if !copies && args.args().len() > 1 {

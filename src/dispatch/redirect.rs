@@ -24,8 +24,8 @@ use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Shard};
 use std::sync::Arc;
 
-/// Keys of lost slots that a core deletes per turn.
-const DROPPED_A_TURN: usize = 1000;
+/// Keys of lost slots that a core deletes per turn: about 0.2 ms of work, for which the clients that it redirects have to wait.
+const DROPPED_A_TURN: usize = 200;
 
 /// The keys and kinds of access that a command, or a group that runs as one, needs from the cluster.
 struct Needed<'a> {
@@ -37,6 +37,7 @@ struct Needed<'a> {
 
 struct NeededKey<'a> {
     name: &'a [u8],
+    slot: SlotId,
     /// The database in which the key is looked up. `None`: the name is not a key and only selects a slot.
     db: Option<usize>,
 }
@@ -65,21 +66,24 @@ impl<'a> Needed<'a> {
                 }
             }
             let is_key = |used: &KeyUse| !used.access.has(KeyAccess::NOT_KEY);
-            keys.extend(uses.iter().map(|used| NeededKey { name: args.at(used.index), db: is_key(used).then_some(db) }));
+            keys.extend(uses.iter().map(|used| {
+                let name = args.at(used.index);
+                NeededKey { name, slot: SlotId::of_key(name), db: is_key(used).then_some(db) }
+            }));
         }
         wanted.has_several = keys.iter().any(|key| key.name != keys[0].name);
         Needed { keys, wanted, may_span: config.cluster_allow_cross_slot }
     }
 
     fn verdict(&self, map: &SlotMap) -> Verdict {
-        let mut slots: Vec<SlotId> = self.keys.iter().map(|key| SlotId::of_key(key.name)).collect();
-        let Some(first) = slots.first().copied() else { return Verdict::Serve };
-        if slots.iter().all(|slot| *slot == first) {
+        let Some(first) = self.keys.first().map(|key| key.slot) else { return Verdict::Serve };
+        if self.keys.iter().all(|key| key.slot == first) {
             return map.verdict(first, self.wanted);
         }
         if !self.may_span && map.is_served(first) {
             return Verdict::Refuse(CROSS_SLOT);
         }
+        let mut slots: Vec<SlotId> = self.keys.iter().map(|key| key.slot).collect();
         slots.sort_unstable();
         slots.dedup();
         let verdicts = slots.into_iter().map(|slot| map.verdict(slot, self.wanted));
@@ -175,7 +179,7 @@ impl Engine {
             None => Needed::of(&self.core.config, client.session, [(command, args)].into_iter()),
         };
         needed.wanted.writes |= script_writes;
-        let own = |key: &NeededKey<'_>| self.core.scratch.hasher.shard_of(SlotId::of_key(key.name)) == self.core.id;
+        let own = |key: &NeededKey<'_>| self.core.scratch.hasher.shard_of(key.slot) == self.core.id;
         match &self.core.shard {
             // MIGRATE may hold keys that are not free. A command that waits for its keys is checked again afterwards.
             Some(shard) if needed.keys.iter().all(own) && self.locks.are_free(needed.keys.iter().map(|key| key.name)) => {
@@ -284,12 +288,13 @@ impl Engine {
         });
     }
 
-    /// Deletes some keys of the slots in `slots_to_drop`. True if there is more to do.
-    pub(super) fn go_on_dropping(&mut self) -> bool {
+    /// Deletes some keys of the slots in `slots_to_drop`. The core sleeps briefly between two calls, so that threads that wake on
+    /// its CPU need not wait for the scheduler's next tick.
+    pub(super) fn go_on_dropping(&mut self) {
         if self.slots_to_drop.is_empty() || !self.locks.is_quiet() {
-            return !self.slots_to_drop.is_empty();
+            return;
         }
-        let Some(shard) = &mut self.core.shard else { return true };
+        let Some(shard) = &mut self.core.shard else { return };
         let (mut left, map) = (DROPPED_A_TURN, self.core.slots.as_deref());
         while let Some(slot) = self.slots_to_drop.last().copied().filter(|_| left > 0) {
             // The node may have regained the slot.
@@ -302,6 +307,5 @@ impl Engine {
         }
         self.core.count_dirty((DROPPED_A_TURN - left) as u64);
         self.after_upkeep();
-        !self.slots_to_drop.is_empty()
     }
 }

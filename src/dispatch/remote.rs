@@ -11,12 +11,9 @@ use crate::core::connection::Stall;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, Error, Reply};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Bytes of replies produced for one batch in a row. The rest of the batch waits until the other core has consumed them.
 const REPLIES_BYTES_MAX: usize = 1 << 20;
-/// Maximum sleep of a core that waits for another core to consume its replies.
-pub(super) const RECEIPT_PAUSE: Duration = Duration::from_micros(100);
 
 /// Requests of one other core that are handled in a row, so that every core gets its turn.
 const REQUESTS_A_TURN: usize = 64;

@@ -201,6 +201,8 @@ pub struct Transfer {
 impl Transfer {
     /// Encodes the RESTORE commands into `commands`. `now`: milliseconds since 1970.
     pub fn encode(&mut self, now: i64) {
+        const SHORT_COMMAND_BYTES: usize = 128;
+        self.commands.reserve(self.entries.len() * SHORT_COMMAND_BYTES);
         for entry in &self.entries {
             let (mut digits, payload) = (itoa::Buffer::new(), dump_payload(entry.value()));
             let left_ms = digits.format(entry.expiry().map_or(0, |at_ms| (at_ms - now).max(1)));

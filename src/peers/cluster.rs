@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::config::rewrite::replace_file;
 use crate::config::structures::{PrimaryAddress, os_reason};
 use crate::exchange::coordinator::ToCore;
-use crate::exchange::peers::ClusterQuestion;
+use crate::exchange::peers::{ClusterQuestion, ToPeers};
 use crate::exchange::phase::Phase;
 use crate::observe::log;
 use crate::system::process;
@@ -53,7 +53,7 @@ enum Opening {
 /// nodes.conf. It is locked as long as the node runs, so that no other node uses it.
 struct StateFile {
     path: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 impl StateFile {
@@ -63,7 +63,7 @@ impl StateFile {
         let file = File::options().write(true).create(true).truncate(false).open(path);
         let lock = file.map_err(|error| format!("Can't open {shown} in order to acquire a lock: {}", os_reason(&error)))?;
         match process::lock_file(&lock) {
-            Ok(true) => Ok(StateFile { path: path.to_owned(), _lock: lock }),
+            Ok(true) => Ok(StateFile { path: path.to_owned(), lock }),
             Ok(false) => Err(format!(
                 "Sorry, the cluster configuration file {shown} is already used by a different Redis Cluster node. Please make sure that \
                  different nodes use different cluster configuration files."
@@ -72,11 +72,11 @@ impl StateFile {
         }
     }
 
-    /// Replaces the file atomically. `syncs`: return only when the file is on disk.
-    fn replace(&mut self, text: &str, syncs: bool) -> io::Result<()> {
+    /// Replaces the file atomically. `syncs`: return only when the file is on disk. Returns the replaced file.
+    fn replace(&mut self, text: &str, syncs: bool) -> io::Result<File> {
         // The new file is locked before it is renamed, so that no other node can lock it first.
-        self._lock = replace_file(&self.path, text.as_bytes(), syncs, |file| process::lock_file(file).map(drop))?;
-        Ok(())
+        let new = replace_file(&self.path, text.as_bytes(), syncs, |file| process::lock_file(file).map(drop))?;
+        Ok(std::mem::replace(&mut self.lock, new))
     }
 }
 
@@ -251,13 +251,14 @@ impl<T: Transport> Peers<T> {
     /// that it has given away.
     fn save_cluster(&mut self, syncs: bool) {
         let Some(member) = &mut self.cluster else { return };
-        if let Err(error) = member.file.replace(&member.machine.stored(), syncs) {
-            log::warning(&format!(
-                "Fatal: can't update cluster config file {}: {}",
-                member.file.path.display(),
-                os_reason(&error)
-            ));
-            std::process::exit(1);
+        match member.file.replace(&member.machine.stored(), syncs) {
+            // Closing frees the old file's blocks, which waits for the disk while clients wait for the new map.
+            Ok(old) => self.node.replication.tell(ToPeers::Aside(Box::new(move || drop(old)))),
+            Err(error) => {
+                let (shown, why) = (member.file.path.display(), os_reason(&error));
+                log::warning(&format!("Fatal: can't update cluster config file {shown}: {why}"));
+                std::process::exit(1);
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use super::owed::{Cut, CutForm, CutState, CutStep};
 use super::slot::{Partition, SlotId};
 use crate::codec::rdb::{PRODUCERS_VERSION, TIMED_VERSION};
 use crate::random::Random;
-use crate::table::{Cursor, Place, PointerTable, Table};
+use crate::table::{Cursor, Place, PointerTable, Table, prefetch_target};
 use crate::value::Hash;
 use crate::value::timed::Timed;
 use ahash::RandomState;
@@ -582,6 +582,8 @@ impl Db {
     ) -> Option<Cursor> {
         let (first, last) = self.hasher.slot_positions(slot);
         let cursor = if (first..=last).contains(&cursor.position) { cursor } else { Cursor { position: first, order: 0 } };
+        // Every key is read to find its slot: let the cache misses overlap.
+        self.table.words().scan_below(cursor, want, last, &mut prefetch_target);
         let next = self.table.scan_below(cursor, want, last, &mut |entry| {
             if SlotId::of_key(entry.key()) == slot {
                 visit(entry);

@@ -77,13 +77,8 @@ fn a_primary_that_hands_over_refuses_what_would_raise_its_epoch() {
     let (old, new, source, slot) = (world.id(0), world.id(3), world.id(2), 16383);
     world.ok(0, Cluster::set_slot, &format!("setslot {slot} importing {source}"));
     world.ok(3, Cluster::fail_over, "failover");
-    for _ in 0..1000 {
-        if !world.machine(3).is_replica() {
-            break;
-        }
-        world.run(1);
-    }
-    assert!(world.machine(0).is_handing_over() && !world.machine(3).is_replica());
+    world.run_finely_until(1000, |world| !world.machine(3).is_replica());
+    assert!(world.machine(0).is_handing_over());
 
     let refusal = Err("TRYAGAIN A manual failover is in progress".to_owned());
     assert_eq!(world.ask(0, Cluster::set_slot, &format!("setslot {slot} node {old}")), refusal);
@@ -203,6 +198,21 @@ fn slots_move_by_hand() {
     world.run_until(5000, |world| world.disagreement().is_none());
     assert_eq!(map(&world, 1).verdict(SlotId(5), Wanted::default()), Verdict::Serve);
     assert_eq!(world.owner(0, 5), Some(to));
+}
+
+#[test]
+fn clients_stop_waiting_as_soon_as_the_bus_names_the_new_owner() {
+    let mut heard_first = 0;
+    for seed in 0..10 {
+        let mut world = World::with_cluster(seed, 3, 0);
+        assert_eq!(world.move_slots(0, 1), Ok("+OK\r\n".to_owned()));
+        let target = Some(world.id(1));
+        world.run_finely_until(5000, |world| world.owner(0, 0) == target);
+        heard_first += usize::from(world.machine(0).departures.closed().is_some());
+        let moved = Verdict::Refuse(kvshard::Error::Owned("MOVED 0 10.0.0.1:7000".to_owned()));
+        assert_eq!(SlotMap::of(world.machine(0)).verdict(SlotId(0), Wanted::default()), moved, "seed {seed}");
+    }
+    assert!(heard_first > 0, "the target's reply always came first");
 }
 
 #[test]

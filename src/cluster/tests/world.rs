@@ -283,10 +283,21 @@ impl World {
     /// Runs until `done` holds, for at most `ms`. Returns the elapsed time.
     #[track_caller]
     pub fn run_until(&mut self, ms: i64, done: impl Fn(&World) -> bool) -> i64 {
+        self.run_in_steps_until(50, ms, done)
+    }
+
+    /// As [`World::run_until`], but stops in the very millisecond.
+    #[track_caller]
+    pub fn run_finely_until(&mut self, ms: i64, done: impl Fn(&World) -> bool) -> i64 {
+        self.run_in_steps_until(1, ms, done)
+    }
+
+    #[track_caller]
+    fn run_in_steps_until(&mut self, step_ms: i64, ms: i64, done: impl Fn(&World) -> bool) -> i64 {
         let began = self.now;
         while !done(self) {
             assert!(self.now - began < ms, "after {ms} ms: {:?}\n{}", self.disagreement(), self.story(60));
-            self.run(50);
+            self.run(step_ms);
         }
         self.now - began
     }
