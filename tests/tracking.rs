@@ -6,6 +6,9 @@ mod harness;
 
 use harness::{Client, Program, Server, Value, wait_until};
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
 
 const PROGRAMS: [Program; 4] =
     [Program::Redis, Program::Kvcore { cores: 1 }, Program::Kvcore { cores: 2 }, Program::Kvcore { cores: 4 }];
@@ -180,6 +183,52 @@ fn whatever_removes_a_key_is_told() {
         writer.run("CONFIG SET maxmemory 1");
         writer.run("SET j 1");
         hears(&mut client, "the key was evicted", &["k"]);
+    }
+}
+
+/// Changes of the key `@`, some of them together with the key `@x`, and how the reply to the last line begins.
+const OWN_WRITES: &[(&str, &str)] = &[
+    ("SET @ new", "+OK"),
+    ("MSET @ new @x new", "+OK"),
+    ("RENAME @ @x", "+OK"),
+    ("MULTI\r\nDEL @x\r\nSET @ new\r\nEXEC", "*2\r\n:"),
+    ("EVAL \"return redis.call('set', KEYS[1], 'new')\" 1 @", "+OK"),
+    ("EVAL \"return redis.call('set', ARGV[1], 'new')\" 1 @x @", "+OK"),
+    ("FLUSHALL", "+OK"),
+];
+
+/// Reads until the input has `end`; returns all that these reads have brought.
+fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let (mut input, mut buffer) = (String::new(), [0; 4096]);
+    while !input.contains(end) {
+        let len = stream.read(&mut buffer).expect("the server answers");
+        assert!(len > 0, "closed after {input:?}");
+        input.push_str(&String::from_utf8_lossy(&buffer[..len]));
+    }
+    input
+}
+
+/// redis-py serves a read from its cache unless an invalidation has arrived, also right after its own write.
+#[test]
+fn the_invalidation_for_one_s_own_write_comes_with_its_reply() {
+    let logs: [&[&str]; 2] = [&[], &["--appendonly", "yes", "--appendfsync", "always"]];
+    for (program, options) in PROGRAMS.into_iter().flat_map(|program| logs.map(|options| (program, options))) {
+        let server = Server::start(program, options);
+        for (mode, (write, reply)) in ["", "BCAST"].into_iter().flat_map(|mode| OWN_WRITES.iter().map(move |write| (mode, write)))
+        {
+            let mut stream = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
+            stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a valid time");
+            let mut exchange = |lines: &str, end| {
+                stream.write_all(format!("{lines}\r\n").as_bytes()).expect("the server reads");
+                read_until(&mut stream, end)
+            };
+            exchange(&format!("HELLO 3\r\nCLIENT TRACKING on {mode}"), "+OK");
+            for key in ["a", "b", "c", "d", "e", "f"] {
+                exchange(&format!("SET {key} old\r\nGET {key}"), "old");
+                let input = exchange(&write.replace('@', key), reply);
+                assert!(input.contains("invalidate"), "{program:?} {options:?} {mode}: {write} on {key}: {input:?}");
+            }
+        }
     }
 }
 

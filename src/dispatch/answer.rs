@@ -1,4 +1,5 @@
-//! Replies to the clients of a finished operation. Where durability is promised, they wait until every shard has confirmed it.
+//! Replies to the clients of a finished operation. They wait until every shard has confirmed it where durability is promised,
+//! and where the client's own cache may need invalidations.
 
 use super::Engine;
 use super::lending::Scope;
@@ -8,7 +9,7 @@ use crate::config::values::AppendFsync;
 use crate::core::connection::Stall;
 use crate::exchange::durability::Undurable;
 
-/// A finished spanning operation that waits for its shards to confirm that they have logged it.
+/// A finished spanning operation that waits for its shards to confirm its release.
 pub struct Committing {
     answered: Answered,
     /// Shards that have not confirmed.
@@ -26,11 +27,13 @@ pub struct Answered {
     pub reply: Option<Vec<u8>>,
     /// Answers for the blocked clients that the operation served, each with the client's core.
     pub served: Vec<(usize, Answer)>,
+    /// The reply must wait for the shards' invalidations: see [`invalidate`](super::invalidate).
+    pub awaits_invalidations: bool,
 }
 
 impl Engine {
-    /// Finishes an operation over the shards in `needs`. If its clients must wait until the shards confirm that they have logged
-    /// it, returns the id for these confirmations; otherwise returns the replies to send at once.
+    /// Finishes an operation over the shards in `needs`. If its clients must wait until the shards confirm the
+    /// release, returns the id for these confirmations; otherwise returns the replies to send at once.
     ///
     /// Everything that an operation read was logged already, so one that changed nothing (`logged` is false) need not wait. With
     /// `appendfsync always` each shard must have its part on disk; replicas and subscribers wait too (`undurable`). With other
@@ -45,7 +48,8 @@ impl Engine {
     ) -> (Option<OperationId>, Option<Answered>) {
         let nobody_hears = answered.reply.is_none() && answered.served.is_empty();
         let waits_for_disk = self.core.config.appendfsync == AppendFsync::Always;
-        if (nobody_hears && undurable.is_none()) || !logged || !waits_for_disk {
+        let awaits_logs = logged && waits_for_disk && !(nobody_hears && undurable.is_none());
+        if !awaits_logs && !answered.awaits_invalidations {
             return (None, Some(answered));
         }
         self.hops_outstanding += needs.len();
@@ -64,7 +68,7 @@ impl Engine {
         undurable.filter(|_| logged)
     }
 
-    /// Handles one shard's confirmation that it has logged an operation. After the last one, replies to the clients.
+    /// Handles one shard's confirmation of an operation's release. After the last one, replies to the clients.
     pub(super) fn confirmed(&mut self, id: OperationId) {
         self.hops_outstanding = self.hops_outstanding.saturating_sub(1);
         let Some(Operation::Committing(committing)) = self.operations.get(id) else { return };

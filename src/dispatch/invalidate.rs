@@ -16,6 +16,10 @@
 //! | by a script | the same; also if the script was sent to another core, as messages may go before the reply of a client that waits there |
 //! | under `appendfsync always` | all this holds while replies wait for the disk: a place stays one, and operations end when their client is answered |
 //!
+//! *A client reads its own writes.* Caching clients rely on the invalidation for their own change to arrive with its reply, so
+//! the two leave in one send. A shard attaches its invalidations to its replies for another core. An operation of a tracking
+//! client is answered only when all its shards have confirmed the release, and a shard sends its invalidations before it confirms.
+//!
 //! A connection with tracking never moves to another core, nor does one that receives another's invalidations. One that has
 //! switched tracking off may move, as it has dropped its cache. Each shard reports FLUSHALL and similar commands, and clients are
 //! notified once, after all shards have reported (`Core::note_flush`). Shards do not track the reads of a client in BCAST mode;
@@ -28,8 +32,12 @@
 //! table per change.
 
 use super::Engine;
-use super::mesh::{Answer, Job, Request};
+use super::lending::Scope;
+use super::lending::program::Block;
+use super::mesh::{Answer, Job, Replies, Request};
+use super::operations::Caller;
 use crate::core::tracking::Invalidation;
+use kvshard::Flags;
 use kvshard::keyspace::tracking::News;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,7 +46,7 @@ use std::sync::atomic::Ordering;
 const FORGOTTEN_MIN: usize = 1000;
 
 impl Engine {
-    /// Sends pending invalidations to tracking clients. Called at the end of a turn.
+    /// Sends pending invalidations to tracking clients. Called at the end of a turn, and before a release is confirmed.
     #[inline]
     pub fn tell_caches(&mut self) {
         let has_news = self.core.shard.as_ref().is_some_and(|shard| shard.tracking.has_news() || shard.tracking.keys() > 0);
@@ -50,20 +58,7 @@ impl Engine {
     fn pass_news_on(&mut self) {
         self.limit_tracked_keys();
         let own = self.core.id;
-        let news = self.core.shard.as_mut().map(|shard| shard.tracking.take_news()).unwrap_or_default();
-        for one in news {
-            match one {
-                News::Read { reader, key, by } => {
-                    self.tell_core(usize::from(reader.core), Invalidation::Read { client: reader.client, key, by });
-                }
-                News::Broadcast { core, key, by } => self.tell_core(usize::from(core), Invalidation::Broadcast { key, by }),
-                News::Flushed(_) if self.core.node.tracking_clients.load(Ordering::SeqCst) == 0 => {}
-                News::Flushed(flushes) => {
-                    (0..self.core.node.cores)
-                        .for_each(|core| self.tell_core(core, Invalidation::Flushed { shard: own, flushes }));
-                }
-            }
-        }
+        self.collect_invalidations();
         self.core.tell_hearers();
         if self.core.caches.is_changed {
             let (core, version, prefixes) = self.core.wanted_prefixes();
@@ -84,6 +79,45 @@ impl Engine {
         for (core, news) in by_core.into_iter().enumerate().filter(|(_, news)| !news.is_empty()) {
             self.answer_when_durable(core, Answer::Invalidated(news));
         }
+    }
+
+    /// Takes the shard's invalidations: delivers those for this core's clients, and queues the others for their cores. Must be
+    /// called before the shard leaves the core.
+    pub(super) fn collect_invalidations(&mut self) {
+        let Some(shard) = self.core.shard.as_mut().filter(|shard| shard.tracking.has_news()) else { return };
+        let own = self.core.id;
+        for one in shard.tracking.take_news() {
+            match one {
+                News::Read { reader, key, by } => {
+                    self.tell_core(usize::from(reader.core), Invalidation::Read { client: reader.client, key, by });
+                }
+                News::Broadcast { core, key, by } => self.tell_core(usize::from(core), Invalidation::Broadcast { key, by }),
+                News::Flushed(_) if self.core.node.tracking_clients.load(Ordering::SeqCst) == 0 => {}
+                News::Flushed(flushes) => {
+                    (0..self.core.node.cores)
+                        .for_each(|core| self.tell_core(core, Invalidation::Flushed { shard: own, flushes }));
+                }
+            }
+        }
+    }
+
+    /// Adds the pending invalidations for the clients of core `to` to the replies for that core.
+    pub(super) fn attach_invalidations(&mut self, to: usize, replies: &mut Replies) {
+        self.collect_invalidations();
+        let for_core = self.core.caches.outbox.extract_if(.., |(core, _)| *core == to);
+        replies.invalidations.extend(for_core.map(|(_, news)| news));
+    }
+
+    /// Whether an operation may change keys of other cores that its own client caches.
+    pub(super) fn may_invalidate_caller(&self, caller: Caller, block: &Block, needs: &[(usize, Scope)]) -> bool {
+        if self.core.node.tracking_clients.load(Ordering::Relaxed) == 0 {
+            return false;
+        }
+        // Only a client's own core knows whether it tracks.
+        let may_track =
+            caller.origin.is_some() || (self.is_alive(caller) && self.core.connections[caller.index].client.tracking.is_some());
+        let may_write = || block.commands.iter().any(|(command, _)| command.is_script() || command.flags().has(Flags::WRITE));
+        may_track && may_write() && needs.iter().any(|(shard, _)| *shard != self.core.id)
     }
 
     fn tell_core(&mut self, core: usize, news: Invalidation) {

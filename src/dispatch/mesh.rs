@@ -137,6 +137,8 @@ const SPARE_BYTES_MAX: usize = 1 << 20;
 pub struct Replies {
     pub bytes: Vec<u8>,
     pub items: Vec<ReplyItem>,
+    /// Invalidations for the receiving core's clients, to be delivered after the replies: see [`invalidate`](super::invalidate).
+    pub invalidations: Vec<Invalidation>,
     /// The batch's memory, back to its sender for reuse.
     pub spent: Option<Box<Batch>>,
     /// Dropped once the receiver has consumed the replies; the executing core then continues with the rest of the batch. `None`:
@@ -225,7 +227,7 @@ pub enum Answer {
     Refused {
         operation: OperationId,
     },
-    /// Everything that the operation wrote or read on this shard is durable.
+    /// Everything that the operation wrote or read on this shard is durable, and the shard's invalidations have been sent.
     Durable {
         operation: OperationId,
     },

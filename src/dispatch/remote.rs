@@ -139,7 +139,16 @@ impl Engine {
         } else {
             replies.spent = Some(batch);
         }
-        self.answer_when_durable(from, Answer::Replies(replies));
+        self.send_replies(from, replies);
+    }
+
+    /// Sends replies to core `to`, which serves their clients and may be this core.
+    pub(super) fn send_replies(&mut self, to: usize, mut replies: Box<Replies>) {
+        if to == self.core.id {
+            return self.take_replies(to, &mut replies);
+        }
+        self.attach_invalidations(to, &mut replies);
+        self.answer_when_durable(to, Answer::Replies(replies));
     }
 
     /// Resumes the unfinished batch of core `from` if its replies so far have been consumed. True if no such batch remains, so
@@ -235,11 +244,7 @@ impl Engine {
                     let mut replies = Box::new(Replies::default());
                     self.last_stamp = self.clock.nanos();
                     self.run_item(&item, args.args(), &mut replies);
-                    if usize::from(item.origin.core) == self.core.id {
-                        self.take_replies(self.core.id, &mut replies);
-                    } else {
-                        self.answer_when_durable(usize::from(item.origin.core), Answer::Replies(replies));
-                    }
+                    self.send_replies(usize::from(item.origin.core), replies);
                 }
                 Parked::Job { operation, position, job, .. } => self.run_job(operation, position, &job),
             }
@@ -308,5 +313,6 @@ impl Engine {
                 self.close_for_output(index);
             }
         }
+        replies.invalidations.drain(..).for_each(|news| self.core.invalidate(news));
     }
 }

@@ -82,6 +82,7 @@ impl Engine {
             return self.call_off_apart(*spanning, standing);
         }
         let Spanning { caller, borrower: Borrower { ticket, needs, .. }, block, .. } = *spanning;
+        let awaits_invalidations = self.may_invalidate_caller(caller, &block, &needs);
         let shares = block.apart.expect("called for such operations");
         #[cfg(test)]
         if let crate::core::registry::Run::Shard(command) = block.commands[0].0.run {
@@ -104,7 +105,8 @@ impl Engine {
         let mut out = Vec::new();
         Reply::new(&mut out, false).ok();
         let alive = self.is_alive(caller);
-        let answered = Answered { caller, was_blocked: false, reply: alive.then_some(out), served: Vec::new() };
+        let answered =
+            Answered { caller, was_blocked: false, reply: alive.then_some(out), served: Vec::new(), awaits_invalidations };
         let undurable = self.if_logged(undurable, logged.is_some());
         let (confirm, answered) = self.commit(answered, &needs, logged.is_some(), undurable);
         let mut own = None;

@@ -64,6 +64,7 @@ impl Engine {
     }
 
     fn lend_shard(&mut self) -> Lent {
+        self.collect_invalidations();
         let mut shard = self.core.shard.take().expect("an unclaimed shard is in place");
         // The shard may be requested for a pause, so refresh the pause state: see `pause`.
         self.look_at_node();
@@ -88,17 +89,29 @@ impl Engine {
         if let Some(logged) = logged {
             self.log_operation(&logged);
         }
+        let may_tend = matches!(returned, Returned::Shard { freeze: None, .. });
+        self.take_back(ticket, returned);
         if let Some(operation) = confirm {
+            self.tell_caches();
             self.answer_when_durable(usize::from(operation.core), Answer::Durable { operation });
         }
+        if may_tend && self.is_tending_due {
+            self.tend_shard();
+        }
+        if let Some(client) = unwatch {
+            self.with_shard_or_later(move |shard| shard.watch.unwatch(client));
+        }
+        self.serve_left();
+        self.run_unlocked();
+    }
+
+    /// Puts back what an operation has returned, and unlocks it.
+    fn take_back(&mut self, ticket: u64, returned: Returned) {
         match returned {
             Returned::Shard { shard, freeze, .. } => {
                 self.core.shard_returned(shard);
                 self.publish_events();
                 self.locks.release_shard(ticket, freeze);
-                if self.is_tending_due && freeze.is_none() {
-                    self.tend_shard();
-                }
             }
             // An operation that needs no key here has not kept others from claiming the shard.
             Returned::Entries { keys, .. } if keys.is_empty() => {}
@@ -123,11 +136,6 @@ impl Engine {
                 self.locks.release_keys(ticket, &keys);
             }
         }
-        if let Some(client) = unwatch {
-            self.with_shard_or_later(move |shard| shard.watch.unwatch(client));
-        }
-        self.serve_left();
-        self.run_unlocked();
     }
 }
 

@@ -111,7 +111,7 @@ pub struct Release {
     pub returned: Returned,
     /// The operation's effects, if this shard has to log them.
     pub logged: Option<Arc<LoggedOperation>>,
-    /// The operation to notify once this shard's log is durable.
+    /// The operation to notify once this shard has sent its invalidations and its log is durable.
     pub confirm: Option<OperationId>,
     /// The client whose watches the shard has to clear.
     pub unwatch: Option<ClientId>,

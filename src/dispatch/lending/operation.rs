@@ -498,7 +498,8 @@ impl Engine {
         let until = undurable.as_ref().map(Undurable::until);
         let answers = alive && !waits && begins_anew.is_none() && (blocked_claim.is_none() || !block.out.is_empty());
         let reply = answers.then(|| std::mem::take(&mut block.out));
-        let answered = Answered { caller, was_blocked: blocked_claim.is_some(), reply, served };
+        let awaits_invalidations = answers && self.may_invalidate_caller(caller, &block, &needs);
+        let answered = Answered { caller, was_blocked: blocked_claim.is_some(), reply, served, awaits_invalidations };
         let (confirm, answered) = self.commit(answered, &needs, logged.is_some(), undurable);
         match std::mem::replace(&mut block.place, Workplace::Own) {
             Workplace::Shards(shards) => {

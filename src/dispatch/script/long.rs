@@ -46,6 +46,7 @@ impl Engine {
     ) {
         let ticket = self.core.node.take_ticket();
         self.locks.claim(ticket);
+        self.collect_invalidations();
         let mut shard = self.core.shard.take().expect("the script has just run on it");
         // Earlier commands' effects must not wait for the script.
         let own = shard.effects.split_off(running.effects);
@@ -201,15 +202,6 @@ impl Engine {
         match begins_anew {
             Some(block) => self.begin_block_on_all(caller, block, None),
             None => self.answer_caller(caller, false, block.out),
-        }
-    }
-
-    /// Sends replies that were delayed here to core `to`, which serves their clients.
-    pub(in crate::dispatch) fn send_replies(&mut self, to: usize, mut replies: Box<Replies>) {
-        if to == self.core.id {
-            self.take_replies(to, &mut replies)
-        } else {
-            self.answer_when_durable(to, Answer::Replies(replies))
         }
     }
 }
