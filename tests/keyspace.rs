@@ -3,7 +3,7 @@
 mod harness;
 
 use harness::following::{ONE, REDIS, TWO, caught_up};
-use harness::{Client, Server, Value, wait_until};
+use harness::{Client, Program, Server, Value, wait_until};
 use kvshard::keyspace::slot::SlotId;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,6 +18,23 @@ fn scanned(client: &mut Client, options: &str) -> BTreeSet<String> {
         if cursor == 0 {
             return found;
         }
+    }
+}
+
+/// Applications and their tests often ignore the cursor if they know that there are few keys.
+#[test]
+fn one_scan_returns_all_keys_of_a_small_database() {
+    for program in [REDIS, ONE, TWO, Program::Kvcore { cores: 5 }] {
+        let server = Server::start(program, &[]);
+        let mut client = server.client();
+        for (keys, options) in [(0, ""), (1, ""), (9, ""), (9, "MATCH k* TYPE string"), (900, "COUNT 1000")] {
+            (0..keys).for_each(|number| _ = client.run(&format!("SET k{number} v")));
+            let reply = client.run(&format!("SCAN 0 {options}")).items();
+            assert_eq!((reply[0].text(), reply[1].items().len()), ("0".into(), keys), "{program:?}: {options}");
+        }
+        let reply = client.run("SCAN 0 COUNT 300").items();
+        assert!(reply[0].text() != "0" && reply[1].items().len() < 700, "{program:?}: COUNT still limits a call");
+        assert_eq!(scanned(&mut client, "COUNT 300").len(), 900, "{program:?}");
     }
 }
 

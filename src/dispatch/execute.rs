@@ -5,7 +5,7 @@
 //! error; [`Engine::settle`] measures the time, counts the call and the changes, publishes events and serves blocked clients.
 
 use super::route::KeyHint;
-use super::{Engine, loading, route};
+use super::{Engine, loading, route, scan};
 use crate::core::counters::{Counters, Ending};
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::session::Session;
@@ -101,7 +101,7 @@ pub(super) fn on_one(
     let start = out.len();
     let outcome = shard.execute(request, out);
     if command.plan == Plan::Cursor {
-        route::rewrite_cursor(out, start, id, &shard.hasher);
+        scan::rewrite_cursor(out, start, id, &shard.hasher);
     }
     outcome
 }

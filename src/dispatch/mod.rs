@@ -32,6 +32,7 @@ mod redirect;
 pub mod remote;
 pub mod resume;
 pub mod route;
+mod scan;
 pub mod script;
 pub mod serve;
 pub mod snapshot;

@@ -1,5 +1,6 @@
 //! Routes commands to shards by their keys.
 
+use super::scan;
 use crate::core::registry::{Plan, Registered};
 use crate::core::scripts::KEYS_AT;
 use kvshard::command::{KeyUse, key_uses};
@@ -26,7 +27,8 @@ pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, 
         Plan::Node => Target::Node,
         Plan::AllShards(_) if hasher.shards() == 1 => Target::One(0),
         Plan::AllShards(_) => Target::AllShards,
-        Plan::Cursor => Target::One(cursor_shard(args.at(1), hasher).unwrap_or(own)),
+        Plan::Cursor if hasher.shards() > 1 && scan::begins(args) => Target::AllShards,
+        Plan::Cursor => Target::One(scan::cursor_shard(args.at(1), hasher).unwrap_or(own)),
         Plan::OneKey(_) | Plan::Keys => {
             if prepares(command, args) {
                 return Target::Several;
@@ -86,31 +88,6 @@ pub fn keys<'a>(command: &'static Registered, args: Args<'a>) -> Vec<&'a [u8]> {
     uses.iter().map(|used| args.at(used.index)).collect()
 }
 
-/// The shard that a scan cursor belongs to. The shard's number is stored in the bits above the shard's own cursor.
-fn cursor_shard(cursor: &[u8], hasher: &KeyHasher) -> Option<usize> {
-    let shard = (kvshard::number::parse_u64(cursor)? >> hasher.cursor_bits()) as usize;
-    (shard < usize::from(hasher.shards())).then_some(shard)
-}
-
-/// Rewrites the cursor in a shard's scan reply into a node-wide cursor, which moves on to the next shard and ends after the last.
-pub fn rewrite_cursor(out: &mut Vec<u8>, start: usize, shard: usize, hasher: &KeyHasher) {
-    const HEAD: &[u8] = b"*2\r\n$";
-    if !out[start..].starts_with(HEAD) {
-        return;
-    }
-    let lines: Vec<usize> = out[start..].windows(2).enumerate().filter(|(_, w)| *w == b"\r\n").map(|(i, _)| i).take(3).collect();
-    let [_, header, end] = lines[..] else { return };
-    let Some(cursor) = kvshard::number::parse_u64(&out[start + header + 2..start + end]) else { return };
-    let cursor = match cursor {
-        0 if shard + 1 < usize::from(hasher.shards()) => ((shard + 1) as u64) << hasher.cursor_bits(),
-        0 => 0,
-        cursor => (shard as u64) << hasher.cursor_bits() | cursor,
-    };
-    let text = cursor.to_string();
-    let replacement = format!("*2\r\n${}\r\n{text}", text.len());
-    out.splice(start..start + end, replacement.into_bytes());
-}
-
 /// A key's precomputed slot and table position, passed along with its command.
 #[derive(Clone, Copy)]
 pub struct KeyHint {
@@ -143,26 +120,4 @@ pub fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Opt
     };
     let key = hasher.key(args.get(at)?);
     Some(KeyHint { at: at as u32, slot: key.slot, place: key.place })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_scan_walks_from_shard_to_shard() {
-        let hasher = KeyHasher::new([1, 2, 3, 4], 2);
-        let rewritten = |reply: &str, shard| {
-            let mut out = reply.as_bytes().to_vec();
-            rewrite_cursor(&mut out, 0, shard, &hasher);
-            String::from_utf8(out).unwrap()
-        };
-        let second = (1u64 << 52).to_string();
-        assert_eq!(rewritten("*2\r\n$1\r\n0\r\n*0\r\n", 0), format!("*2\r\n${}\r\n{second}\r\n*0\r\n", second.len()));
-        assert_eq!(rewritten("*2\r\n$1\r\n0\r\n*0\r\n", 1), "*2\r\n$1\r\n0\r\n*0\r\n");
-        assert_eq!(rewritten("*2\r\n$2\r\n77\r\n*0\r\n", 0), "*2\r\n$2\r\n77\r\n*0\r\n");
-        assert_eq!(rewritten("-ERR invalid cursor\r\n", 0), "-ERR invalid cursor\r\n");
-        assert_eq!(cursor_shard(second.as_bytes(), &hasher), Some(1));
-        assert_eq!(cursor_shard(b"99999999999999999", &hasher), None);
-    }
 }

@@ -6,6 +6,7 @@
 use super::execute::on_one;
 use super::log::BlockLog;
 use super::route::{self, Target};
+use super::scan;
 use crate::core::registry::{Plan, Registered};
 use kvshard::command::Merge;
 use kvshard::keyspace::slot::SlotId;
@@ -26,6 +27,7 @@ pub fn run_on_all(
         Target::One(shard) => on_one(shard, &mut shards[shard], command, request, out),
         _ => match command.plan {
             Plan::AllShards(merge) => run_on_each(shards, merge, request, out),
+            Plan::Cursor => scan::run_first_call(shards, request, out),
             _ => run_gathered(shards, scratch, command, request, log, out),
         },
     };
