@@ -97,12 +97,18 @@ impl Cluster {
         self.changed();
     }
 
-    /// Aborts an import whose source has gone silent, or if this node has become a replica.
+    /// Aborts all imports, because this node has become a replica.
+    pub(super) fn give_up_arrivals(&mut self) {
+        while let Some(at) = self.arrivals.iter().position(|job| job.outcome.is_none()) {
+            self.drop_arrival(at, Outcome::Failed, "This node has become a replica");
+        }
+    }
+
+    /// Aborts an import whose source has gone silent.
     pub(super) fn watch_arrivals(&mut self) {
-        let is_over = |job: &Job| job.outcome.is_none() && (self.is_replica() || self.now - job.heard_ms > SILENCE_MAX_MS);
+        let is_over = |job: &Job| job.outcome.is_none() && self.now - job.heard_ms > SILENCE_MAX_MS;
         if let Some(at) = self.arrivals.iter().position(is_over) {
-            let why = if self.is_replica() { "This node has become a replica" } else { "The source node does not respond" };
-            self.drop_arrival(at, Outcome::Failed, why);
+            self.drop_arrival(at, Outcome::Failed, "The source node does not respond");
         }
     }
 }

@@ -139,7 +139,7 @@ impl Cluster {
         self.follow(new);
     }
 
-    /// Makes this node a replica of `primary` and gives up its own slots.
+    /// Makes this node a replica of `primary` and gives up its own slots and those that it is importing.
     pub(super) fn follow(&mut self, primary: NodeKey) {
         self.topology.give_up_slots(self.topology.own_key());
         self.topology.migrating.clear();
@@ -148,6 +148,7 @@ impl Cluster {
         self.join_shard();
         self.out.push(Output::Follow(Some(self.address_of(primary))));
         self.manual.reset(&mut self.out);
+        self.give_up_arrivals();
         self.changed();
     }
 

@@ -37,6 +37,7 @@ const PAUSE_MAX_MS: i64 = 2000;
 const PATIENCE_MS: i64 = 30_000;
 const KEEP_PERIOD_MS: i64 = 1000;
 pub(super) const NO_SUCH_MIGRATION: &str = "ERR No such slot migration";
+const SLOTS_LOST: &str = "The slots are not this node's any more";
 /// Maximum number of finished migrations kept for status replies.
 const SHOWN_MAX: usize = 100;
 
@@ -404,7 +405,7 @@ impl Cluster {
         }
         let Some(job) = self.departures.current() else { return };
         let (to, own) = (self.topology.find(job.other), self.topology.own_key());
-        let has_all = job.slots.iter().all(|slot| self.topology.owner(slot) == Some(own));
+        let has_all = self.has_departing_slots();
         let has_none = job.slots.iter().all(|slot| self.topology.owner(slot) != Some(own));
         let Some(way) = &self.departures.way else {
             return match to.filter(|_| has_all && !self.is_replica()) {
@@ -432,7 +433,7 @@ impl Cluster {
                 }
                 self.keep_in_touch();
             }
-            _ if !has_all || self.is_replica() => self.end_departure(Outcome::Failed, "The slots are not this node's any more"),
+            _ if !has_all || self.is_replica() => self.end_departure(Outcome::Failed, SLOTS_LOST),
             _ if !self.health.is_up => self.end_departure(Outcome::Failed, "The cluster is down"),
             _ if to.is_none_or(|to| self.topology.get(to).flags.any(Flags::FAILED)) => {
                 self.end_departure(Outcome::Failed, "The target node has failed");
@@ -445,6 +446,12 @@ impl Cluster {
             }
             _ => self.keep_in_touch(),
         }
+    }
+
+    /// Whether this node still owns all slots of the current migration.
+    fn has_departing_slots(&self) -> bool {
+        let own = Some(self.topology.own_key());
+        self.departures.current().is_some_and(|job| job.slots.iter().all(|slot| self.topology.owner(slot) == own))
     }
 
     fn begin_departure(&mut self, to: NodeKey) {
@@ -638,15 +645,22 @@ impl Cluster {
                 (way.step, way.since_ms) = (Step::Pauses, self.now);
                 self.out.push(Output::PauseWrites(true));
             }
-            Step::Drains if way.cores.iter().all(|core| core.is_empty) => {
-                (way.step, way.since_ms, way.kept_ms) = (Step::Ends, self.now, self.now);
-                // The next map makes clients of these slots wait. It takes effect before writes resume.
-                self.is_map_old = true;
-                self.out.push(Output::PauseWrites(false));
-                self.order("END");
-            }
+            Step::Drains if way.cores.iter().all(|core| core.is_empty) => self.order_takeover(),
             _ => {}
         }
+    }
+
+    /// Tells the target to take over the slots, unless another node has got them since the last tick: its writes would be lost.
+    fn order_takeover(&mut self) {
+        if !self.has_departing_slots() {
+            return self.end_departure(Outcome::Failed, SLOTS_LOST);
+        }
+        let Some(way) = &mut self.departures.way else { return };
+        (way.step, way.since_ms, way.kept_ms) = (Step::Ends, self.now, self.now);
+        // The next map makes clients of these slots wait. It takes effect before writes resume.
+        self.is_map_old = true;
+        self.out.push(Output::PauseWrites(false));
+        self.order("END");
     }
 
     /// Called when the write pause is in effect; starts copying the last changes.

@@ -105,6 +105,8 @@ impl Cluster {
                     self.topology.own_mut().config_epoch = epoch;
                     self.log(Level::Warning, format!("configEpoch set to {epoch} after successful failover"));
                 }
+                // This node inherits the vote of its former primary, which may have cast it in this epoch.
+                self.last_vote_epoch = self.current_epoch;
                 self.replace_primary();
             }
             // All votes should have arrived. Asking again is faster than waiting for the next election.

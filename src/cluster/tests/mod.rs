@@ -87,6 +87,19 @@ fn a_primary_that_hands_over_refuses_what_would_raise_its_epoch() {
     assert_eq!([0, slot].map(|slot| world.owner(1, slot)), [Some(new), Some(source)]);
 }
 
+/// The node that has the slots now may have acknowledged writes that the copy lacks.
+#[test]
+fn a_source_that_loses_its_slots_between_two_ticks_does_not_hand_them_over() {
+    let mut world = World::with_cluster(3, 3, 1);
+    world.move_slots(0, 1).expect("node 0 has slots");
+    world.run_finely_until(5000, |world| world.members[0].is_paused);
+    let source = world.members[0].machine.as_mut().expect("it runs");
+    let successor = source.topology.iter().find(|(_, node)| node.primary == Some(source.topology.own_key())).map(|(key, _)| key);
+    source.topology.assign(SlotId(0), successor);
+    world.run_finely_until(5000, |world| !world.machine(0).departures.is_any());
+    assert_ne!(world.owner(1, 0), Some(world.id(1)), "{}", world.story(10));
+}
+
 #[test]
 fn a_minority_serves_nobody() {
     let mut world = World::with_cluster(4, 3, 1);
@@ -347,8 +360,9 @@ fn hostile_bytes_change_nothing() {
 /// Nodes and the network fail at random, several at a time; afterwards all agree again, and no epoch had two winners.
 #[test]
 fn random_faults_end_in_agreement() {
-    // Regression: slots arrive at a primary whose replica has just won a manual failover.
-    for seed in seeds(30).chain([1_798_279_860]) {
+    // Regressions: slots arrive at a primary whose replica has just won a manual failover, before and after it learns of that;
+    // the winner of an election votes for another replica in the same epoch.
+    for seed in seeds(30).chain([1_798_279_860, 2_000_420, 4_000_091]) {
         let mut world = World::with_cluster(seed, 3 + seed as usize % 4, 1 + seed as usize % 2);
         (0..10).for_each(|_| fail_somehow(&mut world));
         println!("seed {seed}");
