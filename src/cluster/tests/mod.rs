@@ -362,10 +362,10 @@ fn hostile_bytes_change_nothing() {
 fn random_faults_end_in_agreement() {
     // Regressions: slots arrive at a primary whose replica has just won a manual failover, before and after it learns of that;
     // the winner of an election votes for another replica in the same epoch.
-    for seed in seeds(30).chain([1_798_279_860, 2_000_420, 4_000_091]) {
+    for seed in seeds(30).chain([1_798_279_860, 2_000_420, 4_000_092]) {
         let mut world = World::with_cluster(seed, 3 + seed as usize % 4, 1 + seed as usize % 2);
-        (0..10).for_each(|_| fail_somehow(&mut world));
         println!("seed {seed}");
+        (0..10).for_each(|_| fail_somehow(&mut world));
         recover(&mut world);
     }
 }
@@ -375,10 +375,10 @@ fn random_faults_end_in_agreement() {
 fn a_hundred_nodes_survive_what_a_few_do() {
     for seed in seeds(1) {
         let mut world = World::restarted(seed, 5 * TIMEOUT_MS, 50);
+        println!("seed {seed}");
         while world.steps <= 100_000 {
             fail_somehow(&mut world);
         }
-        println!("seed {seed}");
         recover(&mut world);
     }
 }
