@@ -4,9 +4,8 @@ mod harness;
 
 use harness::applications::{node, python};
 use harness::clusters::{Clustered, address, field, id, lone, redis_cli, state};
-use harness::{Client, Ends, Program, Server, Value, free_port, ok, wait_until};
+use harness::{Client, Ends, Program, Server, Value, free_ports, ok, wait_until};
 use std::collections::BTreeSet;
-use std::net::TcpListener;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
@@ -531,13 +530,6 @@ fn real_clients_of_clusters_find_their_way() {
         use_with_clients(node.port);
         benchmark(node.port, &["--cluster"]);
     }
-}
-
-/// Ports one behind the other on which nobody listens.
-fn free_ports(count: u16) -> u16 {
-    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    let first = std::iter::repeat_with(free_port).find(|first| (*first..first.saturating_add(count)).all(|port| is_free(&port)));
-    first.expect("there are enough")
 }
 
 /// `core-ports`, in a cluster of one node that nobody had to create: clients send each command to the core that has the key.

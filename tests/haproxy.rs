@@ -5,11 +5,11 @@ mod harness;
 
 use harness::following::ONE;
 use harness::sentinels::{NAME, Watched};
-use harness::{Client, Program, Server, Value, wait_until};
+use harness::{Client, Program, Server, Value, free_port, wait_until};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -29,8 +29,7 @@ impl Balancer {
     /// The sample with the test's addresses in the place of its own.
     fn before(servers: &[&Server]) -> Balancer {
         let sample = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("conf/haproxy.cfg")).expect("the sample");
-        let listeners: Vec<TcpListener> = (0..3).map(|_| TcpListener::bind(("127.0.0.1", 0)).expect("a free port")).collect();
-        let ports: Vec<u16> = listeners.iter().map(|listener| listener.local_addr().expect("its address").port()).collect();
+        let ports = [free_port(), free_port(), free_port()];
         let mut text = sample.replace("maxconn 1000000", "maxconn 500").replace("check inter 1s", "check inter 200ms");
         for (from, port) in [("*:5000", ports[0]), ("*:5001", ports[1]), ("0.0.0.0:9000", ports[2])] {
             assert!(text.contains(from));
@@ -46,7 +45,6 @@ impl Balancer {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("haproxy.cfg");
         std::fs::write(&file, text).expect("written");
-        drop(listeners);
         let log = File::create(dir.path().join("haproxy.log")).expect("a log file");
         let child = Command::new("haproxy")
             .args(["-db", "-f"])

@@ -5,7 +5,7 @@ mod harness;
 
 use harness::following::{ONE, REDIS, TWO};
 use harness::sentinels::{NAME, PASSWORD, Watched, follows, master, primary_port, with_password};
-use harness::{Client, Program, Server, Value, kvcore_path, wait_until};
+use harness::{Client, Program, Server, Value, free_port, kvcore_path, wait_until};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
@@ -261,7 +261,7 @@ fn a_copied_node_file_starts_a_sentinel() {
     let replica = replica_of(&node, ONE, &["--requirepass", PASSWORD, "--masterauth", PASSWORD]);
     let files = tempfile::tempdir().expect("a directory");
     let at = |name: &str| files.path().join(name).display().to_string();
-    let port = std::net::TcpListener::bind(("127.0.0.1", 0)).and_then(|free| free.local_addr()).expect("a free port").port();
+    let port = free_port();
     let text = format!(
         "port {port}\ndaemonize yes\npidfile {}\ndir {}\nlogfile {}\nbind 0.0.0.0\nprotected-mode no\nmasterauth {PASSWORD}\n\
          save 900 1\nappendonly yes\nsentinel monitor {NAME} 127.0.0.1 {} 1\nsentinel auth-pass {NAME} {PASSWORD}\n\

@@ -1,8 +1,7 @@
 //! A server process of the test's own: kvcore, or redis-server to compare with.
 
-use super::{Client, PATIENCE, Value, wait_until};
+use super::{Client, PATIENCE, Value, free_port, wait_until};
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -321,10 +320,4 @@ impl Drop for Server {
             panic!("{:?} panicked:\n{}", self.program, self.log());
         }
     }
-}
-
-/// A port on which nobody listens at the moment.
-pub fn free_port() -> u16 {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-    listener.local_addr().expect("its address").port()
 }
