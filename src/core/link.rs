@@ -154,11 +154,20 @@ impl Link {
         self.reorder.len() >= usize::from(self.awaited_max)
     }
 
+    /// Delivers the reply for a reserved place; false if CLIENT REPLY has suppressed it.
+    #[inline]
+    pub fn fill(&mut self, place: Place, reply: &[u8]) -> bool {
+        let is_shown = self.reorder.fill(place, reply, &mut self.out);
+        // The command may have run on this core, after it was parked or blocked.
+        self.has_dropped |= !is_shown;
+        is_shown
+    }
+
     /// Takes a reply from another core; false if it is discarded. Long replies lower the limit on awaited replies, so that no
     /// client makes another core produce many of them in a row.
     #[inline]
     pub fn take_reply(&mut self, place: Place, reply: &[u8]) -> bool {
-        let is_shown = self.reorder.fill(place, reply, &mut self.out);
+        let is_shown = self.fill(place, reply);
         if reply.len() > LONG_REPLY {
             self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
         } else if self.awaited_max < AWAITED_MAX {

@@ -223,7 +223,7 @@ impl Engine {
         match connection.stall {
             // Served within the batch in which it blocked: the notice that it blocked is still in flight, and will be ignored.
             Stall::AwaitingBlock(place) if connection.client.blocked.is_none() => {
-                connection.link.reorder.fill(place, reply, &mut connection.link.out);
+                connection.link.fill(place, reply);
                 connection.stall = Stall::None;
                 self.blocked.forget(client);
                 self.core.to_resume.push(index);
@@ -246,7 +246,7 @@ impl Engine {
         if let Some(reply) = reply {
             match blocked.place {
                 Some(place) => {
-                    connection.link.reorder.fill(place, reply, &mut connection.link.out);
+                    connection.link.fill(place, reply);
                     self.core.want_flush(index);
                 }
                 None => self.append_reply(index, reply),

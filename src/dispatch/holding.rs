@@ -201,6 +201,17 @@ mod tests {
     }
 
     #[test]
+    fn what_follows_the_dropped_reply_of_a_parked_command_waits_for_it() {
+        let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
+        let (mut holding, place) = (Holding::default(), connection.link.reorder.await_reply());
+        connection.link.reorder.discard(place);
+        assert!(!connection.link.take_reply(place, b"+OK"));
+        holding.hold_output(2, 3, &mut connection);
+        connection.link.out.push(b'.');
+        assert_eq!([1, 2].map(|durable| holding.sendable(None, durable, 3, &mut connection)), [0, 1]);
+    }
+
+    #[test]
     fn answers_leave_in_the_order_of_the_log() {
         let mut holding = Holding::default();
         for (position, to) in [(2, 0), (2, 1), (5, 2)] {
