@@ -321,11 +321,24 @@ impl<'c> Session<'c> {
 
     /// Ends the load, successful or not. `keeps`: whether the partly loaded data stays after an error.
     fn finish<T>(self, read: Result<T, LoadError>, keeps: bool) -> Result<T, LoadError> {
-        match read {
+        let ended = match read {
             Ok(found) => self.all_answer(|| Load::End { keeps: true }).map(|()| found),
             Err(error) => {
                 self.tell_all(|| Load::End { keeps });
                 Err(error)
+            }
+        };
+        ended.inspect_err(|_| self.await_end())
+    }
+
+    /// Waits until all cores have ended a failed load, or shutdown is requested. The node must stay closed until then: a core
+    /// that is behind still empties its shard, which would take clients' new writes with it.
+    ///
+    /// Reports of earlier steps may be unread, so they are not counted. Each core drops its sender when it ends the load.
+    fn await_end(&self) {
+        while self.look_at_node().is_ok() {
+            if matches!(wait::receive_within(&self.reports, LOOK), Err(RecvTimeoutError::Disconnected)) {
+                return;
             }
         }
     }
