@@ -89,10 +89,21 @@ impl Simulation {
                 self.replicas[at].is_astray = false;
             }
         }
-        // A replica gives its handshake up if PING is refused.
-        let is_followed = |port| self.replicas.iter().any(|replica| replica.follows() == port);
+        self.save_refusing_primaries()
+    }
+
+    /// The nodes that another node follows and that answer PING with -MISCONF. As in Redis, the follower gives its handshake up.
+    fn refusing_primaries(&self) -> Vec<Rc<RefCell<World>>> {
+        let upstream = self.life.as_ref().and_then(|life| life.node.replication.facts().upstream.as_ref().map(|to| to.port));
+        let is_followed = |port| upstream == Some(port) || self.replicas.iter().any(|replica| replica.follows() == port);
         let refusing = self.lives().zip(self.worlds()).filter(|((port, life), _)| is_followed(*port) && life.needs_a_save());
-        for world in refusing.map(|(_, world)| world).collect::<Vec<_>>() {
+        refusing.map(|(_, world)| world).collect()
+    }
+
+    /// Acts as an administrator: SAVE ends the refusal.
+    fn save_refusing_primaries(&mut self) -> Result<(), String> {
+        for world in self.refusing_primaries() {
+            world.borrow_mut().disk.fault = None;
             self.ask_until_heard(&world, &["SAVE".to_owned()])?;
         }
         Ok(())
@@ -250,7 +261,13 @@ impl Simulation {
         self.world.borrow_mut().disk.fault = None;
         // If a client has killed the connection, the FAILOVER may still be in flight. This reply comes after it.
         self.ask(&world, &["INFO replication".to_owned()])?;
-        self.wait_for(is_over, |_| "FAILOVER does not end".to_owned())?;
+        // The timeout does not cover the handshake with the new primary, which fails while that node refuses PING.
+        let stuck = |_: &Self| "FAILOVER does not end".to_owned();
+        self.wait_for(|simulation| is_over(simulation) || !simulation.refusing_primaries().is_empty(), stuck)?;
+        if !is_over(self) {
+            self.save_refusing_primaries()?;
+            self.wait_for(is_over, stuck)?;
+        }
         world.borrow_mut().client_leaves(socket);
         Ok(self.life().node.replication.facts().upstream.as_ref().map(|upstream| upstream.port))
     }

@@ -279,6 +279,9 @@ fn seeds_that_have_found_faults_pass() {
         (447_233_557_354_934, "SHUTDOWN ABORT lets a parked write run during an acknowledged pause"),
         (862_588_054_161_807, "a key never expires on a core that lends its shard at every cron"),
         (318_445_796_569_340, "false alarm: a paused script of a client that has left outlasts its node's time as a replica"),
+        (995_156_522_834_677, "the reply after a parked write with CLIENT REPLY OFF does not wait for a failing disk"),
+        (247_580_175_514_331, "after an aborted full sync the node serves clients before all shards are emptied"),
+        (324_540_234_265_410, "false alarm: FAILOVER waits for a replica that refuses PING after a failed save"),
     ] {
         assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
     }
