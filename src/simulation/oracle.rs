@@ -505,11 +505,15 @@ impl Oracle {
     }
 
     /// Whether a command reads a hash with expired fields while the node may be a replica. Its primary removes the fields, and
-    /// the key with the last of them, but the oracle does not see what a node applies from the replication stream.
+    /// the key with the last of them, but the oracle does not see what a node applies from the replication stream. A command that
+    /// names no key, such as KEYS, reads all of them.
     fn is_unsure(&self, command: &ShardCommand, db: usize, args: Args<'_>) -> bool {
         let value = |key| self.shard.dbs[db].value(&self.shard.hasher.key(key));
         let is_overdue = |key| matches!(value(key), Some(Value::Hash(hash)) if Fields::new(hash, clock::wall_ms()).is_overdue());
-        self.may_follow && !command.spec.flags.has(Flags::WRITE) && args.iter().skip(1).any(is_overdue)
+        let is_read = |key: &&[u8]| args.iter().any(|arg| arg == *key) || !args.iter().any(is_key);
+        self.may_follow
+            && !command.spec.flags.has(Flags::WRITE)
+            && KEYS.into_iter().map(str::as_bytes).filter(is_read).any(is_overdue)
     }
 
     /// Applies a script's buffered steps as one group, which survives a crash entirely or not at all. Returns its commands'

@@ -357,10 +357,13 @@ impl Simulation {
     }
 
     /// Promotes `heir` while clients keep sending, and sometimes demotes the old primary first. Returns how many acknowledged
-    /// writes the heir must have. `None`: one of the nodes had restarted, so the heir has some earlier state. `watch` is the
-    /// Sentinel that does the promotion, if any.
+    /// writes the heir must have. `None`: the heir has a state from before the oracle's history, as one of the nodes had
+    /// restarted or the heir lags behind the last promotion. `watch` is the Sentinel that does the promotion, if any.
     fn promote(&mut self, heir: u16, mut watch: Option<&mut Watch>) -> Result<Option<usize>, String> {
-        let history = self.life().node.replication.facts().id;
+        let (history, began) = {
+            let facts = self.life().node.replication.facts();
+            (facts.id, facts.second_offset)
+        };
         self.oracle.borrow_mut().roles_change();
         let mut random = Random::new(self.world.borrow_mut().random.next());
         let is_first = watch.is_none() && random.chance(50);
@@ -397,7 +400,8 @@ impl Simulation {
         let reached = places.iter().rfind(|(offset, _)| *offset < facts.second_offset);
         // A full sync that ends during the promotion replaces the data and drops the backlog, but keeps the ids.
         let has_backlog = self.replica(heir).life().node.replication.place().1.is_some();
-        Ok((facts.second_id == history && has_backlog).then(|| reached.map_or(0, |(_, answers)| *answers)))
+        let is_in_history = facts.second_id == history && facts.second_offset >= began && has_backlog;
+        Ok(is_in_history.then(|| reached.map_or(0, |(_, answers)| *answers)))
     }
 
     /// Makes the clients' node a replica of `heir`. The clients then disconnect, because the node discards the writes that the

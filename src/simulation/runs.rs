@@ -282,6 +282,8 @@ fn seeds_that_have_found_faults_pass() {
         (995_156_522_834_677, "the reply after a parked write with CLIENT REPLY OFF does not wait for a failing disk"),
         (247_580_175_514_331, "after an aborted full sync the node serves clients before all shards are emptied"),
         (324_540_234_265_410, "false alarm: FAILOVER waits for a replica that refuses PING after a failed save"),
+        (457_404_217_583_575, "false alarm: KEYS on a demoted node lacks an expired hash that its new primary has removed"),
+        (79_847_813_300_161, "false alarm: a replica is promoted before it has caught up with its primary's own promotion"),
     ] {
         assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
     }
