@@ -11,28 +11,29 @@ use super::topology::NodeKey;
 use super::{Cluster, Output};
 use crate::observe::log::Level;
 use kvshard::keyspace::slot::SlotId;
-use kvshard::{Error, Reply};
+use kvshard::number::parse_i64;
+use kvshard::{Args, Error, Reply};
 
 /// If the source is silent for this long, the import is aborted and its keys are deleted.
 const SILENCE_MAX_MS: i64 = 30_000;
 
 impl Cluster {
-    /// SYNCSLOTS BEGIN, KEEP, END or CANCEL, followed by the source node's id, the migration id and the slot ranges.
+    /// SYNCSLOTS BEGIN, KEEP, END or CANCEL, followed by the source node's id, the migration id and the slot ranges. END has the
+    /// config epoch for this node before the ranges.
     pub fn sync_slots(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let args = question.args;
         let source = self.named(question, 3)?;
         let name = NodeId::parse(args.at(4)).ok_or(Error::Syntax)?;
-        let slots: SlotSet = ranges_named(args, 5)?.into_iter().collect();
+        let is_end = args.is(2, "end");
+        let epoch = if is_end { epoch_named(args, 5)? } else { 0 };
+        let slots: SlotSet = ranges_named(args, 5 + usize::from(is_end))?.into_iter().collect();
         let at = self.arrivals.iter().position(|job| job.name == name && job.outcome.is_none());
         match (args.at(2).to_ascii_lowercase().as_slice(), at) {
             (b"begin", _) => self.begin_arrival(source, name, slots, question.known.count_in_slot)?,
             (b"keep", Some(at)) => self.arrivals[at].heard_ms = self.now,
             // In a minority partition this node cannot know whether the source has been replaced. The source retries.
             (b"end", Some(_)) if !self.health.is_up => return Err(Error::Text("CLUSTERDOWN The cluster is down")),
-            (b"end", Some(at)) => {
-                self.check_epoch_may_rise()?;
-                self.take_arrived(at);
-            }
+            (b"end", Some(at)) => self.end_arrival(at, source, epoch)?,
             // The answer to the first END was lost.
             (b"end", None) if slots.iter().all(|slot| self.topology.owner(slot) == Some(self.topology.own_key())) => {}
             (b"cancel", Some(at)) => self.drop_arrival(at, Outcome::Failed, "Cancelled by the source node"),
@@ -72,8 +73,24 @@ impl Cluster {
         Ok(())
     }
 
-    /// Takes over the slots of a completed import, which the source has stopped serving.
-    fn take_arrived(&mut self, at: usize) {
+    /// A refusal ends the import. If the source had to retry, two nodes that exchange slots could wait for each other.
+    fn end_arrival(&mut self, at: usize, source: NodeKey, epoch: u64) -> Result<(), Error> {
+        // The source sends KEEP every second until END, so END has been on its way for most of the silence.
+        let is_late = self.now - self.arrivals[at].heard_ms > self.reclaim_delay_ms() / 4 * 3;
+        let why = if self.check_epoch_may_rise().is_err() {
+            "This node is handing slots over itself"
+        } else if is_late || self.topology.get(source).config_epoch >= epoch {
+            "The source node may have reclaimed the slots"
+        } else {
+            self.take_arrived(at, epoch);
+            return Ok(());
+        };
+        self.drop_arrival(at, Outcome::Failed, why);
+        Err(Error::Text(NO_SUCH_MIGRATION))
+    }
+
+    /// Takes over the slots of a completed import, which the source has stopped serving. The source has reserved `epoch`.
+    fn take_arrived(&mut self, at: usize, epoch: u64) {
         let own = self.topology.own_key();
         let slots: Vec<SlotId> = self.arrivals[at].slots.iter().collect();
         for slot in slots {
@@ -81,7 +98,7 @@ impl Cluster {
             self.topology.assign(slot, Some(own));
         }
         self.arrivals[at].end(self.now, Outcome::Success, "");
-        self.bump_epoch();
+        self.raise_config_epoch(epoch);
         self.must_sync = true;
         self.changed();
         self.broadcast_pong(false);
@@ -104,6 +121,19 @@ impl Cluster {
         }
     }
 
+    /// Aborts the imports of slots that `claimant` has won from their source, e.g. by a failover. An END that is still on its
+    /// way would bring back old data.
+    pub(super) fn give_up_outranked_arrivals(&mut self, claimant: NodeKey, config_epoch: u64, claimed: &SlotSet) {
+        let is_outranked = |cluster: &Cluster, job: &Job| {
+            let source = cluster.topology.find(job.other).filter(|source| *source != claimant);
+            job.overlaps(claimed).is_some()
+                && source.is_some_and(|source| cluster.topology.get(source).config_epoch < config_epoch)
+        };
+        while let Some(at) = self.arrivals.iter().position(|job| is_outranked(self, job)) {
+            self.drop_arrival(at, Outcome::Failed, "Another node has taken the slots from the source node");
+        }
+    }
+
     /// Aborts an import whose source has gone silent.
     pub(super) fn watch_arrivals(&mut self) {
         let is_over = |job: &Job| job.outcome.is_none() && self.now - job.heard_ms > SILENCE_MAX_MS;
@@ -111,4 +141,9 @@ impl Cluster {
             self.drop_arrival(at, Outcome::Failed, "The source node does not respond");
         }
     }
+}
+
+fn epoch_named(args: Args<'_>, at: usize) -> Result<u64, Error> {
+    let epoch = args.iter().nth(at).and_then(parse_i64);
+    epoch.and_then(|epoch| u64::try_from(epoch).ok()).ok_or(Error::Syntax)
 }

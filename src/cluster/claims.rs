@@ -35,7 +35,15 @@ impl Cluster {
     }
 
     /// Reconciles the topology with the slots that the sender advertises (its own, or its primary's).
+    ///
+    /// A config epoch is taken only together with the slots that it covers. With the slots of an older view it would outrank their
+    /// new owner, and an UPDATE would spread that.
     pub(super) fn compare_slots(&mut self, sender: NodeKey, head: &Head) {
+        let node = self.topology.get_mut(sender);
+        if node.is_primary() && head.config_epoch > node.config_epoch {
+            node.config_epoch = head.config_epoch;
+            self.changed();
+        }
         let with_slots = self.topology.primary_of(sender);
         if with_slots.is_none_or(|primary| self.topology.get(primary).slots == head.slots) {
             return;
@@ -86,6 +94,7 @@ impl Cluster {
         let own = self.topology.own_key();
         let shard = self.topology.primary_of(own);
         let (mut lost, mut lost_by_shard, mut has_gained) = (Vec::new(), 0, false);
+        self.give_up_outranked_arrivals(sender, config_epoch, claimed);
         for slot in slots::all() {
             let owner = self.topology.owner(slot);
             match (claimed.contains(slot), owner == Some(sender)) {
@@ -150,40 +159,6 @@ impl Cluster {
         self.manual.reset(&mut self.out);
         self.give_up_arrivals();
         self.changed();
-    }
-
-    // ---- epochs ----
-
-    /// Resolves a config epoch collision between two primaries: the one with the smaller id takes a new epoch, but not
-    /// while its replica takes over.
-    pub(super) fn avoid_collision(&mut self, sender: NodeKey, head: &Head) {
-        let (own, other) = (self.topology.own(), self.topology.get(sender));
-        let collide = own.is_primary() && other.is_primary() && own.config_epoch == head.config_epoch;
-        if !collide || other.id <= own.id || self.is_handing_over() {
-            return;
-        }
-        let id = other.id;
-        self.current_epoch += 1;
-        let epoch = self.current_epoch;
-        self.topology.own_mut().config_epoch = epoch;
-        self.log(Level::Verbose, format!("WARNING: configEpoch collision with node {id}. configEpoch set to {epoch}"));
-        self.changed();
-    }
-
-    /// Gives this node the highest config epoch without an election. Returns false if it already had it.
-    /// A primary must not call this while its replica takes over: see [`Cluster::check_epoch_may_rise`].
-    pub(super) fn bump_epoch(&mut self) -> bool {
-        debug_assert!(self.is_replica() || !self.is_handing_over());
-        let highest = self.topology.iter().map(|(_, node)| node.config_epoch).max().unwrap_or_default().max(self.current_epoch);
-        let own = self.topology.own().config_epoch;
-        if own != 0 && own == highest {
-            return false;
-        }
-        self.current_epoch = highest + 1;
-        self.topology.own_mut().config_epoch = self.current_epoch;
-        self.log(Level::Warning, format!("New configEpoch set to {}", self.current_epoch));
-        self.changed();
-        true
     }
 
     /// With `cluster-single-node` a new node has all slots, and needs no others.

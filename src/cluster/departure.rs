@@ -3,10 +3,11 @@
 //!
 //! ```text
 //! this node                                                                      the other one
+//! reserves an epoch with a majority of the primaries (`epochs`)
 //! CLUSTER SYNCSLOTS BEGIN ───────────────────────────────────────────────────▶  takes keys of the slots, and serves nobody
 //! all keys; then those that have changed meanwhile, until these are few ──────▶
 //! no client may write; the last changes ──────────────────────────────────────▶
-//! whoever wants the slots waits; CLUSTER SYNCSLOTS END ───────────────────────▶  claims the slots with a new epoch, and serves them
+//! whoever wants the slots waits; CLUSTER SYNCSLOTS END ───────────────────────▶  claims the slots with that epoch, and serves them
 //! clients are sent there ◀───────────────────────────────────────────────── +OK
 //! ```
 //!
@@ -118,8 +119,9 @@ impl Job {
         message.clone_into(&mut self.message);
     }
 
-    fn overlaps(&self, slots: &SlotSet) -> Option<SlotId> {
-        slots.iter().find(|slot| self.outcome.is_none() && self.slots.contains(*slot))
+    /// One of `slots` that this migration moves; `None` also if the migration has ended.
+    pub fn overlaps(&self, slots: &SlotSet) -> Option<SlotId> {
+        if self.outcome.is_some() { None } else { self.slots.iter().find(|slot| slots.contains(*slot)) }
     }
 }
 
@@ -167,6 +169,10 @@ struct Way {
     awaited: VecDeque<Awaited>,
     kept_ms: i64,
     cores: Vec<Source>,
+    /// The config epoch reserved for the target. Writes are paused only once it is confirmed.
+    epoch: u64,
+    /// The config epoch reserved for reclaiming the slots from a target that has gone; 0: none.
+    reclaim_epoch: u64,
 }
 
 /// Forgets the oldest migrations that have ended, if there are many.
@@ -206,6 +212,11 @@ impl Departures {
     pub fn closed(&self) -> Option<&SlotSet> {
         self.way.as_ref().filter(|way| way.step == Step::Ends)?;
         self.current().map(|job| &job.slots)
+    }
+
+    /// Whether the target's epoch is final. This node's config epoch must then stay below it.
+    pub fn is_ending(&self) -> bool {
+        self.way.as_ref().is_some_and(|way| matches!(way.step, Step::Pauses | Step::Drains | Step::Ends))
     }
 
     fn current(&self) -> Option<&Job> {
@@ -408,7 +419,7 @@ impl Cluster {
         let has_all = self.has_departing_slots();
         let has_none = job.slots.iter().all(|slot| self.topology.owner(slot) != Some(own));
         let Some(way) = &self.departures.way else {
-            return match to.filter(|_| has_all && !self.is_replica()) {
+            return match to.filter(|_| has_all) {
                 Some(_) if !self.health.is_up => {}
                 Some(to) => self.begin_departure(to),
                 None => self.end_departure(Outcome::Failed, "The slots or the target node are not what they were"),
@@ -418,22 +429,17 @@ impl Cluster {
         match way.step {
             // The bus has already reported the new owner.
             Step::Ends if has_none => self.end_departure(Outcome::Success, ""),
-            // Do not reclaim in a minority partition or during a manual failover: this node may have been replaced, and a newer
-            // claim would take the slots from its successor.
-            Step::Ends if passed_ms > 2 * self.timeout_ms().max(PAUSE_MAX_MS) && self.health.is_up && !self.is_handing_over() => {
-                // The target may have claimed the slots in the next epoch without any node hearing of it. Skip that epoch.
-                self.current_epoch += 1;
-                self.bump_epoch();
-                self.end_departure(Outcome::Failed, "The target node has gone at the end");
-            }
             Step::Ends => {
                 if let Some(to) = to.filter(|_| way.is_lost) {
                     let connection = self.call_for_departure(to);
                     self.departures.way.iter_mut().for_each(|way| (way.connection, way.is_lost) = (connection, false));
                 }
                 self.keep_in_touch();
+                if passed_ms > self.reclaim_delay_ms() {
+                    self.reclaim_slots();
+                }
             }
-            _ if !has_all || self.is_replica() => self.end_departure(Outcome::Failed, SLOTS_LOST),
+            _ if !has_all => self.end_departure(Outcome::Failed, SLOTS_LOST),
             _ if !self.health.is_up => self.end_departure(Outcome::Failed, "The cluster is down"),
             _ if to.is_none_or(|to| self.topology.get(to).flags.any(Flags::FAILED)) => {
                 self.end_departure(Outcome::Failed, "The target node has failed");
@@ -448,6 +454,24 @@ impl Cluster {
         }
     }
 
+    /// How long after END a source waits before it reclaims its slots.
+    pub(super) fn reclaim_delay_ms(&self) -> i64 {
+        2 * self.timeout_ms().max(PAUSE_MAX_MS)
+    }
+
+    /// Ends the migration once a new epoch is confirmed. It outranks the one that the target may have taken unheard.
+    fn reclaim_slots(&mut self) {
+        let reserved = self.departures.way.as_ref().map_or(0, |way| way.reclaim_epoch);
+        // In a minority partition or during a manual failover this node may have been replaced, also in the reserved epoch.
+        let may_reclaim = self.health.is_up && !self.is_handing_over();
+        if may_reclaim && self.is_confirmed(reserved) {
+            self.raise_config_epoch(reserved);
+            return self.end_departure(Outcome::Failed, "The target node has gone at the end");
+        }
+        let epoch = if may_reclaim { self.reserve_epoch(reserved) } else { 0 };
+        self.departures.way.iter_mut().for_each(|way| way.reclaim_epoch = epoch);
+    }
+
     /// Whether this node still owns all slots of the current migration.
     fn has_departing_slots(&self) -> bool {
         let own = Some(self.topology.own_key());
@@ -455,7 +479,7 @@ impl Cluster {
     }
 
     fn begin_departure(&mut self, to: NodeKey) {
-        let (connection, now) = (self.call_for_departure(to), self.now);
+        let (epoch, connection, now) = (self.reserve_epoch(0), self.call_for_departure(to), self.now);
         let cores = vec![Source::default(); self.cores];
         self.departures.way = Some(Way {
             step: Step::Begins,
@@ -467,6 +491,8 @@ impl Cluster {
             awaited: VecDeque::new(),
             kept_ms: now,
             cores,
+            epoch,
+            reclaim_epoch: 0,
         });
         let Some(job) = self.departures.current_mut() else { return };
         (job.started_ms, job.updated_ms, job.heard_ms) = (now, now, now);
@@ -490,7 +516,8 @@ impl Cluster {
         let slots: Vec<String> =
             job.slots.ranges().into_iter().flat_map(|(first, last)| [first, last]).map(|slot| slot.to_string()).collect();
         let mut words: Vec<&[u8]> = vec![b"CLUSTER", b"SYNCSLOTS", word.as_bytes(), own.as_bytes(), job.name.as_bytes()];
-        words.extend(slots.iter().map(String::as_bytes));
+        let epoch = self.departures.way.as_ref().filter(|_| word == "END").map(|way| way.epoch.to_string());
+        words.extend(epoch.iter().chain(&slots).map(String::as_bytes));
         let mut bytes = Vec::new();
         write_command(&mut bytes, words.into_iter());
         self.send_to_target(bytes, Awaited::Order);
@@ -515,9 +542,11 @@ impl Cluster {
                 Step::Ends => self.order("END"),
             }
         }
-        // Idle cores may have new changes to export.
         if let Some(way) = self.departures.way.as_ref().filter(|way| way.step == Step::Copies) {
-            way.idle().into_iter().for_each(|core| self.ask_for_keys(core));
+            let (idle, epoch) = (way.idle(), self.reserve_epoch(way.epoch));
+            self.departures.way.iter_mut().for_each(|way| way.epoch = epoch);
+            // Idle cores may have new changes to export.
+            idle.into_iter().for_each(|core| self.ask_for_keys(core));
         }
     }
 
@@ -638,20 +667,21 @@ impl Cluster {
 
     /// Advances to the next step if all cores are ready for it.
     fn conclude_departure(&mut self) {
-        let has_other_pause = self.is_handing_over();
-        let Some(way) = &mut self.departures.way else { return };
+        let Some(way) = &self.departures.way else { return };
+        let has_few = way.cores.iter().all(|core| core.left <= FEW_KEYS);
         match way.step {
-            Step::Copies if !has_other_pause && way.cores.iter().all(|core| core.left <= FEW_KEYS) => {
-                (way.step, way.since_ms) = (Step::Pauses, self.now);
+            // A manual failover needs the write pause for itself.
+            Step::Copies if has_few && !self.is_handing_over() && self.is_confirmed(way.epoch) => {
+                self.departures.way.iter_mut().for_each(|way| (way.step, way.since_ms) = (Step::Pauses, self.now));
                 self.out.push(Output::PauseWrites(true));
             }
-            Step::Drains if way.cores.iter().all(|core| core.is_empty) => self.order_takeover(),
+            Step::Drains if way.cores.iter().all(|core| core.is_empty) => self.close_slots(),
             _ => {}
         }
     }
 
-    /// Tells the target to take over the slots, unless another node has got them since the last tick: its writes would be lost.
-    fn order_takeover(&mut self) {
+    /// Stops serving the slots and sends END, unless another node has got them since the last tick: its writes would be lost.
+    fn close_slots(&mut self) {
         if !self.has_departing_slots() {
             return self.end_departure(Outcome::Failed, SLOTS_LOST);
         }

@@ -196,8 +196,7 @@ impl Cluster {
 
     pub(super) fn take_vote(&mut self, sender: NodeKey, head: &Head) {
         let voter = self.topology.get(sender);
-        let counts = voter.is_primary() && !voter.slots.is_empty();
-        if counts && self.election.epoch.is_some_and(|epoch| head.current_epoch >= epoch) {
+        if voter.is_voter() && self.election.epoch.is_some_and(|epoch| head.current_epoch >= epoch) {
             self.election.voters.insert(voter.id);
         }
     }
@@ -207,7 +206,7 @@ impl Cluster {
         let own = self.topology.own();
         let is_sibling = own.primary == self.topology.get(candidate).primary;
         self.election.has_rival |= !is_sibling && self.election.epoch.is_some_and(|epoch| head.current_epoch >= epoch);
-        if !own.is_primary() || own.slots.is_empty() {
+        if !own.is_voter() {
             return;
         }
         let (id, name) = (self.topology.get(candidate).id, self.topology.get(candidate).label());

@@ -33,7 +33,7 @@ impl Cluster {
 
     pub(super) fn update_health(&mut self) {
         let now = self.now;
-        let with_slots = || self.topology.iter().filter(|(_, node)| node.is_primary() && !node.slots.is_empty());
+        let with_slots = || self.topology.iter().filter(|(_, node)| node.is_voter());
         self.health.size = with_slots().count();
         self.health.has_suspects = self.topology.iter().any(|(_, node)| node.flags.any(Flags::SUSPECTED));
         let is_reachable = with_slots().filter(|(_, node)| !node.flags.any(Flags::SUSPECTED.with(Flags::FAILED))).count();

@@ -9,7 +9,6 @@ use super::packet::{Body, Head, Kind};
 use super::topology::NodeKey;
 use super::{Cluster, Output};
 use crate::observe::log::Level;
-use kvshard::Error;
 
 /// After this time both sides abort the manual failover and resume normal operation.
 const TIMEOUT_MS: i64 = 5000;
@@ -80,12 +79,6 @@ impl Cluster {
         self.manual.replica.is_some()
     }
 
-    /// Refuses a request that would raise this node's config epoch while a replica takes over. The replica may have won already
-    /// and acknowledged writes; a newer epoch would take all slots back from it.
-    pub(super) fn check_epoch_may_rise(&self) -> Result<(), Error> {
-        if self.is_handing_over() { Err(Error::Text("TRYAGAIN A manual failover is in progress")) } else { Ok(()) }
-    }
-
     /// A replica of this node wants to take over.
     pub(super) fn begin_to_hand_over(&mut self, replica: NodeKey) {
         if self.topology.get(replica).primary != Some(self.topology.own_key()) {
@@ -112,14 +105,19 @@ impl Cluster {
         }
     }
 
-    /// Records the offset at which the primary paused writes, if the packet reports it.
+    /// Records the offset at which the primary paused writes, or forgets it if the primary reports no pause, e.g. after a restart.
     pub(super) fn take_paused_offset(&mut self, sender: NodeKey, head: &Head) {
         let own = self.topology.own();
-        let is_awaited = self.manual.ends_ms != 0 && self.manual.pause_offset.is_none();
-        if is_awaited && head.is_paused && own.flags.any(Flags::REPLICA) && own.primary == Some(sender) {
+        if self.manual.ends_ms == 0 || !own.flags.any(Flags::REPLICA) || own.primary != Some(sender) {
+            return;
+        }
+        if head.is_paused && self.manual.pause_offset.is_none() {
             self.manual.pause_offset = Some(head.offset);
             let what = "Received replication offset for paused master manual failover:";
             self.log(Level::Warning, format!("{what} {}", head.offset));
+        } else if !head.is_paused && self.manual.pause_offset.take().is_some() {
+            self.manual.can_start = false;
+            self.log(Level::Warning, "Manual failover is on hold: the master does not pause writes.".to_owned());
         }
     }
 }

@@ -8,6 +8,7 @@
 //! - [`node`], [`slots`], [`topology`]: this node's view of the cluster; [`packet`]: the wire format; [`config_file`]: nodes.conf
 //! - `beat`: PING, PONG, gossip; `failure`: failure detection; `claims`: conflicting claims to a slot; `health`: whether the
 //!   cluster is up
+//! - `epochs`: new config epochs without an election
 //! - `election`: automatic failover; `manual`: manual failover; `placement`: replica migration to orphaned primaries
 //! - [`departure`], `arrival`, `migration`: atomic slot migration
 //! - [`requests`], `show`: the CLUSTER command; [`slot_map`]: the routing table that the cores use
@@ -19,6 +20,7 @@ mod claims;
 pub mod config_file;
 pub mod departure;
 mod election;
+mod epochs;
 mod failure;
 mod health;
 mod manual;
@@ -527,12 +529,8 @@ impl Cluster {
         if node.is_in_handshake() {
             return;
         }
-        node.offset = head.offset;
-        self.current_epoch = self.current_epoch.max(head.current_epoch);
-        if head.config_epoch > node.config_epoch {
-            node.config_epoch = head.config_epoch;
-            self.changed();
-        }
+        (node.offset, node.current_epoch) = (head.offset, head.current_epoch);
+        self.raise_current_epoch(head.current_epoch);
         self.take_paused_offset(sender, head);
     }
 
@@ -550,7 +548,8 @@ impl Cluster {
             place: own_place(&self.config),
             flags: own.flags,
             is_up: self.health.is_up,
-            is_paused: self.manual.is_paused,
+            // A replica waits for this flag. It must not inherit slots that a migration's target may already serve.
+            is_paused: self.manual.is_paused && self.departures.closed().is_none(),
             is_forced: false,
             is_extended: true,
             is_of_kvcore: true,

@@ -191,6 +191,8 @@ pub struct Node {
     pub is_kvcore: bool,
     /// Primaries only: the epoch of the node's slot claim.
     pub config_epoch: u64,
+    /// The current epoch in the node's last packet.
+    pub current_epoch: u64,
     pub slots: SlotSet,
     /// Replicas only: the node's primary, if known.
     pub primary: Option<NodeKey>,
@@ -229,6 +231,7 @@ impl Node {
             takes_extensions: false,
             is_kvcore: false,
             config_epoch: 0,
+            current_epoch: 0,
             slots: SlotSet::default(),
             primary: None,
             ping_sent_ms: 0,
@@ -258,6 +261,11 @@ impl Node {
 
     pub fn is_primary(&self) -> bool {
         self.flags.any(Flags::PRIMARY)
+    }
+
+    /// Whether the node votes in elections: it is a primary with slots.
+    pub fn is_voter(&self) -> bool {
+        self.is_primary() && !self.slots.is_empty()
     }
 
     pub fn is_replica(&self) -> bool {

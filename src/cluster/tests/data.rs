@@ -49,6 +49,10 @@ impl Data {
         }
     }
 
+    pub fn is_exporting(&self) -> bool {
+        !self.leaving.is_empty()
+    }
+
     /// The next keys for the other node.
     pub fn exported(&mut self) -> Exported {
         let changed = |(slot, sent): (&u16, &Option<u64>)| {
@@ -72,6 +76,8 @@ struct Last {
     value: Option<u64>,
     /// Nodes that have failed and were replaced, but may not know it yet. Writes that they acknowledge are lost.
     replaced: BTreeSet<Host>,
+    /// The node that last began to migrate the slot.
+    source: Host,
 }
 
 /// The clients' record of acknowledged writes.
@@ -88,7 +94,7 @@ impl World {
     pub(super) fn deal_slots(&mut self, primaries: usize) {
         for slot in (0..SLOTS).step_by(usize::from(SLOT_DISTANCE)) {
             let host = (0..primaries).find(|host| usize::from(slot) <= slots_of(*host, primaries).1).unwrap_or_default();
-            self.clients.last.insert(slot, Last { host, value: None, replaced: BTreeSet::new() });
+            self.clients.last.insert(slot, Last { host, value: None, replaced: BTreeSet::new(), source: host });
         }
     }
 
@@ -148,14 +154,43 @@ impl World {
             *exact = false;
         } else if line.starts_with("Failover election won") {
             let is_exact = std::mem::take(exact);
-            let slots = self.machine(host).topology.own().slots.iter().collect();
-            self.hand_over(host, slots, is_exact);
+            for slot in self.machine(host).topology.own().slots.iter().collect::<Vec<_>>() {
+                self.hand_over(host, vec![slot], is_exact && !self.has_failed_unheard(slot, host));
+            }
+        } else if let Some((ranges, _)) = line.trim_start_matches("Slots").split_once(" begin to move") {
+            slots_in(ranges)
+                .iter()
+                .for_each(|slot| self.clients.last.get_mut(&slot.0).into_iter().for_each(|last| last.source = host));
         } else if let Some(ranges) = line.strip_prefix("Slots").and_then(|line| line.strip_suffix(" have come.")) {
-            self.hand_over(host, slots_in(ranges), true);
+            self.arrive(host, slots_in(ranges));
         } else if let Some((ranges, "The target node has gone at the end.")) =
             line.trim_start_matches("Slots").split_once(" do not move: ")
         {
             self.hand_over(host, slots_in(ranges), false);
+        }
+    }
+
+    /// Whether the slot has gone from the primary of `replica` to a third node, which has failed before `replica` heard of that.
+    fn has_failed_unheard(&self, slot: SlotId, replica: Host) -> bool {
+        let third =
+            self.clients.last.get(&slot.0).map(|last| last.host).filter(|host| self.members[replica].follows != Some(*host));
+        third.is_some_and(|third| !self.works(third) || self.cut.contains(&(third, replica)))
+    }
+
+    /// The target of a source that was replaced is in the source's position: its writes are lost once it hears of the successor.
+    fn arrive(&mut self, host: Host, slots: Vec<SlotId>) {
+        for slot in slots {
+            match self.clients.last.get_mut(&slot.0) {
+                Some(last) if last.replaced.contains(&last.source) => drop(last.replaced.insert(host)),
+                _ => self.hand_over(host, vec![slot], true),
+            }
+        }
+    }
+
+    /// No replaced node may have won a slot back. Call this when all nodes run and agree.
+    pub(super) fn check_owners(&self) {
+        for (slot, last) in &self.clients.last {
+            assert_eq!(self.owner(0, *slot), Some(self.id(last.host)), "slot {slot}, node {}:\n{}", last.host, self.story(60));
         }
     }
 

@@ -4,6 +4,7 @@ mod data;
 mod world;
 
 use super::Cluster;
+use super::departure::Outcome;
 use super::packet::{GOSSIP_BYTES, HEAD_BYTES};
 use super::slot_map::{ByKeys, SlotMap, Verdict, Wanted};
 use kvshard::keyspace::slot::SlotId;
@@ -70,6 +71,23 @@ fn a_manual_failover_loses_nothing() {
     }
 }
 
+/// The first election fails, and the primary restarts and accepts writes before the second one. `data` checks that they stay.
+#[test]
+fn a_manual_failover_ends_with_its_primary_s_pause() {
+    let mut world = World::with_cluster(3, 3, 1);
+    // The voters have moved on to an epoch that the replica has not heard of.
+    world.cut = [(1, 3), (2, 3), (1, 0), (2, 0)].into();
+    (1..3).for_each(|host| world.members[host].machine.as_mut().expect("it runs").current_epoch += 2);
+    world.ok(3, Cluster::fail_over, "failover");
+    world.run_finely_until(300, |world| world.machine(3).manual.can_start);
+    world.run(20);
+    world.calm();
+    world.stop(0);
+    world.start(0, Files::All);
+    world.run(6000);
+    assert!(world.machine(3).is_replica(), "{}", world.story(20));
+}
+
 /// The replica has won, but its primary has not heard of that. `data` checks that the replica's writes stay.
 #[test]
 fn a_primary_that_hands_over_refuses_what_would_raise_its_epoch() {
@@ -100,11 +118,30 @@ fn a_source_that_loses_its_slots_between_two_ticks_does_not_hand_them_over() {
     assert_ne!(world.owner(1, 0), Some(world.id(1)), "{}", world.story(10));
 }
 
+/// Node 2 still lists node 1 as a primary. The first packet that node 1 sends as a replica is no heartbeat, and carries the epoch
+/// of its new primary.
+#[test]
+fn a_replica_s_epoch_is_not_taken_for_its_former_slots() {
+    let mut world = World::with_cluster(3, 3, 1);
+    let head = super::packet::Head { config_epoch: 100, ..world.machine(3).head() };
+    let sender = world.machine(1).topology.own().id;
+    let packet = super::packet::Packet {
+        kind: Some(super::packet::Kind::Publish),
+        head: super::packet::Head { sender: Some(sender), ..head },
+        body: super::packet::Body::Publish { channel: b"news".as_slice().into(), message: b"late".as_slice().into() },
+    };
+    let machine = world.members[2].machine.as_mut().expect("it runs");
+    let key = machine.topology.find(sender).expect("a known node");
+    let (link, before) = (machine.topology.get(key).inbound.expect("a link"), machine.topology.get(key).config_epoch);
+    machine.received(world.now, link, &packet.write());
+    assert!(machine.take_outputs().iter().any(|output| matches!(output, super::Output::Publish { .. })));
+    assert_eq!(machine.topology.get(key).config_epoch, before);
+}
+
 #[test]
 fn a_minority_serves_nobody() {
     let mut world = World::with_cluster(4, 3, 1);
-    // Node 0 is alone.
-    world.cut = (1..6).flat_map(|other| [(0, other), (other, 0)]).collect();
+    world.cut_off(&[0]);
     world.run(TIMEOUT_MS * 2 + 500);
     assert!(!world.machine(0).health.is_up);
     world.run_until(20_000, |world| world.members[3].follows.is_none() && world.machine(3).health.is_up);
@@ -272,6 +309,86 @@ fn a_target_that_returns_does_not_win_reclaimed_slots() {
     }
 }
 
+/// Two of five primaries are cut off together, before or during their migration, and have not noticed yet.
+#[test]
+fn slots_that_move_in_a_minority_do_not_outrank_the_elections() {
+    for (from, to, has_begun) in [(0, 1, false), (1, 0, false), (0, 1, true), (1, 0, true)] {
+        let mut world = World::with_cluster(7, 5, 1);
+        let slot = |host| slots_of(host, 5).0 as u16;
+        assert_eq!(world.move_slots(from, to), Ok("+OK\r\n".to_owned()));
+        if has_begun {
+            world.run_finely_until(1000, |world| world.members[from].is_paused);
+        }
+        world.cut_off(&[from, to]);
+        world.run_until(20_000, |world| !world.machine(5).is_replica() && !world.machine(6).is_replica());
+        assert_eq!(world.owner(to, slot(from)), Some(world.id(if has_begun { to } else { from })));
+        recover(&mut world);
+        assert_eq!([0, 1].map(|host| world.owner(2, slot(host))), [5, 6].map(|host| Some(world.id(host))), "from {from}");
+    }
+}
+
+/// END hangs in the network, and the source is cut off at once, or just before it would reclaim the slots. Its replica is elected,
+/// and must keep the slots against the source and, when END arrives, against the target.
+#[test]
+fn a_source_that_is_replaced_at_the_end_neither_reclaims_nor_hands_over() {
+    for after_ms in [0, 3800] {
+        let mut world = World::with_cluster(7, 3, 1);
+        hold_back_end(&mut world);
+        world.run(after_ms);
+        world.cut_off(&[0]);
+        world.run_until(20_000, |world| !world.machine(3).is_replica());
+        world.run(200);
+        recover(&mut world);
+        assert_eq!([0, 5000].map(|slot| world.owner(2, slot)), [3, 3].map(|host| Some(world.id(host))));
+        assert_eq!(world.machine(1).arrivals[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
+    }
+}
+
+/// Moves slots from node 0 to node 1, and separates the two while END is on its way.
+fn hold_back_end(world: &mut World) {
+    assert_eq!(world.move_slots(0, 1), Ok("+OK\r\n".to_owned()));
+    world.run_finely_until(1000, |world| world.machine(0).departures.closed().is_some());
+    world.cut = [(0, 1), (1, 0)].into();
+}
+
+/// END arrives after the source has reclaimed the slots and acknowledged writes. `data` checks that the target does not serve them.
+#[test]
+fn a_late_end_does_not_take_reclaimed_slots() {
+    let mut world = World::with_cluster(7, 3, 1);
+    hold_back_end(&mut world);
+    world.run_until(10_000, |world| !world.machine(0).departures.is_any());
+    world.run(2000);
+    recover(&mut world);
+    assert_eq!(world.owner(2, 0), Some(world.id(0)));
+    assert_eq!(world.machine(1).arrivals[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
+}
+
+/// The target has taken the slots and acknowledges writes, but no node has heard of that yet. `data` checks that the writes stay.
+#[test]
+fn a_manual_failover_of_the_source_waits_for_the_handover() {
+    let mut world = World::with_cluster(7, 3, 1);
+    assert_eq!(world.move_slots(0, 1), Ok("+OK\r\n".to_owned()));
+    world.run_finely_until(1000, |world| world.machine(0).departures.closed().is_some());
+    world.cut = (0..6).map(|other| (1, other)).collect();
+    world.ok(3, Cluster::fail_over, "failover");
+    world.run(500);
+    assert!(world.machine(3).is_replica());
+    recover(&mut world);
+    assert_eq!([0, 5000].map(|slot| world.owner(2, slot)), [1, 3].map(|host| Some(world.id(host))), "{}", world.story(30));
+}
+
+/// Each node is the source of one migration and the target of another. `data` checks that nothing is lost.
+#[test]
+fn migrations_that_cross_end_soon() {
+    for seed in 0..40 {
+        let mut world = World::with_cluster(seed, 3, 0);
+        let ring = 2 + seed as usize % 2;
+        (0..ring).for_each(|from| assert_eq!(world.move_slots(from, (from + 1) % ring), Ok("+OK\r\n".to_owned())));
+        world.run_until(1500, |world| (0..ring).all(|host| !world.machine(host).departures.is_any()));
+        recover(&mut world);
+    }
+}
+
 #[test]
 fn huge_numbers_do_not_overflow() {
     let mut world = World::with_cluster(1, 3, 1);
@@ -370,7 +487,48 @@ fn random_faults_end_in_agreement() {
     }
 }
 
-/// The same with a hundred nodes, for more than a hundred thousand steps.
+/// Faults at random times rarely meet the few milliseconds in which slots change hands. These are aimed at them.
+#[test]
+fn faults_during_a_handover_end_in_agreement() {
+    // Regressions: a manual failover of the source takes the closed slots; a replica's epoch is taken for its former slots (twice);
+    // a manual failover outlasts its primary's pause.
+    for seed in seeds(30).chain([686, 1988, 2996, 3612]) {
+        let primaries = 3 + seed as usize % 3;
+        let mut world = World::with_cluster(seed, primaries, 1);
+        println!("seed {seed}");
+        assert_eq!(world.move_slots(0, 1), Ok("+OK\r\n".to_owned()));
+        match world.random.below(3) {
+            0 => world.run_finely_until(1000, |world| world.members[0].data.is_exporting()),
+            1 => world.run_finely_until(1000, |world| world.members[0].is_paused),
+            _ => world.run_finely_until(1000, |world| world.machine(0).departures.closed().is_some()),
+        };
+        for longest_ms in [10, 6000, 3000] {
+            disturb_handover(&mut world, primaries);
+            let pause = world.random.below(longest_ms) as i64;
+            world.run(pause);
+            world.check_claims();
+        }
+        recover(&mut world);
+    }
+}
+
+/// Something happens to node 0, node 1 or both. Each has its replica `primaries` hosts further on.
+fn disturb_handover(world: &mut World, primaries: usize) {
+    let host = world.random.below(2) as usize;
+    match world.random.below(9) {
+        0 => world.stop(host),
+        1 => world.members[host].is_frozen = true,
+        2 => world.cut_off(&[host]),
+        3 => world.cut_off(&[0, 1]),
+        4 => drop(world.cut.insert((host, 1 - host))),
+        5 => drop(world.ask(primaries + host, Cluster::fail_over, "failover")),
+        6 => world.delay_ms = 300,
+        7 => world.calm(),
+        _ => {}
+    }
+}
+
+/// Random faults with a hundred nodes, for more than a hundred thousand steps.
 #[test]
 fn a_hundred_nodes_survive_what_a_few_do() {
     for seed in seeds(1) {
@@ -482,4 +640,6 @@ fn recover(world: &mut World) {
     world.run_until(90_000, |world| world.disagreement().is_none());
     // Further writes check that no acknowledged write was lost.
     world.run(1000);
+    world.run_until(90_000, |world| world.disagreement().is_none());
+    world.check_owners();
 }

@@ -513,6 +513,13 @@ impl World {
         }
     }
 
+    /// Separates `hosts` from all other hosts, in both directions.
+    pub fn cut_off(&mut self, hosts: &[Host]) {
+        for other in (0..self.members.len()).filter(|other| !hosts.contains(other)) {
+            self.cut.extend(hosts.iter().flat_map(|host| [(*host, other), (other, *host)]));
+        }
+    }
+
     /// Heals the network and resumes suspended processes.
     pub fn calm(&mut self) {
         self.cut.clear();
