@@ -122,9 +122,13 @@ impl Cluster {
         }
         // Ignore this node's own packets, which arrive after a MEET with its own address.
         let Some(sender) = sender.filter(|sender| *sender != self.topology.own_key()) else { return };
-        self.take_role(sender, head);
-        self.compare_slots(sender, head);
-        self.avoid_collision(sender, head);
+        // A node's current epoch is never below its config epoch. Such a packet was overtaken, on the other link or by an UPDATE.
+        let is_stale = head.current_epoch < self.topology.get(sender).config_epoch;
+        if !is_stale {
+            self.take_role(sender, head);
+            self.compare_slots(sender, head);
+            self.avoid_collision(sender, head);
+        }
         gossip.iter().for_each(|entry| self.take_gossip(sender, entry));
         self.take_extensions(sender, head, extensions);
     }

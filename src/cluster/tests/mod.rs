@@ -5,7 +5,8 @@ mod world;
 
 use super::Cluster;
 use super::departure::Outcome;
-use super::packet::{GOSSIP_BYTES, HEAD_BYTES};
+use super::node::Node;
+use super::packet::{Body, GOSSIP_BYTES, HEAD_BYTES, Head, Kind, Packet};
 use super::slot_map::{ByKeys, SlotMap, Verdict, Wanted};
 use kvshard::keyspace::slot::SlotId;
 use std::env;
@@ -123,19 +124,29 @@ fn a_source_that_loses_its_slots_between_two_ticks_does_not_hand_them_over() {
 #[test]
 fn a_replica_s_epoch_is_not_taken_for_its_former_slots() {
     let mut world = World::with_cluster(3, 3, 1);
-    let head = super::packet::Head { config_epoch: 100, ..world.machine(3).head() };
-    let sender = world.machine(1).topology.own().id;
-    let packet = super::packet::Packet {
-        kind: Some(super::packet::Kind::Publish),
-        head: super::packet::Head { sender: Some(sender), ..head },
-        body: super::packet::Body::Publish { channel: b"news".as_slice().into(), message: b"late".as_slice().into() },
-    };
-    let machine = world.members[2].machine.as_mut().expect("it runs");
-    let key = machine.topology.find(sender).expect("a known node");
-    let (link, before) = (machine.topology.get(key).inbound.expect("a link"), machine.topology.get(key).config_epoch);
-    machine.received(world.now, link, &packet.write());
-    assert!(machine.take_outputs().iter().any(|output| matches!(output, super::Output::Publish { .. })));
-    assert_eq!(machine.topology.get(key).config_epoch, before);
+    let head = Head { sender: world.machine(1).head().sender, config_epoch: 100, ..world.machine(3).head() };
+    let body = Body::Publish { channel: b"news".as_slice().into(), message: b"late".as_slice().into() };
+    assert_eq!(deliver(&mut world, 2, Packet { kind: Some(Kind::Publish), head, body }).config_epoch, 2);
+}
+
+#[test]
+fn a_heartbeat_from_before_an_election_does_not_demote_the_winner() {
+    let mut world = World::with_cluster(3, 3, 1);
+    let head = world.machine(3).head();
+    world.ok(3, Cluster::fail_over, "failover");
+    world.run(1000);
+    let body = Body::Beat { gossip: Vec::new(), extensions: Default::default() };
+    assert!(deliver(&mut world, 2, Packet { kind: Some(Kind::Ping), head, body }).is_voter());
+}
+
+/// Gives `host` a packet on its link from the packet's sender. Returns its view of the sender afterwards.
+fn deliver(world: &mut World, host: Host, packet: Packet) -> &Node {
+    let machine = world.members[host].machine.as_mut().expect("it runs");
+    let sender = packet.head.sender.and_then(|id| machine.topology.find(id)).expect("a known node");
+    let before = machine.counts.received;
+    machine.received(world.now, machine.topology.get(sender).inbound.expect("a link"), &packet.write());
+    assert_ne!(machine.counts.received, before);
+    machine.topology.get(sender)
 }
 
 #[test]
@@ -451,10 +462,10 @@ fn hostile_bytes_change_nothing() {
         wanted: head.sender.map(|id| (id, world.machine(0).topology.own().slots.clone())),
         ..Default::default()
     };
-    let good = super::packet::Packet {
-        kind: Some(super::packet::Kind::Ping),
-        head: super::packet::Head { sender: super::node::NodeId::parse(&[b'0'; 40]), ..head },
-        body: super::packet::Body::Beat { gossip: Vec::new(), extensions },
+    let good = Packet {
+        kind: Some(Kind::Ping),
+        head: Head { sender: super::node::NodeId::parse(&[b'0'; 40]), ..head },
+        body: Body::Beat { gossip: Vec::new(), extensions },
     };
     for number in 0..2000 {
         let mut bytes = good.write();
@@ -478,8 +489,9 @@ fn hostile_bytes_change_nothing() {
 #[test]
 fn random_faults_end_in_agreement() {
     // Regressions: slots arrive at a primary whose replica has just won a manual failover, before and after it learns of that;
-    // the winner of an election votes for another replica in the same epoch.
-    for seed in seeds(30).chain([1_798_279_860, 2_000_420, 4_000_092]) {
+    // the winner of an election votes for another replica in the same epoch; a target in a minority outranks its replica; a stale
+    // heartbeat demotes a primary.
+    for seed in seeds(30).chain([1_798_279_860, 2_000_420, 4_000_092, 5_000_246, 5_001_009]) {
         let mut world = World::with_cluster(seed, 3 + seed as usize % 4, 1 + seed as usize % 2);
         println!("seed {seed}");
         (0..10).for_each(|_| fail_somehow(&mut world));
