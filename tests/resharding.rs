@@ -2,7 +2,7 @@
 
 mod harness;
 
-use harness::clusters::{Clustered, address, id, lone, redis_cli};
+use harness::clusters::{Clustered, address, field, id, lone, redis_cli};
 use harness::{Client, Program, Random, Server, Value, encode, kvcore_path, ok, seed, wait_until};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -327,6 +327,25 @@ fn a_migration_that_is_cut_off_loses_nothing() {
             );
         }
     }
+}
+
+/// Source and target are two of five primaries, and have not noticed yet that the others, all redis-server, are silent.
+#[test]
+fn slots_change_hands_only_with_a_majority() {
+    let clustered = Clustered::with(&[KVCORE, KVCORE, REDIS, REDIS, REDIS], 0, &["--cluster-node-timeout", "60000"]);
+    let (mut source, others) = (clustered.nodes[0].client(), &clustered.nodes[2..]);
+    ok(&mut source, "SET {la2} 1");
+    others.iter().for_each(|node| node.signal("STOP"));
+    ok(&mut source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 10 NODE {}", id(&clustered.nodes[1])));
+    wait_until("the key is copied", || clustered.nodes[1].client().run("DBSIZE").integer() == 1);
+    thread::sleep(Duration::from_millis(500));
+    ok(&mut source, "SET {la2} 2");
+
+    others[0].signal("CONT");
+    wait_until("the slots have left", || source.run("CLUSTER GETSLOTMIGRATIONS").to_string().contains("success"));
+    assert_eq!(clustered.nodes[1].client().run("GET {la2}").text(), "2");
+    let epoch = |node: &Server, name| field(&node.client().run("CLUSTER INFO").text(), name).parse::<u64>().expect("an epoch");
+    assert!(epoch(&clustered.nodes[1], "cluster_my_epoch") < epoch(&others[0], "cluster_current_epoch"));
 }
 
 /// Regression: a source whose files still had the keys kept them, and took their slots for ones that it imports.
