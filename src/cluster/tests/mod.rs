@@ -344,6 +344,8 @@ fn slots_that_move_in_a_minority_do_not_outrank_the_elections() {
 fn a_source_that_is_replaced_at_the_end_neither_reclaims_nor_hands_over() {
     for after_ms in [0, 3800] {
         let mut world = World::with_cluster(7, 3, 1);
+        // Otherwise the target would refuse END because the slots of the failed source are not covered.
+        world.configure(1, |config| config.cluster_require_full_coverage = false);
         hold_back_end(&mut world);
         world.run(after_ms);
         world.cut_off(&[0]);
