@@ -36,7 +36,8 @@ pub fn free_port() -> u16 {
     free_ports(1)
 }
 
-/// The first of `count` consecutive ports, each as from [`free_port`].
+/// The first of `count` consecutive ports, each as from [`free_port`]. Panics if they do not fit into a block, or if no block is
+/// left.
 pub fn free_ports(count: u16) -> u16 {
     static RESERVED: Mutex<Reserved> = Mutex::new(Reserved { locks: Vec::new(), unused: 0..0 });
     assert!(count <= BLOCK, "{count} ports do not fit into a block");

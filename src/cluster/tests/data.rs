@@ -158,9 +158,9 @@ impl World {
                 self.hand_over(host, vec![slot], is_exact && !self.has_failed_unheard(slot, host));
             }
         } else if let Some((ranges, _)) = line.trim_start_matches("Slots").split_once(" begin to move") {
-            slots_in(ranges)
-                .iter()
-                .for_each(|slot| self.clients.last.get_mut(&slot.0).into_iter().for_each(|last| last.source = host));
+            for slot in slots_in(ranges) {
+                self.clients.last.entry(slot.0).and_modify(|last| last.source = host);
+            }
         } else if let Some(ranges) = line.strip_prefix("Slots").and_then(|line| line.strip_suffix(" have come.")) {
             self.arrive(host, slots_in(ranges));
         } else if let Some((ranges, "The target node has gone at the end.")) =
