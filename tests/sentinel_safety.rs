@@ -16,6 +16,8 @@ fn fenced(program: Program, sentinels: [Program; 3], options: &[&str], lines: &s
     nodes[1].follow(nodes[0].port);
     nodes[1].linked();
     let watched = Watched::over(nodes, &sentinels, 2, lines);
+    // The first Sentinel's lease ends for a moment when that Sentinel learns of the others.
+    wait_until("all confirm it", || watched.nodes[0].info("fencing_sentinels") == "3");
     takes_writes(&watched.nodes[0]);
     watched
 }
@@ -36,7 +38,6 @@ fn writes_need_enough_sentinels() {
     for program in [ONE, TWO] {
         let mut watched = fenced(program, [REDIS, ONE, REDIS], &[], "");
         let mut client = watched.nodes[0].client();
-        wait_until("all confirm it", || watched.nodes[0].info("fencing_sentinels") == "3");
         watched.sentinels[0].kill();
         std::thread::sleep(Duration::from_millis(2500));
         assert_eq!(client.run("SET a 2"), Value::ok(), "two are enough");
