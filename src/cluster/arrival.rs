@@ -20,6 +20,9 @@ const SILENCE_MAX_MS: i64 = 30_000;
 impl Cluster {
     /// SYNCSLOTS BEGIN, KEEP, END or CANCEL, followed by the source node's id, the migration id and the slot ranges. END has the
     /// config epoch for this node before the ranges.
+    ///
+    /// The source retries after TRYAGAIN (BEGIN) and CLUSTERDOWN (END). [`NO_SUCH_MIGRATION`] tells it that the import has ended
+    /// without the slots.
     pub fn sync_slots(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let args = question.args;
         let source = self.named(question, 3)?;
@@ -73,7 +76,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A refusal ends the import. If the source had to retry, two nodes that exchange slots could wait for each other.
+    /// Handles END. A refusal aborts the import: if the source had to retry, two nodes that exchange slots could wait for each other.
     fn end_arrival(&mut self, at: usize, source: NodeKey, epoch: u64) -> Result<(), Error> {
         // The source sends KEEP every second until END, so END has been on its way for most of the silence.
         let is_late = self.now - self.arrivals[at].heard_ms > self.reclaim_delay_ms() / 4 * 3;
@@ -114,11 +117,16 @@ impl Cluster {
         self.changed();
     }
 
+    /// Aborts the running imports that `is_chosen` selects.
+    fn fail_arrivals(&mut self, is_chosen: impl Fn(&Cluster, &Job) -> bool, why: &str) {
+        while let Some(at) = self.arrivals.iter().position(|job| job.outcome.is_none() && is_chosen(self, job)) {
+            self.drop_arrival(at, Outcome::Failed, why);
+        }
+    }
+
     /// Aborts all imports, because this node has become a replica.
     pub(super) fn give_up_arrivals(&mut self) {
-        while let Some(at) = self.arrivals.iter().position(|job| job.outcome.is_none()) {
-            self.drop_arrival(at, Outcome::Failed, "This node has become a replica");
-        }
+        self.fail_arrivals(|_, _| true, "This node has become a replica");
     }
 
     /// Aborts the imports of slots that `claimant` has won from their source, e.g. by a failover. An END that is still on its
@@ -129,9 +137,7 @@ impl Cluster {
             job.overlaps(claimed).is_some()
                 && source.is_some_and(|source| cluster.topology.get(source).config_epoch < config_epoch)
         };
-        while let Some(at) = self.arrivals.iter().position(|job| is_outranked(self, job)) {
-            self.drop_arrival(at, Outcome::Failed, "Another node has taken the slots from the source node");
-        }
+        self.fail_arrivals(is_outranked, "Another node has taken the slots from the source node");
     }
 
     /// Aborts an import whose source has gone silent.

@@ -122,7 +122,7 @@ impl Cluster {
         }
         // Ignore this node's own packets, which arrive after a MEET with its own address.
         let Some(sender) = sender.filter(|sender| *sender != self.topology.own_key()) else { return };
-        // A node's current epoch is never below its config epoch. Such a packet was overtaken, on the other link or by an UPDATE.
+        // A node's current epoch is never below its config epoch, so a lower one was sent before the node got that config epoch.
         let is_stale = head.current_epoch < self.topology.get(sender).config_epoch;
         if !is_stale {
             self.take_role(sender, head);

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! this node                                                                      the other one
-//! reserves an epoch with a majority of the primaries (`epochs`)
+//! reserves an epoch (`epochs`); a majority confirms it before the pause
 //! CLUSTER SYNCSLOTS BEGIN ───────────────────────────────────────────────────▶  takes keys of the slots, and serves nobody
 //! all keys; then those that have changed meanwhile, until these are few ──────▶
 //! no client may write; the last changes ──────────────────────────────────────▶
@@ -454,7 +454,7 @@ impl Cluster {
         }
     }
 
-    /// How long after END a source waits before it reclaims its slots.
+    /// Milliseconds after END that a source waits before it reclaims its slots.
     pub(super) fn reclaim_delay_ms(&self) -> i64 {
         2 * self.timeout_ms().max(PAUSE_MAX_MS)
     }
@@ -464,7 +464,7 @@ impl Cluster {
         let reserved = self.departures.way.as_ref().map_or(0, |way| way.reclaim_epoch);
         // In a minority partition or during a manual failover this node may have been replaced, also in the reserved epoch.
         let may_reclaim = self.health.is_up && !self.is_handing_over();
-        if may_reclaim && self.is_confirmed(reserved) {
+        if may_reclaim && self.is_epoch_confirmed(reserved) {
             self.raise_config_epoch(reserved);
             return self.end_departure(Outcome::Failed, "The target node has gone at the end");
         }
@@ -671,7 +671,7 @@ impl Cluster {
         let has_few = way.cores.iter().all(|core| core.left <= FEW_KEYS);
         match way.step {
             // A manual failover needs the write pause for itself.
-            Step::Copies if has_few && !self.is_handing_over() && self.is_confirmed(way.epoch) => {
+            Step::Copies if has_few && !self.is_handing_over() && self.is_epoch_confirmed(way.epoch) => {
                 self.departures.way.iter_mut().for_each(|way| (way.step, way.since_ms) = (Step::Pauses, self.now));
                 self.out.push(Output::PauseWrites(true));
             }

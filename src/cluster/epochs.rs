@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     /// Pings the primaries that have not confirmed the reserved `epoch`, and returns that epoch. Reserves a new one first if it is
-    /// 0 or no longer above all config epochs. Call this at each tick until [`Self::is_confirmed`].
+    /// 0 or no longer above all config epochs. Call this at each tick until [`Self::is_epoch_confirmed`].
     pub(super) fn reserve_epoch(&mut self, mut epoch: u64) -> u64 {
         if epoch <= self.highest_config_epoch() {
             epoch = self.highest_config_epoch().max(self.current_epoch) + 1;
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// Whether the reserved `epoch` is above all known config epochs, and below that of any future election.
-    pub(super) fn is_confirmed(&self, epoch: u64) -> bool {
+    pub(super) fn is_epoch_confirmed(&self, epoch: u64) -> bool {
         let has_passed = |(key, node): &(NodeKey, &Node)| *key == self.topology.own_key() || node.current_epoch > epoch;
         let voters = self.topology.iter().filter(|(_, node)| node.is_voter());
         epoch > self.highest_config_epoch() && voters.filter(has_passed).count() >= self.quorum()

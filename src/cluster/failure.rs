@@ -143,7 +143,7 @@ impl Cluster {
             node.flags.set(Flags::SUSPECTED, false);
             self.changed();
         } else if node.flags.any(Flags::FAILED) {
-            let (id, has_slots) = (node.label(), node.is_primary() && !node.slots.is_empty());
+            let (id, has_slots) = (node.label(), node.is_voter());
             let text = match has_slots {
                 false if node.is_replica() => format!("Clear FAIL state for node {id}: replica is reachable again."),
                 false => format!("Clear FAIL state for node {id}: master without slots is reachable again."),
