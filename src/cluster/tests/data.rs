@@ -155,18 +155,18 @@ impl World {
         } else if line.starts_with("Failover election won") {
             let is_exact = std::mem::take(exact);
             for slot in self.machine(host).topology.own().slots.iter().collect::<Vec<_>>() {
-                self.hand_over(host, vec![slot], is_exact && !self.has_failed_unheard(slot, host));
+                self.hand_over(host, slot, is_exact && !self.has_failed_unheard(slot, host));
             }
         } else if let Some((ranges, _)) = line.trim_start_matches("Slots").split_once(" begin to move") {
             for slot in slots_in(ranges) {
                 self.clients.last.entry(slot.0).and_modify(|last| last.source = host);
             }
         } else if let Some(ranges) = line.strip_prefix("Slots").and_then(|line| line.strip_suffix(" have come.")) {
-            self.arrive(host, slots_in(ranges));
+            slots_in(ranges).into_iter().for_each(|slot| self.arrive(host, slot));
         } else if let Some((ranges, "The target node has gone at the end.")) =
             line.trim_start_matches("Slots").split_once(" do not move: ")
         {
-            self.hand_over(host, slots_in(ranges), false);
+            slots_in(ranges).into_iter().for_each(|slot| self.hand_over(host, slot, false));
         }
     }
 
@@ -178,12 +178,10 @@ impl World {
     }
 
     /// The target of a source that was replaced is in the source's position: its writes are lost once it hears of the successor.
-    fn arrive(&mut self, host: Host, slots: Vec<SlotId>) {
-        for slot in slots {
-            match self.clients.last.get_mut(&slot.0) {
-                Some(last) if last.replaced.contains(&last.source) => drop(last.replaced.insert(host)),
-                _ => self.hand_over(host, vec![slot], true),
-            }
+    fn arrive(&mut self, host: Host, slot: SlotId) {
+        match self.clients.last.get_mut(&slot.0) {
+            Some(last) if last.replaced.contains(&last.source) => drop(last.replaced.insert(host)),
+            _ => self.hand_over(host, slot, true),
         }
     }
 
@@ -194,16 +192,14 @@ impl World {
         }
     }
 
-    /// `is_exact`: the node must have all acknowledged writes, and nobody else may serve the slots any more.
-    fn hand_over(&mut self, host: Host, slots: Vec<SlotId>, is_exact: bool) {
-        for slot in slots {
-            let Some(last) = self.clients.last.get_mut(&slot.0) else { continue };
-            let before = std::mem::replace(&mut last.host, host);
-            last.replaced.remove(&host);
-            if !is_exact && before != host {
-                last.replaced.insert(before);
-                last.value = self.members[host].data.values.get(&slot.0).copied();
-            }
+    /// `is_exact`: the node must have all acknowledged writes, and nobody else may serve the slot any more.
+    fn hand_over(&mut self, host: Host, slot: SlotId, is_exact: bool) {
+        let Some(last) = self.clients.last.get_mut(&slot.0) else { return };
+        let before = std::mem::replace(&mut last.host, host);
+        last.replaced.remove(&host);
+        if !is_exact && before != host {
+            last.replaced.insert(before);
+            last.value = self.members[host].data.values.get(&slot.0).copied();
         }
     }
 }

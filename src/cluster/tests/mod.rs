@@ -380,8 +380,7 @@ fn a_late_end_does_not_take_reclaimed_slots() {
 #[test]
 fn a_manual_failover_of_the_source_waits_for_the_handover() {
     let mut world = World::with_cluster(7, 3, 1);
-    assert_eq!(world.move_slots(0, 1), Ok("+OK\r\n".to_owned()));
-    world.run_finely_until(1000, |world| world.machine(0).departures.closed().is_some());
+    hold_back_end(&mut world);
     world.cut = (0..6).map(|other| (1, other)).collect();
     world.ok(3, Cluster::fail_over, "failover");
     world.run(500);
@@ -603,7 +602,7 @@ fn fail_somehow(world: &mut World) {
             world.start(host, files);
         }
         4 => drop(world.cut.insert((host, other))),
-        5 => world.cut.extend((0..hosts).flat_map(|other| [(host, other), (other, host)])),
+        5 => world.cut_off(&[host]),
         // One-way partition: some nodes receive, but their packets do not arrive.
         6 => world.cut.extend((0..hosts / 4).flat_map(|mute| (hosts / 4..hosts).map(move |other| (mute, other)))),
         7 => world.calm(),
