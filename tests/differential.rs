@@ -165,3 +165,28 @@ mod counted {
         [1, 2, 3].into_iter().for_each(statistics::run_waits);
     }
 }
+
+/// Which of several equal items a COUNT or a LIMIT selects depends on the sorting algorithm.
+#[test]
+fn ties_are_cut_off_as_in_redis() {
+    let servers = [harness::Server::redis(&[]), harness::Server::kvcore(2, &[])];
+    let mut clients = servers.each_ref().map(harness::Server::client);
+    let mut both = |line: String| {
+        let [reference, tested] = clients.each_mut().map(|client| client.run(&line));
+        assert!(!matches!(reference, harness::Value::Error(_)), "{line}: {reference:?}");
+        assert_eq!(tested, reference, "{line}");
+    };
+    let mut random = kvshard::random::Random::new(harness::seed());
+    for len in 1..=200 {
+        let weight = random.below(1 + len / 8);
+        both(format!("GEOADD places 13.{weight:03} 38 m{len}"));
+        both(format!("RPUSH list m{len}"));
+        both(format!("SET weight:m{len} w{weight}"));
+        for order in ["ASC", "DESC"] {
+            let (skipped, count) = (random.below(len), 1 + random.below(len + 1));
+            both(format!("GEOSEARCH places FROMLONLAT 13 38 BYRADIUS 100 km {order} COUNT {count}"));
+            both(format!("SORT list BY weight:* ALPHA {order} LIMIT {skipped} {count}"));
+            both(format!("SORT list BY weight:* ALPHA {order} LIMIT 0 {count}"));
+        }
+    }
+}

@@ -16,6 +16,7 @@ pub mod glob;
 pub mod help;
 pub mod keyspace;
 pub mod number;
+mod partial_sort;
 pub mod random;
 mod reborrow;
 pub mod reply;

@@ -11,6 +11,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::{Expiry, Key, NewValue, Value};
 use crate::number::{parse_f64, parse_i64};
+use crate::partial_sort::partial_sort;
 use crate::reply::Reply;
 use crate::settings::{NotifyFlags, Settings};
 use crate::value::list::ListLimit;
@@ -280,12 +281,18 @@ fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
                 Weights::Elements => elements.get(a).cmp(elements.get(b)),
                 Weights::Texts(texts, there) => there[a].cmp(&there[b]).then_with(|| texts.get(a).cmp(texts.get(b))),
             };
-            (if plan.descending { by_weight.reverse() } else { by_weight }).then(a.cmp(&b))
+            if plan.descending { by_weight.reverse() } else { by_weight }
         };
-        if range.end < order.len() {
-            order.select_nth_unstable_by(range.end, compare);
+        // As in redis-server, elements of equal weight keep their order unless BY and LIMIT are both given.
+        if plan.by.is_some() && range.len() < order.len() {
+            partial_sort(&mut order, range.clone(), &compare);
+        } else {
+            let stable = |a: &u32, b: &u32| compare(a, b).then(a.cmp(b));
+            if range.end < order.len() {
+                order.select_nth_unstable_by(range.end, stable);
+            }
+            order[..range.end].sort_unstable_by(stable);
         }
-        order[..range.end].sort_unstable_by(compare);
     }
     let chosen = &order[range];
     match plan.store {

@@ -9,6 +9,7 @@ use crate::command::Args;
 use crate::error::Error;
 use crate::family::sorted_set::write_member;
 use crate::number::{parse_f64, parse_i64};
+use crate::partial_sort::partial_sort;
 use crate::reply::Reply;
 use crate::value::SortedSet;
 use crate::value::item::Item;
@@ -224,9 +225,13 @@ impl<'a> Query<'a> {
         }
         // With COUNT and no order the nearest members are wanted.
         let order = if self.count > 0 && !self.any { self.order.or(Some(Direction::Ascending)) } else { self.order };
+        let compare = |a: &Point<'_>, b: &Point<'_>| match order {
+            Some(Direction::Descending) => b.distance.total_cmp(&a.distance),
+            _ => a.distance.total_cmp(&b.distance),
+        };
         match order {
-            Some(Direction::Ascending) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
-            Some(Direction::Descending) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
+            Some(_) if (1..found.len()).contains(&self.count) => partial_sort(&mut found, 0..self.count, &compare),
+            Some(_) => found.sort_by(compare),
             None => {}
         }
         if self.count > 0 {
