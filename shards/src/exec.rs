@@ -18,7 +18,7 @@ use crate::reborrow::{Borrowed, part_or_whole};
 use crate::reply::Reply;
 use crate::routed::RoutedKeys;
 use crate::settings::{NotifyFlags, Replica, Settings};
-use crate::shard::{Shard, Stats};
+use crate::shard::{ChangeKind, Shard, Stats};
 use crate::value::fitting::Schemas;
 use crate::value::timed::is_past;
 use crate::value::{Fields, Hash, List, Object, Set, SortedSet, Stream};
@@ -663,7 +663,7 @@ impl<'s> Exec<'s> {
     pub fn changed_quietly(&mut self, key: &Key<'_>, changes: u64) {
         if changes > 0 {
             self.outcome.dirty += changes;
-            self.shard.record(self.db, key.bytes, true);
+            self.shard.record(self.db, key.bytes, ChangeKind::Quiet);
         }
     }
 

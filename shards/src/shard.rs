@@ -91,8 +91,18 @@ impl Stats {
 pub struct Change {
     pub db: usize,
     pub key: Box<[u8]>,
-    /// The change does not affect clients that watch the key.
-    pub is_quiet: bool,
+    pub kind: ChangeKind,
+}
+
+/// What a change means to the clients that watch the key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChangeKind {
+    /// The key exists after the change.
+    Written,
+    /// The key is gone after the change. That does not count for a client that began to watch it when it had already expired.
+    Removed,
+    /// The change does not count: it affects only a stream's consumer groups.
+    Quiet,
 }
 
 /// A keyspace event to be published.
@@ -172,26 +182,35 @@ impl Shard {
 
     #[inline(never)]
     fn tell_watchers(&mut self, db: usize, key: &[u8]) {
-        if !self.watch.is_empty() {
-            // Removing a key that had already expired at WATCH does not break the transaction.
-            match self.dbs[db].contains(&self.hasher.key(key)) {
-                true => self.watch.changed(db, key),
-                false => self.watch.expired(db, key),
-            }
-        }
-        self.waiters.changed(db, key);
-        self.record(db, key, false);
+        // Only WATCH, here or on the shard that has lent the key, needs the lookup.
+        let may_be_watched = !self.watch.is_empty() || self.recorded.is_some();
+        let is_gone = may_be_watched && !self.dbs[db].contains(&self.hasher.key(key));
+        self.signal(db, key, if is_gone { ChangeKind::Removed } else { ChangeKind::Written });
     }
 
-    pub(crate) fn record(&mut self, db: usize, key: &[u8], is_quiet: bool) {
+    fn signal(&mut self, db: usize, key: &[u8], kind: ChangeKind) {
+        match kind {
+            _ if self.watch.is_empty() => {}
+            ChangeKind::Written => self.watch.changed(db, key),
+            ChangeKind::Removed => self.watch.expired(db, key),
+            ChangeKind::Quiet => {}
+        }
+        // After a quiet change too: a blocked consumer's group may have been destroyed.
+        self.waiters.changed(db, key);
+        self.record(db, key, kind);
+    }
+
+    pub(crate) fn record(&mut self, db: usize, key: &[u8], kind: ChangeKind) {
         self.journals.changed(db, key);
         if let Some(departing) = &mut self.departing {
             departing.note(db, key);
         }
+        // A second removal is kept, because WATCH may ignore the first.
+        let is_repeated = |last: &Change| (last.db, &*last.key, last.kind) == (db, key, kind) && kind != ChangeKind::Removed;
         if let Some(recorded) = &mut self.recorded
-            && recorded[self.split_until..].last().is_none_or(|last| (last.db, &*last.key, last.is_quiet) != (db, key, is_quiet))
+            && !recorded[self.split_until..].last().is_some_and(is_repeated)
         {
-            recorded.push(Change { db, key: key.into(), is_quiet });
+            recorded.push(Change { db, key: key.into(), kind });
         }
     }
 
@@ -204,7 +223,7 @@ impl Shard {
     }
 
     /// Stops recording. Returns the keys changed since [`Shard::begin_recording`], with their databases, in the order of the
-    /// changes. May contain duplicates; signalling a change twice has no further effect.
+    /// changes. A key may occur several times.
     pub fn end_recording(&mut self) -> Vec<Change> {
         self.recorded.take().unwrap_or_default()
     }
@@ -231,14 +250,9 @@ impl Shard {
 
     /// Signals that a key of this shard was changed while it was lent, to clients that watch the key and to clients that are
     /// blocked on it. Caching clients are notified through [`Tracking::repeat`].
-    pub fn changed_elsewhere(&mut self, &Change { db, ref key, is_quiet }: &Change) {
-        if is_quiet {
-            // A blocked consumer's group may have been destroyed.
-            self.waiters.changed(db, key);
-            return self.record(db, key, true);
-        }
-        self.tell_watchers(db, key);
-        if self.waiters.is_empty() {
+    pub fn changed_elsewhere(&mut self, &Change { db, ref key, kind }: &Change) {
+        self.signal(db, key, kind);
+        if kind == ChangeKind::Quiet || self.waiters.is_empty() {
             return;
         }
         let awaited = match self.dbs[db].value(&self.hasher.key(key)) {

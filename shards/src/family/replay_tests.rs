@@ -3,8 +3,8 @@
 use super::testing::Session;
 use crate::codec::commands::write_value;
 use crate::effects::Effects;
-use crate::keyspace::Value;
 use crate::keyspace::expire::CycleBudget;
+use crate::keyspace::{ClientId, Value};
 use crate::random::Random;
 use crate::settings::{EvictionPolicy, Settings};
 use std::collections::BTreeMap;
@@ -346,6 +346,21 @@ fn changed_keys_come_in_the_order_of_the_changes() {
     let changed = session.shard.end_recording();
     let names: Vec<&[u8]> = changed.iter().map(|change| &*change.key).collect();
     assert_eq!(names, [&b"b"[..], b"a", b"b", b"c", b"c", b"b", b"0", b"a"]);
+}
+
+/// Regression: the owner saw only that the key was gone, and took every change for the removal of the expired key.
+#[test]
+fn a_lent_key_that_had_expired_at_watch_breaks_it_if_it_is_written_meanwhile() {
+    for (lines, breaks) in [(&[("EXISTS a", ":0")][..], false), (&[("SET a 2", "+OK"), ("DEL a", ":1")], true)] {
+        let (mut owner, mut scratch, client) = (session(1), session(1), ClientId(7));
+        scratch.check(&[("SET a 1 PX 1", "+OK")]);
+        scratch.now += 10;
+        owner.shard.watch.watch(client, 0, b"a", true);
+        scratch.shard.begin_recording();
+        scratch.check(lines);
+        scratch.shard.end_recording().iter().for_each(|change| owner.shard.changed_elsewhere(change));
+        assert_eq!(owner.shard.watch.is_dirty(client), breaks, "{lines:?}");
+    }
 }
 
 /// Regression: a key changed by two successive commands was recorded only once, and the second change was lost.

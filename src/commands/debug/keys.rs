@@ -13,7 +13,7 @@ use kvshard::keyspace::db::Expiry;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{Db, NewValue, Value, ValueMut};
 use kvshard::number::parse_i64;
-use kvshard::shard::Change;
+use kvshard::shard::{Change, ChangeKind};
 use kvshard::{Args, Error, Reply, Shard};
 use std::io::Write;
 
@@ -190,7 +190,7 @@ fn add(shard: &mut Shard, db: usize, name: &[u8], value: Vec<u8>, now: i64) {
     let replaced = shard.dbs[db].set(&key, NewValue::Bytes(&value), Expiry::Clear, access);
     debug_assert!(replaced.is_none(), "the key is new");
     shard.tracking.changed(&shard.hasher, name, None);
-    shard.changed_elsewhere(&Change { db, key: name.into(), is_quiet: false });
+    shard.changed_elsewhere(&Change { db, key: name.into(), kind: ChangeKind::Written });
 }
 
 /// Replaces the data in memory by the append-only file. Other clients get -LOADING meanwhile.
