@@ -94,7 +94,7 @@ impl Reorder {
     }
 
     /// Stores the reply for `place`, and appends all replies that are now in order to `out`. False if this reply is discarded.
-    pub fn fill(&mut self, place: Place, reply: &[u8], out: &mut Vec<u8>) -> bool {
+    pub(super) fn fill(&mut self, place: Place, reply: &[u8], out: &mut Vec<u8>) -> bool {
         let index = place.wrapping_sub(self.first) as usize;
         let is_wanted = !matches!(self.entries.get(index), Some(Entry::Unwanted));
         let reply = if is_wanted { reply } else { &[] };

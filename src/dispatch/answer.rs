@@ -38,7 +38,7 @@ impl Engine {
     /// Everything that an operation read was logged already, so one that changed nothing (`logged` is false) need not wait. With
     /// `appendfsync always` each shard must have its part on disk; replicas and subscribers wait too (`undurable`). With other
     /// policies nobody waits: this core's own log records the operation, including the other shards' parts, and is written before
-    /// anything leaves the core.
+    /// anything leaves the core. Under any policy, a caching client waits for the shards' invalidations.
     pub(super) fn commit(
         &mut self,
         answered: Answered,

@@ -148,7 +148,7 @@ mod tests {
 
         // The second part starts meanwhile. Its replies are ready, but queued behind the outstanding one.
         assert!(applier.begin_next().is_some() && applier.take_applied(&connection).is_none());
-        connection.link.reorder.fill(owed, b"+OK", &mut Vec::new());
+        connection.link.fill(owed, b"");
         assert_eq!(applier.take_applied(&connection), Some((2, 20)));
         assert!(applier.is_between_parts() && !applier.is_empty());
 

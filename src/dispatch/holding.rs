@@ -170,7 +170,7 @@ mod tests {
         connection.link.reorder.held().extend_from_slice(b"own");
         connection.link.reorder.held_reply(0);
         holding.hold_output(5, 3, &mut connection);
-        connection.link.reorder.fill(place, b"other", &mut connection.link.out);
+        connection.link.fill(place, b"other");
         assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, 3, &mut connection)), [0, 8]);
     }
 

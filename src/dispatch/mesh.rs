@@ -228,7 +228,7 @@ pub enum Answer {
         operation: OperationId,
     },
     /// Everything that the operation wrote or read on this shard is durable, and the shard's invalidations have been sent.
-    Durable {
+    Confirmed {
         operation: OperationId,
     },
     /// All cores have told the sender that their gates are closed.

@@ -88,6 +88,15 @@ impl Operations {
         !self.retries.is_empty()
     }
 
+    /// Whether `spanning` is an operation for no client, and an earlier one of this core has not run yet. These operations keep
+    /// their order although the earlier one may be refused its locks: the newest mode switch must be the last, and a snapshot for
+    /// replicas must follow the switch that starts their stream.
+    pub(super) fn is_out_of_turn(&self, spanning: &Spanning) -> bool {
+        let is_earlier = |other: &Spanning| other.caller.is_nobody() && other.ticket() < spanning.ticket();
+        spanning.caller.is_nobody()
+            && self.slots.iter().any(|(_, (_, operation))| matches!(operation, Operation::Spanning(other) if is_earlier(other)))
+    }
+
     pub(super) fn remove(&mut self, id: OperationId) -> Option<Operation> {
         self.get(id)?;
         Some(self.slots.remove(id.index as usize).1)

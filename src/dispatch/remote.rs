@@ -255,7 +255,7 @@ impl Engine {
     /// An answer to any core, this one included.
     pub(super) fn send_answer(&mut self, to: usize, answer: Answer) {
         match answer {
-            Answer::Granted(_) | Answer::Refused { .. } | Answer::Durable { .. } if to == self.core.id => {
+            Answer::Granted(_) | Answer::Refused { .. } | Answer::Confirmed { .. } if to == self.core.id => {
                 self.operations.own_answers.push_back(answer)
             }
             answer if to == self.core.id => self.answer(to, answer),
@@ -274,7 +274,7 @@ impl Engine {
             }
             Answer::Granted(grant) => self.granted(*grant),
             Answer::Refused { operation } => self.refused(operation),
-            Answer::Durable { operation } => self.confirmed(operation),
+            Answer::Confirmed { operation } => self.confirmed(operation),
             Answer::GatesClosed(pause) => self.gates_closed(pause),
             Answer::JobDone { operation, position, part, nanos } => self.job_done(operation, position, part, nanos),
             Answer::Served { client, reply, slow } => self.served(client, &reply, slow),

@@ -21,8 +21,8 @@ use kvshard::{Error, Flags};
 #[derive(Debug, PartialEq)]
 pub(super) enum Standing {
     Run,
-    /// The node has paused these commands, or another node is taking over their slots: the operation keeps waiting, and holds
-    /// nothing meanwhile.
+    /// The node has paused these commands, another node is taking over their slots, or an earlier operation has to run first:
+    /// the operation keeps waiting, and holds nothing meanwhile.
     Paused,
     /// The node does not admit the commands any more.
     Refused(Error),
@@ -39,6 +39,9 @@ impl Engine {
         let Some(spanning) = self.operations.spanning_ref(id) else { return Standing::Void };
         if self.is_void(spanning) {
             return Standing::Void;
+        }
+        if self.operations.is_out_of_turn(spanning) {
+            return Standing::Paused;
         }
         let commands = &spanning.block.commands;
         if self.core.slots.is_some() && spanning.blocked_claim.is_none() {
@@ -80,7 +83,9 @@ impl Engine {
         let commands = &spanning.block.commands;
         let any = |flags: Flags| commands.iter().any(|(command, _)| command.flags().any(flags));
         let commands = commands.iter().map(|(command, args)| (*command, args.args()));
-        holds_back(self.special, any) || self.refusal_of_slots(spanning.caller.session, commands, |_, _| true) == Some(NOT_YET)
+        holds_back(self.special, any)
+            || self.operations.is_out_of_turn(spanning)
+            || self.refusal_of_slots(spanning.caller.session, commands, |_, _| true) == Some(NOT_YET)
     }
 
     fn is_void(&self, spanning: &Spanning) -> bool {

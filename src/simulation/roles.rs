@@ -4,6 +4,7 @@ use super::replica::Replica;
 use super::watch::Watch;
 use super::*;
 use crate::replication::backlog::BACKLOG_BYTES_MIN;
+use crate::replication::history::ReplId;
 use crate::replication::primary::facts::ReplicaFacts;
 use std::sync::atomic::Ordering;
 
@@ -370,7 +371,7 @@ impl Simulation {
         // Stream offsets at which all writes were in the stream, each with the number of replies read by then.
         let mut places = Vec::new();
         if is_first {
-            self.demote(heir, &mut places)?;
+            self.demote(heir, history, &mut places)?;
         }
         let (mut more, until) = (random.below(1000), self.steps + ROLE_STEPS);
         // After a REPLICAOF in a transaction, INFO shows the new role before the shards have it.
@@ -393,7 +394,7 @@ impl Simulation {
             }
             self.step(is_first)?;
             more = more.saturating_sub(1);
-            self.note_place(&mut places);
+            self.note_place(history, &mut places);
         }
         // `second_offset` is counted as in PSYNC: one past the last byte of the old history.
         let facts = self.replica(heir).life().node.replication.facts();
@@ -406,7 +407,7 @@ impl Simulation {
 
     /// Makes the clients' node a replica of `heir`. The clients then disconnect, because the node discards the writes that the
     /// heir lacks.
-    fn demote(&mut self, heir: u16, places: &mut Vec<(i64, usize)>) -> Result<(), String> {
+    fn demote(&mut self, heir: u16, history: ReplId, places: &mut Vec<(i64, usize)>) -> Result<(), String> {
         let (world, until, mut order) = (self.world.clone(), self.steps + ROLE_STEPS, None);
         while !self.life().node.replication.is_replica() {
             if self.steps > until {
@@ -427,16 +428,18 @@ impl Simulation {
                 });
             }
             self.step(false)?;
-            self.note_place(places);
+            self.note_place(history, places);
         }
         self.clients.iter_mut().for_each(|client| client.forget(&mut world.borrow_mut()));
         order.iter().for_each(|&socket| world.borrow_mut().client_leaves(socket));
         Ok(())
     }
 
-    fn note_place(&mut self, places: &mut Vec<(i64, usize)>) {
+    /// Records the node's offset if all its writes are in the stream of `history`. That stream ends when the backlog is freed.
+    fn note_place(&mut self, history: ReplId, places: &mut Vec<(i64, usize)>) {
         let replication = &self.life().node.replication;
-        if !replication.is_replica() && replication.queued_bytes.load(Ordering::Relaxed) == 0 {
+        let is_streaming = replication.place().1.is_some() && replication.facts().id == history;
+        if is_streaming && !replication.is_replica() && replication.queued_bytes.load(Ordering::Relaxed) == 0 {
             places.push((replication.offset(), self.world.borrow().answers));
         }
     }

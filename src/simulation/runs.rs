@@ -284,6 +284,9 @@ fn seeds_that_have_found_faults_pass() {
         (324_540_234_265_410, "false alarm: FAILOVER waits for a replica that refuses PING after a failed save"),
         (457_404_217_583_575, "false alarm: KEYS on a demoted node lacks an expired hash that its new primary has removed"),
         (79_847_813_300_161, "false alarm: a replica is promoted before it has caught up with its primary's own promotion"),
+        (906_420_134_464_906, "a mode switch that was refused its locks runs after the next one"),
+        (305_337_013_073_092, "a watched key that had expired is written and deleted while it is lent"),
+        (587_894_298_131_339, "false alarm: a replica is promoted after its primary has freed the backlog"),
     ] {
         assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
     }

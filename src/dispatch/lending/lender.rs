@@ -90,10 +90,10 @@ impl Engine {
             self.log_operation(&logged);
         }
         let may_tend = matches!(returned, Returned::Shard { freeze: None, .. });
-        self.take_back(ticket, returned);
+        self.put_back(ticket, returned);
         if let Some(operation) = confirm {
             self.tell_caches();
-            self.answer_when_durable(usize::from(operation.core), Answer::Durable { operation });
+            self.answer_when_durable(usize::from(operation.core), Answer::Confirmed { operation });
         }
         if may_tend && self.is_tending_due {
             self.tend_shard();
@@ -106,7 +106,7 @@ impl Engine {
     }
 
     /// Puts back what an operation has returned, and unlocks it.
-    fn take_back(&mut self, ticket: u64, returned: Returned) {
+    fn put_back(&mut self, ticket: u64, returned: Returned) {
         match returned {
             Returned::Shard { shard, freeze, .. } => {
                 self.core.shard_returned(shard);
@@ -165,6 +165,7 @@ mod tests {
     use crate::config::values::AppendFsync;
     use crate::dispatch::mesh::OperationId;
     use crate::exchange::durability::Segment;
+    use crate::exchange::replication::Mode;
     use crate::persistence::segment::testing::groups;
     use crate::persistence::spanning::SegmentSeq;
     use crate::simulation::node::{lone_engine, run_on};
@@ -275,6 +276,28 @@ mod tests {
         assert_eq!(shard.key_count(), 1);
         engine.release(Release::new(9, Returned::Shard { shard, freeze: None, log_switch: None }));
         assert_eq!(lent(&mut engine).key_count(), 0);
+    }
+
+    /// Regression: the older mode was the last to be set, so the node wrote no replication stream.
+    #[test]
+    fn a_mode_switch_that_was_refused_is_not_overtaken_by_the_next() {
+        let (mut engine, _to_peers) = lone_engine();
+        let node = engine.core.node.clone();
+        node.persistence.open();
+        let order = |engine: &mut Engine, feeds| {
+            node.replication.wish(|wishes| wishes.mode = Some(Mode { feeds, is_replica: false }));
+            engine.look_at_replication();
+            while engine.take_own_answers() {}
+        };
+        let older = node.take_ticket();
+        engine.lock(LockRequest { lends: false, ..wants_a(older) });
+        let _granted = engine.operations.own_answers.pop_front();
+        order(&mut engine, false);
+        assert!(engine.operations.has_held_back(), "it is refused");
+        engine.release(Release::new(older, Returned::Locks { keys: wants_a(older).scope.into_keys(), share: None }));
+        order(&mut engine, true);
+        while engine.retry_refused() | engine.take_own_answers() {}
+        assert!(engine.operations.is_at_rest() && node.replication.mode().feeds);
     }
 
     #[test]

@@ -57,6 +57,10 @@ impl Spanning {
         Spanning { caller, borrower, check_watch: None, block, blocked_claim: None, running: false, answered: false }
     }
 
+    pub(in crate::dispatch) fn ticket(&self) -> u64 {
+        self.borrower.ticket
+    }
+
     /// The shards that the operation needs.
     pub(in crate::dispatch) fn needs(&self) -> impl Iterator<Item = &(usize, Scope)> {
         self.borrower.needs.iter()
@@ -153,7 +157,7 @@ impl Engine {
         self.begin_for(caller, needs, block, check_watch, None);
     }
 
-    /// Starts an operation that no client waits for.
+    /// Starts an operation that no client waits for. A core runs these in the order in which it has begun them.
     pub(in crate::dispatch) fn begin_for_nobody(&mut self, needs: Vec<(usize, Scope)>, block: Block) {
         self.begin_for(Caller::NOBODY, needs, block, None, None);
     }
