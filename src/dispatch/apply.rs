@@ -83,6 +83,7 @@ impl Engine {
             self.connection_ended(index);
         }
         self.applier = Applier::default();
+        self.core.node.replication.is_within_part.store(false, Ordering::Release);
     }
 
     fn applying_client(&self) -> Option<usize> {
@@ -113,11 +114,13 @@ impl Engine {
         if let Some((parts, end)) = applied {
             self.core.tell_peers(ToPeers::Applied { parts, end });
         }
-        self.core.node.replication.is_stream_held.store(is_held && self.applier.is_between_parts(), Ordering::Release);
         // During DEBUG RELOAD or DEBUG LOADAOF on a replica the next part must wait: the data set being loaded would not contain
         // it.
         let is_loading = self.core.node.persistence.phase() == Phase::Loading;
         let next = if is_held || is_loading { None } else { self.applier.begin_next() };
+        let (replication, is_between_parts) = (&self.core.node.replication, self.applier.is_between_parts());
+        replication.is_within_part.store(!is_between_parts, Ordering::Release);
+        replication.is_stream_held.store(is_held && is_between_parts, Ordering::Release);
         let any = applied.is_some() || next.is_some();
         if let Some(bytes) = next {
             let connection = &mut self.core.connections[index];
@@ -131,7 +134,27 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::exchange::persistence::Saving;
+    use crate::exchange::replication::Mode;
     use crate::simulation::node::lone_engine;
+
+    /// A cut that was begun before the node became a replica has not paused the stream.
+    #[test]
+    fn a_cut_within_a_part_gets_no_offset() {
+        for is_reported in [false, true] {
+            let (mut engine, to_peers) = lone_engine();
+            engine.core.node.replication.set_mode(Mode { feeds: false, is_replica: true });
+            engine.stream_part(Part { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), end: 21 });
+            engine.apply_stream();
+            if is_reported {
+                engine.apply_stream();
+            }
+            engine.begin_cut(Saving::Background);
+            while engine.take_own_answers() {}
+            assert!(engine.core.shard.as_ref().is_some_and(|shard| shard.is_cutting() && shard.key_count() == 1));
+            assert_eq!(to_peers.try_iter().any(|message| matches!(message, ToPeers::Cut { .. })), is_reported);
+        }
+    }
 
     #[test]
     fn a_part_is_applied_when_its_last_reply_has_come() {

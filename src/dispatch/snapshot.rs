@@ -221,7 +221,10 @@ pub(super) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) ->
             running.keys = databases.iter().map(|(keys, _)| keys).sum();
         }
     }
-    let standing = (core.is_feeding() || core.node.replication.is_replica()).then(|| {
+    // A cut that was begun on a primary has not paused the stream, and the node may have become a replica since. Without an offset
+    // a file needs a full synchronization after a restart, and a snapshot for replicas is made again.
+    let is_within_part = core.node.replication.is_within_part.load(Ordering::Acquire);
+    let standing = ((core.is_feeding() || core.node.replication.is_replica()) && !is_within_part).then(|| {
         let (standing, at) = bounded(1);
         let for_replicas = matches!(saving, Saving::Replicas { .. });
         core.node.replication.tell(ToPeers::Cut { for_replicas, standing });

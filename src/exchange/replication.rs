@@ -34,6 +34,8 @@ pub struct Replication {
     pub stream_holds: AtomicUsize,
     /// The first core has stopped between two parts because of `stream_holds`.
     pub is_stream_held: AtomicBool,
+    /// The first core has begun a part of the primary's stream and not reported it as applied: no offset describes the data.
+    pub is_within_part: AtomicBool,
     /// Bytes of [`ToPeers::Feed`] messages that are in the queue. Cores pause writes while there are too many.
     pub queued_bytes: AtomicUsize,
     /// Bytes of a streamed snapshot that the coordinator has sent and [`Peers`](crate::peers::Peers) has not passed on. The coordinator waits while there
@@ -178,6 +180,7 @@ impl Replication {
             has_wishes: AtomicBool::new(false),
             stream_holds: AtomicUsize::new(0),
             is_stream_held: AtomicBool::new(false),
+            is_within_part: AtomicBool::new(false),
             queued_bytes: AtomicUsize::new(0),
             snapshot_bytes: AtomicUsize::new(0),
             is_replica: AtomicBool::new(is_replica),

@@ -231,7 +231,8 @@ impl Primary {
         out.push(Output::GiveUpSnapshot);
     }
 
-    /// Gives up a snapshot whose contents are not fixed yet, as the node's data is about to be replaced.
+    /// Gives up a snapshot whose contents are not fixed yet, because the stream ends. A later replica must not get it: commands
+    /// between its cut and the start of the next stream would be in neither.
     pub(super) fn give_up_ordered_snapshot(&mut self, out: &mut Vec<Output>) {
         if matches!(self.snapshot, Snapshot::Ordered { .. }) {
             self.snapshot = Snapshot::GivenUp;

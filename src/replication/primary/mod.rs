@@ -474,6 +474,7 @@ impl Primary {
         let is_idle = self.replicas.is_empty() && self.upstream == Upstream::None;
         if ttl_s > 0 && is_idle && idle_s > ttl_s && self.backlog.take().is_some() {
             self.change_id();
+            self.give_up_ordered_snapshot(out);
             out.push(Output::Feed(false));
             log(out, Level::Notice, format!("Replication backlog freed after {ttl_s} seconds without connected replicas."));
         }

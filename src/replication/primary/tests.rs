@@ -312,6 +312,18 @@ fn pings_timeouts_and_the_backlogs_end() {
     assert_eq!((script.primary.history().id().to_string(), script.primary.history().offset()), (id(4), Offset(14)));
 }
 
+/// A long script can hold up the cut, and the two mode switches behind it.
+#[test]
+fn a_snapshot_that_was_ordered_for_a_freed_backlog_goes_to_no_replica() {
+    let mut script = Script::new(Config { repl_backlog_ttl_s: 1, ..at_once() });
+    script.sync(1, about(7001), psync("?", -1)).step(Input::Closed { replica: ReplicaId(1) }).seconds(2);
+    assert!(!script.primary.is_fed());
+    let said = script.sync(2, about(7002), psync("?", -1)).begun().said();
+    assert!(!said.iter().any(|line| line.contains("FULLRESYNC")), "{said:?}");
+    let said = script.step(Input::SnapshotFailed).begun().said();
+    assert!(said.iter().any(|line| line.starts_with("2 < +FULLRESYNC")), "{said:?}");
+}
+
 #[test]
 fn lag_and_those_that_have_acknowledged() {
     let mut script = online(at_once());
