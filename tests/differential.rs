@@ -10,6 +10,7 @@ mod run;
 mod statistics;
 
 use generated::{Group, collections, extreme, generic, later, scripts, sorted_sets, streams, strings};
+use harness::{Random, Server, seed};
 use run::{Plan, run, run_later};
 
 /// Steps of a run of one group. All runs of this file together take about 20 seconds on two CPUs.
@@ -169,14 +170,14 @@ mod counted {
 /// Which of several equal items a COUNT or a LIMIT selects depends on the sorting algorithm.
 #[test]
 fn ties_are_cut_off_as_in_redis() {
-    let servers = [harness::Server::redis(&[]), harness::Server::kvcore(2, &[])];
-    let mut clients = servers.each_ref().map(harness::Server::client);
+    let servers = [Server::redis(&[]), Server::kvcore(2, &[])];
+    let mut clients = servers.each_ref().map(Server::client);
     let mut both = |line: String| {
         let [reference, tested] = clients.each_mut().map(|client| client.run(&line));
-        assert!(!matches!(reference, harness::Value::Error(_)), "{line}: {reference:?}");
+        assert!(!reference.is_error(), "{line}: {reference:?}");
         assert_eq!(tested, reference, "{line}");
     };
-    let mut random = kvshard::random::Random::new(harness::seed());
+    let mut random = Random::new(seed());
     for len in 1..=200 {
         let weight = random.below(1 + len / 8);
         both(format!("GEOADD places 13.{weight:03} 38 m{len}"));
