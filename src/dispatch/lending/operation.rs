@@ -57,6 +57,7 @@ impl Spanning {
         Spanning { caller, borrower, check_watch: None, block, blocked_claim: None, running: false, answered: false }
     }
 
+    /// The operation's age for wait-die: a smaller ticket is older. It stays the same through retries.
     pub(in crate::dispatch) fn ticket(&self) -> u64 {
         self.borrower.ticket
     }

@@ -225,14 +225,16 @@ impl<'a> Query<'a> {
         }
         // With COUNT and no order the nearest members are wanted.
         let order = if self.count > 0 && !self.any { self.order.or(Some(Direction::Ascending)) } else { self.order };
-        let compare = |a: &Point<'_>, b: &Point<'_>| match order {
-            Some(Direction::Descending) => b.distance.total_cmp(&a.distance),
-            _ => a.distance.total_cmp(&b.distance),
-        };
-        match order {
-            Some(_) if (1..found.len()).contains(&self.count) => partial_sort(&mut found, 0..self.count, &compare),
-            Some(_) => found.sort_by(compare),
-            None => {}
+        if let Some(direction) = order {
+            let compare = |a: &Point<'_>, b: &Point<'_>| match direction {
+                Direction::Ascending => a.distance.total_cmp(&b.distance),
+                Direction::Descending => b.distance.total_cmp(&a.distance),
+            };
+            if (1..found.len()).contains(&self.count) {
+                partial_sort(&mut found, 0..self.count, &compare);
+            } else {
+                found.sort_by(compare);
+            }
         }
         if self.count > 0 {
             found.truncate(self.count);
