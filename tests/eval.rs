@@ -4,8 +4,9 @@
 mod harness;
 
 use harness::busy::key_of;
+use harness::clusters::lone;
 use harness::following::{ONE, REDIS, THREE, TWO, check_same};
-use harness::{Client, Program, Random, Server, Value, ok, seed, setting, wait_until};
+use harness::{Client, Ends, Program, Random, Server, Value, ok, seed, setting, wait_until};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -178,6 +179,142 @@ fn a_save_does_not_keep_a_node_with_an_endless_script_from_ending() {
         waits.send(&["SHUTDOWN", "NOSAVE"]);
         assert_eq!(server.wait_for_exit(), Some(0), "{program:?}, {save}");
     }
+}
+
+/// Starts a read-only script without end on the core of `key`, and waits until other clients get BUSY. Returns its client.
+fn keep_busy(server: &Server, key: &str) -> Client {
+    let (mut runs, mut waits) = (server.client(), server.client());
+    ok(&mut waits, "CONFIG SET busy-reply-threshold 50");
+    runs.send(&["EVAL", "while true do end", "1", key]);
+    wait_until("others hear BUSY", || is_busy(&waits.command(&["EXISTS", key])));
+    runs
+}
+
+fn is_busy(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with("BUSY"))
+}
+
+/// Regression: the last save waited for the script, and SHUTDOWN NOSAVE for the save.
+#[test]
+fn a_last_save_does_not_keep_a_node_with_an_endless_script_from_ending() {
+    let mut server = Server::start(TWO, &["--save", "1000 1"]);
+    let (_runs, mut admin) = (keep_busy(&server, "key"), server.client());
+    server.signal("TERM");
+    server.logs("Saving the final RDB snapshot");
+    admin.send(&["SHUTDOWN", "NOSAVE"]);
+    assert_eq!(server.wait_for_exit(), Some(0));
+}
+
+/// Regression: these commands aborted the node, or took the shard for empty.
+#[test]
+fn node_commands_that_need_the_shard_of_a_busy_script_are_refused() {
+    for program in [ONE, TWO] {
+        let server = lone(program, &["--cluster-single-node", "yes", "--enable-debug-command", "yes"]);
+        let mut client = server.client();
+        wait_until("the cluster is up", || !client.run("SET {la2} 1").is_error());
+        let _runs = keep_busy(&server, "{la2}");
+        for line in ["WATCH {la2}", "DEBUG DIGEST", "DEBUG OBJECT {la2}", "CLUSTER COUNTKEYSINSLOT 0", "CLUSTERSCAN 0-{la2}-0"] {
+            let reply = client.run(line);
+            assert!(is_busy(&reply), "{line}: {reply}");
+        }
+        assert!(client.run("CLUSTER FLUSHSLOTS").text().contains("DB must be empty"));
+    }
+}
+
+/// Regression: the key stayed watched, and failed the client's next transaction.
+#[test]
+fn a_client_can_stop_watching_while_a_script_runs() {
+    let server = Server::start(ONE, &["--busy-reply-threshold", "300"]);
+    let [mut runs, mut client] = [(); 2].map(|()| server.client());
+    ok(&mut client, "WATCH key");
+    runs.send(&["EVAL", "redis.log(redis.LOG_WARNING, 'looping') while true do end", "0"]);
+    server.logs("looping");
+    ok(&mut client, "UNWATCH");
+    wait_until("others hear BUSY", || is_busy(&client.run("GET key")));
+    ok(&mut client, "SCRIPT KILL");
+    assert!(runs.reply().is_error());
+    ["SET key 1", "WATCH other", "MULTI"].into_iter().for_each(|line| ok(&mut client, line));
+    assert!(!client.run("EXEC").is_null());
+}
+
+/// Regression: the primary's commands got BUSY, and the replica acknowledged them.
+#[test]
+fn a_replica_applies_the_stream_after_a_busy_script() {
+    let [here, there] = [0, 1].map(|core| key_of(core, 2, "key"));
+    for (program, busy) in [(ONE, &here), (TWO, &here), (TWO, &there)] {
+        let (primary, replica) = (Server::following(REDIS, &[]), Server::following(program, &[]));
+        replica.follow(primary.port);
+        check_same(&primary, &[&replica]);
+        let (_runs, mut client) = (keep_busy(&replica, busy), primary.client());
+        for line in [format!("INCR {here}"), format!("INCR {there}"), format!("COPY {here} {there} DB 1")] {
+            assert_eq!(client.run(&line).integer(), 1);
+        }
+        assert_eq!(client.run("WAIT 1 200").integer(), 0);
+        ok(&mut replica.client(), "SCRIPT KILL");
+        check_same(&primary, &[&replica]);
+    }
+}
+
+/// Regression: writes waited for the busy core to evict its keys, which were the oldest.
+#[test]
+fn the_other_cores_evict_while_a_script_is_busy() {
+    let server = Server::start(TWO, &["--maxmemory", "20mb", "--maxmemory-policy", "volatile-ttl"]);
+    let ([here, there], mut client) = ([0, 1].map(|core| key_of(core, 2, "key")), server.client());
+    let value = "x".repeat(10_000);
+    let mut fill = |tag: &str, count, seconds| {
+        (0..count).for_each(|number| ok(&mut client, &format!("SET {{{tag}}}{number} {value} EX {seconds}")));
+    };
+    fill(&here, 500, 1000);
+    fill(&there, 1500, 100_000);
+    let _runs = keep_busy(&server, &here);
+    fill(&there, 3000, 100_000);
+}
+
+/// Regression: PUBLISH and MONITOR wrote the first half of a script's effects to the log. That aborted the node if the script then
+/// ran for long or was rolled back.
+#[test]
+fn a_script_that_others_hear_of_is_logged_once() {
+    let slow = "local began = redis.call('time')[2] while math.abs(redis.call('time')[2] - began) < 5000 do end";
+    let publishes = format!("redis.call('incr', KEYS[1]) redis.call('publish', 'news', 1) {slow}");
+    let leaves = "redis.call('incr', KEYS[1]) redis.call('incr', KEYS[1]) redis.call('incr', ARGV[1])";
+    let [here, there] = [0, 1].map(|core| key_of(core, 2, "key"));
+    for program in [ONE, TWO] {
+        let mut server = Server::following(program, &["--appendonly", "yes", "--appendfsync", "always"]);
+        let (replica, mut monitor) = (Server::following(REDIS, &[]), server.client());
+        replica.follow(server.port);
+        replica.linked();
+        ok(&mut monitor, "MONITOR");
+        for script in [leaves, &publishes] {
+            let replies = server.client().pipeline(&[vec!["INCR", &here], vec!["EVAL", script, "1", &here, &there]]);
+            assert!(!replies.iter().any(Value::is_error), "{replies:?}");
+        }
+        check_same(&server, &[&replica]);
+        server.kill();
+        server.start_again();
+        assert_eq!(server.client().command(&["GET", &here]).text(), "5");
+    }
+}
+
+/// Regression: the shards were lent again before the next turn, so the save never got further.
+#[test]
+fn a_save_ends_between_scripts_that_hold_all_shards() {
+    let server = Server::following(TWO, &[]);
+    let mut client = server.client();
+    ok(&mut client, "DEBUG POPULATE 20000");
+    let script = "redis.call('dbsize') for i = 1, 1000000 do end";
+    let ended = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _ends = Ends(&ended);
+        for mut runs in [(); 8].map(|()| server.client()) {
+            let ended = &ended;
+            scope.spawn(move || {
+                while !ended.load(Ordering::SeqCst) {
+                    runs.pipeline(&vec![vec!["EVAL", script, "0"]; 4]);
+                }
+            });
+        }
+        ok(&mut client, "SAVE");
+    });
 }
 
 /// Who needs nothing of a script's core does not notice it.

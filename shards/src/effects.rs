@@ -30,6 +30,8 @@ pub struct Effects {
     depth: u32,
     /// Whether the next effect is the first of its group.
     fresh: bool,
+    /// Where the open group begins. Meaningless while `depth` is 0.
+    group: Beginning,
 }
 
 /// The destinations from which an effect is withheld, as set by a script's `redis.set_repl`.
@@ -39,9 +41,9 @@ pub struct Hidden {
     pub from_replicas: bool,
 }
 
-/// Where a group has begun; see [`Effects::begin_removable`].
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Beginning {
+/// The number of effects, and of their bytes, before a group.
+#[derive(Clone, Copy, Default)]
+struct Beginning {
     effects: usize,
     bytes: usize,
 }
@@ -80,7 +82,9 @@ impl Effects {
     /// The effects until the matching [`Effects::end`] are one group. Groups within groups are part of the outermost.
     #[inline]
     pub fn begin(&mut self) {
-        self.fresh |= self.depth == 0;
+        if self.depth == 0 {
+            (self.fresh, self.group) = (true, Beginning { effects: self.index.len(), bytes: self.bytes.len() });
+        }
         self.depth += 1;
     }
 
@@ -96,19 +100,13 @@ impl Effects {
         self.depth > 0
     }
 
-    /// As [`Effects::begin`], but the group can be removed again with [`Effects::split_off`].
-    pub fn begin_removable(&mut self) -> Beginning {
-        self.begin();
-        Beginning { effects: self.index.len(), bytes: self.bytes.len() }
-    }
-
-    /// Removes the effects since a beginning whose group is still open, and returns them with the open group.
-    pub fn split_off(&mut self, at: Beginning) -> Effects {
+    /// Removes the open group and returns it, still open. The earlier groups stay. `None`: no group is open.
+    pub fn split_off_group(&mut self) -> Option<Effects> {
+        let at = self.is_in_group().then_some(self.group)?;
         let index: Vec<Mark> = self.index.drain(at.effects..).map(|mark| Mark { end: mark.end - at.bytes, ..mark }).collect();
         let bytes = self.bytes.split_off(at.bytes);
-        let fresh = index.is_empty();
-        self.end();
-        Effects { enabled: self.enabled, hidden: self.hidden, bytes, index, depth: 1, fresh }
+        let (fresh, depth) = (index.is_empty(), std::mem::take(&mut self.depth));
+        Some(Effects { enabled: self.enabled, hidden: self.hidden, bytes, index, depth, fresh, group: Beginning::default() })
     }
 
     /// Adds an effect. `spec` describes the command, for finding its keys; `None`: the first argument is the only key.
@@ -235,6 +233,7 @@ impl Effects {
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.index.clear();
+        self.group = Beginning::default();
         self.bytes.shrink_to(KEPT_BYTES_MAX);
         self.index.shrink_to(KEPT_EFFECTS_MAX);
     }
@@ -367,9 +366,9 @@ mod tests {
     fn an_open_group_can_be_taken_away() {
         let mut effects = Effects::default();
         push(&mut effects, 0, "SET a");
-        let beginning = effects.begin_removable();
+        effects.begin();
         push(&mut effects, 0, "SET b");
-        let mut taken = effects.split_off(beginning);
+        let mut taken = effects.split_off_group().expect("it is open");
         push(&mut effects, 0, "SET d");
         push(&mut taken, 0, "SET c");
         taken.end();

@@ -10,7 +10,7 @@ use crate::keyspace::OwnedEntry;
 use crate::keyspace::waiters::{DbKey, Sought};
 use crate::keyspace::watch::Mark;
 use crate::shard::Shard;
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 
 /// The largest value that is copied, by [`Value::weight`](crate::keyspace::Value::weight): a few microseconds.
 const COPIED_WEIGHT_MAX: usize = 512;
@@ -43,6 +43,7 @@ impl Undo {
         let copy = entry.map(|entry| {
             let mut copy = copy_of(entry.value(), name, entry.expiry());
             copy.set_access(entry.access());
+            copy.set_expires_here(entry.expires_here());
             copy
         });
         self.kept.insert((db, name.into()), Kept { entry: copy, watchers: shard.watch.marks_of(db, name) });
@@ -51,6 +52,10 @@ impl Undo {
 
     /// Restores all keys. For WATCH they count as unchanged.
     pub fn take_back(self, shard: &mut Shard) {
+        if shard.tracking.is_used() || shard.tracking.has_news() {
+            let names: HashSet<&[u8]> = self.kept.keys().map(|(_, name)| &**name).collect();
+            shard.tracking.disown_changes(|key| names.contains(key));
+        }
         for ((db, name), before) in self.kept {
             let key = shard.hasher.key(&name);
             shard.watch.restore(db, &name, before.watchers);
@@ -76,6 +81,8 @@ mod tests {
     use crate::command::key_uses;
     use crate::family::testing::{Session, lookup, words};
     use crate::keyspace::ClientId;
+    use crate::keyspace::tracking::{News, Reader};
+    use crate::settings::Replica;
 
     /// Runs a command unless it is refused.
     fn run(s: &mut Session, undo: &mut Undo, line: &str) -> Option<String> {
@@ -159,6 +166,28 @@ mod tests {
         assert_eq!(is_broken(&s), [true, true]);
         undo.take_back(&mut s.shard);
         assert_eq!(is_broken(&s), [false, true]);
+    }
+
+    #[test]
+    fn a_replica_still_removes_what_its_client_has_timed() {
+        let (mut s, mut undo) = (Session::new(), Undo::default());
+        s.shard.settings.replica = Replica::Writable;
+        s.run("SET a 1 PX 50");
+        run(&mut s, &mut undo, "INCR a");
+        undo.take_back(&mut s.shard);
+        assert!(s.shard.dbs[0].find(&s.shard.hasher.key(b"a")).is_some_and(|entry| entry.expires_here()));
+    }
+
+    #[test]
+    fn a_client_that_caches_is_told_of_its_own_change_that_is_taken_back() {
+        let (mut s, mut undo) = (Session::new(), Undo::default());
+        let reader = Reader { client: s.client, core: 0 };
+        [b"a", b"b"].into_iter().for_each(|key| s.shard.was_read(key, reader));
+        s.run("SET a 1");
+        run(&mut s, &mut undo, "SET b 1");
+        undo.take_back(&mut s.shard);
+        let news = |key: &[u8], by| News::Read { reader, key: key.into(), by };
+        assert_eq!(s.shard.tracking.take_news(), [news(b"a", Some(s.client)), news(b"b", None)]);
     }
 
     #[test]

@@ -113,7 +113,7 @@ fn from_usage(c: &Call<'_>, answer: impl FnOnce(&Usage, &mut Reply<'_>) + 'stati
         Ok(())
     });
     // Inside EXEC the shard may be lent to this very transaction, so nothing waits for it: its tables are not counted then.
-    Ok(Action::Gather(if c.in_exec { gather } else { gather.needing_all_keys() }))
+    Ok(Action::Gather(if c.in_exec { gather } else { gather.awaiting_all_keys() }))
 }
 
 fn ratio(part: u64, whole: u64) -> f64 {

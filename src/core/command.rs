@@ -85,6 +85,9 @@ pub enum Action {
     Leave(Box<Request>),
 }
 
+/// The reply to a command that needs a shard, and can't wait for it because its own transaction or script may hold that shard.
+const SHARD_IS_AWAY: Error = Error::Text("ERR A transaction or script holds the keys; send this command on its own");
+
 pub type Part = Box<dyn Any + Send>;
 
 /// A job for several cores, and the function that makes the reply from their results.
@@ -118,7 +121,8 @@ pub enum AsksPeers {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Needs {
     Nothing,
-    /// Wait until neither the shard nor any of its keys is lent. The shard then holds the results of all answered operations.
+    /// Wait until neither the shard nor any of its keys is lent. The shard then holds the results of all answered operations. A
+    /// busy script ends the wait, and the job runs without the shard.
     AllKeys,
 }
 
@@ -191,14 +195,32 @@ impl Gather {
         self
     }
 
-    pub fn needing_all_keys(mut self) -> Gather {
+    /// For a job that can also run while the shard is away: see [`Needs::AllKeys`].
+    pub fn awaiting_all_keys(mut self) -> Gather {
         self.needs = Needs::AllKeys;
         self
     }
 
+    /// For a job that must have the shard. If a core's shard is away, the job does not run there, and the command fails.
+    pub fn needing_all_keys(self) -> Gather {
+        let (job, finish) = (self.job, self.finish);
+        let job = Arc::new(move |core: &mut Core| -> Part {
+            match core.shard {
+                Some(_) => job(core),
+                None if core.node.per_core[core.id].is_busy() => Box::new(core.node.busy_error_of(core.id)),
+                None => Box::new(SHARD_IS_AWAY),
+            }
+        });
+        let finish: Finish = Box::new(move |core, connection, parts, reply| {
+            let refusal = parts.iter().find_map(|part| part.downcast_ref::<Error>()).cloned();
+            refusal.map_or_else(|| finish(core, connection, parts, reply), Err)
+        });
+        Gather { job, finish, ..self }.awaiting_all_keys()
+    }
+
     /// For figures about the data set: they include every command that has been answered.
     pub fn up_to_date(self) -> Gather {
-        self.needing_all_keys().asking_peers()
+        self.awaiting_all_keys().asking_peers()
     }
 
     /// For figures about other nodes: they include every command that has been answered.

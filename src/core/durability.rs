@@ -76,10 +76,7 @@ impl Core {
     /// Prepares the log for `appendfsync` changing to `policy`.
     pub(super) fn prepare_policy(&mut self, policy: AppendFsync) {
         if policy == AppendFsync::Always && self.config.appendfsync != policy {
-            // A transaction that changes the policy stays in one piece.
-            if self.shard.as_ref().is_some_and(|shard| !shard.effects.is_in_group()) {
-                self.seal();
-            }
+            self.seal();
             self.log.begin_always();
         }
     }

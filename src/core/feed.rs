@@ -35,7 +35,8 @@ impl Core {
         self.node.replication.feeding.load(Ordering::Acquire) && !self.loading
     }
 
-    /// Moves the shard's effects so far to the log and into the replication stream.
+    /// Moves the shard's effects so far to the log and into the replication stream. The open group of a running script or
+    /// transaction stays in the shard: it must be written whole, and may still be rolled back.
     #[inline]
     pub fn seal(&mut self) {
         if self.shard.as_ref().is_some_and(|shard| !shard.effects.is_empty())
@@ -48,16 +49,28 @@ impl Core {
 
     /// Like `seal`, for a shard that is out of the core because it is being lent.
     pub fn take_effects(&mut self, shard: &mut Shard) {
+        let open = shard.effects.split_off_group();
         if self.is_feeding() {
             self.feed.effects(&shard.effects);
         }
         shard.effects.keep_for_files();
         self.log.append(self.now / 1000, &mut shard.effects);
+        if let Some(open) = open {
+            shard.effects = open;
+        }
     }
 
     /// Replicates a command that changes no key.
     pub fn feed_command(&mut self, db: usize, args: Args<'_>) {
-        if self.is_feeding() {
+        if !self.is_feeding() {
+            return;
+        }
+        if let Some(effects) = self.shard.as_mut().map(|shard| &mut shard.effects).filter(|effects| effects.is_in_group()) {
+            // The command keeps its place among the writes of its script.
+            let from_files = std::mem::replace(&mut effects.hidden.from_files, true);
+            effects.push(db, None, args.iter());
+            effects.hidden.from_files = from_files;
+        } else {
             self.seal();
             self.feed.add(Encoded::command(db, args));
         }

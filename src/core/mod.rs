@@ -222,10 +222,11 @@ impl Core {
         slots.filter(|slot| self.scratch.hasher.shard_of(*slot) == self.id).collect()
     }
 
-    /// How many keys of these slots this core has, in all databases.
+    /// How many keys of these slots this core has, in all databases. While the shard is away, each of its slots counts as one key:
+    /// callers must not take such a slot for empty.
     pub fn count_in_slots(&self, slots: impl Iterator<Item = SlotId>) -> usize {
         let own = self.own_slots(slots);
-        self.shard.as_ref().map_or(0, |shard| shard.count_in_slots(&own).iter().sum())
+        self.shard.as_ref().map_or(own.len(), |shard| shard.count_in_slots(&own).iter().sum())
     }
 
     pub fn connection_of(&self, client: ClientId) -> Option<usize> {

@@ -123,7 +123,8 @@ impl Engine {
     /// Evicts keys on the cores with the best candidates, which may include this one.
     #[cold]
     fn evict(&mut self) -> Room {
-        if !self.may_evict() {
+        // While busy scripts hold all shards, commands get BUSY, not OOM.
+        if !self.may_evict() || self.core.node.per_core.iter().all(|core| core.is_busy()) {
             return Room::Enough;
         }
         let began = self.clock.nanos();
@@ -259,6 +260,12 @@ impl Engine {
     /// Frees the memory requested of this core, and samples candidates for other cores' evictions. True if there is more to do at
     /// once.
     pub(super) fn continue_eviction(&mut self) -> bool {
+        if self.shard_is_busy() {
+            // The script may never end, so the other cores must free the memory.
+            let (node, own) = (&self.core.node, self.core.id);
+            node.per_core[own].publish_candidate(0, 0);
+            node.evictions.owed_bytes.fetch_sub(node.take_asked(own), Ordering::Relaxed);
+        }
         if !self.special.memory_limited || self.core.shard.is_none() {
             return false;
         }

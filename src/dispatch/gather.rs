@@ -129,7 +129,7 @@ impl Engine {
         let part = job(&mut self.core);
         self.after_job();
         let nanos = self.clock.nanos() - began;
-        if operation.index != u32::MAX {
+        if !operation.is_nobody() {
             self.send_answer(usize::from(operation.core), Answer::JobDone { operation, position, part, nanos });
         }
     }

@@ -582,7 +582,7 @@ impl Engine {
     /// order.
     #[cold]
     pub(super) fn park(&mut self, index: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
-        if self.shard_is_busy() {
+        if self.is_refused_as_busy(self.core.connections[index].client.session) {
             return self.refuse(index, Some(command), &self.busy_error());
         }
         let new = self.await_item(index, command, key);

@@ -145,11 +145,7 @@ impl Engine {
         let retried = self.retry_refused() | self.go_on_with_script();
         self.resume_stalled();
         self.go_on_dropping();
-        let mut busy = retried | self.continue_snapshot() | self.continue_eviction() | self.go_on_exporting();
-        busy |= self.free_trash();
-        if let Some(shard) = &mut self.core.shard {
-            busy |= shard.tracking.free_some();
-        }
+        let busy = retried | self.work_on_shard() | self.go_on_exporting();
         #[cfg(test)]
         crate::core::witness::tell(crate::core::witness::Event::Turn {
             core: self.core.id,
@@ -157,6 +153,24 @@ impl Engine {
             shard: self.core.shard.as_deref(),
         });
         busy
+    }
+
+    /// Does a turn's slice of saving, evicting and freeing; true if there is more to do at once. If the shard is lent, the slice
+    /// is done when it returns: operations on all shards that follow each other closely would starve this work otherwise.
+    fn work_on_shard(&mut self) -> bool {
+        self.is_slice_due = self.core.shard.is_none();
+        let has_more = self.continue_snapshot() | self.continue_eviction() | self.free_trash();
+        has_more | self.core.shard.as_mut().is_some_and(|shard| shard.tracking.free_some())
+    }
+
+    /// Does the work that the shard has missed while it was lent.
+    pub(super) fn catch_up_with_shard(&mut self) {
+        if self.is_tending_due {
+            self.tend_shard();
+        }
+        if self.is_slice_due {
+            let _later_turns_go_on = self.work_on_shard();
+        }
     }
 
     /// Frees a slice of the deleted values. True if more remain.
@@ -360,7 +374,7 @@ impl Engine {
 
     /// Does the periodic work that needs the shard. If the shard is lent, the work is done when it returns: a core that only
     /// operations on all shards wake has lent its shard whenever its cron runs.
-    pub(super) fn tend_shard(&mut self) {
+    fn tend_shard(&mut self) {
         self.is_tending_due = self.core.shard.is_none();
         self.expire_cycle();
         let Some(shard) = &mut self.core.shard else { return };

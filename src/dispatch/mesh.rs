@@ -52,6 +52,10 @@ impl OperationId {
     pub fn nobody(core: usize) -> OperationId {
         OperationId { core: core as u16, index: u32::MAX, generation: u32::MAX }
     }
+
+    pub fn is_nobody(self) -> bool {
+        self.index == u32::MAX
+    }
 }
 
 /// One command for another core's shard; its arguments are ranges of the batch.

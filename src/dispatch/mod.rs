@@ -123,6 +123,8 @@ pub struct Engine {
     rest: Rest,
     /// The shard was lent when the cron last ran; see [`Engine::tend_shard`].
     is_tending_due: bool,
+    /// The shard was lent when the last turn began; see [`Engine::work_on_shard`].
+    is_slice_due: bool,
 }
 
 /// Whether the core is idle, as of the last cron run.
@@ -174,6 +176,7 @@ impl Engine {
             turning_off: false,
             rest: Rest { processed: 0, tidied: true, used_most: 0, trash_freed: 0 },
             is_tending_due: false,
+            is_slice_due: false,
             loader: loading::Loader::default(),
             applier: apply::Applier::default(),
             slots_are_new: false,

@@ -184,12 +184,12 @@ impl Engine {
         let Some(options) = self.core.node.shutdown.wanted() else { return };
         let node = self.core.node.clone();
         let phase = node.persistence.phase();
-        if node.shutdown.is_requested() || node.shutdown.is_aborted() || phase.is_last_save() {
-            return;
-        }
         // No save makes progress while a script holds a shard, and SHUTDOWN NOSAVE is the only way to stop a script that has
         // written.
         let ends_script = options.no_save && node.per_core.iter().any(|core| core.is_busy());
+        if node.shutdown.is_requested() || node.shutdown.is_aborted() || (phase.is_last_save() && !ends_script) {
+            return;
+        }
         if self.waits_for_replicas(options) || (!ends_script && self.waits_for_save(options)) {
             return;
         }

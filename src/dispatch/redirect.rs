@@ -274,10 +274,11 @@ impl Engine {
 
     /// Reports to the peers executor the slots in which this core has keys.
     pub(super) fn tell_slots(&mut self) {
-        let own = self.core.own_slots(slots::all());
-        let counts = self.core.shard.as_deref().map_or_else(Vec::new, |shard| shard.count_in_slots(&own));
-        let slots = own.into_iter().zip(counts).filter(|(_, keys)| *keys > 0).map(|(slot, _)| slot).collect();
-        self.core.tell_peers(ToPeers::SlotsWithKeys(slots));
+        let (own, node) = (self.core.own_slots(slots::all()), self.core.node.clone());
+        self.with_shard_or_later(move |shard| {
+            let slots = own.iter().zip(shard.count_in_slots(&own)).filter(|(_, keys)| *keys > 0).map(|(slot, _)| *slot);
+            node.replication.tell(ToPeers::SlotsWithKeys(slots.collect()));
+        });
     }
 
     /// Schedules the deletion of the keys in `slots`, or of all keys if `None`; each turn deletes some.

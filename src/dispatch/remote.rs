@@ -123,7 +123,7 @@ impl Engine {
             let args = batch.args(item);
             next += 1;
             if self.locks.blocks(item.command, args) {
-                match self.shard_is_busy() {
+                match self.is_refused_as_busy(item.session) {
                     true => self.refuse_item(item, &self.busy_error(), &mut replies),
                     false => self.locks.park_command(*item, args),
                 }

@@ -169,6 +169,21 @@ impl Tracking {
         self.note_use();
     }
 
+    /// Makes the pending changes of these keys count as nobody's, because they are rolled back. A client with NOLOOP would
+    /// otherwise keep a value that the shard no longer tracks.
+    pub fn disown_changes(&mut self, is_rolled_back: impl Fn(&[u8]) -> bool) {
+        for news in &mut self.news {
+            if let News::Read { key, by, .. } = news {
+                by.take_if(|_| is_rolled_back(key));
+            }
+        }
+        for note in self.notes.iter_mut().flatten() {
+            if let Note::Changed(key, by) = note {
+                by.take_if(|_| is_rolled_back(key));
+            }
+        }
+    }
+
     /// Untracks random keys when there are too many. Their readers get invalidations, as for a change.
     pub fn forget_some(&mut self, count: usize, random: &mut Random) {
         for _ in 0..count.min(self.keys) {

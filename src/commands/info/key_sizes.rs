@@ -27,7 +27,7 @@ fn slice(cursors: Vec<Option<SizesCursor>>, mut sum: KeySizes, then: Box<dyn FnO
         sizes.into_iter().for_each(|sizes| sum.add(sizes));
         if cursors.iter().any(Option::is_some) { slice(cursors, sum, then) } else { then(sum) }
     });
-    gather.needing_all_keys().in_next_turn()
+    gather.awaiting_all_keys().in_next_turn()
 }
 
 pub fn write(f: &Figures, text: &mut String) {

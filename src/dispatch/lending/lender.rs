@@ -95,8 +95,8 @@ impl Engine {
             self.tell_caches();
             self.answer_when_durable(usize::from(operation.core), Answer::Confirmed { operation });
         }
-        if may_tend && self.is_tending_due {
-            self.tend_shard();
+        if may_tend {
+            self.catch_up_with_shard();
         }
         if let Some(client) = unwatch {
             self.with_shard_or_later(move |shard| shard.watch.unwatch(client));

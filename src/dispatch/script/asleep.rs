@@ -50,7 +50,7 @@ impl Engine {
         let wanted = self.wanted_script(command, args).ok().filter(|wanted| !wanted.program.needs_all())?;
         let (mut running, mut block) = (self.begin_script(caller, wanted, args).ok()?, Block::new(Vec::new(), false));
         (running.undo, running.rules.shard) = (Some(Undo::default()), owner);
-        running.effects = block.only_shard(&mut self.core.shard).effects.begin_removable();
+        block.only_shard(&mut self.core.shard).effects.begin();
         if let Progress::Ended = self.drive(&mut block, &mut running, args) {
             return Some(self.end_script_in_place(running, command, args));
         }

@@ -7,6 +7,7 @@
 
 use super::{Progress, Running};
 use crate::core::registry::Registered;
+use crate::core::session::Session;
 use crate::core::shared::{PerCore, ScriptFacts};
 use crate::dispatch::Engine;
 use crate::dispatch::lending::locks::Parked;
@@ -49,11 +50,8 @@ impl Engine {
         self.collect_invalidations();
         let mut shard = self.core.shard.take().expect("the script has just run on it");
         // Earlier commands' effects must not wait for the script.
-        let own = shard.effects.split_off(running.effects);
         self.core.take_effects(&mut shard);
         self.core.shard_lent(&shard);
-        shard.effects = own;
-        running.effects = Default::default();
         block.commands = vec![command];
         block.next = 1;
         block.place = Workplace::Taken(shard);
@@ -142,13 +140,20 @@ impl Engine {
         self.long_script.shard_is_busy
     }
 
+    /// Whether a command of this session gets BUSY instead of waiting for the shard. The primary's commands always wait: nobody
+    /// would send them again.
+    pub(in crate::dispatch) fn is_refused_as_busy(&self, session: Session) -> bool {
+        self.shard_is_busy() && !session.is_loader
+    }
+
     /// The BUSY error for clients that need this core's shard.
     #[cold]
     pub(in crate::dispatch) fn busy_error(&self) -> Error {
         self.core.node.busy_error_of(self.core.id)
     }
 
-    /// If a busy script holds this core's shard, answers the commands, jobs and operations that wait for the shard.
+    /// If a busy script holds this core's shard, answers the commands, jobs and operations that wait for the shard. Work for
+    /// which no client waits stays parked.
     fn refuse_waiting(&mut self) {
         if !self.long_script.shard_is_busy {
             return;
@@ -156,12 +161,13 @@ impl Engine {
         let error = self.busy_error();
         for parked in self.locks.take_parked() {
             match parked {
-                Parked::Command { item, .. } => {
+                Parked::Command { item, .. } if self.is_refused_as_busy(item.session) => {
                     let mut replies = Box::new(Replies::default());
                     self.refuse_item(&item, &error, &mut replies);
                     self.send_replies(usize::from(item.origin.core), replies);
                 }
-                Parked::Job { operation, position, job, .. } => self.run_job(operation, position, &job),
+                Parked::Job { operation, position, job, .. } if !operation.is_nobody() => self.run_job(operation, position, &job),
+                parked => self.locks.park(parked),
             }
         }
         for operation in self.locks.refuse_waiting() {
@@ -176,7 +182,7 @@ impl Engine {
         let Some(busy) = spanning.needs().map(|(shard, _)| *shard).find(|shard| node.per_core[*shard].is_busy()) else {
             return false;
         };
-        if spanning.blocked_claim.is_some() || spanning.caller.is_nobody() {
+        if spanning.blocked_claim.is_some() || spanning.caller.is_nobody() || spanning.caller.session.is_loader {
             return false;
         }
         let Some(Operation::Spanning(mut spanning)) = self.operations.remove(id) else { return false };

@@ -39,7 +39,7 @@ use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
 use kvscript::{Callable, Interpreter, ScriptFlags, Start, Step};
 use kvshard::command::ArgsBuf;
-use kvshard::effects::{Beginning, Hidden};
+use kvshard::effects::Hidden;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
 use kvshard::keyspace::{ClientId, Db, Key};
@@ -68,7 +68,6 @@ pub struct Running {
     first_key: Option<KeyHint>,
     /// Undo log of the script's changes. `None`: the script holds all of the node's keys, and is never rolled back.
     undo: Option<Undo>,
-    effects: Beginning,
     /// The changes of all its commands.
     outcome: Outcome,
     began_nanos: u64,
@@ -192,7 +191,7 @@ impl Engine {
         running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
         running.undo = (is_one_of_several || !self.locks.is_quiet()).then(Undo::default);
         let shard = self.core.shard.as_mut().expect("the script is parked otherwise");
-        running.effects = shard.effects.begin_removable();
+        shard.effects.begin();
         match self.drive(&mut block, &mut running, args) {
             Progress::Ended => Some(self.end_script_in_place(running, command, args)),
             progress @ (Progress::Slice | Progress::Asks(_)) if !self.locks.lends_keys() => {
@@ -250,7 +249,6 @@ impl Engine {
             keys,
             first_key: None,
             undo: None,
-            effects: Beginning::default(),
             outcome: Outcome::default(),
             began_nanos,
             until_nanos: Some(began_nanos + SLICE_NANOS),
@@ -588,7 +586,7 @@ impl Running {
                 // Clear the log but keep it: the operation may still remove an expired key when it serves blocked clients.
                 block.log.iter_mut().for_each(super::log::BlockLog::clear);
             }
-            _ => drop(block.only_shard(own).effects.split_off(self.effects)),
+            _ => drop(block.only_shard(own).effects.split_off_group()),
         }
         let shard = block.only_shard(own);
         let _unheard = shard.take_events();
