@@ -109,6 +109,23 @@ fn old_data_is_shown_until_the_new_is_whole() {
     }
 }
 
+/// Regression: INFO's figures waited in the core's inbox behind a step of the load, and that step for the transaction's shards.
+#[test]
+fn a_transaction_on_all_shards_can_ask_for_figures_during_a_load() {
+    let primary = Server::following(REDIS, &["--repl-backlog-size", "64kb"]);
+    let (replica, way) = (replica(TWO, "swapdb"), Proxy::to(primary.port));
+    replica.follow(way.port);
+    check_same(&primary, &[&replica]);
+    way.close();
+    write(&mut primary.client(), "new");
+    let mut client = replica.client();
+    assert_eq!(client.run("CONFIG SET key-load-delay 20"), Value::ok());
+    way.open();
+    let transaction = ["MULTI", "DBSIZE", "INFO", "EXEC"].map(|command| vec![command]);
+    while client.pipeline(&transaction)[3].items()[0] == Value::Integer(0) {}
+    check_same(&primary, &[&replica]);
+}
+
 /// The new data set has another history: clients no longer see the old data, which is still kept until all of the new is there.
 #[test]
 fn data_of_another_history_is_kept_and_not_shown() {

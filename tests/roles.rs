@@ -391,6 +391,31 @@ fn users_of_redis_can_be_replicas() {
 }
 
 #[test]
+fn a_replica_applies_strings_beyond_its_own_limit() {
+    for program in [TWO, REDIS] {
+        let (primary, replica) = pair(REDIS, program, &[]);
+        assert_eq!(replica.client().run("CONFIG SET proto-max-bulk-len 1mb"), Value::ok());
+        for line in ["SETRANGE a 2000000 x", "APPEND a y", "SETBIT b 16000000 1", "BITFIELD c SET u8 16000000 1"] {
+            assert!(!primary.client().run(line).is_error());
+        }
+        check_same(&primary, &[&replica]);
+    }
+}
+
+#[test]
+fn a_replica_logs_a_command_that_it_does_not_know() {
+    let primary = Server::following(REDIS, &["--rename-command", "incr", "count"]);
+    for program in [TWO, REDIS] {
+        let replica = Server::following(program, &[]);
+        replica.follow(primary.port);
+        replica.linked();
+        primary.client().run("count a");
+        replica.logs("== CRITICAL == This replica is sending an error to its master: '");
+        replica.logs("after processing the command '<unknown>'");
+    }
+}
+
+#[test]
 fn a_writable_replica_keeps_its_writes_for_itself() {
     for primary in [REDIS, TWO] {
         let (primary, replica) = pair(primary, TWO, &["--replica-read-only", "no"]);

@@ -6,6 +6,7 @@
 //!
 //! A handler that fails returns its error before it has written or changed anything.
 
+use crate::codec::rdb::STRING_BYTES_MAX;
 use crate::command::{Args, ArgsBuf, Command, Flags, Spec};
 use crate::error::{CommandResult, Error};
 use crate::keyspace::db::EntryMut;
@@ -264,6 +265,16 @@ impl<'s> Exec<'s> {
         let entry = self.shard.dbs[self.db].find(key)?;
         let is_hidden = self.shard.is_expired(entry.expiry(), self.now) && !self.uses_expired();
         (!is_hidden).then(|| entry.value())
+    }
+
+    /// Whether the command comes from a primary, a file or an import source, and so must reproduce its original effect.
+    pub fn is_replayed(&self) -> bool {
+        self.client == ClientId::PRIMARY || self.settings().loading || self.imports
+    }
+
+    /// The longest string that the command may make, in bytes. A replayed command was admitted under another limit.
+    pub fn string_bytes_max(&self) -> u64 {
+        if self.is_replayed() { STRING_BYTES_MAX } else { self.settings().proto_max_bulk_len }
     }
 
     /// Whether expired keys are visible to this client. True for the primary's commands on a replica, and for an import source in

@@ -127,13 +127,29 @@ impl Coordinator {
             Err(SaveError::GivenUp) => log::warning("Background transfer terminated by signal 10"),
             Err(_) => log::warning("Background transfer error"),
         }
-        self.node.persistence.rdb().has_ended();
         let step = match result {
             Ok(()) if streamed => SnapshotStep::Whole,
-            Ok(()) => SnapshotStep::File(path),
+            Ok(()) => self.open_for_replicas(&path).unwrap_or_else(|error| {
+                log::warning(&format!("SYNC failed. Can't open/stat DB after BGSAVE: {error}"));
+                SnapshotStep::Failed
+            }),
             Err(_) => SnapshotStep::Failed,
         };
+        self.node.persistence.rdb().has_ended();
         self.node.replication.tell(ToPeers::Snapshot(step));
+    }
+
+    /// Opens the file that was written for replicas, before the next save can replace it.
+    fn open_for_replicas(&self, path: &Path) -> io::Result<SnapshotStep> {
+        let (file, config) = (File::open(path)?, self.node.current_config());
+        let bytes = file.metadata()?.len();
+        if config.rdb_del_sync_files && !config.keeps_data() {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            log::notice(&format!("Removing the RDB file {name} used to feed replicas in a persistence-less instance"));
+            // The open file can still be read.
+            let _gone_already = std::fs::remove_file(path);
+        }
+        Ok(SnapshotStep::File(file, bytes))
     }
 
     fn write_rdb(&self, disk: &mut impl FileLayer, snapshot: &Snapshot) -> Result<(), SaveError> {

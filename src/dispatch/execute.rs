@@ -76,7 +76,7 @@ impl<'a> Execution<'a> {
         if outcome.failed {
             counters.error_reply(&out[start..]);
             if self.session.is_loader {
-                loading::tell_error(self.session.client, self.command, &out[start..]);
+                loading::tell_error(self.session.client, self.command.spec.name, &out[start..]);
             }
         }
         outcome

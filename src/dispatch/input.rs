@@ -9,6 +9,7 @@ use super::evict::Room;
 use super::execute::{Counted, Execution};
 use super::gate::{self, Verdict};
 use super::lend::FEW_COMMANDS;
+use super::loading;
 use super::mesh::{Item, NewItem, Origin};
 use super::route::{self, KeyHint, Target};
 use super::stalled::WaitsFor;
@@ -660,6 +661,14 @@ impl Engine {
     fn refuse(&mut self, index: usize, command: Option<&'static Registered>, error: &Error) {
         if let Some(command) = command {
             self.core.counters.commands[command.index].rejected += 1;
+        }
+        let session = self.core.connections[index].client.session;
+        if session.is_loader {
+            loading::tell_error(
+                session.client,
+                command.map_or("<unknown>", |command| command.spec.name),
+                error.text().as_bytes(),
+            );
         }
         if self.core.connections[index].client.special.has(Special::CACHING) {
             self.core.pass_caching(index, command);

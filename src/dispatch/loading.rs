@@ -1,16 +1,16 @@
 //! A core's part in loading a data set. The coordinator reads the files and sends steps ([`Load`]); the core puts the records into its shard, and runs
 //! the commands.
 //!
-//! The steps arrive in the core's inbox and are processed in order. The core takes a limited number of bytes of records and
+//! The steps arrive in the core's inbox and are queued apart from its other messages, for which they may have to wait. The core takes a limited number of bytes of records and
 //! commands per turn, so that clients get -LOADING in between. Commands are run by a connection without a socket, whose replies
-//! are dropped; further commands stay in the inbox until that connection has run the previous ones. The core reports the first
+//! are dropped; further commands stay in the queue until that connection has run the previous ones. The core reports the first
 //! record or command that cannot be loaded, and ignores all that follow it.
 
 use super::Engine;
 use super::lending::program::Block;
 use crate::core::connection::{Connection, Stall};
 use crate::core::registry::Registered;
-use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo, ToCore};
+use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
 use crate::observe::log;
 use crossbeam_channel::Sender;
 use kvshard::codec::ValueLimits;
@@ -18,6 +18,7 @@ use kvshard::codec::rdb::file::{Record, Records};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::load::{LoadFault, LoadRules, Taken};
 use kvshard::value::stream::Log;
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 /// Approximate bytes of records loaded per turn.
@@ -33,8 +34,8 @@ const EMPTY_KEYS_NAMED: u64 = 10;
 #[derive(Default)]
 pub struct Loader {
     begun: Option<Begun>,
-    /// A step that was received but cannot run yet.
-    held: Option<Load>,
+    /// Steps that were received and have not run yet, the oldest first.
+    pub(super) steps: VecDeque<Load>,
 }
 
 struct Begun {
@@ -47,54 +48,39 @@ struct Begun {
     client: Option<(usize, u32)>,
 }
 
-/// The bytes that the current turn may still load.
-pub struct LoadBudget {
-    bytes: usize,
-}
-
-impl LoadBudget {
-    pub fn of_a_turn() -> Self {
-        LoadBudget { bytes: BYTES_A_TURN }
-    }
-
-    fn spend(&mut self, bytes: usize) {
-        self.bytes = self.bytes.saturating_sub(bytes.max(1));
-    }
-}
-
 impl Engine {
-    /// The next inbox message, the deferred load step first. `None` also if this turn's budget is used up.
-    pub(super) fn next_message(&mut self, budget: &LoadBudget) -> Option<ToCore> {
-        if budget.bytes == 0 {
-            return None;
+    /// Runs the queued steps, as far as they can run and this turn's budget lasts. True if any has run.
+    pub(super) fn go_on_loading(&mut self) -> bool {
+        let (mut any, mut spent_bytes) = (false, 0);
+        while spent_bytes < BYTES_A_TURN
+            && let Some(load) = self.loader.steps.pop_front()
+        {
+            if !self.may_load(&load) {
+                self.loader.steps.push_front(load);
+                break;
+            }
+            spent_bytes += match &load {
+                Load::Records { batch: bytes, .. } | Load::Commands(bytes) => bytes.len(),
+                Load::StreamNodes(nodes, _) => nodes.bytes_len(),
+                _ => 0,
+            };
+            self.load(load);
+            any = true;
         }
-        let held = self.loader.held.take().map(ToCore::Load);
-        held.or_else(|| self.core.inbox.try_recv().ok())
+        any
     }
 
-    /// Runs one load step. False: the step cannot run yet, and is kept for a retry.
-    pub(super) fn load(&mut self, load: Load, budget: &mut LoadBudget) -> bool {
-        if !self.may_load(&load) {
-            self.loader.held = Some(load);
-            return false;
-        }
+    fn load(&mut self, load: Load) {
         match load {
             Load::Begin(begin) => self.begin_load(begin),
-            Load::Records { db, batch, earlier } => {
-                budget.spend(batch.len());
-                self.load_records(db, &batch, earlier);
-            }
+            Load::Records { db, batch, earlier } => self.load_records(db, &batch, earlier),
             Load::StreamNodes(nodes, decoded) => {
-                budget.spend(nodes.bytes_len());
                 // The send fails only if the coordinator has given up.
                 self.loader.begun.iter().for_each(|begun| _ = decoded.send(nodes.decode(&begun.limits.stream)));
                 self.core.node.persistence.load.applied_bytes.fetch_add(nodes.bytes_len() as u64, Ordering::Relaxed);
             }
             Load::File => self.begin_file(),
-            Load::Commands(bytes) => {
-                budget.spend(bytes.len());
-                self.run_commands(bytes);
-            }
+            Load::Commands(bytes) => self.run_commands(bytes),
             Load::Flush => self.report(LoadReport::Done),
             Load::TakeBeside => self.take_beside(),
             Load::End { keeps } => {
@@ -102,10 +88,9 @@ impl Engine {
                 self.end_load(keeps);
                 self.core.set_loading(false);
                 self.report(LoadReport::Done);
-                self.loader = Loader::default();
+                self.loader.begun = None;
             }
         }
-        true
     }
 
     fn may_load(&mut self, load: &Load) -> bool {
@@ -286,9 +271,9 @@ impl Engine {
 
 /// Logs an error reply to a command from an append-only file or the primary, as Redis does; no client receives it.
 #[cold]
-pub(super) fn tell_error(client: ClientId, command: &Registered, reply: &[u8]) {
+pub(super) fn tell_error(client: ClientId, name: &str, reply: &[u8]) {
     let text = String::from_utf8_lossy(&reply[..reply.len().min(LOGGED_ERROR_MAX)]);
-    let (text, name) = (text.trim_start_matches('-').trim_end(), command.spec.name);
+    let text = text.trim_start_matches('-').trim_end();
     let (this, to) = if client == ClientId::PRIMARY { ("replica", "master") } else { ("server", "AOF-loading-client") };
     log::warning(&format!(
         "== CRITICAL == This {this} is sending an error to its {to}: '{text}' after processing the command '{name}'"

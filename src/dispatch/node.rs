@@ -5,7 +5,6 @@ use super::Engine;
 use super::apply::Part;
 use super::lending::program::Block;
 use super::lifecycle::INSTANCE_STATE_CHANGED;
-use super::loading::LoadBudget;
 use crate::config::structures::SavePoint;
 use crate::core::Core;
 use crate::core::shared::{ShutdownOptions, tell_end_failed};
@@ -26,8 +25,7 @@ impl Engine {
     /// Handles the messages in the inbox. True if there were any.
     pub fn read_inbox(&mut self) -> bool {
         let mut any = false;
-        let mut budget = LoadBudget::of_a_turn();
-        while let Some(message) = self.next_message(&budget) {
+        while let Ok(message) = self.core.inbox.try_recv() {
             match message {
                 ToCore::Append { segment, done } => {
                     self.core.log.switch(Some(*segment), self.core.config.aof_timestamp_enabled);
@@ -41,11 +39,7 @@ impl Engine {
                 ToCore::Mark(mark) => self.mark_logs(mark),
                 ToCore::ForgetStream => self.forget_stream(),
                 ToCore::Configure => self.core.apply_config(self.core.node.current_config()),
-                ToCore::Load(load) => {
-                    if !self.load(load, &mut budget) {
-                        return any;
-                    }
-                }
+                ToCore::Load(load) => self.loader.steps.push_back(load),
                 ToCore::Published { operation, reply } => self.peers_have_published(operation, reply),
                 ToCore::TellSlots => self.tell_slots(),
                 ToCore::DropKeys(slots) => self.drop_keys(slots),
@@ -55,7 +49,7 @@ impl Engine {
             }
             any = true;
         }
-        any
+        any | self.go_on_loading()
     }
 
     // ---- checks on the first core ----

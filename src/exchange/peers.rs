@@ -18,10 +18,10 @@ use kvshard::effects::write_command;
 use kvshard::family::generic::dump_payload;
 use kvshard::keyspace::OwnedEntry;
 use kvshard::keyspace::slot::SlotId;
+use std::fs::File;
 use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -244,8 +244,8 @@ pub struct Disks {
 pub enum SnapshotStep {
     /// More bytes of a snapshot that goes to the replicas without a file (`repl-diskless-sync`).
     Bytes(Vec<u8>),
-    /// The snapshot is complete, in this file.
-    File(PathBuf),
+    /// The snapshot is complete, in this file, which has so many bytes. The file's name may belong to a later save by now.
+    File(File, u64),
     /// The snapshot is complete: its last [`SnapshotStep::Bytes`] was sent before.
     Whole,
     Failed,

@@ -126,26 +126,9 @@ impl<T: Transport> Peers<T> {
         match step {
             SnapshotStep::Bytes(bytes) => self.replicas.pieces.push_back(bytes),
             SnapshotStep::Whole => self.replicas.is_whole = true,
-            SnapshotStep::File(path) => {
-                let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
-                match opened {
-                    Ok((file_bytes, file)) => {
-                        self.replicas.file = Some(Arc::new(file));
-                        if self.config.rdb_del_sync_files && !self.config.keeps_data() {
-                            let name = path.file_name().unwrap_or_default().to_string_lossy();
-                            log::notice(&format!(
-                                "Removing the RDB file {name} used to feed replicas in a persistence-less instance"
-                            ));
-                            // The open file can still be read.
-                            let _gone_already = std::fs::remove_file(&path);
-                        }
-                        self.step(Input::SnapshotDone { file_bytes });
-                    }
-                    Err(error) => {
-                        log::warning(&format!("SYNC failed. Can't open/stat DB after BGSAVE: {error}"));
-                        self.step(Input::SnapshotFailed);
-                    }
-                }
+            SnapshotStep::File(file, file_bytes) => {
+                self.replicas.file = Some(Arc::new(file));
+                self.step(Input::SnapshotDone { file_bytes });
             }
             SnapshotStep::Failed => {
                 self.drop_pieces();

@@ -139,6 +139,8 @@ impl Endpoint {
         if failover.ends_at.is_some_and(|ends_at| ends_at <= now) {
             let forced = failover.target.clone().filter(|_| failover.force);
             match forced {
+                // A write that is still running would be acknowledged and then lost.
+                Some(_) if !failover.is_paused => {}
                 Some(target) => {
                     let line = format!("FAILOVER to {target} time out exceeded, failing over.");
                     self.hand_over(now, target, line, out);
@@ -316,6 +318,10 @@ mod tests {
         node.tick(50, &mut out);
         assert_eq!(lines(&out)[0], "FAILOVER to any replica aborted: Replica never caught up before timeout");
         node.fail_over(100, begin("to 10.0.0.9 7001 force timeout 50"), &mut out).expect("granted");
+        out.clear();
+        node.tick(150, &mut out);
+        assert_eq!(node.failover_state(), "waiting-for-sync", "the shards may still write");
+        node.writes_are_paused();
         out.clear();
         node.tick(150, &mut out);
         assert_eq!(lines(&out)[0], "FAILOVER to 10.0.0.9:7001 time out exceeded, failing over.");

@@ -14,6 +14,7 @@ use super::failover::Ask;
 use super::history::{Offset, Standing};
 use super::link::{self, Address, LoadTo};
 use super::primary;
+use super::primary::request::{About, Request};
 use crate::observe::log::Level;
 use crate::protocol::Args;
 use std::collections::VecDeque;
@@ -92,6 +93,8 @@ pub struct Replicator {
     // ---- the shards' mode ----
     /// The arguments of REPLICAOF commands that have not taken effect, the oldest first; `None`: NO ONE.
     changes: VecDeque<Option<Address>>,
+    /// `PSYNC … FAILOVER` requests that wait until the shards' data is settled, the oldest first.
+    takeovers: VecDeque<(primary::ReplicaId, About, Request)>,
     /// The mode last requested from the shards; `None`: they have switched to it.
     ordered: Option<Mode>,
     /// Whether `ordered` was requested for the first entry of `changes`.
@@ -119,6 +122,7 @@ impl Replicator {
             loads_given_up: 0,
             marked: None,
             changes: VecDeque::new(),
+            takeovers: VecDeque::new(),
             ordered: None,
             is_changing: false,
             feeds: false,
@@ -158,9 +162,11 @@ impl Replicator {
         self.written.min(self.endpoint.offset())
     }
 
-    /// Whether more bytes of the primary may be received.
+    /// Whether more bytes of the primary may be received. A new connection's handshake waits until the shards have executed the
+    /// former stream: a command that is still on its way to a shard would otherwise run on the next data set.
     pub fn has_room(&self) -> bool {
-        self.applying.has_room() && self.endpoint.link().wants_bytes()
+        let link = self.endpoint.link();
+        link.wants_bytes() && if link.is_up() { self.applying.has_room() } else { self.applying.is_done() }
     }
 
     // ---- the start ----
@@ -202,11 +208,14 @@ impl Replicator {
 
     /// An event on the side of the replicas.
     pub fn step_replicas(&mut self, now: i64, input: primary::Input<'_>, out: &mut Vec<Output>) {
-        let asker = if let primary::Input::Sync { replica, .. } = input { Some(replica) } else { None };
-        let was_replica = self.endpoint.is_replica();
-        self.endpoint.step_replicas(now, input, &mut self.outputs);
-        if was_replica && !self.endpoint.is_replica() {
-            self.withheld = asker.map(|old_primary| (old_primary, Vec::new()));
+        if let primary::Input::Closed { replica } = input {
+            self.takeovers.retain(|(asker, ..)| *asker != replica);
+        }
+        match input {
+            primary::Input::Sync { replica, about, request: request @ Request::Psync { failover: true, .. } } => {
+                self.takeovers.push_back((replica, about, request));
+            }
+            input => self.endpoint.step_replicas(now, input, &mut self.outputs),
         }
         self.settle(now, out);
         self.go_on_changing(now, out);
@@ -403,10 +412,30 @@ impl Replicator {
         Ok(())
     }
 
-    /// Begins the oldest pending role change, once the shards have executed every command read so far and have switched to the
-    /// requested mode.
+    /// Whether the node's replication offset describes the shards' data: they have executed every command read so far, and no data
+    /// set is replacing theirs. The role may change only then.
+    fn is_data_settled(&self) -> bool {
+        self.applying.is_done() && self.load != Load::Loading
+    }
+
+    /// Answers the `PSYNC … FAILOVER` requests, once the shards' data is settled.
+    fn go_on_taking_over(&mut self, now: i64, out: &mut Vec<Output>) {
+        while self.is_data_settled()
+            && let Some((replica, about, request)) = self.takeovers.pop_front()
+        {
+            let was_replica = self.endpoint.is_replica();
+            self.endpoint.step_replicas(now, primary::Input::Sync { replica, about, request }, &mut self.outputs);
+            if was_replica && !self.endpoint.is_replica() {
+                self.withheld = Some((replica, Vec::new()));
+            }
+            self.settle(now, out);
+        }
+    }
+
+    /// Begins the oldest pending role change, once the shards' data is settled and they have switched to the requested mode.
     fn go_on_changing(&mut self, now: i64, out: &mut Vec<Output>) {
-        while !self.is_changing && self.ordered.is_none() && self.applying.is_done() {
+        self.go_on_taking_over(now, out);
+        while !self.is_changing && self.ordered.is_none() && self.is_data_settled() {
             let Some(to) = self.changes.front().cloned() else {
                 // A fully received data set may have been waiting for REPLICAOF commands that turned out to be no-ops.
                 return self.hand_over_load(out);
@@ -609,6 +638,57 @@ mod tests {
         assert!(node.endpoint().link().is_up(), "{out:?}");
     }
 
+    /// A replica whose shards have not executed the stream's last command, which ends at offset 120.
+    fn lagging(out: &mut Vec<Output>) -> (Replicator, ReplId) {
+        let (mut node, id) = (Replicator::new(node()), ReplId::from_random([9; 20]));
+        node.start_as_replica(0, address(), Some(Standing { id, offset: Offset(100), db: 0 }), out);
+        node.step_link(0, link::Input::Connected, out);
+        received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n", out);
+        (node, id)
+    }
+
+    /// Regression: the command ran on the new primary, which sent it to its replicas a second time.
+    #[test]
+    fn a_forced_failover_waits_for_the_shards() {
+        for is_closed in [false, true] {
+            let (mut out, replica) = (Vec::new(), ReplicaId(1));
+            let (mut node, id) = lagging(&mut out);
+            let request = Request::Psync { id: id.to_string().into_bytes(), offset: 121, failover: true };
+            node.step_replicas(0, primary::Input::Sync { replica, about: about(7001), request }, &mut out);
+            assert!(node.endpoint().is_replica());
+            if is_closed {
+                node.step_replicas(0, primary::Input::Closed { replica }, &mut out);
+            }
+            node.applied(0, 1, Offset(120), &mut out);
+            assert_eq!(node.endpoint().is_replica(), is_closed);
+        }
+    }
+
+    #[test]
+    fn a_new_connection_waits_for_the_former_stream() {
+        let mut out = Vec::new();
+        let (mut node, _) = lagging(&mut out);
+        assert!(node.has_room());
+        node.step_link(0, link::Input::Closed("reset".to_owned()), &mut out);
+        node.step_link(0, link::Input::Connected, &mut out);
+        assert!(!node.has_room());
+        node.applied(0, 1, Offset(120), &mut out);
+        assert!(node.has_room());
+    }
+
+    /// Regression: the shards took the new data set, and the node kept the offset of the old one.
+    #[test]
+    fn a_promotion_waits_for_a_data_set_that_is_being_swapped_in() {
+        let (mut node, mut out) = (Replicator::new(node()), Vec::new());
+        node.endpoint_mut().link_mut().config.load_to = LoadTo::Beside;
+        node.start_as_replica(0, address(), None, &mut out);
+        node.step_link(0, link::Input::Connected, &mut out);
+        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 500\r\n$3\r\nrdb", "7".repeat(40)), &mut out);
+        node.replica_of(0, None, &mut out).expect("accepted");
+        node.loaded(0, Ok(None), &mut out);
+        assert_eq!((node.endpoint().is_replica(), node.endpoint().offset()), (false, Offset(500)));
+    }
+
     #[test]
     fn the_old_primary_is_answered_when_the_shards_take_writes() {
         let (mut node, mut out) = (Replicator::new(node()), Vec::new());
@@ -616,7 +696,7 @@ mod tests {
         node.start_as_replica(0, address(), Some(stored), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
         received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n", &mut out);
-        let request = primary::request::Request::Psync { id: stored.id.to_string().into_bytes(), offset: 101, failover: true };
+        let request = Request::Psync { id: stored.id.to_string().into_bytes(), offset: 101, failover: true };
         node.step_replicas(0, primary::Input::Sync { replica: ReplicaId(1), about: about(7001), request }, &mut out);
         let answers = |out: &[Output]| out.iter().any(|output| matches!(output, Output::Replicas(primary::Output::Send { .. })));
         assert!(!node.endpoint().is_replica() && !answers(&out), "{out:?}");

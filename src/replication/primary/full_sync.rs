@@ -251,7 +251,7 @@ impl Primary {
         }
         if !replica.about.rdb_only {
             replica.state = State::Online { until_ack };
-            replica.acked_ms = now;
+            replica.heard_ms = now;
             return log(out, Level::Notice, format!("Synchronization with replica {name} succeeded"));
         }
         replica.state = State::Leaving;

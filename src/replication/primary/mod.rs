@@ -317,6 +317,7 @@ impl Primary {
     fn received(&mut self, now: i64, id: ReplicaId, bytes: &[u8], out: &mut Vec<Output>) {
         let end = self.history.offset();
         let Some((_, replica)) = self.replicas.iter_mut().find(|(found, _)| *found == id) else { return };
+        // A replica that loads its data set sends only newlines.
         replica.heard_ms = now;
         let mut input = std::mem::take(&mut replica.input);
         let good = input.acks(bytes, |ack| {
@@ -324,7 +325,6 @@ impl Primary {
             self.acknowledged = self.acknowledged.max(replica.acked.min(end));
             let on_disk = ack.on_disk.map(Offset);
             replica.acked_on_disk = replica.acked_on_disk.max(on_disk);
-            replica.acked_ms = now;
             if let State::Online { until_ack } = &mut replica.state {
                 *until_ack = false;
             }
@@ -454,7 +454,7 @@ impl Primary {
         for (id, replica) in &self.replicas {
             let is_stuck = replica.stuck_since.is_some_and(|since| now.saturating_sub(since) > timeout_ms);
             let phase = match replica.state {
-                State::Online { .. } if !replica.is_old && now.saturating_sub(replica.acked_ms) > timeout_ms => "streaming",
+                State::Online { .. } if !replica.is_old && now.saturating_sub(replica.heard_ms) > timeout_ms => "streaming",
                 State::WaitsForEnd if streams && is_stuck => "full",
                 _ => continue,
             };

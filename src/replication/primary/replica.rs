@@ -35,14 +35,12 @@ pub(super) struct Replica {
     pub in_flight: u64,
     /// The time since which none of the bytes in flight could be written; `None`: nothing is in flight.
     pub stuck_since: Option<i64>,
-    /// When bytes were last received from the replica.
+    /// When bytes were last received from the replica, or when it began to receive the stream.
     pub heard_ms: i64,
     /// The offset that it has acknowledged.
     pub acked: Offset,
     /// The offset that it has acknowledged as being on its disk (`FACK`, Redis 7.2); `None`: never.
     pub acked_on_disk: Option<Offset>,
-    /// When it last acknowledged, or began to receive the stream.
-    pub acked_ms: i64,
     /// When the replica's output began to exceed the soft limit; `None`: it is within the limit.
     pub soft_since: Option<i64>,
     pub input: Input,
@@ -137,7 +135,6 @@ impl Replica {
             heard_ms: now,
             acked: Offset(0),
             acked_on_disk: None,
-            acked_ms: now,
             soft_since: None,
             input: Input::default(),
         }
@@ -171,9 +168,9 @@ impl Replica {
         }
     }
 
-    /// Seconds since its last acknowledgement.
+    /// Seconds since its last acknowledgement or newline.
     pub fn lag_s(&self, now: i64) -> i64 {
-        if self.is_online() { now.saturating_sub(self.acked_ms).max(0) / 1000 } else { 0 }
+        if self.is_online() { now.saturating_sub(self.heard_ms).max(0) / 1000 } else { 0 }
     }
 
     /// Bytes of the stream that were emitted but not yet written. 0 while the replica waits for its snapshot: a snapshot in

@@ -298,6 +298,16 @@ fn a_snapshot_is_no_output_that_waits() {
     );
 }
 
+/// Regression: a replica whose load took longer than `repl-timeout` was disconnected, again and again.
+#[test]
+fn newlines_keep_a_replica_connected() {
+    let mut script = online(Config { repl_timeout_s: 15, ..at_once() });
+    for _ in 0..3 {
+        script.seconds(10).step(Input::Received { replica: ReplicaId(1), bytes: b"\n" });
+    }
+    assert_eq!(script.primary.replica_count(), 1);
+}
+
 #[test]
 fn pings_timeouts_and_the_backlogs_end() {
     let mut script = online(Config { repl_ping_replica_period_s: 10, repl_timeout_s: 15, repl_backlog_ttl_s: 20, ..at_once() });

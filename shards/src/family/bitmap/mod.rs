@@ -94,7 +94,7 @@ fn bit_offset(x: &Exec<'_>, text: &[u8]) -> Result<usize, Error> {
 
 fn check_offset(x: &Exec<'_>, offset: Option<i64>) -> Result<usize, Error> {
     let offset = offset.and_then(|offset| usize::try_from(offset).ok());
-    let within = offset.filter(|offset| ((offset / 8) as u64) < x.settings().proto_max_bulk_len);
+    let within = offset.filter(|offset| ((offset / 8) as u64) < x.string_bytes_max());
     within.ok_or(Error::Text("ERR bit offset is not an integer or out of range"))
 }
 

@@ -5,9 +5,7 @@
 
 use super::group::{XGROUP_CREATECONSUMER, XGROUP_SETID};
 use super::read::{READ, Reading, STREAMS, find_keys, write_key};
-use super::{
-    count, integer, is_7_2, is_replayed, no_group, parse_end, parse_id, parse_start, write_content, write_entry, write_id,
-};
+use super::{count, integer, is_7_2, no_group, parse_end, parse_id, parse_start, write_content, write_entry, write_id};
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group as CommandGroup, KeyAccess, KeySpec, Spec,
 };
@@ -520,7 +518,7 @@ impl<'a> Claim<'a> {
 }
 
 fn xclaim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let (key, now, is_replayed) = (x.key(a.at(1)), x.now, is_replayed(x));
+    let (key, now, is_replayed) = (x.key(a.at(1)), x.now, x.is_replayed());
     x.count_reading(&key);
     let (log, group) = group_mut(x, &key, a.at(2))?.ok_or_else(|| no_key_or_group(key.bytes, a.at(2)))?;
     let idle_min = integer(a.at(4)).map_err(|_| Error::Text("ERR Invalid min-idle-time argument for XCLAIM"))?;

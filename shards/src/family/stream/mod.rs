@@ -21,7 +21,6 @@ use crate::command::Args;
 use crate::error::{Error, until_nul};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::elements::bulk_item;
-use crate::keyspace::ClientId;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::value::stream::{Entry, StreamId};
@@ -119,11 +118,6 @@ fn count(text: &[u8]) -> Result<usize, Error> {
 /// How many entries a count stands for; 0: all.
 fn at_most(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
-}
-
-/// Whether the command comes from a primary, a file or an import source, and so must reproduce its original effect.
-fn is_replayed(x: &Exec<'_>) -> bool {
-    x.client == ClientId::PRIMARY || x.settings().loading || x.imports
 }
 
 /// Whether streams behave as in Redis 7.2 and later: a consumer is created by its first read, not by its first delivery; and a

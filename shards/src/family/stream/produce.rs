@@ -1,6 +1,6 @@
 //! Adding messages at most once, as in Redis 8.6: XADD's options IDMP and IDMPAUTO, XCFGSET, XIDMPRECORD.
 
-use super::{integer, is_replayed, parse_id};
+use super::{integer, parse_id};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -171,7 +171,7 @@ fn xidmprecord(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
     if let Some((_, what)) = [(producer, "producer"), (message, "idempotent")].into_iter().find(|(word, _)| word.is_empty()) {
         return Err(Error::Owned(format!("ERR {what} ID must be non-empty")));
     }
-    let (now, is_replayed) = (x.now, is_replayed(x));
+    let (now, is_replayed) = (x.now, x.is_replayed());
     let stream = x.stream_mut(&key)?.ok_or(Error::NoSuchKey)?;
     // Unlike in Redis, a deleted entry is accepted, so that its message is still remembered after the stream is rewritten as
     // commands.

@@ -2,7 +2,7 @@
 
 use super::produce::{self, IDMP, Message};
 use super::remove::{REFERENCES, Removed, parse_references};
-use super::{INVALID_ID, integer, is_7_2, is_replayed, parse_id, parse_part};
+use super::{INVALID_ID, integer, is_7_2, parse_id, parse_part};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -91,7 +91,7 @@ fn xadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let message = (!options.idmp.is_empty()).then(|| Message::new(a.slice(options.idmp.start, options.idmp.end), fields));
     // A replayed XADD (from a file or a primary) has an explicit id, unless it was a duplicate at its origin.
     if let (Some(message), NewId::Any) = (&message, options.id)
-        && let Some(id) = message.repeats(x, &key)?.or(is_replayed(x).then_some(StreamId::MIN))
+        && let Some(id) = message.repeats(x, &key)?.or(x.is_replayed().then_some(StreamId::MIN))
     {
         r.bulk(&id.text());
         return Ok(());
@@ -219,7 +219,7 @@ impl Options {
                     Some(ms) => NewId::Of(parse_part(ms).ok_or(INVALID_ID)?),
                     None => NewId::Given(parse_id(a.at(at), 0)?),
                 };
-                if !options.idmp.is_empty() && !is_replayed(x) {
+                if !options.idmp.is_empty() && !x.is_replayed() {
                     return Err(Error::Text("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
                 }
                 break;
@@ -259,7 +259,7 @@ impl Options {
             return Err(Error::Text("ERR syntax error, XTRIM must be called with a trimming strategy"));
         }
         self.limit = match limit {
-            _ if is_replayed(x) => 0,
+            _ if x.is_replayed() => 0,
             Some(_) if !self.is_rough => {
                 return Err(Error::Text("ERR syntax error, LIMIT cannot be used without the special ~ option"));
             }
@@ -445,7 +445,7 @@ fn xsetid(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             return Err(Error::Syntax);
         }
     }
-    let (key, minds_deleted) = (x.key(a.at(1)), is_7_2(x) && !is_replayed(x));
+    let (key, minds_deleted) = (x.key(a.at(1)), is_7_2(x) && !x.is_replayed());
     let log = &mut x.stream_mut(&key)?.ok_or(Error::NoSuchKey)?.log;
     if minds_deleted && id < log.max_deleted_id {
         return Err(Error::Text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));

@@ -160,7 +160,7 @@ pub(super) fn grow(bytes: &mut Vec<u8>, len: usize) {
 
 /// The sum of two lengths; an error if it exceeds the maximum string length.
 fn checked_len(x: &Exec<'_>, len: usize, added: usize) -> Result<usize, Error> {
-    let sum = len.checked_add(added).filter(|&sum| sum as u64 <= x.settings().proto_max_bulk_len);
+    let sum = len.checked_add(added).filter(|&sum| sum as u64 <= x.string_bytes_max());
     sum.ok_or(Error::StringTooLong)
 }
 
