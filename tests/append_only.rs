@@ -303,6 +303,37 @@ fn a_full_disk_refuses_writes_only(cores: usize, policy: &str) {
     assert!(acknowledged.iter().all(|key| client.run(&format!("GET {key}")) == Value::Bulk(value.clone().into())));
 }
 
+/// The way off a disk that stays full. Regression: the new files waited for the old ones, or went without the old data.
+#[test]
+fn the_files_can_move_to_another_directory_while_appending_is_off() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let disk = SmallDisk::new(folder.path(), 256);
+    let server = Server::kvcore(2, &[&options(&disk.path, "everysec")[..], &["--enable-protected-configs", "yes"]].concat());
+    let mut client = server.client();
+    ok(&mut client, &format!("SET large {}", "x".repeat(300_000)));
+    wait_until("writes are refused", || client.run("SET a 1").is_error());
+    let moves = format!("CONFIG SET dir {}", server.dir.path().display());
+    assert!(client.run(&moves).text().ends_with("set appendonly to no first"));
+    ok(&mut client, "CONFIG SET appendonly no");
+    wait_until("appending has stopped", || !client.run(&moves).is_error());
+    ok(&mut client, "CONFIG SET appendonly yes");
+    wait_until("the base is written", || client.info("persistence", "aof_rewrite_in_progress") == "0");
+    ok(&mut client, "SET large small");
+    check_loads(&server, "everysec");
+}
+
+/// Regression: the library was loaded, but not logged.
+#[test]
+fn a_function_is_logged_although_its_reply_is_dropped() {
+    let mut server = Server::kvcore(2, &["--appendonly", "yes", "--client-output-buffer-limit", "normal 1000 0 0"]);
+    let library = format!("#!lua name={}\nredis.register_function('f', function() return 7 end)", "n".repeat(2000));
+    server.client().send(&["FUNCTION", "LOAD", &library]);
+    wait_until("it is loaded", || server.client().run("FCALL f 0") == Value::Integer(7));
+    server.kill();
+    server.start_again();
+    assert_eq!(server.client().run("FCALL f 0"), Value::Integer(7));
+}
+
 #[test]
 fn a_full_disk_refuses_writes_only_with_always() {
     a_full_disk_refuses_writes_only(1, "always");

@@ -125,6 +125,10 @@ fn take_effect(node: &Node, current: &Config, next: &Config, changed: &[&Directi
         make_room_for_clients(node, next)?;
     }
     if has("dir") {
+        // Later segments would go to the new directory, and neither directory would have the whole data set.
+        if current.appendonly || node.persistence.uses_aof_directory() {
+            return Err(SetError::failed("dir", "The append-only file is in use, set appendonly to no first"));
+        }
         env::set_current_dir(&next.dir.0).map_err(|error| SetError::failed("dir", os_reason(&error)))?;
     }
     let address = ["port", "bind"].into_iter().find(|name| has(name));

@@ -32,6 +32,11 @@ pub struct Aof {
     manifest: Manifest,
     /// Whether `manifest` matches the file on disk. False while the AOF is being enabled.
     is_stored: bool,
+    /// The least number for the next segment. The node compares the numbers of its segments, so they must rise even after the
+    /// manifest has forgotten all of them.
+    next_seq: i64,
+    /// The node's `dir` in which `manifest` was read.
+    dir: PathBuf,
 }
 
 /// Why the directory could not be changed.
@@ -62,7 +67,8 @@ impl Aof {
     /// `manifest` is the manifest on disk, or an empty one.
     pub fn new(config: &Config, manifest: Manifest) -> Self {
         let stem = String::from_utf8_lossy(config.appendfilename.path().as_os_str().as_bytes()).into_owned();
-        Aof { directory: config.appenddirname.path().to_owned(), stem, manifest, is_stored: true }
+        let (next_seq, dir) = (manifest.next_incremental_seq().unwrap_or(i64::MAX), config.dir.0.clone());
+        Aof { directory: config.appenddirname.path().to_owned(), stem, manifest, is_stored: true, next_seq, dir }
     }
 
     /// Uses the manifest on disk, or an empty one if it is unreadable.
@@ -70,6 +76,13 @@ impl Aof {
         let mut aof = Aof::new(config, Manifest::default());
         aof.manifest = aof.stored_manifest();
         aof
+    }
+
+    /// Reads the manifest anew if `CONFIG SET dir` has changed the working directory.
+    pub fn follow_dir(&mut self, config: &Config) {
+        if self.dir != config.dir.0 {
+            *self = Aof { next_seq: self.next_seq, ..Aof::on_disk(config) };
+        }
     }
 
     /// There is no file to load or to append to.
@@ -119,7 +132,7 @@ impl Aof {
     /// Adds one empty segment for each core.
     pub fn open_segments(&mut self, disk: &mut impl FileLayer, cores: usize, why: &str) -> Result<Vec<Segment>, AofError> {
         let mut next = self.manifest.clone();
-        let entries = next.open_segments(&self.stem, cores).ok_or(AofError::NoMoreNumbers)?.to_vec();
+        let entries = next.open_segments(&self.stem, self.next_seq, cores).ok_or(AofError::NoMoreNumbers)?.to_vec();
         let opened: Result<Vec<Segment>, AofError> =
             entries.iter().enumerate().map(|(index, entry)| self.make_segment(disk, entry, index, cores, why)).collect();
         let opened = opened.and_then(|segments| {
@@ -128,6 +141,7 @@ impl Aof {
             } else {
                 self.manifest = next;
             }
+            self.next_seq = entries.last().map_or(self.next_seq, |last| last.seq + 1);
             Ok(segments)
         });
         if opened.is_err() {
@@ -263,7 +277,22 @@ mod tests {
     }
 
     fn empty(directory: PathBuf) -> Aof {
-        Aof { directory, stem: "appendonly.aof".to_owned(), manifest: Manifest::default(), is_stored: true }
+        Aof { directory, ..Aof::new(&Config::default(), Manifest::default()) }
+    }
+
+    /// Regression: the node took new segments for ones whose sync had failed earlier, and rewrote the file without end.
+    #[test]
+    fn no_segment_gets_the_number_of_an_earlier_one() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut aof = empty(directory.path().to_owned());
+        let first_seq = |aof: &mut Aof| aof.open_segments(&mut Disk, 2, "test").expect("opened")[0].seq.0;
+        assert_eq!(first_seq(&mut aof), 1);
+        aof.replace_base(&mut Disk, BaseFormat::Rdb, i64::MAX).expect("stored");
+        aof.remove_history(&mut Disk);
+        aof.wait_for_base();
+        assert_eq!(first_seq(&mut aof), 3);
+        aof.forget_unstored(&mut Disk);
+        assert_eq!(first_seq(&mut aof), 5);
     }
 
     /// Otherwise a power failure could lose the whole directory.

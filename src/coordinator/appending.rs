@@ -67,7 +67,9 @@ impl Coordinator {
 
     fn aof(&mut self) -> &mut Aof {
         let config = self.node.current_config();
-        self.aof.get_or_insert_with(|| Aof::on_disk(&config))
+        let aof = self.aof.get_or_insert_with(|| Aof::on_disk(&config));
+        aof.follow_dir(&config);
+        aof
     }
 
     /// Creates segments, and sends them to the requesting core.

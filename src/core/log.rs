@@ -400,6 +400,20 @@ impl Log {
         }
     }
 
+    /// Whether logging is off, and the disk refuses what was logged before.
+    pub fn is_left_failing(&self) -> bool {
+        !self.is_on() && self.is_failing() && self.writing.is_none() && self.syncing.is_none()
+    }
+
+    /// Gives up the data that is not on disk, after [`Log::is_left_failing`]. Logging resumes only with a new base, which must not
+    /// wait for these files.
+    pub fn abandon(&mut self) {
+        self.queue.clear();
+        self.unsynced.clear();
+        (self.refused_at, self.doubtful, self.retry_at_ms) = (None, None, 0);
+        (self.durable, self.synced) = (self.last, self.last);
+    }
+
     /// Records that a chunk has been written, and recycles its buffer.
     fn finish(&mut self, chunk: Chunk, len: usize) {
         chunk.segment.bytes.update(|bytes| bytes + len as u64);

@@ -498,6 +498,13 @@ impl Engine {
         if self.core.log.doubtful().is_some() {
             self.look_for_base();
         }
+        if self.core.log.is_left_failing() {
+            log::warning("Giving up what could not be written to the AOF file, as appending has stopped.");
+            self.go_on_with_log(|log, _| {
+                log.abandon();
+                Completed::Progress
+            });
+        }
         let (policy, now) = (self.core.config.appendfsync, self.core.now);
         let flush_sleep = self.core.flush_sleep;
         if flush_sleep.is_zero() || flush {

@@ -168,8 +168,8 @@ impl Engine {
         if !matches!((&action, parent), (Action::Gather(_) | Action::Move(_), Some(_))) {
             self.count_node_command(Some(caller.index), command, args, nanos, &bytes);
         }
-        if route::is_about_node(command) && bytes.first().is_some_and(|first| *first != b'-') {
-            // The command is logged and replicated verbatim.
+        if route::is_about_node(command) && !bytes.starts_with(b"-") {
+            // The command is logged and replicated verbatim, also if its reply was dropped.
             block.log.iter_mut().for_each(|log| log.push(0, caller.session.db as usize, args));
             self.core.count_dirty(1);
         }

@@ -184,9 +184,10 @@ pub struct Running {
 }
 
 impl Persistence {
-    /// Whether `appendonly` is set and the rewrite that creates the file is about to start.
+    /// Whether `appendonly` is set and the rewrite that creates the file, or begins it anew, is about to start.
     pub fn is_to_begin_appending(&self, appendonly: bool) -> bool {
-        let is_begun = self.logging.load(Ordering::Acquire) || self.aof().consecutive_failures > 0;
+        let aof = self.aof();
+        let is_begun = (self.logging.load(Ordering::Acquire) && !aof.begins_anew) || aof.consecutive_failures > 0;
         appendonly && !is_begun && self.phase() == Phase::Serving
     }
 
@@ -232,6 +233,11 @@ impl Persistence {
     /// Whether the data set can be restored from the append-only file on disk.
     pub fn is_appended(&self) -> bool {
         self.logging.load(Ordering::Acquire) && self.is_founded.load(Ordering::Acquire)
+    }
+
+    /// Whether the node writes to the append-only directory.
+    pub fn uses_aof_directory(&self) -> bool {
+        self.logging.load(Ordering::Acquire) || matches!(self.may_save(), Err(Busy::Saving(Saving::Rewrite { .. })))
     }
 
     /// The errno that prevents writing the append-only file; `None` unless some core's log is failing.
@@ -330,7 +336,8 @@ impl Persistence {
         if matches!(saving, Saving::Background) {
             rdb.last_try_s = now_s;
         }
-        rdb.after_flush &= matches!(saving, Saving::Rewrite { .. });
+        // These saves may leave the RDB file as it is.
+        rdb.after_flush &= matches!(saving, Saving::Rewrite { .. } | Saving::Replicas { .. });
         rdb.saves += u64::from(matches!(saving, Saving::Foreground(_) | Saving::Background));
         rdb.running = Some(Running { saving, began: Moment::now(), keys: 0 });
         self.keys_written.store(0, Ordering::Relaxed);
@@ -399,5 +406,25 @@ mod tests {
         persistence.close_for_another(Phase::Loading);
         persistence.release_data();
         assert!(persistence.phase() == Phase::Loading && persistence.give_up.load(Ordering::Relaxed));
+    }
+
+    #[test]
+    fn a_snapshot_for_replicas_does_not_replace_the_save_after_a_flush() {
+        let persistence = Persistence::new(0);
+        persistence.flushed_all(true);
+        persistence
+            .begin_save(Saving::Replicas { streamed: true, contents: Contents::default() }, 1)
+            .expect("nothing is running");
+        assert!(persistence.rdb().after_flush);
+    }
+
+    /// Regression: a shutdown right after a full synchronization left the files of the former data set.
+    #[test]
+    fn a_file_that_begins_anew_has_no_base_yet() {
+        let persistence = Persistence::new(0);
+        persistence.logging.store(true, Ordering::Release);
+        assert!(!persistence.is_to_begin_appending(true));
+        persistence.aof().begins_anew = true;
+        assert!(persistence.is_to_begin_appending(true));
     }
 }

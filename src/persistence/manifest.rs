@@ -161,12 +161,12 @@ impl Manifest {
         last.map(|entry| entry.seq).into_iter().chain(replaced).fold(0, i64::max).checked_add(1)
     }
 
-    /// Adds `count` incremental files named `<stem>.<seq>.incr.aof`, one for each core, and returns them. `None`, with nothing
-    /// changed, when there are no more numbers.
+    /// Adds `count` incremental files named `<stem>.<seq>.incr.aof`, one for each core, and returns them. No number is below
+    /// `least_seq`. `None`, with nothing changed, when there are no more numbers.
     ///
     /// A rewrite begins with this: until its base is complete, the old files and the new segments together are the data.
-    pub fn open_segments(&mut self, stem: &str, count: usize) -> Option<&[Entry]> {
-        let first = self.next_incremental_seq()?;
+    pub fn open_segments(&mut self, stem: &str, least_seq: i64, count: usize) -> Option<&[Entry]> {
+        let first = self.next_incremental_seq()?.max(least_seq);
         let end = first.checked_add(i64::try_from(count).ok()?)?;
         let name = |seq| format!("{stem}.{seq}.incr.aof").into_bytes();
         self.incremental.extend((first..end).map(|seq| Entry { name: name(seq), seq, kind: Kind::Incremental }));
@@ -194,7 +194,7 @@ impl Manifest {
     pub fn new_generation(&self, stem: &str, format: BaseFormat, segments: usize) -> Option<Manifest> {
         let mut next = self.clone();
         let first = next.next_incremental_seq()?;
-        next.open_segments(stem, segments)?;
+        next.open_segments(stem, 1, segments)?;
         next.replace_base(stem, format, first)?;
         Some(next)
     }
@@ -479,7 +479,7 @@ file appendonly.aof.3.incr.aof seq 3 type i
     #[test]
     fn during_a_rewrite_old_and_new_segments_are_the_data() {
         let mut manifest = good("file x.1.base.rdb seq 1 type b\nfile x.1.incr.aof seq 1 type i\n");
-        let opened: Vec<i64> = manifest.open_segments("x", 2).expect("numbers").iter().map(|entry| entry.seq).collect();
+        let opened: Vec<i64> = manifest.open_segments("x", 1, 2).expect("numbers").iter().map(|entry| entry.seq).collect();
         assert_eq!(opened, [2, 3]);
         assert_eq!(manifest.load_order().count(), 4);
         manifest.replace_base("x", BaseFormat::Rdb, 2).expect("numbers");
@@ -493,7 +493,7 @@ file appendonly.aof.3.incr.aof seq 3 type i
         let manifest = good("file x.9.incr.aof seq 9 type h\nfile x.4.base.aof seq 4 type h\nfile x.3.incr.aof seq 3 type i\n");
         assert_eq!((manifest.next_base_seq(), manifest.next_incremental_seq()), (Some(5), Some(10)));
         let mut full = good("file x seq 9223372036854775806 type i\n");
-        assert!(full.open_segments("x", 2).is_none() && full.incremental().len() == 1);
+        assert!(full.open_segments("x", 1, 2).is_none() && full.incremental().len() == 1);
     }
 
     /// Fails after `steps_left` operations, and records the calls.

@@ -307,7 +307,7 @@ mod tests {
     fn a_start_has_the_files_and_their_names_on_disk() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (stem, directory, mut files) = ("file".to_owned(), folder.path().to_owned(), Manifest::default());
-        let entries = files.open_segments(&stem, 1).expect("there are numbers left");
+        let entries = files.open_segments(&stem, 1, 1).expect("there are numbers left");
         std::fs::write(entries[0].path(&directory), "").expect("written");
         let (engine, mut disk) = (lone_engine().0, Noting::default());
         let place = Place { manifest: directory.join("file.manifest"), directory, stem };
@@ -321,8 +321,8 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (stem, directory, mut files) = ("file".to_owned(), folder.path().to_owned(), Manifest::default());
         let (head, path) = (Line { core: 0, cores: 1 }.head(), |entry: &Entry| entry.path(folder.path()));
-        let first = files.open_segments(&stem, 1).expect("there are numbers left")[0].clone();
-        let second = files.open_segments(&stem, 1).expect("there are numbers left")[0].clone();
+        let first = files.open_segments(&stem, 1, 1).expect("there are numbers left")[0].clone();
+        let second = files.open_segments(&stem, 1, 1).expect("there are numbers left")[0].clone();
         std::fs::write(path(&first), &head).expect("written");
         let text = [head.clone(), Line::after(SegmentSeq(first.seq), head.len() as u64)].concat();
         std::fs::write(path(&second), &text).expect("written");
@@ -406,7 +406,7 @@ mod tests {
     fn an_interrupted_start_makes_no_difference_to_the_next() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (stem, directory, mut files) = ("file".to_owned(), folder.path().to_owned(), Manifest::default());
-        let entries = files.open_segments(&stem, 9).expect("there are numbers left");
+        let entries = files.open_segments(&stem, 1, 9).expect("there are numbers left");
         let paths: Vec<_> = entries.iter().map(|entry| entry.path(&directory)).collect();
         let place = Place { manifest: directory.join("file.manifest"), directory, stem };
         let (node, config) = (lone_engine().0.core.node.clone(), Config::default());

@@ -162,8 +162,9 @@ impl Coordinator {
             Err(LoadError::NodeEnds) => Err("the node ends".to_owned()),
             Err(LoadError::Fatal(why)) => Err(why),
         };
-        if config.appendonly {
-            // The existing append-only file is unrelated to this data set, so it must start over.
+        if config.appendonly || persistence.logging.load(Ordering::Acquire) {
+            // The existing append-only file is unrelated to this data set, so it must start over. It may still be in use although
+            // `appendonly` is off, and that may be on again before the first core notices.
             persistence.is_founded.store(false, Ordering::Release);
             persistence.aof().begins_anew = true;
         }
