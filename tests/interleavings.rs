@@ -723,3 +723,56 @@ fn a_write_happens_after_it_is_sent_and_before_the_message_behind_it() {
         }
     }
 }
+
+// ---- pauses and settings ----
+
+/// Regression: the node took its own throttling for CLIENT PAUSE, and dropped the commands of a client that had finished sending.
+#[test]
+fn writes_that_a_slow_save_holds_back_run_after_the_end_of_input() {
+    let server = Server::following(TWO, &["--rdb-key-save-delay", "100"]);
+    let (mut admin, mut writer) = (server.client(), server.client());
+    ok(&mut admin, "DEBUG POPULATE 10000 key 1000");
+    ok(&mut admin, "CONFIG SET rdbcompression no");
+    admin.run("BGSAVE");
+    writer.send_raw(&(0..10_000).flat_map(|key| encode(&["SET", &format!("key:{key}"), "new"])).collect::<Vec<u8>>());
+    std::thread::sleep(4 * MOMENT);
+    writer.shutdown_write();
+    assert_eq!(writer.read_until_closed(PATIENCE).map(|replies| replies.len()), Ok(10_000 * "+OK\r\n".len()));
+}
+
+/// Regression: a core refused its part of an MSET that was acknowledged already, and aborted.
+#[test]
+fn a_replica_may_become_read_only_under_writes() {
+    let server = Server::following(THREE, &["--replica-read-only", "no"]);
+    server.follow(harness::free_port());
+    let keys = [0, 1, 2].map(|core| key_of(core, 3, "key"));
+    let ended = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _ends = harness::Ends(&ended);
+        for mut writer in [(); 4].map(|()| server.client()) {
+            let (ended, write) = (&ended, vec!["MSET", &keys[0], "1", &keys[1], "1", &keys[2], "1"]);
+            scope.spawn(move || {
+                while !ended.load(Ordering::SeqCst) {
+                    writer.pipeline(&vec![write.clone(); 16]);
+                }
+            });
+        }
+        let mut admin = server.client();
+        for value in ["yes", "no"].repeat(500) {
+            ok(&mut admin, &format!("CONFIG SET replica-read-only {value}"));
+        }
+    });
+}
+
+/// Regression: a command on all shards served the blocked client, which changed the list during the pause.
+#[test]
+fn a_read_of_all_shards_serves_nobody_during_a_pause() {
+    let server = Server::following(TWO, &[]);
+    let [mut waits, mut client] = [(); 2].map(|()| server.client());
+    waits.send(&["BLPOP", "list", "0"]);
+    blocked(&server, 1);
+    ["MULTI", "RPUSH list 1", "CLIENT PAUSE 100000 WRITE", "EXEC"].into_iter().for_each(|line| _ = client.run(line));
+    assert_eq!([client.run("DBSIZE"), client.run("LLEN list")].map(|reply| reply.integer()), [1, 1]);
+    ok(&mut client, "CLIENT UNPAUSE");
+    assert_eq!(waits.reply().items()[1].text(), "1");
+}

@@ -232,6 +232,32 @@ fn the_invalidation_for_one_s_own_write_comes_with_its_reply() {
     }
 }
 
+/// Regression: a read that had to wait for room lost its CLIENT CACHING.
+#[test]
+fn every_read_of_a_long_pipeline_can_opt_in() {
+    let server = Server::kvcore(2, &["--enable-debug-command", "yes"]);
+    let mut client = server.client3();
+    client.run("DEBUG POPULATE 1000 key 20000");
+    client.run("CLIENT TRACKING on OPTIN");
+    let lines = (0..1000).flat_map(|key| ["CLIENT CACHING yes".to_owned(), format!("GET key:{key}")]);
+    client.pipeline(&lines.map(|line| harness::words(&line)).collect::<Vec<_>>());
+    assert_eq!(server.client().info("stats", "tracking_total_keys"), "1000");
+}
+
+/// Regression: with REDIRECT tracking began only after the transaction.
+#[test]
+fn redirected_tracking_may_begin_in_a_transaction() {
+    for program in PROGRAMS {
+        let server = Server::start(program, &[]);
+        let (mut client, mut hears) = (server.client(), server.client());
+        let begins = format!("CLIENT TRACKING on REDIRECT {}", hears.run("CLIENT ID").integer());
+        hears.run("SUBSCRIBE __redis__:invalidate");
+        ["MULTI", &begins, "GET k", "EXEC"].into_iter().for_each(|line| _ = client.run(line));
+        server.client().run("SET k 1");
+        assert_eq!(invalidated(&hears.message()), Some(vec!["k".to_owned()]), "{program:?}");
+    }
+}
+
 /// Nobody tracked when the operation took its keys from two cores.
 #[test]
 fn tracking_may_begin_in_a_transaction() {

@@ -35,6 +35,9 @@ pub struct Client {
     /// EXEC has begun and waits for other cores: the connection stays until all of the transaction has run.
     pub in_block: bool,
     pub subscriptions: Option<Box<Subscriptions>>,
+    /// The client's next command ends subscriptions, and waits until the core has shown this many held messages in all; see
+    /// [`Core::owes_messages`](super::Core::owes_messages).
+    pub(super) owed_messages: Option<u64>,
     pub blocked: Option<Box<Blocked>>,
     /// CLIENT TRACKING. `None`: it is off.
     pub tracking: Option<Box<Tracking>>,
@@ -150,6 +153,7 @@ impl Client {
             transaction: None,
             in_block: false,
             subscriptions: None,
+            owed_messages: None,
             blocked: None,
             tracking: None,
             hears_for_others: false,

@@ -34,7 +34,11 @@ pub(super) type Message = Box<dyn FnOnce(&mut Core) + Send>;
 
 /// Held messages for a core's subscribers and monitors. The first waits for the disk, and the others queue behind it.
 #[derive(Default)]
-pub struct LaterMessages(VecDeque<(Until, Message)>);
+pub struct LaterMessages {
+    queue: VecDeque<(Until, Message)>,
+    /// Number of messages that have left the queue so far.
+    shown: u64,
+}
 
 impl Core {
     /// Gives this core's subscribers or monitors a message, as soon as `until` is over and all messages before it are out.
@@ -42,24 +46,29 @@ impl Core {
         if self.shows_now(until) {
             return message(self);
         }
-        self.later_messages.0.push_back((until.clone(), Box::new(message)));
+        self.later_messages.queue.push_back((until.clone(), Box::new(message)));
         self.show_later_messages();
     }
 
     pub fn show_later_messages(&mut self) {
-        while self.later_messages.0.front().is_some_and(|(until, _)| self.may_show(until)) {
-            self.later_messages.0.pop_front().into_iter().for_each(|(_, message)| message(self));
+        while self.later_messages.queue.front().is_some_and(|(until, _)| self.may_show(until)) {
+            self.later_messages.shown += 1;
+            self.later_messages.queue.pop_front().into_iter().for_each(|(_, message)| message(self));
         }
     }
 
-    /// Whether a subscriber may still have held messages. They must be delivered before its subscription ends.
-    pub fn owes_messages(&self, index: usize) -> bool {
-        !self.later_messages.0.is_empty() && self.connections[index].client.is_subscribed()
+    /// Whether a subscriber may still have held messages, which must be delivered before its subscription ends. Only those count
+    /// that were held at the first call: under load the queue never becomes empty.
+    pub fn owes_messages(&mut self, index: usize) -> bool {
+        let (LaterMessages { queue, shown }, client) = (&self.later_messages, &mut self.connections[index].client);
+        let owed = client.owed_messages.take().unwrap_or(shown + queue.len() as u64);
+        client.owed_messages = Some(owed).filter(|owed| owed > shown && client.is_subscribed());
+        client.owed_messages.is_some()
     }
 
     /// Whether a message can be delivered now, without waiting for the disk or for earlier messages.
     pub fn shows_now(&self, until: &Until) -> bool {
-        self.later_messages.0.is_empty() && self.may_show(until)
+        self.later_messages.queue.is_empty() && self.may_show(until)
     }
 
     /// Messages need not wait for this core's own log, as connection output waits for it anyway. While disk writes fail,
@@ -95,6 +104,25 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::connection::Connection;
+    use crate::core::pubsub::Kind;
+    use crate::simulation::node::lone_engine;
+    use kvshard::keyspace::ClientId;
+
+    #[test]
+    fn a_subscriber_that_leaves_waits_for_no_later_message() {
+        let core = &mut lone_engine().0.core;
+        let index = core.connections.insert(Connection::new(ClientId(1), -1, 1, String::new(), String::new(), false, 0));
+        core.subscribe(Kind::Channel, b"news", index);
+        let [earlier, later] = [(); 2].map(|()| Undurable::default());
+        core.show(&earlier.until(), |_| {});
+        assert!(core.owes_messages(index));
+        core.show(&later.until(), |_| {});
+        assert!(core.owes_messages(index));
+        drop(earlier);
+        core.show_later_messages();
+        assert!(!core.owes_messages(index));
+    }
 
     #[test]
     fn a_position_holds_until_it_is_reached_or_forgotten() {

@@ -8,12 +8,17 @@ use std::collections::VecDeque;
 /// The place of one awaited reply.
 pub type Place = u32;
 
+/// Bytes that a connection may keep allocated for replies that have left.
+const KEPT_BYTES_MAX: usize = 256 << 10;
+
 #[derive(Default)]
 pub struct Reorder {
     /// The place of `entries[0]`; places count up and wrap.
     first: Place,
     entries: VecDeque<Entry>,
     held: Vec<u8>,
+    /// Bytes of `held` that have been moved to the output already.
+    passed_bytes: usize,
     /// Messages that go out before the reply of a place, and after all replies before that one.
     messages: VecDeque<(Place, Vec<u8>)>,
 }
@@ -42,7 +47,7 @@ impl Reorder {
 
     /// Bytes held behind awaited replies.
     pub fn held_bytes(&self) -> usize {
-        self.held.len() + self.messages.iter().map(|(_, messages)| messages.len()).sum::<usize>()
+        self.held.len() - self.passed_bytes + self.messages.iter().map(|(_, messages)| messages.len()).sum::<usize>()
     }
 
     /// Takes the place for a reply that another core will give.
@@ -103,11 +108,10 @@ impl Reorder {
             self.advance(out);
             while let Some(Entry::Held { start, end }) = self.entries.front() {
                 out.extend_from_slice(&self.held[*start..*end]);
+                self.passed_bytes += *end - *start;
                 self.advance(out);
             }
-            if self.entries.is_empty() {
-                self.held.clear();
-            }
+            self.free_passed();
         } else if let Some(entry @ (Entry::Awaited | Entry::Unwanted)) = self.entries.get_mut(index) {
             let start = self.held.len();
             self.held.extend_from_slice(reply);
@@ -116,6 +120,26 @@ impl Reorder {
             debug_assert!(false, "a reply came for a place that awaits none");
         }
         is_wanted
+    }
+
+    /// Frees the replies that have left `held`. The queue of a client that sends without a break never becomes empty.
+    #[inline]
+    fn free_passed(&mut self) {
+        if self.entries.is_empty() && self.held.capacity() <= KEPT_BYTES_MAX {
+            self.held.clear();
+        } else if self.entries.is_empty() || self.passed_bytes > KEPT_BYTES_MAX.max(self.held.len() / 2) {
+            let old = std::mem::take(&mut self.held);
+            for entry in &mut self.entries {
+                if let Entry::Held { start, end } = entry {
+                    let reply = &old[*start..*end];
+                    (*start, *end) = (self.held.len(), self.held.len() + reply.len());
+                    self.held.extend_from_slice(reply);
+                }
+            }
+        } else {
+            return;
+        }
+        self.passed_bytes = 0;
     }
 
     fn advance(&mut self, out: &mut Vec<u8>) {
@@ -167,5 +191,26 @@ mod tests {
         reorder.message_before(blocked, &mut out).extend_from_slice(b"another ");
         reorder.fill(blocked, b"served", &mut out);
         assert_eq!(String::from_utf8_lossy(&out), "first subscribed message another served");
+    }
+
+    /// Regression: such replies counted against the client's output limit, and their memory stayed with the connection.
+    #[test]
+    fn replies_that_have_left_are_freed() {
+        let (mut reorder, reply) = (Reorder::default(), |round: u8| vec![round; KEPT_BYTES_MAX / 3]);
+        let mut awaited = Vec::new();
+        for round in 0..50 {
+            awaited.push(reorder.await_reply());
+            let start = reorder.held().len();
+            reorder.held().extend(reply(round));
+            reorder.held_reply(start);
+            if round > 0 {
+                let mut out = Vec::new();
+                reorder.fill(awaited[usize::from(round) - 1], b"", &mut out);
+                assert!(out == reply(round - 1) && reorder.held_bytes() == out.len() && reorder.held.len() < 2 * KEPT_BYTES_MAX);
+            }
+        }
+        reorder.held().reserve(2 * KEPT_BYTES_MAX);
+        reorder.fill(awaited[49], b"", &mut Vec::new());
+        assert_eq!(reorder.held.capacity(), 0);
     }
 }

@@ -44,6 +44,8 @@ pub enum Verdict {
 pub struct NodeSpecial {
     /// CLIENT PAUSE is on; `true`: for writes only.
     pub paused: Option<bool>,
+    /// Nobody has asked for the pause: writes only wait for a save or for the replication stream to catch up.
+    pub is_throttled: bool,
     pub phase: Phase,
     /// Loading has only just begun, so clients wait instead of getting -LOADING.
     pub loads_briefly: bool,

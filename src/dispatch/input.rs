@@ -425,7 +425,8 @@ impl Engine {
                     return true;
                 }
                 Verdict::Pause => {
-                    self.stalled.add(index, &mut self.core.connections[index], WaitsFor::PauseEnd);
+                    let what = if self.special.is_throttled { WaitsFor::ThrottleEnd } else { WaitsFor::PauseEnd };
+                    self.stalled.add(index, &mut self.core.connections[index], what);
                     return false;
                 }
                 Verdict::Soon => {
@@ -472,20 +473,23 @@ impl Engine {
             self.stalled.add(index, connection, WaitsFor::Replies);
             return false;
         }
-        connection.client.last_command = Some(command);
-        if command.is_script() {
-            return self.start_script(index, command, args, target, key);
-        }
+        let before = connection.client.last_command.replace(command);
+        let mut started = true;
         match target {
+            _ if command.is_script() => started = self.start_script(index, command, args, target, key),
             Target::One(shard) if shard == self.core.id => self.run_here(index, command, args, key),
             Target::One(shard) if self.run_asleep(index, shard, command, args, key, uses) => {
                 self.core.counters.on_sleeping_cores += 1
             }
-            Target::One(shard) => return self.send(index, shard, command, args, key),
+            Target::One(shard) => started = self.send(index, shard, command, args, key),
             Target::Several | Target::AllShards => self.begin_spanning(index, command, args, target == Target::AllShards),
-            Target::Node => return self.run_node_command(index, command, args),
+            Target::Node => started = self.run_node_command(index, command, args),
         }
-        true
+        if !started {
+            // CLIENT CACHING must still apply when the command is retried.
+            self.core.connections[index].client.last_command = before;
+        }
+        started
     }
 
     /// Runs a command on this core's own shard.

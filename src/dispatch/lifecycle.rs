@@ -205,17 +205,17 @@ impl Engine {
         let node = &self.core.node;
         let replication = &node.replication;
         let phase = node.persistence.phase();
-        let too_many_records = node.persistence.full_shards.load(Ordering::Relaxed) > 0;
         if phase.hides_data() != self.special.phase.hides_data() {
             self.loads_since_ms = self.core.now;
         }
-        // Writes are paused by a failover, by a shutdown that waits for replicas, and by a replication stream that its reader
-        // cannot keep up with.
-        let pauses_writes = node.shutdown.until_ms() != 0
-            || replication.pauses_writes.load(Ordering::Acquire)
+        // Writes are paused by a failover, and by a shutdown that waits for replicas.
+        let pauses_writes = node.shutdown.until_ms() != 0 || replication.pauses_writes.load(Ordering::Acquire);
+        let asked = node.pause.active(self.core.now).or(pauses_writes.then_some(true));
+        let is_behind = node.persistence.full_shards.load(Ordering::Relaxed) > 0
             || replication.queued_bytes.load(Ordering::Relaxed) > QUEUED_STREAM_MAX;
         self.special = NodeSpecial {
-            paused: node.pause.active(self.core.now).or((too_many_records || pauses_writes).then_some(true)),
+            paused: asked.or(is_behind.then_some(true)),
+            is_throttled: is_behind && asked.is_none() && !phase.is_last_save(),
             phase,
             loads_briefly: phase.hides_data() && self.loads_briefly(),
             monitored: node.monitors.load(Ordering::Relaxed) > 0,
@@ -340,7 +340,7 @@ impl Engine {
         // Poll soon for a pause that has no deadline, and for whatever else stalled clients wait for.
         let pause_end = if self.stalled.has(WaitsFor::Room) || self.stalled.has(WaitsFor::Replies) {
             1
-        } else if !self.stalled.has(WaitsFor::PauseEnd) && !self.operations.has_held_back() {
+        } else if !self.stalled.has_paused() && !self.operations.has_held_back() {
             cron
         } else {
             (pause_until - wall_ms()).max(1) as u64
@@ -524,7 +524,8 @@ impl Engine {
         let waits = connection.client.blocked.is_some() || matches!(connection.stall, Stall::Paused | Stall::AwaitingBlock(_));
         let exempt =
             waits || connection.client.is_subscribed() || connection.client.special.0 & (Special::MONITOR | Special::LOADER) != 0;
-        if timeout_ms > 0 && !exempt && self.core.now - connection.link.last_interaction_ms > timeout_ms {
+        let is_silent = timeout_ms > 0 && self.core.now - connection.link.last_interaction_ms > timeout_ms;
+        if is_silent && !exempt && !self.stalled.is_throttled(index) {
             crate::observe::log::verbose("Closing idle client");
             self.core.close(index, false);
         }

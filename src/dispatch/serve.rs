@@ -22,12 +22,16 @@ impl Engine {
         }
     }
 
+    /// Serving changes data, so keys stay ready until a pause is over. The same goes for keys filled during loading: later commands
+    /// in the file may empty them.
+    fn may_serve(&self) -> bool {
+        self.special.paused.is_none() && !self.core.loading
+    }
+
     /// Serves the clients whose keys were filled on this core's shard.
     pub(super) fn serve_blocked(&mut self) {
         let mut served = Vec::new();
-        // Serving changes data, so the keys stay ready until a pause is over. The same goes for keys filled during loading: later
-        // commands in the file may empty them.
-        if self.special.paused.is_some() || self.core.loading {
+        if !self.may_serve() {
             return;
         }
         // A key may have expired since the command that filled it was read.
@@ -57,7 +61,7 @@ impl Engine {
         if !is_ready {
             return Vec::new();
         }
-        if self.core.loading {
+        if !self.may_serve() {
             // Lent keys are marked ready when they are returned to their shards.
             if let Workplace::Shards(shards) = &mut block.place {
                 std::mem::take(&mut block.filled).into_iter().for_each(|(shard, key)| shards[shard].waiters.put_ready(key));

@@ -16,12 +16,15 @@ pub enum WaitsFor {
     NextTurn,
     /// The end of CLIENT PAUSE or another temporary pause.
     PauseEnd,
+    /// The end of a pause that only slows writers down. The client does not know of it, so its commands run even if it hangs up,
+    /// and the node stops reading from it instead of buffering its input.
+    ThrottleEnd,
 }
 
 impl WaitsFor {
     fn stall(self) -> Stall {
         match self {
-            WaitsFor::Room | WaitsFor::Replies | WaitsFor::NextTurn => Stall::BackPressure,
+            WaitsFor::Room | WaitsFor::Replies | WaitsFor::NextTurn | WaitsFor::ThrottleEnd => Stall::BackPressure,
             WaitsFor::PauseEnd => Stall::Paused,
         }
     }
@@ -45,6 +48,15 @@ impl Stalled {
     /// Whether any connection waits for this.
     pub fn has(&self, what: WaitsFor) -> bool {
         self.0.iter().any(|(_, other)| *other == what)
+    }
+
+    /// Whether any connection waits for the end of a pause of either kind.
+    pub fn has_paused(&self) -> bool {
+        self.has(WaitsFor::PauseEnd) || self.has(WaitsFor::ThrottleEnd)
+    }
+
+    pub fn is_throttled(&self, index: usize) -> bool {
+        self.0.contains(&(index, WaitsFor::ThrottleEnd))
     }
 
     pub fn waits_for_turn(&self, index: usize) -> bool {
@@ -79,7 +91,7 @@ impl Engine {
             WaitsFor::Room => !is_congested && !connection.link.awaits_enough(),
             WaitsFor::Replies => connection.link.reorder.is_empty(),
             WaitsFor::NextTurn => true,
-            WaitsFor::PauseEnd => !is_paused,
+            WaitsFor::PauseEnd | WaitsFor::ThrottleEnd => !is_paused,
         });
         self.core.to_resume.extend(resumed);
     }

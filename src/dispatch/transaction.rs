@@ -3,7 +3,6 @@
 use super::Engine;
 use super::gate;
 use super::gather::Measured;
-use super::lending::Scope;
 use super::lending::program::{Block, Workplace};
 use super::mesh::{OperationId, Request};
 use super::operations::Caller;
@@ -250,26 +249,20 @@ impl Engine {
             let error = Error::Text("EXECABORT Transaction discarded because of previous errors.");
             return self.reply_with(index, |reply| reply.error(&error));
         }
-        let denied = self.denied_in(index, &queue);
         let unshown = self.special.monitored.then(|| (command, args.to_buf()));
         let commands = || queue.iter().map(|(command, args)| (*command, args.args()));
         let asks = commands().any(|(command, _)| !matches!(command.run, Run::Shard(_)));
         // A script may use any key, and the commands before it cannot be taken back.
         let needs_all = commands().any(|(command, args)| command.is_script() || route::is_about_all(command, args));
-        let mut needs = if needs_all { self.whole_shards() } else { self.needs_of(commands(), db, &watched) };
-        // A block with no keys to lock may have node commands that query other cores: it runs as an operation on this shard with
-        // an empty key set.
+        let needs = if needs_all { self.whole_shards() } else { self.needs_of(commands(), db, &watched) };
         let local = needs.iter().all(|(shard, _)| *shard == self.core.id);
         let check_watch = (!watched.is_empty()).then_some(client);
-        if local && !asks && self.run_exec_here(index, &queue, &denied, check_watch, &unshown) {
+        if local && !asks && self.run_exec_here(index, &queue, check_watch, &unshown) {
             return;
-        }
-        if needs.is_empty() {
-            needs.push((self.core.id, Scope::Keys { keys: [].into(), db: Some(db) }));
         }
         let flushes = needs_all && queue.iter().any(|(command, args)| self.flushes(command, args.args()));
         let mut block = Block::new(queue, true);
-        (block.unshown, block.denied, block.flushes) = (unshown, denied, flushes);
+        (block.unshown, block.flushes) = (unshown, flushes);
         if block.commands.is_empty() {
             Reply::new(&mut block.out, false).array(0);
         }
@@ -280,22 +273,22 @@ impl Engine {
         self.begin(index, needs, block, check_watch);
     }
 
-    /// The queued commands that the client's user may not run any more, by position, with their replies.
-    fn denied_in(&mut self, index: usize, queue: &[(&'static Registered, ArgsBuf)]) -> Vec<(usize, Error)> {
-        let mut refused = Vec::new();
-        if !self.core.connections[index].client.special.has(Special::RESTRICTED) {
-            return refused;
-        }
-        for (at, (command, args)) in queue.iter().enumerate() {
-            let user = &self.core.connections[index].client.user;
-            if let Err(denied) = command.is_allowed(user, args.args()) {
-                self.log_denied(index, command, args.args(), denied, Context::Multi);
-                let error = denied.error_in_exec();
-                self.core.counters.error_reply(format!("-{}", error.text()).as_bytes());
-                refused.push((at, error));
-            }
-        }
-        refused
+    /// Checks a queued command just before it runs: the user or its rules may have changed since, even within the transaction.
+    /// True: it may not run, and its error was appended to `out`.
+    pub(super) fn is_denied_in_exec(
+        &mut self,
+        caller: Caller,
+        (command, args): &(&'static Registered, ArgsBuf),
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let client = self.is_alive(caller).then(|| &self.core.connections[caller.index].client);
+        let restricted = client.filter(|client| client.special.has(Special::RESTRICTED));
+        let Some(Err(denied)) = restricted.map(|client| command.is_allowed(&client.user, args.args())) else { return false };
+        self.log_denied(caller.index, command, args.args(), denied, Context::Multi);
+        let start = out.len();
+        Reply::new(out, false).error(&denied.error_in_exec());
+        self.core.counters.error_reply(&out[start..]);
+        true
     }
 
     /// Records a denied command in ACL LOG. `context`: where the command was issued.
@@ -316,7 +309,6 @@ impl Engine {
         &mut self,
         index: usize,
         queue: &[(&'static Registered, ArgsBuf)],
-        denied: &[(usize, Error)],
         check_watch: Option<ClientId>,
         unshown: &Option<(&'static Registered, ArgsBuf)>,
     ) -> bool {
@@ -332,7 +324,6 @@ impl Engine {
         }
         let mut block = Block::new(queue.to_vec(), true);
         block.unshown.clone_from(unshown);
-        block.denied = denied.to_vec();
         block.place = Workplace::Own;
         if broken {
             block.break_off(self.core.connections[index].client.session.resp3);

@@ -26,7 +26,7 @@ impl Engine {
             ("deadlines, or clients that were served early", !self.blocked.is_at_rest()),
             ("requests that are not answered", self.hops_outstanding > 0),
             ("connections that wait for room", self.stalled.has(WaitsFor::Room)),
-            ("paused connections", self.stalled.has(WaitsFor::PauseEnd)),
+            ("paused connections", self.stalled.has_paused()),
             ("jobs that wait for connections", !self.awaiting_arrivals.is_empty()),
             ("unfinished batches", !self.unfinished.is_empty()),
             ("operations that wait for segments", !self.awaiting_segments.is_empty()),

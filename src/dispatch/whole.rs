@@ -112,10 +112,8 @@ fn run_gathered(
 ) -> Outcome {
     let hasher = scratch.hasher.clone();
     let mut keys: Vec<Box<[u8]>> = Vec::new();
+    // A key may be named twice; the second move finds nothing.
     let lend = |key: &[u8], keys: &mut Vec<Box<[u8]>>, shards: &mut [Box<Shard>], scratch: &mut Shard| {
-        if keys.iter().any(|known| **known == *key) {
-            return;
-        }
         keys.push(key.into());
         let placed = hasher.key(key);
         let owner = &mut shards[hasher.shard_of(placed.slot)];

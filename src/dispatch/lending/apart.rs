@@ -33,6 +33,7 @@ use crate::observe::slowlog::SlowEntry;
 use crate::replication::encoded::Encoded;
 use kvshard::command::{ArgsBuf, Split};
 use kvshard::keyspace::slot::SlotId;
+use kvshard::settings::Replica;
 use kvshard::split::by_owner;
 use kvshard::{Args, Reply};
 use std::sync::Arc;
@@ -167,8 +168,13 @@ impl Engine {
         let core = &mut self.core;
         let shard = core.shard.as_mut().expect("a shard with locked keys is in place");
         let follows = std::mem::replace(&mut shard.effects.enabled, false);
+        // `replica-read-only` may have been set since the command was admitted.
+        let role = shard.settings.replica;
+        if role == Replica::ReadOnly && !session.is_loader {
+            shard.settings.replica = Replica::Writable;
+        }
         let outcome = run.run_on(core.id, shard, core.now, &mut core.counters, &mut self.reply);
-        shard.effects.enabled = follows;
+        (shard.effects.enabled, shard.settings.replica) = (follows, role);
         assert!(!outcome.failed && outcome.wait.is_none(), "a command that can be divided does not fail");
         let slow = self.account(&run, shown, &outcome);
         self.publish_events();

@@ -120,7 +120,8 @@ impl Engine {
         (0..self.core.node.cores).map(|shard| (shard, Scope::Shard)).collect()
     }
 
-    /// The keys that commands (and a transaction's watches) need, by shard.
+    /// The keys that commands (and a transaction's watches) need, by shard. Without keys: an empty set on this core's shard, as an
+    /// operation runs when its last grant arrives.
     pub(in crate::dispatch) fn needs_of<'a>(
         &self,
         commands: impl Iterator<Item = (&'static Registered, Args<'a>)>,
@@ -142,7 +143,8 @@ impl Engine {
             keys.dedup();
         }
         let needs = by_shard.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty());
-        needs.map(|(shard, keys)| (shard, Scope::Keys { keys: keys.into(), db })).collect()
+        let needs: Vec<_> = needs.map(|(shard, keys)| (shard, Scope::Keys { keys: keys.into(), db })).collect();
+        if needs.is_empty() { vec![(self.core.id, Scope::Keys { keys: [].into(), db })] } else { needs }
     }
 
     /// Starts an operation for a connection, which waits for it.
@@ -411,6 +413,11 @@ impl Engine {
             #[cfg(test)]
             crate::core::witness::tell(crate::core::witness::Event::Block { client: caller.session.client, ends: false });
         }
+        if block.is_exec && block.next > 0 && self.is_alive(*caller) {
+            // The command that has waited for other cores may have changed the session or the configuration.
+            *caller = self.caller(caller.index);
+            block.follow_settings(&self.core.scratch.settings);
+        }
         if let Some(moving) = block.moving.take() {
             self.keys_have_moved(*caller, block, moving);
         }
@@ -423,8 +430,7 @@ impl Engine {
             }
             let at = block.next;
             block.next += 1;
-            if let Ok(denied) = block.denied.binary_search_by_key(&at, |(at, _)| *at) {
-                Reply::new(&mut block.out, false).error(&block.denied[denied].1);
+            if block.is_exec && self.is_denied_in_exec(*caller, &block.commands[at], &mut block.out) {
                 continue;
             }
             // Not a copy: a value may be huge.

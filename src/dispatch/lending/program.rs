@@ -19,14 +19,12 @@ use kvshard::effects::Hidden;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{DbKey, Wait};
 use kvshard::shard::Event;
-use kvshard::{Error, Outcome, Reply, Shard};
+use kvshard::{Error, Outcome, Reply, Settings, Shard};
 
 /// Commands that run as one.
 pub struct Block {
     pub commands: Vec<(&'static Registered, ArgsBuf)>,
     pub next: usize,
-    /// Queued commands that the client's ACL user may no longer run: position and error reply, sorted by position.
-    pub denied: Vec<(usize, Error)>,
     /// MULTI/EXEC: replies are framed as one array, and no command blocks.
     pub is_exec: bool,
     pub out: Vec<u8>,
@@ -89,7 +87,6 @@ impl Block {
         Block {
             commands,
             next: 0,
-            denied: Vec::new(),
             is_exec,
             out: Vec::new(),
             wait: None,
@@ -147,6 +144,20 @@ impl Block {
         });
         self.wait = outcome.wait;
         outcome
+    }
+
+    /// Gives the block's shards the core's settings, which CONFIG SET may have changed amid a transaction. The role and the pause
+    /// stay as they were when the transaction was admitted.
+    pub(in crate::dispatch) fn follow_settings(&mut self, newest: &Settings) {
+        let shards = match &mut self.place {
+            Workplace::Own => return,
+            Workplace::Taken(shard) | Workplace::Scratch(shard) => std::slice::from_mut(shard),
+            Workplace::Shards(shards) => shards,
+        };
+        for shard in shards {
+            let Settings { active_expire, replica, paused, .. } = shard.settings;
+            shard.settings = Settings { active_expire, replica, paused, ..newest.clone() };
+        }
     }
 
     /// The shard in which the block looks for a key. `own`: that of this core.
