@@ -227,3 +227,38 @@ fn a_replica_sends_scripts_that_declare_writes_to_its_primary() {
     let served: Vec<_> = replies.filter(|[reads, _]| reads == ":1").collect();
     assert!(matches!(&served[..], [[_, writes]] if writes.starts_with("-MOVED 0 ")), "{served:?}");
 }
+
+/// Regression: the slot was closed for counting its keys, and only the command's second step opened it again.
+#[test]
+fn a_slot_opens_again_if_the_client_of_setslot_has_gone() {
+    let node = lone(KVCORE, &SINGLE);
+    let [mut holds, mut gives, mut client] = [(); 3].map(|()| node.client());
+    wait_until("the cluster is up", || !client.run("SET {la2} 1").is_error());
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    holds.send(&["MIGRATE", "127.0.0.1", &silent.local_addr().expect("bound").port().to_string(), "{la2}", "0", "100000"]);
+    let migration = silent.accept().expect("MIGRATE holds the key");
+    gives.send(&["CLUSTER", "SETSLOT", "0", "NODE", &id(&node)]);
+    wait_until("it waits", || client.run("CLIENT LIST").text().contains("cmd=cluster|setslot"));
+    gives.reset();
+    wait_until("it has gone", || !client.run("CLIENT LIST").text().contains("cmd=cluster|setslot"));
+    drop((migration, silent));
+    assert!(holds.reply().is_error());
+    wait_until("the slot is open", || client.run("GET {la2}") == Value::bulk("1"));
+}
+
+/// Regression: the keys were removed slot by slot, and not from slots that the node had been given meanwhile.
+#[test]
+fn a_replica_that_is_reset_keeps_no_key() {
+    let options = ["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
+    let (primary, node) = (lone(KVCORE, &[&options[..], &SINGLE].concat()), lone(KVCORE, &options));
+    let mut client = node.client();
+    ok(&mut primary.client(), "DEBUG POPULATE 100000");
+    let bus_port = primary.client().run("CONFIG GET cluster-port").items()[1].text();
+    ok(&mut client, &format!("CLUSTER MEET 127.0.0.1 {} {bus_port}", primary.port));
+    wait_until("it knows the primary", || !client.run(&format!("CLUSTER REPLICATE {}", id(&primary))).is_error());
+    node.linked();
+    ok(&mut client, "CLUSTER RESET");
+    ok(&mut client, "CLUSTER ADDSLOTSRANGE 0 16383");
+    wait_until("it serves", || !client.run("SET new 1").is_error());
+    assert_eq!(client.run("DBSIZE").integer(), 1);
+}

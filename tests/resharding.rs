@@ -269,6 +269,36 @@ fn a_long_value_is_restored_behind_asking() {
     assert_eq!(source.info("stats", "migrate_cached_sockets"), "1");
 }
 
+/// Regression: the source did not send the flushed keys again, and deleted its own.
+#[test]
+fn a_flush_on_the_target_fails_a_migration() {
+    let clustered = Clustered::with(&[KVCORE; 3], 0, &["--enable-debug-command", "yes", "--cluster-node-timeout", "15000"]);
+    let (source, target) = (&clustered.nodes[0], &clustered.nodes[1]);
+    ok(&mut source.client(), "DEBUG POPULATE 100000 {la2}");
+    thread::scope(|scope| {
+        let migration = scope.spawn(|| migrate(source, target, 0));
+        let mut client = target.client();
+        wait_until("keys arrive", || client.run("DBSIZE").integer() > 0);
+        ok(&mut client, "FLUSHDB");
+        assert!(migration.join().expect("it ends").starts_with("failed"));
+    });
+    assert_eq!(source.client().run("DBSIZE").integer(), 100_000);
+}
+
+/// Regression: the target evicted a list between two of its parts, and then served the later parts alone.
+#[test]
+fn a_value_is_not_evicted_while_it_arrives() {
+    let clustered = Clustered::with(&[KVCORE; 3], 0, &["--cluster-node-timeout", "15000"]);
+    let (source, target) = (&clustered.nodes[0], &clustered.nodes[1]);
+    let fill = "for i = 1, 20000 do redis.call('rpush', KEYS[1], i .. string.rep('x', 500) .. i) end";
+    source.client().command(&["EVAL", fill, "1", "{la2}list"]);
+    let limit = target.info_number("used_memory") + (3 << 20);
+    ok(&mut target.client(), &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+    assert!(migrate(source, target, 0).starts_with("failed"));
+    target.logs("do not fit into maxmemory");
+    assert_eq!(source.client().run("LLEN {la2}list").integer(), 20_000);
+}
+
 /// Either node dies at any moment of a migration: the slots have one owner, which has all that was acknowledged.
 #[test]
 fn a_migration_that_is_cut_off_loses_nothing() {

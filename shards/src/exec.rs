@@ -80,8 +80,26 @@ pub struct Outcome {
     pub overflowed: bool,
     /// Length of the reply.
     pub reply_bytes: usize,
-    /// FLUSHALL ran: a save that is under way should stop.
-    pub flushed_all: bool,
+    pub flushed: Flushed,
+}
+
+/// What a command has emptied, whether or not there were keys.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Flushed {
+    #[default]
+    Nothing,
+    /// A database or a slot.
+    Part,
+    /// The whole data set (FLUSHALL).
+    All,
+}
+
+impl Outcome {
+    /// Whether the command has changed or flushed anything.
+    #[inline]
+    pub fn has_changed(&self) -> bool {
+        self.dirty > 0 || self.flushed != Flushed::Nothing
+    }
 }
 
 /// The entry of a key that has not expired, and the parts of the shard that callers need while the entry is borrowed.
@@ -683,9 +701,9 @@ impl<'s> Exec<'s> {
         self.outcome.dirty += changes;
     }
 
-    /// Reports that FLUSHALL ran (see [`Outcome::flushed_all`]).
-    pub fn flushed_all(&mut self) {
-        self.outcome.flushed_all = true;
+    /// Sets [`Outcome::flushed`].
+    pub fn flushed(&mut self, what: Flushed) {
+        self.outcome.flushed = what;
     }
 
     /// Changes so far in this execution.

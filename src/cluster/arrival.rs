@@ -124,9 +124,9 @@ impl Cluster {
         }
     }
 
-    /// Aborts all imports, because this node has become a replica.
-    pub(super) fn give_up_arrivals(&mut self) {
-        self.fail_arrivals(|_, _| true, "This node has become a replica");
+    /// Aborts all imports.
+    pub fn give_up_arrivals(&mut self, why: &str) {
+        self.fail_arrivals(|_, _| true, why);
     }
 
     /// Aborts the imports of slots that `claimant` has won from their source, e.g. by a failover. An END that is still on its

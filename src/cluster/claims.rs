@@ -157,7 +157,7 @@ impl Cluster {
         self.join_shard();
         self.out.push(Output::Follow(Some(self.address_of(primary))));
         self.manual.reset(&mut self.out);
-        self.give_up_arrivals();
+        self.give_up_arrivals("This node has become a replica");
         self.changed();
     }
 

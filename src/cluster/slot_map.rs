@@ -167,7 +167,11 @@ impl SlotMap {
 
     /// Whether this node stores keys of the slot: as its owner, as the owner's replica, or by importing it.
     pub fn has_keys(&self, slot: SlotId) -> bool {
-        self.has_channels(slot) || self.importing.contains(slot)
+        self.has_channels(slot) || self.is_importing(slot)
+    }
+
+    pub fn is_importing(&self, slot: SlotId) -> bool {
+        self.importing.contains(slot)
     }
 
     /// Whether this node serves the slot's shard channels, i.e. it or its primary owns the slot.

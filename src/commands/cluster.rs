@@ -179,7 +179,7 @@ fn ask_with_keys(c: &mut Call<'_>, request: Request, slot: Option<SlotId>) -> Re
         (question.known.keys, question.known.count_in_slot) = (keys.iter().sum(), in_slot.iter().sum());
         Gather::of_cluster(question)
     };
-    Ok(Action::Gather(Gather::all_then(count, next).awaiting_all_keys()))
+    Ok(Action::Gather(Gather { outlives_client: true, ..Gather::all_then(count, next).awaiting_all_keys() }))
 }
 
 // ---- showing ----

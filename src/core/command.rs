@@ -99,8 +99,10 @@ pub struct Gather {
     pub asks: AsksPeers,
     pub own_part: OwnPart,
     pub job: Arc<dyn Fn(&mut Core) -> Part + Send + Sync>,
-    /// Gets the parts in the order of the cores asked. Not called if the connection has gone.
+    /// Gets the parts in the order of the cores asked. Not called if the connection has gone, unless `outlives_client`.
     pub finish: Finish,
+    /// `finish` must run in any case, because it undoes something that the job has done. It must not use the connection.
+    pub outlives_client: bool,
 }
 
 /// Writes the reply, or returns the next gathering to run.
@@ -151,6 +153,7 @@ impl Gather {
             needs: Needs::Nothing,
             asks: AsksPeers::Nothing,
             own_part: OwnPart::AtOnce,
+            outlives_client: false,
             job: Arc::new(move |core| Box::new(job(core))),
             finish: Box::new(move |core, connection, parts, reply| {
                 finish(core, connection, parts_of(parts), reply)?;

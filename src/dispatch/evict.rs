@@ -187,7 +187,10 @@ impl Engine {
             if score == 0 || score < best {
                 break;
             }
-            if !shard.evict_one(self.core.now, &|key| self.locks.holds(key)) {
+            if !shard.evict_one(self.core.now, &|key| self.locks.holds(key) || self.arriving_keys.contains(key)) {
+                if (1..=self.arriving_keys.len()).contains(&shard.evictable()) {
+                    self.fail_imports("The keys do not fit into maxmemory");
+                }
                 stopped = Stopped::Stuck;
                 break;
             }

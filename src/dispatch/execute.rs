@@ -14,6 +14,7 @@ use crate::observe::clock::wall_ms;
 use crate::observe::slowlog::{Reason, SlowEntry, shortened};
 use kvshard::Request;
 use kvshard::command::ArgsBuf;
+use kvshard::exec::Flushed;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Flags, Outcome, Shard};
 use std::sync::atomic::Ordering;
@@ -156,8 +157,11 @@ impl Engine {
                 slow = self.look_back(run, shown, outcome, nanos);
             }
         }
-        if outcome.dirty > 0 || outcome.flushed_all {
+        if outcome.has_changed() {
             self.changed(outcome);
+            if run.session.imports {
+                self.note_import(command, run.args);
+            }
         }
         slow
     }
@@ -197,12 +201,15 @@ impl Engine {
         }
     }
 
-    /// Counts changes, and handles their effect on snapshots.
+    /// Counts changes, and handles their effect on snapshots and on imports of slots.
     #[inline]
     pub(super) fn changed(&mut self, outcome: &Outcome) {
         self.core.count_dirty(outcome.dirty);
         self.watch_waiting_records();
-        if outcome.flushed_all {
+        if outcome.flushed != Flushed::Nothing {
+            self.fail_imports("Data was flushed");
+        }
+        if outcome.flushed == Flushed::All {
             self.flushed_all();
         }
     }

@@ -19,6 +19,7 @@ pub struct Gathering {
     due: usize,
     parts: Vec<Option<Part>>,
     finish: Finish,
+    outlives_client: bool,
     /// The operation whose block contains this command, if any.
     parent: Option<OperationId>,
     command: &'static Registered,
@@ -63,7 +64,8 @@ impl Engine {
         };
         let (args, due) = (args.to_buf(), cores.len() + usize::from(asks_peers));
         let needs = if parent.is_some() { Needs::Nothing } else { gather.needs };
-        let gathering = Gathering { caller, due, parts, finish: gather.finish, parent, command, args, nanos, job_nanos: 0 };
+        let (finish, outlives_client) = (gather.finish, gather.outlives_client);
+        let gathering = Gathering { caller, due, parts, finish, outlives_client, parent, command, args, nanos, job_nanos: 0 };
         let id = self.operations.add(self.core.id, Operation::Gathering(Box::new(gathering)));
         self.core.node.gatherings.fetch_add(1, Ordering::SeqCst);
         if due == 0 {
@@ -166,13 +168,13 @@ impl Engine {
     fn end_gathering(&mut self, id: OperationId) {
         let Some(Operation::Gathering(gathering)) = self.operations.remove(id) else { return };
         self.core.node.gatherings.fetch_sub(1, Ordering::SeqCst);
-        let Gathering { caller, parts, finish, parent, command, args, nanos, job_nanos, .. } = *gathering;
+        let Gathering { caller, parts, finish, outlives_client, parent, command, args, nanos, job_nanos, .. } = *gathering;
         let began = self.clock.nanos();
         let parts = parts.into_iter().flatten().collect();
         let alive = self.is_alive(caller);
         let mut out = Vec::new();
-        if alive {
-            let resp3 = self.core.connections[caller.index].client.session.resp3;
+        if alive || outlives_client {
+            let resp3 = alive && self.core.connections[caller.index].client.session.resp3;
             let mut reply = Reply::new(&mut out, resp3);
             match finish(&mut self.core, caller.index, parts, &mut reply) {
                 Ok(None) => {}

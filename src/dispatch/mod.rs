@@ -48,6 +48,7 @@ use crate::observe::clock::Clock;
 use crate::peers::migration::Migrations;
 use crate::protocol;
 use departure::Exporting;
+use hashbrown::HashSet;
 use kvshard::keyspace::slot::SlotId;
 use lending::locks::Locks;
 use mesh::{Job, Mesh, OperationId};
@@ -111,6 +112,8 @@ pub struct Engine {
     slots_are_new: bool,
     /// Slots whose keys must be deleted because another node owns them.
     slots_to_drop: Vec<SlotId>,
+    /// Keys of importing slots that must not be evicted; see [`Engine::note_import`].
+    arriving_keys: HashSet<Box<[u8]>>,
     /// Progress of copying slots to another node; `None` if no slots are being exported.
     exporting: Option<Exporting>,
     snapshotting: Option<departure::Snapshotting>,
@@ -181,6 +184,7 @@ impl Engine {
             applier: apply::Applier::default(),
             slots_are_new: false,
             slots_to_drop: Vec::new(),
+            arriving_keys: HashSet::new(),
             exporting: None,
             snapshotting: None,
             long_request: prepare::LongRequest::default(),

@@ -8,7 +8,8 @@
 
 use super::Engine;
 use super::gate;
-use super::route::KeyHint;
+use super::lending::program::Block;
+use super::route::{self, KeyHint};
 use super::stalled::WaitsFor;
 use crate::cluster::slot_map::{CROSS_SLOT, NOT_YET, SlotMap, Verdict, Wanted};
 use crate::cluster::slots;
@@ -22,7 +23,6 @@ use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::Waiter;
 use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Shard};
-use std::sync::Arc;
 
 /// Keys of lost slots that a core deletes per turn: about 0.2 ms of work, for which the clients that it redirects have to wait.
 const DROPPED_A_TURN: usize = 200;
@@ -266,6 +266,7 @@ impl Engine {
                 self.core.released.push((waiter, error));
             }
         }
+        self.arriving_keys.retain(|key| map.is_importing(SlotId::of_key(key)));
         self.core.leave_channels(|channel| !map.has_channels(SlotId::of_key(channel)));
         self.answer_released();
     }
@@ -281,12 +282,42 @@ impl Engine {
         });
     }
 
-    /// Schedules the deletion of the keys in `slots`, or of all keys if `None`; each turn deletes some.
-    pub(super) fn drop_keys(&mut self, slots: Option<Arc<[SlotId]>>) {
-        self.slots_to_drop.extend(match &slots {
-            Some(slots) => self.core.own_slots(slots.iter().copied()),
-            None => self.core.own_slots(slots::all()),
-        });
+    /// Schedules the deletion of the keys in `slots`; each turn deletes some.
+    pub(super) fn drop_keys(&mut self, slots: &[SlotId]) {
+        self.slots_to_drop.extend(self.core.own_slots(slots.iter().copied()));
+    }
+
+    /// Deletes all keys of the node at once, and reports that to the peers executor.
+    pub(super) fn drop_all_keys(&mut self) {
+        let mut block = Block::new(Vec::new(), false);
+        block.on_all_shards = Some(Box::new(|core, shards| {
+            for slot in slots::all() {
+                let dropped = shards[core.scratch.hasher.shard_of(slot)].drop_slot(slot, usize::MAX);
+                core.count_dirty(dropped as u64);
+            }
+            core.node.replication.tell(ToPeers::AllKeysDropped);
+            None
+        }));
+        self.begin_for_nobody(self.whole_shards(), block);
+    }
+
+    /// Remembers the keys that the source of a slot migration builds with several commands. If such a key were evicted, the next
+    /// command would create it again, with only a part of its value.
+    #[cold]
+    pub(super) fn note_import(&mut self, command: &'static Registered, args: Args<'_>) {
+        // A whole value comes in a command that implies ASKING.
+        let Some(map) = self.core.slots.as_ref().filter(|_| !command.flags().has(Flags::ASKING)) else { return };
+        let keys = route::keys(command, args).into_iter().filter(|key| map.is_importing(SlotId::of_key(key)));
+        self.arriving_keys.extend(keys.map(Box::from));
+    }
+
+    /// Fails the slot migrations to this node, because it has deleted keys that their sources will not send again.
+    #[cold]
+    pub(super) fn fail_imports(&mut self, why: &'static str) {
+        self.arriving_keys.clear();
+        if self.core.slots.is_some() {
+            self.core.node.replication.tell(ToPeers::FailImports(why));
+        }
     }
 
     /// Deletes some keys of the slots in `slots_to_drop`. The core sleeps briefly between two calls, so that threads that wake on

@@ -66,7 +66,7 @@ fn run_on_each(shards: &mut [Box<Shard>], merge: Merge, request: Request<'_>, ou
         let mut part = Vec::new();
         let outcome = shard.execute(Request { ..request }, &mut part);
         total.dirty += outcome.dirty;
-        total.flushed_all |= outcome.flushed_all;
+        total.flushed = total.flushed.max(outcome.flushed);
         total.overflowed |= outcome.overflowed;
         if outcome.failed {
             // All shards fail alike, so the first error is enough.

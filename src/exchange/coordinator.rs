@@ -126,8 +126,10 @@ pub enum ToCore {
     Published { operation: (u32, u32), reply: Option<Vec<u8>> },
     /// Report which slots contain keys.
     TellSlots,
-    /// Remove the keys of these slots (`None`: all keys), because another node owns them.
-    DropKeys(Option<Arc<[SlotId]>>),
+    /// Remove the keys of these slots, because another node owns them.
+    DropKeys(Arc<[SlotId]>),
+    /// Remove all keys of the node, because CLUSTER RESET has made a replica a primary. For the first core.
+    DropAllKeys,
     /// Start, continue or stop exporting the keys of slots that migrate to another node.
     Export(Export),
     /// The configuration was changed by the node itself, not by a client.

@@ -104,6 +104,10 @@ pub enum ToPeers {
     Broadcast { is_shard: bool, channel: Box<[u8]>, message: Box<[u8]> },
     /// One core's answer to [`ToCore::TellSlots`](super::coordinator::ToCore::TellSlots).
     SlotsWithKeys(Vec<SlotId>),
+    /// The answer to [`ToCore::DropAllKeys`](super::coordinator::ToCore::DropAllKeys).
+    AllKeysDropped,
+    /// The slot migrations to this node must fail, for this reason.
+    FailImports(&'static str),
     /// One core's answer to [`ToCore::Export`](super::coordinator::ToCore::Export).
     Exported(Exported),
     /// A client's request to the Sentinel state machine, when this process runs as a Sentinel.

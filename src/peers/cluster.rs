@@ -40,6 +40,8 @@ pub struct Member {
     early_map: Option<Arc<SlotMap>>,
     /// All keys are to be removed as soon as the node is a primary.
     drops_all: bool,
+    /// The cores are removing all keys.
+    is_dropping_all: bool,
 }
 
 enum Opening {
@@ -95,7 +97,7 @@ impl Member {
         })?;
         let mut machine = Cluster::new(now, process::random_words()[0], Arc::new(config.clone()), stored);
         machine.set_cores(cores, core_ports);
-        Ok(Member { machine, file, opening: Opening::Loads, early_map: None, drops_all: false })
+        Ok(Member { machine, file, opening: Opening::Loads, early_map: None, drops_all: false, is_dropping_all: false })
     }
 
     /// The primary that the node replicates at startup, if any.
@@ -199,13 +201,22 @@ impl<T: Transport> Peers<T> {
     pub(super) fn switched_for_cluster(&mut self) {
         let is_replica = self.node.replication.is_replica();
         let Some(member) = self.cluster.as_mut().filter(|_| !is_replica) else { return };
-        let drops_all = std::mem::take(&mut member.drops_all);
+        if std::mem::take(&mut member.drops_all) {
+            member.is_dropping_all = true;
+            self.to_cores.tell(0, ToCore::DropAllKeys);
+        }
         if let Some(map) = member.early_map.take() {
             self.publish_map(map);
         }
-        if drops_all {
-            self.drop_keys(None);
-        }
+    }
+
+    pub(super) fn all_keys_dropped(&mut self) {
+        self.cluster.iter_mut().for_each(|member| member.is_dropping_all = false);
+        self.switched_for_cluster();
+    }
+
+    pub(super) fn fail_imports(&mut self, why: &str) {
+        self.step_cluster(|machine, _| machine.give_up_arrivals(why));
     }
 
     // ---- outputs ----
@@ -237,13 +248,13 @@ impl<T: Transport> Peers<T> {
                 let cores = core.map_or(0..self.to_cores.cores(), |core| core..core + 1);
                 cores.for_each(|core| self.to_cores.tell(core, ToCore::Export(what.clone())));
             }
-            Output::DropKeys(slots) => self.drop_keys(Some(slots.into())),
+            Output::DropKeys(slots) => self.drop_keys(slots.into()),
             Output::DropAllKeys => self.cluster.iter_mut().for_each(|member| member.drops_all = true),
             Output::Log(level, line) => log::write(level, &line),
         }
     }
 
-    fn drop_keys(&self, slots: Option<Arc<[SlotId]>>) {
+    fn drop_keys(&self, slots: Arc<[SlotId]>) {
         (0..self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::DropKeys(slots.clone())));
     }
 
@@ -262,10 +273,11 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// Publishes a new map to the cores. A map that makes the node a primary is held back until the shards accept writes.
+    /// Publishes a new map to the cores. A map that makes the node a primary is held back until the shards accept writes, and
+    /// have dropped the keys that the node must not keep.
     fn publish_map(&mut self, map: Arc<SlotMap>) {
         let Some((slots, member)) = self.node.slots.as_ref().zip(self.cluster.as_mut()) else { return };
-        if map.is_primary() && self.node.replication.is_replica() {
+        if map.is_primary() && (self.node.replication.is_replica() || member.drops_all || member.is_dropping_all) {
             member.early_map = Some(map);
         } else {
             member.early_map = None;

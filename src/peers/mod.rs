@@ -215,6 +215,8 @@ impl<T: Transport> Peers<T> {
             ToPeers::Broadcast { is_shard, channel, message } => self.broadcast(is_shard, &channel, &message),
             ToPeers::Exported(exported) => self.exported(exported),
             ToPeers::SlotsWithKeys(slots) => self.slots_with_keys(slots),
+            ToPeers::AllKeysDropped => self.all_keys_dropped(),
+            ToPeers::FailImports(why) => self.fail_imports(why),
             // Only the executor has sockets to hand out. `Aside` arrives here only in simulated nodes, which have no other thread
             // to run it.
             ToPeers::Connect { .. } => {}

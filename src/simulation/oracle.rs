@@ -593,7 +593,7 @@ impl Oracle {
     fn has_run(&mut self, request: Request<'_>, outcome: &Outcome, reply: &[u8]) -> Option<usize> {
         let Request { client, command, args, db, .. } = request;
         let expired_fields = REMOVED_HERE.take();
-        let changes = outcome.dirty > 0 || outcome.flushed_all || !expired_fields.is_empty();
+        let changes = outcome.dirty > 0 || outcome.flushed == kvshard::exec::Flushed::All || !expired_fields.is_empty();
         self.expired_fields.extend(expired_fields);
         let events = self.shard.take_events();
         for event in events.iter().filter(|event| event.class == NotifyFlags::EXPIRED) {

@@ -180,6 +180,7 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let gather = Gather {
         on: On::AllCores,
         needs: Needs::Nothing,
+        outlives_client: false,
         asks,
         own_part: OwnPart::AtOnce,
         job: Arc::new(find),

@@ -40,6 +40,7 @@ use crate::core::slot_use::{SlotUse, request_bytes};
 use kvscript::{Callable, Interpreter, ScriptFlags, Start, Step};
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
+use kvshard::exec::Flushed;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
 use kvshard::keyspace::{ClientId, Db, Key};
@@ -279,7 +280,7 @@ impl Engine {
         }
         let Running { interpreter, outcome, began_nanos, .. } = running;
         self.core.scripts.give_back(interpreter);
-        if outcome.dirty > 0 || outcome.flushed_all {
+        if outcome.has_changed() {
             self.changed(&outcome);
         }
         self.last_stamp = self.clock.nanos();
@@ -394,8 +395,8 @@ impl Engine {
             declared.iter().for_each(|key| block.shard_of(&mut self.core.shard, key).was_read(key, reader));
         }
         running.outcome.dirty += outcome.dirty;
-        running.outcome.flushed_all |= outcome.flushed_all;
-        let _no_client = self.account(&run, args, &Outcome { dirty: 0, flushed_all: false, ..outcome });
+        running.outcome.flushed = running.outcome.flushed.max(outcome.flushed);
+        let _no_client = self.account(&run, args, &Outcome { dirty: 0, flushed: Flushed::Nothing, ..outcome });
         None
     }
 

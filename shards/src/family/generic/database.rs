@@ -5,7 +5,7 @@
 use super::keys::parse_int;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, Merge, Route, Spec};
 use crate::error::{CommandResult, Error};
-use crate::exec::{Exec, ShardCommand};
+use crate::exec::{Exec, Flushed, ShardCommand};
 use crate::keyspace::slot::{SLOTS, SlotId};
 use crate::keyspace::waiters::Awaited;
 use crate::keyspace::{ClientId, Db, Value};
@@ -65,6 +65,7 @@ pub static FLUSHDB: ShardCommand = Command {
 fn flushdb(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     check_mode(a)?;
     let removed = x.shard.flush(x.db);
+    x.flushed(Flushed::Part);
     flushed(x, r, removed);
     Ok(())
 }
@@ -140,6 +141,7 @@ fn parse_slot(text: &[u8]) -> Result<u16, Error> {
 fn drop_slots(x: &mut Exec<'_>, slots: impl Iterator<Item = u16>, r: &mut Reply<'_>) {
     let removed: usize = slots.map(|slot| x.shard.drop_slot(SlotId(slot), usize::MAX)).sum();
     x.count_changes(removed as u64);
+    x.flushed(Flushed::Part);
     x.effect_is_not_own_text();
     r.ok();
 }
@@ -166,7 +168,7 @@ pub static FLUSHALL: ShardCommand = Command {
 fn flushall(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     check_mode(a)?;
     let removed = x.shard.flush_all();
-    x.flushed_all();
+    x.flushed(Flushed::All);
     flushed(x, r, removed);
     Ok(())
 }
