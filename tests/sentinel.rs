@@ -325,6 +325,25 @@ fn bad_lines_are_refused() {
 }
 
 /// The sample configuration starts both, and kvcore rewrites it without losing a comment.
+/// Regression: in each of these cases the Sentinel wrote a file from which it could not start. A peer could add its own directives.
+#[test]
+fn a_sentinel_starts_from_whatever_it_has_saved() {
+    let files = tempfile::tempdir().expect("a directory");
+    let (file, port) = (files.path().join("sentinel.conf"), harness::free_port());
+    let text = format!(
+        "sentinel resolve-hostnames yes\nsentinel monitor m 127.0.0.1 {port} 2\nsentinel monitor n a..b 1 2\n\
+         sentinel known-replica n c..d 1\nsentinel known-replica n e..f 1\n"
+    );
+    let mut sentinel = start(Program::Kvcore { cores: 1 }, &file, &text);
+    let run_id = format!("{:x<40}", "x\nrequirepass ");
+    sentinel.client().command(&["PUBLISH", "__sentinel__:hello", &format!("127.0.0.1,1,{run_id},0,m,127.0.0.1,{port},0")]);
+    assert_eq!(sentinel.client().command(&["SENTINEL", "SET", "m", "rename-command", "a b", "c"]), Value::ok());
+    sentinel.kill();
+    sentinel.start_again();
+    let members = ["SENTINEL SENTINELS m", "SENTINEL REPLICAS n"].map(|line| sentinel.client().run(line).items().len());
+    assert_eq!(members, [1, 2]);
+}
+
 #[test]
 fn the_sample_starts() {
     let sample = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("conf/sentinel.conf")).expect("the sample");

@@ -227,17 +227,11 @@ fn socket_of(stream: &net::TcpStream) -> io::Result<Socket> {
 }
 
 async fn connect_to(Address { host, port }: Address, config: &Config) -> io::Result<(net::TcpStream, Socket)> {
-    let addresses = match host.parse::<IpAddr>() {
-        Ok(ip) => vec![SocketAddr::new(ip, port)].into_iter(),
-        // Names may take seconds to be resolved.
-        Err(_) => glommio::executor().spawn_blocking(move || (host.as_str(), port).to_socket_addrs()).await?,
-    };
-    let source = config.bind_source_addr.path().to_str().filter(|source| !source.is_empty()).map(str::to_owned);
-    if let Some(source) = source {
-        let (addresses, patience) = (addresses.clone(), Duration::from_secs(config.repl_timeout.into()));
-        let connected = glommio::executor().spawn_blocking(move || connect_from(&source, addresses, patience)).await;
+    let addresses = resolve(host, port).await?;
+    if let Some(source) = config.bind_source_addr.path().to_str().filter(|source| !source.is_empty()) {
+        let patience = Duration::from_secs(config.repl_timeout.into());
         // As in Redis, fall back to any source address if connecting from this one fails.
-        if let Ok(socket) = connected {
+        if let Ok(socket) = connect_from(source, &addresses, patience).await {
             let _slower_without = socket.set_tcp_nodelay(true);
             return Ok((stream_of(socket.try_clone()?.into()), socket));
         }
@@ -256,20 +250,46 @@ async fn connect_to(Address { host, port }: Address, config: &Config) -> io::Res
     Err(failure)
 }
 
-/// Connects from the address `source` (`bind-source-addr`), and blocks the thread meanwhile.
-fn connect_from(source: &str, addresses: impl Iterator<Item = SocketAddr>, patience: Duration) -> io::Result<Socket> {
-    let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
+async fn resolve(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
+    match host.parse::<IpAddr>() {
+        Ok(ip) => Ok(vec![SocketAddr::new(ip, port)]),
+        // Names may take seconds to be resolved.
+        Err(_) => Ok(glommio::executor().spawn_blocking(move || (host.as_str(), port).to_socket_addrs()).await?.collect()),
+    }
+}
+
+/// Connects from the address `source` (`bind-source-addr`).
+async fn connect_from(source: &str, addresses: &[SocketAddr], patience: Duration) -> io::Result<Socket> {
+    let (sources, mut failure) = (resolve(source.to_owned(), 0).await?, io::Error::from(io::ErrorKind::AddrNotAvailable));
     for address in addresses {
-        let own = (source, 0).to_socket_addrs()?.find(|own| own.is_ipv4() == address.is_ipv4());
-        let Some(own) = own else { continue };
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-        let connected = socket.bind(&own.into()).and_then(|()| socket.connect_timeout(&address.into(), patience));
-        match connected {
-            Ok(()) => return Ok(socket),
+        let Some(own) = sources.iter().find(|own| own.is_ipv4() == address.is_ipv4()) else { continue };
+        match connect_bound(*own, *address, patience).await {
+            Ok(socket) => return Ok(socket),
             Err(error) => failure = error,
         }
     }
     Err(failure)
+}
+
+/// Binds a socket and connects it, which glommio does not offer. Polls instead of blocking: there is one thread for blocking
+/// work, and a host that does not answer would keep it from all other connections.
+async fn connect_bound(own: SocketAddr, to: SocketAddr, patience: Duration) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(to), Type::STREAM.nonblocking(), None)?;
+    socket.bind(&own.into())?;
+    socket
+        .connect(&to.into())
+        .or_else(|error| if error.raw_os_error() == Some(libc::EINPROGRESS) { Ok(()) } else { Err(error) })?;
+    let mut waited = Duration::ZERO;
+    while socket.peer_addr().is_err() {
+        if let Some(error) = socket.take_error()?.or_else(|| (waited > patience).then(|| io::ErrorKind::TimedOut.into())) {
+            return Err(error);
+        }
+        let pause = Duration::from_millis(1) + waited / 4;
+        timer::sleep(pause).await;
+        waited += pause;
+    }
+    socket.set_nonblocking(false)?;
+    Ok(socket)
 }
 
 fn stream_of(socket: OwnedFd) -> net::TcpStream {

@@ -10,13 +10,14 @@ pub struct Address {
 }
 
 impl Address {
-    /// The host to show and announce: the name if `by_name` (`announce-hostnames`), otherwise the IP.
+    /// The host to show and announce: the name if `by_name` (`announce-hostnames`) or if it is not resolved yet, otherwise the IP.
     pub fn shown(&self, by_name: bool) -> &str {
-        if by_name { &self.host } else { &self.ip }
+        if by_name || self.ip.is_empty() { &self.host } else { &self.ip }
     }
 
     pub fn is_same(&self, other: &Address) -> bool {
-        self.port == other.port && (self.ip == other.ip || self.host.eq_ignore_ascii_case(&other.host))
+        let has_same_ip = !self.ip.is_empty() && self.ip == other.ip;
+        self.port == other.port && (has_same_ip || self.host.eq_ignore_ascii_case(&other.host))
     }
 
     /// `host:port`, the name of a replica.
@@ -38,5 +39,7 @@ mod tests {
         assert_eq!(address("::1", "::1").text(false), "[::1]:6379");
         assert!(node.is_same(&address("10.0.0.1", "10.0.0.1")) && node.is_same(&address("NODE-1", "10.0.0.2")));
         assert!(!node.is_same(&address("node-2", "10.0.0.2")));
+        let unresolved = address("node-1", "");
+        assert!(unresolved.shown(false) == "node-1" && !unresolved.is_same(&address("node-2", "")));
     }
 }

@@ -1,6 +1,7 @@
 //! The `sentinel …` lines of the configuration file. They hold the operator's settings and the state that the Sentinel has
 //! discovered, from which it resumes after a restart.
 
+use super::address::Address;
 use super::context::Context;
 use super::group::Group;
 use super::hello::RUN_ID_DIGITS;
@@ -10,6 +11,7 @@ use crate::config::load::{Declaration, LoadError};
 use crate::config::rewrite::SentinelLine;
 use crate::config::words;
 use kvshard::number::{parse_i64, parse_u64};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 /// The global directives. They are read first, then `monitor`, then the per-primary directives, so the file may list them in any
@@ -248,7 +250,9 @@ impl Group {
         let before = format!("{} ", word(&self.name));
         let mut file = Writer { lines: Vec::new(), before: &before };
         let current = self.current_address();
-        file.put("monitor", format!("{} {} {}", current.shown(by_name), current.port, options.quorum), true);
+        // Host names and run ids come from peers, and may contain anything.
+        let place = |address: &Address| format!("{} {}", word(address.shown(by_name)), address.port);
+        file.put("monitor", format!("{} {}", place(current), options.quorum), true);
         let (down_after_ms, timeout_ms) = (options.down_after_ms, options.failover_timeout_ms);
         file.put("down-after-milliseconds", down_after_ms, down_after_ms != timing.default_down_after);
         file.put("failover-timeout", timeout_ms, timeout_ms != timing.default_failover_timeout);
@@ -266,18 +270,19 @@ impl Group {
         file.put("master-empty-reboot-down", "yes", options.replaces_emptied);
         file.put("config-epoch", self.config_epoch, true);
         file.put("leader-epoch", self.vote_epoch, true);
+        // Two names may resolve to one address by now, and a file with a duplicate is refused.
+        let mut listed = BTreeSet::new();
         for replica in self.replicas.values() {
             // List the old primary as a replica as soon as the new primary's promotion is confirmed.
             let address = Some(&replica.instance.address).filter(|address| !address.is_same(current));
             let address = address.unwrap_or(&self.primary.address);
-            file.put("known-replica", format!("{} {}", address.shown(by_name), address.port), true);
+            file.put("known-replica", place(address), listed.insert(place(address)));
         }
         for (run_id, sentinel) in &self.sentinels {
-            let address = &sentinel.instance.address;
-            file.put("known-sentinel", format!("{} {} {run_id}", address.shown(by_name), address.port), true);
+            file.put("known-sentinel", format!("{} {}", place(&sentinel.instance.address), word(run_id)), true);
         }
         for (name, new) in &options.renamed_commands {
-            file.put("rename-command", format!("{name} {}", word(new)), true);
+            file.put("rename-command", format!("{} {}", word(name), word(new)), true);
         }
         file.lines
     }

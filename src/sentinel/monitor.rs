@@ -252,6 +252,7 @@ impl Group {
     /// Adds a replica listed in the primary's INFO, unless it is known.
     fn discover(&mut self, host: &str, port: u16, context: &mut Context) {
         if let Ok(address) = context.address(host, port, false)
+            && !self.replicas.values().any(|replica| replica.instance.address.is_same(&address))
             && let Some(replica) = self.add_replica(address, context)
         {
             self.event(Level::Notice, "+slave", &replica, "", context);

@@ -65,6 +65,21 @@ fn a_replica_calls_from_its_address() {
     }
 }
 
+/// Regression: with `bind-source-addr` connections were made one at a time.
+#[test]
+fn a_host_that_does_not_answer_delays_no_other_connection() {
+    // A listener whose queue is full drops further attempts.
+    let silent = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
+    silent.bind(&std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into()).and_then(|()| silent.listen(0)).expect("a port");
+    let address = silent.local_addr().ok().and_then(|address| address.as_socket()).expect("bound");
+    let _queued = std::net::TcpStream::connect(address).expect("there is room for one");
+    let primary = Server::kvcore(1, &["--repl-diskless-sync-delay", "0"]);
+    let replica = Server::kvcore(1, &["--bind-source-addr", "127.0.0.5"]);
+    replica.follow(address.port());
+    replica.follow(primary.port);
+    replica.linked();
+}
+
 #[test]
 fn clients_that_are_idle_or_too_many_go() {
     let server = Server::kvcore(2, &[]);
