@@ -313,7 +313,7 @@ impl Engine {
     }
 
     /// Publishes this core's best score and number of evictable keys for cores that need memory. Call it after the turn's
-    /// commands have run.
+    /// commands have run, when keys return, and before the shard leaves: a stale score of 0 makes the node refuse writes.
     pub fn publish_candidate(&self) {
         let Some(shard) = self.core.shard.as_ref().filter(|_| self.core.config.maxmemory > 0) else { return };
         let evictable = shard.evictable();

@@ -65,6 +65,7 @@ impl Engine {
 
     fn lend_shard(&mut self) -> Lent {
         self.collect_invalidations();
+        self.publish_candidate();
         let mut shard = self.core.shard.take().expect("an unclaimed shard is in place");
         // The shard may be requested for a pause, so refresh the pause state: see `pause`.
         self.look_at_node();
@@ -98,6 +99,7 @@ impl Engine {
         if may_tend {
             self.catch_up_with_shard();
         }
+        self.publish_candidate();
         if let Some(client) = unwatch {
             self.with_shard_or_later(move |shard| shard.watch.unwatch(client));
         }
@@ -162,7 +164,7 @@ fn lend_entries(shard: &mut Shard, keys: &[Box<[u8]>], db: Option<usize>) -> Len
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::config::values::AppendFsync;
+    use crate::config::values::{AppendFsync, MaxmemoryPolicy};
     use crate::dispatch::mesh::OperationId;
     use crate::exchange::durability::Segment;
     use crate::exchange::replication::Mode;
@@ -276,6 +278,23 @@ mod tests {
         assert_eq!(shard.key_count(), 1);
         engine.release(Release::new(9, Returned::Shard { shard, freeze: None, log_switch: None }));
         assert_eq!(lent(&mut engine).key_count(), 0);
+    }
+
+    /// Regression: the score 0 dated from a moment at which all keys were lent, and a write got OOM.
+    #[test]
+    fn a_shard_that_is_lent_has_published_that_it_can_evict() {
+        let (mut engine, _to_peers) = lone_engine();
+        engine.core.apply_config(Arc::new(Config {
+            maxmemory: 1,
+            maxmemory_policy: MaxmemoryPolicy::AllkeysLru,
+            ..Config::default()
+        }));
+        engine.publish_candidate();
+        let score = |engine: &Engine| engine.core.node.per_core[0].candidate_score.load(std::sync::atomic::Ordering::Relaxed);
+        assert_eq!(score(&engine), 0);
+        run_on(engine.core.shard.as_mut().expect("nothing is lent"), "SET a 1");
+        engine.lock(LockRequest { scope: Scope::Shard, ..wants_a(9) });
+        assert!(engine.core.shard.is_none() && score(&engine) > 0);
     }
 
     /// Regression: the older mode was the last to be set, so the node wrote no replication stream.
