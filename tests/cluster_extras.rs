@@ -262,3 +262,15 @@ fn a_replica_that_is_reset_keeps_no_key() {
     wait_until("it serves", || !client.run("SET new 1").is_error());
     assert_eq!(client.run("DBSIZE").integer(), 1);
 }
+
+/// Regression: keys that the transaction had borrowed were not counted, so a node with keys could give up its slots.
+#[test]
+fn a_transaction_does_not_hide_its_keys_from_the_cluster() {
+    let node = lone(KVCORE, &SINGLE);
+    let mut client = node.client();
+    wait_until("the cluster is up", || !client.run("SET {la2} 1").is_error());
+    for (first, second) in ["GET {la2}", "DBSIZE"].into_iter().flat_map(|it| [(it, "RESET"), (it, "COUNTKEYSINSLOT 0")]) {
+        ["MULTI", first, &format!("CLUSTER {second}")].into_iter().for_each(|line| _ = client.run(line));
+        assert!(client.run("EXEC").items()[1].is_error(), "{first}, {second}");
+    }
+}

@@ -221,6 +221,26 @@ fn node_commands_that_need_the_shard_of_a_busy_script_are_refused() {
     }
 }
 
+/// Regression: these replies were lost, so the client took later ones for them.
+#[test]
+fn commands_without_keys_that_need_the_shard_wait_for_a_busy_script() {
+    let server = Server::start(ONE, &[]);
+    let (_runs, [mut pauses, mut commits]) = (keep_busy(&server, "key"), [(); 2].map(|()| server.client()));
+    ok(&mut commits, "MULTI");
+    commits.send(&["EXEC"]);
+    pauses.send(&["CLIENT", "PAUSE", "1", "WRITE"]);
+    assert_eq!(pauses.message_within(Duration::from_millis(100)), None);
+    ok(&mut server.client(), "SCRIPT KILL");
+    assert_eq!((pauses.reply(), commits.reply().items()), (Value::ok(), Vec::new()));
+}
+
+#[test]
+fn a_script_that_has_published_does_not_start_again() {
+    let server = Server::start(TWO, &["--appendonly", "yes"]);
+    let reply = server.client().command(&["EVAL", "redis.call('publish', 'news', 1) redis.call(ARGV[1])", "0", "FLUSHDB"]);
+    assert!(reply.is_error() && reply.text().contains("only if the command's name stands in its text"), "{reply}");
+}
+
 /// Regression: the key stayed watched, and failed the client's next transaction.
 #[test]
 fn a_client_can_stop_watching_while_a_script_runs() {
@@ -293,6 +313,19 @@ fn a_script_that_others_hear_of_is_logged_once() {
         server.start_again();
         assert_eq!(server.client().command(&["GET", &here]).text(), "5");
     }
+}
+
+#[test]
+fn with_always_a_message_waits_for_the_end_of_its_script() {
+    let server = Server::start(ONE, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let [mut runs, mut hears] = [(); 2].map(|()| server.client());
+    hears.run("SUBSCRIBE news");
+    for rest in ["", "for i = 1, 1000000 do end", "redis.log(redis.LOG_WARNING, 'looping') while true do end"] {
+        runs.send(&["EVAL", &format!("redis.call('incr', 'a') redis.call('publish', 'news', 1) {rest}"), "0"]);
+    }
+    assert_eq!([hears.message(), hears.message()].map(|message| message.items()[2].text()), ["1", "1"]);
+    server.logs("looping");
+    assert_eq!(hears.message_within(Duration::from_millis(100)), None);
 }
 
 /// Regression: the shards were lent again before the next turn, so the save never got further.

@@ -776,3 +776,17 @@ fn a_read_of_all_shards_serves_nobody_during_a_pause() {
     ok(&mut client, "CLIENT UNPAUSE");
     assert_eq!(waits.reply().items()[1].text(), "1");
 }
+
+/// Regression: a subscriber on a replica was told first, and then read the old value.
+#[test]
+fn a_message_reaches_replicas_with_the_writes_before_it() {
+    let long = "redis.call('set', 'a', 1) for i = 1, 1000000 do end redis.call('publish', 'news', 1)";
+    for program in [REDIS, ONE, TWO] {
+        let told = stream(&Server::following(program, &[]), |client| {
+            ["MULTI", "SET a 1", "PUBLISH news 1", "EXEC"].into_iter().for_each(|line| _ = client.run(line));
+            client.command(&["EVAL", long, "0"]);
+        });
+        let told: Vec<_> = told.iter().filter(|word| ["multi", "set", "publish", "exec"].contains(&word.as_str())).collect();
+        assert_eq!(told[..8], ["multi", "set", "publish", "exec"].repeat(2), "{program:?}");
+    }
+}

@@ -165,14 +165,14 @@ pub(super) fn tell(c: &mut Call<'_>, request: Request) -> Result<Action, Error> 
 }
 
 /// Like `tell`, for a command that is refused if keys exist. All cores close `slot` before counting its keys, and keep it closed
-/// until the answer arrives. A shard that is away counts as not empty.
+/// until the answer arrives. A shard whose keys are away counts as not empty.
 fn ask_with_keys(c: &mut Call<'_>, request: Request, slot: Option<SlotId>) -> Result<Action, Error> {
     let mut question = question(c, request)?;
     let count = move |core: &mut Core| {
         if let (Some(slot), Some(map)) = (slot, &core.slots) {
             core.slots = Some(Arc::new(slot_map::SlotMap::closing(map, slot)));
         }
-        (core.shard.as_ref().map_or(1, |shard| shard.key_count()), core.count_in_slots(slot.into_iter()))
+        (core.whole_shard().map_or(1, |shard| shard.key_count()), core.count_in_slots(slot.into_iter()))
     };
     let next = move |counts: Vec<(usize, usize)>| {
         let (keys, in_slot): (Vec<usize>, Vec<usize>) = counts.into_iter().unzip();

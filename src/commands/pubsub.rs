@@ -231,7 +231,7 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
         c.core.tell_peers(ToPeers::Broadcast { is_shard: shard, channel: channel.into(), message: message.into() });
     } else {
         let db = c.core.connections[c.connection].client.db();
-        c.core.feed_command(db, c.args);
+        c.core.feed_command(db, c.args, c.effects.as_deref_mut());
     }
     let cores = c.core.subscribing_cores();
     let until = c.core.until_shown();

@@ -13,7 +13,7 @@ use crate::exchange::durability::Mark;
 use crate::exchange::peers::{ClusterQuestion, MovedKeys, Transfer};
 use crate::replication::primary::request::Request;
 use kvshard::command::Command;
-use kvshard::{Args, Error, Reply};
+use kvshard::{Args, Effects, Error, Reply};
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -33,6 +33,8 @@ pub struct Call<'a> {
     pub command: &'static Registered,
     /// The command is part of a transaction that EXEC runs.
     pub in_exec: bool,
+    /// The open group of effects of the command's transaction or script. `None`: there is none, or it is in the core's shard.
+    pub effects: Option<&'a mut Effects>,
 }
 
 impl Call<'_> {
@@ -204,11 +206,11 @@ impl Gather {
         self
     }
 
-    /// For a job that must have the shard. If a core's shard is away, the job does not run there, and the command fails.
+    /// For a job that must have the shard. If any of a core's keys are away, the job does not run there, and the command fails.
     pub fn needing_all_keys(self) -> Gather {
         let (job, finish) = (self.job, self.finish);
         let job = Arc::new(move |core: &mut Core| -> Part {
-            match core.shard {
+            match core.whole_shard() {
                 Some(_) => job(core),
                 None if core.node.per_core[core.id].is_busy() => Box::new(core.node.busy_error_of(core.id)),
                 None => Box::new(SHARD_IS_AWAY),

@@ -60,13 +60,14 @@ impl Core {
         }
     }
 
-    /// Replicates a command that changes no key.
-    pub fn feed_command(&mut self, db: usize, args: Args<'_>) {
+    /// Replicates a command that changes no key. `group`: see [`Call::effects`](super::command::Call::effects).
+    pub fn feed_command(&mut self, db: usize, args: Args<'_>, group: Option<&mut Effects>) {
         if !self.is_feeding() {
             return;
         }
-        if let Some(effects) = self.shard.as_mut().map(|shard| &mut shard.effects).filter(|effects| effects.is_in_group()) {
-            // The command keeps its place among the writes of its script.
+        let own = self.shard.as_mut().map(|shard| &mut shard.effects).filter(|effects| effects.is_in_group());
+        if let Some(effects) = group.or(own) {
+            // The command reaches replicas together with the writes of its script or transaction.
             let from_files = std::mem::replace(&mut effects.hidden.from_files, true);
             effects.push(db, None, args.iter());
             effects.hidden.from_files = from_files;

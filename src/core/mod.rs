@@ -110,6 +110,8 @@ pub struct Core {
     pub to_resume: Vec<usize>,
     /// Keyspace statistics as of the last time the shard was lent.
     pub lent_facts: KeyspaceFacts,
+    /// Whether operations hold some of the shard's keys. Up to date only while a job runs.
+    pub lends_keys: bool,
     /// Statistics were reset while the shard was lent.
     pub reset_on_return: bool,
     /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.
@@ -222,11 +224,16 @@ impl Core {
         slots.filter(|slot| self.scratch.hasher.shard_of(*slot) == self.id).collect()
     }
 
-    /// How many keys of these slots this core has, in all databases. While the shard is away, each of its slots counts as one key:
-    /// callers must not take such a slot for empty.
+    /// For jobs: the shard, unless it or any of its keys is lent.
+    pub fn whole_shard(&self) -> Option<&Shard> {
+        self.shard.as_deref().filter(|_| !self.lends_keys)
+    }
+
+    /// How many keys of these slots this core has, in all databases. While keys are away, each of the core's slots counts as one
+    /// key: callers must not take such a slot for empty.
     pub fn count_in_slots(&self, slots: impl Iterator<Item = SlotId>) -> usize {
         let own = self.own_slots(slots);
-        self.shard.as_ref().map_or(own.len(), |shard| shard.count_in_slots(&own).iter().sum())
+        self.whole_shard().map_or(own.len(), |shard| shard.count_in_slots(&own).iter().sum())
     }
 
     pub fn connection_of(&self, client: ClientId) -> Option<usize> {

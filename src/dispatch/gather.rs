@@ -128,6 +128,7 @@ impl Engine {
 
     pub(super) fn run_job(&mut self, operation: OperationId, position: usize, job: &Job) {
         let began = self.clock.nanos();
+        self.core.lends_keys = self.locks.lends_keys();
         let part = job(&mut self.core);
         self.after_job();
         let nanos = self.clock.nanos() - began;

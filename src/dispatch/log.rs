@@ -92,6 +92,10 @@ impl BlockLog {
         self.parts.iter_mut().for_each(|part| part.hidden = hidden);
     }
 
+    pub fn first_part(&mut self) -> &mut Effects {
+        &mut self.parts[0]
+    }
+
     /// Adds a command that a shard runs by itself.
     pub fn push(&mut self, shard: usize, db: usize, args: Args<'_>) {
         self.parts[shard].push(db, None, args.iter());

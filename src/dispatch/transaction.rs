@@ -65,12 +65,13 @@ impl Engine {
         index: usize,
         command: &'static Registered,
         args: Args<'_>,
-        block: Option<&Block>,
+        block: Option<&mut Block>,
         reply: &mut Reply<'_>,
     ) -> Action {
         let Run::Node(node_command) = command.run else { unreachable!("a command with the node's route runs on the node") };
-        let mut call = Call { core: &mut self.core, connection: index, args, command, in_exec: block.is_some() };
-        call.core.block_until = block.and_then(|block| block.undurable.as_ref()).map(Undurable::until);
+        self.core.block_until = block.as_ref().and_then(|block| block.undurable.as_ref()).map(Undurable::until);
+        let (in_exec, effects) = (block.is_some(), block.and_then(Block::open_effects));
+        let mut call = Call { core: &mut self.core, connection: index, args, command, in_exec, effects };
         let result = (node_command.run)(&mut call, reply);
         call.core.block_until = None;
         self.after_job();

@@ -19,7 +19,7 @@ use kvshard::effects::Hidden;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{DbKey, Wait};
 use kvshard::shard::Event;
-use kvshard::{Error, Outcome, Reply, Settings, Shard};
+use kvshard::{Effects, Error, Outcome, Reply, Settings, Shard};
 
 /// Commands that run as one.
 pub struct Block {
@@ -144,6 +144,15 @@ impl Block {
         });
         self.wait = outcome.wait;
         outcome
+    }
+
+    /// The effects to which a command without keys is added, unless the block runs on the core's own shard or records none.
+    pub(in crate::dispatch) fn open_effects(&mut self) -> Option<&mut Effects> {
+        match &mut self.place {
+            Workplace::Own => None,
+            Workplace::Taken(shard) => Some(&mut shard.effects),
+            Workplace::Scratch(_) | Workplace::Shards(_) => self.log.as_mut().map(BlockLog::first_part),
+        }
     }
 
     /// Gives the block's shards the core's settings, which CONFIG SET may have changed amid a transaction. The role and the pause

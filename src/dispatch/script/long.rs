@@ -183,7 +183,9 @@ impl Engine {
         let Some(busy) = spanning.needs().map(|(shard, _)| *shard).find(|shard| node.per_core[*shard].is_busy()) else {
             return false;
         };
-        if spanning.blocked_claim.is_some() || spanning.caller.is_nobody() || spanning.caller.session.is_loader {
+        // A block without commands (CLIENT PAUSE, an empty transaction) has its reply already.
+        let waits = spanning.blocked_claim.is_some() || spanning.block.commands.is_empty();
+        if waits || spanning.caller.is_nobody() || spanning.caller.session.is_loader {
             return false;
         }
         let Some(Operation::Spanning(mut spanning)) = self.operations.remove(id) else { return false };
@@ -206,6 +208,7 @@ impl Engine {
             shard.effects.end();
         }
         self.release(Release::new(ticket, Returned::Shard { shard, freeze: None, log_switch: None }));
+        self.show_held_messages(block.undurable);
         match begins_anew {
             Some(block) => self.begin_block_on_all(caller, block, None),
             None => self.answer_caller(caller, false, block.out),

@@ -37,6 +37,7 @@ use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::{KEYS_AT, Program, Wanted, log_line};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
+use crate::exchange::durability::Undurable;
 use kvscript::{Callable, Interpreter, ScriptFlags, Start, Step};
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
@@ -94,6 +95,8 @@ struct Rules {
     shard: usize,
     /// The script has run a write command: its further writes are not refused, and it can't be killed.
     has_written: bool,
+    /// The script has sent a message to subscribers, so it can't start again.
+    has_published: bool,
     is_out_of_memory: bool,
 }
 
@@ -194,7 +197,11 @@ impl Engine {
         let shard = self.core.shard.as_mut().expect("the script is parked otherwise");
         shard.effects.begin();
         match self.drive(&mut block, &mut running, args) {
-            Progress::Ended => Some(self.end_script_in_place(running, command, args)),
+            Progress::Ended => {
+                let reply = self.end_script_in_place(running, command, args);
+                self.show_held_messages(block.undurable);
+                Some(reply)
+            }
             progress @ (Progress::Slice | Progress::Asks(_)) if !self.locks.lends_keys() => {
                 self.take_away(caller, (command, args.to_buf()), block, running, progress);
                 None
@@ -216,6 +223,14 @@ impl Engine {
         self.after_upkeep();
         self.serve_left();
         reply
+    }
+
+    /// Delivers what a script on this core's shard has published, now that its effects are complete. Only a node with one core
+    /// runs such scripts, so the subscribers' output waits for the log by itself.
+    fn show_held_messages(&mut self, token: Option<Undurable>) {
+        if token.map(drop).is_some() {
+            self.core.show_later_messages();
+        }
     }
 
     pub(super) fn wanted_script(&mut self, command: &'static Registered, args: Args<'_>) -> Result<Wanted, Error> {
@@ -240,6 +255,7 @@ impl Engine {
             is_read_only: is_read_only || program.flags().has(ScriptFlags::NO_WRITES),
             shard: self.core.id,
             has_written: false,
+            has_published: false,
             is_out_of_memory,
         };
         Ok(Running {
@@ -352,7 +368,7 @@ impl Engine {
                     return Ok(None);
                 }
             }
-            Ok((!self.needs_segments(block, rules.has_written, command, args)?).then_some(command))
+            Ok((!self.needs_segments(block, rules.has_written || rules.has_published, command, args)?).then_some(command))
         });
         let command = match admitted {
             Ok(None) => return Some(Progress::Leaves),
@@ -435,10 +451,15 @@ impl Engine {
     /// Runs a node command for a script, through a hidden internal client.
     fn run_node_command_for_script(
         &mut self,
-        block: &Block,
+        block: &mut Block,
         running: &mut Running,
         command: &'static Registered,
     ) -> Option<Progress> {
+        running.rules.has_published |= command.flags().has(Flags::MAY_REPLICATE);
+        // Subscribers must not hear of the script's writes before these are in the log. Other workplaces have a token already.
+        if running.rules.has_published && block.undurable.is_none() {
+            block.undurable = self.undurable_operation();
+        }
         let index = self.scripts_client();
         self.core.connections[index].client.session = running.rules.session;
         let (args, out) = running.interpreter.exchange();
