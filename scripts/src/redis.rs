@@ -141,6 +141,8 @@ unsafe fn command(lua: *mut lua_State, raises: bool) -> c_int {
         let mut fails = !take_words(lua, host);
         if !fails {
             (*host).reply.clear();
+            // A coroutine may have caught the kill.
+            end_if_killed(lua);
             stop(host, Step::Command);
             end_if_killed(lua);
             fails = (*host).reply.first() == Some(&b'-');

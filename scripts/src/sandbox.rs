@@ -4,7 +4,7 @@
 //! metatable forwards reads and refuses writes. Functions that bypass metatables check whether their argument is such a *sealed*
 //! table.
 
-use crate::host::{Host, check_depth};
+use crate::host::{Host, check_depth, count_steps, end_if_killed};
 use crate::libraries::{LIBRARIES, patterns, tables};
 use crate::stack::{bytes, raise, set_function};
 use crate::{functions, redis, stack};
@@ -80,6 +80,7 @@ unsafe fn replace_functions(lua: *mut lua_State) {
         set_function(lua, c"load", load);
         set_function(lua, c"unpack", tables::unpack);
         wrap(lua, c"loadstring", load_text);
+        wrap(lua, c"xpcall", xpcall);
         wrap(lua, c"getfenv", getfenv);
         wrap(lua, c"rawset", unsealed);
         wrap(lua, c"setmetatable", unsealed);
@@ -288,6 +289,32 @@ unsafe extern "C-unwind" fn pcall(lua: *mut lua_State) -> c_int {
     }
 }
 
+/// `xpcall`, which does not call its handler for a kill. That error comes from the hook, and Lua calls the handler before it allows
+/// hooks again, so nothing could stop the handler.
+unsafe extern "C-unwind" fn xpcall(lua: *mut lua_State) -> c_int {
+    // SAFETY: called by Lua. The handler becomes the upvalue of the function that takes its place.
+    unsafe {
+        luaL_checkany(lua, 2);
+        lua_settop(lua, 2);
+        if lua_type(lua, 2) == LUA_TFUNCTION {
+            lua_pushcclosure(lua, handle_unless_killed, 1);
+        }
+        call_wrapped(lua)
+    }
+}
+
+unsafe extern "C-unwind" fn handle_unless_killed(lua: *mut lua_State) -> c_int {
+    // SAFETY: called by Lua, with the error as the only argument.
+    unsafe {
+        if !(*Host::of(lua)).killed {
+            lua_pushvalue(lua, lua_upvalueindex(1));
+            lua_insert(lua, 1);
+            lua_call(lua, 1, 1);
+        }
+    }
+    1
+}
+
 const REFUSED_CHUNK: &CStr = c"attempt to load compiled code";
 
 /// `loadstring`, without compiled code: that can break the interpreter.
@@ -366,16 +393,29 @@ unsafe extern "C-unwind" fn rep(lua: *mut lua_State) -> c_int {
     1
 }
 
-/// `coroutine.resume`: coroutines within coroutines are not counted by Lua's own limit of nested calls.
+/// How many instructions the resumption of a coroutine counts as.
+const RESUME_STEPS: usize = 100;
+
+/// Enforces the limits that Lua applies to each coroutine separately: the depth of calls, and the instructions until the hook.
+unsafe fn before_resume(lua: *mut lua_State) {
+    // SAFETY: called by a function that Lua has called, and that has nothing to drop.
+    unsafe {
+        check_depth(lua);
+        end_if_killed(lua);
+        count_steps(lua, RESUME_STEPS);
+    }
+}
+
+/// `coroutine.resume`, after [`before_resume`].
 unsafe extern "C-unwind" fn resume(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua.
     unsafe {
-        check_depth(lua);
+        before_resume(lua);
         call_wrapped(lua)
     }
 }
 
-/// `coroutine.wrap`, with the same depth check in the function that it returns. The original function and its only upvalue, the
+/// `coroutine.wrap`, with the same checks in the function that it returns. The original function and its only upvalue, the
 /// coroutine, become the wrapper's upvalues.
 unsafe extern "C-unwind" fn wrap_coroutine(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua; the wrapped function leaves one value.
@@ -392,7 +432,7 @@ unsafe extern "C-unwind" fn resume_wrapped(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua. The original function finds the coroutine in upvalue 1, as it expects, and errors name the calling
     // script.
     unsafe {
-        check_depth(lua);
+        before_resume(lua);
         let resume = lua_tocfunction(lua, lua_upvalueindex(2)).expect("`coroutine.wrap` gives a function in C");
         resume(lua)
     }

@@ -300,9 +300,11 @@ impl Scripts {
     pub fn functions(&mut self, newest: &NewestFunctions) -> &Arc<Functions> {
         let version = newest.version();
         if version != self.functions_version {
-            (self.functions, self.functions_version) = (Arc::new(newest.get().own_copy()), version);
-            let functions = &self.functions;
-            self.idle.iter_mut().for_each(|interpreter| interpreter.keep_libraries(|digest| functions.has(digest)));
+            let old = std::mem::replace(&mut self.functions, Arc::new(newest.get().own_copy()));
+            self.functions_version = version;
+            // The same code may have been deleted and loaded again since; its variables then start anew.
+            let stays = |digest: &Digest| self.functions.shares_with(&old, digest);
+            self.idle.iter_mut().for_each(|interpreter| interpreter.keep_libraries(stays));
         }
         &self.functions
     }

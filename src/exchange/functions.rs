@@ -120,8 +120,10 @@ impl Functions {
         self.libraries.contains_key(name)
     }
 
-    pub fn has(&self, digest: &Digest) -> bool {
-        self.libraries.values().any(|library| library.digest == *digest)
+    /// Whether both tables have the library with this digest from the same FUNCTION LOAD.
+    pub fn shares_with(&self, other: &Functions, digest: &Digest) -> bool {
+        let own = self.libraries.values().find(|library| library.digest == *digest);
+        own.is_some_and(|own| other.libraries.get(&own.name).is_some_and(|theirs| Arc::ptr_eq(&own.reach, &theirs.reach)))
     }
 }
 

@@ -286,3 +286,11 @@ fn numbers_are_passed_with_17_digits() {
     let reply = run_with(&mut interpreter(), script, &[], 0, |words| format!("+{}\r\n", words[1..].join(" ")));
     assert_eq!(reply, "+7 -12 -0 0.10000000000000001 9007199254740992 1e+17\r\n");
 }
+
+#[test]
+fn neither_handlers_nor_coroutines_outlive_a_kill() {
+    check_killable("local function f() while true do end end xpcall(f, f)");
+    check_killable("local function f(n) for i = 1, n > 0 and 10 or 0 do coroutine.wrap(f)(n - 1) end end f(15)");
+    check_killable("coroutine.resume(coroutine.create(function() while true do end end)) redis.call('set', 'a', 1)");
+    check(&[("return select(2, xpcall(function() error('a', 0) end, function(text) return text .. 'b' end))", "ab")]);
+}
