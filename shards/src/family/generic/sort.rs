@@ -67,6 +67,7 @@ fn sort_keys(args: Args<'_>, out: &mut Vec<KeyUse>) -> Result<(), InvalidKeys> {
             at += 1;
         } else if args.is(at, "store") && at + 1 < args.len() {
             store = Some(KeyUse { index: at + 1, access: KeyAccess::OW.with(KeyAccess::UPDATE) });
+            at += 1;
         }
         at += 1;
     }
@@ -243,6 +244,18 @@ impl Texts {
     fn end_text(&mut self) {
         self.ends.push(self.bytes.len());
     }
+
+    /// The texts in an order that depends on them alone, and that equals an intset's.
+    fn in_fixed_order(&self) -> Texts {
+        let mut order: Vec<_> = (0..self.len()).map(|index| (parse_i64(self.get(index)), self.get(index))).collect();
+        order.sort_unstable();
+        let mut texts = Texts::default();
+        for (_, text) in order {
+            texts.bytes.extend_from_slice(text);
+            texts.end_text();
+        }
+        texts
+    }
 }
 
 /// The values by which the elements are ordered.
@@ -263,6 +276,10 @@ fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         }
         let is_small = matches!(value, Value::SortedSet(zset) if !zset.is_large());
         elements = load(value, plan.unsorted && plan.descending)?;
+        // The same goes for members of equal weight.
+        if plan.store.is_some() && plan.alpha && plan.by.is_some() && matches!(value, Value::Set(_)) {
+            elements = elements.in_fixed_order();
+        }
         if is_small {
             enlarge(x, &key);
         }
@@ -597,5 +614,21 @@ mod tests {
         let line = args("SORT store BY store STORE a GET store LIMIT store store STORE b");
         assert!(sort_keys(line.args(), &mut uses).is_ok());
         assert_eq!(uses.iter().map(|u| u.index).collect::<Vec<_>>(), [1, 12]);
+        for (line, store) in [("SORT a STORE store ALPHA", 3), ("SORT a STORE by STORE b", 5)] {
+            assert!(sort_keys(args(line).args(), &mut uses).is_ok() && uses.last().is_some_and(|used| used.index == store));
+        }
+    }
+
+    /// Regression: a replica, or the node after a restart, stored other members.
+    #[test]
+    fn what_is_stored_of_a_set_does_not_depend_on_its_table() {
+        let [as_intset, as_table] = [&[][..], &["SADD s x", "SREM s x"]].map(|detour| {
+            let mut s = Session::new();
+            (0..200).rev().for_each(|number| _ = s.run(&format!("SADD s {number}")));
+            detour.iter().for_each(|line| _ = s.run(line));
+            s.check(&[("SORT s BY w_* ALPHA LIMIT 0 5 STORE d", ":5")]);
+            s.run("LRANGE d 0 -1")
+        });
+        assert_eq!(as_table, as_intset);
     }
 }

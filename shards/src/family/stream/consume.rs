@@ -540,7 +540,8 @@ fn xclaim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     for id in ids {
         written += usize::from(claim.run(r, log, group, id, &mut done));
     }
-    done.read = (has_read && done.claims.is_empty()).then_some((group.last_id, group.entries_read));
+    // Replaying a claim counts its entry as read, which a client's LASTID does not.
+    done.read = (has_read && (done.claims.is_empty() || !is_replayed)).then_some((group.last_id, group.entries_read));
     r.finish(at, Aggregate::Array, written);
     claimed(x, &key, a, done);
     Ok(())
@@ -554,7 +555,7 @@ fn claimed(x: &mut Exec<'_>, key: &Key<'_>, a: Args<'_>, mut done: Done) {
     {
         done.has_consumer |= consumer_of(group, a.at(3), now).1;
     }
-    let changes = done.claims.len() + usize::from(done.read.is_some());
+    let changes = done.claims.len().max(usize::from(done.read.is_some()));
     x.changed_quietly(key, changes as u64);
     done.tell(x, key, a.at(2), a.at(3));
 }

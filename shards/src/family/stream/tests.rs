@@ -199,3 +199,15 @@ fn the_last_entry_can_be_read_without_its_id() {
     s.run("XADD new 5-5 a b");
     assert_eq!(s.serve(), ["2: *1 *2 $3 new *1 *2 $3 5-5 *2 $1 a $1 b"]);
 }
+
+#[test]
+fn a_copy_has_the_counters_that_a_client_has_set() {
+    let (mut s, mut copy) = (stream_of(3), Session::new());
+    copy.client = crate::keyspace::ClientId::PRIMARY;
+    for line in ["XGROUP CREATE k g 0", "XREADGROUP GROUP g c COUNT 1 STREAMS k >", "XCLAIM k g d 0 1-1 LASTID 1-2"] {
+        s.run(line);
+    }
+    s.effects().iter().for_each(|effect| _ = copy.run(effect));
+    assert_eq!(copy.run("XINFO GROUPS k"), s.run("XINFO GROUPS k"));
+    copy.check(&[("XSETID k 3-0 MAXDELETEDID 5-0", "+OK")]);
+}

@@ -438,7 +438,8 @@ fn xsetid(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             added = Some(u64::try_from(integer(value)?).map_err(|_| Error::Text("ERR entries_added must be positive"))?);
         } else if a.is(at, "maxdeletedid") {
             max_deleted = parse_id(value, 0)?;
-            if id < max_deleted {
+            // Redis 7.0's XSETID can bring a stream into this state, which its copy must have too.
+            if id < max_deleted && !x.is_replayed() {
                 return Err(Error::Text("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"));
             }
         } else {
