@@ -60,6 +60,8 @@ struct StreamClient {
     db: u64,
     /// The changes queued for EXEC; `None` outside MULTI.
     block: Option<Vec<Change>>,
+    /// The database before MULTI. A real client queues SELECT, so DISCARD drops it too.
+    db_before_block: u64,
 }
 
 pub struct Saving {
@@ -340,9 +342,9 @@ impl StreamClient {
             let number = |index: usize| word(index).parse::<u64>().expect("a number");
             match word(0) {
                 "SELECT" => self.db = number(1),
-                "MULTI" => self.block = Some(Vec::new()),
+                "MULTI" => (self.block, self.db_before_block) = (Some(Vec::new()), self.db),
                 "EXEC" => self.block.take().expect("an open block").into_iter().for_each(|by| change(data, by)),
-                "DISCARD" => drop(self.block.take().expect("an open block")),
+                "DISCARD" => self.db = self.block.take().map(|_| self.db_before_block).expect("an open block"),
                 "ADD" => {
                     let by = (self.db * KEYS + number(1), number(2));
                     match &mut self.block {

@@ -3,7 +3,8 @@
 //!
 //! Checked after every event: two nodes at the same offset of the same history have the same data, and saw the same stream bytes
 //! before it; a PSYNC that the backlog covers gets a partial resync. At the end the network heals, and after some time all nodes
-//! are equal. A failure prints its seed; `KVCORE_SEED=<seed> cargo test replication::simulation` replays it.
+//! are equal. `KVCORE_SIMULATE_NETWORKS` sets the number of networks, `KVCORE_SIMULATE_SEED` the first one's seed. A failure prints
+//! the command that replays it.
 
 mod host;
 mod hostile;
@@ -451,12 +452,12 @@ fn simulate(seed: u64) -> Happened {
 
 #[test]
 fn networks_that_heal_become_equal() {
-    let replayed = std::env::var("KVCORE_SEED").ok().and_then(|seed| seed.parse::<u64>().ok());
-    let seeds = replayed.map_or(1..NETWORKS + 1, |seed| seed..seed + 1);
+    let setting = |name: &str, default: u64| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default);
+    let (count, first) = (setting("KVCORE_SIMULATE_NETWORKS", NETWORKS), setting("KVCORE_SIMULATE_SEED", 1));
     let mut total = Happened::default();
-    for seed in seeds {
+    for seed in first..first + count {
         let happened = std::panic::catch_unwind(|| simulate(seed)).unwrap_or_else(|panic| {
-            eprintln!("replay with: KVCORE_SEED={seed} cargo test replication::simulation");
+            eprintln!("replay with: KVCORE_SIMULATE_NETWORKS=1 KVCORE_SIMULATE_SEED={seed} cargo test replication::simulation");
             std::panic::resume_unwind(panic)
         });
         total.full += happened.full;
@@ -466,7 +467,7 @@ fn networks_that_heal_become_equal() {
         total.over_limit += happened.over_limit;
         total.promoted += happened.promoted;
     }
-    if replayed.is_none() {
+    if count >= NETWORKS {
         let Happened { full, partial, commands, cut, over_limit, promoted } = total;
         let seen =
             format!("{full} full, {partial} partial, {commands} commands, {cut} cut, {over_limit} over, {promoted} promoted");
