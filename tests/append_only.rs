@@ -10,7 +10,7 @@ use harness::following::keep_all;
 use harness::{Client, Ends, Program, Random, Server, SmallDisk, Value, copied, encode, ok, seed, setting, wait_until};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -155,7 +155,7 @@ fn nobody_ends_while_the_first_file_is_being_written() {
 }
 
 #[test]
-fn a_clean_end_loses_nothing_and_the_next_run_goes_on_in_the_same_segments() {
+fn a_clean_end_loses_nothing() {
     let server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "no", "--enable-debug-command", "yes"]);
     let mut client = server.client();
     let requests: Vec<_> = (0..5000).map(|number| command!["SET", format!("key:{number}"), "x".repeat(20)]).collect();
@@ -164,18 +164,36 @@ fn a_clean_end_loses_nothing_and_the_next_run_goes_on_in_the_same_segments() {
     client.send(&["SHUTDOWN"]);
     wait_until("it has ended", || Client::connect(server.port).is_err());
     let path = server.dir.path().to_owned();
-    let names = |path: &PathBuf| std::fs::read_to_string(path.join("appendonlydir/appendonly.aof.manifest")).expect("a manifest");
-    let before = names(&path);
     let again = Server::kvcore(2, &options(&path, "everysec"));
     assert_eq!(again.digest(), expected);
     again.client().run("SET more 1");
-    assert_eq!(names(&path), before);
     let mut client = again.client();
     wait_until("it is written", || client.run("INFO persistence").text().contains("aof_buffer_length:0\r\n"));
     std::thread::sleep(Duration::from_millis(50));
     let copy = copied(&path);
     let redis = Server::redis(&options(copy.path(), "no"));
     assert_eq!(redis.digest(), again.digest());
+}
+
+/// Regression: each core continued its segment, so older commands in a later segment were replayed after its new ones.
+#[test]
+fn servers_can_take_turns_in_one_directory() {
+    let two = Program::Kvcore { cores: 2 };
+    let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    let bus_port = harness::free_port().to_string();
+    let cluster = |ports| {
+        vec!["--cluster-enabled", "yes", "--cluster-single-node", "yes", "--cluster-port", &bus_port, "--core-ports", ports]
+    };
+    let with_redis = [two, Program::Redis, two, two].map(|program| (program, Vec::new()));
+    for runs in [with_redis, ["no", "yes", "no", "no"].map(|ports| (two, cluster(ports)))] {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        for (round, (program, extra)) in (1..).zip(runs) {
+            let server = Server::start(program, &[options(folder.path(), "always"), extra].concat());
+            let mut client = server.client();
+            wait_until("it serves", || !client.run("GET a").is_error());
+            assert_eq!(keys.map(|key| client.command(&["INCR", key]).integer()), [round; 8]);
+        }
+    }
 }
 
 /// Removes the last occurrence of these bytes from each incremental file of a directory.

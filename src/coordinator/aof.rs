@@ -174,11 +174,17 @@ impl Aof {
         made.map_err(|error| AofError::Segment(path, error))
     }
 
-    /// Reopens the previous run's segments, if that run had the same number of cores.
+    /// Reopens the previous run's segments, if that run had the same number of cores, and the segments' order does not matter:
+    /// there is only one, or all are empty. Otherwise a later segment may have commands for an earlier one's keys, from
+    /// redis-server or from a run with other `core-ports`, and would be replayed after that core's new commands.
     pub fn reopen_segments(&self, cores: usize) -> Option<Vec<Segment>> {
         let entries = self.manifest.incremental();
         let last = entries.get(entries.len().checked_sub(cores)?..)?;
-        last.iter().enumerate().map(|(core, entry)| reopen(&self.path(entry), entry.seq, &Line { core, cores }.head())).collect()
+        let reopened = last.iter().enumerate().map(|(core, entry)| {
+            let head = Line { core, cores }.head();
+            reopen(&self.path(entry), entry.seq, &head).filter(|segment| cores == 1 || segment.bytes.get() == head.len() as u64)
+        });
+        reopened.collect()
     }
 
     /// Total size in bytes of all files except the last `segments`, which the appending cores count themselves.

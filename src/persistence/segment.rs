@@ -36,8 +36,7 @@ pub struct Line {
 }
 
 impl Line {
-    /// The first line of a segment; redis-server skips it. After a restart with the same number of cores, each core continues its
-    /// last segment.
+    /// The first line of a segment; redis-server skips it.
     pub fn head(self) -> Vec<u8> {
         format!("#KVSEGMENT:{}/{}\r\n", self.core + 1, self.cores).into_bytes()
     }
