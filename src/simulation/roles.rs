@@ -367,10 +367,10 @@ impl Simulation {
         };
         self.oracle.borrow_mut().roles_change();
         let mut random = Random::new(self.world.borrow_mut().random.next());
-        let is_first = watch.is_none() && random.chance(50);
+        let mut is_demoted = watch.is_none() && random.chance(50);
         // Stream offsets at which all writes were in the stream, each with the number of replies read by then.
         let mut places = Vec::new();
-        if is_first {
+        if is_demoted {
             self.demote(heir, history, &mut places)?;
         }
         let (mut more, until) = (random.below(1000), self.steps + ROLE_STEPS);
@@ -392,7 +392,12 @@ impl Simulation {
             if self.steps > until + 9 * ROLE_STEPS {
                 return Err(format!("the replica does not become a primary: {}", self.replica(heir).shown()));
             }
-            self.step(is_first)?;
+            // A Sentinel that has given this heir up promotes another one, whose data set then replaces that of the clients' node.
+            if !is_demoted && self.life().node.replication.is_replica() {
+                is_demoted = true;
+                self.clients.iter_mut().for_each(|client| client.forget(&mut self.world.borrow_mut()));
+            }
+            self.step(is_demoted)?;
             more = more.saturating_sub(1);
             self.note_place(history, &mut places);
         }
