@@ -67,8 +67,6 @@ enum Load {
     Whole,
     /// Fully received, and the load has been requested.
     Loading,
-    /// The link aborted the transfer after the load was requested. Counted in `loads_given_up`.
-    GivenUp,
 }
 
 pub struct Replicator {
@@ -290,7 +288,7 @@ impl Replicator {
             link::Output::LoadAborted => {
                 let is_loading = matches!(self.load, Load::Streamed | Load::Whole | Load::Loading);
                 self.loads_given_up += usize::from(is_loading);
-                self.load = if is_loading { Load::GivenUp } else { Load::None };
+                self.load = Load::None;
             }
             _ => {}
         }
@@ -344,8 +342,6 @@ impl Replicator {
     /// Reports that the primary's data set can't be written to its file, or is refused. [`Replicator::loaded`] is not called for
     /// this data set.
     pub fn load_failed(&mut self, now: i64, why: String, out: &mut Vec<Output>) {
-        // A single step may emit the file's last bytes, the request to load it, and an abort caused by a pending REPLICAOF.
-        self.loads_given_up -= usize::from(self.load == Load::GivenUp);
         self.load = Load::None;
         self.step_link(now, link::Input::LoadFailed(why), out);
     }
