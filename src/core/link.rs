@@ -236,3 +236,17 @@ impl Link {
             + self.reorder.held_bytes()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With `always`, later replies must wait for the write whose reply is not shown.
+    #[test]
+    fn a_reply_that_is_discarded_counts_as_dropped() {
+        let mut link = Link::new(-1, String::new(), String::new(), false, 0);
+        let place = link.reorder.await_reply();
+        link.reorder.discard(place);
+        assert!(!link.fill(place, b"+OK\r\n") && link.has_dropped);
+    }
+}

@@ -426,4 +426,22 @@ mod tests {
         assert_eq!(disk.0, ["sync".to_owned(), "rename".to_owned(), format!("sync {}", directory.path().display())]);
         assert!(path.exists() && !temporary.exists());
     }
+
+    /// A core that is behind would empty its shard after clients have written to it.
+    #[test]
+    fn a_failed_load_ends_when_all_cores_have_ended_it() {
+        let node = crate::simulation::node::lone_engine().0.core.node.clone();
+        let (inbox, steps) = unbounded();
+        let coordinator =
+            Coordinator { node, orders: unbounded().1, to_cores: ToCores::new(vec![inbox], Box::new(|_| {})), aof: None };
+        let session = Session::begin(&coordinator, 0, LoadRules::default(), LoadTo::EmptiedShards);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let _holds_the_reports = steps.recv();
+                std::thread::sleep(Duration::from_millis(100));
+                let _end = steps.recv();
+            });
+            assert!(session.finish::<()>(Err(LoadError::Fatal(String::new())), false).is_err() && steps.is_empty());
+        });
+    }
 }

@@ -257,6 +257,18 @@ mod tests {
         assert_eq!([b"a", b"b"].map(|key| shard.dbs[0].contains(&shard.hasher.key(key))), [true, false]);
     }
 
+    #[test]
+    fn the_expiry_cycle_breaks_a_watch() {
+        let (mut engine, _to_peers) = lone_engine();
+        let shard = engine.core.shard.as_mut().expect("nothing is lent");
+        run_on(shard, "SET a 1 PXAT 5");
+        shard.watch_key(ClientId(1), 0, b"a", 0);
+        engine.core.now = 1000;
+        engine.cron();
+        let shard = engine.core.shard.as_ref().expect("nothing is lent");
+        assert!(shard.key_count() == 0 && shard.watch_is_broken(ClientId(1), 1000));
+    }
+
     /// Regression: nothing expired on a core that lent its shard more often than its cron ran.
     #[test]
     fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_lent_again() {
