@@ -145,7 +145,7 @@ fn a_script_that_has_written_cannot_be_killed() {
         let mut server = Server::start(program, &["--busy-reply-threshold", "50"]);
         let [mut runs, mut waits] = [(); 2].map(|()| server.client());
         runs.send(&["EVAL", "redis.call('set', KEYS[1], 1) while true do end", "1", "key"]);
-        wait_until("others hear BUSY", || matches!(waits.run("GET key"), Value::Error(text) if text.starts_with("BUSY")));
+        wait_until("others hear BUSY", || is_busy(&waits.run("GET key")));
         let reply = waits.run("SCRIPT KILL");
         assert!(matches!(&reply, Value::Error(text) if text.starts_with("UNKILLABLE ")), "{reply}");
         waits.send(&["SHUTDOWN", "NOSAVE"]);
@@ -175,7 +175,7 @@ fn a_save_does_not_keep_a_node_with_an_endless_script_from_ending() {
         ok(&mut runs, "SET key 0");
         runs.run(save);
         runs.send(&["EVAL", "redis.call('set', 'key', 1) while true do end", "0"]);
-        wait_until("others hear BUSY", || matches!(waits.run("GET key"), Value::Error(text) if text.starts_with("BUSY")));
+        wait_until("others hear BUSY", || is_busy(&waits.run("GET key")));
         waits.send(&["SHUTDOWN", "NOSAVE"]);
         assert_eq!(server.wait_for_exit(), Some(0), "{program:?}, {save}");
     }

@@ -7,7 +7,6 @@
 //! record or command that cannot be loaded, and ignores all that follow it.
 
 use super::Engine;
-use super::lending::program::Block;
 use crate::core::connection::{Connection, Stall};
 use crate::core::registry::Registered;
 use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
@@ -132,14 +131,12 @@ impl Engine {
     /// Replaces the data set with the one that was loaded beside it.
     fn take_beside(&mut self) {
         let Some(reports) = self.loader.begun.as_ref().map(|begun| begun.reports.clone()) else { return };
-        let mut block = Block::new(Vec::new(), false);
-        block.on_all_shards = Some(Box::new(move |core, shards| {
+        self.with_all_shards(move |core, shards| {
             shards.iter_mut().for_each(|shard| shard.take_beside(core.now));
             // The receiver is gone only if the coordinator is shutting down.
             let _gone = reports.send(LoadReport::Done);
             None
-        }));
-        self.begin_for_nobody(self.whole_shards(), block);
+        });
     }
 
     fn report(&self, report: LoadReport) {

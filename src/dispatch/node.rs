@@ -3,7 +3,6 @@
 
 use super::Engine;
 use super::apply::Part;
-use super::lending::program::Block;
 use super::lifecycle::INSTANCE_STATE_CHANGED;
 use crate::config::structures::SavePoint;
 use crate::core::Core;
@@ -101,13 +100,11 @@ impl Engine {
             self.when_paused(move |core| core.tell_peers(ToPeers::WritesPaused(number)));
         }
         if let Some(mode) = mode {
-            let mut block = Block::new(Vec::new(), false);
-            block.on_all_shards = Some(Box::new(move |core, shards| {
+            self.with_all_shards(move |core, shards| {
                 switch(core, shards, mode);
                 core.node.replication.tell(ToPeers::Switched);
                 None
-            }));
-            self.begin_for_nobody(self.whole_shards(), block);
+            });
         }
         if let Some((target, contents)) = snapshot {
             let saving = Saving::Replicas { streamed: target == Target::Sockets, contents };

@@ -8,7 +8,6 @@
 
 use super::Engine;
 use super::gate;
-use super::lending::program::Block;
 use super::route::{self, KeyHint};
 use super::stalled::WaitsFor;
 use crate::cluster::slot_map::{CROSS_SLOT, NOT_YET, SlotMap, Verdict, Wanted};
@@ -289,16 +288,14 @@ impl Engine {
 
     /// Deletes all keys of the node at once, and reports that to the peers executor.
     pub(super) fn drop_all_keys(&mut self) {
-        let mut block = Block::new(Vec::new(), false);
-        block.on_all_shards = Some(Box::new(|core, shards| {
+        self.with_all_shards(|core, shards| {
             for slot in slots::all() {
                 let dropped = shards[core.scratch.hasher.shard_of(slot)].drop_slot(slot, usize::MAX);
                 core.count_dirty(dropped as u64);
             }
             core.node.replication.tell(ToPeers::AllKeysDropped);
             None
-        }));
-        self.begin_for_nobody(self.whole_shards(), block);
+        });
     }
 
     /// Remembers the keys that the source of a slot migration builds with several commands. If such a key were evicted, the next

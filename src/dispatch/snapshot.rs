@@ -9,7 +9,6 @@
 //! in the file, so none may be acknowledged.
 
 use super::Engine;
-use super::lending::program::Block;
 use crate::core::Core;
 use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX, Snapshot};
 use crate::exchange::peers::ToPeers;
@@ -69,9 +68,7 @@ impl Engine {
 
     /// Starts the operation that makes a save's cut. On a replica the primary's stream is already paused, and the cut resumes it.
     pub(super) fn begin_cut(&mut self, saving: Saving) {
-        let mut block = Block::new(Vec::new(), false);
-        block.on_all_shards = Some(Box::new(move |core, shards| cut(core, shards, saving)));
-        self.begin_for_nobody(self.whole_shards(), block);
+        self.with_all_shards(move |core, shards| cut(core, shards, saving));
     }
 
     /// On a replica, requests a pause of the primary's stream, and returns whether it has stopped at a known offset until the

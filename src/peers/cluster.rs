@@ -248,14 +248,13 @@ impl<T: Transport> Peers<T> {
                 let cores = core.map_or(0..self.to_cores.cores(), |core| core..core + 1);
                 cores.for_each(|core| self.to_cores.tell(core, ToCore::Export(what.clone())));
             }
-            Output::DropKeys(slots) => self.drop_keys(slots.into()),
+            Output::DropKeys(slots) => {
+                let slots: Arc<[SlotId]> = slots.into();
+                (0..self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::DropKeys(slots.clone())));
+            }
             Output::DropAllKeys => self.cluster.iter_mut().for_each(|member| member.drops_all = true),
             Output::Log(level, line) => log::write(level, &line),
         }
-    }
-
-    fn drop_keys(&self, slots: Arc<[SlotId]>) {
-        (0..self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::DropKeys(slots.clone())));
     }
 
     /// Saves nodes.conf. On failure the process exits, like Redis: without the file the node could vote twice, or claim slots

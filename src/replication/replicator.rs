@@ -578,12 +578,9 @@ mod tests {
     /// Regression: the replica waited for ever.
     #[test]
     fn a_data_set_is_taken_after_an_order_that_changes_nothing() {
-        let (mut node, mut out) = (Replicator::new(node()), Vec::new());
+        let mut out = Vec::new();
+        let (mut node, _) = lagging(&mut out);
         node.endpoint_mut().link_mut().config.load_to = LoadTo::Beside;
-        let stored = Standing { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };
-        node.start_as_replica(0, address(), Some(stored), &mut out);
-        node.step_link(0, link::Input::Connected, &mut out);
-        received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n", &mut out);
         // A command from the old connection is still pending when the same REPLICAOF is repeated and the whole data set arrives.
         node.step_link(0, link::Input::Closed("reset".to_owned()), &mut out);
         node.tick(2000, &mut out);

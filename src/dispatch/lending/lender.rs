@@ -63,10 +63,15 @@ impl Engine {
         self.answer_when_durable(to, Answer::Granted(Box::new(grant)));
     }
 
-    fn lend_shard(&mut self) -> Lent {
+    /// Takes the shard from the core, after passing on what others must know of it while it is away. Panics if it is away already.
+    pub(in crate::dispatch) fn take_shard(&mut self) -> Box<Shard> {
         self.collect_invalidations();
         self.publish_candidate();
-        let mut shard = self.core.shard.take().expect("an unclaimed shard is in place");
+        self.core.shard.take().expect("an unclaimed shard is in place")
+    }
+
+    fn lend_shard(&mut self) -> Lent {
+        let mut shard = self.take_shard();
         // The shard may be requested for a pause, so refresh the pause state: see `pause`.
         self.look_at_node();
         shard.settings.paused = self.core.scratch.settings.paused;

@@ -15,6 +15,7 @@
 use super::borrower::{Borrower, Progress};
 use super::program::{Block, Workplace};
 use super::{Grant, Lent, LogSwitch, Release, Returned, Scope};
+use crate::core::Core;
 use crate::core::connection::Stall;
 use crate::core::registry::{Registered, Run};
 use crate::dispatch::answer::Answered;
@@ -163,6 +164,17 @@ impl Engine {
     /// Starts an operation that no client waits for. A core runs these in the order in which it has begun them.
     pub(in crate::dispatch) fn begin_for_nobody(&mut self, needs: Vec<(usize, Scope)>, block: Block) {
         self.begin_for(Caller::NOBODY, needs, block, None, None);
+    }
+
+    /// Starts an operation for nobody that runs `work` once it holds all shards. For its result see
+    /// [`OnAllShards`](crate::dispatch::snapshot::OnAllShards).
+    pub(in crate::dispatch) fn with_all_shards(
+        &mut self,
+        work: impl FnOnce(&mut Core, &mut [Box<Shard>]) -> Option<u32> + 'static,
+    ) {
+        let mut block = Block::new(Vec::new(), false);
+        block.on_all_shards = Some(Box::new(work));
+        self.begin_for_nobody(self.whole_shards(), block);
     }
 
     pub(in crate::dispatch) fn begin_for(

@@ -47,9 +47,7 @@ impl Engine {
     ) {
         let ticket = self.core.node.take_ticket();
         self.locks.claim(ticket);
-        self.collect_invalidations();
-        self.publish_candidate();
-        let mut shard = self.core.shard.take().expect("the script has just run on it");
+        let mut shard = self.take_shard();
         // Earlier commands' effects must not wait for the script.
         self.core.take_effects(&mut shard);
         self.core.shard_lent(&shard);
