@@ -127,17 +127,22 @@ impl Reorder {
     fn free_passed(&mut self) {
         if self.entries.is_empty() && self.held.capacity() <= KEPT_BYTES_MAX {
             self.held.clear();
+            self.passed_bytes = 0;
         } else if self.entries.is_empty() || self.passed_bytes > KEPT_BYTES_MAX.max(self.held.len() / 2) {
-            let old = std::mem::take(&mut self.held);
-            for entry in &mut self.entries {
-                if let Entry::Held { start, end } = entry {
-                    let reply = &old[*start..*end];
-                    (*start, *end) = (self.held.len(), self.held.len() + reply.len());
-                    self.held.extend_from_slice(reply);
-                }
+            self.compact();
+        }
+    }
+
+    /// Moves the replies that are still held into a new buffer.
+    #[cold]
+    fn compact(&mut self) {
+        let old = std::mem::take(&mut self.held);
+        for entry in &mut self.entries {
+            if let Entry::Held { start, end } = entry {
+                let reply = &old[*start..*end];
+                (*start, *end) = (self.held.len(), self.held.len() + reply.len());
+                self.held.extend_from_slice(reply);
             }
-        } else {
-            return;
         }
         self.passed_bytes = 0;
     }

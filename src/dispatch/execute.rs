@@ -207,9 +207,14 @@ impl Engine {
         self.core.count_dirty(outcome.dirty);
         self.watch_waiting_records();
         if outcome.flushed != Flushed::Nothing {
-            self.fail_imports("Data was flushed");
+            self.after_flush(outcome.flushed);
         }
-        if outcome.flushed == Flushed::All {
+    }
+
+    #[cold]
+    fn after_flush(&mut self, flushed: Flushed) {
+        self.fail_imports("Data was flushed");
+        if flushed == Flushed::All {
             self.flushed_all();
         }
     }
