@@ -324,7 +324,6 @@ fn bad_lines_are_refused() {
     }
 }
 
-/// The sample configuration starts both, and kvcore rewrites it without losing a comment.
 /// Regression: in each of these cases the Sentinel wrote a file from which it could not start. A peer could add its own directives.
 #[test]
 fn a_sentinel_starts_from_whatever_it_has_saved() {
@@ -344,6 +343,7 @@ fn a_sentinel_starts_from_whatever_it_has_saved() {
     assert_eq!(members, [1, 2]);
 }
 
+/// The sample configuration starts both, and kvcore rewrites it without losing a comment.
 #[test]
 fn the_sample_starts() {
     let sample = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("conf/sentinel.conf")).expect("the sample");

@@ -80,6 +80,7 @@ pub struct Outcome {
     pub overflowed: bool,
     /// Length of the reply.
     pub reply_bytes: usize,
+    /// Any flush fails the imports of slots; FLUSHALL also stops a save that is under way.
     pub flushed: Flushed,
 }
 
@@ -702,7 +703,7 @@ impl<'s> Exec<'s> {
     }
 
     /// Sets [`Outcome::flushed`].
-    pub fn flushed(&mut self, what: Flushed) {
+    pub fn set_flushed(&mut self, what: Flushed) {
         self.outcome.flushed = what;
     }
 

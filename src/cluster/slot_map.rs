@@ -170,6 +170,7 @@ impl SlotMap {
         self.has_channels(slot) || self.is_importing(slot)
     }
 
+    /// Whether the slot's keys are moving to this node.
     pub fn is_importing(&self, slot: SlotId) -> bool {
         self.importing.contains(slot)
     }

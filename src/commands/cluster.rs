@@ -298,7 +298,7 @@ static COUNTKEYSINSLOT: NodeCommand = Command {
         let db = c.client().db();
         let count = move |core: &mut Core| core.shard.as_ref().map_or(0, |shard| shard.dbs[db].count_in_slot(slot));
         let owner = c.core.scratch.hasher.shard_of(slot);
-        Ok(Action::Gather(Gather::all(count, finish).on(vec![owner]).needing_all_keys()))
+        Ok(Action::Gather(Gather::all(count, finish).on(vec![owner]).requiring_whole_shard()))
     },
 };
 
@@ -330,7 +330,7 @@ fn keys_in_slot(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         Ok(())
     };
     let owner = c.core.scratch.hasher.shard_of(slot);
-    Ok(Action::Gather(Gather::all(find, finish).on(vec![owner]).needing_all_keys()))
+    Ok(Action::Gather(Gather::all(find, finish).on(vec![owner]).requiring_whole_shard()))
 }
 
 // ---- changing ----

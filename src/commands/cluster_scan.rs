@@ -151,7 +151,7 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         answer(r, &cursor, &keys);
         Ok(())
     };
-    Ok(Action::Gather(Gather::all(scan, finish).on(cores).needing_all_keys()))
+    Ok(Action::Gather(Gather::all(scan, finish).on(cores).requiring_whole_shard()))
 }
 
 const THE_END: &str = "0";

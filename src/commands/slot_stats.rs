@@ -145,5 +145,5 @@ fn slot_stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         }
         Ok(())
     };
-    Ok(Action::Gather(Gather::all(count, finish).needing_all_keys()))
+    Ok(Action::Gather(Gather::all(count, finish).requiring_whole_shard()))
 }

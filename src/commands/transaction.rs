@@ -146,7 +146,7 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         Ok(())
     };
     // An acknowledged MSET may still be in flight to these cores; its changes must be applied before the WATCH.
-    Ok(Action::Gather(Gather::all(job, finish).on(cores).needing_all_keys()))
+    Ok(Action::Gather(Gather::all(job, finish).on(cores).requiring_whole_shard()))
 }
 
 pub static UNWATCH: NodeCommand = Command {

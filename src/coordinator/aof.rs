@@ -36,7 +36,7 @@ pub struct Aof {
     /// manifest has forgotten all of them.
     next_seq: i64,
     /// The node's `dir` in which `manifest` was read.
-    dir: PathBuf,
+    working_directory: PathBuf,
 }
 
 /// Why the directory could not be changed.
@@ -67,8 +67,8 @@ impl Aof {
     /// `manifest` is the manifest on disk, or an empty one.
     pub fn new(config: &Config, manifest: Manifest) -> Self {
         let stem = String::from_utf8_lossy(config.appendfilename.path().as_os_str().as_bytes()).into_owned();
-        let (next_seq, dir) = (manifest.next_incremental_seq().unwrap_or(i64::MAX), config.dir.0.clone());
-        Aof { directory: config.appenddirname.path().to_owned(), stem, manifest, is_stored: true, next_seq, dir }
+        let (next_seq, working_directory) = (manifest.next_incremental_seq().unwrap_or(i64::MAX), config.dir.0.clone());
+        Aof { directory: config.appenddirname.path().to_owned(), stem, manifest, is_stored: true, next_seq, working_directory }
     }
 
     /// Uses the manifest on disk, or an empty one if it is unreadable.
@@ -80,7 +80,7 @@ impl Aof {
 
     /// Reads the manifest anew if `CONFIG SET dir` has changed the working directory.
     pub fn follow_dir(&mut self, config: &Config) {
-        if self.dir != config.dir.0 {
+        if self.working_directory != config.dir.0 {
             *self = Aof { next_seq: self.next_seq, ..Aof::on_disk(config) };
         }
     }

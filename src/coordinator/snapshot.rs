@@ -149,7 +149,7 @@ impl Coordinator {
             // The open file can still be read.
             let _gone_already = std::fs::remove_file(path);
         }
-        Ok(SnapshotStep::File(file, bytes))
+        Ok(SnapshotStep::File { file, bytes })
     }
 
     fn write_rdb(&self, disk: &mut impl FileLayer, snapshot: &Snapshot) -> Result<(), SaveError> {

@@ -31,7 +31,7 @@ pub struct Call<'a> {
     pub connection: usize,
     pub args: Args<'a>,
     pub command: &'static Registered,
-    /// The command is part of a transaction that EXEC runs.
+    /// The command is part of a block: a transaction that EXEC runs, or a script.
     pub in_exec: bool,
     /// The open group of effects of the command's transaction or script. `None`: there is none, or it is in the core's shard.
     pub effects: Option<&'a mut Effects>,
@@ -206,8 +206,9 @@ impl Gather {
         self
     }
 
-    /// For a job that must have the shard. If any of a core's keys are away, the job does not run there, and the command fails.
-    pub fn needing_all_keys(self) -> Gather {
+    /// For a job that must have the shard. If any of a core's keys are still away after the wait, the job does not run there, and
+    /// the command fails with BUSY or `SHARD_IS_AWAY`.
+    pub fn requiring_whole_shard(self) -> Gather {
         let (job, finish) = (self.job, self.finish);
         let job = Arc::new(move |core: &mut Core| -> Part {
             match core.whole_shard() {

@@ -188,7 +188,8 @@ impl Engine {
                 break;
             }
             if !shard.evict_one(self.core.now, &|key| self.locks.holds(key) || self.arriving_keys.contains(key)) {
-                if (1..=self.arriving_keys.len()).contains(&shard.evictable()) {
+                // If only imported keys are left, no later eviction will make room either.
+                if shard.evictable() > 0 && shard.evictable() <= self.arriving_keys.len() {
                     self.fail_imports("The keys do not fit into maxmemory");
                 }
                 stopped = Stopped::Stuck;

@@ -1,10 +1,10 @@
 //! A core's part in loading a data set. The coordinator reads the files and sends steps ([`Load`]); the core puts the records into its shard, and runs
 //! the commands.
 //!
-//! The steps arrive in the core's inbox and are queued apart from its other messages, for which they may have to wait. The core takes a limited number of bytes of records and
-//! commands per turn, so that clients get -LOADING in between. Commands are run by a connection without a socket, whose replies
-//! are dropped; further commands stay in the queue until that connection has run the previous ones. The core reports the first
-//! record or command that cannot be loaded, and ignores all that follow it.
+//! Steps wait in a queue of their own, because a step may depend on a message that arrives after it. The core takes a limited
+//! number of bytes of records and commands per turn, so that clients get -LOADING in between. Commands are run by a connection
+//! without a socket, whose replies are dropped; further commands stay in the queue until that connection has run the previous
+//! ones. The core reports the first record or command that cannot be loaded, and ignores all that follow it.
 
 use super::Engine;
 use crate::core::connection::{Connection, Stall};

@@ -92,6 +92,7 @@ impl BlockLog {
         self.parts.iter_mut().for_each(|part| part.hidden = hidden);
     }
 
+    /// The effects of the block's first shard, which also take the commands without keys.
     pub fn first_part(&mut self) -> &mut Effects {
         &mut self.parts[0]
     }

@@ -53,6 +53,7 @@ impl OperationId {
         OperationId { core: core as u16, index: u32::MAX, generation: u32::MAX }
     }
 
+    /// Whether this is a placeholder from [`OperationId::nobody`].
     pub fn is_nobody(self) -> bool {
         self.index == u32::MAX
     }

@@ -5,6 +5,9 @@
 //!
 //! A command is checked when it is read, and again by the core that runs it: the slot may have moved meanwhile, and for a
 //! migrating slot only the owning core knows which keys are still present.
+//!
+//! The core's other work on slots is here too: it deletes the keys of slots that the node has lost, and keeps track of the keys
+//! that an import is still building.
 
 use super::Engine;
 use super::gate;

@@ -55,6 +55,7 @@ impl Stalled {
         self.has(WaitsFor::PauseEnd) || self.has(WaitsFor::ThrottleEnd)
     }
 
+    /// Whether connection `index` waits for [`WaitsFor::ThrottleEnd`].
     pub fn is_throttled(&self, index: usize) -> bool {
         self.0.contains(&(index, WaitsFor::ThrottleEnd))
     }

@@ -248,8 +248,11 @@ pub struct Disks {
 pub enum SnapshotStep {
     /// More bytes of a snapshot that goes to the replicas without a file (`repl-diskless-sync`).
     Bytes(Vec<u8>),
-    /// The snapshot is complete, in this file, which has so many bytes. The file's name may belong to a later save by now.
-    File(File, u64),
+    /// The snapshot is complete. The file is passed open, as its name may belong to a later save by now.
+    File {
+        file: File,
+        bytes: u64,
+    },
     /// The snapshot is complete: its last [`SnapshotStep::Bytes`] was sent before.
     Whole,
     Failed,

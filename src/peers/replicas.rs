@@ -126,7 +126,7 @@ impl<T: Transport> Peers<T> {
         match step {
             SnapshotStep::Bytes(bytes) => self.replicas.pieces.push_back(bytes),
             SnapshotStep::Whole => self.replicas.is_whole = true,
-            SnapshotStep::File(file, file_bytes) => {
+            SnapshotStep::File { file, bytes: file_bytes } => {
                 self.replicas.file = Some(Arc::new(file));
                 self.step(Input::SnapshotDone { file_bytes });
             }

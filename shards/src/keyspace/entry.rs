@@ -487,6 +487,7 @@ impl OwnedEntry {
         self.entry().set_access(access);
     }
 
+    /// See [`Entry::expires_here`].
     pub fn set_expires_here(&mut self, here: bool) {
         self.entry().set_expires_here(here);
     }

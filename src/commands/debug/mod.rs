@@ -108,7 +108,7 @@ fn on_shards(c: &Call<'_>, gather: Gather) -> Result<Action, Error> {
     if c.in_exec {
         return Err(Error::Text("ERR This DEBUG subcommand is not allowed inside a transaction"));
     }
-    Ok(Action::Gather(gather.needing_all_keys()))
+    Ok(Action::Gather(gather.requiring_whole_shard()))
 }
 
 /// As C's `atoi`: the number at the beginning of a word, else 0.

@@ -228,7 +228,8 @@ impl Engine {
     /// Delivers what a script on this core's shard has published, now that its effects are complete. Only a node with one core
     /// runs such scripts, so the subscribers' output waits for the log by itself.
     fn show_held_messages(&mut self, token: Option<Undurable>) {
-        if token.map(drop).is_some() {
+        if let Some(token) = token {
+            drop(token);
             self.core.show_later_messages();
         }
     }
@@ -456,7 +457,7 @@ impl Engine {
         command: &'static Registered,
     ) -> Option<Progress> {
         running.rules.has_published |= command.flags().has(Flags::MAY_REPLICATE);
-        // Subscribers must not hear of the script's writes before these are in the log. Other workplaces have a token already.
+        // Subscribers must not hear of the script's writes before these are in the log. An operation has its token from the start.
         if running.rules.has_published && block.undurable.is_none() {
             block.undurable = self.undurable_operation();
         }

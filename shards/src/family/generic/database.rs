@@ -65,7 +65,7 @@ pub static FLUSHDB: ShardCommand = Command {
 fn flushdb(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     check_mode(a)?;
     let removed = x.shard.flush(x.db);
-    x.flushed(Flushed::Part);
+    x.set_flushed(Flushed::Part);
     flushed(x, r, removed);
     Ok(())
 }
@@ -141,7 +141,7 @@ fn parse_slot(text: &[u8]) -> Result<u16, Error> {
 fn drop_slots(x: &mut Exec<'_>, slots: impl Iterator<Item = u16>, r: &mut Reply<'_>) {
     let removed: usize = slots.map(|slot| x.shard.drop_slot(SlotId(slot), usize::MAX)).sum();
     x.count_changes(removed as u64);
-    x.flushed(Flushed::Part);
+    x.set_flushed(Flushed::Part);
     x.effect_is_not_own_text();
     r.ok();
 }
@@ -168,7 +168,7 @@ pub static FLUSHALL: ShardCommand = Command {
 fn flushall(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     check_mode(a)?;
     let removed = x.shard.flush_all();
-    x.flushed(Flushed::All);
+    x.set_flushed(Flushed::All);
     flushed(x, r, removed);
     Ok(())
 }

@@ -276,7 +276,7 @@ fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         }
         let is_small = matches!(value, Value::SortedSet(zset) if !zset.is_large());
         elements = load(value, plan.unsorted && plan.descending)?;
-        // The same goes for members of equal weight.
+        // Nor may the stored order of members with equal weights depend on the table: replicas and files repeat the command.
         if plan.store.is_some() && plan.alpha && plan.by.is_some() && matches!(value, Value::Set(_)) {
             elements = elements.in_fixed_order();
         }
