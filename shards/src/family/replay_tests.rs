@@ -122,7 +122,9 @@ const COMMANDS: &[&str] = &[
     "BZMPOP 0 1 $z MAX",
     "ZREMRANGEBYSCORE $z 0 1",
     "ZREMRANGEBYRANK $z 0 0",
-    "ZREMRANGEBYLEX $z [a [b",
+    "ZREMRANGEBYLEX $z [$m [$m",
+    "ZRANGESTORE $z $z [$m + BYLEX",
+    "ZRANGESTORE $z $z ($m - BYLEX REV LIMIT 1 2",
     "ZRANGESTORE $z $z 0 2",
     "ZUNIONSTORE $z 2 $z $z",
     "ZINTERSTORE $z 2 $z $t",
@@ -318,11 +320,15 @@ fn run_random(seed: u64, steps: usize, blocking: bool, original: &mut Session, m
     }
 }
 
+/// Every other copy has the default thresholds: a replica, or a node after a restart, may have other encodings than the original.
 #[test]
 fn a_shard_is_reproduced_by_its_effects() {
-    for seed in 0..6 {
+    for seed in 0..12 {
         let (mut original, mut copy) = (session(1), session(1));
         copy.shard.effects.enabled = false;
+        if seed % 2 == 1 {
+            copy.shard.settings = Settings::default();
+        }
         run_random(seed, 4000, true, &mut original, |original, _| {
             if original.shard.effects.len() > 100 {
                 replay(&original.shard.effects.take(), &mut copy);

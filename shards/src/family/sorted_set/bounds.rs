@@ -47,6 +47,13 @@ impl<'a> Bounds<'a> {
             Bounds::Lex(range) => set.lex_ranks(range),
         }
     }
+
+    /// Whether the ranks follow from the set's members and scores alone. Those of a lexical range among unequal scores depend on
+    /// the encoding, which may be another on a replica or after a restart.
+    pub fn is_reproducible(&self, set: &SortedSet) -> bool {
+        let score = |rank| set.by_rank(rank).map(|(_, score)| score);
+        !matches!(self, Bounds::Lex(_)) || score(0) == score(set.len().saturating_sub(1))
+    }
 }
 
 /// Inclusive indexes, negative ones from the end, as a range within `len`.
@@ -54,6 +61,12 @@ fn indexes(first: i64, last: i64, len: usize) -> Range<usize> {
     let from_end = |index: i64| if index < 0 { index.saturating_add(len as i64) } else { index };
     let (first, last) = (from_end(first).max(0), from_end(last).min(len as i64 - 1));
     if first > last { 0..0 } else { first as usize..last as usize + 1 }
+}
+
+/// The inclusive indexes that select `ranks`, as arguments.
+pub fn as_indexes(ranks: &Range<usize>) -> [String; 2] {
+    let indexes = if ranks.is_empty() { [1, 0] } else { [ranks.start, ranks.end - 1] };
+    indexes.map(|index| index.to_string())
 }
 
 pub fn parse_scores(min: &[u8], max: &[u8]) -> Result<ScoreRange, Error> {

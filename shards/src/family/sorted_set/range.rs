@@ -1,6 +1,6 @@
 //! Reading a range of members, and storing one.
 
-use super::bounds::{Bounds, RangeKind};
+use super::bounds::{Bounds, RangeKind, as_indexes};
 use super::{limits, write_entry, write_header};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
@@ -9,8 +9,9 @@ use crate::keyspace::{Expiry, Key, NewValue};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
-use crate::value::sorted_set::{Direction, Entries};
+use crate::value::sorted_set::Direction;
 use crate::value::{Object, SortedSet};
+use std::ops::Range;
 
 pub static ZRANGE: ShardCommand = Command {
     spec: Spec {
@@ -226,9 +227,9 @@ fn read_range(
     match x.sorted_set(&x.key(a.at(1)))? {
         None => r.array(0),
         Some(set) => {
-            let (len, entries) = query.entries(set);
-            write_header(r, len, query.with_scores);
-            entries.for_each(|(member, score)| write_entry(r, member, score, query.with_scores));
+            let ranks = query.ranks(set);
+            write_header(r, ranks.len(), query.with_scores);
+            set.range(ranks, query.direction).for_each(|(member, score)| write_entry(r, member, score, query.with_scores));
         }
     }
     Ok(())
@@ -274,15 +275,19 @@ pub static ZRANGESTORE: ShardCommand = Command {
 fn zrangestore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let query = Query::parse(a.from(2), None, None, true)?;
     let (target, limits) = (x.key(a.at(1)), limits(x));
-    let mut result = SortedSet::new();
+    let (mut result, mut indexes) = (SortedSet::new(), None);
     if let Some(set) = x.sorted_set(&x.key(a.at(2)))? {
-        let (len, entries) = query.entries(set);
-        result = SortedSet::sized(len, 0, &limits);
-        for (member, score) in entries {
+        let ranks = query.ranks(set);
+        indexes = (!query.bounds.is_reproducible(set)).then(|| as_indexes(&ranks));
+        result = SortedSet::sized(ranks.len(), 0, &limits);
+        for (member, score) in set.range(ranks, query.direction) {
             member.with_bytes(|member| result.insert(member, score, &limits));
         }
     }
     store_result(x, &target, result, "zrangestore", r);
+    if let Some([first, last]) = indexes.filter(|_| x.changes() > 0) {
+        x.effect_of(&ZRANGESTORE.spec, &[a.at(0), a.at(1), a.at(2), first.as_bytes(), last.as_bytes()]);
+    }
     Ok(())
 }
 
@@ -358,20 +363,19 @@ impl<'a> Query<'a> {
         Ok(Query { bounds: Bounds::parse(kind, min, max)?, direction, with_scores, offset, limit })
     }
 
-    /// How many members the query finds, and the walk over them.
-    fn entries<'s>(&self, set: &'s SortedSet) -> (usize, Entries<'s>) {
+    /// The ascending ranks of the members that the query finds.
+    fn ranks(&self, set: &SortedSet) -> Range<usize> {
         let reverse = self.direction == Direction::Descending;
         let found = self.bounds.ranks(set, reverse);
         // With a negative offset the result is empty, as in Redis.
         let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(found.len());
         let count = usize::try_from(self.limit).unwrap_or(usize::MAX).min(found.len() - skipped);
-        let ranks = if reverse {
+        if reverse {
             let end = found.end - skipped;
             end - count..end
         } else {
             let start = found.start + skipped;
             start..start + count
-        };
-        (count, set.range(ranks, self.direction))
+        }
     }
 }

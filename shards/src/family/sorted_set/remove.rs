@@ -1,6 +1,6 @@
 //! Removing members, one by one or by range.
 
-use super::bounds::{Bounds, RangeKind};
+use super::bounds::{Bounds, RangeKind, as_indexes};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::CommandResult;
 use crate::exec::{Exec, ShardCommand};
@@ -111,9 +111,13 @@ fn remove_range(x: &mut Exec<'_>, a: Args<'_>, kind: RangeKind, event: &'static 
     let (mut removed, mut emptied) = (0, false);
     if let Some(set) = x.sorted_set_mut(&key)? {
         let ranks = bounds.ranks(set, false);
+        let indexes = (!ranks.is_empty() && !bounds.is_reproducible(set)).then(|| as_indexes(&ranks));
         // If no member remains the whole set is left to `delete_emptied`, which frees a large one in slices.
         emptied = ranks.len() == set.len();
         removed = if emptied { set.len() } else { set.remove_ranks(ranks) };
+        if let Some([first, last]) = indexes {
+            x.effect(&[b"ZREMRANGEBYRANK", key.bytes, first.as_bytes(), last.as_bytes()]);
+        }
     }
     finish(x, a, event, removed as u64, emptied, r);
     Ok(())
