@@ -4,6 +4,7 @@
 mod caches;
 mod harness;
 
+use harness::busy::key_of;
 use harness::{Client, Program, Server, Value, wait_until};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -292,6 +293,21 @@ fn replicas_tell_what_the_primary_has_changed() {
     while !(keys.contains("k1") && keys.contains("k2")) {
         keys.extend(invalidated(&client.message()).expect("about keys"));
     }
+}
+
+/// Regression: the first run's write ended the tracking of the key without a message, and the second run did not write.
+#[test]
+fn a_writer_with_noloop_is_told_if_its_long_script_is_rolled_back() {
+    let server = Server::kvcore(2, &[]);
+    let (key, undeclared) = (key_of(0, 2, "cached"), key_of(1, 2, "undeclared"));
+    let script = "redis.call('set', KEYS[1], 'new') for i = 1, 3000000 do end return redis.call('get', ARGV[1])";
+    let mut client = server.client3();
+    client.run("CLIENT TRACKING on NOLOOP");
+    client.run(&format!("GET {key}"));
+    assert!(client.command(&["EVAL", script, "1", &key, &undeclared]).is_null());
+    client.run("PING");
+    let told: Vec<String> = client.pushes.iter().filter_map(invalidated).flatten().collect();
+    assert_eq!(told, [key]);
 }
 
 #[test]

@@ -50,12 +50,18 @@ impl Undo {
         true
     }
 
-    /// Restores all keys. For WATCH they count as unchanged.
-    pub fn take_back(self, shard: &mut Shard) {
+    /// Makes the pending invalidations of the changed keys reach the writer too, despite NOLOOP. After a rollback it would otherwise
+    /// keep a value that the shard no longer tracks.
+    pub fn disown_changes(&self, shard: &mut Shard) {
         if shard.tracking.is_used() || shard.tracking.has_news() {
             let names: HashSet<&[u8]> = self.kept.keys().map(|(_, name)| &**name).collect();
             shard.tracking.disown_changes(|key| names.contains(key));
         }
+    }
+
+    /// Restores all keys. For WATCH they count as unchanged.
+    pub fn take_back(self, shard: &mut Shard) {
+        self.disown_changes(shard);
         for ((db, name), before) in self.kept {
             let key = shard.hasher.key(&name);
             shard.watch.restore(db, &name, before.watchers);

@@ -47,6 +47,10 @@ impl Engine {
     ) {
         let ticket = self.core.node.take_ticket();
         self.locks.claim(ticket);
+        // The script's invalidations so far are sent now, although it may still be rolled back.
+        if let (Some(undo), Some(shard)) = (&running.undo, &mut self.core.shard) {
+            undo.disown_changes(shard);
+        }
         let mut shard = self.take_shard();
         // Earlier commands' effects must not wait for the script.
         self.core.take_effects(&mut shard);
