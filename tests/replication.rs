@@ -277,6 +277,28 @@ fn a_replica_ends_also_when_a_data_set_arrives_during_its_last_save() {
     assert!(replica.log().contains("Saving was given up"), "{}", replica.log());
 }
 
+/// Regression: the rest of a part of the stream ran beside the load, and was lost or applied twice.
+#[test]
+fn a_replica_reloads_its_append_only_file_between_two_parts_of_the_stream() {
+    let options = ["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
+    let primary = Server::kvcore(1, &options);
+    let replica = Server::kvcore(3, &[&options[..], &["--appendonly", "yes"]].concat());
+    replica.follow(primary.port);
+    replica.linked();
+    wait_until("the file is written", || replica.info("aof_rewrite_in_progress") == "0");
+    let (mut writer, mut reloader) = (primary.client(), replica.client());
+    writer.command(&["EVAL", "for i = 1, 2000 do redis.call('sadd', KEYS[1], 'm' .. i) end", "1", "set"]);
+    // Short commands that take long, so that a part takes many turns.
+    let lines = (0..100).flat_map(|key| [format!("SUNIONSTORE copy{} set", key % 7), "INCR count".to_owned()]);
+    let pipeline: Vec<_> = lines.map(|line| harness::words(&line)).collect();
+    for _ in 0..5 {
+        writer.pipeline(&pipeline);
+        reloader.run("DEBUG LOADAOF");
+    }
+    replica.logs("loaded by DEBUG LOADAOF");
+    check_same(&primary, &[&replica]);
+}
+
 /// The RDB file has the replication ids and the offset, so that replicas continue with a primary after its restart.
 #[test]
 fn a_restarted_primary_is_continued_with() {

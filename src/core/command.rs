@@ -53,6 +53,9 @@ impl Call<'_> {
     }
 }
 
+/// Starts the save or the load of a DEBUG RELOAD or DEBUG LOADAOF.
+pub type Reloading = Box<dyn FnOnce(&mut Core)>;
+
 /// What the dispatcher does after a handler has returned.
 pub enum Action {
     /// The reply is complete.
@@ -65,7 +68,7 @@ pub enum Action {
     Await,
     /// The node has been closed to clients in order to reload its data set. The function is called once all previously admitted
     /// commands have ended; the reply comes later, from the coordinator.
-    Reload(Box<dyn FnOnce(&mut Core)>),
+    Reload(Reloading),
     /// A pause has begun. The client gets OK once no command that the pause forbids is still running.
     Pause,
     /// Try the command again when the connection's earlier commands have been answered.

@@ -10,6 +10,7 @@
 
 use super::Engine;
 use crate::core::Core;
+use crate::core::command::Reloading;
 use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX, Snapshot};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::{Piece, Saving};
@@ -43,6 +44,8 @@ pub struct CutStream {
     is_full: bool,
     /// This core has asked for the primary's stream to be paused for a save.
     holds_stream: bool,
+    /// The next step of a DEBUG RELOAD or DEBUG LOADAOF that waits for that pause.
+    reload: Option<Reloading>,
     /// There is more to write, but not before this moment of the core's clock, nanoseconds.
     rests_until: Option<u64>,
 }
@@ -60,10 +63,21 @@ impl Engine {
         {
             return;
         }
+        if let Some(reload) = self.snapshot.reload.take() {
+            // The node is loading, so the next part of the stream waits without the hold.
+            self.core.node.replication.release_stream();
+            return self.when_paused(reload);
+        }
         if std::mem::take(&mut self.core.to_rewrite) {
             self.begin_rewrite("background rewrite");
         }
         std::mem::take(&mut self.core.to_save).into_iter().for_each(|saving| self.begin_cut(saving));
+    }
+
+    /// Calls `reload` once no command runs any more. On a replica that includes the rest of the part of the stream in progress.
+    pub(super) fn begin_reload(&mut self, reload: Reloading) {
+        self.snapshot.reload = Some(reload);
+        self.begin_saves();
     }
 
     /// Starts the operation that makes a save's cut. On a replica the primary's stream is already paused, and the cut resumes it.
@@ -90,7 +104,7 @@ impl Engine {
     }
 
     fn has_saves_to_begin(&self) -> bool {
-        self.core.to_rewrite || !self.core.to_save.is_empty()
+        self.core.to_rewrite || !self.core.to_save.is_empty() || self.snapshot.reload.is_some()
     }
 
     /// Writes a slice of this shard's cut, if one is in progress and a slice is due; true if there is more to do at once. The

@@ -131,7 +131,7 @@ impl Engine {
             }
             Action::Reload(then) => {
                 self.core.connections[index].stall = Stall::Operation;
-                self.when_paused(then);
+                self.begin_reload(then);
             }
             Action::Pause => self.answer_when_paused(index),
             Action::Exec => self.exec(index, measured.command, measured.args),
