@@ -378,6 +378,28 @@ fn slots_change_hands_only_with_a_majority() {
     assert!(epoch(&clustered.nodes[1], "cluster_my_epoch") < epoch(&others[0], "cluster_current_epoch"));
 }
 
+/// Marks slot 0 as importing, once its old keys are deleted.
+fn begin_import(node: &Server, from: &str) {
+    let mut client = node.client();
+    wait_until("the slot is importing", || {
+        let reply = client.run(&format!("CLUSTER SETSLOT 0 IMPORTING {from}"));
+        assert!(reply == Value::ok() || reply.text().starts_with("TRYAGAIN"), "{reply}");
+        reply == Value::ok()
+    });
+}
+
+/// Regression: the deletion of the keys stopped, and those that were left came back with their old values.
+#[test]
+fn a_slot_is_imported_again_only_without_its_old_keys() {
+    let clustered = Clustered::with(&[KVCORE; 3], 0, &["--enable-debug-command", "yes", "--cluster-node-timeout", "15000"]);
+    let (source, target) = (&clustered.nodes[0], &clustered.nodes[1]);
+    let from = id(target);
+    ok(&mut source.client(), "DEBUG POPULATE 200000 {la2}");
+    assert_eq!(migrate(source, target, 0), "success");
+    begin_import(source, &from);
+    assert_eq!(source.client().run("DBSIZE").integer(), 0);
+}
+
 /// Regression: a source whose files still had the keys kept them, and took their slots for ones that it imports.
 #[test]
 fn a_start_drops_keys_that_had_left_unless_their_slot_comes_back() {
@@ -389,7 +411,7 @@ fn a_start_drops_keys_that_had_left_unless_their_slot_comes_back() {
         }
         wait_until("the slots have left", || source.client().run("CLUSTER GETSLOTMIGRATIONS").to_string().contains("success"));
         if comes_back {
-            ok(&mut source.client(), &format!("CLUSTER SETSLOT 0 IMPORTING {to}"));
+            begin_import(source, &to);
         }
         source.kill();
         source.start_again();

@@ -3,12 +3,12 @@
 //!
 //! The source drives the migration with CLUSTER SYNCSLOTS, and serves the slots until the end.
 
+use super::Cluster;
 use super::departure::{Job, NO_SUCH_MIGRATION, Outcome, forget_old};
 use super::node::NodeId;
-use super::requests::{Question, ranges_named};
+use super::requests::{KEYS_ARE_BEING_REMOVED, Question, ranges_named};
 use super::slots::SlotSet;
 use super::topology::NodeKey;
-use super::{Cluster, Output};
 use crate::observe::log::Level;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::number::parse_i64;
@@ -60,8 +60,8 @@ impl Cluster {
         }
         if keys > 0 {
             // Left over from an attempt during which one of the nodes stopped.
-            self.out.push(Output::DropKeys(slots.iter().collect()));
-            return Err(Error::Text("TRYAGAIN Keys of an earlier migration are being removed"));
+            self.drop_keys(slots.iter().collect());
+            return Err(Error::Text(KEYS_ARE_BEING_REMOVED));
         }
         self.topology.importing.extend(slots.iter().map(|slot| (slot, source)));
         let source_id = self.topology.get(source).id;
@@ -113,7 +113,7 @@ impl Cluster {
         self.topology.importing.retain(|slot, _| !slots.contains(slot));
         self.arrivals[at].end(self.now, outcome, why);
         self.log(Level::Warning, format!("Slots{:?} do not come: {why}", self.arrivals[at].slots));
-        self.out.push(Output::DropKeys(slots));
+        self.drop_keys(slots);
         self.changed();
     }
 

@@ -138,7 +138,7 @@ impl Cluster {
             self.log(Level::Warning, format!("{what} {id}"));
             self.follow(above);
         } else if !lost.is_empty() {
-            self.out.push(Output::DropKeys(lost));
+            self.drop_keys(lost);
         }
     }
 

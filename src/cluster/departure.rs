@@ -755,7 +755,7 @@ impl Cluster {
         if self.topology.own().slots.is_empty() && self.config.cluster_allow_replica_migration {
             self.follow_new_primary(target);
         } else {
-            self.out.push(Output::DropKeys(still_own));
+            self.drop_keys(still_own);
         }
     }
 }

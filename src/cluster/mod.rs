@@ -154,6 +154,8 @@ pub struct Cluster {
     /// Slots that were being imported when the process stopped, or that were migrated away atomically. Their keys are deleted
     /// right after loading at startup.
     abandoned: SlotSet,
+    /// Other nodes' slots whose keys the cores were told to delete. That takes many turns, so some keys may still be there.
+    dropped: SlotSet,
     /// A requested import that the source node has not started yet.
     wanted: Option<Job>,
     /// How many cores the node has.
@@ -206,6 +208,7 @@ impl Cluster {
             departures: Departures::default(),
             arrivals: Vec::new(),
             abandoned: in_transit,
+            dropped: SlotSet::default(),
             wanted: None,
             cores: 1,
             progress: Progress::default(),
@@ -322,7 +325,7 @@ impl Cluster {
         let abandoned: SlotSet = abandoned.iter().filter(|slot| self.topology.owner(*slot) != Some(own)).collect();
         if !abandoned.is_empty() {
             self.topology.importing.retain(|slot, _| !abandoned.contains(*slot));
-            self.out.push(Output::DropKeys(abandoned.iter().collect()));
+            self.drop_keys(abandoned.iter().collect());
             self.changed();
         }
         if !self.is_replica() {
@@ -678,14 +681,25 @@ impl Cluster {
 
     /// Marks nodes.conf, the slot map and the cluster state as out of date.
     fn changed(&mut self) {
-        if self.is_open && !self.abandoned.is_empty() {
-            // Do not abandon the keys of a slot that returns to this node, nor any keys on a replica.
-            let is_elsewhere = |slot| self.topology.owner(slot).is_some_and(|owner| owner != self.topology.own_key());
-            let is_gone =
-                |slot: &SlotId| !self.is_replica() && is_elsewhere(*slot) && !self.topology.importing.contains_key(slot);
-            self.abandoned = self.abandoned.iter().filter(is_gone).collect();
+        if self.is_open {
+            (self.abandoned, self.dropped) = (self.still_gone(&self.abandoned), self.still_gone(&self.dropped));
         }
         (self.is_unsaved, self.is_map_old, self.health.is_due) = (true, true, true);
+    }
+
+    /// The slots among `slots` that have not returned to this node. None on a replica, whose keys are its primary's.
+    fn still_gone(&self, slots: &SlotSet) -> SlotSet {
+        let is_elsewhere = |slot| self.topology.owner(slot).is_some_and(|owner| owner != self.topology.own_key());
+        slots
+            .iter()
+            .filter(|slot| !self.is_replica() && is_elsewhere(*slot) && !self.topology.importing.contains_key(slot))
+            .collect()
+    }
+
+    /// Has the cores delete the keys of slots that this node has lost.
+    fn drop_keys(&mut self, slots: Vec<SlotId>) {
+        self.dropped.extend(slots.iter().copied());
+        self.out.push(Output::DropKeys(slots));
     }
 
     fn log(&mut self, level: Level, text: String) {

@@ -14,6 +14,7 @@ use std::net::IpAddr;
 
 /// How long gossip may not re-add a node after CLUSTER FORGET.
 pub(super) const BAN_MS: i64 = 60_000;
+pub(super) const KEYS_ARE_BEING_REMOVED: &str = "TRYAGAIN Keys of an earlier migration are being removed";
 
 /// A client's CLUSTER command, with the context needed to answer it.
 pub struct Question<'a> {
@@ -317,6 +318,7 @@ impl Cluster {
             }
             (b"importing", 5) => {
                 let from = self.other_primary(args.at(4), "I don't know about node ")?;
+                self.check_is_dropped(slot, question.known.count_in_slot)?;
                 self.topology.importing.insert(slot, from);
             }
             (b"stable", 4) => {
@@ -333,6 +335,14 @@ impl Cluster {
         }
         self.changed();
         r.ok();
+        Ok(())
+    }
+
+    /// Refuses to take a slot back while `keys` of its old keys are left: their deletion would stop, and they would be served.
+    fn check_is_dropped(&self, slot: SlotId, keys: usize) -> Result<(), Error> {
+        if keys > 0 && self.dropped.contains(slot) {
+            return Err(Error::Text(KEYS_ARE_BEING_REMOVED));
+        }
         Ok(())
     }
 
@@ -353,6 +363,9 @@ impl Cluster {
                 "ERR Can't assign hashslot {} to a different node while I still hold keys for this hash slot.",
                 slot.0
             )));
+        }
+        if to == own {
+            self.check_is_dropped(slot, keys)?;
         }
         if to == own && self.topology.importing.contains_key(&slot) {
             self.check_epoch_may_rise()?;

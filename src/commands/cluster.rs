@@ -399,8 +399,7 @@ static SETSLOT: NodeCommand = Command {
     },
     run: |c, _| {
         of_cluster(c)?;
-        // Only the final step, NODE, depends on keys.
-        if c.args.is(3, "node") {
+        if c.args.is(3, "node") || c.args.is(3, "importing") {
             ask_with_keys(c, Cluster::set_slot, slot(c.args.at(2)).ok())
         } else {
             tell(c, Cluster::set_slot)
