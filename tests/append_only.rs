@@ -255,6 +255,27 @@ fn debug_loadaof_loads_what_was_done_so_far_and_logging_goes_on() {
     }
 }
 
+/// Regression: if `appendonly` was off for a moment around the load, the files went on with the former data set.
+#[test]
+fn a_replica_begins_its_files_anew_although_appending_is_switched_during_the_synchronization() {
+    let replica = Server::following(Program::Kvcore { cores: 2 }, &["--appendonly", "yes"]);
+    let switches = ["no", "yes"].map(|value| vec!["CONFIG", "SET", "appendonly", value]);
+    let mut client = replica.client();
+    for round in 0..5 {
+        let primary = Server::following(Program::Kvcore { cores: 1 }, &[]);
+        ok(&mut primary.client(), &format!("DEBUG POPULATE 100 round{round}"));
+        replica.follow(primary.port);
+        wait_until("the link is up", || {
+            (0..50).for_each(|_| drop(client.pipeline(&switches)));
+            client.info("replication", "master_link_status") == "up"
+        });
+        ok(&mut client, "CONFIG SET appendonly yes");
+        let is_done = |field| replica.info(field) == "0";
+        wait_until("the base is written", || ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].into_iter().all(is_done));
+        check_loads(&replica, "everysec");
+    }
+}
+
 // ---- disks that refuse ----
 
 /// The simulated node lost the SADD: a reload left out expired keys, and the append-only file went on having them.

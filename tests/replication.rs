@@ -280,9 +280,7 @@ fn a_replica_ends_also_when_a_data_set_arrives_during_its_last_save() {
 /// Regression: the rest of a part of the stream ran beside the load, and was lost or applied twice.
 #[test]
 fn a_replica_reloads_its_append_only_file_between_two_parts_of_the_stream() {
-    let options = ["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
-    let primary = Server::kvcore(1, &options);
-    let replica = Server::kvcore(3, &[&options[..], &["--appendonly", "yes"]].concat());
+    let (primary, replica) = (Server::following(ONE, &[]), Server::following(THREE, &["--appendonly", "yes"]));
     replica.follow(primary.port);
     replica.linked();
     wait_until("the file is written", || replica.info("aof_rewrite_in_progress") == "0");

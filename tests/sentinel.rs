@@ -2,7 +2,8 @@
 
 mod harness;
 
-use harness::{Client, Exceptions, Program, Server, Value, kvcore_path, names};
+use harness::following::ONE;
+use harness::{Client, Exceptions, Program, Server, Value, kvcore_path, names, wait_until};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
@@ -341,6 +342,27 @@ fn a_sentinel_starts_from_whatever_it_has_saved() {
     sentinel.start_again();
     let members = ["SENTINEL SENTINELS m", "SENTINEL REPLICAS n"].map(|line| sentinel.client().run(line).items().len());
     assert_eq!(members, [1, 2]);
+}
+
+/// Regression: the replica was listed twice, and the Sentinel refused its own file.
+#[test]
+fn a_replica_that_is_known_by_name_is_not_added_by_its_address() {
+    let (primary, replica) = (Server::following(ONE, &[]), Server::following(ONE, &[]));
+    replica.follow(primary.port);
+    replica.linked();
+    let files = tempfile::tempdir().expect("a directory");
+    let text = format!(
+        "sentinel resolve-hostnames yes\nsentinel announce-hostnames yes\nsentinel monitor m 127.0.0.1 {} 2\n\
+         sentinel known-replica m localhost {}\n",
+        primary.port, replica.port
+    );
+    let mut sentinel = start(ONE, &files.path().join("sentinel.conf"), &text);
+    let mut client = sentinel.client3();
+    wait_until("it has the primary's INFO", || client.run("SENTINEL MASTER m").field("runid").is_some_and(|id| id.text() != ""));
+    assert_eq!(client.run("SENTINEL REPLICAS m").items().len(), 1);
+    sentinel.kill();
+    sentinel.start_again();
+    assert_eq!(sentinel.client().run("SENTINEL REPLICAS m").items().len(), 1);
 }
 
 /// The sample configuration starts both, and kvcore rewrites it without losing a comment.
