@@ -338,7 +338,10 @@ pub mod tests {
     use super::*;
     use crate::commands;
     use crate::config::Mode;
+    use crate::exchange::phase::Phase;
+    use crate::simulation::node::{lone_engine, run_on};
     use kvshard::keyspace::waiters::Awaited;
+    use std::sync::atomic::Ordering;
 
     fn connection(client: u64, stall: Stall) -> Connection {
         let mut connection = Connection::new(ClientId(client), -1, 1, String::new(), String::new(), false, 0);
@@ -403,7 +406,7 @@ pub mod tests {
 
     #[test]
     fn a_client_that_is_served_before_its_wait_is_known_leaves_the_queue() {
-        let (mut engine, _to_peers) = crate::simulation::node::lone_engine();
+        let (mut engine, _to_peers) = lone_engine();
         let mut connection = connection(9, Stall::None);
         connection.stall = Stall::AwaitingBlock(connection.link.reorder.await_reply());
         let index = engine.core.connections.insert(connection);
@@ -414,5 +417,34 @@ pub mod tests {
         assert_eq!(engine.core.connections[index].link.out, b"reply");
         assert!(engine.blocked.is_at_rest());
         assert!(engine.core.shard.expect("nothing is lent").waiters.is_empty());
+    }
+
+    /// Regression: the client got the element, and the load put it back.
+    #[test]
+    fn a_blocked_client_is_served_only_after_a_load() {
+        for is_remote in [false, true] {
+            let (mut engine, _to_peers) = lone_engine();
+            let (node, (waiter, blocked)) = (engine.core.node.clone(), blpop(9, 0));
+            waiter.remote.store(is_remote, Ordering::Relaxed);
+            let index = engine.core.connections.insert(connection(9, Stall::None));
+            engine.core.by_client.insert(ClientId(9), index);
+            engine.blocked.begin(index, &mut engine.core.connections[index], Blocked { shards: vec![0], ..blocked });
+            let shard = engine.core.shard.as_mut().expect("nothing is lent");
+            shard.waiters.add(waiter.clone(), [&b"key"[..]].into_iter());
+            run_on(shard, "RPUSH key element");
+            node.persistence.close_for_another(Phase::Loading);
+            if is_remote {
+                engine.ready(&waiter);
+            }
+            let is_served = |engine: &mut Engine| {
+                engine.look_at_node();
+                engine.serve_left();
+                while engine.retry_refused() | engine.take_own_answers() {}
+                !engine.core.connections[index].link.out.is_empty()
+            };
+            assert!(!is_served(&mut engine), "remote: {is_remote}");
+            node.persistence.open();
+            assert!(is_served(&mut engine), "remote: {is_remote}");
+        }
     }
 }

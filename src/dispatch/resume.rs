@@ -15,6 +15,7 @@ use super::gate::{self, NodeSpecial, OUT_OF_MEMORY};
 use super::lending::operation::Spanning;
 use super::mesh::{Item, OperationId};
 use crate::cluster::slot_map::NOT_YET;
+use crate::exchange::phase::Phase;
 use kvshard::{Error, Flags};
 
 /// The result of rechecking commands that have waited.
@@ -56,10 +57,10 @@ impl Engine {
         if !self.special.any() || spanning.caller.session.is_loader {
             return Standing::Run;
         }
-        if holds_back(self.special, any) {
+        if holds_back(self.special, spanning) {
             return Standing::Paused;
         }
-        // Nothing but a pause keeps a blocked client from being served, as in Redis.
+        // Nothing but a pause or a load keeps a blocked client from being served, as in Redis.
         if spanning.blocked_claim.is_some() {
             return Standing::Run;
         }
@@ -80,10 +81,8 @@ impl Engine {
         if self.is_void(spanning) || spanning.caller.session.is_loader {
             return false;
         }
-        let commands = &spanning.block.commands;
-        let any = |flags: Flags| commands.iter().any(|(command, _)| command.flags().any(flags));
-        let commands = commands.iter().map(|(command, args)| (*command, args.args()));
-        holds_back(self.special, any)
+        let commands = spanning.block.commands.iter().map(|(command, args)| (*command, args.args()));
+        holds_back(self.special, spanning)
             || self.operations.is_out_of_turn(spanning)
             || self.refusal_of_slots(spanning.caller.session, commands, |_, _| true) == Some(NOT_YET)
     }
@@ -114,7 +113,10 @@ impl Engine {
     }
 }
 
-/// Whether a pause applies to some commands. `any` tests whether any of them has any of the given flags.
-fn holds_back(node: NodeSpecial, any: impl Fn(Flags) -> bool) -> bool {
-    node.paused.is_some_and(|writes_only| any(gate::MAY_WRITE) || (!writes_only && any(gate::ON_DATA)))
+/// Whether an operation must wait: a pause applies to its commands, or it would serve a blocked client from data that a load is
+/// replacing.
+fn holds_back(node: NodeSpecial, spanning: &Spanning) -> bool {
+    let any = |flags: Flags| spanning.block.commands.iter().any(|(command, _)| command.flags().any(flags));
+    let is_paused = node.paused.is_some_and(|writes_only| any(gate::MAY_WRITE) || (!writes_only && any(gate::ON_DATA)));
+    is_paused || (spanning.blocked_claim.is_some() && node.phase == Phase::Loading)
 }

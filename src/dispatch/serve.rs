@@ -8,6 +8,7 @@ use super::lending::program::{Block, Workplace};
 use super::mesh::Answer;
 use crate::core::counters::Ending;
 use crate::core::slot_use::SlotUse;
+use crate::exchange::phase::Phase;
 use crate::observe::clock::wall_ms;
 use crate::observe::slowlog::SlowEntry;
 use kvshard::keyspace::serve::{IsLocked, Served};
@@ -22,10 +23,10 @@ impl Engine {
         }
     }
 
-    /// Serving changes data, so keys stay ready until a pause is over. The same goes for keys filled during loading: later commands
-    /// in the file may empty them.
+    /// Serving changes data, so keys stay ready until a pause is over. The same goes for a load, from the moment that the node is
+    /// closed for it: the load would undo the change, and later commands in a file may empty the keys.
     fn may_serve(&self) -> bool {
-        self.special.paused.is_none() && !self.core.loading
+        self.special.paused.is_none() && self.special.phase != Phase::Loading && !self.core.loading
     }
 
     /// Serves the clients whose keys were filled on this core's shard.
