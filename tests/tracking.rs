@@ -295,7 +295,8 @@ fn replicas_tell_what_the_primary_has_changed() {
     }
 }
 
-/// Regression: the first run's write ended the tracking of the key without a message, and the second run did not write.
+/// Regression: the first run's write ended the tracking of the key without a message, although it was rolled back. A second run
+/// need not write again, so the client could keep its old value for good.
 #[test]
 fn a_writer_with_noloop_is_told_if_its_long_script_is_rolled_back() {
     let server = Server::kvcore(2, &[]);
