@@ -101,6 +101,12 @@ impl NodeSpecial {
         self.paused.is_some() || self.monitored || upkeep || replication
     }
 
+    /// Whether commands are refused for a reason that can end without this core being told.
+    pub fn is_out_of_service(&self) -> bool {
+        let is_loading = matches!(self.phase, Phase::Loading | Phase::LoadingBeside { .. });
+        is_loading || self.disk_error.is_some() || self.stale || self.lacks_replicas || self.is_fenced
+    }
+
     /// Whether the data set is frozen: nothing expires and nothing is evicted.
     pub fn is_still(&self) -> bool {
         self.paused.is_some() || self.phase.is_last_save()

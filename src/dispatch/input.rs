@@ -603,6 +603,9 @@ impl Engine {
         if self.core.connections[index].client.special.has(Special::CACHING) {
             self.core.pass_caching(index, self.core.connections[index].client.last_command);
         }
+        if !self.core.connections[index].client.special.has(Special::LOADER) {
+            self.look_before_refusing();
+        }
         let verdict = gate::check(&self.core.connections[index], command, args, self.special);
         if self.is_special
             && matches!(verdict, Verdict::Run | Verdict::Queue)

@@ -237,6 +237,14 @@ impl Engine {
         self.follow_slots();
     }
 
+    /// Refreshes a copy of the node's state that would refuse commands. Another thread may have ended the load, the disk error or
+    /// the like since this turn began, and told a client so: that client's next command must not be refused.
+    pub(super) fn look_before_refusing(&mut self) {
+        if self.special.is_out_of_service() {
+            self.look_at_node();
+        }
+    }
+
     fn loads_briefly(&self) -> bool {
         let read_bytes = self.core.node.persistence.load.read_bytes.load(Ordering::Relaxed);
         let began_lately = self.core.now - self.loads_since_ms < BRIEF_LOAD_MS;

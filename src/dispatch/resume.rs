@@ -104,6 +104,7 @@ impl Engine {
         if item.session.is_loader {
             return None;
         }
+        self.look_before_refusing();
         let flags = item.command.flags();
         if let Some(error) = gate::refusal(self.special, |any| flags.any(any), |all| flags.has(all)) {
             return Some(error);
@@ -119,4 +120,50 @@ fn holds_back(node: NodeSpecial, spanning: &Spanning) -> bool {
     let any = |flags: Flags| spanning.block.commands.iter().any(|(command, _)| command.flags().any(flags));
     let is_paused = node.paused.is_some_and(|writes_only| any(gate::MAY_WRITE) || (!writes_only && any(gate::ON_DATA)));
     is_paused || (spanning.blocked_claim.is_some() && node.phase == Phase::Loading)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::mesh::{NewItem, Origin};
+    use super::*;
+    use crate::core::connection::Connection;
+    use crate::simulation::node::lone_engine;
+    use kvshard::command::ArgsBuf;
+    use kvshard::keyspace::ClientId;
+    use std::sync::atomic::Ordering;
+
+    fn connection() -> Connection {
+        Connection::new(ClientId(9), 0, 1, String::new(), String::new(), false, 0)
+    }
+
+    /// Regression: a client got OK for DEBUG RELOAD, and then -LOADING from the core that owns its key.
+    #[test]
+    fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
+        let (mut engine, _to_peers) = lone_engine();
+        let node = engine.core.node.clone();
+        let command = node.registry.find(ArgsBuf::from_line("GET key").args()).expect("exists");
+        let mut connection = connection();
+        let origin = Origin { core: 0, index: 0, generation: 1, place: connection.link.reorder.await_reply() };
+        let session = connection.client.session;
+        let item = Item::alone(NewItem { origin, session, command, may_block: false, key: None });
+        node.persistence.close_for_another(Phase::Loading);
+        engine.look_at_node();
+        assert_eq!(engine.refusal_of(&item), Some(crate::commands::persistence::LOADING));
+        node.persistence.open();
+        assert_eq!(engine.refusal_of(&item), None);
+    }
+
+    #[test]
+    fn a_write_is_not_refused_for_a_failed_save_that_has_been_made_up_for() {
+        let (mut engine, _to_peers) = lone_engine();
+        let (node, index) = (engine.core.node.clone(), engine.core.connections.insert(connection()));
+        node.persistence.open();
+        node.persistence.rdb_failed.store(true, Ordering::Relaxed);
+        engine.look_at_node();
+        engine.receive(index, b"SET key value\r\n");
+        assert!(std::mem::take(&mut engine.core.connections[index].link.out).starts_with(b"-MISCONF"));
+        node.persistence.rdb_failed.store(false, Ordering::Relaxed);
+        engine.receive(index, b"SET key value\r\n");
+        assert_eq!(engine.core.connections[index].link.out, b"+OK\r\n");
+    }
 }
