@@ -605,6 +605,25 @@ fn failover_hands_over_without_losing_a_write() {
     }
 }
 
+/// The server that answers at the target's address has an older state than the one that acknowledged the stream, as after a restart
+/// from a file. redis-server would promote it and lose the newer writes.
+#[test]
+fn failover_does_not_promote_a_target_that_has_lost_writes() {
+    for program in [TWO, REDIS] {
+        let (primary, older) = pair(TWO, program, &[]);
+        assert_eq!(older.client().run("REPLICAOF 127.0.0.1 1"), Value::ok());
+        let (from, announced) = (primary.port.to_string(), older.port.to_string());
+        let newer = Server::start(program, &["--replicaof", "127.0.0.1", &from, "--replica-announce-port", &announced]);
+        wait_until("it follows", || newer.info("master_link_status") == "up" && primary.info("connected_slaves") == "1");
+        let mut client = primary.client();
+        assert_eq!((client.run("SET newer 1"), client.run("WAIT 1 0")), (Value::ok(), Value::Integer(1)));
+        assert_eq!(client.run("FAILOVER"), Value::ok());
+        wait_until("it is called off", || primary.log().contains("aborted: Failover target has lost writes"));
+        wait_until("it is the primary again", || primary.client().run("INCR newer") == Value::Integer(2));
+        assert_eq!(older.info("role"), "slave");
+    }
+}
+
 /// FAILOVER is refused with the errors of redis-server, and one that waits can be aborted.
 #[test]
 fn failover_is_refused_and_called_off_as_by_redis() {

@@ -182,7 +182,7 @@ impl Endpoint {
                 self.change_history(now, change, out);
             }
             match output {
-                link::Output::FailoverAnswered(accepted) => self.failover_answered(now, accepted, out),
+                link::Output::FailoverAnswered(answer) => self.failover_answered(now, answer, out),
                 output => out.push(Output::Link(output)),
             }
         }

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! none ─▶ writes are paused, a replica catches up ─▶ the node connects to it and sends PSYNC … FAILOVER ─▶ none
-//!                │ ABORT, or the timeout without FORCE             │ ABORT, or the replica refuses: primary again
+//!                │ ABORT, or the timeout without FORCE             │ ABORT, or the replica is behind or refuses
 //! ```
 
 use super::endpoint::{Endpoint, Output};
-use super::link::{self, Address};
+use super::link::{self, Address, HandOver};
 use super::primary::request::{integer, printable};
 use crate::observe::log::Level;
 
@@ -143,7 +143,7 @@ impl Endpoint {
                 Some(_) if !failover.is_paused => {}
                 Some(target) => {
                     let line = format!("FAILOVER to {target} time out exceeded, failing over.");
-                    self.hand_over(now, target, line, out);
+                    self.hand_over(now, target, HandOver::Forced, line, out);
                 }
                 None => self.abort_failover(now, "Replica never caught up before timeout", out),
             }
@@ -160,26 +160,26 @@ impl Endpoint {
         let found = self.primary().replicas(now).find(has_all);
         if let Some(target) = found.map(|facts| Address { host: facts.ip, port: facts.port }) {
             let line = format!("Failover target {target} is synced, failing over.");
-            self.hand_over(now, target, line, out);
+            self.hand_over(now, target, HandOver::IfCaughtUp, line, out);
         }
     }
 
     /// Follows the target and asks it to take over.
-    fn hand_over(&mut self, now: i64, target: Address, line: String, out: &mut Vec<Output>) {
+    fn hand_over(&mut self, now: i64, target: Address, how: HandOver, line: String, out: &mut Vec<Output>) {
         notice(out, line);
         if let Some(failover) = &mut self.failover {
             failover.is_handing_over = true;
             failover.target = Some(target.clone());
         }
-        self.link_mut().asks_failover = true;
+        self.link_mut().hand_over = Some(how);
         self.replica_of(now, target, out);
     }
 
-    /// The target has answered PSYNC … FAILOVER.
-    pub(super) fn failover_answered(&mut self, now: i64, accepted: bool, out: &mut Vec<Output>) {
-        match accepted {
-            true => self.end_failover(out),
-            false => self.abort_failover(now, "Failover target rejected psync request", out),
+    /// The target has taken over, or `answer` says why it has not.
+    pub(super) fn failover_answered(&mut self, now: i64, answer: Result<(), &str>, out: &mut Vec<Output>) {
+        match answer {
+            Ok(()) => self.end_failover(out),
+            Err(why) => self.abort_failover(now, why, out),
         }
     }
 
@@ -196,7 +196,7 @@ impl Endpoint {
     }
 
     fn end_failover(&mut self, out: &mut Vec<Output>) {
-        self.link_mut().asks_failover = false;
+        self.link_mut().hand_over = None;
         self.primary_mut().holds_pings = false;
         if self.failover.take().is_some() {
             out.push(Output::PauseWrites(false));
@@ -236,6 +236,16 @@ mod tests {
     fn ack(node: &mut Endpoint, out: &mut Vec<Output>) {
         let bytes = format!("REPLCONF ACK {}\r\n", node.offset());
         node.step_replicas(0, primary::Input::Received { replica: ReplicaId(1), bytes: bytes.as_bytes() }, out);
+    }
+
+    /// A replica's reply to `INFO replication`.
+    fn info(offset: u64) -> String {
+        let text = format!("# Replication\r\nrole:slave\r\nmaster_repl_offset:{offset}\r\nsecond_repl_offset:-1\r\n");
+        format!("${}\r\n{text}\r\n", text.len())
+    }
+
+    fn asks_to_take_over(output: &Output) -> bool {
+        matches!(output, Output::Link(link::Output::Send(bytes)) if bytes.ends_with(b"$8\r\nFAILOVER\r\n"))
     }
 
     #[test]
@@ -286,10 +296,9 @@ mod tests {
         assert!(lines(&out).contains(&"Failover target 10.0.0.9:7001 is synced, failing over."));
         node.step_link(0, link::Input::Connected, &mut out);
         out.clear();
-        receive(&mut node, "+PONG\r\n+OK\r\n+OK\r\n", &mut out);
-        let is_asked =
-            |output: &Output| matches!(output, Output::Link(link::Output::Send(bytes)) if bytes.ends_with(b"$8\r\nFAILOVER\r\n"));
-        assert!(out.iter().any(is_asked));
+        let replies = format!("+PONG\r\n+OK\r\n+OK\r\n{}", info(node.offset().0));
+        receive(&mut node, &replies, &mut out);
+        assert!(out.iter().any(asks_to_take_over));
         out.clear();
         receive(&mut node, &format!("+CONTINUE {}\r\n", "5a".repeat(20)), &mut out);
         assert_eq!((node.failover_state(), node.is_replica(), node.link().is_up()), ("no-failover", true, true));
@@ -307,6 +316,21 @@ mod tests {
         ack(&mut node, &mut out);
         node.tick(20, &mut out);
         assert_eq!(node.failover_state(), "failover-in-progress");
+    }
+
+    #[test]
+    fn a_target_that_has_lost_what_it_acknowledged_does_not_take_over() {
+        for (reply, is_asked) in [(info(0), false), ("-NOPERM not this user\r\n".to_owned(), true)] {
+            let mut out = Vec::new();
+            let mut node = primary(&mut out);
+            node.fail_over(0, begin(""), &mut out).expect("granted");
+            node.writes_are_paused();
+            ack(&mut node, &mut out);
+            node.tick(20, &mut out);
+            node.step_link(20, link::Input::Connected, &mut out);
+            receive(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n{reply}"), &mut out);
+            assert_eq!((out.iter().any(asks_to_take_over), node.is_replica()), (is_asked, is_asked), "{reply}");
+        }
     }
 
     #[test]

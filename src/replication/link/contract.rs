@@ -80,9 +80,9 @@ pub enum Output {
     LoadAborted,
     /// The commands fetched since the last MULTI are not to be executed, as their EXEC was not received.
     DropBlock,
-    /// The other node has accepted or refused to become the primary ([`Link::asks_failover`](super::Link::asks_failover)). If it has refused, the
-    /// link is to be ended with [`Input::NoOne`].
-    FailoverAnswered(bool),
+    /// The other node has become the primary ([`Link::hand_over`](super::Link::hand_over)), or the reason why not, for the log.
+    /// After an error the link is to be ended with [`Input::NoOne`].
+    FailoverAnswered(Result<(), &'static str>),
     /// The node's own history changes, before any later output is carried out.
     History(HistoryChange),
     Log(Level, String),

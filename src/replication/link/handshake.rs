@@ -1,7 +1,7 @@
-//! The handshake with the primary: PING, AUTH, REPLCONF, PSYNC.
+//! The handshake with the primary: PING, AUTH, REPLCONF, PSYNC. In a FAILOVER without force, INFO comes before PSYNC.
 
 use super::transfer::Transfer;
-use super::{HistoryChange, Link, Output, State, notice, warning};
+use super::{HandOver, HistoryChange, Link, Output, State, notice, warning};
 use crate::replication::history::{Offset, ReplId};
 use kvshard::effects::write_command;
 
@@ -16,6 +16,8 @@ pub(super) enum Step {
     Port,
     Ip,
     Capa,
+    /// `INFO replication`, sent to the target of a FAILOVER.
+    Info,
     Psync,
 }
 
@@ -70,7 +72,9 @@ impl Link {
             Step::Auth => Step::Port,
             Step::Port if self.config.replica_announce_ip.is_some() => Step::Ip,
             Step::Port | Step::Ip => Step::Capa,
+            Step::Capa if self.hand_over == Some(HandOver::IfCaughtUp) => Step::Info,
             Step::Capa => Step::Psync,
+            Step::Info => return self.info_line(&text, out),
             Step::Psync => return self.psync_answer(now, &text, out),
         };
         let option = match step {
@@ -81,10 +85,33 @@ impl Link {
         if text.starts_with('-') {
             notice(out, &format!("(Non critical) Master does not understand REPLCONF {option}: {text}"));
         }
-        if next == Step::Psync {
-            self.send_psync(out);
+        match next {
+            Step::Info => out.push(Output::Send(command(&[b"INFO", b"replication"]))),
+            Step::Psync => self.send_psync(out),
+            _ => {}
         }
         self.state = State::Handshake(next);
+        true
+    }
+
+    /// Handles a line of the target's reply to INFO; an empty line ends the reply.
+    ///
+    /// The target has acknowledged the whole stream, but on another connection: it may have restarted from an older file since.
+    /// `PSYNC … FAILOVER` would promote it all the same, and the newer writes would be lost.
+    fn info_line(&mut self, text: &str, out: &mut Vec<Output>) -> bool {
+        let offset = text.strip_prefix("master_repl_offset:").and_then(|number| number.parse().ok()).map(Offset);
+        if offset.zip(self.standing).is_some_and(|(offset, own)| offset < own.offset) {
+            out.push(Output::FailoverAnswered(Err("Failover target has lost writes that it had acknowledged")));
+            return false;
+        }
+        let is_refused = text.starts_with('-');
+        if is_refused {
+            notice(out, &format!("(Non critical) Failover target does not tell its offset: {text}"));
+        }
+        if is_refused || text.is_empty() {
+            self.send_psync(out);
+            self.state = State::Handshake(Step::Psync);
+        }
         true
     }
 
@@ -126,7 +153,7 @@ impl Link {
             }
         };
         let mut args = vec![&b"PSYNC"[..], id.as_bytes(), offset.as_bytes()];
-        if self.asks_failover {
+        if self.hand_over.is_some() {
             args.push(b"FAILOVER");
         }
         out.push(Output::Send(command(&args)));
@@ -138,9 +165,9 @@ impl Link {
             return true;
         }
         let is_partial = text.starts_with("+CONTINUE") && self.standing.is_some();
-        if self.asks_failover {
+        if self.hand_over.is_some() {
             let accepted = is_partial || text.starts_with("+FULLRESYNC");
-            out.push(Output::FailoverAnswered(accepted));
+            out.push(Output::FailoverAnswered(if accepted { Ok(()) } else { Err("Failover target rejected psync request") }));
             if !accepted {
                 return false;
             }

@@ -48,6 +48,14 @@ impl std::fmt::Display for Address {
     }
 }
 
+/// When the target of a FAILOVER is asked to become the primary.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HandOver {
+    /// Unless it reports that it lacks a part of the stream.
+    IfCaughtUp,
+    Forced,
+}
+
 #[derive(Debug)]
 enum State {
     /// The node is a primary.
@@ -81,8 +89,8 @@ pub struct Link {
     disk_ack_wanted: Option<Offset>,
     /// The offset up to which the stream is known to be on this node's disk; `None`: there is no append-only file.
     on_disk: Option<Offset>,
-    /// The next PSYNC asks the other node to become the primary (FAILOVER).
-    pub asks_failover: bool,
+    /// If set, the next PSYNC asks the other node to become the primary (FAILOVER).
+    pub hand_over: Option<HandOver>,
     /// The primary knows only SYNC, and expects no ACKs.
     is_old: bool,
     /// The line to log if the stream could not be parsed as commands; `None` otherwise.
@@ -108,7 +116,7 @@ impl Link {
             ack_wanted: None,
             disk_ack_wanted: None,
             on_disk: None,
-            asks_failover: false,
+            hand_over: None,
             is_old: false,
             corruption: None,
             last_io_ms: 0,
