@@ -714,7 +714,8 @@ mod tests {
         node.tick(10, &mut out);
         node.step_link(10, link::Input::Connected, &mut out);
         let id = node.endpoint().primary().history().id();
-        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+CONTINUE {id}\r\n"), &mut out);
+        let info = format!("master_repl_offset:{}\r\n", node.endpoint().offset());
+        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n${}\r\n{info}\r\n+CONTINUE {id}\r\n", info.len()), &mut out);
         assert_eq!(node.endpoint().failover_state(), "no-failover");
         let goes_on = |out: &[Output]| out.iter().any(|output| matches!(output, Output::PauseWrites(false)));
         assert!(!goes_on(&out), "a shard may take itself for a primary's");
