@@ -8,8 +8,8 @@
 //!           ─▶ manifest: new base, new segments, the rest is history ─▶ history removed
 //! ```
 //!
-//! While the AOF is being enabled, the manifest that lists the new segments is not stored until its base is complete. Until then
-//! the previous files still hold the data set.
+//! While the AOF is being enabled, no manifest is stored until a base is complete, even if that takes several rewrites. Until then
+//! the previous files still hold an older data set, which the new segments do not continue.
 
 use crate::config::Config;
 use crate::config::structures::os_reason;
@@ -30,8 +30,8 @@ pub struct Aof {
     directory: PathBuf,
     stem: String,
     manifest: Manifest,
-    /// Whether `manifest` matches the file on disk. False while the AOF is being enabled.
-    is_stored: bool,
+    /// Set when the AOF is enabled, cleared when a base is stored. Meanwhile new segments are listed only in memory.
+    awaits_base: bool,
     /// The least number for the next segment. The node compares the numbers of its segments, so they must rise even after the
     /// manifest has forgotten all of them.
     next_seq: i64,
@@ -68,13 +68,13 @@ impl Aof {
     pub fn new(config: &Config, manifest: Manifest) -> Self {
         let stem = String::from_utf8_lossy(config.appendfilename.path().as_os_str().as_bytes()).into_owned();
         let (next_seq, working_directory) = (manifest.next_incremental_seq().unwrap_or(i64::MAX), config.dir.0.clone());
-        Aof { directory: config.appenddirname.path().to_owned(), stem, manifest, is_stored: true, next_seq, working_directory }
+        Aof { directory: config.appenddirname.path().to_owned(), stem, manifest, awaits_base: false, next_seq, working_directory }
     }
 
     /// Uses the manifest on disk, or an empty one if it is unreadable.
     pub fn on_disk(config: &Config) -> Self {
         let mut aof = Aof::new(config, Manifest::default());
-        aof.manifest = aof.stored_manifest();
+        aof.manifest = aof.stored_manifest().unwrap_or_default();
         aof
     }
 
@@ -92,17 +92,19 @@ impl Aof {
 
     /// Defers storing the manifest until the next base is complete.
     pub fn wait_for_base(&mut self) {
-        self.is_stored = false;
+        self.awaits_base = true;
     }
 
     fn manifest_name(&self) -> String {
         format!("{}.manifest", self.stem)
     }
 
-    /// Reads the manifest from disk; empty if it is unreadable.
-    fn stored_manifest(&self) -> Manifest {
-        let text = fs::read(self.directory.join(self.manifest_name())).ok();
-        text.and_then(|text| Manifest::parse(&text).ok()).unwrap_or_default()
+    /// Reads the manifest from disk: empty if there is none, `None` if it is unreadable.
+    fn stored_manifest(&self) -> Option<Manifest> {
+        match fs::read(self.directory.join(self.manifest_name())) {
+            Ok(text) => Manifest::parse(&text).ok(),
+            Err(error) => (error.kind() == io::ErrorKind::NotFound).then(Manifest::default),
+        }
     }
 
     fn path(&self, entry: &Entry) -> PathBuf {
@@ -124,7 +126,7 @@ impl Aof {
     fn store(&mut self, disk: &mut impl FileLayer, next: Manifest) -> Result<(), AofError> {
         let stored = store(disk, &self.directory, &self.manifest_name(), &next);
         if matches!(stored, Ok(()) | Err(StoreError::SyncDirectory(..))) {
-            (self.manifest, self.is_stored) = (next, true);
+            (self.manifest, self.awaits_base) = (next, false);
         }
         stored.map_err(AofError::Manifest)
     }
@@ -136,10 +138,10 @@ impl Aof {
         let opened: Result<Vec<Segment>, AofError> =
             entries.iter().enumerate().map(|(index, entry)| self.make_segment(disk, entry, index, cores, why)).collect();
         let opened = opened.and_then(|segments| {
-            if self.is_stored {
-                self.store(disk, next)?;
-            } else {
+            if self.awaits_base {
                 self.manifest = next;
+            } else {
+                self.store(disk, next)?;
             }
             self.next_seq = entries.last().map_or(self.next_seq, |last| last.seq + 1);
             Ok(segments)
@@ -226,16 +228,19 @@ impl Aof {
 
     /// Called when the awaited base was not written: reverts to the manifest on disk, and deletes the segments that only the
     /// unstored manifest lists. Returns false if no base was awaited.
+    ///
+    /// A base is still awaited afterwards: the cores append until their next cron, and a flush may open more segments by then.
     pub fn forget_unstored(&mut self, disk: &mut impl FileLayer) -> bool {
-        if self.is_stored {
+        if !self.awaits_base {
             return false;
         }
-        let stored = self.stored_manifest();
+        // An unreadable manifest may list any of the files. The next base makes them all history.
+        let Some(stored) = self.stored_manifest() else { return true };
         let known: Vec<&Entry> = stored.load_order().collect();
         for entry in self.manifest.incremental().iter().filter(|entry| !known.contains(entry)) {
             let _gone_already = disk.remove(&self.path(entry));
         }
-        (self.manifest, self.is_stored) = (stored, true);
+        self.manifest = stored;
         true
     }
 }
@@ -301,6 +306,37 @@ mod tests {
         assert_eq!(first_seq(&mut aof), 5);
     }
 
+    /// A directory with stored segments, on which the AOF has been enabled again. Also returns the stored manifest.
+    fn enabled_again(directory: &Path) -> (Aof, Manifest) {
+        let mut aof = empty(directory.to_owned());
+        aof.open_segments(&mut Disk, 2, "test").expect("opened");
+        let stored = aof.manifest.clone();
+        aof.wait_for_base();
+        aof.open_segments(&mut Disk, 2, "test").expect("opened");
+        (aof, stored)
+    }
+
+    /// Regression: a flush's segments were listed after the old files, and the commands between the two were in no file.
+    #[test]
+    fn no_segment_is_stored_after_a_first_base_has_failed() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (mut aof, stored) = enabled_again(directory.path());
+        assert!(aof.forget_unstored(&mut Disk));
+        aof.open_segments(&mut Disk, 2, "flush").expect("opened");
+        assert_eq!(aof.stored_manifest(), Some(stored));
+    }
+
+    /// Regression: a read error made the manifest look empty, and all of its segments were deleted.
+    #[test]
+    fn no_segment_is_deleted_while_the_manifest_is_unreadable() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let (mut aof, stored) = enabled_again(directory.path());
+        let path = directory.path().join(aof.manifest_name());
+        fs::remove_file(&path).and_then(|()| fs::create_dir(&path)).expect("replaced");
+        assert!(aof.forget_unstored(&mut Disk));
+        assert!(stored.load_order().all(|entry| aof.path(entry).exists()));
+    }
+
     /// Otherwise a power failure could lose the whole directory.
     #[test]
     fn the_directory_is_used_only_when_its_name_is_on_disk() {
@@ -329,7 +365,7 @@ mod tests {
                     aof.remove_history(&mut disk);
                 }
             }
-            let stored = aof.stored_manifest();
+            let stored = aof.stored_manifest().expect("readable");
             assert_eq!(stored, aof.manifest, "after {syncs_left} syncs");
             assert!(stored.load_order().all(|entry| aof.path(entry).exists()), "after {syncs_left} syncs: {stored:?}");
         }

@@ -288,6 +288,7 @@ fn seeds_that_have_found_faults_pass() {
         (305_337_013_073_092, "a watched key that had expired is written and deleted while it is lent"),
         (587_894_298_131_339, "false alarm: a replica is promoted after its primary has freed the backlog"),
         (11_938_123_488_811, "a blocked BLMOVE over two cores is served while DEBUG LOADAOF begins"),
+        (3_183_485_059_311, "a flush stores its segments in the old manifest after the first base has failed"),
     ] {
         assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
     }
