@@ -297,6 +297,31 @@ fn a_replica_reloads_its_append_only_file_between_two_parts_of_the_stream() {
     check_same(&primary, &[&replica]);
 }
 
+/// Regression: until the first core's next cron, the new stream was appended to the files of the former data set.
+#[test]
+fn a_replica_that_is_killed_before_its_new_base_has_its_former_data_set() {
+    for (program, load) in [(REDIS, "disabled"), (ONE, "disabled"), (THREE, "disabled"), (THREE, "swapdb")] {
+        let primary = Server::following(TWO, &[]);
+        let mut replica = Server::following(program, &["--appendonly", "yes", "--repl-diskless-load", load, "--hz", "1"]);
+        let mut writer = primary.client();
+        writer.run("MSET data new second key third key");
+        replica.client().run("SET data old");
+        replica.client().run("CONFIG SET rdb-key-save-delay 1000000");
+        replica.follow(primary.port);
+        wait_until("the stream is applied", || {
+            writer.run("INCR count");
+            replica.info("master_link_status") == "up" && writer.run("WAIT 1 10") == Value::Integer(1)
+        });
+        writer.run("INCR count");
+        writer.run("WAIT 1 0");
+        replica.kill();
+        replica.start_again();
+        let found = ["GET data", "GET count"].map(|line| replica.client().run(line));
+        let has_new_base = found[0] == Value::bulk("new");
+        assert!(has_new_base || found == [Value::bulk("old"), Value::Null], "{program:?} with {load}: {found:?}");
+    }
+}
+
 /// The RDB file has the replication ids and the offset, so that replicas continue with a primary after its restart.
 #[test]
 fn a_restarted_primary_is_continued_with() {

@@ -27,6 +27,7 @@ use crate::exchange::phase::Phase;
 use crate::observe::log;
 use crate::persistence::spanning::{self, Part, SegmentSeq};
 use crate::replication::encoded::Encoded;
+use crossbeam_channel::Sender;
 use kvshard::effects::Hidden;
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, Effects, Flags, Shard};
@@ -291,6 +292,22 @@ impl Engine {
         }
     }
 
+    /// Cancels a rewrite, and starts an operation that switches all logs off. `done` is dropped once it holds all shards.
+    pub(super) fn stop_appending(&mut self, done: Option<Sender<()>>) {
+        let persistence = &self.core.node.persistence;
+        if matches!(persistence.may_save(), Err(Busy::Saving(Saving::Rewrite { .. }))) {
+            persistence.give_up.store(true, Ordering::Relaxed);
+        }
+        self.turning_off = true;
+        let mut block = Block::new(Vec::new(), false);
+        block.segments = Some(Vec::new());
+        block.on_all_shards = Some(Box::new(move |_, _| {
+            drop(done);
+            None
+        }));
+        self.begin_for_nobody(self.whole_shards(), block);
+    }
+
     /// Switches logging on or off to match the configuration, and starts a rewrite when the file has grown. The first core calls
     /// this several times a second.
     pub(super) fn look_at_appending(&mut self) {
@@ -300,18 +317,11 @@ impl Engine {
             return;
         }
         let appends = self.core.config.appendonly;
-        let may_save = persistence.may_save();
         let begins_anew = persistence.aof().begins_anew;
         if logging && (!appends || begins_anew) && !self.turning_off {
-            if matches!(may_save, Err(Busy::Saving(Saving::Rewrite { .. }))) {
-                persistence.give_up.store(true, Ordering::Relaxed);
-            }
-            self.turning_off = true;
-            let mut block = Block::new(Vec::new(), false);
-            block.segments = Some(Vec::new());
-            return self.begin_for_nobody(self.whole_shards(), block);
+            return self.stop_appending(None);
         }
-        if may_save.is_err() || self.turning_off {
+        if persistence.may_save().is_err() || self.turning_off {
             return;
         }
         let mut aof = persistence.aof();

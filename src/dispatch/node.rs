@@ -33,6 +33,7 @@ impl Engine {
                     self.core.shard.iter_mut().for_each(|shard| shard.effects.enabled = records_effects);
                     drop(done);
                 }
+                ToCore::StopAppending { done } => self.stop_appending(Some(done)),
                 ToCore::Segments(opened) => self.segments_opened(opened),
                 ToCore::Apply { bytes, end } => self.stream_part(Part { bytes, end }),
                 ToCore::Mark(mark) => self.mark_logs(mark),

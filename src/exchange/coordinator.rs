@@ -110,6 +110,8 @@ pub enum ToCore {
     Reply { to: Asker, reply: Vec<u8> },
     /// Log changes to this segment from here on. Sent before any client is served.
     Append { segment: Box<Segment>, done: Sender<()> },
+    /// Switch all logs off, then drop `done`. For the first core, which switches them on again with a new base.
+    StopAppending { done: Sender<()> },
     /// The result of [`Order::OpenSegments`]: the segments, or the error. Results arrive in request order.
     Segments(Result<Vec<Segment>, String>),
     /// The data set is being loaded.

@@ -166,10 +166,18 @@ impl Coordinator {
             // The existing append-only file is unrelated to this data set, so it must start over. It may still be in use although
             // `appendonly` is off, and that may be on again before the first core notices.
             persistence.is_founded.store(false, Ordering::Release);
-            persistence.aof().begins_anew = true;
+            self.stop_appending();
         }
         self.open();
         self.node.replication.tell(ToPeers::Loaded(loaded));
+    }
+
+    /// Waits until the logs are off, or shutdown is requested. The former data set's files must not get the new one's commands:
+    /// a start before the next base is complete would load a mixture of both.
+    fn stop_appending(&self) {
+        let (done, stopped) = crossbeam_channel::bounded(0);
+        self.to_cores.tell(0, ToCore::StopAppending { done });
+        while !self.node.shutdown.is_requested() && wait::receive_within(&stopped, LOOK) == Err(RecvTimeoutError::Timeout) {}
     }
 
     /// Lets clients access the data set again, unless shutdown was requested: the load may then be incomplete.
