@@ -565,6 +565,7 @@ pub fn new_core(id: usize, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox
         released: Vec::new(),
         lent_facts: KeyspaceFacts::default(),
         lends_keys: false,
+        shard_was_busy: false,
         reset_on_return: false,
         rates: Rates::new(clock::wall_ms()),
         log: Log::default(),

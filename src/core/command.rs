@@ -216,7 +216,7 @@ impl Gather {
         let job = Arc::new(move |core: &mut Core| -> Part {
             match core.whole_shard() {
                 Some(_) => job(core),
-                None if core.node.per_core[core.id].is_busy() => Box::new(core.node.busy_error_of(core.id)),
+                None if core.shard_was_busy => Box::new(core.node.busy_error_of(core.id)),
                 None => Box::new(SHARD_IS_AWAY),
             }
         });

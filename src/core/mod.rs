@@ -112,6 +112,8 @@ pub struct Core {
     pub lent_facts: KeyspaceFacts,
     /// Whether operations hold some of the shard's keys. Up to date only while a job runs.
     pub lends_keys: bool,
+    /// When this turn began, a script of any core held this core's shard and had exceeded `busy-reply-threshold`.
+    pub shard_was_busy: bool,
     /// Statistics were reset while the shard was lent.
     pub reset_on_return: bool,
     /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.

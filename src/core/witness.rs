@@ -36,6 +36,11 @@ pub enum Event<'a> {
         session: Session,
         args: Args<'a>,
     },
+    /// A client's command has changed the function libraries.
+    Libraries {
+        session: Session,
+        args: Args<'a>,
+    },
     /// A client that has waited for a key is served.
     Served {
         waiter: &'a Waiter,

@@ -172,6 +172,10 @@ impl Engine {
             // The command is logged and replicated verbatim, also if its reply was dropped.
             block.log.iter_mut().for_each(|log| log.push(0, caller.session.db as usize, args));
             self.core.count_dirty(1);
+            #[cfg(test)]
+            if !caller.session.is_loader {
+                crate::core::witness::tell(crate::core::witness::Event::Libraries { session: caller.session, args });
+            }
         }
         block.out.extend_from_slice(&bytes);
         if overflowed && self.is_alive(caller) && self.core.connections[caller.index].client.shows_reply() {

@@ -159,11 +159,16 @@ pub mod simulated {
     /// Simulated cost of reading the clock, so that busy-waiting for a deadline terminates.
     const LOOK: Duration = Duration::from_nanos(50);
 
+    /// How long a preempted thread is without its CPU: longer than the time slice of a script or a connection.
+    const PREEMPTION: Duration = Duration::from_micros(1100);
+
     /// The start time of a simulation, since 1970.
     pub const BEGINNING: Duration = Duration::from_secs(1_800_000_000);
 
     thread_local! {
         static NOW: Cell<Option<Duration>> = const { Cell::new(None) };
+        /// The argument of [`preempt_one_in`], and the time that threads have lost since.
+        static PREEMPTED: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
         /// The CPU time of the simulated thread that runs.
         pub static WORKED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     }
@@ -181,10 +186,22 @@ pub mod simulated {
         NOW.get().expect("asked for while the simulation is on")
     }
 
-    /// Reads the clock, which advances it slightly.
+    /// Makes [`Clock`] jump ahead at one in so many `reads`, as if the thread had lost its CPU; 0: never. The time of day does not
+    /// jump, so that the oracle can hold the shards to it.
+    pub fn preempt_one_in(reads: u64) {
+        PREEMPTED.set((reads, Duration::ZERO));
+    }
+
+    /// Reads the steady clock, which advances the time slightly.
     pub fn tick() -> Duration {
         let now = now() + LOOK;
         NOW.set(Some(now));
-        now
+        let (reads, mut lost) = PREEMPTED.get();
+        let drawn = (now.as_nanos() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        if drawn.checked_rem(reads) == Some(0) {
+            lost += PREEMPTION;
+            PREEMPTED.set((reads, lost));
+        }
+        now + lost
     }
 }

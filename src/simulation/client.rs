@@ -1,10 +1,12 @@
 //! A client of a simulated node: sends commands, reads the replies and checks them.
 
 use super::channels::Listener;
+use super::expected::Expected;
 use super::kernel::{ClientEnd, Socket, UNREAD_MAX, World};
-use super::oracle::{Expected, Oracle};
+use super::oracle::Oracle;
 use super::random::Random;
 use super::runs::Plan;
+use super::scan::Iteration;
 use super::session::{Command, Does, Session};
 use super::speech::{self, Grammar};
 use crate::observe::{clock, story};
@@ -25,6 +27,8 @@ pub struct Client {
     said: Session,
     heard: Session,
     listener: Listener,
+    /// The SCAN iteration in progress.
+    iteration: Option<Iteration>,
     /// The subscribe and unsubscribe confirmations that the client expects next.
     confirmations: VecDeque<Vec<u8>>,
     /// The client reads nothing before this time.
@@ -80,6 +84,11 @@ impl Client {
         }
         if world.random.chance(2) {
             self.dozes_until = clock::simulated::now() + Duration::from_micros(world.random.below(30_000) as u64);
+        }
+        let may_scan = || self.said.is_plain() && self.sent.iter().all(|sent| sent.command.does != Does::Scans);
+        if grammar.extras.as_ref().is_some_and(|extras| world.random.chance(extras.scans)) && may_scan() {
+            let call = self.iteration.get_or_insert_with(|| Iteration::new(self.said.db, &oracle.history)).next_call();
+            return self.send(world, oracle, 1, |_, _| call.clone());
         }
         let count = if world.random.chance(100 - plan.pipelining) { 1 } else { 1 + world.random.below(plan.pipeline) };
         self.send(world, oracle, count, |random, said| grammar.command(random, said, clients));
@@ -176,12 +185,16 @@ impl Client {
         oracle.has_paused || next.is_none_or(|next| next.command.does == Does::Waits)
     }
 
-    /// Describes a message or keyspace event that this subscriber should have received by now, if one is missing.
+    /// Describes a message, keyspace event or invalidation that this client should have received by now, if one is missing.
     pub fn misses(&self, oracle: &Oracle) -> Option<String> {
-        self.listener.misses(&oracle.channels)
+        self.listener.misses(&oracle.channels).or_else(|| oracle.caches.stale(self.id?, &oracle.history))
     }
 
     fn answered(&mut self, reply: &[u8], oracle: &mut Oracle) -> Result<(), String> {
+        let is_monitored = self.heard.monitors && matches!(reply, [b'+', b'0'..=b'9', ..]);
+        if is_monitored || self.id.is_some_and(|id| oracle.caches.invalidate(id, reply)) {
+            return Ok(());
+        }
         if let Some(message) = speech::message(reply) {
             let is_right = (reply[0] == b'>') == self.heard.resp3;
             let wrong = || format!("client {:?} speaks another protocol: {}", self.id, speech::text(reply));
@@ -202,9 +215,11 @@ impl Client {
                 let _unheard = oracle.expected(id, &command.words, &self.heard);
             }
         }
-        let Some(Sent { command, moment, at, .. }) = self.sent.pop_front() else {
-            return Err(format!("nobody has asked for {}", speech::text(reply)));
-        };
+        let sent = self.sent.pop_front().ok_or_else(|| format!("nobody has asked for {}", speech::text(reply)))?;
+        self.check_reply(sent, reply, oracle)
+    }
+
+    fn check_reply(&mut self, Sent { command, moment, at, .. }: Sent, reply: &[u8], oracle: &mut Oracle) -> Result<(), String> {
         oracle.answered += 1;
         let Some(id) = self.id else {
             let number = speech::text(reply).trim_start_matches(':').trim_end().parse();
@@ -236,6 +251,10 @@ impl Client {
             }
             _ => {}
         }
+        if let Some(iteration) = self.iteration.take_if(|_| command.does == Does::Scans) {
+            self.iteration = iteration.answered(self.heard.db, reply, &oracle.history)?;
+            return Ok(());
+        }
         self.confirmations = self.heard.confirmations(&command);
         let confirmation = self.confirmations.pop_front().map(Expected::Reply);
         let expected = confirmation.unwrap_or_else(|| oracle.expected(id, &command.words, &self.heard));
@@ -243,6 +262,9 @@ impl Client {
             check(id, &command.words, reply, &expected)?;
         }
         self.heard.follow(&command);
+        if !(self.heard.tracks && self.heard.resp3) {
+            oracle.caches.clear(id);
+        }
         if command.does == Does::Pauses {
             let length: i64 = speech::text(&command.words[2]).parse().expect("a time");
             oracle.is_paused(at + length);

@@ -46,7 +46,7 @@ pub const FAMILIES: [&str; 8] = [STRINGS, KEYS, LISTS, SETS, SORTED_SETS, GEO, H
 #[rustfmt::skip]
 const UNORDERED: &[&str] = &[
     "KEYS", "SDIFF", "SINTER", "SUNION", "SMEMBERS", "SPOP", "SRANDMEMBER", "SSCAN", "ZRANDMEMBER", "ZSCAN", "HGETALL", "HKEYS", "HVALS",
-    "HRANDFIELD", "HSCAN",
+    "HRANDFIELD", "HSCAN", "SCAN",
 ];
 
 /// The commands of a family.

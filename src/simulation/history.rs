@@ -5,7 +5,7 @@
 //! survives entirely or not at all, and every write that was promised to be durable survives.
 
 use super::state::State;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 /// A command that has changed something.
 pub struct Effect {
@@ -18,6 +18,20 @@ pub struct Effect {
     /// its keys.
     pub is_blind: bool,
     pub what: String,
+}
+
+/// The digests of all values and hash fields that each key has ever had.
+#[derive(Default)]
+pub struct Values(HashSet<(usize, u64)>);
+
+impl Values {
+    pub fn add(&mut self, key: usize, state: &State) {
+        self.0.extend(state.parts.iter().map(|(digest, _)| (key, *digest)));
+    }
+
+    pub fn has(&self, key: usize, state: &State) -> bool {
+        state.parts.iter().all(|(digest, _)| self.0.contains(&(key, *digest)))
+    }
 }
 
 #[derive(Default)]
@@ -63,14 +77,14 @@ impl History {
         self.answered.len()
     }
 
-    /// The latest state of each key.
-    pub fn last(&self) -> impl Iterator<Item = &State> {
-        self.states.iter().map(|states| &states.last().expect("the first one stays").1)
+    pub fn latest(&self, key: usize) -> &State {
+        &self.states[key].last().expect("the first one stays").1
     }
 
-    /// Whether `state` is the key's latest state.
-    pub fn is(&self, key: usize, state: &State) -> bool {
-        self.states[key].last().is_some_and(|(_, last)| last == state)
+    /// The key's state after so many `effects`, and all its later states.
+    pub fn since(&self, key: usize, effects: usize) -> impl Iterator<Item = &State> {
+        let first = self.states[key].partition_point(|(from, _)| *from <= effects) - 1;
+        self.states[key][first..].iter().map(|(_, state)| state)
     }
 
     /// Checks that the data set `found` at the time `now` lacks only writes that a crash may lose. The first `safe` acknowledged

@@ -8,10 +8,13 @@
 //! A failure prints its seed and the shortest history found that reproduces it.
 //! `KVCORE_SIMULATE_SEED=<seed> cargo test --bin kvcore simulation` replays it.
 
+mod caches;
 mod channels;
 mod client;
 mod directives;
 mod disk;
+mod expected;
+mod extras;
 mod families;
 mod history;
 mod kernel;
@@ -25,6 +28,7 @@ pub mod random;
 mod replica;
 mod roles;
 mod runs;
+mod scan;
 mod session;
 mod speech;
 mod state;
@@ -37,13 +41,15 @@ use crate::core::witness;
 use crate::observe::{clock, story};
 use crate::wait;
 use client::Client;
+use extras::Extras;
 use kernel::{Act, World};
+use kvshard::codec::rdb::read_payload;
 use node::Life;
 use oracle::Oracle;
 use random::Random;
 use replica::Replica;
 use runs::{Plan, Tally};
-use speech::Grammar;
+use speech::{Grammar, key_name};
 use state::State;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -81,6 +87,8 @@ struct Simulation {
     changes_roles: bool,
     /// Whether the node was promoted from a replica. The data it had as a replica need not survive a power cut.
     has_taken_over: bool,
+    /// Whether a deposed primary may have run commands of its former clients, which the oracle does not see.
+    has_unseen_writes: bool,
     steps: u64,
     tally: Tally,
     /// The numbers of the steps in which a client acted.
@@ -104,8 +112,14 @@ impl Simulation {
         clock::simulated::set(Some(clock::simulated::BEGINNING));
         wait::simulated::set(Some(|until| threads::pause(Wait::Change(until))));
         let world = Rc::new(RefCell::new(World::new(plan.seed, PORT)));
-        let config = config(&mut world.borrow_mut());
-        let grammar = Grammar::new(&mut Random::new(plan.grammar), config.appendonly && !plan.disk_fails);
+        let mut config = config(&mut world.borrow_mut());
+        let extras = plan.has_extras.then(|| {
+            let random = &mut Random::new(!plan.grammar);
+            clock::simulated::preempt_one_in(*random.pick(&[0, 5, 20, 200]));
+            config.busy_reply_threshold = *random.pick(&[1, 1, 5000]);
+            Extras::new(random)
+        });
+        let grammar = Grammar::new(&mut Random::new(plan.grammar), config.appendonly && !plan.disk_fails, extras);
         let oracle = Rc::new(RefCell::new(Oracle::new(&config)));
         let sees = oracle.clone();
         witness::set(Some(Box::new(move |event| sees.borrow_mut().see(event))));
@@ -123,6 +137,7 @@ impl Simulation {
             full_syncs: None,
             changes_roles: false,
             has_taken_over: false,
+            has_unseen_writes: false,
             steps: 0,
             tally: Tally::default(),
             acted: Vec::new(),
@@ -316,9 +331,10 @@ impl Simulation {
     /// Checks that the key states in `found` match the oracle's.
     fn is_right(&self, found: &[State]) -> Result<(), String> {
         let (oracle, now) = (self.oracle.borrow(), clock::wall_ms());
-        for ((right, found), (db, key)) in oracle.history.last().zip(found).zip(speech::all_keys()) {
+        for (key, found) in found.iter().enumerate() {
+            let right = oracle.history.latest(key);
             if !right.allows(found, now) {
-                return Err(format!("{key} in database {db} is {found:?} instead of {right:?}"));
+                return Err(format!("{} is {found:?} instead of {right:?}", key_name(key)));
             }
         }
         Ok(())
@@ -372,17 +388,20 @@ impl Simulation {
         }
     }
 
-    /// Reads a node's data set: each key's state, and its DUMP payload.
+    /// Reads a node's data set: each key's state and DUMP payload, and the state of the function libraries.
     fn data_set(&mut self, world: &RefCell<World>) -> Result<(Vec<State>, Vec<Dump>), String> {
         let each = |(db, key): (usize, &str)| [format!("SELECT {db}"), format!("PEXPIRETIME {key}"), format!("DUMP {key}")];
-        let lines: Vec<String> = speech::all_keys().flat_map(each).collect();
+        let of_libraries = self.plan.has_extras.then(|| "FUNCTION DUMP".to_owned());
+        let lines: Vec<String> = speech::all_keys().flat_map(each).chain(of_libraries).collect();
         let since = clock::wall_ms();
         let replies = self.ask_until_heard(world, &lines)?;
-        let of_keys = replies.chunks(3).map(|replies| match (speech::number(&replies[1]), speech::bulk(&replies[2])) {
+        let of_keys = replies.chunks_exact(3).map(|replies| match (speech::number(&replies[1]), speech::bulk(&replies[2])) {
             (Some(-2), _) | (_, None) => (State::default(), None),
             (expiry, Some(dump)) => (State::of_dump(dump, expiry.filter(|&expiry| expiry >= 0)), Some(dump.to_vec())),
         });
-        let (states, dumps): (Vec<State>, Vec<Dump>) = of_keys.unzip();
+        let (mut states, dumps): (Vec<State>, Vec<Dump>) = of_keys.unzip();
+        let codes = replies.get(3 * states.len()).and_then(|reply| read_payload(speech::bulk(reply)?).ok());
+        states.push(State::of_libraries(codes.iter().flatten().map(Vec::as_slice)));
         match states.iter().zip(speech::all_keys()).find(|(state, _)| state.expiry.is_some_and(|expiry| expiry < since)) {
             Some((state, (db, key))) => Err(format!("{key} in database {db} is shown after its time: {state:?}")),
             None => Ok((states, dumps)),
@@ -495,16 +514,12 @@ impl Simulation {
     }
 }
 
-/// Returns a key's name and database, given its index in [`speech::all_keys`].
-fn key_name(key: usize) -> String {
-    speech::all_keys().nth(key).map_or(String::new(), |(db, key)| format!("{key} in database {db}"))
-}
-
 /// Removes the simulation's hooks from the current thread.
 fn leave() {
     witness::set(None);
     wait::simulated::set(None);
     clock::simulated::set(None);
+    clock::simulated::preempt_one_in(0);
 }
 
 fn config(world: &mut World) -> Config {

@@ -4,13 +4,15 @@
 //! The differential tests check that shard against redis-server. So any deviation caused by a core, a multi-shard operation, a
 //! wait or a restart shows up as a different reply or data set.
 
+use super::caches::{self, Caches, Read};
 use super::channels::Channels;
-use super::families;
-use super::history::{Effect, History};
+use super::expected::Expected;
+use super::history::{Effect, History, Values};
 use super::memory::{self, Memory};
 use super::session::{Command, Does, Session as Known};
-use super::speech::{self, KEYS, is_key};
+use super::speech::{self, KEYS, LIBRARIES, is_key};
 use super::state::State;
+use super::{extras, families, scan};
 use crate::config::Config;
 use crate::core::session::Session;
 use crate::core::shared::shard_settings;
@@ -46,7 +48,12 @@ pub struct Oracle {
     resting_blocks: HashMap<ClientId, usize>,
     /// Number of effect groups so far.
     groups: usize,
+    /// The function libraries.
+    libraries: State,
     pub history: History,
+    /// Unlike `history`, these outlast restarts and failovers.
+    pub values: Values,
+    pub caches: Caches,
     pub channels: Channels,
     pub memory: Memory,
     /// Number of commands and scripts that shards have run.
@@ -101,6 +108,7 @@ pub struct Changes {
     pub client_limits: bool,
 }
 
+#[derive(Default)]
 struct Ran {
     args: ArgsBuf,
     /// `None`: the client is blocked. Empty: the reply is not known.
@@ -109,8 +117,11 @@ struct Ran {
     effect: Option<usize>,
     /// For DBSIZE, the number of unexpired keys in the database.
     living: usize,
+    reads: Vec<Read>,
     /// See [`Oracle::is_unsure`].
     is_unsure: bool,
+    /// The command is a script that has run no write command.
+    is_killable: bool,
     /// The database and protocol with which the node ran the command.
     db: usize,
     resp3: bool,
@@ -123,64 +134,6 @@ enum Step {
     FieldsRemoved(ExpiredFields),
 }
 
-/// The expected reply to a client's command.
-pub enum Expected {
-    Reply(Vec<u8>),
-    /// The lines of this reply, in any order.
-    Unordered(Vec<u8>),
-    /// An integer in this inclusive range: expired keys count until the node removes them.
-    Between(usize, usize),
-    /// The command blocked and was not served.
-    Waits,
-    /// A null: a blocking command does not block in a transaction.
-    Null,
-    /// Any reply but an error, e.g. for a node-level command.
-    Success,
-    /// The command has run, but its reply is not known.
-    Anything,
-    /// The command has not run, so no reply matches.
-    Nothing,
-}
-
-impl Expected {
-    /// Whether `reply` matches this expectation.
-    pub fn is(&self, reply: &[u8]) -> bool {
-        let is_null = matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
-        match self {
-            Expected::Reply(expected) => expected == reply,
-            Expected::Unordered(expected) => sorted_lines(expected) == sorted_lines(reply),
-            Expected::Between(least, most) => {
-                speech::number(reply).is_some_and(|count| (*least..=*most).contains(&(count as usize)))
-            }
-            Expected::Waits => is_null || reply.starts_with(b"-UNBLOCKED"),
-            Expected::Null => is_null,
-            Expected::Success => !reply.starts_with(b"-") || speech::is_not_saved(reply),
-            Expected::Anything => true,
-            Expected::Nothing => false,
-        }
-    }
-}
-
-fn sorted_lines(reply: &[u8]) -> Vec<&[u8]> {
-    let mut lines: Vec<&[u8]> = reply.split(|byte| *byte == b'\n').collect();
-    lines.sort_unstable();
-    lines
-}
-
-impl std::fmt::Display for Expected {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Expected::Reply(reply) | Expected::Unordered(reply) => out.write_str(&speech::text(reply)),
-            Expected::Between(least, most) => write!(out, "{least} to {most}"),
-            Expected::Waits => out.write_str("nothing, as it waits"),
-            Expected::Null => out.write_str("null, as it does not wait"),
-            Expected::Success => out.write_str("anything but an error"),
-            Expected::Anything => out.write_str("anything"),
-            Expected::Nothing => out.write_str("a refusal, as it has not run"),
-        }
-    }
-}
-
 impl Oracle {
     pub fn new(config: &Config) -> Oracle {
         let hasher = KeyHasher::new([1, 2, 3, 4], 1);
@@ -191,7 +144,10 @@ impl Oracle {
             blocks: HashMap::new(),
             resting_blocks: HashMap::new(),
             groups: 0,
+            libraries: State::default(),
             history: History::default(),
+            values: Values::default(),
+            caches: Caches::default(),
             channels: Channels::default(),
             memory: Memory::default(),
             commands: 0,
@@ -226,7 +182,7 @@ impl Oracle {
         self.shard.watch = Default::default();
         (self.changes, self.reloads, self.may_follow) = (Changes::default(), false, false);
         (self.is_ending, self.may_close, self.has_paused, self.paused_until) = (false, false, false, Some(0));
-        self.channels = Channels::default();
+        (self.channels, self.caches) = Default::default();
         let _of_the_load = self.shard.take_events();
         self.expired.clear();
         self.expired_fields.clear();
@@ -235,7 +191,7 @@ impl Oracle {
         self.ran.clear();
         self.blocks.clear();
         self.resting_blocks.clear();
-        let states = speech::all_keys().map(|(db, key)| self.state(db, key)).collect();
+        let states = speech::all_keys().map(|(db, key)| self.state(db, key)).chain([self.libraries.clone()]).collect();
         self.history = History::new(states);
     }
 
@@ -298,10 +254,12 @@ impl Oracle {
             Event::Command { session, command, args, now, .. } if self.in_turn.is_some() => {
                 self.of_scripts.push((session.client, Step::Command { session, command, args: args.to_buf(), now }));
             }
+            Event::Command { args, .. } if scan::is_call(args) => {}
             Event::Command { session, command, args, now, again } => {
                 self.run(Request { may_block: true, ..session.request(command, args, now) }, again);
             }
             Event::Script { session, args } => self.script_has_ended(session, args),
+            Event::Libraries { session, args } => self.change_libraries(session, args),
             Event::Served { waiter, key, now } => self.serve(waiter, key, now),
             Event::Watched { client, db, key, now } => {
                 story::note(|| format!("client {} watches {} in database {db}", client.0, String::from_utf8_lossy(key)));
@@ -358,6 +316,19 @@ impl Oracle {
         if !self.learns {
             self.memory.look(&self.shard, self.channels.moment);
         }
+    }
+
+    /// Applies FUNCTION LOAD REPLACE of the only library, or FUNCTION FLUSH.
+    fn change_libraries(&mut self, Session { client, db, resp3, .. }: Session, args: Args<'_>) {
+        story::note(|| format!("client {}: {}", client.0, shown(args)));
+        if self.is_still() {
+            self.faults.push(format!("client {} changes the libraries during a pause", client.0));
+        }
+        self.libraries = State::of_libraries(args.get(3));
+        let keys = u64::from(*self.history.latest(LIBRARIES) != self.libraries) << LIBRARIES;
+        let effect = Some(self.record(client, keys, false, args, vec![(LIBRARIES, self.libraries.clone())]));
+        let ran = Ran { args: args.to_buf(), reply: Some(Vec::new()), effect, db: db as usize, resp3, ..Ran::default() };
+        self.ran.entry(client).or_default().push_back(ran);
     }
 
     fn serve(&mut self, waiter: &Waiter, key: &[u8], now: i64) {
@@ -454,7 +425,7 @@ impl Oracle {
 
     /// Records in the history that a key, or a part of it, was removed. `left` is the key's remaining state.
     fn note_removal(&mut self, db: usize, key: &[u8], left: State) {
-        let at = speech::all_keys().position(|(of, name)| of == db && name.as_bytes() == key).expect("a key of the simulation");
+        let at = speech::index_of(db, key).expect("a key of the simulation");
         self.groups += 1;
         let what = format!("{} is removed", String::from_utf8_lossy(key));
         let effect = Effect { group: self.groups, keys: 1 << at, is_answered: false, is_blind: false, what };
@@ -494,6 +465,7 @@ impl Oracle {
         }
         let living = if &request.args[0] == b"DBSIZE" { self.living(request.db, request.now) } else { 0 };
         let is_unsure = self.is_unsure(request.command, db, request.args);
+        let reads = caches::reads(&request, &self.shard, &self.history);
         let (reply, waits, effect) = self.execute(request);
         self.commands += 1;
         let ran = self.ran.entry(client).or_default();
@@ -501,7 +473,17 @@ impl Oracle {
             // Keep the arguments as the client sent them: a retry has ids in place of `$`.
             args = ran.remove(waits).expect("just found").args;
         }
-        ran.push_back(Ran { args, reply: (!waits).then_some(reply), effect, living, is_unsure, db, resp3 });
+        ran.push_back(Ran {
+            args,
+            reply: (!waits).then_some(reply),
+            effect,
+            living,
+            reads,
+            is_unsure,
+            is_killable: false,
+            db,
+            resp3,
+        });
     }
 
     /// Whether a command reads a hash with expired fields while the node may be a replica. Its primary removes the fields, and
@@ -554,6 +536,7 @@ impl Oracle {
         let steps = self.of_scripts.iter().filter(|(of, _)| *of == client);
         let ran = steps.filter_map(|(_, step)| if let Step::Command { args, .. } = step { Some(args.args()) } else { None });
         let ran: Vec<Vec<&[u8]>> = ran.map(|args| args.iter().collect()).collect();
+        let is_killable = ran.iter().all(|args| !command_of(args[0]).spec.flags.has(Flags::WRITE));
         // A node that has just become a replica refuses writes of a script that has begun.
         let (is_whole, mut left) = (ran == wanted, wanted.iter());
         if !ran.iter().all(|args| left.any(|other| other == args)) {
@@ -569,7 +552,16 @@ impl Oracle {
         let (reply, args) = (Some(reply), args.to_buf());
         self.commands += 1;
         let (db, resp3) = (session.db as usize, session.resp3);
-        self.ran.entry(client).or_default().push_back(Ran { args, reply, effect, living: 0, is_unsure, db, resp3 });
+        self.ran.entry(client).or_default().push_back(Ran {
+            args,
+            reply,
+            effect,
+            is_unsure,
+            is_killable,
+            db,
+            resp3,
+            ..Ran::default()
+        });
     }
 
     /// Drops the `overwritten` entries of the keys that this command touches. No command reaches a key before the key's part of
@@ -616,11 +608,17 @@ impl Oracle {
         let states: Vec<(usize, State)> = touched.map(|(at, (db, key))| (at, self.state(db, key))).collect();
         // A blind write counts as changing its keys, even if their values stay the same.
         let is_written = |key: usize| command.spec.blind && speech::all_keys().nth(key).is_some_and(|(of, _)| of == db);
-        let changed = states.iter().filter(|(key, state)| is_written(*key) || !self.history.is(*key, state));
+        let changed = states.iter().filter(|(key, state)| is_written(*key) || self.history.latest(*key) != state);
         let keys = changed.fold(0, |all, (key, _)| all | 1 << key);
+        self.record(client, keys, command.spec.blind, args, states)
+    }
+
+    /// Adds a client's command to the history, and returns its index there. See [`Effect`] and [`History::push`].
+    fn record(&mut self, client: ClientId, keys: u64, is_blind: bool, args: Args<'_>, states: Vec<(usize, State)>) -> usize {
+        states.iter().for_each(|(key, state)| self.values.add(*key, state));
         self.groups += 1;
         let group = self.blocks.get(&client).copied().unwrap_or(self.groups);
-        self.history.push(Effect { group, keys, is_answered: false, is_blind: command.spec.blind, what: shown(args) }, states)
+        self.history.push(Effect { group, keys, is_answered: false, is_blind, what: shown(args) }, states)
     }
 
     /// A key's state, even if the key has expired.
@@ -641,7 +639,7 @@ impl Oracle {
     /// Returns the expected reply to the command `args`, whose reply the client is reading, and marks the command as answered.
     pub fn expected(&mut self, client: ClientId, args: &[Vec<u8>], session: &Known) -> Expected {
         if speech::is_the_nodes(args) {
-            return Expected::Success;
+            return if extras::is_unpredictable(args) { Expected::Anything } else { Expected::Success };
         }
         let Some(ran) = self.ran.get_mut(&client) else { return Expected::Nothing };
         let is_this = |ran: &Ran| ran.args.args().iter().eq(args.iter().map(Vec::as_slice));
@@ -650,11 +648,15 @@ impl Oracle {
         // key run in the order in which they were sent.
         let shares_key =
             |ran: &&Ran| ran.args.args().iter().skip(1).any(|arg| is_key(arg) && args[1..].iter().any(|own| own == arg));
-        if let Some(earlier) = ran.iter().take(at).find(shares_key) {
+        // A script whose commands were refused has not touched their keys.
+        let is_whole = |ran: &&Ran| ran.reply.as_ref().is_none_or(|reply| !reply.is_empty());
+        if let Some(earlier) = ran.iter().take(at).filter(is_whole).find(shares_key) {
             let (earlier, later) = (shown(earlier.args.args()), speech::shown(args));
             self.faults.push(format!("client {}: {earlier} has run before {later}, and was sent after it", client.0));
         }
-        let Some(Ran { reply, effect, living, is_unsure, db, resp3, .. }) = ran.remove(at) else { return Expected::Nothing };
+        let Some(Ran { reply, effect, living, reads, is_unsure, is_killable, db, resp3, .. }) = ran.remove(at) else {
+            return Expected::Nothing;
+        };
         if (db, resp3) != (session.db, session.resp3) {
             let command = speech::shown(args);
             self.faults
@@ -663,14 +665,18 @@ impl Oracle {
         if let Some(effect) = effect {
             self.history.answered(effect);
         }
-        match reply {
+        if session.tracks {
+            self.caches.fill(client, reads);
+        }
+        let expected = match reply {
             Some(reply) if args[0] == b"DBSIZE" => Expected::Between(living, speech::number(&reply).unwrap_or_default() as usize),
-            Some(_) if is_unsure => Expected::Anything,
+            Some(_) if is_unsure || extras::is_unpredictable(args) => Expected::Anything,
             Some(reply) if reply.is_empty() => Expected::Success,
             Some(reply) if args.iter().any(|word| families::is_unordered(word)) => Expected::Unordered(reply),
             Some(reply) => Expected::Reply(reply),
             None => Expected::Waits,
-        }
+        };
+        if is_killable { Expected::OrKilled(Box::new(expected)) } else { expected }
     }
 
     /// Describes a command that has run for `client` without an answer. Call this when the client has all its replies.
@@ -723,7 +729,7 @@ impl Oracle {
             self.shard.dbs[db].take(&self.shard.hasher.key(&key));
         }
         std::mem::take(&mut self.expired_fields).iter().for_each(|fields| self.remove_fields(fields));
-        self.learns = false;
+        (self.learns, self.libraries) = (false, states[LIBRARIES].clone());
         self.begin();
         self.memory.look(&self.shard, self.channels.moment);
         Ok(())

@@ -219,7 +219,7 @@ impl Replica {
     }
 
     /// Ends the process as `end` says, and restarts it.
-    fn end(&mut self, worlds: &Worlds, end: End) {
+    pub fn end(&mut self, worlds: &Worlds, end: End) {
         story::note(|| format!("replica {} ends: {end:?}", self.port()));
         self.life = None;
         network::end(worlds, self.port());

@@ -138,10 +138,33 @@ impl Simulation {
         let counts = self.lives().map(|(_, life)| life.node.replication.facts().counts.sync_full);
         let count = counts.sum();
         match self.full_syncs.replace(count) {
-            Some(before) if before != count && !self.grammar.changes_backlog() => {
+            // CONFIG RESETSTAT lowers the count.
+            Some(before) if before < count && !self.grammar.changes_backlog() => {
                 Err("a replica got a whole data set, and could have continued".to_owned())
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Crashes a replica and reads what it has loaded. The replica may be far behind, but each value must be one that its key has
+    /// had: commands applied to a data set that they do not follow give others.
+    pub fn restart_replica(&mut self, end: End) -> Result<(), String> {
+        let worlds = self.worlds();
+        let at = self.world.borrow_mut().random.below(2);
+        let Some(replica) = self.replicas.get_mut(at) else { return Ok(()) };
+        replica.end(&worlds, end);
+        self.full_syncs = None;
+        let (found, _) = self.data_set(&worlds[1 + at])?;
+        if self.has_unseen_writes {
+            return Ok(());
+        }
+        self.tally.add("restarts of replicas that were checked", 1);
+        // What an administrator writes to a replica that has no primary.
+        let own = State::of(kvshard::keyspace::Value::Short(b"lost"), None);
+        let is_known = |key: usize| found[key] == own || self.oracle.borrow().values.has(key, &found[key]);
+        match (0..found.len()).find(|&key| !is_known(key)) {
+            Some(key) => Err(format!("a restarted replica has a value that {} has never had: {:?}", key_name(key), found[key])),
+            None => Ok(()),
         }
     }
 
@@ -345,6 +368,7 @@ impl Simulation {
         self.changes_roles = false;
         let safe = promoted?;
         let before = std::mem::take(&mut self.oracle.borrow_mut().history);
+        self.has_unseen_writes |= !self.life().node.replication.is_replica();
         self.move_to(heir);
         // A Sentinel may have reconfigured other replicas too.
         self.replicas.iter_mut().for_each(|replica| replica.is_astray = true);

@@ -20,6 +20,9 @@ const STEPS: u64 = 20_000;
 /// it.
 const LOADED_PERCENT: u64 = 50;
 
+/// Percentage of histories with [`Plan::has_extras`]. `KVCORE_SIMULATE_EXTRAS` overrides it.
+const EXTRAS_PERCENT: u64 = 50;
+
 /// Time limits for shrinking: the search among other seeds, per history length (`LOOKING`), and the reduction of the best history
 /// found (`REDUCING`).
 const LOOKING: Duration = Duration::from_secs(8);
@@ -46,6 +49,9 @@ pub struct Plan {
     pub disk_fails: bool,
     /// Another node follows the one that clients talk to.
     pub has_replica: bool,
+    /// Clients also do what [`extras`](super::extras) lists, threads lose their CPU so that scripts run long, and replicas are
+    /// checked after a crash.
+    pub has_extras: bool,
     /// Steps in which the chosen client does not act. Used to shrink a failing history.
     pub skipped: BTreeSet<u64>,
 }
@@ -53,7 +59,7 @@ pub struct Plan {
 impl Plan {
     fn new(seed: u64) -> Plan {
         let mut random = Random::new(seed);
-        let plan = Plan {
+        let mut plan = Plan {
             seed,
             grammar: seed,
             steps: STEPS,
@@ -63,10 +69,12 @@ impl Plan {
             calm: 4000,
             disk_fails: random.chance(25),
             has_replica: random.chance(30),
+            has_extras: false,
             skipped: BTreeSet::new(),
         };
         // Under load queues fill, values outgrow their compact forms, and the log and the backlog reach their limits.
         let is_loaded = random.chance(number("KVCORE_SIMULATE_LOADED").unwrap_or(LOADED_PERCENT) as usize);
+        plan.has_extras = random.chance(number("KVCORE_SIMULATE_EXTRAS").unwrap_or(EXTRAS_PERCENT) as usize);
         if is_loaded { Plan { pipeline: 8 * plan.pipeline, pipelining: 90, calm: STEPS, ..plan } } else { plan }
     }
 }
@@ -144,6 +152,8 @@ fn run(plan: &Plan) -> Run {
                     3 | 4 => simulation.rest()?,
                     5 | 6 => simulation.hand_over()?,
                     7 | 8 => simulation.depose()?,
+                    9 | 10 if plan.has_extras => simulation.restart_replica(End::Killed)?,
+                    11 if plan.has_extras => simulation.restart_replica(End::PowerCut)?,
                     _ => {}
                 }
             }
@@ -290,7 +300,16 @@ fn seeds_that_have_found_faults_pass() {
         (11_938_123_488_811, "a blocked BLMOVE over two cores is served while DEBUG LOADAOF begins"),
         (3_183_485_059_311, "a flush stores its segments in the old manifest after the first base has failed"),
     ] {
-        assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
+        assert_eq!(run(&Plan { has_extras: false, ..Plan::new(seed) }).failure, None, "{fault}");
+    }
+}
+
+/// Regression: WATCH failed with "A transaction or script holds the keys" just after another core's busy script had ended.
+#[test]
+fn watch_waits_for_the_shard_of_a_script_that_has_just_ended() {
+    keep_panics();
+    for seed in [10, 26, 93] {
+        assert_eq!(run(&Plan { has_extras: true, ..Plan::new(seed) }).failure, None, "seed {seed}");
     }
 }
 
@@ -300,7 +319,7 @@ fn a_seed_repeats_everything() {
     for seed in 1..5 {
         let told = || {
             story::begin();
-            let run = run(&Plan { steps: 2000, ..Plan::new(seed) });
+            let run = run(&Plan { steps: 2000, has_extras: seed % 2 == 0, ..Plan::new(seed) });
             // The folder has another name each time.
             let told = story::end().into_iter().filter(|line| !line.contains("/.tmp"));
             (told.collect::<Vec<_>>(), run.commands, run.failure)
@@ -314,8 +333,14 @@ fn a_seed_repeats_everything() {
 /// Runs `history` for the first `seeds` seeds, without replicas or random disk faults. `history` must start the node itself.
 fn scripted(seeds: u64, clients: usize, pipeline: usize, history: impl Fn(&mut Simulation) -> Result<(), String>) {
     for seed in 1..=seeds {
-        let mut simulation =
-            Simulation::new(Plan { clients, pipeline, disk_fails: false, has_replica: false, ..Plan::new(seed) });
+        let mut simulation = Simulation::new(Plan {
+            clients,
+            pipeline,
+            disk_fails: false,
+            has_replica: false,
+            has_extras: false,
+            ..Plan::new(seed)
+        });
         let outcome = history(&mut simulation);
         drop(simulation);
         super::leave();

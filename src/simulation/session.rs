@@ -30,6 +30,10 @@ pub enum Does {
     /// The command may block.
     Waits,
     Selects,
+    /// A call of a SCAN iteration.
+    Scans,
+    Tracks,
+    Monitors,
     Speaks {
         resp3: bool,
     },
@@ -87,6 +91,10 @@ pub struct Session {
     pub db: usize,
     pub resp3: bool,
     pub replies: Replies,
+    /// CLIENT TRACKING is on.
+    pub tracks: bool,
+    /// The client has sent MONITOR.
+    pub monitors: bool,
     /// Commands of the open transaction; `None`: there is none.
     pub queued: Option<Vec<Command>>,
     /// The client sends nothing more, and expects the node to close the connection.
@@ -95,6 +103,11 @@ pub struct Session {
 }
 
 impl Session {
+    /// Whether any command may be sent, runs at once, and is answered.
+    pub fn is_plain(&self) -> bool {
+        self.replies == Replies::On && self.queued.is_none() && self.subscriptions.is_empty() && !self.monitors
+    }
+
     /// Applies a command that has run, or will run, to the state.
     pub fn follow(&mut self, command: &Command) {
         if self.replies == Replies::SkipNext {
@@ -106,6 +119,8 @@ impl Session {
             Does::Selects => self.db = speech::text(&command.words[1]).parse().expect("a database"),
             Does::Speaks { resp3 } => self.resp3 = resp3,
             Does::Replies(replies) => self.replies = replies,
+            Does::Tracks => self.tracks = true,
+            Does::Monitors => self.monitors = true,
             Does::Resets => *self = Session::default(),
             Does::Quits => self.is_over = true,
             Does::Subscribes(kind) => command.words[1..].iter().for_each(|name| self.subscribe(kind, name, true)),

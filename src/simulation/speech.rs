@@ -1,24 +1,39 @@
 //! Generates the clients' commands, and parses the replies.
 
 use super::directives;
+use super::extras::{self, Extras};
 use super::families::{self, FAMILIES};
 use super::memory;
 use super::node::REGISTRY;
 use super::random::Random;
 use super::session::{Command, Does, Kind, Replies, Session};
 use crate::core::registry::Run;
+use crate::dispatch::route::is_about_node;
 use crate::observe::clock;
 use kvshard::Args;
+use kvshard::command::ArgsBuf;
 use kvshard::family::generic::dump_payload;
 use kvshard::keyspace::{ClientId, Value};
 
 /// There are few keys, so that commands conflict. Keys with the same hash tag are always on one core.
 pub const KEYS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "{t}1", "{t}2", "{u}1", "{u}2"];
 pub const DATABASES: usize = 2;
+/// The checks treat the function libraries as one more key. This is its index, after those of [`all_keys`].
+pub const LIBRARIES: usize = DATABASES * KEYS.len();
 
 /// Each key of each database.
 pub fn all_keys() -> impl Iterator<Item = (usize, &'static str)> {
     (0..DATABASES).flat_map(|db| KEYS.iter().map(move |&key| (db, key)))
+}
+
+/// A key's index in [`all_keys`].
+pub fn index_of(db: usize, key: &[u8]) -> Option<usize> {
+    all_keys().position(|(of, name)| of == db && name.as_bytes() == key)
+}
+
+/// Returns a key's name and database, given its index in [`all_keys`].
+pub fn key_name(key: usize) -> String {
+    all_keys().nth(key).map_or("the function library".to_owned(), |(db, key)| format!("{key} in database {db}"))
 }
 
 /// Keys that mostly have values of one type, by the letter that stands for them in commands: strings, lists, sets, sorted sets, hashes, HyperLogLogs, streams.
@@ -146,8 +161,9 @@ const EXPIRING: &[&str] = &[
     "PTTL k",
     "PEXPIRETIME k",
 ];
+pub const SHEBANG: &str = "#!lua";
 /// A script that runs the commands in ARGV, each terminated by `|`, and returns their replies.
-const SCRIPT: &str = "#!lua
+pub const SCRIPT: &str = "#!lua
 local replies, command = {}, {}
 for _, word in ipairs(ARGV) do
     if word == '|' then
@@ -259,17 +275,18 @@ pub struct Grammar {
     scripts: usize,
     /// Administrative commands per thousand commands.
     administrating: usize,
+    pub extras: Option<Extras>,
 }
 
 /// Draws at least `least` items from `all`, with replacement.
-fn some<T: Copy>(random: &mut Random, all: &[T], least: usize) -> Vec<T> {
+pub fn some<T: Copy>(random: &mut Random, all: &[T], least: usize) -> Vec<T> {
     let count = least + random.below(all.len() - least + 1);
     (0..count).map(|_| *random.pick(all)).collect()
 }
 
 impl Grammar {
     /// `may_load`: the append-only file always has the whole data set, unless clients switch it off.
-    pub fn new(random: &mut Random, may_load: bool) -> Grammar {
+    pub fn new(random: &mut Random, may_load: bool, extras: Option<Extras>) -> Grammar {
         let plain = COMMANDS.iter().map(|line| (*line, Does::Nothing));
         let mut all: Vec<_> = plain.chain([("SELECT d", Does::Selects)]).collect();
         let subscribing = [0, 2, 5, 10][random.below(4)];
@@ -298,6 +315,7 @@ impl Grammar {
             about_connections: [0, 0, 2, 10][random.below(4)],
             subscribing,
             scripts: [0, 0, 5, 30][random.below(4)],
+            extras,
         }
     }
 
@@ -315,6 +333,7 @@ impl Grammar {
             subscribing: 0,
             scripts,
             administrating: 0,
+            extras: None,
         }
     }
 
@@ -331,10 +350,14 @@ impl Grammar {
     /// Generates the next command for a client whose session state is `said`. `clients`: the ids of all clients.
     pub fn command(&self, random: &mut Random, said: &Session, clients: &[ClientId]) -> Command {
         let in_multi = said.queued.is_some();
-        if said.replies == Replies::On && (said.resp3 || said.subscriptions.is_empty()) && random.chance(self.scripts) {
+        let extra = self.extras.as_ref().and_then(|extras| extras.line(random, said));
+        let may_script = extra.is_none() && said.replies == Replies::On && (said.resp3 || said.subscriptions.is_empty());
+        if may_script && random.chance(self.scripts) {
             return Command { words: self.script(random, in_multi), does: Does::RunsScript };
         }
-        let (line, does) = if said.replies != Replies::On {
+        let (line, does) = if let Some(extra) = extra {
+            extra
+        } else if said.replies != Replies::On {
             if random.chance(30) { REPLY_ON } else { (*random.pick(UNHEARD), Does::Nothing) }
         } else if !in_multi && (random.chance(self.subscribing) || (!said.resp3 && !said.subscriptions.is_empty())) {
             *random.pick(SUBSCRIBING)
@@ -386,7 +409,11 @@ impl Grammar {
         let text = if is_named && words.iter().any(is_flush) { format!("{SCRIPT} -- flush") } else { SCRIPT.to_owned() };
         // The node remembers which scripts needed all shards. Vary the text, so that it also sees unknown scripts.
         let text = if random.chance(50) { format!("{text} -- {}", random.below(1000)) } else { text };
-        let head = [b"EVAL".to_vec(), text.into_bytes(), keys.len().to_string().into_bytes()];
+        let (name, text) = match &self.extras {
+            Some(extras) if !words.iter().any(is_flush) => extras.call(random, text),
+            _ => ("EVAL", text),
+        };
+        let head = [name.into(), text.into_bytes(), keys.len().to_string().into_bytes()];
         head.into_iter().chain(keys).chain(words).collect()
     }
 
@@ -395,6 +422,7 @@ impl Grammar {
             "k" => random.pick(&self.keys).as_bytes().to_vec(),
             "u" => (random.next() >> 20).to_string().into_bytes(),
             "nothing" => Vec::new(),
+            "library" => extras::library(random).into_bytes(),
             "often" => b"1 1".to_vec(),
             "room" => memory::some_limit(random).into_bytes(),
             "policy" => memory::some_policy(random).into(),
@@ -457,8 +485,10 @@ pub fn shown(words: &[Vec<u8>]) -> String {
 }
 
 pub fn shown_args<'a>(words: impl Iterator<Item = &'a [u8]>) -> String {
-    let word =
-        |word: &'a [u8]| if word.starts_with(SCRIPT.as_bytes()) { "(script)".into() } else { String::from_utf8_lossy(word) };
+    let word = |word: &'a [u8]| match word.len() >= SCRIPT.len() - SHEBANG.len() {
+        true => format!("(script of {} bytes)", word.len()).into(),
+        false => String::from_utf8_lossy(word),
+    };
     words.map(word).collect::<Vec<_>>().join(" ")
 }
 
@@ -466,14 +496,15 @@ pub fn text(reply: &[u8]) -> String {
     String::from_utf8_lossy(&reply[..reply.len().min(300)]).replace("\r\n", " ")
 }
 
-/// Whether the node runs this command by itself, without a shard.
+/// Whether the node runs this command by itself, and the data set is not involved.
 pub fn is_the_nodes(words: &[Vec<u8>]) -> bool {
-    REGISTRY.by_word(&words[0]).is_none_or(|command| matches!(command.run, Run::Node(_)))
+    let names = ArgsBuf::from_slices(&words.iter().take(2).map(Vec::as_slice).collect::<Vec<_>>());
+    REGISTRY.find(names.args()).is_none_or(|command| matches!(command.run, Run::Node(_)) && !is_about_node(command))
 }
 
 /// Whether the reply is an error with which the node refuses a command without running it.
 pub fn is_refusal(reply: &[u8]) -> bool {
-    [&b"-LOADING"[..], b"-MISCONF", b"-OOM", b"-EXECABORT", b"-NOREPLICAS", b"-READONLY"]
+    [&b"-LOADING"[..], b"-MISCONF", b"-OOM", b"-EXECABORT", b"-NOREPLICAS", b"-READONLY", b"-BUSY ", b"-ERR Function not found"]
         .iter()
         .any(|error| reply.starts_with(error))
 }
@@ -543,13 +574,10 @@ pub fn number(reply: &[u8]) -> Option<i64> {
 
 #[test]
 fn clients_know_all_commands_on_keys() {
-    // These commands expose state that may differ between nodes with the same data: encodings, cursors, randomness, and the
-    // clocks of keys and consumers.
-    // The last two are about slots, and only a primary may send TRIMSLOTS.
-    const OTHERS: [&str; 10] =
-        ["dump", "memory", "object", "pfdebug", "pfselftest", "randomkey", "scan", "xinfo", "cluster", "trimslots"];
+    // Two commands for Redis's own tests, and two about slots.
+    const OTHERS: [&str; 4] = ["pfdebug", "pfselftest", "cluster", "trimslots"];
     let lines = [COMMANDS, EXPIRING, BLOCKING, RARE].concat().into_iter().chain(FAMILIES.into_iter().flat_map(families::lines));
-    let known: Vec<&str> = lines.filter_map(|line| line.split(' ').next()).chain(OTHERS).collect();
+    let known: Vec<&str> = lines.filter_map(|line| line.split(' ').next()).chain(extras::names()).chain(OTHERS).collect();
     let names = kvshard::family::commands().filter_map(|command| command.spec.name.split('|').next());
     let missing: Vec<&str> = names.filter(|name| !known.iter().any(|known| known.eq_ignore_ascii_case(name))).collect();
     assert!(missing.is_empty(), "no simulated client says {missing:?}");

@@ -35,6 +35,11 @@ impl State {
         State { parts, expiry }
     }
 
+    /// The function libraries with these codes, as if they were the value of a key.
+    pub fn of_libraries<'a>(codes: impl IntoIterator<Item = &'a [u8]>) -> State {
+        State { parts: codes.into_iter().map(|code| (hashed(code), None)).collect(), expiry: None }
+    }
+
     /// Builds the state from a DUMP payload.
     pub fn of_dump(dump: &[u8], expiry: Option<i64>) -> State {
         let limits = ValueLimits::new(&Settings::default(), &ahash::RandomState::with_seed(1));

@@ -29,8 +29,6 @@ pub struct LongScript {
     began_ms: i64,
     /// The script has exceeded `busy-reply-threshold`, so clients get BUSY.
     is_busy: bool,
-    /// A script, on this core or another, holds this core's shard and has exceeded `busy-reply-threshold`.
-    shard_is_busy: bool,
     /// The client that runs scripts' node commands, with its generation.
     pub(super) client: Option<(usize, u32)>,
 }
@@ -100,8 +98,8 @@ impl Engine {
     /// Runs the next time slice of the long-running script. True if there is such a script.
     pub(in crate::dispatch) fn go_on_with_script(&mut self) -> bool {
         let is_busy = self.own_state().is_busy();
-        if is_busy != self.long_script.shard_is_busy {
-            self.long_script.shard_is_busy = is_busy;
+        if is_busy != self.core.shard_was_busy {
+            self.core.shard_was_busy = is_busy;
             self.refuse_waiting();
         }
         let Some(id) = self.long_script.running else { return false };
@@ -140,7 +138,8 @@ impl Engine {
     /// Whether a script holds this core's shard and has exceeded `busy-reply-threshold`.
     #[inline]
     pub(in crate::dispatch) fn shard_is_busy(&self) -> bool {
-        self.long_script.shard_is_busy
+        // The script may have ended, and been answered, since this turn began.
+        self.core.shard_was_busy && self.own_state().is_busy()
     }
 
     /// Whether a command of this session gets BUSY instead of waiting for the shard. The primary's commands always wait: nobody
@@ -158,7 +157,7 @@ impl Engine {
     /// If a busy script holds this core's shard, answers the commands, jobs and operations that wait for the shard. Work for
     /// which no client waits stays parked.
     fn refuse_waiting(&mut self) {
-        if !self.long_script.shard_is_busy {
+        if !self.core.shard_was_busy {
             return;
         }
         let error = self.busy_error();
@@ -196,7 +195,11 @@ impl Engine {
             self.core.counters.commands[refused].rejected += 1;
         }
         self.core.counters.replied(&spanning.block.out);
-        watched.into_iter().for_each(|client| (0..node.cores).for_each(|shard| self.unwatch_on(shard, client)));
+        if let Some(client) = watched {
+            #[cfg(test)]
+            crate::core::witness::tell(crate::core::witness::Event::Unwatched { client });
+            (0..node.cores).for_each(|shard| self.unwatch_on(shard, client));
+        }
         self.answer_caller(caller, false, std::mem::take(&mut spanning.block.out));
         true
     }
@@ -228,5 +231,23 @@ impl Running {
             has_written: self.rules.has_written,
             is_of_primary: self.rules.session.is_loader,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulation::node::lone_engine;
+
+    /// Regression: until its next turn a core replied BUSY, although the script on another core had ended.
+    #[test]
+    fn no_command_gets_busy_after_the_script_has_ended() {
+        let (mut engine, _to_peers) = lone_engine();
+        let session = Session { is_loader: false, ..Session::NOBODY };
+        engine.own_state().begin_busy(1);
+        engine.go_on_with_script();
+        assert!(engine.is_refused_as_busy(session));
+        engine.own_state().end_busy(1);
+        assert!(!engine.is_refused_as_busy(session));
     }
 }
