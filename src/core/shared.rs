@@ -146,14 +146,22 @@ impl PerCore {
     }
 
     pub fn set_script(&self, facts: Option<ScriptFacts>) {
+        let mut script = self.lock_script();
         if facts.is_none() {
             self.kills_script.store(false, Ordering::SeqCst);
         }
-        *self.lock_script() = facts;
+        *script = facts;
     }
 
     pub fn script(&self) -> Option<ScriptFacts> {
         self.lock_script().clone()
+    }
+
+    /// Asks the core to kill its long-running script. False if the script has ended: the request must not hit the next one.
+    pub fn request_kill(&self) -> bool {
+        let script = self.lock_script();
+        self.kills_script.store(script.is_some(), Ordering::SeqCst);
+        script.is_some()
     }
 
     /// Whether a kill of the script was requested since the last call.
@@ -381,6 +389,8 @@ impl Shutdown {
     }
 }
 
+const NOT_BUSY: Error = Error::Text("NOTBUSY No scripts in execution right now.");
+
 /// The error that clients get while a script runs for too long.
 pub fn busy_error(is_function: bool) -> Error {
     Error::Text(match is_function {
@@ -402,7 +412,7 @@ impl Node {
         let of_kind = long.iter().filter(|(_, facts)| facts.is_function == is_function);
         let Some((core, facts)) = of_kind.min_by_key(|(_, facts)| (facts.has_written, facts.is_of_primary)) else {
             let other = long.first().map(|(_, facts)| busy_error(facts.is_function));
-            return Err(other.unwrap_or(Error::Text("NOTBUSY No scripts in execution right now.")));
+            return Err(other.unwrap_or(NOT_BUSY));
         };
         if facts.is_of_primary {
             return Err(Error::Text(
@@ -415,8 +425,9 @@ impl Node {
                  or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
             ));
         }
-        core.kills_script.store(true, Ordering::SeqCst);
-        Ok(())
+        #[cfg(test)]
+        super::witness::tell(super::witness::Event::Kill);
+        if core.request_kill() { Ok(()) } else { Err(NOT_BUSY) }
     }
 
     /// The BUSY error for clients that need a shard that a busy script holds.

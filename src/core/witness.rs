@@ -36,6 +36,13 @@ pub enum Event<'a> {
         session: Session,
         args: Args<'a>,
     },
+    /// A core's script has exceeded `busy-reply-threshold`, or (not `is_busy`) that script has ended.
+    Busy {
+        core: usize,
+        is_busy: bool,
+    },
+    /// SCRIPT KILL or FUNCTION KILL has found a script to kill.
+    Kill,
     /// A client's command has changed the function libraries.
     Libraries {
         session: Session,

@@ -3,7 +3,7 @@
 use super::history::History;
 use super::speech;
 use super::state::State;
-use kvshard::command::key_uses;
+use crate::acl::Keys;
 use kvshard::keyspace::{ClientId, Value};
 use kvshard::{Flags, Request, Shard};
 use std::collections::HashMap;
@@ -19,15 +19,16 @@ pub struct Read {
 
 /// What a client may cache from the reply to `request`, which is about to run on `shard`.
 pub fn reads(request: &Request<'_>, shard: &Shard, history: &History) -> Vec<Read> {
-    let (spec, mut uses) = (&request.command.spec, Vec::new());
+    let spec = &request.command.spec;
     // As in Redis, an invalidation may come before the reply to a blocked command.
     let is_cacheable = spec.flags.has(Flags::READONLY) && !spec.flags.has(Flags::BLOCKING);
-    if !request.resp3 || !is_cacheable || key_uses(spec, request.args, &mut uses).is_err() {
+    if !request.resp3 || !is_cacheable {
         return Vec::new();
     }
     // As in Redis, changes of a stream's consumer groups invalidate nothing.
     let is_stream = |key| matches!(shard.dbs[request.db].value(&shard.hasher.key(key)), Some(Value::Stream(_)));
-    let keys = uses.iter().map(|used| request.args.at(used.index)).filter(|key| !is_stream(key));
+    let named = Keys::of(spec, request.args);
+    let keys = named.uses().iter().map(|used| request.args.at(used.index)).filter(|key| !is_stream(key));
     let keys = keys.filter_map(|key| speech::index_of(request.db, key));
     keys.map(|key| Read { key, state: history.latest(key).clone(), at: request.now }).collect()
 }

@@ -229,6 +229,7 @@ impl Client {
         if reply.starts_with(b"-OOM") && !oracle.memory.may_refuse(moment) {
             return Err(format!("client {}: there is memory for {}", id.0, speech::shown(&command.words)));
         }
+        oracle.check_error(&command.words, moment, reply)?;
         if speech::is_refusal(reply) {
             // If the command ran anyway, the check when the clients rest reports it. A transaction with a refused command does
             // not run.
@@ -241,7 +242,7 @@ impl Client {
             Some(queued) if command.does == Does::Runs => {
                 let queued = std::mem::take(queued);
                 self.heard.follow(&command);
-                return self.have_run(id, &queued, reply, oracle);
+                return self.have_run(id, &queued, moment, reply, oracle);
             }
             Some(queued) if !command.does.ends_transaction() => {
                 let expected = Expected::Reply(b"+QUEUED\r\n".to_vec());
@@ -275,8 +276,15 @@ impl Client {
         self.listener.follow(&command, moment, &mut oracle.channels)
     }
 
-    /// Checks the reply to EXEC against the `queued` commands.
-    fn have_run(&mut self, id: ClientId, queued: &[Command], reply: &[u8], oracle: &mut Oracle) -> Result<(), String> {
+    /// Checks the reply to EXEC, which was sent at the moment `sent`, against the `queued` commands.
+    fn have_run(
+        &mut self,
+        id: ClientId,
+        queued: &[Command],
+        sent: usize,
+        reply: &[u8],
+        oracle: &mut Oracle,
+    ) -> Result<(), String> {
         if matches!(reply, b"*-1\r\n" | b"_\r\n") {
             return Ok(());
         }
@@ -285,6 +293,7 @@ impl Client {
             return Err(format!("client {}: EXEC of {} is answered {}", id.0, shown(), speech::text(reply)));
         };
         for (command, reply) in queued.iter().zip(replies) {
+            oracle.check_error(&command.words, sent, &reply)?;
             // A script can still be refused when EXEC reaches it. If it ran anyway, the check when the clients rest reports it.
             if command.does == Does::RunsScript && speech::is_refusal(&reply) {
                 continue;

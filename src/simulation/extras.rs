@@ -9,11 +9,13 @@ use super::speech::{SCRIPT, SHEBANG, some};
 
 type Line = (&'static str, Does);
 
-/// Commands that may also stand in a transaction. `library` stands for the code of [`library`].
+/// `library` stands for the code of [`library`].
+const LOAD: Line = ("FUNCTION LOAD REPLACE library", Does::Nothing);
+/// Commands that may also stand in a transaction.
 const ANYWHERE: &[Line] = &[
-    ("FUNCTION LOAD REPLACE library", Does::Nothing),
-    ("FUNCTION LOAD REPLACE library", Does::Nothing),
-    ("FUNCTION LOAD REPLACE library", Does::Nothing),
+    LOAD,
+    LOAD,
+    LOAD,
     ("FUNCTION FLUSH", Does::Nothing),
     ("FUNCTION KILL", Does::Nothing),
     ("SCRIPT KILL", Does::Nothing),
@@ -43,7 +45,7 @@ const MONITORING: &[Line] = &[("PING", Does::Nothing), ("PING", Does::Nothing), 
 /// Node commands that a script may run after each of its commands. No client subscribes to this channel.
 const ASIDES: [&str; 3] = ["'info', 'keyspace'", "'spublish', 'z', '0'", "'time'"];
 /// The name of the only function of [`library`].
-pub const FUNCTION: &str = "run";
+const FUNCTION: &str = "run";
 
 /// The choices of one history.
 pub struct Extras {
@@ -87,10 +89,10 @@ impl Extras {
 
     /// A command and its first argument that do what `EVAL text` does, in another way. The script must not flush.
     pub fn call(&self, random: &mut Random, text: String) -> (&'static str, String) {
-        let has_library = self.percent > 0 && self.commands.contains(&ANYWHERE[0]);
+        let has_library = self.percent > 0 && self.commands.contains(&LOAD);
         match random.below(6) {
             0 | 1 if has_library => ("FCALL", FUNCTION.to_owned()),
-            2 => ("EVAL", text.replace("    else", &format!("redis.pcall({}) else", random.pick(&ASIDES)))),
+            2 => ("EVAL", text.replace("else", &format!("redis.pcall({}) else", random.pick(&ASIDES)))),
             3 => ("EVAL", text.replace(SHEBANG, "")),
             _ => ("EVAL", text),
         }

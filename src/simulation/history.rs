@@ -58,7 +58,7 @@ impl History {
     pub fn push(&mut self, effect: Effect, states: Vec<(usize, State)>) -> usize {
         self.effects.push(effect);
         for (key, state) in states {
-            if self.states[key].last().is_none_or(|(_, last)| *last != state) {
+            if *self.latest(key) != state {
                 self.states[key].push((self.effects.len(), state));
             }
         }
@@ -116,7 +116,7 @@ impl History {
             Some(&lost) => {
                 let keys: Vec<_> = ends.iter().enumerate().map(|(key, end)| format!("key {key} has {end}")).collect();
                 let (all, lost) = (self.len(), &self.effects[lost]);
-                let differs = |key: &usize| self.states[*key].last().is_some_and(|(_, last)| !last.allows(&found[*key], now));
+                let differs = |key: &usize| !self.latest(*key).allows(&found[*key], now);
                 let of_keys = (0..self.states.len()).filter(differs);
                 let states: Vec<_> =
                     of_keys.map(|key| format!("{}: {:?}, of {:?}", shown(key), found[key], self.states[key])).collect();

@@ -29,6 +29,7 @@ mod replica;
 mod roles;
 mod runs;
 mod scan;
+mod scripts;
 mod session;
 mod speech;
 mod state;
@@ -400,7 +401,8 @@ impl Simulation {
             (expiry, Some(dump)) => (State::of_dump(dump, expiry.filter(|&expiry| expiry >= 0)), Some(dump.to_vec())),
         });
         let (mut states, dumps): (Vec<State>, Vec<Dump>) = of_keys.unzip();
-        let codes = replies.get(3 * states.len()).and_then(|reply| read_payload(speech::bulk(reply)?).ok());
+        let codes = replies.get(3 * states.len()).map(|reply| read_payload(speech::bulk(reply).unwrap_or_default()));
+        let codes = codes.transpose().map_err(|why| format!("the reply to FUNCTION DUMP is unreadable: {why:?}"))?;
         states.push(State::of_libraries(codes.iter().flatten().map(Vec::as_slice)));
         match states.iter().zip(speech::all_keys()).find(|(state, _)| state.expiry.is_some_and(|expiry| expiry < since)) {
             Some((state, (db, key))) => Err(format!("{key} in database {db} is shown after its time: {state:?}")),

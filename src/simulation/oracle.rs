@@ -9,6 +9,7 @@ use super::channels::Channels;
 use super::expected::Expected;
 use super::history::{Effect, History, Values};
 use super::memory::{self, Memory};
+use super::scripts::ScriptErrors;
 use super::session::{Command, Does, Session as Known};
 use super::speech::{self, KEYS, LIBRARIES, is_key};
 use super::state::State;
@@ -56,6 +57,7 @@ pub struct Oracle {
     pub caches: Caches,
     pub channels: Channels,
     pub memory: Memory,
+    script_errors: ScriptErrors,
     /// Number of commands and scripts that shards have run.
     pub commands: u64,
     /// Commands of all kinds whose replies clients have read and checked.
@@ -117,6 +119,7 @@ struct Ran {
     effect: Option<usize>,
     /// For DBSIZE, the number of unexpired keys in the database.
     living: usize,
+    /// What a client with CLIENT TRACKING caches from the reply.
     reads: Vec<Read>,
     /// See [`Oracle::is_unsure`].
     is_unsure: bool,
@@ -150,6 +153,7 @@ impl Oracle {
             caches: Caches::default(),
             channels: Channels::default(),
             memory: Memory::default(),
+            script_errors: ScriptErrors::default(),
             commands: 0,
             answered: 0,
             faults: Vec::new(),
@@ -182,7 +186,8 @@ impl Oracle {
         self.shard.watch = Default::default();
         (self.changes, self.reloads, self.may_follow) = (Changes::default(), false, false);
         (self.is_ending, self.may_close, self.has_paused, self.paused_until) = (false, false, false, Some(0));
-        (self.channels, self.caches) = Default::default();
+        (self.channels, self.caches, self.script_errors) = Default::default();
+        self.script_errors.set_library(self.has_library(), 0);
         let _of_the_load = self.shard.take_events();
         self.expired.clear();
         self.expired_fields.clear();
@@ -259,6 +264,8 @@ impl Oracle {
                 self.run(Request { may_block: true, ..session.request(command, args, now) }, again);
             }
             Event::Script { session, args } => self.script_has_ended(session, args),
+            Event::Busy { core, is_busy } => self.script_errors.set_busy(core, is_busy, self.channels.moment),
+            Event::Kill => self.script_errors.kill(self.channels.moment),
             Event::Libraries { session, args } => self.change_libraries(session, args),
             Event::Served { waiter, key, now } => self.serve(waiter, key, now),
             Event::Watched { client, db, key, now } => {
@@ -325,10 +332,21 @@ impl Oracle {
             self.faults.push(format!("client {} changes the libraries during a pause", client.0));
         }
         self.libraries = State::of_libraries(args.get(3));
+        self.script_errors.set_library(self.has_library(), self.channels.moment);
         let keys = u64::from(*self.history.latest(LIBRARIES) != self.libraries) << LIBRARIES;
         let effect = Some(self.record(client, keys, false, args, vec![(LIBRARIES, self.libraries.clone())]));
         let ran = Ran { args: args.to_buf(), reply: Some(Vec::new()), effect, db: db as usize, resp3, ..Ran::default() };
         self.ran.entry(client).or_default().push_back(ran);
+    }
+
+    fn has_library(&self) -> bool {
+        self.libraries != State::default()
+    }
+
+    /// Checks that an error reply has had a cause since its command `words` was sent, at the moment `sent`.
+    pub fn check_error(&self, words: &[Vec<u8>], sent: usize, reply: &[u8]) -> Result<(), String> {
+        // A replica gets its libraries from the stream, which the oracle does not see.
+        if self.may_follow { Ok(()) } else { self.script_errors.check(words, sent, reply) }
     }
 
     fn serve(&mut self, waiter: &Waiter, key: &[u8], now: i64) {
@@ -541,6 +559,9 @@ impl Oracle {
         let (is_whole, mut left) = (ran == wanted, wanted.iter());
         if !ran.iter().all(|args| left.any(|other| other == args)) {
             self.faults.push(format!("client {} has had other commands run than those of {}", client.0, shown(args)));
+        }
+        if &args[0] == b"FCALL" && !self.has_library() && !self.may_follow {
+            self.faults.push(format!("client {} has run a function that does not exist", client.0));
         }
         let is_unsure = self.of_scripts.iter().any(|(of, step)| {
             matches!(step, Step::Command { session, command, args, .. } if *of == client && self.is_unsure(command, session.db as usize, args.args()))

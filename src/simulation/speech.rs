@@ -161,6 +161,7 @@ const EXPIRING: &[&str] = &[
     "PTTL k",
     "PEXPIRETIME k",
 ];
+/// The first line of [`SCRIPT`].
 pub const SHEBANG: &str = "#!lua";
 /// A script that runs the commands in ARGV, each terminated by `|`, and returns their replies.
 pub const SCRIPT: &str = "#!lua
@@ -275,6 +276,7 @@ pub struct Grammar {
     scripts: usize,
     /// Administrative commands per thousand commands.
     administrating: usize,
+    /// `None`: the history has no extras.
     pub extras: Option<Extras>,
 }
 

@@ -9,6 +9,8 @@ use super::{Progress, Running};
 use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::core::shared::{PerCore, ScriptFacts};
+#[cfg(test)]
+use crate::core::witness::{Event, tell};
 use crate::dispatch::Engine;
 use crate::dispatch::lending::locks::Parked;
 use crate::dispatch::lending::operation::Spanning;
@@ -91,15 +93,17 @@ impl Engine {
         self.own_state().set_script(None);
         if std::mem::take(&mut self.long_script.is_busy) {
             self.core.node.per_core.iter().for_each(|core| core.end_busy(self.core.id));
+            #[cfg(test)]
+            tell(Event::Busy { core: self.core.id, is_busy: false });
             self.mesh.ring_all();
         }
     }
 
     /// Runs the next time slice of the long-running script. True if there is such a script.
     pub(in crate::dispatch) fn go_on_with_script(&mut self) -> bool {
-        let is_busy = self.own_state().is_busy();
-        if is_busy != self.core.shard_was_busy {
-            self.core.shard_was_busy = is_busy;
+        self.core.shard_was_busy = self.own_state().is_busy();
+        // On every turn: work may have begun to wait between two busy scripts, and an older operation may ask for the shard late.
+        if self.core.shard_was_busy {
             self.refuse_waiting();
         }
         let Some(id) = self.long_script.running else { return false };
@@ -122,6 +126,8 @@ impl Engine {
             ));
             let shards: Vec<usize> = spanning.needs().map(|(shard, _)| *shard).collect();
             shards.into_iter().for_each(|shard| self.core.node.per_core[shard].begin_busy(self.core.id));
+            #[cfg(test)]
+            tell(Event::Busy { core: self.core.id, is_busy: true });
             self.mesh.ring_all();
         }
         if !awaits_answer {
@@ -154,12 +160,10 @@ impl Engine {
         self.core.node.busy_error_of(self.core.id)
     }
 
-    /// If a busy script holds this core's shard, answers the commands, jobs and operations that wait for the shard. Work for
-    /// which no client waits stays parked.
+    /// Answers the commands, jobs and operations that wait for this core's shard, which a busy script holds. Work for which no
+    /// client waits stays parked.
+    #[cold]
     fn refuse_waiting(&mut self) {
-        if !self.core.shard_was_busy {
-            return;
-        }
         let error = self.busy_error();
         for parked in self.locks.take_parked() {
             match parked {
@@ -197,7 +201,7 @@ impl Engine {
         self.core.counters.replied(&spanning.block.out);
         if let Some(client) = watched {
             #[cfg(test)]
-            crate::core::witness::tell(crate::core::witness::Event::Unwatched { client });
+            tell(Event::Unwatched { client });
             (0..node.cores).for_each(|shard| self.unwatch_on(shard, client));
         }
         self.answer_caller(caller, false, std::mem::take(&mut spanning.block.out));
@@ -237,6 +241,7 @@ impl Running {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::dispatch::lending::LockRequest;
     use crate::simulation::node::lone_engine;
 
     /// Regression: until its next turn a core replied BUSY, although the script on another core had ended.
@@ -249,5 +254,25 @@ mod tests {
         assert!(engine.is_refused_as_busy(session));
         engine.own_state().end_busy(1);
         assert!(!engine.is_refused_as_busy(session));
+    }
+
+    /// Regression: only work that was waiting when the core first saw the busy script was refused.
+    #[test]
+    fn an_older_operation_that_comes_late_does_not_wait_for_a_busy_script() {
+        let (mut engine, _to_peers) = lone_engine();
+        engine.locks.claim(2);
+        engine.own_state().begin_busy(1);
+        engine.go_on_with_script();
+        engine.lock(LockRequest { from: OperationId::nobody(0), ticket: 1, scope: Scope::Shard, lends: true, check_watch: None });
+        engine.go_on_with_script();
+        assert!(engine.locks.refuse_waiting().is_empty());
+    }
+
+    /// Regression: the request stayed, and killed the core's next long script.
+    #[test]
+    fn a_kill_that_comes_just_after_its_script_has_ended_is_dropped() {
+        let (engine, _to_peers) = lone_engine();
+        assert!(!engine.own_state().request_kill());
+        assert!(!engine.own_state().take_kill());
     }
 }
