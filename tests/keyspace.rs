@@ -165,10 +165,11 @@ fn run_all(client: &mut Client, count: usize, command: impl Fn(usize) -> Vec<Vec
     }
 }
 
-/// How many of the keys `<prefix>0` to `<prefix><count>` there are.
+/// How many of the keys `<prefix>0` to `<prefix><count>` there are. Asks a few at a time: the buffers of a deep pipeline count as
+/// used memory, and would evict the keys that are being counted.
 fn present(client: &mut Client, prefix: &str, count: usize) -> usize {
     let asked: Vec<_> = (0..count).map(|number| vec!["EXISTS".to_owned(), format!("{prefix}{number}")]).collect();
-    client.pipeline(&asked).iter().filter(|reply| **reply == Value::Integer(1)).count()
+    asked.chunks(100).flat_map(|few| client.pipeline(few)).filter(|reply| *reply == Value::Integer(1)).count()
 }
 
 const OLD: usize = 6000;
