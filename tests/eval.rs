@@ -290,6 +290,20 @@ fn the_other_cores_evict_while_a_script_is_busy() {
     fill(&there, 3000, 100_000);
 }
 
+/// Regression: two cores replied OOM, although there were keys to evict once the script had ended.
+#[test]
+fn a_write_gets_busy_if_a_script_holds_all_evictable_keys() {
+    let server = Server::start(TWO, &["--maxmemory-policy", "allkeys-lru"]);
+    let ([here, there], mut client) = ([0, 1].map(|core| key_of(core, 2, "key")), server.client());
+    ok(&mut client, &format!("SET {here} 1"));
+    let _runs = keep_busy(&server, &here);
+    ok(&mut client, "CONFIG SET maxmemory 1");
+    for line in [format!("SET {here} 2"), format!("SET {there} 2"), format!("MSET {here} 2 {there} 2")] {
+        let reply = client.run(&line);
+        assert!(is_busy(&reply), "{line}: {reply:?}");
+    }
+}
+
 /// Regression: PUBLISH and MONITOR wrote the first half of a script's effects to the log. That aborted the node if the script then
 /// ran for long or was rolled back.
 #[test]

@@ -184,6 +184,15 @@ impl PerCore {
         self.kept_by.load(Ordering::Relaxed) != 0
     }
 
+    /// The published eviction score and number of evictable keys. Both are 0 while a busy script holds the shard.
+    pub fn candidate(&self) -> (u64, usize) {
+        if self.is_busy() {
+            (0, 0)
+        } else {
+            (self.candidate_score.load(Ordering::Relaxed), self.evictable.load(Ordering::Relaxed))
+        }
+    }
+
     /// Publishes this core's best eviction score and its number of evictable keys.
     pub fn publish_candidate(&self, score: u64, evictable: usize) {
         self.candidate_score.store(score, Ordering::Relaxed);

@@ -11,14 +11,16 @@
 //! Nothing waits for another core while holding keys. A command is admitted while other cores still owe memory (were asked to
 //! free it and have not yet), as long as the amount is small ([`OWED_BYTES_MAX`]). Above that, a client's next command waits at
 //! the gate, where it holds nothing, until some core has evicted something. A command is refused only when no core has anything
-//! to evict or to free; keys held by operations do not count.
+//! to evict or to free; keys held by operations do not count. While a script is busy the error is BUSY, as in Redis, and not OOM.
 //!
 //! Cost while memory suffices: one check of memory usage per command that may need more, and a few values published per turn.
 
 use super::Engine;
+use super::gate::OUT_OF_MEMORY;
 use super::mesh::Request;
 use crate::config::values::MaxmemoryPolicy;
 use crate::observe::memory;
+use kvshard::Error;
 use kvshard::keyspace::evict::NOT_LOOKED;
 use std::sync::atomic::Ordering;
 
@@ -45,6 +47,8 @@ pub(super) enum Room {
     Coming,
     /// No core has anything to evict.
     Nowhere,
+    /// A busy script holds this shard, and no available shard has anything to evict.
+    Busy(usize),
 }
 
 /// Why a core has stopped evicting its keys.
@@ -85,6 +89,23 @@ impl Engine {
         let evicted = self.core.node.evictions.keys.load(Ordering::Relaxed);
         let has_gone_on = std::mem::replace(&mut self.admitted_at, evicted) != evicted;
         has_gone_on.then_some(room)
+    }
+
+    /// Frees memory for a command that `needs` some. Returns the command's error if there is none to free.
+    #[inline]
+    pub(super) fn lack_of_memory(&mut self, needs: bool) -> Option<Error> {
+        let room = (self.special.memory_limited && needs).then(|| self.make_room())?;
+        self.refusal_for(room)
+    }
+
+    /// The error for a command that needs memory. `None`: it may run.
+    #[inline]
+    pub(super) fn refusal_for(&self, room: Room) -> Option<Error> {
+        match room {
+            Room::Enough | Room::Coming => None,
+            Room::Nowhere => Some(Error::Text(OUT_OF_MEMORY)),
+            Room::Busy(shard) => Some(self.core.node.busy_error_of(shard)),
+        }
     }
 
     /// Whether cores owe so much memory that clients may have to wait.
@@ -134,7 +155,7 @@ impl Engine {
             if excess == 0 {
                 break Room::Enough;
             }
-            let Some(core) = self.best_core() else { break Room::Nowhere };
+            let Some(core) = self.best_core() else { break self.room_without_candidate() };
             let due = excess.saturating_sub(self.core.node.evictions.owed_bytes.load(Ordering::Relaxed));
             if due == 0 || due <= LEFT_BYTES_MAX && self.core.node.cores > 1 {
                 break Room::Coming;
@@ -155,13 +176,24 @@ impl Engine {
         };
         // Memory that cores may owe while they evict does not count as excess.
         let allowed = if self.core.node.cores > 1 { LEFT_BYTES_MAX + OWED_BYTES_MAX } else { 0 };
-        self.note_excess(room == Room::Nowhere || room == Room::Coming && self.excess_bytes() > allowed);
+        self.note_excess(matches!(room, Room::Nowhere | Room::Busy(_)) || room == Room::Coming && self.excess_bytes() > allowed);
         let nanos = self.clock.nanos() - began;
         if self.core.latency.wants(nanos) {
             self.core.latency.add("eviction-cycle", self.core.now / 1000, nanos / 1_000_000);
         }
         self.after_upkeep();
         room
+    }
+
+    /// The result of an eviction for which no core had a candidate.
+    fn room_without_candidate(&self) -> Room {
+        let cores = &self.core.node.per_core;
+        match cores.iter().position(|core| core.is_busy()) {
+            Some(shard) => Room::Busy(shard),
+            // A busy script has ended since the search.
+            None if cores.iter().any(|core| core.candidate_score.load(Ordering::Relaxed) > 0) => Room::Coming,
+            None => Room::Nowhere,
+        }
     }
 
     /// Evicts keys of this core until `bytes` are freed, another core has a better candidate, or the time limit is reached.
@@ -181,7 +213,7 @@ impl Engine {
                 continue;
             }
             let others = self.core.node.per_core.iter().enumerate().filter(|&(core, _)| core != self.core.id);
-            let best = others.map(|(_, other)| other.candidate_score.load(Ordering::Relaxed)).max().unwrap_or(0);
+            let best = others.map(|(_, other)| other.candidate().0).max().unwrap_or(0);
             let Some(shard) = &mut self.core.shard else { break };
             let score = shard.best_score(self.core.now);
             if score == 0 || score < best {
@@ -221,14 +253,14 @@ impl Engine {
         }
         let (mut best, mut keys, mut chosen) = (0, 0, None);
         for (core, published) in cores.iter().enumerate() {
-            let score = published.candidate_score.load(Ordering::Relaxed);
+            let (score, evictable) = published.candidate();
             if score == 0 || score < best {
                 continue;
             }
             if score > best {
                 (best, keys) = (score, 0);
             }
-            let share = published.evictable.load(Ordering::Relaxed).max(1) as u64;
+            let share = evictable.max(1) as u64;
             keys += share;
             if self.core.scratch.random.below(keys) < share {
                 chosen = Some(core);
@@ -246,7 +278,7 @@ impl Engine {
 
     /// Asks each core to free a share of `bytes`, in proportion to its number of keys.
     fn share_out(&mut self, bytes: u64) {
-        let keys: Vec<usize> = self.core.node.per_core.iter().map(|core| core.evictable.load(Ordering::Relaxed)).collect();
+        let keys: Vec<usize> = self.core.node.per_core.iter().map(|core| core.candidate().1).collect();
         let bytes_a_key = bytes as f64 / keys.iter().sum::<usize>() as f64;
         for (core, keys) in keys.into_iter().enumerate().filter(|&(_, keys)| keys > 0) {
             self.ask_core(core, (bytes_a_key * keys as f64).ceil() as u64);
@@ -267,7 +299,6 @@ impl Engine {
         if self.shard_is_busy() {
             // The script may never end, so the other cores must free the memory.
             let (node, own) = (&self.core.node, self.core.id);
-            node.per_core[own].publish_candidate(0, 0);
             node.evictions.owed_bytes.fetch_sub(node.take_asked(own), Ordering::Relaxed);
         }
         if !self.special.memory_limited || self.core.shard.is_none() {
@@ -305,7 +336,7 @@ impl Engine {
     fn draw_share(&mut self, evictions: u64) {
         let Some(shard) = &mut self.core.shard else { return };
         let cores = &self.core.node.per_core;
-        let keys = cores.iter().map(|core| core.evictable.load(Ordering::Relaxed) as u64).sum::<u64>().max(1);
+        let keys = cores.iter().map(|core| core.candidate().1 as u64).sum::<u64>().max(1);
         // Round the fractional part up or down at random.
         let draws = (evictions * shard.evictable() as u64 + shard.random.below(keys)) / keys;
         for _ in 0..draws.min(DRAWS_A_TURN) {
@@ -386,6 +417,18 @@ mod tests {
             while engine.take_own_answers() {}
             assert_eq!(shard(&mut engine).key_count(), keys, "{line}");
         }
+    }
+
+    /// Regression: writes got OOM until the shard was back.
+    #[test]
+    fn the_keys_of_a_busy_script_are_evictable_as_soon_as_it_ends() {
+        let mut engine = full(MaxmemoryPolicy::AllkeysRandom);
+        let _away = engine.take_shard();
+        engine.core.node.per_core[0].begin_busy(1);
+        engine.go_on_with_script();
+        engine.continue_eviction();
+        engine.core.node.per_core[0].end_busy(1);
+        assert_eq!(engine.make_room(), Room::Coming);
     }
 
     #[test]

@@ -5,7 +5,6 @@
 //! into the connection's output; others are collected into one batch per core.
 
 use super::Engine;
-use super::evict::Room;
 use super::execute::{Counted, Execution};
 use super::gate::{self, Verdict};
 use super::lend::FEW_COMMANDS;
@@ -634,8 +633,7 @@ impl Engine {
         match self.make_room_or_wait() {
             _ if is_loader => verdict,
             None => Verdict::Soon,
-            Some(Room::Nowhere) => Verdict::Refuse(Error::Text(gate::OUT_OF_MEMORY)),
-            Some(_) => verdict,
+            Some(room) => self.refusal_for(room).map_or(verdict, Verdict::Refuse),
         }
     }
 

@@ -10,8 +10,7 @@
 //! the client's commands is executed, each completely or not at all.
 
 use super::Engine;
-use super::evict::Room;
-use super::gate::{self, NodeSpecial, OUT_OF_MEMORY};
+use super::gate::{self, NodeSpecial};
 use super::lending::operation::Spanning;
 use super::mesh::{Item, OperationId};
 use crate::cluster::slot_map::NOT_YET;
@@ -68,11 +67,7 @@ impl Engine {
         if let Some(error) = gate::refusal(self.special, any, all) {
             return Standing::Refused(error);
         }
-        let needs_memory = any(Flags::DENYOOM) && self.special.memory_limited;
-        if needs_memory && self.make_room() == Room::Nowhere {
-            return Standing::Refused(Error::Text(OUT_OF_MEMORY));
-        }
-        Standing::Run
+        self.lack_of_memory(any(Flags::DENYOOM)).map_or(Standing::Run, Standing::Refused)
     }
 
     /// Whether an operation that was refused its locks has to wait before it asks for them again.
@@ -109,8 +104,7 @@ impl Engine {
         if let Some(error) = gate::refusal(self.special, |any| flags.any(any), |all| flags.has(all)) {
             return Some(error);
         }
-        let is_out_of_memory = self.special.memory_limited && flags.has(Flags::DENYOOM) && self.make_room() == Room::Nowhere;
-        is_out_of_memory.then_some(Error::Text(OUT_OF_MEMORY))
+        self.lack_of_memory(flags.has(Flags::DENYOOM))
     }
 }
 

@@ -313,6 +313,13 @@ fn watch_waits_for_the_shard_of_a_script_that_has_just_ended() {
     }
 }
 
+/// Regression: a write got OOM while a busy script held the only shard with keys.
+#[test]
+fn a_busy_script_causes_no_oom() {
+    keep_panics();
+    assert_eq!(run(&Plan { has_extras: true, ..Plan::new(30_679_919_949_192) }).failure, None);
+}
+
 #[test]
 fn a_seed_repeats_everything() {
     keep_panics();

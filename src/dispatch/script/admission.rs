@@ -6,7 +6,6 @@ use crate::cluster::slot_map;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::dispatch::Engine;
-use crate::dispatch::evict::Room;
 use crate::dispatch::gate::{self, OUT_OF_MEMORY};
 use crate::dispatch::lending::program::Block;
 use crate::dispatch::route;
@@ -44,11 +43,10 @@ impl Engine {
         if session.is_loader {
             return Ok(false);
         }
-        let is_out_of_memory =
-            self.special.memory_limited && self.make_room() == Room::Nowhere && !flags.has(ScriptFlags::ALLOW_OOM);
-        let writes = declares_writes(flags);
-        if writes && is_out_of_memory {
-            return Err(Error::Text(OUT_OF_MEMORY));
+        let lack = self.lack_of_memory(true).filter(|_| !flags.has(ScriptFlags::ALLOW_OOM));
+        let (writes, is_out_of_memory) = (declares_writes(flags), lack.is_some());
+        if writes && let Some(error) = lack {
+            return Err(error);
         }
         // The command is admitted as if it had the script's flags.
         let any = |any| writes && Flags::WRITE.any(any);
