@@ -15,6 +15,8 @@ pub mod family;
 pub mod glob;
 pub mod help;
 pub mod keyspace;
+#[cfg(test)]
+mod miri;
 pub mod number;
 mod partial_sort;
 pub mod random;

@@ -123,11 +123,12 @@ fn equal_bytes_portable(bytes: &[u8; 16], byte: u8) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::miri;
 
     #[test]
     fn vector_and_portable_agree() {
         let mut seed = crate::random::Random::new(7);
-        for _ in 0..1000 {
+        for _ in 0..miri::size(1000, 10) {
             let mut bytes = [0u8; 16];
             bytes.iter_mut().for_each(|b| *b = seed.below(4) as u8);
             for byte in 0..5 {

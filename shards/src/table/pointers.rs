@@ -197,6 +197,7 @@ impl<P: Pointer> Drop for PointerTable<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::miri;
     use std::cell::Cell;
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::rc::Rc;
@@ -252,7 +253,7 @@ mod tests {
     /// freed twice.
     #[test]
     fn a_panic_in_a_drain_loses_nothing_and_frees_nothing_twice() {
-        let count = if cfg!(miri) { 1000 } else { 20_000 };
+        let count = miri::size(20_000, 800);
         for place in [place as fn(u64) -> Place, crowded] {
             let (mut table, drops) = filled(count, place);
             for panics in 1..=3 {

@@ -501,6 +501,7 @@ fn write_len(head: &mut [u8; HEAD_MAX], end: &mut usize, len: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::miri;
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -559,12 +560,12 @@ mod tests {
     #[test]
     fn a_large_one_is_freed_in_slices() {
         let mut members = Members::<false>::new(hasher());
-        (0..10_000u32).for_each(|i| assert!(members.put(&i.to_le_bytes(), b"")));
+        (0..miri::size(10_000u32, 800)).for_each(|i| assert!(members.put(&i.to_le_bytes(), b"")));
         let mut slices = 1;
         while !members.free_some(100) {
             slices += 1;
         }
-        assert!(slices > 5 && members.is_empty());
+        assert!(slices > miri::size(5, 1) && members.is_empty());
         assert_eq!(members.block_bytes, 0);
     }
 
@@ -573,9 +574,10 @@ mod tests {
         let mut members = Members::<false>::new(hasher());
         (0..200u32).for_each(|i| assert!(members.put(&i.to_le_bytes(), b"")));
         let mut random = Random::new(3);
+        let rounds = miri::size(2000, 2);
         for count in [1, 10, 100, 199] {
             let mut drawn = [0u32; 200];
-            for _ in 0..2000 {
+            for _ in 0..rounds {
                 let mut seen = BTreeSet::new();
                 members.sample(count, &mut random, &mut |member, _| {
                     let number = u32::from_le_bytes(member.try_into().unwrap());
@@ -584,8 +586,8 @@ mod tests {
                 });
                 assert_eq!(seen.len(), count);
             }
-            let expected = 2000.0 * count as f64 / 200.0;
-            assert!(drawn.iter().all(|&n| (f64::from(n) - expected).abs() < 6.0 * expected.sqrt()), "{count}");
+            let expected = f64::from(rounds) * count as f64 / 200.0;
+            assert!(drawn.iter().all(|&n| (f64::from(n) - expected).abs() < 6.0 * expected.max(1.0).sqrt()), "{count}");
         }
     }
 
@@ -595,15 +597,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_as_a_map(steps in prop::collection::vec((bytes(), bytes(), 0u8..4), 0..300)) {
+        fn behaves_as_a_map(steps in prop::collection::vec((bytes(), bytes(), 0u8..4), 0..miri::size(300, 60))) {
             let (mut members, mut model) = (Members::<true>::new(hasher()), BTreeMap::new());
             let mut random = Random::new(1);
             for (member, value, action) in steps {
                 match action {
                     0 => prop_assert_eq!(members.remove(&member), model.remove(&member).is_some()),
                     1 if value.is_empty() => {
+                        let had_members = !model.is_empty();
                         let popped = members.pop(&mut random, &mut |member| assert!(model.remove(member).is_some()));
-                        prop_assert_eq!(popped, !members.is_empty() || popped);
+                        prop_assert_eq!(popped, had_members);
                     }
                     _ => {
                         prop_assert_eq!(members.put(&member, &value), !model.contains_key(&member));

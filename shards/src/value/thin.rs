@@ -186,13 +186,14 @@ fn layout_of(class: usize) -> Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::miri;
 
     #[test]
     fn classes_are_the_allocators() {
         for (size, want) in [(9, 16), (16, 16), (57, 64), (65, 80), (80, 80), (128, 128), (129, 160), (8185, 8192)] {
             assert_eq!(class(size), want, "{size}");
         }
-        for size in 1..400_000 {
+        for size in 1..miri::size(400_000, 400) {
             let class_size = class(size);
             assert!(class_size >= size && class(class_size) == class_size, "{size}");
             assert!(class(size + 1) >= class_size, "{size}");
@@ -205,7 +206,7 @@ mod tests {
         let mut thin = Thin::new();
         thin.set_tag(7);
         assert_eq!((thin.len(), thin.tag(), thin.heap_bytes()), (0, 0, 0));
-        for len in (1..3000u32).chain([200_000, 100, 9, 3]) {
+        for len in (1..miri::size(3000u32, 200)).chain([miri::size(200_000, 2000), 100, 9, 3]) {
             let old = thin.len();
             thin.resize(len);
             thin.set_tag(len);

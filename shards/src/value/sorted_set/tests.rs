@@ -1,6 +1,7 @@
 //! The sorted set against a model, in both encodings.
 
 use super::*;
+use crate::miri;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -118,11 +119,11 @@ fn run(entries: usize, steps: Vec<Step>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(60))]
+    #![proptest_config(ProptestConfig::with_cases(miri::size(60, 1)))]
     #[test]
     fn behaves_like_the_model(
-        entries in prop_oneof![Just(0usize), Just(20), Just(1000)],
-        steps in prop::collection::vec(step(), 0..600),
+        entries in prop::sample::select(miri::size(&[0, 20, 1000][..], &[0])),
+        steps in prop::collection::vec(step(), miri::size(0, 80)..miri::size(600, 100)),
     ) {
         run(entries, steps);
     }
@@ -171,7 +172,8 @@ fn lex_ranges_in_both_forms() {
 #[test]
 fn a_large_set_is_freed_in_slices_and_scanned() {
     let mut set = SortedSet::new();
-    for i in 0..10_000u32 {
+    let count = miri::size(10_000, 200);
+    for i in 0..count as u32 {
         set.insert(format!("m{i}").as_bytes(), f64::from(i % 100), &limits(128));
     }
     let (mut cursor, mut seen) = (Some(Cursor::START), std::collections::HashSet::new());
@@ -180,12 +182,12 @@ fn a_large_set_is_freed_in_slices_and_scanned() {
             seen.insert(member.to_vec());
         });
     }
-    assert_eq!(seen.len(), 10_000);
+    assert_eq!(seen.len(), count);
     let mut calls = 0;
-    while !set.free_some(100) {
+    while !set.free_some(count / 100) {
         calls += 1;
     }
-    assert!(calls > 50, "freed in slices: {calls}");
+    assert!(calls > miri::size(50, 1), "freed in slices: {calls}");
 }
 
 /// Regression: a member with such a score, or a duplicate member, was not found in the order on removal, so the order pointed to
