@@ -9,9 +9,10 @@
 //! for the reply before sending again): 0.73 of redis-server's CPU per request, or 0.9 without waiting. Throughput is the same,
 //! because the client is the bottleneck.
 
+use super::preemption::Preemption;
 use std::time::Duration;
 
-/// The longest that the first request waits for others: a microsecond for each active connection, and no more than this.
+/// The longest that the first request waits for others: two microseconds for each active connection, and no more than this.
 const WITHIN_MAX: Duration = Duration::from_micros(100);
 /// The most completions worth waiting for. Larger batches save little more.
 const MOST: u32 = 32;
@@ -28,23 +29,36 @@ pub struct Coalescer {
     cpu_at_begin: u64,
     /// Connections that have sent something in this window.
     active: u32,
+    /// Those of them whose peer is on this machine.
+    local: u32,
     wanted: u32,
     within: Duration,
+    pub preemption: Preemption,
 }
 
 impl Coalescer {
     pub fn new() -> Self {
-        Coalescer { window: 1, began: 0, cpu_at_begin: 0, active: 0, wanted: 1, within: WITHIN_MAX }
+        Coalescer {
+            window: 1,
+            began: 0,
+            cpu_at_begin: 0,
+            active: 0,
+            local: 0,
+            wanted: 1,
+            within: WITHIN_MAX,
+            preemption: Preemption::default(),
+        }
     }
 
-    /// Counts a connection as active in this window. `seen` is the connection's own record of the last window that counted it,
+    /// Counts a connection as active in this window. `seen` is what this returned for the connection the last time,
     /// initially 0.
     #[inline]
-    pub fn note(&mut self, seen: &mut u32) {
-        if *seen != self.window {
-            *seen = self.window;
+    pub fn note(&mut self, seen: u32, is_local: impl FnOnce() -> bool) -> u32 {
+        if seen != self.window {
             self.active += 1;
+            self.local += u32::from(is_local());
         }
+        self.window
     }
 
     /// How many completions to wait for at the time `now` (nanoseconds of a steady clock); 1: the first one is enough. `cpu_nanos`
@@ -68,9 +82,10 @@ impl Coalescer {
         let percent = (cpu - self.cpu_at_begin).saturating_mul(100) / passed;
         let enough = if self.wanted > 1 { KEEP_PERCENT } else { BEGIN_PERCENT };
         self.wanted = if percent >= enough { (self.active / 4).clamp(1, MOST) } else { 1 };
-        self.within = Duration::from_micros(u64::from(self.active)).min(WITHIN_MAX);
+        self.within = Duration::from_micros(2 * u64::from(self.active)).min(WITHIN_MAX);
+        self.preemption.measured(now, passed, self.local, percent);
         self.window = self.window.wrapping_add(1).max(1);
-        (self.began, self.cpu_at_begin, self.active) = (now, cpu, 0);
+        (self.began, self.cpu_at_begin, self.active, self.local) = (now, cpu, 0, 0);
     }
 }
 
@@ -83,8 +98,8 @@ mod tests {
         let mut seen = vec![0; connections];
         for _ in 0..windows {
             for mark in &mut seen {
-                coalescer.note(mark);
-                coalescer.note(mark);
+                *mark = coalescer.note(*mark, || false);
+                *mark = coalescer.note(*mark, || false);
             }
             let (now, cpu) = (coalescer.began + 10_000_000, coalescer.cpu_at_begin + 100_000 * busy_percent);
             coalescer.wanted(now, || cpu);
@@ -101,6 +116,7 @@ mod tests {
     fn a_busy_core_waits_for_a_quarter_of_its_active_connections() {
         let mut coalescer = Coalescer::new();
         assert_eq!(decided(&mut coalescer, 3, 20, 80), 5);
+        assert!(!coalescer.preemption.defers(), "the clients are on other machines");
         assert_eq!(decided(&mut coalescer, 1, 20, 50), 5, "it goes on a little below");
         assert_eq!(decided(&mut coalescer, 1, 20, 40), 1);
         assert_eq!(decided(&mut coalescer, 1, 1000, 90), MOST);

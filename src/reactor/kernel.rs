@@ -3,9 +3,9 @@
 //!
 //! Each operation is described at [`Ring`], which is the only implementation outside of tests.
 
-use super::listener;
 use super::ring::{self, Ring};
-use super::{Completion, Received, Token, Wake};
+use super::{Completion, Output, Received, Token, Wake};
+use super::{enter, listener};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -35,6 +35,15 @@ pub trait Kernel {
     fn bytes(&self, received: &Received) -> &[u8];
     fn recycle(&mut self, received: Received);
 
+    fn send_all_now(&mut self, outputs: &mut [Output]) {
+        outputs.iter_mut().for_each(|output| output.done = self.send_now(output.fd, &output.bytes));
+    }
+
+    /// See [`enter::schedule_as_batch`].
+    fn schedule_as_batch(&mut self, _is_batch: bool) -> bool {
+        false
+    }
+
     fn submit_and_wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         self.submit_and_coalesce(timeout, 1, Duration::ZERO)
     }
@@ -56,6 +65,15 @@ impl Kernel for Ring {
     #[inline]
     fn send_now(&mut self, fd: RawFd, bytes: &[u8]) -> usize {
         ring::send_now(fd, bytes)
+    }
+
+    #[inline]
+    fn send_all_now(&mut self, outputs: &mut [Output]) {
+        self.send_all_now(outputs);
+    }
+
+    fn schedule_as_batch(&mut self, is_batch: bool) -> bool {
+        enter::schedule_as_batch(is_batch)
     }
 
     fn send(&mut self, fd: RawFd, bytes: Vec<u8>, done: usize, token: Token) {

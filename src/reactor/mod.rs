@@ -9,7 +9,7 @@
 //! state machine by it.
 //!
 //! A turn of a core's loop is: take completions until there are none, act on them (receive, recycle, send), then call
-//! [`Ring::submit_and_wait`] once. Replies and unsynced log writes are direct system calls.
+//! [`Ring::submit_and_wait`] once. Replies and unsynced log writes are handed to the kernel before that, synchronously.
 
 pub mod buffers;
 pub mod coalesce;
@@ -20,6 +20,7 @@ mod kernel;
 pub mod listener;
 pub mod listening;
 mod outgoing;
+mod preemption;
 pub mod ring;
 pub mod runtime;
 pub mod wake;
@@ -94,6 +95,17 @@ impl std::fmt::Display for Errno {
         let suffix = format!(" (os error {})", self.0);
         f.write_str(text.strip_suffix(&suffix).unwrap_or(&text))
     }
+}
+
+/// Output for one socket, of which [`Ring::send_all_now`] sends as much as the socket takes at once.
+pub struct Output {
+    pub fd: std::os::fd::RawFd,
+    /// Not empty.
+    pub bytes: Vec<u8>,
+    /// How many of the bytes were sent.
+    pub done: usize,
+    /// Names the connection, and the [`Ring::send`] of the rest.
+    pub token: Token,
 }
 
 /// An intermediate or final result of an operation.

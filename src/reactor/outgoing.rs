@@ -107,12 +107,7 @@ impl Outgoing {
             }
         });
         done.iter().for_each(|(_, operation)| engine.peers_have_published(*operation, None));
-        let stays_awake = now < self.awake_until;
-        if stays_awake && done.is_empty() {
-            // The other node's process may need this same CPU to reply.
-            std::thread::yield_now();
-        }
-        stays_awake
+        now < self.awake_until
     }
 
     fn find(&self, connection: ClientId) -> Option<usize> {

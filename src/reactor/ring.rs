@@ -11,8 +11,8 @@
 //!
 //! User data of completions: a caller's [`Token`], or, with a kind above [`Token::KIND_MAX`], one of the ring's own.
 //!
-//! Costs: an operation is one 64-byte entry. A turn enters the ring with one system call, or none if there is nothing to submit
-//! and nothing to wait for.
+//! Costs: an operation is one 64-byte entry. A turn enters the ring once to send replies, and once more unless there is nothing to
+//! submit and nothing to wait for.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,7 +29,7 @@ use super::buffers::{BufferPool, Received};
 use super::enter::{Patience, RegisteredFd, demand_exact_timers, enter, passes};
 use super::features::{Features, SetupError};
 use super::wake::Wake;
-use super::{Completion, Errno, Token};
+use super::{Completion, Errno, Output, Token};
 
 /// The sizes of a ring; all but `buffer_bytes` are powers of two.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +52,8 @@ impl Default for Limits {
 pub(super) const BUFFER_GROUP: u16 = 0;
 /// The largest piece of output one operation carries; more is sent in several.
 const SEND_BYTES_MAX: usize = 1 << 30;
+/// Flags of a send that never waits for room in its socket.
+const SEND_NOW: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
 /// How many times dropping the ring waits for operations to end, and how long each time.
 const DRAIN_TURNS: u32 = 50;
 const DRAIN_WAIT: Duration = Duration::from_millis(10);
@@ -68,6 +70,8 @@ mod kind {
     pub const EVENTFD: u8 = 0xF3;
     /// The result of waking another ring; the low half is an index into `peers`.
     pub const PEER: u8 = 0xF4;
+    /// A send that does not wait; the low half is an index into the outputs of [`Ring::send_all_now`](super::Ring::send_all_now).
+    pub const SENT_NOW: u8 = 0xF5;
 }
 
 const fn user_data(kind: u8, index: u32) -> u64 {
@@ -119,7 +123,7 @@ pub struct Ring {
     /// Sends and writes queued since the last wait. They usually complete during submission, so a wait for new events must not
     /// count their completions.
     sends_queued: u32,
-    /// Completions taken out of the shared queue to make room.
+    /// Completions taken out of the shared queue to make room, or to reach later ones.
     spilled: VecDeque<cqueue::Entry>,
     wake: Wake,
     woken: bool,
@@ -208,6 +212,37 @@ impl Ring {
         debug_assert!(done < bytes.len());
         let index = self.fly(fd, token, Task::Out { bytes, done, sink: Sink::Socket });
         self.arm_out(index);
+    }
+
+    /// Does [`send_now`] for several sockets with one system call, and sets each [`Output::done`].
+    pub fn send_all_now(&mut self, outputs: &mut [Output]) {
+        if let [only] = outputs {
+            only.done = send_now(only.fd, &only.bytes);
+            return;
+        }
+        for (index, Output { fd, bytes, .. }) in outputs.iter().enumerate() {
+            let entry = opcode::Send::new(Fd(*fd), bytes.as_ptr(), bytes.len().min(SEND_BYTES_MAX) as u32);
+            self.push(&entry.flags(SEND_NOW).build().user_data(user_data(kind::SENT_NOW, index as u32)));
+        }
+        self.submit();
+        // The bytes are only borrowed, so every send must have ended on return. They normally end while they are submitted.
+        let mut due = outputs.len();
+        loop {
+            self.spilled.extend(self.uring.completion());
+            self.spilled.retain(|entry| {
+                let is_other = (entry.user_data() >> 56) as u8 != kind::SENT_NOW;
+                if !is_other {
+                    outputs[entry.user_data() as u32 as usize].done = outcome(entry.result()).unwrap_or(0);
+                    due -= 1;
+                }
+                is_other
+            });
+            if due == 0 {
+                return;
+            }
+            self.make_room();
+            let _ = self.enter(0, 0, EnterFlags::GETEVENTS, Patience::default());
+        }
     }
 
     /// Writes all of `bytes` to a file at `offset`, in as many steps as needed. The completion returns `bytes`, with the number
@@ -557,6 +592,7 @@ impl Ring {
     fn push_all(&mut self, entries: &[squeue::Entry]) {
         // SAFETY: an entry names descriptors, and memory of `pool`, `flights` (on the heap, so moving the flight does
         // not move it) or `wake_counter`, all of which live until the operation's last completion, or for ever.
+        // `send_all_now` names borrowed memory, and takes these completions before it returns.
         while unsafe { self.uring.submission().push_multiple(entries) }.is_err() {
             self.make_room();
         }
@@ -645,11 +681,9 @@ fn outcome(result: i32) -> Result<usize, Errno> {
 
 /// Sends as much of `bytes` as the socket takes without blocking, and returns the count. An error counts as 0; [`Ring::send`]
 /// then reports it.
-///
-/// For a short reply this costs what an entry in the ring costs, and there is no completion to wait for and to take.
 pub fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
     // SAFETY: `bytes` is readable for its length.
-    let sent = unsafe { libc::send(fd, bytes.as_ptr().cast(), bytes.len(), libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT) };
+    let sent = unsafe { libc::send(fd, bytes.as_ptr().cast(), bytes.len(), SEND_NOW) };
     usize::try_from(sent).unwrap_or(0)
 }
 

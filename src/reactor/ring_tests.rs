@@ -558,3 +558,51 @@ fn waits_for_so_many_completions_or_so_long() {
     assert!(began.elapsed() < PATIENCE / 2);
     pairs.iter().for_each(|(fd, _)| ring.close(*fd));
 }
+
+/// The queues are smaller than the batch, and a receive completes meanwhile.
+#[test]
+fn sends_of_one_call_end_at_once_whatever_their_sockets_do() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    for (without, features) in feature_sets() {
+        let mut ring = Ring::with_limits(&features, Limits { submissions: 4, completions: 8, ..Limits::default() }).unwrap();
+        let mut pairs: Vec<_> = (0..30).map(|_| connect(&listener)).collect();
+        let (full, _unread) = std::os::unix::net::UnixStream::pair().unwrap();
+        while send_now(full.as_raw_fd(), &[0; 4096]) > 0 {}
+        ring.shutdown(pairs[0].0, Shutdown::Write);
+        ring.recv(pairs[2].0, Token::new(RECV, 0, 2));
+        pairs[2].1.write_all(b"request").unwrap();
+
+        let output = |(index, fd)| Output { fd, bytes: vec![index as u8; index + 1], done: 99, token: Token::new(SEND, 0, 0) };
+        let mut outputs: Vec<_> = pairs.iter().map(|(fd, _)| *fd).chain([full.as_raw_fd()]).enumerate().map(output).collect();
+        outputs[1].bytes = vec![0; 64 << 20];
+        ring.send_all_now(&mut outputs);
+
+        assert_eq!((outputs[0].done, outputs[30].done), (0, 0), "a closed and a full socket, without {without}");
+        assert!((100..64 << 20).contains(&outputs[1].done), "without {without}");
+        for ((_, peer), output) in pairs.iter_mut().zip(&outputs).skip(2) {
+            let mut bytes = vec![0; output.done];
+            peer.read_exact(&mut bytes).unwrap();
+            assert_eq!(bytes, output.bytes, "without {without}");
+        }
+        let received = next(&mut ring).received.unwrap();
+        assert_eq!(ring.bytes(&received), b"request");
+        ring.recycle(received);
+        assert!(ring.next_completion().is_none());
+        pairs.iter().for_each(|(fd, _)| ring.close(*fd));
+        ring.submit();
+    }
+}
+
+#[test]
+fn the_scheduling_policy_is_changed_only_from_the_expected_one() {
+    use super::super::enter::schedule_as_batch;
+    let policy = || {
+        let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+        stat.rsplit_once(") ").unwrap().1.split(' ').nth(38).unwrap().parse::<i32>().unwrap()
+    };
+    for is_batch in [true, true, false, false] {
+        let (from, to) = if is_batch { (libc::SCHED_OTHER, libc::SCHED_BATCH) } else { (libc::SCHED_BATCH, libc::SCHED_OTHER) };
+        let before = policy();
+        assert_eq!((schedule_as_batch(is_batch), policy()), if before == from { (true, to) } else { (false, before) });
+    }
+}

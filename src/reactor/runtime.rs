@@ -7,7 +7,7 @@ use super::coalesce::Coalescer;
 use super::listener::{self, Listener};
 use super::listening::Listening;
 use super::outgoing::{self, Outgoing};
-use super::{Completion, Errno, Kernel, Token};
+use super::{Completion, Errno, Kernel, Output, Token};
 use crate::core::connection::{Connection, Stall};
 use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
@@ -33,6 +33,8 @@ const LOG_SYNC: Token = Token::new(kind::LOG, 0, 1);
 /// How long a core that awaits answers from other cores polls for mail before it sleeps. A wake costs more, but polling longer
 /// gained nothing in any measurement (0, 3, 20 µs; two cores and their client on two CPUs).
 const LOOK_NANOS: u64 = 3_000;
+/// Most connections whose output is sent with one system call.
+const OUTPUTS_MAX: usize = 32;
 /// At shutdown, how long a core waits for the other cores to finish work that involves it.
 const LAST_MAIL_NANOS: u64 = 2_000_000_000;
 /// How long shutdown waits for the log to reach the disk.
@@ -51,7 +53,11 @@ pub struct Runtime<K> {
     accept_again_ms: i64,
     /// The completions that are being handled; memory reused from turn to turn.
     completions: Vec<Completion>,
+    /// The outputs that are about to be sent together.
+    outputs: Vec<Output>,
     coalescer: Coalescer,
+    /// Whether this thread was moved to `SCHED_BATCH`. `None`: its policy is not the core's to change.
+    is_batch: Option<bool>,
     outgoing: Outgoing,
     last_cron_ms: i64,
 }
@@ -96,7 +102,9 @@ impl<K: Kernel> Runtime<K> {
             paused_listeners: Vec::new(),
             accept_again_ms: 0,
             completions: Vec::new(),
+            outputs: Vec::new(),
             coalescer: Coalescer::new(),
+            is_batch: Some(false),
             outgoing: Outgoing::default(),
             last_cron_ms: 0,
         }
@@ -114,14 +122,18 @@ impl<K: Kernel> Runtime<K> {
             busy |= self.engine.apply_stream();
             self.engine.begin_saves();
             busy |= self.engine.take_own_answers();
-            busy |= self.outgoing.serve(&mut self.ring, &mut self.engine);
+            let polls = self.outgoing.serve(&mut self.ring, &mut self.engine);
             self.arm_receives();
             self.end_turn();
             if self.engine.core.node.shutdown.is_requested() {
                 return self.finish();
             }
             self.run_cron();
-            self.sleep(busy)?;
+            if polls {
+                // The other node, or the client that was just answered, may need this same CPU.
+                std::thread::yield_now();
+            }
+            self.sleep(busy || polls)?;
         }
     }
 
@@ -193,8 +205,12 @@ impl<K: Kernel> Runtime<K> {
         if !self.engine.mesh.sleep() {
             return self.ring.submit_and_wait(Some(Duration::ZERO));
         }
-        // Clients are waiting for the fsync, so do not delay its completion by coalescing.
-        let wanted = if self.engine.core.log.writes_through() { 1 } else { wanted };
+        // Clients are waiting for the fsync, so do not delay its completion.
+        let (wanted, defers) =
+            if self.engine.core.log.writes_through() { (1, false) } else { (wanted, self.coalescer.preemption.defers()) };
+        if self.is_batch == Some(!defers) {
+            self.is_batch = self.ring.schedule_as_batch(defers).then_some(defers);
+        }
         let timeout = self.engine.sleep();
         let is_left = self.engine.leave_shard();
         let began = self.engine.clock.nanos();
@@ -203,7 +219,9 @@ impl<K: Kernel> Runtime<K> {
         if is_left {
             self.engine.take_shard_back();
         }
-        self.engine.load.slept += self.engine.clock.nanos() - began;
+        let now = self.engine.clock.nanos();
+        self.engine.load.slept += now - began;
+        self.coalescer.preemption.slept(now, now - began);
         slept
     }
 
@@ -356,7 +374,8 @@ impl<K: Kernel> Runtime<K> {
         let current = self.engine.core.connections.get(index).is_some_and(|c| is_of(token, c.generation));
         if let Some(received) = received {
             if current {
-                self.coalescer.note(&mut self.engine.core.connections[index].link.active_in);
+                let link = &mut self.engine.core.connections[index].link;
+                link.active_in = self.coalescer.note(link.active_in, || link.is_local());
                 self.engine.receive(index, self.ring.bytes(&received));
             }
             self.ring.recycle(received);
@@ -385,8 +404,9 @@ impl<K: Kernel> Runtime<K> {
         // A connection that could send only part of its output is queued again, so that it starts waiting for whatever holds back
         // the rest.
         while !self.engine.core.to_flush.is_empty() {
-            for index in std::mem::take(&mut self.engine.core.to_flush) {
-                self.flush_connection(index, hold);
+            for indices in std::mem::take(&mut self.engine.core.to_flush).chunks(OUTPUTS_MAX) {
+                indices.iter().for_each(|&index| self.flush_connection(index, hold));
+                self.send_outputs();
             }
         }
         self.engine.core.log.turn_ends();
@@ -430,29 +450,37 @@ impl<K: Kernel> Runtime<K> {
         if link.owes_writes {
             link.owes_writes = !link.out.is_empty() || !link.reorder.is_empty() || *stall != Stall::None;
         }
-        self.send(index, out);
+        self.add_output(index, out);
     }
 
-    /// Sends `out`, and what is queued behind it, as far as the socket takes it at once; the ring sends the rest.
-    fn send(&mut self, index: usize, mut out: Vec<u8>) {
+    /// Adds a connection's output to the next [`Runtime::send_outputs`].
+    fn add_output(&mut self, index: usize, bytes: Vec<u8>) {
         let core = &mut self.engine.core;
         let Connection { link, generation, .. } = &mut core.connections[index];
-        loop {
-            link.total_net_out += out.len() as u64;
-            core.counters.net_output_bytes += out.len() as u64;
-            core.counters.writes_processed += 1;
-            let done = self.ring.send_now(link.fd, &out);
-            if done < out.len() {
-                link.sending = out.len();
-                return self.ring.send(link.fd, out, done, Token::new(kind::SEND, *generation, index as u32));
+        link.sending = bytes.len();
+        link.total_net_out += bytes.len() as u64;
+        core.counters.net_output_bytes += bytes.len() as u64;
+        core.counters.writes_processed += 1;
+        self.outputs.push(Output { fd: link.fd, bytes, done: 0, token: Token::new(kind::SEND, *generation, index as u32) });
+    }
+
+    /// Sends the outputs, and what is queued behind them, as far as the sockets take them at once; the ring sends the rest later.
+    fn send_outputs(&mut self) {
+        while !self.outputs.is_empty() {
+            self.ring.send_all_now(&mut self.outputs);
+            let count = self.outputs.len();
+            for at in 0..count {
+                let Output { fd, ref mut bytes, done, token } = self.outputs[at];
+                let bytes = std::mem::take(bytes);
+                if done < bytes.len() {
+                    self.ring.send(fd, bytes, done, token);
+                } else {
+                    self.engine.core.spare_output.give_back(bytes);
+                    self.continue_output(token.index() as usize);
+                }
             }
-            core.spare_output.give_back(out);
-            match link.next_queued() {
-                Some(next) => out = next,
-                None => break,
-            }
+            self.outputs.drain(..count);
         }
-        self.all_sent(index);
     }
 
     fn sent(&mut self, completion: Completion) {
@@ -471,16 +499,17 @@ impl<K: Kernel> Runtime<K> {
             connection.link.out.clear();
             return self.engine.core.close(index, false);
         }
-        match connection.link.next_queued() {
-            Some(next) => self.send(index, next),
-            None => self.all_sent(index),
-        }
+        self.continue_output(index);
+        self.send_outputs();
     }
 
-    /// Called when a connection has no send in flight and none queued.
-    fn all_sent(&mut self, index: usize) {
+    /// Called when a connection's socket has taken all bytes of a send.
+    fn continue_output(&mut self, index: usize) {
         let connection = &mut self.engine.core.connections[index];
-        if connection.link.out.is_empty() {
+        connection.link.sending = 0;
+        if let Some(next) = connection.link.next_queued() {
+            self.add_output(index, next);
+        } else if connection.link.out.is_empty() {
             let unused = std::mem::take(&mut connection.link.out);
             self.engine.core.spare_output.give_back(unused);
             if connection.link.closing {
