@@ -439,6 +439,54 @@ fn a_script_chooses_who_hears_of_its_writes() {
     }
 }
 
+/// On several cores the script starts again with all keys; it must not have sent any before.
+#[test]
+fn a_script_migrates_keys() {
+    let script = "redis.call('incr', 'a')
+        local function migrate(...) return redis.pcall('migrate', '127.0.0.1', ARGV[1], '', 0, 9000, ...) end
+        local replies = {migrate('copy', 'keys', 'a'), migrate('keys', 'a'), migrate('keys', 'none')}
+        redis.call('select', 3) redis.call('mset', 'b', 2, 'c', 3, 'd', 4)
+        replies[4] = migrate('keys', 'b', 'd')
+        redis.set_repl(redis.REPL_NONE)
+        return {replies, migrate('keys', 'c'), redis.call('dbsize')}";
+    for (declared, in_multi) in [("0", false), ("1 a", false), ("4 a b c d", false), ("1 a", true)] {
+        let [want, one, two] = [REDIS, ONE, TWO].map(|program| {
+            let (mut server, target) = (Server::start(program, &["--appendonly", "yes"]), Server::start(REDIS, &[]));
+            let (mut client, port) = (server.client(), target.port.to_string());
+            let words: Vec<&str> = ["EVAL", script].into_iter().chain(declared.split(' ')).chain([&*port]).collect();
+            let mut seen = Vec::from_iter(in_multi.then(|| client.run("MULTI")));
+            seen.push(client.command(&words));
+            seen.extend(in_multi.then(|| client.run("EXEC")));
+            seen.extend([client.run(&format!("MIGRATE 127.0.0.1 {port} a 0 9000")), client.run("INFO errorstats")]);
+            let moved = target.client().run("MGET a b c d");
+            assert_eq!(moved.items().iter().map(Value::text).collect::<Vec<_>>(), ["1", "2", "3", "4"], "{program:?}");
+            server.kill();
+            server.start_again();
+            let mut client = server.client();
+            seen.extend(["GET a", "SELECT 3", "MGET b c d"].map(|line| client.run(line)));
+            seen
+        });
+        assert_eq!((&one, &two), (&want, &want), "keys {declared}, MULTI {in_multi}");
+    }
+}
+
+#[test]
+fn a_script_that_waits_for_the_target_of_migrate_is_busy() {
+    for program in [ONE, TWO] {
+        let server = Server::start(program, &["--busy-reply-threshold", "20"]);
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (mut client, mut other, port) = (server.client(), server.client(), silent.local_addr().unwrap().port());
+        ok(&mut client, "SET a 1");
+        client.send(&["EVAL", &format!("return redis.call('migrate', '127.0.0.1', {port}, 'a', 0, 60000)"), "1", "a"]);
+        let connection = silent.accept().unwrap();
+        assert!(other.run("GET a").text().starts_with("BUSY"), "{program:?}");
+        assert!(other.run("SCRIPT KILL").text().starts_with("UNKILLABLE"), "{program:?}");
+        drop((silent, connection));
+        assert!(client.reply().text().starts_with("IOERR"), "{program:?}");
+        assert_eq!(other.run("GET a").text(), "1");
+    }
+}
+
 #[test]
 fn scripts_keep_to_their_slots_in_a_cluster() {
     let replies = [REDIS, ONE, TWO].map(|program| {

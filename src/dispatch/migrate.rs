@@ -2,22 +2,27 @@
 
 use super::Engine;
 use super::execute::{Counted, Execution};
-use super::gather::Measured;
 use super::lending::program::Block;
-use super::mesh::OperationId;
-use super::operations::Caller;
-use crate::core::command::Gather;
+use crate::core::command::{Action, Gather};
+use crate::core::session::Session;
 use crate::exchange::peers::{Moved, MovedKeys, ToPeers, Transfer};
 use crossbeam_channel::{Receiver, bounded};
 use kvshard::Reply;
 use kvshard::command::ArgsBuf;
+use kvshard::effects::Hidden;
 use kvshard::family::generic::DEL;
 use kvshard::keyspace::ClientId;
+use kvshard::settings::Replica;
+use kvshard::shard::READ_ONLY;
 
 /// Keys in transit to another node. Meanwhile they are absent from the shards that the operation works on.
 pub struct OnTheirWay {
     /// The keys are also kept on this node (COPY).
     copies: bool,
+    /// The session in which MIGRATE was called. A script may have another database than its client.
+    session: Session,
+    /// Where the deletion is not to be recorded (`redis.set_repl`).
+    hidden: Hidden,
     outcome: Receiver<Moved>,
 }
 
@@ -26,16 +31,22 @@ pub struct OnTheirWay {
 const WEIGHT_MAX: usize = 4000;
 
 impl Engine {
-    /// Sends a block's keys to another node. False: the block is suspended until that node has answered.
-    pub(super) fn send_keys(
+    /// Takes MIGRATE's keys out of a block's workplace, and returns the job that sends them; the block must wait for that job.
+    /// If none of the keys exists, replies at once.
+    pub(super) fn take_keys(
         &mut self,
-        caller: Caller,
         block: &mut Block,
         wanted: MovedKeys,
-        measured: Measured<'_>,
-        parent: OperationId,
-    ) -> bool {
-        let (now, db) = (*block.now.get_or_insert(self.core.now), caller.session.db as usize);
+        session: Session,
+        hidden: Hidden,
+        r: &mut Reply<'_>,
+    ) -> Action {
+        let (now, db) = (*block.now.get_or_insert(self.core.now), session.db as usize);
+        // The shards may have a new role before this core's gate has it.
+        if block.shard_of(&mut self.core.shard, b"").settings.replica == Replica::ReadOnly && !session.is_loader {
+            r.error(&READ_ONLY);
+            return Action::Done;
+        }
         let mut entries = Vec::with_capacity(wanted.keys.len());
         for key in wanted.keys {
             let shard = block.shard_of(&mut self.core.shard, &key);
@@ -44,16 +55,15 @@ impl Engine {
             }
         }
         if entries.is_empty() {
-            Reply::new(&mut block.out, caller.session.resp3).simple("NOKEY");
-            return true;
+            r.simple("NOKEY");
+            return Action::Done;
         }
         let (told, outcome) = bounded(1);
         let MovedKeys { to, db, auth, timeout_ms, copies, replaces, .. } = wanted;
         let restore: &[u8] = if self.core.slots.is_some() { b"RESTORE-ASKING" } else { b"RESTORE" };
         let transfer = Transfer { to, db, auth, entries, commands: Vec::new(), restore, replaces, timeout_ms, outcome: told };
-        block.moving = Some(OnTheirWay { copies, outcome });
-        self.gather(caller.index, Gather::of_transfer(transfer), measured, Some(parent));
-        false
+        block.moving = Some(OnTheirWay { copies, session, hidden, outcome });
+        Action::Gather(Gather::of_transfer(transfer))
     }
 
     /// Encodes and sends the keys of a transfer, on other threads if they are large.
@@ -76,30 +86,32 @@ impl Engine {
     }
 
     /// Completes MIGRATE after the target has answered or the transfer has failed.
-    pub(super) fn keys_have_moved(&mut self, caller: Caller, block: &mut Block, moving: OnTheirWay) {
-        let OnTheirWay { copies, outcome } = moving;
+    pub(super) fn keys_have_moved(&mut self, block: &mut Block, moving: OnTheirWay) {
+        let OnTheirWay { copies, session, hidden, outcome } = moving;
         let Moved { entries, has_it, error } = outcome.try_recv().expect("the block goes on when the outcome is there");
         let mut words = Vec::with_capacity(1 + entries.len());
         words.push(&b"DEL"[..]);
         words.extend(entries.iter().zip(has_it).filter(|(_, has_it)| *has_it).map(|(entry, _)| entry.key()));
         let args = ArgsBuf::from_slices(&words);
         for entry in entries {
-            block.shard_of(&mut self.core.shard, entry.key()).install(caller.session.db as usize, entry);
+            block.shard_of(&mut self.core.shard, entry.key()).install(session.db as usize, entry);
         }
+        let end = block.out.len();
         if !copies && args.args().len() > 1 {
             let command = self.core.node.registry.defined_by(&DEL.spec).expect("DEL is a command of every node with data");
-            let (args, session, end) = (args.args(), caller.session, block.out.len());
+            let args = args.args();
             self.last_stamp = self.clock.nanos();
             let run =
                 Execution { command, args, session, may_block: false, key: None, reply_max: usize::MAX, counted: Counted::Share };
-            let outcome = block.execute(&mut self.core, &run);
+            let outcome = block.execute_hidden(&mut self.core, &run, hidden);
             let _not_slow = self.account(&run, args, &outcome);
             block.out.truncate(end);
         }
-        let mut reply = Reply::new(&mut block.out, caller.session.resp3);
+        let mut reply = Reply::new(&mut block.out, session.resp3);
         match error {
             None => reply.ok(),
             Some(error) => reply.error_text(&error),
         }
+        self.core.counters.replied(&block.out[end..]);
     }
 }

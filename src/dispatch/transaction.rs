@@ -17,6 +17,7 @@ use crate::core::registry::{Registered, Run};
 use crate::core::slot_use::{SlotUse, request_bytes};
 use crate::exchange::durability::Undurable;
 use kvshard::command::ArgsBuf;
+use kvshard::effects::Hidden;
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, Effects, Error, Flags, Reply};
 
@@ -162,10 +163,13 @@ impl Engine {
         let most = connection.client.session.output_max(&self.core.config.client_output_buffer_limit);
         let mut reply = Reply::bounded(&mut bytes, connection.client.session.resp3, most.saturating_sub(block.out.len()));
         let began = self.clock.nanos();
-        let action = self.call(caller.index, command, args, Some(block), &mut reply);
+        let action = match self.call(caller.index, command, args, Some(block), &mut reply) {
+            Action::Move(keys) if parent.is_some() => self.take_keys(block, *keys, caller.session, Hidden::default(), &mut reply),
+            action => action,
+        };
         let overflowed = reply.is_dropped();
         let nanos = self.clock.nanos() - began;
-        if !matches!((&action, parent), (Action::Gather(_) | Action::Move(_), Some(_))) {
+        if !matches!((&action, parent), (Action::Gather(_), Some(_))) {
             self.count_node_command(Some(caller.index), command, args, nanos, &bytes);
         }
         if route::is_about_node(command) && !bytes.starts_with(b"-") {
@@ -186,7 +190,6 @@ impl Engine {
                 self.gather(caller.index, gather, Measured { command, args, nanos }, Some(parent));
                 false
             }
-            (Action::Move(keys), Some(parent)) => self.send_keys(caller, block, *keys, Measured { command, args, nanos }, parent),
             (Action::Close, _) => {
                 self.core.close(caller.index, true);
                 true

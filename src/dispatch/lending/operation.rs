@@ -431,7 +431,7 @@ impl Engine {
             block.follow_settings(&self.core.scratch.settings);
         }
         if let Some(moving) = block.moving.take() {
-            self.keys_have_moved(*caller, block, moving);
+            self.keys_have_moved(block, moving);
         }
         if block.script.is_some() && !self.go_on_with_script_in_block(*caller, block, parent) {
             return false;

@@ -19,7 +19,7 @@ use kvshard::effects::Hidden;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{DbKey, Wait};
 use kvshard::shard::Event;
-use kvshard::{Effects, Error, Outcome, Reply, Settings, Shard};
+use kvshard::{Effects, Error, Flags, Outcome, Reply, Settings, Shard};
 
 /// Commands that run as one.
 pub struct Block {
@@ -191,8 +191,22 @@ impl Block {
         matches!(self.place, Workplace::Shards(_))
     }
 
-    /// Sets whether the following effects are hidden from the log or from replicas (`redis.set_repl`).
-    pub(in crate::dispatch) fn hide_effects(&mut self, core: &mut Core, hidden: Hidden) {
+    /// Like [`Block::execute`], but the effects may be hidden from the log or from replicas (`redis.set_repl`).
+    #[inline]
+    pub(in crate::dispatch) fn execute_hidden(&mut self, core: &mut Core, run: &Execution<'_>, hidden: Hidden) -> Outcome {
+        // Only writes are hidden: the log and replicas must always see the expired keys that a read removes.
+        let hides = hidden != Hidden::default() && run.command.flags().has(Flags::WRITE);
+        if hides {
+            self.hide_effects(core, hidden);
+        }
+        let outcome = self.execute(core, run);
+        if hides {
+            self.hide_effects(core, Hidden::default());
+        }
+        outcome
+    }
+
+    fn hide_effects(&mut self, core: &mut Core, hidden: Hidden) {
         match self.place {
             Workplace::Own | Workplace::Taken(_) => self.only_shard(&mut core.shard).effects.hidden = hidden,
             Workplace::Scratch(_) | Workplace::Shards(_) => self.log.iter_mut().for_each(|log| log.hide(hidden)),

@@ -66,16 +66,20 @@ impl Engine {
             _ => None,
         };
         let facts = running.facts(block.commands[0].1.args(), &block);
+        // MIGRATE may wait as long as its timeout.
+        let is_long = asks.is_none() || block.moving.is_some();
         block.script = Some(Box::new(running));
         let spanning = Spanning::new(caller, ticket, vec![(self.core.id, Scope::Shard)], block);
         let id = self.operations.add(self.core.id, Operation::Spanning(Box::new(spanning)));
-        match asks {
-            Some((gather, words)) => self.ask_for_script(*gather, words, id),
-            None => self.note_long_script(id, facts),
+        if is_long {
+            self.note_long_script(id, facts);
+        }
+        if let Some((gather, words)) = asks {
+            self.ask_for_script(*gather, words, id);
         }
     }
 
-    /// Records and publishes a long-running script. Called each time the script uses up its time slice.
+    /// Records and publishes a long-running script. Called each time the script uses up its time slice, or waits for another node.
     pub(super) fn note_long_script(&mut self, id: OperationId, facts: ScriptFacts) {
         (self.long_script.running, self.long_script.began_ms) = (Some(id), facts.began_ms);
         self.own_state().set_script(Some(facts));

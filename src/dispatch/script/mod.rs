@@ -21,13 +21,13 @@ mod long;
 pub use follow::Follower;
 pub use long::LongScript;
 
-use super::Engine;
 use super::execute::{Counted, Execution};
 use super::gather::Measured;
 use super::lending::program::{Block, Workplace};
 use super::mesh::OperationId;
 use super::operations::Caller;
 use super::route::{self, KeyHint, Target};
+use super::{Engine, gate};
 use crate::acl::{Keys, User};
 use crate::core::client::Special;
 use crate::core::command::{Action, Gather};
@@ -40,7 +40,6 @@ use crate::core::slot_use::{SlotUse, request_bytes};
 use crate::exchange::durability::Undurable;
 use kvscript::{Callable, Interpreter, ScriptFlags, Start, Step};
 use kvshard::command::ArgsBuf;
-use kvshard::effects::Hidden;
 use kvshard::exec::Flushed;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
@@ -384,10 +383,10 @@ impl Engine {
         if self.special.monitored && !command.flags().any(Flags::SKIP_MONITOR | Flags::ADMIN) {
             self.show_of_script(rules.session.db, command, args);
         }
+        rules.has_written |= command.flags().has(Flags::WRITE);
         if let Run::Node(_) = command.run {
             return self.run_node_command_for_script(block, running, command);
         }
-        rules.has_written |= command.flags().has(Flags::WRITE);
         self.last_stamp = self.clock.nanos();
         let session = rules.session;
         let key = running
@@ -395,17 +394,9 @@ impl Engine {
             .filter(|_| command.plan == Plan::OneKey(1) && args.get(1) == declared.get(0))
             .map(|key| KeyHint { at: 1, ..key });
         let run = Execution { command, args, session, may_block: false, key, reply_max: usize::MAX, counted: Counted::Call };
-        // Only writes are hidden: the log and replicas must always see the expired keys that a read removes.
-        let hides = hidden != Hidden::default() && command.flags().has(Flags::WRITE);
-        if hides {
-            block.hide_effects(&mut self.core, hidden);
-        }
         std::mem::swap(&mut block.out, reply);
-        let outcome = block.execute(&mut self.core, &run);
+        let outcome = block.execute_hidden(&mut self.core, &run, hidden);
         std::mem::swap(&mut block.out, reply);
-        if hides {
-            block.hide_effects(&mut self.core, Hidden::default());
-        }
         // As in Redis, any read by the script counts as a read of all declared keys for CLIENT TRACKING.
         if let Some(core) = rules.caller.session.caches.filter(|_| command.flags().has(Flags::READONLY)) {
             let reader = Reader { client: session.client, core };
@@ -427,8 +418,8 @@ impl Engine {
         (command, args): (&'static Registered, Args<'_>),
     ) -> AtHand {
         if let Run::Node(_) = command.run {
-            // Messages to subscribers and replicas can't be rolled back.
-            return if command.flags().has(Flags::MAY_REPLICATE) { AtHand::Never } else { AtHand::Yes };
+            // Messages to subscribers, replicas and other nodes can't be rolled back.
+            return if command.flags().any(gate::MAY_WRITE) { AtHand::Never } else { AtHand::Yes };
         }
         if route::is_about_all(command, args) || command.spec.spans_databases {
             return AtHand::Never;
@@ -463,10 +454,14 @@ impl Engine {
         }
         let index = self.scripts_client();
         self.core.connections[index].client.session = running.rules.session;
+        let hidden = running.interpreter.hidden();
         let (args, out) = running.interpreter.exchange();
         let began = self.clock.nanos();
         let mut reply = Reply::new(out, running.rules.session.resp3);
-        let action = self.call(index, command, args, Some(block), &mut reply);
+        let action = match self.call(index, command, args, Some(block), &mut reply) {
+            Action::Move(keys) => self.take_keys(block, *keys, running.rules.session, hidden, &mut reply),
+            action => action,
+        };
         // SELECT applies to the script's later commands, not to its client.
         running.rules.session.db = self.core.connections[index].client.session.db;
         match action {
@@ -577,6 +572,9 @@ impl Engine {
                 false
             }
             Progress::Asks(gather) if may_wait => {
+                if block.moving.is_some() {
+                    self.note_long_script(id, running.facts(args, block));
+                }
                 running.asked_at = Some(block.out.len());
                 let words = running.interpreter.call().to_buf();
                 block.script = Some(running);
