@@ -2,7 +2,9 @@
 
 use crate::convert::push_reply;
 use crate::host::{Host, Log, Step, end_if_killed, stop};
-use crate::stack::{bytes, is_result_discarded, push, push_error, raise_error, set_function, set_number, set_text};
+use crate::stack::{
+    Argument, arguments, bytes, is_result_discarded, push, push_error, raise_error, set_function, set_number, set_text,
+};
 use mlua_sys::*;
 use sha1::{Digest as _, Sha1};
 use std::ffi::{CStr, CString, c_int};
@@ -85,23 +87,21 @@ unsafe extern "C-unwind" fn pcall(lua: *mut lua_State) -> c_int {
 
 /// Puts the arguments into the host's `call`. False: an error is on the stack instead of them.
 unsafe fn take_words(lua: *mut lua_State, host: *mut Host) -> bool {
-    // SAFETY: called by Lua.
-    let count = unsafe { lua_gettop(lua) };
-    // SAFETY: called by Lua. Nothing else uses the host's buffers while a script runs; `lua_tolstring` may allocate, but not
-    // while the buffer is borrowed.
+    // SAFETY: called by Lua. Nothing else uses the host's buffers while a script runs. The stack changes only when the loop is left.
     unsafe {
         (*host).call.clear();
-        if count == 0 {
+        let arguments = arguments(lua);
+        if arguments.len() == 0 {
             push_error(lua, b"ERR Please specify at least one argument for this redis lib call");
             return false;
         }
         let mut total = 0;
-        for index in 1..=count {
-            if lua_type(lua, index) == LUA_TNUMBER {
-                push_number(&mut (*host).call, lua_tonumber(lua, index));
+        for argument in arguments {
+            if let Argument::Number(number) = argument {
+                push_number(&mut (*host).call, number);
                 continue;
             }
-            let Some(word) = bytes(lua, index) else {
+            let Argument::Bytes(word) = argument else {
                 lua_settop(lua, 0);
                 push_error(lua, b"ERR Lua redis lib command arguments must be strings or integers");
                 return false;
@@ -142,9 +142,12 @@ unsafe fn command(lua: *mut lua_State, raises: bool) -> c_int {
         if !fails {
             (*host).reply.clear();
             // A coroutine may have caught the kill.
-            end_if_killed(lua);
-            stop(host, Step::Command);
-            end_if_killed(lua);
+            if !(*host).killed {
+                stop(host, Step::Command);
+            }
+            if (*host).killed {
+                end_if_killed(lua);
+            }
             fails = (*host).reply.first() == Some(&b'-');
             if !fails && is_result_discarded(lua) {
                 return 0;

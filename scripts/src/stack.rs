@@ -30,7 +30,9 @@ pub(crate) unsafe fn push(lua: *mut lua_State, bytes: &[u8]) {
 struct State {
     next: *const c_void,
     type_marks_status: [u8; 3],
-    top_base_global: [*const c_void; 3],
+    top: *const TaggedValue,
+    base: *const TaggedValue,
+    global: *const c_void,
     call: *const CallInfo,
 }
 
@@ -39,6 +41,53 @@ struct State {
 struct CallInfo {
     base_function_top_counter: [*const c_void; 4],
     results_wanted: c_int,
+}
+
+/// Lua 5.1's `TValue` (`lobject.h`).
+#[repr(C)]
+struct TaggedValue {
+    value: RawValue,
+    tag: c_int,
+}
+
+#[repr(C)]
+union RawValue {
+    number: f64,
+    string: *const StringHeader,
+}
+
+/// Lua 5.1's `TString` (`lobject.h`). The string's bytes follow it.
+#[repr(C)]
+struct StringHeader {
+    next: *const c_void,
+    type_marks_reserved: [u8; 3],
+    hash: u32,
+    len: usize,
+}
+
+/// An argument of `redis.call`.
+pub(crate) enum Argument<'a> {
+    Number(f64),
+    Bytes(&'a [u8]),
+    Other,
+}
+
+/// The arguments of the running function. Lua's API would take two calls for each, which cannot be inlined.
+///
+/// # Safety
+/// Called by a function that Lua has called. Neither the iterator nor its items are used once Lua's stack has changed.
+#[inline]
+pub(crate) unsafe fn arguments<'a>(lua: *mut lua_State) -> impl ExactSizeIterator<Item = Argument<'a>> {
+    // SAFETY: the arguments lie between `base` and `top`, and a value's tag says what it holds. For the layouts see
+    // `is_result_discarded`.
+    unsafe {
+        let State { base, top, .. } = *lua.cast::<State>();
+        std::slice::from_raw_parts(base, top.offset_from_unsigned(base)).iter().map(|TaggedValue { value, tag }| match *tag {
+            LUA_TNUMBER => Argument::Number(value.number),
+            LUA_TSTRING => Argument::Bytes(std::slice::from_raw_parts(value.string.add(1).cast(), (*value.string).len)),
+            _ => Argument::Other,
+        })
+    }
 }
 
 /// Whether the running function was called as a statement, so that it need not build a result. Lua's API does not tell this.
