@@ -236,8 +236,14 @@ impl Shard {
 
     /// Puts an entry that was lent into its database, without signalling a change.
     pub fn install(&mut self, db: usize, entry: OwnedEntry) {
-        let key = entry.key().to_vec();
-        let replaced = self.dbs[db].put(&self.hasher.key(&key), entry);
+        // The entry moves, so its key is copied: to the stack, unless it is long.
+        let mut short = [0; 64];
+        let key = match short.get_mut(..entry.key().len()) {
+            Some(short) => short,
+            None => &mut vec![0; entry.key().len()][..],
+        };
+        key.copy_from_slice(entry.key());
+        let replaced = self.dbs[db].put(&self.hasher.key(key), entry);
         assert!(replaced.is_none(), "a lent key is nowhere else");
     }
 

@@ -95,7 +95,9 @@ impl Cluster {
         let shard = self.topology.primary_of(own);
         let (mut lost, mut lost_by_shard, mut has_gained) = (Vec::new(), 0, false);
         self.give_up_outranked_arrivals(sender, config_epoch, claimed);
-        for slot in slots::all() {
+        let mut affected = claimed.symmetric_difference(&self.topology.get(sender).slots);
+        affected.extend(self.topology.unclaimed.iter());
+        for slot in affected.iter() {
             let owner = self.topology.owner(slot);
             match (claimed.contains(slot), owner == Some(sender)) {
                 (false, true) => drop(self.topology.unclaimed.insert(slot)),

@@ -64,6 +64,11 @@ impl SlotSet {
         was_there
     }
 
+    /// The slots that are in exactly one of the two sets.
+    pub fn symmetric_difference(&self, other: &SlotSet) -> SlotSet {
+        SlotSet::of_bytes(&std::array::from_fn(|at| self.bits[at] ^ other.bits[at]))
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = SlotId> {
         self.ranges().into_iter().flat_map(|(first, last)| first..=last).map(SlotId)
     }

@@ -175,17 +175,13 @@ impl Registered {
     }
 
     pub fn subcommand(&self, word: &[u8]) -> Option<&'static Registered> {
-        self.subcommands.iter().copied().find(|sub| sub.subname().as_bytes().eq_ignore_ascii_case(word))
+        let start = self.spec.name.len() + "|".len();
+        self.subcommands.iter().copied().find(|sub| sub.spec.name.as_bytes()[start..].eq_ignore_ascii_case(word))
     }
 
     /// The name of its container, or its own if it has none.
     pub fn container(&self) -> &'static str {
         self.spec.name.split('|').next().unwrap_or(self.spec.name)
-    }
-
-    /// The name without its container.
-    pub fn subname(&self) -> &'static str {
-        self.spec.name.rsplit('|').next().unwrap_or(self.spec.name)
     }
 
     /// The arguments with secrets replaced by `(redacted)`; `None` if the command never has secrets.

@@ -106,6 +106,13 @@ impl<'a> Needed<'a> {
     }
 }
 
+/// Whether a command on one key implies ASKING, and is served. A node that imports a slot gets one for each key.
+#[cold]
+fn is_import(map: &SlotMap, command: &Registered, slot: SlotId) -> bool {
+    command.flags().has(Flags::ASKING)
+        && map.verdict(slot, Wanted { asks: true, writes: true, ..Wanted::default() }) == Verdict::Serve
+}
+
 fn exists(shard: &Shard, now: i64) -> impl Fn(usize, &[u8]) -> bool {
     move |db, key| shard.living(db, key, now).is_some()
 }
@@ -116,7 +123,7 @@ impl Engine {
     pub(super) fn may_be_elsewhere(&self, command: &'static Registered, key: Option<KeyHint>) -> bool {
         match (&self.core.slots, key) {
             (None, _) => false,
-            (Some(map), Some(key)) => !map.is_plain(key.slot),
+            (Some(map), Some(key)) => !map.is_plain(key.slot) && !is_import(map, command, key.slot),
             (Some(_), None) => !command.spec.keys.is_empty() || command.flags().has(Flags::RUNS_QUEUE),
         }
     }

@@ -29,6 +29,8 @@ use std::sync::atomic::Ordering;
 
 /// The silence reported for a primary that was never heard from, milliseconds.
 const NEVER_MS: i64 = i64::MAX / 4;
+/// Most earlier versions of nodes.conf that wait for the next tick to be closed. A moving slot makes three.
+const REPLACED_MAX: usize = 8;
 
 /// The cluster state machine, and the driver's state that goes with it.
 pub struct Member {
@@ -56,6 +58,8 @@ enum Opening {
 struct StateFile {
     path: PathBuf,
     lock: File,
+    /// Earlier versions, which are unlinked but still open.
+    replaced: Vec<File>,
 }
 
 impl StateFile {
@@ -65,7 +69,7 @@ impl StateFile {
         let file = File::options().write(true).create(true).truncate(false).open(path);
         let lock = file.map_err(|error| format!("Can't open {shown} in order to acquire a lock: {}", os_reason(&error)))?;
         match process::lock_file(&lock) {
-            Ok(true) => Ok(StateFile { path: path.to_owned(), lock }),
+            Ok(true) => Ok(StateFile { path: path.to_owned(), lock, replaced: Vec::new() }),
             Ok(false) => Err(format!(
                 "Sorry, the cluster configuration file {shown} is already used by a different Redis Cluster node. Please make sure that \
                  different nodes use different cluster configuration files."
@@ -74,11 +78,12 @@ impl StateFile {
         }
     }
 
-    /// Replaces the file atomically. `syncs`: return only when the file is on disk. Returns the replaced file.
-    fn replace(&mut self, text: &str, syncs: bool) -> io::Result<File> {
+    /// Replaces the file atomically. `syncs`: return only when the file is on disk.
+    fn replace(&mut self, text: &str, syncs: bool) -> io::Result<()> {
         // The new file is locked before it is renamed, so that no other node can lock it first.
         let new = replace_file(&self.path, text.as_bytes(), syncs, |file| process::lock_file(file).map(drop))?;
-        Ok(std::mem::replace(&mut self.lock, new))
+        self.replaced.push(std::mem::replace(&mut self.lock, new));
+        Ok(())
     }
 }
 
@@ -147,6 +152,7 @@ impl<T: Transport> Peers<T> {
             (0..cores).for_each(|core| self.to_cores.tell(core, ToCore::TellSlots));
         }
         self.step_cluster(Cluster::tick);
+        self.close_replaced_files();
         if let (Some(slots), Some(member)) = (&self.node.slots, &self.cluster) {
             slots.connections.store(member.machine.connections() as u64, Ordering::Relaxed);
         }
@@ -262,14 +268,21 @@ impl<T: Transport> Peers<T> {
     fn save_cluster(&mut self, syncs: bool) {
         let Some(member) = &mut self.cluster else { return };
         match member.file.replace(&member.machine.stored(), syncs) {
-            // Closing frees the old file's blocks, which waits for the disk while clients wait for the new map.
-            Ok(old) => self.node.replication.tell(ToPeers::Aside(Box::new(move || drop(old)))),
+            Ok(()) if member.file.replaced.len() < REPLACED_MAX => {}
+            Ok(()) => self.close_replaced_files(),
             Err(error) => {
                 let (shown, why) = (member.file.path.display(), os_reason(&error));
                 log::warning(&format!("Fatal: can't update cluster config file {shown}: {why}"));
                 std::process::exit(1);
             }
         }
+    }
+
+    /// Closes earlier versions of nodes.conf on another thread: that frees their blocks, and may wait for the disk.
+    fn close_replaced_files(&mut self) {
+        let Some(member) = self.cluster.as_mut().filter(|member| !member.file.replaced.is_empty()) else { return };
+        let files = std::mem::take(&mut member.file.replaced);
+        self.node.replication.tell(ToPeers::Aside(Box::new(move || drop(files))));
     }
 
     /// Publishes a new map to the cores. A map that makes the node a primary is held back until the shards accept writes, and

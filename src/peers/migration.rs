@@ -85,8 +85,8 @@ impl Migrations {
     /// Starts a transfer. `new_id` supplies the id if a new connection is needed.
     pub fn begin(&mut self, now: i64, transfer: Transfer, asker: Asker, new_id: impl FnOnce() -> ClientId) {
         let ends_ms = now + transfer.timeout_ms;
-        let sent =
-            Sent { transfer, asker, preludes: 0, is_refused: false, error: None, has_it: Vec::new(), ends_ms, is_second: false };
+        let has_it = Vec::with_capacity(transfer.entries.len());
+        let sent = Sent { transfer, asker, preludes: 0, is_refused: false, error: None, has_it, ends_ms, is_second: false };
         self.send(now, sent, new_id);
     }
 

@@ -115,7 +115,7 @@ impl<K: Kernel> Runtime<K> {
         loop {
             self.follow_listening();
             let mut busy = self.engine.turn();
-            self.complete_all();
+            let has_completed = self.complete_all();
             busy |= self.engine.read_mail();
             busy |= self.engine.read_inbox();
             busy |= self.engine.resume_connections();
@@ -129,8 +129,8 @@ impl<K: Kernel> Runtime<K> {
                 return self.finish();
             }
             self.run_cron();
-            if polls {
-                // The other node, or the client that was just answered, may need this same CPU.
+            if polls && !has_completed {
+                // The other node, or the client that was answered, may need this same CPU. Often its wake has given it the CPU already.
                 std::thread::yield_now();
             }
             self.sleep(busy || polls)?;
@@ -241,9 +241,9 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// Handles all completions in their order, after prefetching the keys that the received commands name.
-    fn complete_all(&mut self) {
-        let mut completions = std::mem::take(&mut self.completions);
+    /// Handles all completions in their order, after prefetching the keys that the received commands name. False: there were none.
+    fn complete_all(&mut self) -> bool {
+        let (mut completions, mut any) = (std::mem::take(&mut self.completions), false);
         loop {
             completions.extend(std::iter::from_fn(|| self.ring.next_completion()).take(READS_MAX));
             match completions.len() {
@@ -254,9 +254,11 @@ impl<K: Kernel> Runtime<K> {
                     Some((token.index() as usize, self.ring.bytes(received)))
                 })),
             }
+            any = true;
             completions.drain(..).for_each(|completion| self.complete(completion));
         }
         self.completions = completions;
+        any
     }
 
     fn complete(&mut self, completion: Completion) {

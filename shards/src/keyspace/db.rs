@@ -596,10 +596,9 @@ impl Db {
     pub fn keys_in_slot(&self, slot: SlotId, most: usize) -> Vec<Box<[u8]>> {
         let (mut keys, mut cursor) = (Vec::new(), Some(Cursor::START));
         while let Some(from) = cursor.filter(|_| keys.len() < most) {
-            cursor = self.scan_slot(slot, from, most - keys.len(), &mut |entry| keys.push(entry.key().into()));
+            cursor = self.scan_slot(slot, from, most - keys.len(), &mut |entry| keys.push(entry.key()));
         }
-        keys.truncate(most);
-        keys
+        keys.into_iter().take(most).map(Box::from).collect()
     }
 
     /// Visits every key.
