@@ -106,13 +106,6 @@ impl<'a> Needed<'a> {
     }
 }
 
-/// Whether a command on one key implies ASKING, and is served. A node that imports a slot gets one for each key.
-#[cold]
-fn is_import(map: &SlotMap, command: &Registered, slot: SlotId) -> bool {
-    command.flags().has(Flags::ASKING)
-        && map.verdict(slot, Wanted { asks: true, writes: true, ..Wanted::default() }) == Verdict::Serve
-}
-
 fn exists(shard: &Shard, now: i64) -> impl Fn(usize, &[u8]) -> bool {
     move |db, key| shard.living(db, key, now).is_some()
 }
@@ -123,7 +116,7 @@ impl Engine {
     pub(super) fn may_be_elsewhere(&self, command: &'static Registered, key: Option<KeyHint>) -> bool {
         match (&self.core.slots, key) {
             (None, _) => false,
-            (Some(map), Some(key)) => !map.is_plain(key.slot) && !is_import(map, command, key.slot),
+            (Some(map), Some(key)) => !map.is_plain(key.slot),
             (Some(_), None) => !command.spec.keys.is_empty() || command.flags().has(Flags::RUNS_QUEUE),
         }
     }
@@ -148,8 +141,9 @@ impl Engine {
         if asks {
             self.core.connections[index].client.begin_asked();
         }
-        let is_judged =
-            |command: &&'static Registered| self.may_be_elsewhere(command, key) && gate::check_form(command, args).is_ok();
+        let is_judged = |command: &&'static Registered| {
+            self.may_be_elsewhere(command, key) && !self.is_import(command, key) && gate::check_form(command, args).is_ok()
+        };
         let refused = found.filter(is_judged).and_then(|command| Some((command, self.redirection(index, command, args)?)));
         let started = match refused {
             None => self.command(index, found, args, key, uses),
@@ -166,6 +160,13 @@ impl Engine {
             connection.client.end_asked(started);
         }
         started
+    }
+
+    /// Whether a command on one key implies ASKING, and is served. A node that imports a slot gets one for each key.
+    fn is_import(&self, command: &Registered, key: Option<KeyHint>) -> bool {
+        let Some((map, key)) = self.core.slots.as_ref().zip(key) else { return false };
+        let wanted = Wanted { asks: true, writes: true, ..Wanted::default() };
+        command.flags().has(Flags::ASKING) && map.verdict(key.slot, wanted) == Verdict::Serve
     }
 
     /// The cluster error for a client's command, if any. Checks that only the shard's own core can make are left to that core.
