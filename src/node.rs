@@ -44,7 +44,7 @@ use crate::reactor::listening::Listening;
 use crate::reactor::runtime::{Entrance, Runtime};
 use crate::reactor::{Features, Ring, Wake};
 use crate::sentinel::Sentinel;
-use crate::system::{oom_score, output, process};
+use crate::system::{oom_score, output, process, scheduling};
 use core_affinity::CoreId;
 use crossbeam_channel::{Receiver, Sender};
 use embedded::Embedded;
@@ -521,7 +521,7 @@ fn start_coordinator(coordinator: Coordinator, features: Features, cpu: Option<C
     let thread = start(thread_name(&coordinator.node, "coord"), cpu, move || {
         let mut disk = RingDisk::new(&features).map_err(|error| format!("coordinator: {error}"))?;
         // No client is served during the initial load. After it, the coordinator must not delay the cores.
-        coordinator.run(&mut disk, barrier, process::yield_to_others)
+        coordinator.run(&mut disk, barrier, scheduling::yield_to_others)
     })?;
     let _dropped = passed.recv();
     Ok(thread)

@@ -74,6 +74,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/reactor/wake.rs",
     "src/simulation/threads.rs",
     "src/system/process.rs",
+    "src/system/scheduling.rs",
 ];
 
 /// What the shard crate may not touch: it has no I/O, clock, thread or randomness of its own.

@@ -10,7 +10,7 @@ use crate::keyspace::slot::SlotId;
 use crate::keyspace::tracking::Tracking;
 use crate::keyspace::waiters::{Awaited, Waiters};
 use crate::keyspace::watch::Watch;
-use crate::keyspace::{ClientId, Db, Key, KeyHasher, OwnedEntry, Value, access};
+use crate::keyspace::{ClientId, Db, Key, KeyHasher, KeyName, OwnedEntry, Value, access};
 use crate::random::Random;
 use crate::settings::{EvictionPolicy, NotifyFlags, Removal, Settings};
 use crate::value::fitting::Schemas;
@@ -90,7 +90,7 @@ impl Stats {
 #[derive(Clone, Debug)]
 pub struct Change {
     pub db: usize,
-    pub key: Box<[u8]>,
+    pub key: KeyName,
     pub kind: ChangeKind,
 }
 
@@ -210,7 +210,7 @@ impl Shard {
         if let Some(recorded) = &mut self.recorded
             && !recorded[self.split_until..].last().is_some_and(is_repeated)
         {
-            recorded.push(Change { db, key: key.into(), kind });
+            recorded.push(Change { db, key: KeyName::from_slice(key), kind });
         }
     }
 
@@ -342,7 +342,7 @@ impl Shard {
     /// Removes up to `most` keys of a slot that has moved to another node. Returns their number; fewer than `most` means that the
     /// slot is empty.
     pub fn drop_slot(&mut self, slot: SlotId, most: usize) -> usize {
-        let mut keys: Vec<(usize, Box<[u8]>)> = Vec::new();
+        let mut keys: Vec<(usize, KeyName)> = Vec::new();
         for (number, db) in self.dbs.iter().enumerate() {
             keys.extend(db.keys_in_slot(slot, most - keys.len()).into_iter().map(|key| (number, key)));
         }

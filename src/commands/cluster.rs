@@ -12,6 +12,7 @@ use crate::core::command::{Action, Call, Gather, NodeCommand, NodeHandler};
 use crate::exchange::peers::ClusterQuestion;
 use crate::peers::transport::ip_of;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
+use kvshard::keyspace::KeyName;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::number::parse_i64;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
@@ -324,7 +325,7 @@ fn keys_in_slot(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     let db = c.client().db();
     let find = move |core: &mut Core| core.shard.as_ref().map_or_else(Vec::new, |shard| shard.dbs[db].keys_in_slot(slot, most));
-    let finish = |_: &mut Core, _: usize, keys: Vec<Vec<Box<[u8]>>>, r: &mut Reply<'_>| {
+    let finish = |_: &mut Core, _: usize, keys: Vec<Vec<KeyName>>, r: &mut Reply<'_>| {
         r.array(keys.iter().map(Vec::len).sum());
         keys.iter().flatten().for_each(|key| r.bulk(key));
         Ok(())

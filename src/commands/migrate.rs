@@ -141,7 +141,7 @@ fn migrate(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         to: Address { host: String::from_utf8_lossy(args.at(1)).into_owned(), port },
         db,
         auth: options.auth,
-        keys: (first..first + count).map(|at| args.at(at).into()).collect(),
+        keys: args.slice(first, first + count).to_buf(),
         copies: options.copies,
         replaces: options.replaces,
         timeout_ms: if timeout_ms > 0 { timeout_ms } else { TIMEOUT_MS },

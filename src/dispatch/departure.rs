@@ -271,7 +271,7 @@ impl Engine {
     fn begin_snapshot_of(&mut self, key: DbKey) {
         let (node, core) = (self.core.node.clone(), self.core.id);
         let (ticket, from) = (node.take_ticket(), OperationId::nobody(core));
-        let scope = Scope::Keys { keys: Keys::from([key.1.clone()]), db: Some(key.0) };
+        let scope = Scope::Keys { keys: Keys::from([key.1[..].into()]), db: Some(key.0) };
         let decision = self.locks.request(LockRequest { from, ticket, scope, lends: true, check_watch: None });
         assert!(matches!(decision, Decision::Granted(_)), "the locks are quiet");
         let shard = self.core.shard.as_mut().expect("the locks are quiet");
@@ -293,7 +293,7 @@ impl Engine {
             return false;
         };
         let Snapshotting { ticket, key, .. } = self.snapshotting.take().expect("it was just looked at");
-        self.release(Release::new(ticket, Returned::untouched(Keys::from([key.1.clone()]), vec![(key.0, entry)], Vec::new())));
+        self.release(Release::new(ticket, Returned::untouched(Keys::from([key.1[..].into()]), vec![(key.0, entry)], Vec::new())));
         let exporting = self.exporting.as_mut().expect("a migration ends only when the locks are quiet");
         exporting.partly = Some(Partly { key, next: PartStart::First, snapshot: Some(snapshot) });
         true

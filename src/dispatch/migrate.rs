@@ -47,11 +47,12 @@ impl Engine {
             r.error(&READ_ONLY);
             return Action::Done;
         }
-        let mut entries = Vec::with_capacity(wanted.keys.len());
-        for key in wanted.keys {
-            let shard = block.shard_of(&mut self.core.shard, &key);
-            if shard.living(db, &key, now).is_some() {
-                entries.extend(shard.dbs[db].take(&shard.hasher.key(&key)));
+        let mut entries = Vec::with_capacity(wanted.keys.args().len());
+        for key in wanted.keys.args().iter() {
+            let shard = block.shard_of(&mut self.core.shard, key);
+            match shard.dbs[db].take(&shard.hasher.key(key)) {
+                Some(entry) if shard.is_expired(entry.expiry(), now) => shard.install(db, entry),
+                living => entries.extend(living),
             }
         }
         if entries.is_empty() {
@@ -61,7 +62,7 @@ impl Engine {
         let (told, outcome) = bounded(1);
         let MovedKeys { to, db, auth, timeout_ms, copies, replaces, .. } = wanted;
         let restore: &[u8] = if self.core.slots.is_some() { b"RESTORE-ASKING" } else { b"RESTORE" };
-        let transfer = Transfer { to, db, auth, entries, commands: Vec::new(), restore, replaces, timeout_ms, outcome: told };
+        let transfer = Transfer { to, db, auth, entries, commands: None, restore, replaces, timeout_ms, outcome: told };
         block.moving = Some(OnTheirWay { copies, session, hidden, outcome });
         Action::Gather(Gather::of_transfer(transfer))
     }

@@ -10,6 +10,8 @@ use kvshard::{Args, Flags, Spec, table};
 
 /// A value in a command's arguments that takes more than this is decoded by another thread.
 const PREPARED_BYTES_MIN: usize = 128 << 10;
+/// Index of the only key of a command with such a value.
+const PREPARED_KEY_AT: usize = 1;
 
 /// Where a command runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,7 +57,7 @@ pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, 
 }
 
 /// Whether another thread has to decode a value of the arguments first (see [`Spec::prepare`]). An operation can wait for it.
-pub fn prepares(command: &'static Registered, args: Args<'_>) -> bool {
+pub fn prepares(command: &Registered, args: Args<'_>) -> bool {
     command.spec.prepare.is_some() && args.iter().map(<[u8]>::len).sum::<usize>() > PREPARED_BYTES_MIN
 }
 
@@ -110,11 +112,13 @@ impl KeyHint {
     }
 }
 
-/// Hashes the key of a command or script that has exactly one. `None`: the command has none, or may have several.
+/// Hashes the key of a command or script that has exactly one. `None`: the command has none, may have several, or
+/// [`prepares`] a value.
 #[inline]
 pub fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Option<KeyHint> {
     let at = match command.plan {
         Plan::OneKey(at) => at,
+        _ if command.spec.prepare.is_some() && !prepares(command, args) => PREPARED_KEY_AT,
         _ if command.is_script() && args.get(KEYS_AT - 1) == Some(b"1") => KEYS_AT,
         _ => return None,
     };

@@ -6,6 +6,7 @@ use crate::acl::User;
 use crate::cluster;
 use crate::cluster::departure::Exported;
 use crate::config::structures::PrimaryAddress;
+use crate::replication::backlog::Chunk;
 use crate::replication::encoded::Encoded;
 use crate::replication::failover::Ask;
 use crate::replication::history::Standing;
@@ -15,7 +16,7 @@ use crate::sentinel;
 use crossbeam_channel::{Receiver, Sender};
 use kvshard::command::ArgsBuf;
 use kvshard::effects::write_command;
-use kvshard::family::generic::dump_payload;
+use kvshard::family::generic::dump_into;
 use kvshard::keyspace::OwnedEntry;
 use kvshard::keyspace::slot::SlotId;
 use std::fs::File;
@@ -176,7 +177,7 @@ pub struct MovedKeys {
     pub db: i64,
     /// The arguments for AUTH; empty: none is sent.
     pub auth: Vec<Vec<u8>>,
-    pub keys: Vec<Box<[u8]>>,
+    pub keys: ArgsBuf,
     /// COPY: the keys also stay on this node.
     pub copies: bool,
     /// Keys that the other node has are overwritten.
@@ -191,8 +192,8 @@ pub struct Transfer {
     pub auth: Vec<Vec<u8>>,
     /// The keys' entries, taken out of their shard during the transfer.
     pub entries: Vec<OwnedEntry>,
-    /// One RESTORE for each key, as they are sent. Empty until [`Transfer::encode`] is called.
-    pub commands: Vec<u8>,
+    /// One RESTORE for each key, as they are sent. `None` until [`Transfer::encode`] is called.
+    pub commands: Option<Chunk>,
     /// The command's name: RESTORE, or RESTORE-ASKING.
     pub restore: &'static [u8],
     /// The command has the option REPLACE.
@@ -206,13 +207,15 @@ impl Transfer {
     /// Encodes the RESTORE commands into `commands`. `now`: milliseconds since 1970.
     pub fn encode(&mut self, now: i64) {
         const SHORT_COMMAND_BYTES: usize = 128;
-        self.commands.reserve(self.entries.len() * SHORT_COMMAND_BYTES);
+        let mut commands = Vec::with_capacity(self.entries.len() * SHORT_COMMAND_BYTES);
+        let (mut digits, mut payload) = (itoa::Buffer::new(), Vec::with_capacity(SHORT_COMMAND_BYTES));
         for entry in &self.entries {
-            let (mut digits, payload) = (itoa::Buffer::new(), dump_payload(entry.value()));
+            dump_into(entry.value(), &mut payload);
             let left_ms = digits.format(entry.expiry().map_or(0, |at_ms| (at_ms - now).max(1)));
             let words = [self.restore, entry.key(), left_ms.as_bytes(), &payload, b"REPLACE"];
-            write_command(&mut self.commands, words[..words.len() - usize::from(!self.replaces)].iter().copied());
+            write_command(&mut commands, words[..words.len() - usize::from(!self.replaces)].iter().copied());
         }
+        self.commands = Some(commands.into());
     }
 }
 

@@ -15,7 +15,7 @@ use crate::observe::clock;
 use crate::persistence::disk::Disk;
 use crate::replication::history::ReplId;
 use crate::sentinel::Sentinel;
-use crate::system::process;
+use crate::system::{process, scheduling};
 use crossbeam_channel::Receiver;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, timer};
 use kvshard::random::Random;
@@ -134,6 +134,7 @@ async fn serve(
                 ToPeers::Exit => return Ok(()),
                 ToPeers::Sleep(pause) => thread::sleep(pause),
                 ToPeers::Aside(work) => {
+                    let work = || scheduling::preempted(work);
                     glommio::spawn_local(async { glommio::executor().spawn_blocking(work).await }).detach();
                 }
                 ToPeers::Connect { to, core, socket } => sockets::connect_for(node.clone(), to, core, socket),

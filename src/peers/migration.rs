@@ -4,6 +4,7 @@
 //! the peers executor has one for large values.
 
 use crate::exchange::peers::{Moved, Transfer};
+use crate::replication::backlog::Chunk;
 use crate::replication::link::Address;
 use crate::sentinel::Action;
 use kvshard::effects::write_command;
@@ -47,7 +48,7 @@ struct Way {
 #[derive(Default)]
 pub struct Migrations {
     ways: BTreeMap<ClientId, Way>,
-    actions: Vec<Action>,
+    actions: Vec<Action<Chunk>>,
     /// The operations whose transfers have ended.
     done: Vec<Asker>,
     /// The number of connections last included in the node's count; see [`Migrations::count_in`].
@@ -56,7 +57,7 @@ pub struct Migrations {
 
 impl Migrations {
     /// Takes the pending connection actions, and the operations to notify that their outcome is ready.
-    pub fn take(&mut self) -> (Vec<Action>, Vec<Asker>) {
+    pub fn take(&mut self) -> (Vec<Action<Chunk>>, Vec<Asker>) {
         (std::mem::take(&mut self.actions), std::mem::take(&mut self.done))
     }
 
@@ -111,10 +112,11 @@ impl Migrations {
         if way.db != Some(transfer.db) {
             prelude(&[b"SELECT", transfer.db.to_string().as_bytes()]);
         }
-        bytes.extend_from_slice(&transfer.commands);
+        let preludes = (!bytes.is_empty()).then(|| bytes.into());
+        self.actions
+            .extend(preludes.into_iter().chain(transfer.commands.clone()).map(|bytes| Action::Send { connection, bytes }));
         (way.db, way.used_ms) = (Some(transfer.db), now);
         way.sent.push_back(sent);
-        self.actions.push(Action::Send { connection, bytes });
     }
 
     pub fn received(&mut self, now: i64, connection: ClientId, bytes: &[u8]) {
@@ -205,7 +207,7 @@ mod tests {
         let (outcome, heard) = bounded(1);
         let to = Address { host: "h".to_owned(), port: 1 };
         let entries = (0..keys).map(|_| OwnedEntry::new(b"k", NewValue::Integer(1), None)).collect();
-        let (auth, commands) = (vec![b"pw".to_vec()], Vec::new());
+        let (auth, commands) = (vec![b"pw".to_vec()], None);
         (Transfer { to, db, auth, entries, commands, restore: b"RESTORE", replaces: false, timeout_ms: 50, outcome }, heard)
     }
 

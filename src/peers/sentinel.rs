@@ -12,6 +12,7 @@ use crate::exchange::Asker;
 use crate::exchange::coordinator::{ToCore, ToCores};
 use crate::exchange::peers::ToPeers;
 use crate::observe::log::{self, Level};
+use crate::replication::backlog::Chunk;
 use crate::sentinel::context::Outside;
 use crate::sentinel::scripts::Ending;
 use crate::sentinel::{Action, Answer, Output, Request, Sentinel};
@@ -48,7 +49,7 @@ fn is_executable(path: &str) -> bool {
 }
 
 /// Carries out what a Sentinel, or a primary that asks Sentinels, has decided for a connection.
-pub(super) fn act(transport: &mut impl Transport, action: Action) {
+pub(super) fn act(transport: &mut impl Transport, action: Action<impl Into<Chunk>>) {
     match action {
         Action::Connect { connection, to } => transport.connect(connection, &to),
         Action::Send { connection, bytes } => transport.post(connection, Post::Bytes(bytes.into())),

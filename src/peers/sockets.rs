@@ -7,6 +7,7 @@ use crate::core::shared::Node;
 use crate::exchange::peers::ToPeers;
 use crate::observe::clock;
 use crate::replication::link::Address;
+use crate::wait;
 use futures_lite::{AsyncReadExt, AsyncWriteExt, future, io};
 use glommio::channels::local_channel::{self, LocalReceiver, LocalSender};
 use glommio::{net, timer};
@@ -29,8 +30,8 @@ const READ_BYTES_MIN: usize = 4 << 10;
 const READ_BYTES_MAX: usize = 64 << 10;
 /// Delay before the next attempt after `accept` has failed, for example for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Bytes of a file that are read and sent at once.
-const FILE_BYTES: usize = 256 << 10;
+/// Bytes of a file, or of a long message, that are sent at once.
+const PART_BYTES: usize = 256 << 10;
 /// Interval at which a connection's read task polls the owner while the owner accepts no more bytes.
 const ROOM_LOOK: Duration = Duration::from_millis(1);
 
@@ -327,7 +328,7 @@ async fn write(line: Line, mut socket: io::WriteHalf<net::TcpStream>, posted: Lo
     let why = loop {
         let written = match posted.recv().await {
             Some(Post::Bytes(bytes)) => {
-                let written = socket.write_all(&bytes).await;
+                let written = write_bytes(&mut socket, &bytes).await;
                 written.inspect(|()| line.sent(bytes.len() as u64))
             }
             Some(Post::File { file, bytes }) => write_file(&line, &mut socket, &file, bytes).await,
@@ -342,11 +343,21 @@ async fn write(line: Line, mut socket: io::WriteHalf<net::TcpStream>, posted: Lo
     line.closed(&why);
 }
 
+/// Yields the CPU between the parts of a long message: a socket with a fast reader takes many megabytes without a wait.
+async fn write_bytes(socket: &mut io::WriteHalf<net::TcpStream>, bytes: &[u8]) -> io::Result<()> {
+    let mut offer_cpu = wait::yielding();
+    for part in bytes.chunks(PART_BYTES) {
+        offer_cpu();
+        socket.write_all(part).await?;
+    }
+    Ok(())
+}
+
 async fn write_file(line: &Line, socket: &mut io::WriteHalf<net::TcpStream>, file: &File, bytes: u64) -> io::Result<()> {
-    let (mut left, mut buffer) = (bytes, vec![0; FILE_BYTES]);
+    let (mut left, mut buffer) = (bytes, vec![0; PART_BYTES]);
     let mut at = 0;
     while left > 0 {
-        let part = left.min(FILE_BYTES as u64);
+        let part = left.min(PART_BYTES as u64);
         let buffer = &mut buffer[..part as usize];
         // The file was just written, so it is in the page cache: this read does not wait for a disk.
         file.read_exact_at(buffer, at)?;

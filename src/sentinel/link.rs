@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// What the caller is to do with a connection.
 #[derive(Debug)]
-pub enum Action {
+pub enum Action<Bytes = Vec<u8>> {
     Connect {
         connection: ClientId,
         to: Target,
@@ -18,7 +18,7 @@ pub enum Action {
     /// May come before the connection is established.
     Send {
         connection: ClientId,
-        bytes: Vec<u8>,
+        bytes: Bytes,
     },
     /// Close the connection; the caller reports no further events for it.
     Close(ClientId),

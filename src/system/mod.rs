@@ -8,6 +8,7 @@ mod check;
 pub mod oom_score;
 pub mod output;
 pub mod process;
+pub mod scheduling;
 mod wanted;
 
 pub use check::{Machine, check};

@@ -89,24 +89,6 @@ pub fn disable_huge_pages() {
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
 }
 
-/// Gives the calling thread a lower share of its CPU than threads that serve clients have, and short time slices (Linux 6.12): a thread that
-/// yields loses the rest of its slice.
-pub fn yield_to_others() {
-    const NICE: i32 = 10;
-    let attributes = libc::sched_attr {
-        size: size_of::<libc::sched_attr>() as u32,
-        sched_policy: libc::SCHED_OTHER as u32,
-        sched_flags: 0,
-        sched_nice: NICE,
-        sched_priority: 0,
-        sched_runtime: crate::wait::SLICE.as_nanos() as u64,
-        sched_deadline: 0,
-        sched_period: 0,
-    };
-    // SAFETY: the call reads `attributes`, which says its own size; 0 names the calling thread. Where it fails, the share is as it was.
-    unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
-}
-
 /// Raises the limit on descriptors for `maxclients`, or lowers `maxclients` to what the limit allows. An embedded Sentinel
 /// may have as many clients as the node.
 pub fn fit_limits(mut config: Config, cores: usize) -> Result<Config, String> {

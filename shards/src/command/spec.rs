@@ -49,6 +49,8 @@ pub struct Spec {
     pub dynamic_keys: Option<DynamicKeys>,
     /// Decodes a value in the arguments, for [`Shard::prepared`](crate::Shard::prepared). If decoding is slow, another thread
     /// does it before the handler runs.
+    ///
+    /// The first argument of such a command must be its only key.
     pub prepare: Option<fn(Args<'_>, &ValueLimits) -> Prepared>,
     /// Whether the argument at a position is secret, so that logs and MONITOR must not show it. `None`: no argument is.
     pub is_secret: Option<fn(Args<'_>, usize) -> bool>,

@@ -3,6 +3,7 @@
 //! A database does not know the time. Whether an entry has expired is decided in [`exec`](crate::exec), so that every use of the
 //! clock is in one place. A lookup reads one place of the table and one entry.
 
+use super::KeyName;
 use super::entry::{Entry, NewValue, OwnedEntry, VOLATILE, Value, ValueMut};
 use super::owed::{Cut, CutForm, CutState, CutStep};
 use super::slot::{Partition, SlotId};
@@ -593,12 +594,12 @@ impl Db {
     }
 
     /// Up to `most` keys of a slot.
-    pub fn keys_in_slot(&self, slot: SlotId, most: usize) -> Vec<Box<[u8]>> {
-        let (mut keys, mut cursor) = (Vec::new(), Some(Cursor::START));
+    pub fn keys_in_slot(&self, slot: SlotId, most: usize) -> Vec<KeyName> {
+        let (mut keys, mut cursor) = (Vec::with_capacity(most.min(64)), Some(Cursor::START));
         while let Some(from) = cursor.filter(|_| keys.len() < most) {
             cursor = self.scan_slot(slot, from, most - keys.len(), &mut |entry| keys.push(entry.key()));
         }
-        keys.into_iter().take(most).map(Box::from).collect()
+        keys.into_iter().take(most).map(KeyName::from_slice).collect()
     }
 
     /// Visits every key.

@@ -82,14 +82,20 @@ impl From<u16> for Partition {
 
 /// Keys up to this length are searched by inlined code.
 const SHORT_KEY: usize = 64;
+/// A brace within so many bytes is found sooner by a loop than by a call of `memchr`.
+const NEAR: usize = 8;
 
 #[inline]
 fn hash_tag(key: &[u8]) -> &[u8] {
     if key.len() <= SHORT_KEY && !has_brace(key) {
         return key;
     }
-    let Some(open) = memchr::memchr(b'{', key) else { return key };
-    match memchr::memchr(b'}', &key[open + 1..]) {
+    let find = |wanted: u8, bytes: &[u8]| match bytes.iter().take(NEAR).position(|&byte| byte == wanted) {
+        None => memchr::memchr(wanted, bytes),
+        near => near,
+    };
+    let Some(open) = find(b'{', key) else { return key };
+    match find(b'}', &key[open + 1..]) {
         Some(len) if len > 0 => &key[open + 1..open + 1 + len],
         _ => key,
     }

@@ -32,6 +32,7 @@ use crate::dispatch::resume::Standing;
 use crate::observe::slowlog::SlowEntry;
 use crate::replication::encoded::Encoded;
 use kvshard::command::{ArgsBuf, Split};
+use kvshard::keyspace::KeyName;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::settings::Replica;
 use kvshard::split::by_owner;
@@ -63,7 +64,7 @@ impl Engine {
         let owner = |key: &[u8]| Some(hasher.shard_of(SlotId::of_key(key)));
         let (mut needs, mut shares) = (Vec::with_capacity(cores), Vec::with_capacity(cores));
         for (shard, own) in by_owner(args, name, step, cores, owner) {
-            let mut keys: Vec<Box<[u8]>> = own[1..].iter().step_by(step).map(|&key| key.into()).collect();
+            let mut keys: Vec<KeyName> = own[1..].iter().step_by(step).map(|key| KeyName::from_slice(key)).collect();
             keys.sort_unstable();
             keys.dedup();
             needs.push((shard, Scope::Keys { keys: keys.into(), db: Some(session.db as usize) }));

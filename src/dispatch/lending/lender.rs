@@ -10,7 +10,7 @@ use crate::dispatch::Engine;
 use crate::dispatch::execute::Counted;
 use crate::dispatch::mesh::Answer;
 use kvshard::Shard;
-use kvshard::keyspace::Key;
+use kvshard::keyspace::{Key, KeyName};
 
 impl Engine {
     /// An operation of some core asks for keys of this core's shard.
@@ -147,7 +147,7 @@ impl Engine {
 }
 
 /// Takes the entries of `keys`, and the clients that wait for them, out of a shard. `db`: `None` for all databases.
-fn lend_entries(shard: &mut Shard, keys: &[Box<[u8]>], db: Option<usize>) -> Lent {
+fn lend_entries(shard: &mut Shard, keys: &[KeyName], db: Option<usize>) -> Lent {
     let dbs = db.map_or(0..shard.dbs.len(), |db| db..db + 1);
     let (mut entries, mut waiters): (Vec<MovedEntry>, _) = (Vec::with_capacity(keys.len()), Vec::new());
     let mut journals = Vec::new();

@@ -20,13 +20,14 @@ use crate::exchange::phase::Phase;
 use hashbrown::{HashMap, HashSet};
 use kvshard::Args;
 use kvshard::command::ArgsBuf;
+use kvshard::keyspace::KeyName;
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Default)]
 #[cfg_attr(test, derive(Clone))]
 pub struct Locks {
     /// Maps each lent key to the ticket that holds it.
-    held: HashMap<Box<[u8]>, u64>,
+    held: HashMap<KeyName, u64>,
     /// The whole shard is lent to this ticket.
     claimed: Option<u64>,
     /// Number of the last save (before shutdown) during which the shard stays claimed although it is back in place.
@@ -170,7 +171,7 @@ impl Locks {
             Scope::Keys { keys, .. } => {
                 for key in keys.iter() {
                     self.held.get(key).into_iter().for_each(|&ticket| meet(ticket));
-                    if self.parked_keys.contains_key(key) {
+                    if self.parked_keys.contains_key(&key[..]) {
                         // The parked command waits for some holder; to wait behind it is to wait for any of them.
                         self.held.values().for_each(|&ticket| meet(ticket));
                     }
@@ -204,7 +205,7 @@ impl Locks {
             Scope::Shard => self.claimed = Some(request.ticket),
             Scope::Keys { keys, .. } => {
                 for key in keys.iter() {
-                    let before = self.held.insert(key.clone(), request.ticket);
+                    let before = self.held.insert(KeyName::from_slice(key), request.ticket);
                     assert!(before.is_none(), "a key is locked once");
                 }
             }
@@ -213,7 +214,7 @@ impl Locks {
     }
 
     /// Unlocks keys; their entries are in place.
-    pub fn release_keys(&mut self, ticket: u64, keys: &[Box<[u8]>]) {
+    pub fn release_keys(&mut self, ticket: u64, keys: &[KeyName]) {
         for key in keys {
             let holder = self.held.remove(key);
             assert_eq!(holder, Some(ticket), "who gives a key back has locked it");
@@ -333,7 +334,7 @@ enum Rule {
     Younger,
 }
 
-fn overlaps(scope: &Scope, keys: &[Box<[u8]>]) -> bool {
+fn overlaps(scope: &Scope, keys: &[KeyName]) -> bool {
     match scope {
         Scope::Shard => true,
         Scope::Keys { keys: others, .. } => others.iter().any(|other| keys.contains(other)),
@@ -368,7 +369,7 @@ mod tests {
         }
 
         fn lock(&mut self, ticket: u64, keys: &[&str]) -> bool {
-            let mut keys: Vec<Box<[u8]>> = keys.iter().map(|key| key.as_bytes().into()).collect();
+            let mut keys: Vec<KeyName> = keys.iter().map(|key| key.as_bytes().into()).collect();
             keys.sort();
             let from = OperationId { core: 0, index: ticket as u32, generation: 0 };
             let scope = Scope::Keys { keys: keys.into(), db: Some(0) };

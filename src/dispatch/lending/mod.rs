@@ -36,12 +36,12 @@ use kvshard::Shard;
 use kvshard::keyspace::journal::Journal;
 use kvshard::keyspace::tracking::Note;
 use kvshard::keyspace::waiters::{DbKey, LentWaiters, Waiter};
-use kvshard::keyspace::{ClientId, OwnedEntry};
+use kvshard::keyspace::{ClientId, KeyName, OwnedEntry};
 use kvshard::shard::Change;
 use std::sync::Arc;
 
 /// Key names, sorted and without duplicates.
-pub type Keys = Arc<[Box<[u8]>]>;
+pub type Keys = Arc<[KeyName]>;
 
 /// An entry on its way between shards, with its database.
 pub type MovedEntry = (usize, OwnedEntry);
@@ -158,7 +158,7 @@ pub enum LogSwitch {
 }
 
 /// A blocked client, and the keys of one shard that it waits for.
-pub type KeysAwaited = (Arc<Waiter>, Vec<Box<[u8]>>);
+pub type KeysAwaited = (Arc<Waiter>, Vec<KeyName>);
 
 impl Release {
     /// Gives back what was lent, after an operation that has done nothing.

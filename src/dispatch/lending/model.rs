@@ -421,7 +421,7 @@ impl Drop for Story<'_> {
 
 /// These keys of a shard.
 fn on(shard: usize, keys: &[&[u8]]) -> (usize, Scope) {
-    let keys: Keys = keys.iter().map(|&key| Box::from(key)).collect();
+    let keys: Keys = keys.iter().map(|&key| key.into()).collect();
     (shard, Scope::Keys { keys, db: Some(0) })
 }
 

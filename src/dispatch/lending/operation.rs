@@ -28,10 +28,10 @@ use crate::dispatch::resume::Standing;
 use crate::dispatch::{Engine, route};
 use crate::exchange::durability::Undurable;
 use kvshard::command::ArgsBuf;
-use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Note;
 use kvshard::keyspace::waiters::{Wait, Waiter, Waiters};
+use kvshard::keyspace::{ClientId, KeyName};
 use kvshard::shard::Change;
 use kvshard::{Args, Reply, Shard};
 use std::sync::Arc;
@@ -130,9 +130,9 @@ impl Engine {
         watched: &[(usize, Box<[u8]>)],
     ) -> Vec<(usize, Scope)> {
         let mut one_db = watched.iter().all(|&(watched_db, _)| watched_db == db);
-        let mut by_shard: Vec<Vec<Box<[u8]>>> = vec![Vec::new(); self.core.node.cores];
+        let mut by_shard: Vec<Vec<KeyName>> = vec![Vec::new(); self.core.node.cores];
         let hasher = &self.core.scratch.hasher;
-        let mut add = |key: &[u8]| by_shard[hasher.shard_of(SlotId::of_key(key))].push(key.into());
+        let mut add = |key: &[u8]| by_shard[hasher.shard_of(SlotId::of_key(key))].push(KeyName::from_slice(key));
         for (command, args) in commands {
             one_db &= !command.spec.spans_databases;
             route::keys(command, args).into_iter().for_each(&mut add);

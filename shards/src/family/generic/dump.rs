@@ -51,12 +51,18 @@ const SHORT_PAYLOAD_BYTES: usize = 128;
 /// A value in the form that DUMP returns and RESTORE accepts. MIGRATE sends the same.
 pub fn dump_payload(value: Value<'_>) -> Vec<u8> {
     let mut payload = Vec::with_capacity(SHORT_PAYLOAD_BYTES);
-    payload.push(value_type(value));
-    encode_value(value, Compression::Lzf, &mut payload);
-    payload.extend_from_slice(&version_of(payload[0]).to_le_bytes());
-    let crc = crc64(0, &payload);
-    payload.extend_from_slice(&crc.to_le_bytes());
+    dump_into(value, &mut payload);
     payload
+}
+
+/// Replaces the contents of `payload` with the value's [`dump_payload`].
+pub fn dump_into(value: Value<'_>, payload: &mut Vec<u8>) {
+    payload.clear();
+    payload.push(value_type(value));
+    encode_value(value, Compression::Lzf, payload);
+    payload.extend_from_slice(&version_of(payload[0]).to_le_bytes());
+    let crc = crc64(0, payload);
+    payload.extend_from_slice(&crc.to_le_bytes());
 }
 
 /// The type and value in a payload; `None` if its version or checksum is wrong.

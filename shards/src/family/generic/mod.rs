@@ -9,7 +9,7 @@ mod object;
 mod sort;
 
 pub use super::scan::{ScanOptions, Scanned};
-pub use dump::dump_payload;
+pub use dump::{dump_into, dump_payload};
 pub(crate) use expire::{Condition, Unit};
 pub use iterate::{SlotScan, scan_slots};
 pub use keys::{DEL, copy_of};
