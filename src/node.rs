@@ -577,6 +577,8 @@ pub fn new_core(id: usize, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox
         later_messages: LaterMessages::default(),
         block_until: None,
         inbox,
+        slots_are_new: false,
+        closed_slots: Vec::new(),
         to_save: Vec::new(),
         to_rewrite: false,
         loading: false,

@@ -6,6 +6,7 @@ mod harness;
 use harness::clusters::{Clustered, id, lone, state};
 use harness::{Client, Program, Server, Value, ok, wait_until};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 const KVCORE: Program = Program::Kvcore { cores: 2 };
 const SINGLE: [&str; 2] = ["--cluster-single-node", "yes"];
@@ -272,5 +273,54 @@ fn a_transaction_does_not_hide_its_keys_from_the_cluster() {
     for (first, second) in ["GET {la2}", "DBSIZE"].into_iter().flat_map(|it| [(it, "RESET"), (it, "COUNTKEYSINSLOT 0")]) {
         ["MULTI", first, &format!("CLUSTER {second}")].into_iter().for_each(|line| _ = client.run(line));
         assert!(client.run("EXEC").items()[1].is_error(), "{first}, {second}");
+    }
+}
+
+/// Sends `command` and, `delay_us` later, a write of `key` on another connection. Exactly one of the two may succeed.
+#[track_caller]
+fn race(clients: &mut [Client; 2], command: &[&str], key: &str, delay_us: u64) {
+    clients[0].send(command);
+    let until = Instant::now() + Duration::from_micros(delay_us);
+    while Instant::now() < until {}
+    let (written, decided) = (clients[1].command(&["SET", key, "1"]), clients[0].reply());
+    assert_ne!(written.is_error(), decided.is_error(), "{command:?}: {decided}; SET: {written}");
+}
+
+/// Regression: any new slot map reopened a slot whose keys had been counted, and only SETSLOT closed one.
+#[test]
+fn no_write_slips_into_a_slot_that_is_given_up_as_empty() {
+    for cores in [1, 3] {
+        let clustered = Clustered::with(&[Program::Kvcore { cores }; 3], 0, &[]);
+        let (from, to) = (&clustered.nodes[0], id(&clustered.nodes[1]));
+        let (mut clients, mut other) = ([from.client(), from.client()], from.client());
+        let slots: BTreeMap<i64, u64> =
+            (0..900).map(|key| (other.run(&format!("CLUSTER KEYSLOT {key}")).integer(), key)).collect();
+        for (slot, key) in slots.range(..5000) {
+            other.send(&["CLUSTER", "SETSLOT", "5000", "STABLE"]);
+            race(&mut clients, &["CLUSTER", "SETSLOT", &slot.to_string(), "NODE", &to], &key.to_string(), *key);
+            assert!(!other.reply().is_error());
+        }
+        for command in ["FLUSHSLOTS", "RESET"] {
+            let node = lone(Program::Kvcore { cores }, &SINGLE);
+            wait_until("the node serves", || !node.client().run("GET k").is_error());
+            race(&mut [node.client(), node.client()], &["CLUSTER", command], "k", 100);
+        }
+    }
+}
+
+#[test]
+fn slots_reopen_after_a_refusal_in_a_transaction_and_without_a_client() {
+    let node = lone(KVCORE, &SINGLE);
+    let mut client = node.client();
+    wait_until("the node serves", || !client.run("SET k 1").is_error());
+    for _ in 0..50 {
+        let mut leaving = node.client();
+        leaving.send(&["CLUSTER", "FLUSHSLOTS"]);
+        leaving.reset();
+    }
+    let replies = client.pipeline(&[vec!["MULTI"], vec!["CLUSTER", "FLUSHSLOTS"], vec!["ECHO", "next"], vec!["EXEC"]]);
+    assert!(replies[3].items()[0].text().starts_with("ERR DB must be empty") && replies[3].items()[1].text() == "next");
+    for key in ["a", "b", "c", "d"] {
+        wait_until("the slot is open", || !client.command(&["SET", key, "2"]).is_error());
     }
 }

@@ -299,8 +299,6 @@ impl Cluster {
 
     pub fn set_slot(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let args = question.args;
-        // The cores keep the slot closed until they get a new map, so publish one even on error.
-        self.is_map_old = true;
         if self.is_replica() {
             return Err(Error::Text("ERR Please use SETSLOT only with masters."));
         }

@@ -11,6 +11,7 @@ use crate::config::values::EndpointType;
 use kvshard::Error;
 use kvshard::keyspace::slot::{SLOTS, SlotId};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// An index into [`SlotMap::endpoints`].
 type Index = u16;
@@ -22,7 +23,7 @@ pub struct SlotMap {
     /// Slots whose keys this node serves as if there were no cluster.
     plain: SlotSet,
     /// The owner of each slot, or [`NOBODY`].
-    owners: Box<[Index]>,
+    owners: Arc<[Index]>,
     endpoints: Vec<Endpoint>,
     own: Index,
     /// The node whose slots this node has: itself, or the primary that it follows.
@@ -36,8 +37,15 @@ pub struct SlotMap {
     channels_when_down: bool,
     /// Slots that another node is about to take over, or just has. Their clients wait for the next map.
     leaving: SlotSet,
-    /// A slot that is about to change owner. No key may be written to it until the next map arrives.
-    closed: Option<SlotId>,
+    /// See [`SlotMap::closing`].
+    closed: Vec<Closed>,
+}
+
+/// Slots that the node gives up if they are empty. No key may be created between the count and that decision.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Closed {
+    Slot(SlotId),
+    All,
 }
 
 /// Where clients find a node.
@@ -138,15 +146,23 @@ impl SlotMap {
             reads_when_down: config.cluster_allow_reads_when_down,
             channels_when_down: config.cluster_allow_pubsubshard_when_down,
             leaving,
-            closed: None,
+            closed: Vec::new(),
         }
     }
 
-    /// A copy of this map that refuses all commands on `slot`.
-    pub fn closing(&self, slot: SlotId) -> SlotMap {
-        let mut map = SlotMap { closed: Some(slot), ..self.clone() };
-        map.plain.remove(slot);
-        map
+    /// This map, except that commands on closed slots of this node wait. Those on a migrating slot go on: they create no keys.
+    pub fn closing(self: Arc<Self>, closed: &[Closed]) -> Arc<SlotMap> {
+        if closed.is_empty() {
+            return self;
+        }
+        let mut map = SlotMap { closed: closed.to_vec(), ..Arc::unwrap_or_clone(self) };
+        for closed in closed {
+            match closed {
+                Closed::Slot(slot) => _ = map.plain.remove(*slot),
+                Closed::All => map.plain = SlotSet::default(),
+            }
+        }
+        Arc::new(map)
     }
 
     /// Whether any node has the slot.
@@ -194,9 +210,6 @@ impl SlotMap {
         if self.leaving.contains(slot) && !wanted.is_channel {
             return Verdict::Later;
         }
-        if self.closed == Some(slot) {
-            return Verdict::Refuse(TRY_AGAIN);
-        }
         let leaves_to = self.migrating.get(&slot).filter(|_| owner == self.own);
         let arrives = leaves_to.is_none() && self.importing.contains(slot);
         if wanted.spans_databases && (leaves_to.is_some() || (arrives && wanted.asks)) {
@@ -211,6 +224,10 @@ impl SlotMap {
         }
         if arrives && wanted.asks {
             return if wanted.has_several { Verdict::ByKeys(ByKeys::Arriving) } else { Verdict::Serve };
+        }
+        let is_closed = self.closed.contains(&Closed::Slot(slot)) || self.closed.contains(&Closed::All);
+        if owner == self.own && is_closed && !wanted.is_channel {
+            return Verdict::Later;
         }
         let may_read = (wanted.reads_replica || wanted.is_channel) && !wanted.writes;
         if owner == self.own || (may_read && owner == self.shard) {

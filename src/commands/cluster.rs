@@ -4,8 +4,9 @@
 //! counts, which only the cores know.
 
 use super::help::{container, write_help, wrong_form};
+use crate::cluster::Cluster;
 use crate::cluster::requests::{Known, Request, ranges_named, slot};
-use crate::cluster::{Cluster, slot_map};
+use crate::cluster::slot_map::Closed;
 use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand, NodeHandler};
@@ -16,7 +17,6 @@ use kvshard::keyspace::KeyName;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::number::parse_i64;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
-use std::sync::Arc;
 
 pub static COMMANDS: &[&NodeCommand] = &[
     &ASKING,
@@ -165,22 +165,30 @@ pub(super) fn tell(c: &mut Call<'_>, request: Request) -> Result<Action, Error> 
     Ok(Action::Gather(Gather::of_cluster(question(c, request)?)))
 }
 
-/// Like `tell`, for a command that is refused if keys exist. All cores close `slot` before counting its keys, and keep it closed
-/// until the answer arrives. A shard whose keys are away counts as not empty.
+/// Like `tell`, for a command that is refused if there are keys in `slot` or, without one, in the node. Slots of this node are
+/// closed from before the count until after the decision. All cores close them before any counts, as a core may write to
+/// another's shard.
 fn ask_with_keys(c: &mut Call<'_>, request: Request, slot: Option<SlotId>) -> Result<Action, Error> {
-    let mut question = question(c, request)?;
-    let count = move |core: &mut Core| {
-        if let (Some(slot), Some(map)) = (slot, &core.slots) {
-            core.slots = Some(Arc::new(slot_map::SlotMap::closing(map, slot)));
-        }
-        (core.whole_shard().map_or(1, |shard| shard.key_count()), core.count_in_slots(slot.into_iter()))
-    };
+    let asking = count_and_ask(question(c, request)?, slot);
+    if slot.zip(c.core.slots.as_ref()).is_some_and(|(slot, map)| map.is_importing(slot)) {
+        return Ok(Action::Gather(asking));
+    }
+    let closed = slot.map_or(Closed::All, Closed::Slot);
+    let next = move |_| asking.finally(move |core| core.open_slots(closed));
+    let closing = Gather::all_then(move |core| core.close_slots(closed), next);
+    Ok(Action::Gather(Gather { outlives_client: true, ..closing.awaiting_all_keys() }))
+}
+
+/// Adds the key counts to a question, and asks it. A shard whose keys are away counts as not empty.
+fn count_and_ask(mut question: ClusterQuestion, slot: Option<SlotId>) -> Gather {
+    let count =
+        move |core: &mut Core| (core.whole_shard().map_or(1, |shard| shard.key_count()), core.count_in_slots(slot.into_iter()));
     let next = move |counts: Vec<(usize, usize)>| {
         let (keys, in_slot): (Vec<usize>, Vec<usize>) = counts.into_iter().unzip();
         (question.known.keys, question.known.count_in_slot) = (keys.iter().sum(), in_slot.iter().sum());
         Gather::of_cluster(question)
     };
-    Ok(Action::Gather(Gather { outlives_client: true, ..Gather::all_then(count, next).awaiting_all_keys() }))
+    Gather { outlives_client: true, ..Gather::all_then(count, next).awaiting_all_keys() }
 }
 
 // ---- showing ----

@@ -198,6 +198,19 @@ impl Gather {
         Gather { asks: AsksPeers::Transfer(Box::new(transfer)), ..Gather::all(|_| (), |_, _, _, _| Ok(())).on(Vec::new()) }
     }
 
+    /// Runs `job` on every core before the reply leaves, also if the command fails or its client has gone. So no `finish` of this
+    /// gathering, or of those that follow it, may use the connection.
+    pub fn finally(self, job: impl Fn(&mut Core) + Send + Sync + 'static) -> Gather {
+        let finish: Finish = Box::new(move |core, connection, parts, reply| {
+            let answer = match (self.finish)(core, connection, parts, reply) {
+                Ok(Some(next)) => return Ok(Some(next.finally(job))),
+                ended => ended.map(|_| std::mem::take(reply.out)),
+            };
+            Ok(Some(Gather::all(job, |_, _, _, reply| answer.map(|bytes| reply.encoded(&bytes)))))
+        });
+        Gather { finish, outlives_client: true, ..self }
+    }
+
     pub fn on(mut self, cores: Vec<usize>) -> Gather {
         self.on = On::Cores(cores);
         self

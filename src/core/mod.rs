@@ -25,7 +25,7 @@ pub mod tracking;
 pub mod witness;
 
 use crate::acl::Users;
-use crate::cluster::slot_map::SlotMap;
+use crate::cluster::slot_map::{Closed, SlotMap};
 use crate::config::Config;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::durability::{Mark, Until};
@@ -143,8 +143,12 @@ pub struct Core {
     /// A copy of [`Replication::is_replica`](crate::exchange::replication::Replication::is_replica), by which this core sees that the role has changed.
     /// Refreshed only by `Engine::follow_role`.
     pub is_replica: bool,
-    /// Maps slots to nodes. `None`: the node is not in a cluster. Replaced only by `Engine::follow_slots`.
+    /// Maps slots to nodes. `None`: the node is not in a cluster. Replaced only by [`Core::adopt_slots`].
     pub slots: Option<Arc<SlotMap>>,
+    /// The map has changed since blocked and subscribed clients were checked against it.
+    pub slots_are_new: bool,
+    /// One item for each command under way that has closed slots. They stay closed in newer maps.
+    pub closed_slots: Vec<Closed>,
     /// Saves that were requested on this core and wait for their cut.
     pub to_save: Vec<Saving>,
     /// A rewrite of the append-only file was requested on this core.
@@ -219,6 +223,29 @@ impl Core {
     /// The connections of clients.
     pub fn clients(&self) -> impl Iterator<Item = (usize, &Connection)> {
         self.connections.iter().filter(|(_, connection)| !connection.client.special.has(Special::LOADER))
+    }
+
+    /// Switches to the newest slot map.
+    #[cold]
+    pub fn adopt_slots(&mut self) {
+        let (Some(newest), Some(own)) = (&self.node.slots, &self.slots) else { return };
+        let newest = newest.map().closing(&self.closed_slots);
+        self.slot_uses.reset(|slot| newest.has_channels(slot) != own.has_channels(slot));
+        self.slots_are_new |= newest.version != own.version;
+        self.slots = Some(newest);
+    }
+
+    /// Makes commands on these slots wait until [`Core::open_slots`].
+    pub fn close_slots(&mut self, closed: Closed) {
+        self.closed_slots.push(closed);
+        self.adopt_slots();
+    }
+
+    /// Undoes one [`Core::close_slots`].
+    pub fn open_slots(&mut self, closed: Closed) {
+        let at = self.closed_slots.iter().position(|other| *other == closed).expect("they were closed on every core");
+        self.closed_slots.remove(at);
+        self.adopt_slots();
     }
 
     /// Those of these slots whose keys this core has.

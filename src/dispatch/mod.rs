@@ -108,8 +108,6 @@ pub struct Engine {
     turning_off: bool,
     loader: loading::Loader,
     applier: apply::Applier,
-    /// The slot map has changed, and this core's blocked clients and subscribers have not been notified yet.
-    slots_are_new: bool,
     /// Slots whose keys must be deleted because another node owns them.
     slots_to_drop: Vec<SlotId>,
     /// Keys of importing slots that must not be evicted; see [`Engine::note_import`].
@@ -182,7 +180,6 @@ impl Engine {
             is_slice_due: false,
             loader: loading::Loader::default(),
             applier: apply::Applier::default(),
-            slots_are_new: false,
             slots_to_drop: Vec::new(),
             arriving_keys: HashSet::new(),
             exporting: None,

@@ -209,7 +209,7 @@ impl Engine {
         let refusal =
             Needed::of(&self.core.config, session, [(command, args)].into_iter()).refusal(map, exists(shard, self.core.now));
         // A read that was admitted before the slot left sees the data as it was then.
-        refusal.filter(|error| *error != NOT_YET || command.flags().has(Flags::WRITE))
+        refusal.filter(|error| *error != NOT_YET || command.flags().has(Flags::WRITE) || command.is_script())
     }
 
     /// The cluster error, if any, for an operation that holds all its keys. `exists` tests whether one of them exists in a
@@ -249,20 +249,17 @@ impl Engine {
         if let (Some(newest), Some(own)) = (&self.core.node.slots, &self.core.slots)
             && newest.version() != own.version
         {
-            let newest = newest.map();
-            self.core.slot_uses.reset(|slot| newest.has_channels(slot) != own.has_channels(slot));
-            self.core.slots = Some(newest);
-            self.slots_are_new = true;
+            self.core.adopt_slots();
         }
     }
 
     /// After the slot map has changed, unblocks or unsubscribes the clients whose keys or channels are in slots that this node
     /// has lost.
     pub(super) fn send_away(&mut self) {
-        if !self.slots_are_new || self.core.shard.is_none() {
+        if !self.core.slots_are_new || self.core.shard.is_none() {
             return;
         }
-        self.slots_are_new = false;
+        self.core.slots_are_new = false;
         let (Some(map), Some(shard)) = (self.core.slots.clone(), &mut self.core.shard) else { return };
         let refusal = |waiter: &Waiter| {
             let key = kvshard::keyspace::waiters::awaited_keys(waiter.spec, waiter.args.args()).first().copied()?;
