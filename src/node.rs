@@ -1,5 +1,6 @@
 //! Starting a node, and ending it.
 
+mod cpus;
 mod embedded;
 mod users;
 
@@ -46,6 +47,7 @@ use crate::reactor::{Features, Ring, Wake};
 use crate::sentinel::Sentinel;
 use crate::system::{oom_score, output, process, scheduling};
 use core_affinity::CoreId;
+use cpus::Cpus;
 use crossbeam_channel::{Receiver, Sender};
 use embedded::Embedded;
 use kvshard::Shard;
@@ -156,7 +158,8 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let entrances = Entrances::open(&config, core_ports)?;
     let mut bus = (mode == Mode::Cluster).then(|| open_bus(&config, cores, core_ports)).transpose()?;
     config.replicaof = config.replicaof.or_else(|| bus.as_ref()?.member.primary());
-    let cpus = Cpus::choose(cores, coordinator_cpu);
+    // A Sentinel is mostly idle, and takes no CPU away from the nodes beside it.
+    let cpus = Cpus::choose(if mode.has_data() { cores } else { 0 }, coordinator_cpu);
     let (own, beside) = if mode.has_data() { (None, sentinel) } else { (sentinel, None) };
     let embedded = beside
         .map(|sentinel| Embedded::start(sentinel, &config, &declared.users, config_file.clone(), features, &cpus))
@@ -333,30 +336,6 @@ pub fn new_node(
         evictions: Evictions::default(),
         startup_memory: AtomicU64::new(0),
         relisten: OnceLock::new(),
-    }
-}
-
-/// The CPUs that threads are pinned to.
-struct Cpus {
-    /// For the coordinator and the executor for other nodes. `None`: these are not pinned.
-    own: Option<CoreId>,
-    /// One for each core. Empty: the cores are not pinned.
-    cores: Vec<CoreId>,
-}
-
-impl Cpus {
-    fn choose(cores: usize, coordinator_cpu: Option<usize>) -> Cpus {
-        let mut cpus = core_affinity::get_core_ids().unwrap_or_default();
-        let own = coordinator_cpu.and_then(|cpu| cpus.iter().position(|id| id.id == cpu)).map(|index| cpus.remove(index));
-        if let (Some(cpu), None) = (coordinator_cpu, own) {
-            log::warning(&format!("coordinator-cpu {cpu} is none of the CPUs that this process may use."));
-        }
-        if cores >= cpus.len() {
-            // With no CPU to spare, a pinned core could be delayed by other processes on its CPU, so leave placement to the
-            // scheduler.
-            cpus.clear();
-        }
-        Cpus { own, cores: cpus }
     }
 }
 

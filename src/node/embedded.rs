@@ -54,7 +54,7 @@ impl Embedded {
         node.users = Mutex::new(Arc::new(users::or_of_file(users, of_node, declared_users)?));
         let node = Arc::new(node);
         let (started, running) = mpsc::channel();
-        let (own, cpus) = (node.clone(), Cpus { own: cpus.own, cores: cpus.own.into_iter().collect() });
+        let (own, cpus) = (node.clone(), cpus.of_embedded());
         let body = move || {
             let peers = PeersThread { messages, sentinel: Some(sentinel), bus: None };
             let tell = |wake| drop(started.send(wake));

@@ -1,0 +1,61 @@
+//! Chooses the CPUs that threads are pinned to.
+//!
+//! Several nodes on one machine must not all take the first CPUs. So a node claims each of its cores' CPUs with a socket in the
+//! abstract namespace, which the kernel releases when the process ends. Nodes in other network namespaces do not see the claims.
+
+use crate::observe::log;
+use core_affinity::CoreId;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+pub struct Cpus {
+    /// For the coordinator and the executor for other nodes. `None`: these are not pinned.
+    pub own: Option<CoreId>,
+    /// One for each core. Empty: the cores are not pinned.
+    pub cores: Vec<CoreId>,
+    _claims: Vec<UnixDatagram>,
+}
+
+impl Cpus {
+    pub fn choose(cores: usize, coordinator_cpu: Option<usize>) -> Cpus {
+        let mut cpus = core_affinity::get_core_ids().unwrap_or_default();
+        let own = coordinator_cpu.and_then(|cpu| cpus.iter().position(|id| id.id == cpu)).map(|index| cpus.remove(index));
+        if let (Some(cpu), None) = (coordinator_cpu, own) {
+            log::warning(&format!("coordinator-cpu {cpu} is none of the CPUs that this process may use."));
+        }
+        let (cores, _claims) = claim(&cpus, cores).into_iter().unzip();
+        Cpus { own, cores, _claims }
+    }
+
+    /// For a Sentinel in the node's process: all its threads run where the coordinator does.
+    pub fn of_embedded(&self) -> Cpus {
+        Cpus { own: self.own, cores: self.own.into_iter().collect(), _claims: Vec::new() }
+    }
+}
+
+/// Claims `count` of `cpus`. Claims none if too few are free, or if that would be all: with no CPU to spare, a pinned core could be
+/// delayed by other processes on its CPU, so placement is left to the scheduler.
+fn claim(cpus: &[CoreId], count: usize) -> Vec<(CoreId, UnixDatagram)> {
+    let claim_one = |cpu: &CoreId| {
+        let name = SocketAddr::from_abstract_name(format!("kvcore-cpu-{}", cpu.id)).ok()?;
+        Some((*cpu, UnixDatagram::bind_addr(&name).ok()?))
+    };
+    let claims: Vec<_> = cpus.iter().filter(|_| count < cpus.len()).filter_map(claim_one).take(count).collect();
+    if claims.len() == count { claims } else { Vec::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_on_one_machine_take_different_cpus() {
+        // Numbers that no other process claims.
+        let cpus: Vec<CoreId> = (0..5).map(|cpu| CoreId { id: 10_000 * std::process::id() as usize + cpu }).collect();
+        let numbers = |claims: &[(CoreId, UnixDatagram)]| claims.iter().map(|(cpu, _)| cpu.id % 10).collect::<Vec<_>>();
+        assert!(claim(&cpus, 5).is_empty(), "none would be spare");
+        let (first, second) = (claim(&cpus, 2), claim(&cpus, 2));
+        assert_eq!([numbers(&first), numbers(&second)], [[0, 1], [2, 3]]);
+        assert!(claim(&cpus, 2).is_empty(), "only one is free");
+    }
+}
