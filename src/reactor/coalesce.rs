@@ -7,7 +7,7 @@
 //! some tens of microseconds have passed. A core with spare time answers at once: at up to 70,000 independently arriving requests
 //! a second, waiting would triple the median latency and save a tenth of the CPU. Measured (GET, 50 connections that each wait
 //! for the reply before sending again): 0.73 of redis-server's CPU per request, or 0.9 without waiting. Throughput is the same,
-//! because the client is the bottleneck.
+//! because the client is the bottleneck. A core that stays near its limit all the same waits for half of the connections.
 
 use super::preemption::Preemption;
 use std::time::Duration;
@@ -16,6 +16,8 @@ use std::time::Duration;
 const WITHIN_MAX: Duration = Duration::from_micros(100);
 /// The most completions worth waiting for. Larger batches save little more.
 const MOST: u32 = 32;
+/// Fewer active connections than these are not made to wait for each other.
+const ACTIVE_MIN: u32 = 8;
 /// How long load is measured before the next decision.
 const WINDOW_NANOS: u64 = 2_000_000;
 /// CPU use, in percent of a window, at which a core starts coalescing, and at which it keeps coalescing.
@@ -81,7 +83,9 @@ impl Coalescer {
     fn next_window(&mut self, now: u64, passed: u64, cpu: u64) {
         let percent = (cpu - self.cpu_at_begin).saturating_mul(100) / passed;
         let enough = if self.wanted > 1 { KEEP_PERCENT } else { BEGIN_PERCENT };
-        self.wanted = if percent >= enough { (self.active / 4).clamp(1, MOST) } else { 1 };
+        let is_still_busy = self.wanted > 1 && percent >= BEGIN_PERCENT;
+        let batch = self.active / if is_still_busy { 2 } else { 4 };
+        self.wanted = if percent >= enough && self.active >= ACTIVE_MIN { batch.min(MOST) } else { 1 };
         self.within = Duration::from_micros(2 * u64::from(self.active)).min(WITHIN_MAX);
         self.preemption.measured(now, passed, self.local, percent);
         self.window = self.window.wrapping_add(1).max(1);
@@ -115,7 +119,8 @@ mod tests {
     #[test]
     fn a_busy_core_waits_for_a_quarter_of_its_active_connections() {
         let mut coalescer = Coalescer::new();
-        assert_eq!(decided(&mut coalescer, 3, 20, 80), 5);
+        assert_eq!(decided(&mut coalescer, 1, 20, 80), 5);
+        assert_eq!(decided(&mut coalescer, 1, 20, 80), 10, "a quarter has brought no relief");
         assert!(!coalescer.preemption.defers(), "the clients are on other machines");
         assert_eq!(decided(&mut coalescer, 1, 20, 50), 5, "it goes on a little below");
         assert_eq!(decided(&mut coalescer, 1, 20, 40), 1);
