@@ -5,7 +5,7 @@
 //! other nodes (WAIT), the peers executor takes the role of the shard.
 
 use super::Engine;
-use super::mesh::{Origin, Request};
+use super::mesh::Origin;
 use super::route;
 use crate::core::client::Blocked;
 use crate::core::connection::{Connection, Stall};
@@ -133,7 +133,7 @@ impl Engine {
         if shard == self.core.id {
             self.with_shard_or_later(move |shard| shard.waiters.remove(client));
         } else {
-            self.mesh.request(shard, Request::Unwait(client));
+            self.end_wait_elsewhere(shard, client);
         }
     }
 

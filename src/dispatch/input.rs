@@ -30,7 +30,7 @@ const SCRIPTS_AHEAD_MIN: usize = 2;
 /// Bytes of output, and time, that one connection's commands may use in a row. Then their replies are sent and other connections
 /// get their turn.
 const TURN_OUTPUT_MAX: usize = 256 << 10;
-const TURN_NANOS_MAX: u64 = 1_000_000;
+pub(super) const TURN_NANOS_MAX: u64 = 1_000_000;
 /// Replies of at least this many bytes are moved into an empty output buffer instead of being copied.
 const TAKEN_BYTES_MIN: usize = 1 << 20;
 /// Capacity, in argument positions, that the pipeline's buffers may keep from one cron run to the next.

@@ -6,7 +6,7 @@
 //! its shard back, waiting for at most one command. Under load all cores are awake, and commands travel in batches.
 //!
 //! A command must not leave follow-up work for the sleeping core. So only commands with nothing to log, replicate, save, or serve
-//! to blocked clients run this way.
+//! to blocked clients run this way. Operations use such shards too: see [`asleep`](super::lending::asleep).
 
 use super::Engine;
 use super::gate::NodeSpecial;
@@ -37,11 +37,6 @@ impl Engine {
         true
     }
 
-    /// Takes the shard back after the core has slept.
-    pub fn take_shard_back(&mut self) {
-        self.core.shard = Some(self.mesh.take_back());
-    }
-
     /// Runs a command on the shard of core `owner`, if that core sleeps and the command leaves it no follow-up work.
     #[inline]
     pub(super) fn run_asleep(
@@ -61,12 +56,8 @@ impl Engine {
         if command.flags().any(Flags::BLOCKING.with(Flags::MAY_REPLICATE)) || command.plan == Plan::Cursor {
             return false;
         }
-        // For a migrating slot, only the shard's own core decides whether the command is redirected.
-        if self.may_be_elsewhere(command, key) {
-            return false;
-        }
-        let Some(shard) = self.mesh.borrow(owner) else { return false };
         let db = connection.client.db();
+        let Some(shard) = self.borrow_for(owner, command, key) else { return false };
         let is_past = |key: &Key<'_>| shard.is_overdue(db, key, self.core.now);
         // Even a read deletes an expired key or field.
         let finds_past = || match key {
@@ -75,7 +66,9 @@ impl Engine {
             None => uses.iter().any(|used| is_past(&self.core.scratch.hasher.key(args.at(used.index)))),
         };
         let changes_nothing = || command.flags().has(Flags::READONLY) && !finds_past();
-        if !(self.leaves_nothing(&shard) || changes_nothing()) {
+        let is_awaited =
+            !shard.waiters.is_empty() && key.is_none_or(|key| shard.waiters.waiter(db, key.key(args).bytes, 0).is_some());
+        if !((!is_awaited && self.leaves_nothing_but_waiters(&shard)) || changes_nothing()) {
             self.mesh.put_back(owner, shard);
             return false;
         }
@@ -86,20 +79,41 @@ impl Engine {
         true
     }
 
+    /// The shard of core `owner`, if that core sleeps. Not for a migrating slot: only the shard's own core decides whether the
+    /// command is redirected.
+    #[inline]
+    pub(super) fn borrow_for(&mut self, owner: usize, command: &'static Registered, key: Option<KeyHint>) -> Option<Box<Shard>> {
+        let shard = self.mesh.borrow(owner)?;
+        // Keys may have left the shard under a map that is newer than this core's.
+        self.follow_slots();
+        if !self.may_be_elsewhere(command, key) {
+            return Some(shard);
+        }
+        self.mesh.put_back(owner, shard);
+        None
+    }
+
     /// Whether a write to `shard` needs no follow-up work (logging, replication, snapshots, notifications) and no eviction.
     pub(super) fn leaves_nothing(&self, shard: &Shard) -> bool {
+        shard.waiters.is_empty() && self.leaves_nothing_but_waiters(shard)
+    }
+
+    /// Like [`Engine::leaves_nothing`], except that clients may be blocked on keys of the shard.
+    pub(super) fn leaves_nothing_but_waiters(&self, shard: &Shard) -> bool {
         let is_special = NodeSpecial { memory_limited: false, ..self.special }.any();
         let has_room = !self.special.memory_limited || memory::used() <= self.core.config.maxmemory;
-        let is_heard_of = !shard.waiters.is_empty() || shard.tracking.is_used();
-        !shard.effects.enabled && !shard.is_cutting() && !is_heard_of && !is_special && has_room
+        !shard.effects.enabled && !shard.is_cutting() && !shard.tracking.is_used() && !is_special && has_room
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::cluster::Cluster;
+    use crate::config::Config;
     use crate::dispatch::block::tests::blpop;
     use crate::dispatch::mesh::{Doorbell, meshes};
-    use crate::dispatch::route::KeyHint;
+    use crate::dispatch::route::{KeyHint, only_key};
+    use crate::exchange::slots::NewestSlots;
     use crate::persistence::segment::testing::groups;
     use crate::reactor::Wake;
     use crate::simulation::node::{REGISTRY, lone_engine, run_on};
@@ -133,6 +147,27 @@ mod tests {
             let get = REGISTRY.find(args.args()).expect("a command");
             assert_eq!(engine.run_asleep(index, 1, get, args.args(), Some(hint), &[]), is_read);
         }
+    }
+
+    /// With its old map the borrower would take a key that has just migrated for missing.
+    #[test]
+    fn a_borrower_judges_by_the_newest_slot_map() {
+        let (mut engine, _to_peers) = lone_engine();
+        let config = Config { cluster_enabled: true, cluster_single_node: true, ..Config::default() };
+        let mut cluster = Cluster::new(1 << 40, 1, Arc::new(config), None);
+        let not_serving = cluster.new_map();
+        cluster.open(1 << 40, &[]);
+        cluster.tick(2 << 40);
+        engine.core.slots = Some(cluster.new_map());
+        engine.mesh = meshes(2, Arc::new([(); 2].map(|()| Doorbell::new(Wake::simulated())).into())).remove(0);
+        assert!(engine.leave_shard() && engine.mesh.sleep());
+        let args = ArgsBuf::from_line("GET a");
+        let get = REGISTRY.find(args.args()).expect("a command");
+        let key = only_key(get, args.args(), &engine.core.scratch.hasher);
+        let shard = engine.borrow_for(0, get, key).expect("the slot is served");
+        engine.mesh.put_back(0, shard);
+        Arc::get_mut(&mut engine.core.node).expect("one core").slots = Some(NewestSlots::new(not_serving));
+        assert!(engine.borrow_for(0, get, key).is_none());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Connection setup and teardown, and a core's periodic work.
 
 use super::gate::{DiskError, NodeSpecial};
+use super::input::TURN_NANOS_MAX;
 use super::mesh::{Adopted, Answer, Request};
 use super::stalled::WaitsFor;
 use super::{Engine, Rest};
@@ -312,11 +313,16 @@ impl Engine {
     /// A command that has to wait again does not count: it may wait for seconds, and [`Engine::sleep`] has it retried every
     /// millisecond. Only memory that other cores are freeing is worth polling for without a pause.
     pub fn resume_connections(&mut self) -> bool {
-        let mut is_busy = false;
+        let (mut is_busy, mut turn_ends) = (false, None);
         while !self.core.to_resume.is_empty() {
             for index in std::mem::take(&mut self.core.to_resume) {
                 let before = self.core.connections.get(index).map(|connection| connection.link.pending_input());
                 self.continue_input(index);
+                // An operation that has its keys at once resumes its connection again: a long pipeline must not fill the turn.
+                if !self.operations.own_answers.is_empty() {
+                    let now = self.clock.nanos();
+                    is_busy |= now < *turn_ends.get_or_insert(now + TURN_NANOS_MAX) && self.take_own_answers();
+                }
                 let waits_again = self.core.connections.get(index).is_some_and(|connection| {
                     connection.stall == Stall::BackPressure && Some(connection.link.pending_input()) == before
                 });

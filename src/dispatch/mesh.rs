@@ -4,6 +4,7 @@
 //! never waits behind a request. Messages are collected during a turn and flushed at its end. Those that do not fit stay with the
 //! sender, which then accepts no new work for that target. A core is woken only if it has announced that it sleeps.
 
+use super::lending::asleep::Reserved;
 use super::lending::{Grant, LockRequest, Release};
 use super::pause::PauseId;
 use super::route::KeyHint;
@@ -267,11 +268,13 @@ pub struct Doorbell {
     wake: Wake,
     /// The core's shard while it sleeps; see [`lend`](super::lend).
     shard: AtomicCell<Option<Box<Shard>>>,
+    /// The shard's place instead, while it is reserved.
+    reserved: AtomicCell<Option<Box<Reserved>>>,
 }
 
 impl Doorbell {
     pub fn new(wake: Wake) -> Self {
-        Doorbell { asleep: AtomicBool::new(false), wake, shard: AtomicCell::new(None) }
+        Doorbell { asleep: AtomicBool::new(false), wake, shard: AtomicCell::new(None), reserved: AtomicCell::new(None) }
     }
 
     /// Wakes the core from a thread that has no ring.
@@ -509,11 +512,14 @@ impl Mesh {
     }
 
     /// Takes this core's shard back. If another core is using it, waits, for at most one command.
-    pub fn take_back(&self) -> Box<Shard> {
+    pub fn take_back(&self) -> Reserved {
         let backoff = Backoff::new();
         loop {
             if let Some(shard) = self.bells[self.own].shard.take() {
-                return shard;
+                return Reserved { shard, lock: None };
+            }
+            if let Some(reserved) = self.take_reserved(self.own) {
+                return reserved;
             }
             // Spin first, then yield: the borrower may have been preempted on this CPU.
             backoff.snooze();
@@ -529,6 +535,21 @@ impl Mesh {
 
     pub fn put_back(&self, owner: usize, shard: Box<Shard>) {
         self.bells[owner].shard.store(Some(shard));
+    }
+
+    /// Like [`Mesh::put_back`], but the shard cannot be borrowed again.
+    pub fn reserve(&self, owner: usize, reserved: Reserved) {
+        self.bells[owner].reserved.store(Some(Box::new(reserved)));
+    }
+
+    pub fn take_reserved(&self, owner: usize) -> Option<Reserved> {
+        self.bells[owner].reserved.take().map(|reserved| *reserved)
+    }
+
+    /// Whether `target` has taken all of this core's requests from the queue.
+    pub fn has_read_all(&self, target: usize) -> bool {
+        let Peer { batch, requests: Lane { queue, backlog }, .. } = &self.peers[target];
+        batch.items.is_empty() && backlog.is_empty() && queue.as_ref().is_none_or(|queue| queue.slots() == QUEUE)
     }
 }
 

@@ -61,6 +61,7 @@ impl Engine {
     }
 
     /// Handles this core's answers to itself; true if there were any.
+    #[inline]
     pub fn take_own_answers(&mut self) -> bool {
         let mut any = false;
         while let Some(answer) = self.operations.own_answers.pop_front() {

@@ -115,7 +115,7 @@ impl<K: Kernel> Runtime<K> {
         loop {
             self.follow_listening();
             let mut busy = self.engine.turn();
-            let has_completed = self.complete_all();
+            let has_completed = self.complete_all(&mut busy);
             busy |= self.engine.read_mail();
             busy |= self.engine.read_inbox();
             busy |= self.engine.resume_connections();
@@ -242,7 +242,8 @@ impl<K: Kernel> Runtime<K> {
     }
 
     /// Handles all completions in their order, after prefetching the keys that the received commands name. False: there were none.
-    fn complete_all(&mut self) -> bool {
+    /// Sets `busy` if an operation has advanced.
+    fn complete_all(&mut self, busy: &mut bool) -> bool {
         let (mut completions, mut any) = (std::mem::take(&mut self.completions), false);
         loop {
             completions.extend(std::iter::from_fn(|| self.ring.next_completion()).take(READS_MAX));
@@ -255,7 +256,11 @@ impl<K: Kernel> Runtime<K> {
                 })),
             }
             any = true;
-            completions.drain(..).for_each(|completion| self.complete(completion));
+            for completion in completions.drain(..) {
+                self.complete(completion);
+                // An operation that holds keys of a sleeping core ends before the next client needs that shard.
+                *busy |= self.engine.take_own_answers();
+            }
         }
         self.completions = completions;
         any

@@ -3,7 +3,7 @@
 //! [`locks`](super::locks) decides which operation is granted and which waits; this module moves the entries.
 
 use super::locks::Decision;
-use super::{Grant, Lent, LockRequest, LogSwitch, MovedEntry, Release, Returned, Scope};
+use super::{Grant, Keys, Lent, LockRequest, LogSwitch, MovedEntry, Release, Returned, Scope};
 #[cfg(test)]
 use crate::core::witness::{Event, tell};
 use crate::dispatch::Engine;
@@ -122,16 +122,8 @@ impl Engine {
             }
             // An operation that needs no key here has not kept others from claiming the shard.
             Returned::Entries { keys, .. } if keys.is_empty() => {}
-            Returned::Entries { keys, entries, journals, changed, notes, wait } => {
-                let shard = self.core.shard.as_mut().expect("a shard with locked keys is in place");
-                entries.into_iter().for_each(|(db, entry)| shard.install(db, entry));
-                changed.iter().for_each(|change| shard.changed_elsewhere(change));
-                // Install the journals after reporting the changes: the journals already contain them.
-                shard.journals.install(journals);
-                notes.iter().for_each(|note| shard.tracking.repeat(&shard.hasher, note));
-                if let Some((waiter, keys)) = wait.filter(|(waiter, _)| !waiter.is_claimed()) {
-                    shard.waiters.add(waiter, keys.iter().map(|key| &**key));
-                }
+            Returned::Entries { .. } => {
+                let keys = install_returned(self.core.shard.as_mut().expect("a shard with locked keys is in place"), returned);
                 #[cfg(test)]
                 tell(Event::Lent { core: self.core.id, ticket, entries: 0 });
                 self.locks.release_keys(ticket, &keys);
@@ -147,7 +139,7 @@ impl Engine {
 }
 
 /// Takes the entries of `keys`, and the clients that wait for them, out of a shard. `db`: `None` for all databases.
-fn lend_entries(shard: &mut Shard, keys: &[KeyName], db: Option<usize>) -> Lent {
+pub(super) fn lend_entries(shard: &mut Shard, keys: &[KeyName], db: Option<usize>) -> Lent {
     let dbs = db.map_or(0..shard.dbs.len(), |db| db..db + 1);
     let (mut entries, mut waiters): (Vec<MovedEntry>, _) = (Vec::with_capacity(keys.len()), Vec::new());
     let mut journals = Vec::new();
@@ -163,6 +155,20 @@ fn lend_entries(shard: &mut Shard, keys: &[KeyName], db: Option<usize>) -> Lent 
         }
     }
     Lent::Entries { entries, waiters, journals }
+}
+
+/// Puts entries that were lent back into their shard, and returns their keys.
+pub(super) fn install_returned(shard: &mut Shard, returned: Returned) -> Keys {
+    let Returned::Entries { keys, entries, journals, changed, notes, wait } = returned else { unreachable!("entries were lent") };
+    entries.into_iter().for_each(|(db, entry)| shard.install(db, entry));
+    changed.iter().for_each(|change| shard.changed_elsewhere(change));
+    // Install the journals after reporting the changes: the journals already contain them.
+    shard.journals.install(journals);
+    notes.iter().for_each(|note| shard.tracking.repeat(&shard.hasher, note));
+    if let Some((waiter, keys)) = wait.filter(|(waiter, _)| !waiter.is_claimed()) {
+        shard.waiters.add(waiter, keys.iter().map(|key| &**key));
+    }
+    keys
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@
 //! every interleaving of a few operations.
 
 pub mod apart;
+pub mod asleep;
 mod borrower;
 mod lender;
 pub mod locks;

@@ -22,7 +22,7 @@ use crate::dispatch::answer::Answered;
 use crate::dispatch::block::new_waiter;
 use crate::dispatch::execute::{Counted, Execution};
 use crate::dispatch::log::BlockLog;
-use crate::dispatch::mesh::{OperationId, Request};
+use crate::dispatch::mesh::OperationId;
 use crate::dispatch::operations::{Caller, Operation};
 use crate::dispatch::resume::Standing;
 use crate::dispatch::{Engine, route};
@@ -197,9 +197,11 @@ impl Engine {
         let lends = spanning.block.apart.is_none();
         let requests = spanning.borrower.ask(id, lends, spanning.check_watch);
         self.hops_outstanding += requests.len();
+        let caller = spanning.caller;
+        let is_next = self.is_alive(caller) && self.core.connections[caller.index].link.reorder.is_empty();
         // Remote shards first: their answers travel while this core's own shard is asked.
         let (own, others): (Vec<_>, Vec<_>) = requests.into_iter().partition(|(shard, _)| *shard == self.core.id);
-        others.into_iter().for_each(|(shard, request)| self.mesh.request(shard, Request::Lock(Box::new(request))));
+        others.into_iter().for_each(|(shard, request)| self.lock_elsewhere(shard, request, is_next));
         own.into_iter().for_each(|(_, request)| self.lock(request));
     }
 
@@ -646,7 +648,7 @@ impl Engine {
         if shard_id == self.core.id {
             self.release(release);
         } else {
-            self.mesh.request(shard_id, Request::Release(Box::new(release)));
+            self.release_elsewhere(shard_id, release);
         }
     }
 }

@@ -25,10 +25,10 @@ impl Engine {
         (command, args): (&'static Registered, Args<'_>),
         key: Option<KeyHint>,
     ) -> bool {
-        if owner == self.core.id || self.last_stamp < self.sends_scripts_until || self.may_be_elsewhere(command, key) {
+        if owner == self.core.id || self.last_stamp < self.sends_scripts_until {
             return false;
         }
-        let Some(mut shard) = self.mesh.borrow(owner) else { return false };
+        let Some(mut shard) = self.borrow_for(owner, command, key) else { return false };
         let mut reply = None;
         // A script may evict keys before it starts, and only a shard's own core may do that.
         if !self.special.memory_limited && self.leaves_nothing(&shard) {
