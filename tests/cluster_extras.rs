@@ -324,3 +324,16 @@ fn slots_reopen_after_a_refusal_in_a_transaction_and_without_a_client() {
         wait_until("the slot is open", || !client.command(&["SET", key, "2"]).is_error());
     }
 }
+
+/// Regression: a shard that was lent at that moment counted as not empty.
+#[test]
+fn a_transaction_without_keys_waits_for_lent_shards() {
+    let node = lone(KVCORE, &[]);
+    let (mut client, mut other) = (node.client(), node.client());
+    for _ in 0..30 {
+        other.send_raw("DBSIZE\r\n".repeat(50).as_bytes());
+        let replies = client.pipeline(&[vec!["MULTI"], vec!["CLUSTER", "RESET"], vec!["EXEC"]]);
+        assert_eq!(replies[2].items(), [Value::ok()]);
+        (0..50).for_each(|_| assert_eq!(other.reply(), Value::Integer(0)));
+    }
+}

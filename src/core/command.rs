@@ -98,7 +98,7 @@ pub type Part = Box<dyn Any + Send>;
 /// A job for several cores, and the function that makes the reply from their results.
 pub struct Gather {
     pub on: On,
-    /// Counts as [`Needs::Nothing`] inside EXEC, where the job might otherwise wait for its own transaction.
+    /// Counts as [`Needs::Nothing`] in a transaction or script that holds keys: the job might otherwise wait for that one.
     pub needs: Needs,
     /// What the executor for other nodes has to do before `finish` runs.
     pub asks: AsksPeers,

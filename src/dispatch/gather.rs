@@ -3,6 +3,7 @@
 
 use super::Engine;
 use super::lending::locks::Parked;
+use super::lending::operation::Spanning;
 use super::mesh::{Answer, Job, OperationId, Request};
 use super::operations::{Caller, Operation};
 use crate::core::command::{AsksPeers, Finish, Gather, Needs, On, OwnPart, Part};
@@ -63,7 +64,8 @@ impl Engine {
             AsksPeers::Transfer(_) => true,
         };
         let (args, due) = (args.to_buf(), cores.len() + usize::from(asks_peers));
-        let needs = if parent.is_some() { Needs::Nothing } else { gather.needs };
+        let may_wait = parent.is_none_or(|id| self.operations.spanning_ref(id).is_some_and(Spanning::holds_nothing));
+        let needs = if may_wait { gather.needs } else { Needs::Nothing };
         let (finish, outlives_client) = (gather.finish, gather.outlives_client);
         let gathering = Gathering { caller, due, parts, finish, outlives_client, parent, command, args, nanos, job_nanos: 0 };
         let id = self.operations.add(self.core.id, Operation::Gathering(Box::new(gathering)));

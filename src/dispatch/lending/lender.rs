@@ -280,6 +280,21 @@ mod tests {
         assert!(shard.key_count() == 0 && shard.watch_is_broken(ClientId(1), 1000));
     }
 
+    /// The key is missing both before and after the operation.
+    #[test]
+    fn writing_and_deleting_a_lent_key_breaks_a_watch_from_after_its_expiry() {
+        let (mut engine, _to_peers) = lone_engine();
+        let mut scratch = engine.core.new_scratch();
+        let shard = engine.core.shard.as_mut().expect("nothing is lent");
+        run_on(shard, "SET a 1 PXAT 5");
+        shard.watch_key(ClientId(1), 0, b"a", 1000);
+        drop(lend_entries(shard, &wants_a(9).scope.into_keys(), Some(0)));
+        scratch.begin_recording();
+        ["SET a 2", "DEL a"].into_iter().for_each(|line| run_on(&mut scratch, line));
+        scratch.end_recording().iter().for_each(|change| shard.changed_elsewhere(change));
+        assert!(shard.watch_is_broken(ClientId(1), 1000));
+    }
+
     /// Regression: nothing expired on a core that lent its shard more often than its cron ran.
     #[test]
     fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_lent_again() {

@@ -68,6 +68,11 @@ impl Spanning {
         self.borrower.needs.iter()
     }
 
+    /// Whether the operation is a transaction without keys, for which no other can be waiting.
+    pub(in crate::dispatch) fn holds_nothing(&self) -> bool {
+        matches!(&self.borrower.needs[..], [(_, Scope::Keys { keys, .. })] if keys.is_empty())
+    }
+
     /// Whether a key exists; the operation must hold its keys. Always true if keys are only locked, as existence does not matter
     /// then.
     pub(in crate::dispatch) fn has_entry(&self, db: usize, key: &[u8]) -> bool {
