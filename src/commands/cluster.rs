@@ -170,6 +170,7 @@ pub(super) fn tell(c: &mut Call<'_>, request: Request) -> Result<Action, Error> 
 /// another's shard.
 fn ask_with_keys(c: &mut Call<'_>, request: Request, slot: Option<SlotId>) -> Result<Action, Error> {
     let asking = count_and_ask(question(c, request)?, slot);
+    // An importing slot is not this node's to give up.
     if slot.zip(c.core.slots.as_ref()).is_some_and(|(slot, map)| map.is_importing(slot)) {
         return Ok(Action::Gather(asking));
     }

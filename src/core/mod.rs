@@ -241,7 +241,7 @@ impl Core {
         self.adopt_slots();
     }
 
-    /// Undoes one [`Core::close_slots`].
+    /// Undoes one [`Core::close_slots`]. Panics if there was none for these slots.
     pub fn open_slots(&mut self, closed: Closed) {
         let at = self.closed_slots.iter().position(|other| *other == closed).expect("they were closed on every core");
         self.closed_slots.remove(at);

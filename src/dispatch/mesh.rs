@@ -542,6 +542,7 @@ impl Mesh {
         self.bells[owner].reserved.store(Some(Box::new(reserved)));
     }
 
+    /// Takes what [`Mesh::reserve`] has left. `None`: the shard is not reserved, or another core has taken it.
     pub fn take_reserved(&self, owner: usize) -> Option<Reserved> {
         self.bells[owner].reserved.take().map(|reserved| *reserved)
     }

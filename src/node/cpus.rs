@@ -8,6 +8,7 @@ use core_affinity::CoreId;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+/// The CPUs that a node's threads are pinned to. Other nodes avoid those of the cores until this is dropped.
 pub struct Cpus {
     /// For the coordinator and the executor for other nodes. `None`: these are not pinned.
     pub own: Option<CoreId>,
@@ -17,6 +18,7 @@ pub struct Cpus {
 }
 
 impl Cpus {
+    /// Chooses from the process's affinity mask. A `coordinator_cpu` outside the mask is logged and ignored.
     pub fn choose(cores: usize, coordinator_cpu: Option<usize>) -> Cpus {
         let mut cpus = core_affinity::get_core_ids().unwrap_or_default();
         let own = coordinator_cpu.and_then(|cpu| cpus.iter().position(|id| id.id == cpu)).map(|index| cpus.remove(index));
