@@ -416,10 +416,12 @@ impl Cluster {
         }
         let Some(job) = self.departures.current() else { return };
         let (to, own) = (self.topology.find(job.other), self.topology.own_key());
+        // A node loses its address when another node answers there.
+        let reachable = to.filter(|to| !self.topology.get(*to).flags.any(Flags::NO_ADDRESS));
         let has_all = self.has_departing_slots();
         let has_none = job.slots.iter().all(|slot| self.topology.owner(slot) != Some(own));
         let Some(way) = &self.departures.way else {
-            return match to.filter(|_| has_all) {
+            return match reachable.filter(|_| has_all) {
                 Some(_) if !self.health.is_up => {}
                 Some(to) => self.begin_departure(to),
                 None => self.end_departure(Outcome::Failed, "The slots or the target node are not what they were"),
@@ -430,7 +432,7 @@ impl Cluster {
             // The bus has already reported the new owner.
             Step::Ends if has_none => self.end_departure(Outcome::Success, ""),
             Step::Ends => {
-                if let Some(to) = to.filter(|_| way.is_lost) {
+                if let Some(to) = reachable.filter(|_| way.is_lost) {
                     let connection = self.call_for_departure(to);
                     self.departures.way.iter_mut().for_each(|way| (way.connection, way.is_lost) = (connection, false));
                 }

@@ -491,8 +491,8 @@ fn hostile_bytes_change_nothing() {
 fn random_faults_end_in_agreement() {
     // Regressions: slots arrive at a primary whose replica has just won a manual failover, before and after it learns of that;
     // the winner of an election votes for another replica in the same epoch; a target in a minority outranks its replica; a stale
-    // heartbeat demotes a primary.
-    for seed in seeds(30).chain([1_798_279_860, 2_000_420, 4_000_092, 5_000_246, 5_001_009]) {
+    // heartbeat demotes a primary; a source connects to a target that has lost its address.
+    for seed in seeds(30).chain([1_798_279_860, 2_000_420, 4_000_092, 5_000_246, 5_001_009, 1_798_510_643]) {
         let mut world = World::with_cluster(seed, 3 + seed as usize % 4, 1 + seed as usize % 2);
         println!("seed {seed}");
         (0..10).for_each(|_| fail_somehow(&mut world));
