@@ -28,6 +28,8 @@ static THREADS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static PLACE: Cell<usize> = const { Cell::new(usize::MAX) };
+    /// See [`free_in_slices`].
+    static FREES_IN_SLICES: Cell<bool> = const { Cell::new(false) };
 }
 
 #[inline]
@@ -144,14 +146,38 @@ fn given(address: *mut c_void) -> *mut u8 {
     if address == libc::MAP_FAILED { std::ptr::null_mut() } else { address.cast() }
 }
 
-/// Gives a mapping back.
+/// Blocks from this size on take a millisecond to return to the system, bytes.
+const LARGE_BYTES_MIN: usize = 4 << 20;
+/// A multiple of every page size.
+const SLICE_BYTES: usize = 256 << 10;
+
+/// Makes the calling thread return the large blocks that it frees to the system itself, and yield its CPU in between. Otherwise
+/// the allocator leaves that to whichever thread comes next, which may be a core.
+pub fn free_in_slices() {
+    FREES_IN_SLICES.set(true);
+}
+
+/// Frees a block that may be a mapping.
 ///
 /// # Safety
-/// `pointer` came from [`map`] or [`resize`] with this size, and nobody uses it any more.
+/// As for [`GlobalAlloc::dealloc`].
 #[cold]
-unsafe fn unmap(pointer: *mut u8, size: usize) {
-    // SAFETY: guaranteed by the caller.
-    unsafe { libc::munmap(pointer.cast(), size) };
+unsafe fn free_large(pointer: *mut u8, layout: Layout) {
+    if FREES_IN_SLICES.get() {
+        let (first, mut offer_cpu) = (pointer.align_offset(SLICE_BYTES), crate::wait::yielding());
+        for slice in 0..layout.size().saturating_sub(first) / SLICE_BYTES {
+            // SAFETY: these pages lie within the block, whose contents nobody needs any more.
+            unsafe { libc::madvise(pointer.add(first + slice * SLICE_BYTES).cast(), SLICE_BYTES, libc::MADV_DONTNEED) };
+            offer_cpu();
+        }
+    }
+    // SAFETY: the layout tells where the block has come from.
+    unsafe {
+        match is_mapped(layout.size(), layout.align()) {
+            true => _ = libc::munmap(pointer.cast(), layout.size()),
+            false => mi_free(pointer.cast()),
+        }
+    }
 }
 
 /// Changes the size of a block that is a mapping, becomes one, or both. Null if there is no memory: the block is then as it was.
@@ -170,7 +196,7 @@ unsafe fn resize(pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         let new = if will_be { map(new_size) } else { mi_malloc_aligned(new_size, layout.align()).cast() };
         if !new.is_null() {
             std::ptr::copy_nonoverlapping(pointer, new, layout.size().min(new_size));
-            if is_mapped { unmap(pointer, layout.size()) } else { mi_free(pointer.cast()) }
+            free_large(pointer, layout);
         }
         new
     }
@@ -199,9 +225,9 @@ unsafe impl GlobalAlloc for CountingAllocator {
     #[inline]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         add(-class_size(layout.size()));
-        if is_mapped(layout.size(), layout.align()) {
-            // SAFETY: the caller guarantees that this is a block of this layout, so it is a mapping.
-            return unsafe { unmap(pointer, layout.size()) };
+        if layout.size() >= LARGE_BYTES_MIN {
+            // SAFETY: the caller of this function gives the same guarantees.
+            return unsafe { free_large(pointer, layout) };
         }
         // SAFETY: the caller guarantees that `pointer` came from this allocator, so here from one of mimalloc's allocation
         // functions.

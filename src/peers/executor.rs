@@ -11,7 +11,7 @@ use super::sockets::{self, Bell, Sockets};
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
 use crate::exchange::peers::ToPeers;
-use crate::observe::clock;
+use crate::observe::{clock, memory};
 use crate::persistence::disk::Disk;
 use crate::replication::history::ReplId;
 use crate::sentinel::Sentinel;
@@ -121,6 +121,7 @@ async fn serve(
     take: impl Fn(ToPeers),
     is_empty: impl Fn(),
 ) -> Result<(), String> {
+    memory::free_in_slices();
     let mailbox = node.replication.mailbox();
     let (rings, hears) = UnixStream::pair().map_err(|error| format!("no pair of sockets: {error}"))?;
     rings.set_nonblocking(true).map_err(|error| format!("a socket that does not block: {error}"))?;
@@ -134,7 +135,10 @@ async fn serve(
                 ToPeers::Exit => return Ok(()),
                 ToPeers::Sleep(pause) => thread::sleep(pause),
                 ToPeers::Aside(work) => {
-                    let work = || scheduling::preempted(work);
+                    let work = || {
+                        memory::free_in_slices();
+                        scheduling::preempted(work);
+                    };
                     glommio::spawn_local(async { glommio::executor().spawn_blocking(work).await }).detach();
                 }
                 ToPeers::Connect { to, core, socket } => sockets::connect_for(node.clone(), to, core, socket),

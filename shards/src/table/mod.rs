@@ -456,7 +456,7 @@ impl Table {
         tables().find(&mut holds_it)?.random(random)
     }
 
-    /// Removes all elements of some pages, at least `budget` elements if there are as many. For freeing a table in slices:
+    /// Removes `budget` elements if there are as many, and at most a chunk more. For freeing a table in slices:
     /// afterwards it must not be used otherwise. Returns whether the table is empty now. If `take` panics, the elements that it
     /// has not received stay in the table.
     pub fn drain_some(&mut self, budget: usize, take: &mut dyn FnMut(u64)) -> bool {
@@ -472,10 +472,7 @@ impl Table {
             };
             let emptied = match &mut node.nested {
                 Some(nested) => nested.drain_some(left, &mut take_one),
-                None => {
-                    node.page.drain(&mut take_one);
-                    true
-                }
+                None => node.page.drain_some(left, &mut take_one),
             };
             if emptied {
                 self.pages.pop();
@@ -552,6 +549,8 @@ mod tests {
             assert_eq!(table.get(place(payload), |p| p == payload).is_some(), payload % 2 == 0);
         }
         let mut drained = 0;
+        table.drain_some(20, &mut |_| drained += 1);
+        assert!(drained < 20 + chunk::SLOTS as u64, "each element may return a page of memory to the system");
         while !table.drain_some(100, &mut |_| drained += 1) {}
         assert_eq!(drained, count / 2);
     }

@@ -187,9 +187,13 @@ impl Page {
         (low, high)
     }
 
-    /// Removes all elements. Each leaves the page before `take` receives it.
-    pub fn drain(&mut self, take: &mut dyn FnMut(u64)) {
+    /// Removes about `budget` elements; true when none is left. Each leaves the page before `take` receives it.
+    pub fn drain_some(&mut self, budget: usize, take: &mut dyn FnMut(u64)) -> bool {
+        let stay = self.len().saturating_sub(budget);
         for chunk in &mut self.chunks {
+            if self.len as usize <= stay {
+                break;
+            }
             chunk.occupied().for_each(|slot| prefetch((chunk.word(slot) & PAYLOAD & !7) as *const u8));
             for slot in chunk.occupied() {
                 let word = chunk.word(slot);
@@ -198,6 +202,7 @@ impl Page {
                 take(word & PAYLOAD);
             }
         }
+        self.len == 0
     }
 
     pub fn for_each(&self, mut visit: impl FnMut(u64)) {
