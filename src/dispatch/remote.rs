@@ -7,6 +7,7 @@ use super::lending::locks::{Parked, Sweep};
 use super::mesh::{Answer, Batch, Item, News, Origin, Replies, ReplyItem, Request};
 use super::operations::Caller;
 use super::route;
+use crate::cluster::slot_map::NOT_YET;
 use crate::core::connection::Stall;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, Error, Reply};
@@ -190,6 +191,10 @@ impl Engine {
         if self.may_be_elsewhere(item.command, item.key)
             && let Some(error) = self.refusal_of_slot(item.session, item.command, args)
         {
+            if error == NOT_YET && item.command.is_script() {
+                // The pause before a handover lets scripts pass that only read. An operation can wait for the outcome.
+                return self.begin_on_all(Caller::elsewhere(item.origin, item.session), item.command, args);
+            }
             return self.refuse_item(item, &error, replies);
         }
         if item.command.is_script() {
@@ -315,5 +320,41 @@ impl Engine {
             }
         }
         replies.invalidations.drain(..).for_each(|news| self.core.invalidate(news));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Cluster;
+    use crate::cluster::slot_map::Closed;
+    use crate::config::Config;
+    use crate::simulation::node::{REGISTRY, lone_engine};
+    use kvshard::command::ArgsBuf;
+    use kvshard::keyspace::ClientId;
+
+    /// Regression: its client got TRYAGAIN.
+    #[test]
+    fn a_script_that_is_under_way_when_its_slot_closes_waits() {
+        let (mut engine, _to_peers) = lone_engine();
+        engine.core.node.persistence.open();
+        let config = Config { cluster_enabled: true, cluster_single_node: true, ..Config::default() };
+        let mut cluster = Cluster::new(1 << 40, 1, Arc::new(config), None);
+        cluster.open(1 << 40, &[]);
+        cluster.tick(2 << 40);
+        let (index, _) = engine.inner_client(ClientId(1));
+        engine.core.connections[index].client.session.is_loader = false;
+        let args = ArgsBuf::from_line("EVAL_RO return(7) 1 a");
+        let command = REGISTRY.find(args.args()).expect("a command");
+        engine.park(index, command, args.args(), None);
+        engine.core.slots = Some(cluster.new_map().closing(&[Closed::All]));
+        engine.run_unlocked();
+        let is_answered = |engine: &mut Engine| {
+            while engine.retry_refused() | engine.take_own_answers() {}
+            engine.core.connections[index].link.reorder.is_empty()
+        };
+        assert!(!is_answered(&mut engine));
+        engine.core.slots = Some(cluster.new_map());
+        assert!(is_answered(&mut engine) && engine.core.counters.commands[command.index].rejected == 0);
     }
 }
