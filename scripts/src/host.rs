@@ -3,13 +3,13 @@
 //! The host accesses a [`Host`] only while the script is suspended, and Lua only while it runs. Both use the same raw pointer,
 //! which every function can get from Lua as the allocator's user data.
 
+use crate::arena::Arena;
 use crate::functions::Function;
 use crate::stack;
 use corosensei::Yielder;
 use kvshard::Args;
 use kvshard::command::ArgsBuf;
 use mlua_sys::*;
-use std::alloc::{Layout, alloc, dealloc, realloc};
 use std::ffi::{c_int, c_void};
 
 /// Instructions between two stops.
@@ -20,8 +20,6 @@ const SLOW_SLICE_INSTRUCTIONS: c_int = 16;
 const LARGE_BYTES: usize = 256 << 10;
 /// Bytes of stack reserved for Lua library functions, which do not check the depth.
 const STACK_RESERVE_BYTES: usize = 512 << 10;
-/// Lua's own alignment: that of doubles and pointers.
-const ALIGNMENT: usize = align_of::<f64>();
 
 /// A compiled script or a library's function. Valid for the interpreter that has returned it, until that forgets the code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,6 +27,8 @@ pub struct Callable {
     /// The reference in the Lua registry.
     pub(crate) reference: c_int,
     pub(crate) is_script: bool,
+    /// A script whose code assigns to a global, and so must see the globals through their proxy.
+    pub(crate) assigns_globals: bool,
 }
 
 /// What the interpreter is to do next. `Fail` never comes from the host: it turns the running script's error into its reply.
@@ -72,6 +72,7 @@ pub(crate) struct Host {
     /// Bytes that Lua has allocated, and the limit.
     pub memory_used: usize,
     pub memory_max: usize,
+    arena: Arena,
     /// The handle for suspending the interpreter's coroutine; `None` before its first run.
     pub way: Option<*const Way>,
     /// The lowest address of the interpreter's stack.
@@ -91,8 +92,8 @@ pub(crate) struct Host {
     pub out_max: usize,
     /// The script's name in error messages.
     pub name: Vec<u8>,
-    /// Registry reference of the function just compiled.
-    pub compiled: Option<c_int>,
+    /// The script just compiled.
+    pub compiled: Option<Callable>,
     /// Instructions between two stops of the running script, and the steps of libraries' loops since the last stop.
     slice_instructions: c_int,
     steps: usize,
@@ -138,6 +139,7 @@ impl Host {
         Host {
             memory_used: 0,
             memory_max,
+            arena: Arena::new(),
             way: None,
             stack_limit,
             call: ArgsBuf::default(),
@@ -189,14 +191,13 @@ impl Host {
 /// # Safety
 /// Called by Lua alone, with the host as `host`.
 pub(crate) unsafe extern "C" fn allocate(host: *mut c_void, old: *mut c_void, old_len: usize, new_len: usize) -> *mut c_void {
-    let layout = |len| Layout::from_size_align(len, ALIGNMENT).expect("Lua asks for less than half of the address space");
     // SAFETY: `old` is a block of `old_len` bytes that this function has given out, or null. The host lives as long as the state.
     unsafe {
         let host = host.cast::<Host>();
         let used = (*host).memory_used;
         if new_len == 0 {
             if !old.is_null() {
-                dealloc(old.cast(), layout(old_len));
+                (*host).arena.free(old.cast(), old_len);
                 (*host).memory_used = used - old_len;
             }
             return std::ptr::null_mut();
@@ -212,7 +213,8 @@ pub(crate) unsafe extern "C" fn allocate(host: *mut c_void, old: *mut c_void, ol
                 lua_sethook((*host).counted, Some(slice_ends), LUA_MASKCOUNT, 1);
             }
         }
-        let new = if old.is_null() { alloc(layout(new_len)) } else { realloc(old.cast(), layout(old_len), new_len) };
+        let arena = &mut (*host).arena;
+        let new = if old.is_null() { arena.allocate(new_len) } else { arena.resize(old.cast(), old_len, new_len) };
         if !new.is_null() {
             (*host).memory_used = used - old_len + new_len;
         }

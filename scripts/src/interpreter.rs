@@ -54,7 +54,7 @@ pub struct Interpreter {
     host: *mut Host,
     /// Never unwound: nothing on this stack needs to be dropped.
     fiber: ManuallyDrop<Coroutine<Turn, Step, (), DefaultStack>>,
-    scripts: HashMap<Digest, c_int>,
+    scripts: HashMap<Digest, Callable>,
     /// Functions of libraries, by the digests of the libraries' texts.
     libraries: HashMap<Digest, Vec<Function>>,
 }
@@ -113,18 +113,17 @@ impl Interpreter {
     /// The error is Lua's message.
     pub fn prepare(&mut self, digest: &Digest, source: &[u8]) -> Result<Callable, String> {
         let known = self.scripts.get(digest).copied();
-        let reference = known.map_or_else(|| self.compile(digest, source), Ok)?;
-        Ok(Callable { reference, is_script: true })
+        known.map_or_else(|| self.compile(digest, source), Ok)
     }
 
     #[cold]
-    fn compile(&mut self, digest: &Digest, source: &[u8]) -> Result<c_int, String> {
+    fn compile(&mut self, digest: &Digest, source: &[u8]) -> Result<Callable, String> {
         self.host().compiled = None;
         self.host().out.clear();
         self.resume(Turn::Compile { source });
-        let reference = self.host().compiled.take().ok_or_else(|| String::from_utf8_lossy(&self.host().out).into_owned())?;
-        self.scripts.insert(*digest, reference);
-        Ok(reference)
+        let script = self.host().compiled.take().ok_or_else(|| String::from_utf8_lossy(&self.host().out).into_owned())?;
+        self.scripts.insert(*digest, script);
+        Ok(script)
     }
 
     /// Loads a function library, unless it is loaded already, and returns its functions. `source` as for
@@ -169,15 +168,15 @@ impl Interpreter {
 
     /// Forgets a script that nobody will run any more.
     pub fn forget(&mut self, digest: &Digest) {
-        if let Some(function) = self.scripts.remove(digest) {
-            self.resume(Turn::Forget { function });
+        if let Some(script) = self.scripts.remove(digest) {
+            self.resume(Turn::Forget { function: script.reference });
         }
     }
 
     /// A function of a library. `None`: the library is not [loaded](Interpreter::load), or has no function of this name.
     pub fn function(&self, library: &Digest, name: &str) -> Option<Callable> {
         let function = self.libraries.get(library)?.iter().find(|function| function.name.eq_ignore_ascii_case(name))?;
-        Some(Callable { reference: function.reference, is_script: false })
+        Some(Callable { reference: function.reference, is_script: false, assigns_globals: false })
     }
 
     /// Starts a script or function of this interpreter; none is running.
@@ -379,7 +378,8 @@ unsafe fn compile(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
         } else if luaL_loadbuffer(lua, source.as_ptr().cast(), source.len(), c"@user_script".as_ptr()) != LUA_OK {
             (*host).out.extend_from_slice(stack::bytes(lua, -1).unwrap_or_default());
         } else {
-            (*host).compiled = Some(luaL_ref(lua, LUA_REGISTRYINDEX));
+            let assigns_globals = stack::may_assign_globals(lua, -1);
+            (*host).compiled = Some(Callable { reference: luaL_ref(lua, LUA_REGISTRYINDEX), is_script: true, assigns_globals });
         }
     }
 }
@@ -391,7 +391,7 @@ unsafe fn run(lua: *mut lua_State, host: *mut Host, callable: Callable, args: &A
         (*host).runs = true;
         lua_rawgeti_(lua, LUA_REGISTRYINDEX, callable.reference);
         let passed = if callable.is_script {
-            prepare_globals(lua, args, keys);
+            prepare_globals(lua, callable, args, keys);
             0
         } else {
             functions::push_arguments(lua, host, args, keys);
@@ -410,7 +410,7 @@ unsafe fn run(lua: *mut lua_State, host: *mut Host, callable: Callable, args: &A
 }
 
 /// Sets the globals of the script on top of the stack.
-unsafe fn prepare_globals(lua: *mut lua_State, args: &Args<'_>, keys: usize) {
+unsafe fn prepare_globals(lua: *mut lua_State, script: Callable, args: &Args<'_>, keys: usize) {
     // SAFETY: as for `serve`, whose upvalues are used here.
     unsafe {
         for (name, words) in [(KEYS_NAME, args.slice(0, keys)), (ARGV_NAME, args.from(keys))] {
@@ -421,7 +421,7 @@ unsafe fn prepare_globals(lua: *mut lua_State, args: &Args<'_>, keys: usize) {
         // An earlier run may have changed what the script sees as its globals.
         lua_pushvalue(lua, SEEN_GLOBALS);
         lua_replace(lua, LUA_GLOBALSINDEX);
-        lua_pushvalue(lua, SEEN_GLOBALS);
+        lua_pushvalue(lua, if script.assigns_globals { SEEN_GLOBALS } else { GLOBALS });
         lua_setfenv(lua, -2);
     }
 }

@@ -19,6 +19,7 @@
 //! nothing that needs to be dropped across a Lua call that can raise an error, which includes any call that allocates. Buffers
 //! that have to outlive such calls belong to the `Host`.
 
+mod arena;
 mod convert;
 mod functions;
 mod host;

@@ -3,6 +3,9 @@
 //! Redis patches its Lua to support read-only tables. Here a script instead sees an empty proxy for each real table, whose
 //! metatable forwards reads and refuses writes. Functions that bypass metatables check whether their argument is such a *sealed*
 //! table.
+//!
+//! Code without an assignment to a global has the real globals as its environment, which saves two lookups for each that it reads.
+//! It cannot get hold of that table: `_G` and `getfenv` give the proxy, which is also the environment of code that it loads.
 
 use crate::host::{Host, check_depth, count_steps, end_if_killed};
 use crate::libraries::{LIBRARIES, patterns, tables};
@@ -251,7 +254,7 @@ unsafe extern "C-unwind" fn next(lua: *mut lua_State) -> c_int {
     }
 }
 
-/// The environment of Lua's own functions is the real table of globals.
+/// `getfenv`, which never gives the real table of globals.
 unsafe extern "C-unwind" fn getfenv(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua; the wrapped function leaves one value.
     unsafe {

@@ -65,6 +65,54 @@ struct StringHeader {
     len: usize,
 }
 
+/// The first fields of Lua 5.1's `LClosure` (`lobject.h`).
+#[repr(C)]
+struct Closure {
+    next: *const c_void,
+    type_marks_kind_upvalues: [u8; 4],
+    gray_list_environment: [*const c_void; 2],
+    prototype: *const Prototype,
+}
+
+/// The first fields of Lua 5.1's `Proto` (`lobject.h`).
+#[repr(C)]
+struct Prototype {
+    next: *const c_void,
+    type_marks: [u8; 2],
+    constants: *const c_void,
+    code: *const u32,
+    inner: *const *const Prototype,
+    lines_locals_upvalues_source: [*const c_void; 4],
+    upvalues_constants_len: [c_int; 2],
+    code_len: c_int,
+    lines_len: c_int,
+    inner_len: c_int,
+}
+
+/// False if the value at `index` is a function in Lua, and neither it nor a function within it has an assignment to a global.
+///
+/// # Safety
+/// `lua` is a live state, and `index` is valid.
+pub(crate) unsafe fn may_assign_globals(lua: *mut lua_State, index: c_int) -> bool {
+    /// `OP_SETGLOBAL` (`lopcodes.h`), in an instruction's lowest six bits.
+    const SET_GLOBAL: u32 = 7;
+    // SAFETY: the function on the stack keeps its prototypes alive. For the layouts see `is_result_discarded`.
+    unsafe {
+        if lua_type(lua, index) != LUA_TFUNCTION || lua_iscfunction(lua, index) != 0 {
+            return true;
+        }
+        let mut unread = vec![(*lua_topointer(lua, index).cast::<Closure>()).prototype];
+        while let Some(prototype) = unread.pop() {
+            let Prototype { code, code_len, inner, inner_len, .. } = *prototype;
+            if (0..code_len as usize).any(|at| *code.add(at) & 0x3F == SET_GLOBAL) {
+                return true;
+            }
+            unread.extend((0..inner_len as usize).map(|at| *inner.add(at)));
+        }
+    }
+    false
+}
+
 /// An argument of `redis.call`.
 pub(crate) enum Argument<'a> {
     Number(f64),

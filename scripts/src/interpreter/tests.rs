@@ -167,6 +167,21 @@ fn errors_say_where_they_come_from() {
     assert!(run("return (").starts_with("does not compile: user_script:1: unexpected symbol near"), "{}", run("return ("));
 }
 
+fn run_as_function(body: &str) -> String {
+    let (mut interpreter, source) = (interpreter(), format!("redis.register_function('f', function() {body} end)"));
+    interpreter.load(&[1; 20], source.as_bytes(), &mut || true).expect("it loads");
+    let callable = interpreter.function(&[1; 20], "f").expect("it was registered");
+    let start = Start { name: b"f", args: Args::default(), keys: 0, resp3: false, reply_max: usize::MAX };
+    assert_eq!(interpreter.start(callable, &start), Step::Ended);
+    String::from_utf8_lossy(interpreter.output()).into_owned()
+}
+
+#[test]
+fn code_that_only_reads_globals_needs_no_proxy() {
+    let script = interpreter().prepare(&[1; 20], b"local function f(t) t.a = KEYS[1] end f({})").expect("it compiles");
+    assert!(!script.assigns_globals);
+}
+
 #[test]
 fn scripts_cannot_change_what_others_see() {
     let readonly = "Attempt to modify a readonly table";
@@ -184,9 +199,16 @@ fn scripts_cannot_change_what_others_see() {
         "table.insert(redis, 1)",
         "getfenv(tostring).redis = 1",
         "loadstring('redis = 1')()",
+        "getfenv(1).redis = 1",
+        "getfenv(function() end).redis = 1",
+        "coroutine.wrap(function() getfenv(0).redis = 1 end)()",
+        "setfenv(loadstring('redis = 1'), getfenv(1))()",
+        "local f, g = function() end, function() return function() redis = 1 end end g()()",
+        "function type() end",
     ] {
-        let reply = run(script);
-        assert!(reply.contains(readonly), "{script}: {reply}");
+        for reply in [run(script), run_as_function(script)] {
+            assert!(reply.contains(readonly), "{script}: {reply}");
+        }
     }
     assert!(run("return b").contains("Script attempted to access nonexistent global variable 'b'"));
     assert_eq!(run("return type(print) "), run("return type(dofile)").replace("dofile", "print"));
