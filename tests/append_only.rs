@@ -6,7 +6,7 @@ mod generated;
 mod harness;
 
 use generated::{Check, Gen, Step, any, command};
-use harness::following::keep_all;
+use harness::following::{check_same, keep_all};
 use harness::{Client, Ends, Program, Random, Server, SmallDisk, Value, copied, encode, ok, seed, setting, wait_until};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -34,6 +34,42 @@ fn check_loads(server: &Server, policy: &str) {
         let copy = copied(server.dir.path());
         let again = Server::kvcore(cores, &options(copy.path(), policy));
         assert_eq!(again.digest(), expected, "at --cores {cores}:\n{}", again.log());
+    }
+}
+
+/// A huge RESTORE is written in slices, and reaches the stream by reference. A source of MIGRATE deletes its key at the reply.
+#[test]
+fn a_huge_value_is_in_the_log_when_it_is_acknowledged() {
+    let mut random = Random::new(seed());
+    let value: Vec<u8> = (0..9 << 20).map(|_| random.below(256) as u8).collect();
+    for (cores, policy) in [(1, "everysec"), (2, "no"), (2, "always")] {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let more = ["--auto-aof-rewrite-percentage", "0", "--repl-diskless-sync-delay", "0"];
+        let options = [&options(folder.path(), policy)[..], &more].concat();
+        let (mut server, replica) = (Server::kvcore(cores, &options), Server::following(Program::Redis, &[]));
+        replica.follow(server.port);
+        replica.linked();
+        let mut client = server.client();
+        client.command(&[&b"SET"[..], b"first", &value]);
+        let payload = client.run("DUMP first").bytes().to_vec();
+        let restore = |client: &mut Client, key: &str| client.command(&[b"RESTORE", key.as_bytes(), b"9000000", &payload]);
+        ok(&mut client, "MULTI");
+        let queued = [client.run("INCR c"), restore(&mut client, "d"), restore(&mut client, "first"), client.run("APPEND d !")];
+        assert!(queued.iter().all(|reply| reply.text() == "QUEUED"));
+        assert_eq!(client.run("EXEC").items().iter().map(Value::is_error).collect::<Vec<_>>(), [false, false, true, false]);
+        assert_eq!(restore(&mut client, "e"), Value::ok());
+        check_same(&server, &[&replica]);
+        drop(replica);
+        // One key of each core.
+        for key in ["a", "b"] {
+            assert_eq!(restore(&mut server.client(), key), Value::ok());
+            server.kill();
+            server.start_again();
+            assert!(server.client().command(&["GET", key]).bytes() == value, "{key} at --cores {cores} with {policy}");
+        }
+        let digest = server.digest();
+        drop(server);
+        assert_eq!(Server::redis(&options).digest(), digest);
     }
 }
 

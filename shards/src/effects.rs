@@ -16,6 +16,10 @@
 
 use crate::command::{Args, Spec};
 use crate::reply::Reply;
+use std::sync::Arc;
+
+/// A long effect in RESP.
+pub type Shared = Arc<Vec<u8>>;
 
 /// The effects of one shard since they were last taken, in order.
 #[derive(Default)]
@@ -26,6 +30,8 @@ pub struct Effects {
     pub hidden: Hidden,
     bytes: Vec<u8>,
     index: Vec<Mark>,
+    /// The effects that take no room in `bytes`, in order: see [`Effects::share_last`].
+    shared: Vec<Shared>,
     /// How many calls of [`Effects::begin`] have not been ended. Only the outermost makes a group.
     depth: u32,
     /// Whether the next effect is the first of its group.
@@ -68,6 +74,26 @@ pub struct Effect<'a> {
     pub opens_group: bool,
     /// The command, for finding the keys; `None`: its first argument is its only key.
     pub spec: Option<&'static Spec>,
+    /// The owner of `resp`, if the effect is too long to be copied.
+    pub shared: Option<&'a Shared>,
+}
+
+/// A buffer that effects are written to.
+pub trait Sink {
+    /// For appending bytes.
+    fn bytes(&mut self) -> &mut Vec<u8>;
+
+    #[inline]
+    fn effect(&mut self, effect: Effect<'_>) {
+        self.bytes().extend_from_slice(effect.resp);
+    }
+}
+
+impl Sink for Vec<u8> {
+    #[inline]
+    fn bytes(&mut self) -> &mut Vec<u8> {
+        self
+    }
 }
 
 /// How a group of several commands begins and ends in the append-only file.
@@ -103,10 +129,11 @@ impl Effects {
     /// Removes the open group and returns it, still open. The earlier groups stay. `None`: no group is open.
     pub fn split_off_group(&mut self) -> Option<Effects> {
         let at = self.is_in_group().then_some(self.group)?;
+        debug_assert!(!self.has_shared(), "a core's own shard shares no effects");
         let index: Vec<Mark> = self.index.drain(at.effects..).map(|mark| Mark { end: mark.end - at.bytes, ..mark }).collect();
         let bytes = self.bytes.split_off(at.bytes);
         let (fresh, depth) = (index.is_empty(), std::mem::take(&mut self.depth));
-        Some(Effects { enabled: self.enabled, hidden: self.hidden, bytes, index, depth, fresh, group: Beginning::default() })
+        Some(Effects { enabled: self.enabled, hidden: self.hidden, bytes, index, depth, fresh, ..Effects::default() })
     }
 
     /// Adds an effect. `spec` describes the command, for finding its keys; `None`: the first argument is the only key.
@@ -130,14 +157,34 @@ impl Effects {
 
     /// Adds a copy of another shard's effect.
     pub fn push_effect(&mut self, effect: Effect<'_>) {
-        self.bytes.extend_from_slice(effect.resp);
+        match effect.shared {
+            Some(shared) => self.shared.push(shared.clone()),
+            None => self.bytes.extend_from_slice(effect.resp),
+        }
         self.mark(effect.db, effect.spec);
+    }
+
+    /// If the last effect is longer than `bytes_min`, other buffers and ropes get it by reference from now on.
+    pub fn share_last(&mut self, bytes_min: usize) {
+        let Some((last, earlier)) = self.index.split_last_mut() else { return };
+        let start = earlier.last().map_or(0, |mark| mark.end);
+        if last.end - start > bytes_min {
+            let mut long = std::mem::take(&mut self.bytes);
+            (self.bytes, last.end) = (long.drain(..start).collect(), start);
+            long.shrink_to_fit();
+            self.shared.push(long.into());
+        }
+    }
+
+    pub fn has_shared(&self) -> bool {
+        !self.shared.is_empty()
     }
 
     /// Moves the effects of another buffer to this one. If a group is open here they join it; otherwise they keep their groups.
     pub fn append(&mut self, other: &mut Effects) {
         let shift = self.bytes.len();
         self.bytes.extend_from_slice(&other.bytes);
+        self.shared.append(&mut other.shared);
         for mark in &other.index {
             let opens_group = if self.depth == 0 { mark.opens_group } else { std::mem::take(&mut self.fresh) };
             self.index.push(Mark { end: mark.end + shift, opens_group, hidden: self.hidden, ..*mark });
@@ -162,18 +209,19 @@ impl Effects {
         self.index.len()
     }
 
-    /// Bytes of all effects as RESP.
+    /// Bytes of all effects as RESP, except shared ones.
     pub fn bytes_len(&self) -> usize {
         self.bytes.len()
     }
 
     /// The effects in order.
     pub fn iter(&self) -> impl Iterator<Item = Effect<'_>> {
-        let mut start = 0;
+        let (mut start, mut all_shared) = (0, self.shared.iter());
         self.index.iter().map(move |mark| {
-            let resp = self.bytes.get(start..mark.end).unwrap_or_default();
+            let shared = if start == mark.end { all_shared.next() } else { None };
+            let resp = shared.map_or(self.bytes.get(start..mark.end).unwrap_or_default(), |shared| shared);
             start = mark.end;
-            Effect { db: mark.db as usize, resp, opens_group: mark.opens_group, spec: mark.spec }
+            Effect { db: mark.db as usize, resp, opens_group: mark.opens_group, spec: mark.spec, shared }
         })
     }
 
@@ -201,19 +249,19 @@ impl Effects {
     /// Appends the effects in the form of an append-only file: with SELECT where the database changes, and with MULTI and EXEC
     /// around groups of more than one effect. `selected` is the database that the file has selected so far; `None` at its
     /// beginning.
-    pub fn write_log(&self, selected: &mut Option<usize>, out: &mut Vec<u8>) {
+    pub fn write_log(&self, selected: &mut Option<usize>, out: &mut impl Sink) {
         debug_assert_eq!(self.depth, 0, "a group is written whole");
         let mut in_group = false;
         for (at, effect) in self.iter().enumerate() {
             let last = self.index.get(at + 1).is_none_or(|next| next.opens_group);
-            select(effect.db, selected, out);
+            select(effect.db, selected, out.bytes());
             if effect.opens_group && !last {
-                out.extend_from_slice(MULTI);
+                out.bytes().extend_from_slice(MULTI);
                 in_group = true;
             }
-            out.extend_from_slice(effect.resp);
+            out.effect(effect);
             if last && in_group {
-                out.extend_from_slice(EXEC);
+                out.bytes().extend_from_slice(EXEC);
                 in_group = false;
             }
         }
@@ -221,11 +269,11 @@ impl Effects {
 
     /// Appends the effects for use inside a MULTI/EXEC block: with SELECT where the database changes, ignoring groups. `selected`
     /// as for [`Effects::write_log`].
-    pub fn write_block(&self, selected: &mut Option<usize>, out: &mut Vec<u8>) {
+    pub fn write_block(&self, selected: &mut Option<usize>, out: &mut impl Sink) {
         debug_assert_eq!(self.depth, 0, "a group is written whole");
         for effect in self.iter() {
-            select(effect.db, selected, out);
-            out.extend_from_slice(effect.resp);
+            select(effect.db, selected, out.bytes());
+            out.effect(effect);
         }
     }
 
@@ -233,6 +281,7 @@ impl Effects {
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.index.clear();
+        self.shared.clear();
         self.group = Beginning::default();
         self.bytes.shrink_to(KEPT_BYTES_MAX);
         self.index.shrink_to(KEPT_EFFECTS_MAX);
@@ -313,7 +362,7 @@ mod tests {
         while !rest.is_empty() {
             let next = rest.windows(3).skip(1).position(|part| part == b"\n*1" || part == b"\n*2" || part == b"\n*3");
             let (command, more) = rest.split_at(next.map_or(rest.len(), |at| at + 2));
-            let effect = Effect { db: 0, resp: command, opens_group: true, spec: None };
+            let effect = Effect { db: 0, resp: command, opens_group: true, spec: None, shared: None };
             let mut ranges = Vec::new();
             lines.push(effect.args(&mut ranges).iter().map(|arg| String::from_utf8_lossy(arg)).collect::<Vec<_>>().join(" "));
             rest = more;

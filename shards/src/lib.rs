@@ -23,6 +23,7 @@ pub mod random;
 mod reborrow;
 pub mod reply;
 pub mod request;
+pub mod rope;
 pub(crate) mod routed;
 pub mod settings;
 pub mod shard;

@@ -1,6 +1,5 @@
 //! A shard: the databases of one core, and everything that belongs to them.
 
-use crate::codec::Prepared;
 use crate::effects::Effects;
 use crate::error::Error;
 use crate::keyspace::departing::Departing;
@@ -44,9 +43,6 @@ pub struct Shard {
     pub departing: Option<Box<Departing>>,
     /// Journals of the departing large values that the other node has received or is receiving.
     pub journals: Journals,
-    /// The value already decoded from the next command's arguments; see [`Spec::prepare`](crate::Spec::prepare). `None`: the
-    /// handler decodes it itself.
-    pub prepared: Option<Prepared>,
     /// The databases of a second data set that is being loaded and then replaces `dbs`. Clients do not see it before. `None`: no
     /// such load is under way.
     pub(crate) beside: Option<Vec<Db>>,
@@ -147,7 +143,6 @@ impl Shard {
             cutting: None,
             departing: None,
             journals: Journals::default(),
-            prepared: None,
             beside: None,
         }
     }
@@ -245,13 +240,6 @@ impl Shard {
         key.copy_from_slice(entry.key());
         let replaced = self.dbs[db].put(&self.hasher.key(key), entry);
         assert!(replaced.is_none(), "a lent key is nowhere else");
-    }
-
-    /// Discards a prepared value that the finished command did not use.
-    pub fn forget_prepared(&mut self) {
-        if let Some(Ok(value)) = self.prepared.take() {
-            self.trash.discard(value.into_entry(b"", None));
-        }
     }
 
     /// Signals that a key of this shard was changed while it was lent, to clients that watch the key and to clients that are

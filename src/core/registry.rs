@@ -6,7 +6,7 @@
 use super::command::{NodeCommand, ScriptCommand};
 use crate::acl::{self, Denied, User};
 use crate::config::Mode;
-use kvshard::command::{ArgsBuf, BeginSearch, FindKeys, Merge};
+use kvshard::command::{ArgsBuf, Merge};
 use kvshard::exec::ShardCommand;
 use kvshard::{Args, Flags, Route, Spec};
 use std::sync::Arc;
@@ -204,12 +204,7 @@ fn plan(spec: &Spec) -> Plan {
         Route::Node => Plan::Node,
         Route::Cursor => Plan::Cursor,
         Route::AllShards(merge) => Plan::AllShards(merge),
-        Route::Keys => match spec.keys {
-            [only] if !spec.spans_databases && spec.prepare.is_none() => match (only.begin, only.find) {
-                (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }) => Plan::OneKey(index as usize),
-                _ => Plan::Keys,
-            },
-            _ => Plan::Keys,
-        },
+        Route::Keys if spec.spans_databases || spec.decodes_value => Plan::Keys,
+        Route::Keys => spec.only_key_at().map_or(Plan::Keys, Plan::OneKey),
     }
 }

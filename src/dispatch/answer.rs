@@ -3,6 +3,7 @@
 
 use super::Engine;
 use super::lending::Scope;
+use super::log::LoggedOperation;
 use super::mesh::{Answer, OperationId, Replies, ReplyItem};
 use super::operations::{Caller, Operation};
 use crate::config::values::AppendFsync;
@@ -35,20 +36,21 @@ impl Engine {
     /// Finishes an operation over the shards in `needs`. If its clients must wait until the shards confirm the
     /// release, returns the id for these confirmations; otherwise returns the replies to send at once.
     ///
-    /// Everything that an operation read was logged already, so one that changed nothing (`logged` is false) need not wait. With
+    /// Everything that an operation read was logged already, so one that changed nothing (`logged` is `None`) need not wait. With
     /// `appendfsync always` each shard must have its part on disk; replicas and subscribers wait too (`undurable`). With other
     /// policies nobody waits: this core's own log records the operation, including the other shards' parts, and is written before
-    /// anything leaves the core. Under any policy, a caching client waits for the shards' invalidations.
+    /// anything leaves the core. Under any policy, a caching client waits for the shards' invalidations, and the client of a
+    /// long operation until that is written: the source of a MIGRATE deletes its key at the reply.
     pub(super) fn commit(
         &mut self,
         answered: Answered,
         needs: &[(usize, Scope)],
-        logged: bool,
+        logged: Option<&LoggedOperation>,
         undurable: Option<Undurable>,
     ) -> (Option<OperationId>, Option<Answered>) {
         let nobody_hears = answered.reply.is_none() && answered.served.is_empty();
-        let waits_for_disk = self.core.config.appendfsync == AppendFsync::Always;
-        let awaits_logs = logged && waits_for_disk && !(nobody_hears && undurable.is_none());
+        let waits_for_disk = logged.is_some_and(|logged| self.core.config.appendfsync == AppendFsync::Always || logged.is_long());
+        let awaits_logs = waits_for_disk && !(nobody_hears && undurable.is_none());
         if !awaits_logs && !answered.awaits_invalidations {
             return (None, Some(answered));
         }

@@ -134,6 +134,13 @@ pub struct LoggedOperation {
     parts: Vec<(SegmentSeq, u64, Effects)>,
 }
 
+impl LoggedOperation {
+    /// Whether an effect is so long that its core writes it over many turns.
+    pub fn is_long(&self) -> bool {
+        self.parts.iter().any(|(_, _, effects)| effects.has_shared())
+    }
+}
+
 /// Work that resumes when new segments have been created.
 pub enum AwaitingSegments {
     /// A block with commands that affect every shard's keys; its connection is stalled.
@@ -378,8 +385,10 @@ impl Engine {
         let persistence = &self.core.node.persistence;
         let BlockLog { parts, seen_bytes, together, before } = block;
         // Without `always` the reply is sent before other cores have written their parts. So this core logs the operation too,
-        // even if its shard is unchanged: at startup, recovery completes the other segments from this one.
-        let own = (self.core.config.appendfsync != AppendFsync::Always).then_some(self.core.id);
+        // even if its shard is unchanged: at startup, recovery completes the other segments from this one. The reply of a
+        // long operation waits instead.
+        let replies_early = self.core.config.appendfsync != AppendFsync::Always && !parts.iter().any(Effects::has_shared);
+        let own = replies_early.then_some(self.core.id);
         let segments = persistence.segments();
         let parts = segments.iter().zip(parts).enumerate();
         let parts = parts.filter(|(core, (_, effects))| together || !effects.is_empty() || Some(*core) == own);
@@ -479,7 +488,20 @@ impl Engine {
 
     /// Sends an answer that reveals this shard's state, once that state is durable.
     pub(super) fn answer_when_durable(&mut self, to: usize, answer: Answer) {
-        match self.hold() {
+        let position = self.hold();
+        self.answer_at(position, to, answer);
+    }
+
+    /// Sends an answer once the log so far is written, under any policy. A replica does not wait: it must go on even if its disk
+    /// fails.
+    pub(super) fn answer_when_written(&mut self, to: usize, answer: Answer) {
+        let is_primary = !self.core.node.replication.mode().is_replica;
+        let position = self.hold().or(self.core.log.hold_position().filter(|_| is_primary));
+        self.answer_at(position, to, answer);
+    }
+
+    fn answer_at(&mut self, position: Option<u64>, to: usize, answer: Answer) {
+        match position {
             Some(position) => self.holding.hold_answer(position, to, answer),
             None => self.send_answer(to, answer),
         }
@@ -543,6 +565,9 @@ impl Engine {
     /// Handles the completion of a log write.
     pub fn log_written(&mut self, result: Result<usize, i32>, bytes: Vec<u8>) {
         self.go_on_with_log(|log, now| log.written(now, result, bytes));
+        if let Some(spent) = self.core.log.spent.take() {
+            self.free_aside(spent);
+        }
     }
 
     /// Handles the completion of a log fsync.
@@ -606,8 +631,9 @@ mod tests {
     use crate::persistence::segment::testing::groups;
     use crate::simulation::node::lone_engine;
     use kvshard::command::ArgsBuf;
-    use kvshard::effects::write_command;
+    use kvshard::effects::{Sink, write_command};
     use kvshard::keyspace::ClientId;
+    use kvshard::rope::Rope;
 
     #[test]
     fn an_operation_follows_what_its_core_did_in_the_replication_stream() {
@@ -615,12 +641,12 @@ mod tests {
         engine.core.node.replication.feeding.store(true, Ordering::Release);
         engine.core.shard.as_mut().expect("nothing is lent").effects = groups(&[&[(0, "SET a before")]]);
         engine.feed_operation(None, || Encoded::groups(&groups(&[&[(0, "SET a after")]])));
-        let mut stream = Vec::new();
+        let mut stream = Rope::default();
         for message in to_peers.try_iter() {
             let ToPeers::Feed { done, .. } = message else { continue };
             done.write_to(&mut Some(0), &mut stream);
         }
-        let text = String::from_utf8_lossy(&stream);
+        let text = String::from_utf8_lossy(stream.bytes());
         let values: Vec<&str> = text.lines().filter(|line| ["before", "after"].contains(line)).collect();
         assert_eq!(values, ["before", "after"]);
     }
@@ -637,10 +663,10 @@ mod tests {
         }
         engine.core.connections[client].link.query = query;
         engine.continue_input(client);
-        let mut stream = Vec::new();
+        let mut stream = Rope::default();
         let effects = &engine.core.shard.as_ref().expect("nothing is lent").effects;
         Encoded::groups(effects).expect("the transaction has changed keys").write_to(&mut Some(0), &mut stream);
-        let text = String::from_utf8_lossy(&stream);
+        let text = String::from_utf8_lossy(stream.bytes());
         let words: Vec<&str> = text.lines().filter(|line| line.bytes().all(|byte| byte.is_ascii_uppercase())).collect();
         assert_eq!(words, ["MULTI", "SET", "SET", "EXEC"]);
     }

@@ -104,9 +104,8 @@ impl Engine {
             self.last_stamp = self.clock.nanos();
             let run =
                 Execution { command, args, session, may_block: false, key: None, reply_max: usize::MAX, counted: Counted::Share };
-            let outcome = block.execute_hidden(&mut self.core, &run, hidden);
+            let outcome = block.execute_hidden(&mut self.core, &run, hidden, &mut Vec::new());
             let _not_slow = self.account(&run, args, &outcome);
-            block.out.truncate(end);
         }
         let mut reply = Reply::new(&mut block.out, session.resp3);
         match error {

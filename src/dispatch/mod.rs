@@ -5,6 +5,7 @@
 
 pub mod answer;
 pub mod apply;
+mod aside;
 pub mod balance;
 pub mod block;
 mod departure;
@@ -26,7 +27,6 @@ pub mod node;
 pub mod operations;
 pub mod pause;
 pub mod prefetch;
-mod prepare;
 mod publish;
 mod redirect;
 pub mod remote;
@@ -115,7 +115,7 @@ pub struct Engine {
     /// Progress of copying slots to another node; `None` if no slots are being exported.
     exporting: Option<Exporting>,
     snapshotting: Option<departure::Snapshotting>,
-    long_request: prepare::LongRequest,
+    long_request: aside::LongRequest,
     /// MIGRATE transfers that use this core's own outgoing connections.
     pub migrations: Migrations,
     /// Until this time (nanoseconds), scripts are sent to their core instead of being run on its shard while it sleeps; see
@@ -184,7 +184,7 @@ impl Engine {
             arriving_keys: HashSet::new(),
             exporting: None,
             snapshotting: None,
-            long_request: prepare::LongRequest::default(),
+            long_request: aside::LongRequest::default(),
             migrations: Migrations::default(),
             sends_scripts_until: 0,
         }

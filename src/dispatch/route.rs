@@ -8,10 +8,9 @@ use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{Key, KeyHasher, waiters};
 use kvshard::{Args, Flags, Spec, table};
 
-/// A value in a command's arguments that takes more than this is decoded by another thread.
-const PREPARED_BYTES_MIN: usize = 128 << 10;
-/// Index of the only key of a command with such a value.
-const PREPARED_KEY_AT: usize = 1;
+/// A command that decodes a value runs on another thread if its arguments take more than this. Few in tests, so that the
+/// simulated node has such commands.
+const LONG_VALUE_BYTES: usize = if cfg!(test) { 64 } else { 128 << 10 };
 
 /// Where a command runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,7 +31,7 @@ pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, 
         Plan::Cursor if hasher.shards() > 1 && scan::begins(args) => Target::AllShards,
         Plan::Cursor => Target::One(scan::cursor_shard(args.at(1), hasher).unwrap_or(own)),
         Plan::OneKey(_) | Plan::Keys => {
-            if prepares(command, args) {
+            if has_long_value(command, args) {
                 return Target::Several;
             }
             if hasher.shards() == 1 {
@@ -56,9 +55,9 @@ pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, 
     }
 }
 
-/// Whether another thread has to decode a value of the arguments first (see [`Spec::prepare`]). An operation can wait for it.
-pub fn prepares(command: &Registered, args: Args<'_>) -> bool {
-    command.spec.prepare.is_some() && args.iter().map(<[u8]>::len).sum::<usize>() > PREPARED_BYTES_MIN
+/// Whether another thread has to run a command (see [`Spec::decodes_value`]). An operation can wait for it.
+pub fn has_long_value(command: &Registered, args: Args<'_>) -> bool {
+    command.spec.decodes_value && args.iter().map(<[u8]>::len).sum::<usize>() > LONG_VALUE_BYTES
 }
 
 /// Whether a command changes the data set without touching a key, as changes to the function libraries do.
@@ -113,12 +112,12 @@ impl KeyHint {
 }
 
 /// Hashes the key of a command or script that has exactly one. `None`: the command has none, may have several, or
-/// [`prepares`] a value.
+/// [`has_long_value`].
 #[inline]
 pub fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Option<KeyHint> {
     let at = match command.plan {
         Plan::OneKey(at) => at,
-        _ if command.spec.prepare.is_some() && !prepares(command, args) => PREPARED_KEY_AT,
+        _ if command.spec.decodes_value && !has_long_value(command, args) => command.spec.only_key_at()?,
         _ if command.is_script() && args.get(KEYS_AT - 1) == Some(b"1") => KEYS_AT,
         _ => return None,
     };

@@ -143,6 +143,13 @@ impl Backlog {
         }
     }
 
+    /// Appends a long command as a block of its own, without copying it.
+    pub fn append_block(&mut self, bytes: Arc<Vec<u8>>) {
+        let block = Block { start: self.end, bytes };
+        self.end = block.end();
+        self.blocks.push_back(block);
+    }
+
     /// Drops the oldest blocks in excess of `repl-backlog-size`, but keeps all bytes from `needed` on: the lowest offset that a
     /// replica still needs.
     pub fn trim(&mut self, needed: Option<Offset>) {

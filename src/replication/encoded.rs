@@ -9,13 +9,14 @@
 //!
 //! This needs neither a lock nor sequence numbers, and no core waits for another.
 
-use kvshard::effects::{EXEC, MULTI, write_command};
+use kvshard::effects::{EXEC, MULTI, Sink, select, write_command};
+use kvshard::rope::Rope;
 use kvshard::{Args, Effects};
 
 /// Effects as bytes of the stream. Only the SELECT of their first database is missing, as it depends on what precedes them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Encoded {
-    bytes: Vec<u8>,
+    bytes: Rope,
     /// The database that the first effect needs, and the one selected after the last.
     first_db: usize,
     last_db: usize,
@@ -35,9 +36,9 @@ impl Encoded {
             return Encoded::groups(effects);
         }
         Encoded::write(effects, |selected, bytes| {
-            bytes.extend_from_slice(MULTI);
+            bytes.bytes().extend_from_slice(MULTI);
             effects.write_block(selected, bytes);
-            bytes.extend_from_slice(EXEC);
+            bytes.bytes().extend_from_slice(EXEC);
         })
     }
 
@@ -45,12 +46,13 @@ impl Encoded {
     pub fn command(db: usize, args: Args<'_>) -> Option<Encoded> {
         let mut bytes = Vec::new();
         write_command(&mut bytes, args.iter());
-        Some(Encoded { bytes, first_db: db, last_db: db })
+        Some(Encoded { bytes: bytes.into(), first_db: db, last_db: db })
     }
 
-    fn write(effects: &Effects, write: impl FnOnce(&mut Option<usize>, &mut Vec<u8>)) -> Option<Encoded> {
+    fn write(effects: &Effects, write: impl FnOnce(&mut Option<usize>, &mut Rope)) -> Option<Encoded> {
         let first_db = effects.iter().next()?.db;
-        let (mut selected, mut bytes) = (Some(first_db), Vec::with_capacity(effects.bytes_len() + MULTI.len() + EXEC.len()));
+        let (mut selected, mut bytes) =
+            (Some(first_db), Vec::with_capacity(effects.bytes_len() + MULTI.len() + EXEC.len()).into());
         write(&mut selected, &mut bytes);
         Some(Encoded { bytes, first_db, last_db: selected.unwrap_or(first_db) })
     }
@@ -68,11 +70,9 @@ impl Encoded {
 
     /// Appends these bytes to a stream, with a SELECT first if needed. `selected`: the stream's current database; `None`: none
     /// yet.
-    pub fn write_to(&self, selected: &mut Option<usize>, out: &mut Vec<u8>) {
-        if *selected != Some(self.first_db) {
-            write_command(out, [&b"SELECT"[..], itoa::Buffer::new().format(self.first_db).as_bytes()].into_iter());
-        }
-        out.extend_from_slice(&self.bytes);
+    pub fn write_to(&self, selected: &mut Option<usize>, out: &mut Rope) {
+        select(self.first_db, selected, out.bytes());
+        out.append(&self.bytes);
         *selected = Some(self.last_db);
     }
 }
@@ -82,15 +82,15 @@ mod tests {
     use super::*;
     use crate::persistence::segment::testing::groups;
 
-    fn words(stream: &[u8]) -> String {
-        let text = String::from_utf8_lossy(stream);
+    fn words(stream: &Rope) -> String {
+        let text: String = stream.pieces().map(|piece| String::from_utf8_lossy(piece.bytes)).collect();
         let lines: Vec<&str> = text.split("\r\n").filter(|line| !line.starts_with(['*', '$'])).collect();
         lines.join(" ")
     }
 
     #[test]
     fn databases_are_selected_where_they_change() {
-        let (mut stream, mut selected) = (Vec::new(), None);
+        let (mut stream, mut selected) = (Rope::default(), None);
         let mut first = Encoded::groups(&groups(&[&[(0, "SET a 1")], &[(3, "SET b 2"), (3, "DEL c")]])).unwrap();
         first.append(&Encoded::groups(&groups(&[&[(3, "SET d 3")]])).unwrap());
         first.append(&Encoded::groups(&groups(&[&[(5, "SET f 5")]])).unwrap());
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn an_operation_is_one_block() {
-        let (mut stream, mut selected) = (Vec::new(), Some(0));
+        let (mut stream, mut selected) = (Rope::default(), Some(0));
         let parts = groups(&[&[(0, "SET a 1")], &[(0, "SET b 2")]]);
         Encoded::whole(&parts).unwrap().write_to(&mut selected, &mut stream);
         assert_eq!(words(&stream), "MULTI SET a 1 SET b 2 EXEC ");

@@ -10,6 +10,7 @@ use super::primary::request::Request;
 use super::primary::{self, Primary, Upstream};
 use crate::observe::log::Level;
 use crate::protocol::Args;
+use kvshard::rope::Piece;
 
 pub struct Endpoint {
     primary: Primary,
@@ -141,7 +142,7 @@ impl Endpoint {
     }
 
     /// Appends commands of the shards to the node's stream. Ignored while the node is a replica.
-    pub fn append(&mut self, now: i64, bytes: &[u8], out: &mut Vec<Output>) {
+    pub fn append<'a>(&mut self, now: i64, bytes: impl Into<Piece<'a>>, out: &mut Vec<Output>) {
         if !self.is_replica() {
             self.with_primary(out, |primary, out| primary.append(now, bytes, out));
         }

@@ -17,6 +17,7 @@ use super::primary;
 use super::primary::request::{About, Request};
 use crate::observe::log::Level;
 use crate::protocol::Args;
+use kvshard::rope::Rope;
 use std::collections::VecDeque;
 
 /// How the shards take part in replication.
@@ -74,7 +75,7 @@ pub struct Replicator {
     outputs: Vec<endpoint::Output>,
     // ---- what the shards have done ----
     /// Commands for the stream that [`Replicator::stream_on`] has not appended yet.
-    fed: Vec<u8>,
+    fed: Rope,
     /// The database that is selected at the stream's end; `None`: the next command needs a SELECT.
     selected: Option<usize>,
     /// The offset after the shards' last command. PINGs and the like may follow, which no client waits for.
@@ -111,7 +112,7 @@ impl Replicator {
         Replicator {
             endpoint,
             outputs: Vec::new(),
-            fed: Vec::new(),
+            fed: Rope::default(),
             selected: None,
             written: Offset(0),
             applying: Applying::default(),
@@ -195,7 +196,7 @@ impl Replicator {
             return false;
         }
         let mut fed = std::mem::take(&mut self.fed);
-        self.act(now, out, |endpoint, said| endpoint.append(now, &fed, said));
+        self.act(now, out, |endpoint, said| fed.pieces().for_each(|piece| endpoint.append(now, piece, said)));
         fed.clear();
         self.fed = fed;
         self.written = self.endpoint.offset();

@@ -241,12 +241,13 @@ impl Oracle {
         self.paused_until.is_some_and(|until| clock::wall_ms() < until)
     }
 
-    /// Checks that a shard uses the current time. Scripts and transactions are exempt, as time is frozen for them.
+    /// Checks that a shard uses the current time. Time is frozen for scripts, transactions, and a command on another thread.
     fn check_time(&mut self, event: &Event<'_>) {
         let is_in_block = matches!(event, Event::Command { session, .. } if self.in_turn.is_some() || self.blocks.contains_key(&session.client));
+        let may_run_aside = matches!(event, Event::Command { command, .. } if command.spec.decodes_value);
         if let Event::Command { now, .. } | Event::Served { now, .. } | Event::Watched { now, .. } | Event::Exec { now, .. } =
             *event
-            && !is_in_block
+            && !(is_in_block || may_run_aside)
             && !(clock::wall_ms() - LATE_MS..=clock::wall_ms()).contains(&now)
         {
             self.faults.push(format!("a shard works {} ms after the time that it goes by", clock::wall_ms() - now));

@@ -13,7 +13,7 @@ mod ziplist;
 
 use std::sync::atomic::AtomicBool;
 
-pub use rdb::{CodecError, Compression, Decoded, Prepared, Reader, ValueLimits, decode_value, encode_value, value_type};
+pub use rdb::{CodecError, Compression, Decoded, Reader, ValueLimits, decode_value, encode_value, value_type};
 
 /// Payloads of RESTORE, and files, are read although their checksums are wrong (DEBUG SET-SKIP-CHECKSUM-VALIDATION).
 pub static SKIPS_CHECKSUMS: AtomicBool = AtomicBool::new(false);

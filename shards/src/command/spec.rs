@@ -4,8 +4,7 @@
 //! Nothing else in the project decides by a command's name.
 
 use super::Args;
-use super::keys::{BeginSearch, InvalidKeys, KeyAccess, KeySpec, KeyUse, uses_of};
-use crate::codec::{Prepared, ValueLimits};
+use super::keys::{BeginSearch, FindKeys, InvalidKeys, KeyAccess, KeySpec, KeyUse, uses_of};
 use crate::keyspace::Value;
 use crate::settings::Settings;
 
@@ -47,11 +46,8 @@ pub struct Spec {
     pub blind: bool,
     /// For commands that use further keys depending on the data (the patterns of SORT).
     pub dynamic_keys: Option<DynamicKeys>,
-    /// Decodes a value in the arguments, for [`Shard::prepared`](crate::Shard::prepared). If decoding is slow, another thread
-    /// does it before the handler runs.
-    ///
-    /// The first argument of such a command must be its only key.
-    pub prepare: Option<fn(Args<'_>, &ValueLimits) -> Prepared>,
+    /// The command decodes a value in its arguments. If that is long, another thread runs the command.
+    pub decodes_value: bool,
     /// Whether the argument at a position is secret, so that logs and MONITOR must not show it. `None`: no argument is.
     pub is_secret: Option<fn(Args<'_>, usize) -> bool>,
     pub args: &'static [Arg],
@@ -83,13 +79,21 @@ impl Spec {
         split: Split::Values,
         blind: false,
         dynamic_keys: None,
-        prepare: None,
+        decodes_value: false,
         is_secret: None,
         args: &[],
         tips: &[],
         history: &[],
         deprecated: None,
     };
+
+    /// The index of the key among the arguments, if the command always has exactly one.
+    pub fn only_key_at(&self) -> Option<usize> {
+        match self.keys {
+            [KeySpec { begin: BeginSearch::Index(at), find: FindKeys::Range { last: 0, .. }, .. }] => Some(*at as usize),
+            _ => None,
+        }
+    }
 
     pub fn arity_matches(&self, argc: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;

@@ -110,7 +110,7 @@ impl Engine {
         let answered =
             Answered { caller, was_blocked: false, reply: alive.then_some(out), served: Vec::new(), awaits_invalidations };
         let undurable = self.if_logged(undurable, logged.is_some());
-        let (confirm, answered) = self.commit(answered, &needs, logged.is_some(), undurable);
+        let (confirm, answered) = self.commit(answered, &needs, logged.as_deref(), undurable);
         let mut own = None;
         for ((shard, scope), share) in needs.into_iter().zip(shares) {
             let keys = scope.into_keys();

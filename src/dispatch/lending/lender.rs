@@ -92,14 +92,18 @@ impl Engine {
             };
             self.core.log.switch(segment, self.core.config.aof_timestamp_enabled);
         }
-        if let Some(logged) = logged {
-            self.log_operation(&logged);
+        if let Some(logged) = &logged {
+            self.log_operation(logged);
         }
         let may_tend = matches!(returned, Returned::Shard { freeze: None, .. });
         self.put_back(ticket, returned);
         if let Some(operation) = confirm {
             self.tell_caches();
-            self.answer_when_durable(usize::from(operation.core), Answer::Confirmed { operation });
+            let (to, answer) = (usize::from(operation.core), Answer::Confirmed { operation });
+            match logged.is_some_and(|logged| logged.is_long()) {
+                true => self.answer_when_written(to, answer),
+                false => self.answer_when_durable(to, answer),
+            }
         }
         if may_tend {
             self.catch_up_with_shard();

@@ -33,7 +33,7 @@ use kvshard::keyspace::tracking::Note;
 use kvshard::keyspace::waiters::{Wait, Waiter, Waiters};
 use kvshard::keyspace::{ClientId, KeyName};
 use kvshard::shard::Change;
-use kvshard::{Args, Reply, Shard};
+use kvshard::{Args, Outcome, Reply, Shard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -432,6 +432,7 @@ impl Engine {
             #[cfg(test)]
             crate::core::witness::tell(crate::core::witness::Event::Block { client: caller.session.client, ends: false });
         }
+        self.take_from_aside(*caller, block);
         if block.is_exec && block.next > 0 && self.is_alive(*caller) {
             // The command that has waited for other cores may have changed the session or the configuration.
             *caller = self.caller(caller.index);
@@ -444,13 +445,13 @@ impl Engine {
             return false;
         }
         while block.next < block.commands.len() || self.take_next_script(*caller, block) {
-            if !self.has_prepared(block, parent) {
-                return false;
-            }
             let at = block.next;
             block.next += 1;
             if block.is_exec && self.is_denied_in_exec(*caller, &block.commands[at], &mut block.out) {
                 continue;
+            }
+            if parent.is_some_and(|id| self.runs_aside(*caller, block, id)) {
+                return false;
             }
             // Not a copy: a value may be huge.
             let (command, args) = (block.commands[at].0, std::mem::take(&mut block.commands[at].1));
@@ -469,7 +470,7 @@ impl Engine {
                 }
                 Run::Script(_) => self.run_script_in_block(*caller, block, (command, args.args()), parent),
             };
-            block.commands[at].1 = self.without_long_value(command, args);
+            block.commands[at].1 = args;
             if !has_ended {
                 return false;
             }
@@ -497,7 +498,11 @@ impl Engine {
         if outcome.overflowed && self.is_alive(caller) && self.core.connections[caller.index].client.shows_reply() {
             self.close_for_output(caller.index);
         }
-        if let Some(entry) = self.account(&run, args, &outcome) {
+        self.account_in_block(caller, &run, &outcome);
+    }
+
+    pub(in crate::dispatch) fn account_in_block(&mut self, caller: Caller, run: &Execution<'_>, outcome: &Outcome) {
+        if let Some(entry) = self.account(run, run.args, outcome) {
             let alive = self.is_alive(caller);
             self.keep_slow(*entry, alive.then_some(caller.index));
         }
@@ -530,7 +535,7 @@ impl Engine {
         let reply = answers.then(|| std::mem::take(&mut block.out));
         let awaits_invalidations = answers && self.may_invalidate_caller(caller, &block, &needs);
         let answered = Answered { caller, was_blocked: blocked_claim.is_some(), reply, served, awaits_invalidations };
-        let (confirm, answered) = self.commit(answered, &needs, logged.is_some(), undurable);
+        let (confirm, answered) = self.commit(answered, &needs, logged.as_deref(), undurable);
         match std::mem::replace(&mut block.place, Workplace::Own) {
             Workplace::Shards(shards) => {
                 // An empty list of segments switches all logs off.

@@ -5,6 +5,7 @@
 use super::apart::Share;
 use crate::core::Core;
 use crate::core::registry::Registered;
+use crate::dispatch::aside::RunAside;
 use crate::dispatch::execute::{Execution, on_one};
 use crate::dispatch::log::BlockLog;
 use crate::dispatch::migrate::OnTheirWay;
@@ -13,7 +14,6 @@ use crate::dispatch::snapshot::OnAllShards;
 use crate::dispatch::{gate, whole};
 use crate::exchange::durability::{Segment, Undurable};
 use crossbeam_channel::Receiver;
-use kvshard::codec::Prepared;
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
 use kvshard::keyspace::slot::SlotId;
@@ -49,8 +49,8 @@ pub struct Block {
     pub apart: Option<Vec<Share>>,
     /// Keys that were sent to another node, which has not answered yet.
     pub(in crate::dispatch) moving: Option<OnTheirWay>,
-    /// Receives the next command's arguments and value from the thread that decodes the value.
-    pub(in crate::dispatch) preparing: Option<Receiver<(ArgsBuf, Prepared)>>,
+    /// Receives the workplace back from the thread that runs the latest command.
+    pub(in crate::dispatch) aside: Option<Receiver<RunAside>>,
     /// Callback that runs before the commands, once the operation holds all shards.
     pub on_all_shards: Option<OnAllShards>,
     /// Number of the last save during which the returned shards stay claimed; see [`OnAllShards`].
@@ -99,7 +99,7 @@ impl Block {
             now: None,
             apart: None,
             moving: None,
-            preparing: None,
+            aside: None,
             on_all_shards: None,
             freeze: None,
             segments: None,
@@ -191,15 +191,27 @@ impl Block {
         matches!(self.place, Workplace::Shards(_))
     }
 
-    /// Like [`Block::execute`], but the effects may be hidden from the log or from replicas (`redis.set_repl`).
-    #[inline]
-    pub(in crate::dispatch) fn execute_hidden(&mut self, core: &mut Core, run: &Execution<'_>, hidden: Hidden) -> Outcome {
+    /// Like [`Block::execute`], but the effects may be hidden from the log or from replicas (`redis.set_repl`), and the reply is
+    /// appended to `out`.
+    #[inline(always)]
+    pub(in crate::dispatch) fn execute_hidden(
+        &mut self,
+        core: &mut Core,
+        run: &Execution<'_>,
+        hidden: Hidden,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
         // Only writes are hidden: the log and replicas must always see the expired keys that a read removes.
         let hides = hidden != Hidden::default() && run.command.flags().has(Flags::WRITE);
         if hides {
             self.hide_effects(core, hidden);
+        } else if let (Workplace::Own, Some(shard), Some(now)) = (&self.place, &mut core.shard, self.now) {
+            // The way of nearly all commands of scripts.
+            return run.run_on(core.id, shard, now, &mut core.counters, out);
         }
+        std::mem::swap(&mut self.out, out);
         let outcome = self.execute(core, run);
+        std::mem::swap(&mut self.out, out);
         if hides {
             self.hide_effects(core, Hidden::default());
         }

@@ -394,9 +394,7 @@ impl Engine {
             .filter(|_| command.plan == Plan::OneKey(1) && args.get(1) == declared.get(0))
             .map(|key| KeyHint { at: 1, ..key });
         let run = Execution { command, args, session, may_block: false, key, reply_max: usize::MAX, counted: Counted::Call };
-        std::mem::swap(&mut block.out, reply);
-        let outcome = block.execute_hidden(&mut self.core, &run, hidden);
-        std::mem::swap(&mut block.out, reply);
+        let outcome = block.execute_hidden(&mut self.core, &run, hidden, reply);
         // As in Redis, any read by the script counts as a read of all declared keys for CLIENT TRACKING.
         if let Some(core) = rules.caller.session.caches.filter(|_| command.flags().has(Flags::READONLY)) {
             let reader = Reader { client: session.client, core };

@@ -31,6 +31,7 @@ use super::backlog::Backlog;
 use super::history::{History, Mismatch, Offset, ReplId, Standing, signed};
 use crate::observe::log::Level;
 use full_sync::Snapshot;
+use kvshard::rope::Piece;
 use replica::{Replica, State};
 use request::{About, Request};
 use std::collections::BTreeMap;
@@ -131,10 +132,15 @@ impl Primary {
         }
     }
 
-    /// Appends bytes to the stream: whole commands, and MULTI only with its EXEC. Ignored while there is no backlog.
-    pub fn append(&mut self, now: i64, bytes: &[u8], out: &mut Vec<Output>) {
+    /// Appends bytes to the stream: whole commands. After MULTI, its EXEC follows before any other event. Ignored while there is no
+    /// backlog.
+    pub fn append<'a>(&mut self, now: i64, bytes: impl Into<Piece<'a>>, out: &mut Vec<Output>) {
         let Some(backlog) = &mut self.backlog else { return };
-        backlog.append(bytes);
+        let Piece { bytes, shared } = bytes.into();
+        match shared {
+            Some(block) => backlog.append_block(block.clone()),
+            None => backlog.append(bytes),
+        }
         self.history.advance(bytes.len() as u64);
         self.pump_all(now, out);
         self.close_over_limit(now, out);

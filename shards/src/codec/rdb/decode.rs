@@ -4,7 +4,6 @@ use super::super::listpack::{self, Damaged};
 use super::super::{signed, ziplist};
 use super::stream::decode_stream;
 use super::{CodecError, NODE_PACKED, NODE_PLAIN, Reader, Text, kind};
-use crate::error::Error;
 use crate::keyspace::{NewValue, OwnedEntry};
 use crate::number::{parse_f64, parse_i64};
 use crate::settings::Settings;
@@ -57,18 +56,7 @@ pub enum Decoded<'a> {
     Object(Object),
 }
 
-/// A value decoded from a command's argument, or the error for the client.
-pub type Prepared = Result<Decoded<'static>, Error>;
-
 impl Decoded<'_> {
-    pub fn into_owned(self) -> Decoded<'static> {
-        match self {
-            Decoded::Integer(number) => Decoded::Integer(number),
-            Decoded::Bytes(bytes) => Decoded::Bytes(Cow::Owned(bytes.into_owned())),
-            Decoded::Object(object) => Decoded::Object(object),
-        }
-    }
-
     pub fn into_entry(self, key: &[u8], expiry: Option<i64>) -> OwnedEntry {
         match self {
             Decoded::Integer(number) => OwnedEntry::new(key, NewValue::Integer(number), expiry),

@@ -17,7 +17,7 @@ pub mod file;
 mod functions;
 mod stream;
 
-pub use decode::{Decoded, Prepared, ValueLimits, decode_value};
+pub use decode::{Decoded, ValueLimits, decode_value};
 pub use encode::{Compression, encode_stream, encode_value, value_type, version_of, write_length, write_string};
 pub use functions::{PayloadError, libraries_payload, read_payload, write_library};
 pub use stream::StreamNodes;

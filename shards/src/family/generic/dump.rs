@@ -6,9 +6,7 @@
 
 use crate::codec::crc64::crc64;
 use crate::codec::rdb::{is_known_version, version_of};
-use crate::codec::{
-    Compression, Decoded, Prepared, Reader, SKIPS_CHECKSUMS, ValueLimits, decode_value, encode_value, value_type,
-};
+use crate::codec::{Compression, Decoded, Reader, SKIPS_CHECKSUMS, ValueLimits, decode_value, encode_value, value_type};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -88,7 +86,7 @@ const RESTORING: Spec = Spec {
         Arg::new("seconds", ArgKind::Integer).token("IDLETIME").flags(ArgFlags::OPTIONAL).since("5.0.0"),
         Arg::new("frequency", ArgKind::Integer).token("FREQ").flags(ArgFlags::OPTIONAL).since("5.0.0"),
     ],
-    prepare: Some(decode),
+    decodes_value: true,
     history: &[("3.0.0", "Option `REPLACE`."), ("5.0.0", "Option `ABSTTL`."), ("5.0.0", "Options `IDLETIME` and `FREQ`.")],
     ..Spec::DEFAULT
 };
@@ -175,10 +173,7 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if ttl_ms < 0 {
         return Err(Error::Text("ERR Invalid TTL value, must be >= 0"));
     }
-    let value = match x.shard.prepared.take() {
-        Some(value) => value?,
-        None => decode(a, &ValueLimits::new(x.settings(), x.shard.hasher.state()))?,
-    };
+    let value = decode(a.at(3), &ValueLimits::new(x.settings(), x.shard.hasher.state()))?;
     let base_ms = if options.absolute { 0 } else { x.now };
     // As in Redis, a time beyond the range of an i64 wraps around.
     let expiry = (ttl_ms != 0).then(|| ttl_ms.wrapping_add(base_ms));
@@ -213,11 +208,11 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 /// Decodes the value. Bytes after it are ignored, as in redis-server.
-fn decode(a: Args<'_>, limits: &ValueLimits) -> Prepared {
-    let body = checked_body(a.at(3)).ok_or(Error::Text("ERR DUMP payload version or checksum are wrong"))?;
+fn decode<'a>(payload: &'a [u8], limits: &ValueLimits) -> Result<Decoded<'a>, Error> {
+    let body = checked_body(payload).ok_or(Error::Text("ERR DUMP payload version or checksum are wrong"))?;
     let mut reader = Reader::new(body);
     let value = reader.byte().and_then(|kind| decode_value(kind, &mut reader, limits));
-    value.map(Decoded::into_owned).map_err(|_| Error::Text("ERR Bad data format"))
+    value.map_err(|_| Error::Text("ERR Bad data format"))
 }
 
 #[cfg(test)]

@@ -1,0 +1,111 @@
+//! Commands with a large value to decode (RESTORE). Another thread runs them, while the operation holds the key and this core
+//! serves other clients.
+//!
+//! The core neither copies nor frees such a value at once: the command takes over the connection's input buffer, and its effect
+//! reaches the log and the replication stream by reference ([`kvshard::rope`]).
+
+use super::Engine;
+use super::execute::{Counted, Execution};
+use super::lending::program::{Block, Workplace};
+use super::mesh::OperationId;
+use super::operations::Caller;
+use super::route;
+use crate::core::log::SLICE_BYTES;
+use crate::core::registry::{Registered, Run};
+use crate::exchange::peers::ToPeers;
+use crossbeam_channel::bounded;
+use kvshard::command::ArgsBuf;
+use kvshard::{Args, Outcome, Shard};
+use std::ops::Range;
+
+/// State for handing a connection's input buffer over to a command that fills most of it.
+#[derive(Default)]
+pub struct LongRequest {
+    /// Addresses of the buffer whose commands are being run. Empty: the input is not in a buffer of a connection.
+    buffer: Range<usize>,
+    /// The command that starts once it owns the buffer, and its client's state when the command was accepted.
+    command: Option<(&'static Registered, Caller)>,
+    /// Where its arguments are in the buffer.
+    ranges: Vec<(u32, u32)>,
+}
+
+/// A command that another thread has run.
+pub struct RunAside {
+    scratch: Box<Shard>,
+    args: ArgsBuf,
+    reply: Vec<u8>,
+    outcome: Outcome,
+}
+
+impl Engine {
+    /// Runs the commands in `query` from `start` on. Returns the offset consumed, or 0 if a long request has taken the consumed
+    /// part of the buffer.
+    pub(super) fn consume_kept(&mut self, index: usize, query: &mut Vec<u8>, start: usize) -> usize {
+        self.long_request.buffer = query.as_ptr().addr()..query.as_ptr().addr() + query.len();
+        let used = start + self.consume(index, &query[start..]);
+        let LongRequest { command: Some((command, caller)), ranges, .. } = std::mem::take(&mut self.long_request) else {
+            return used;
+        };
+        let rest = query.split_off(used);
+        self.begin_on_keys(caller, command, ArgsBuf::new(std::mem::replace(query, rest), ranges));
+        0
+    }
+
+    /// Whether a command's start is deferred until it can take over its connection's input buffer.
+    pub(super) fn wants_input_buffer(&mut self, caller: Caller, command: &'static Registered, args: Args<'_>) -> bool {
+        let request = &mut self.long_request;
+        let is_long = route::has_long_value(command, args) && args.extent() > request.buffer.len() / 2;
+        let Some(ranges) = is_long.then(|| args.ranges_in(&request.buffer)).flatten() else { return false };
+        (request.command, request.ranges) = (Some((command, caller)), ranges);
+        true
+    }
+
+    /// Hands the block's current command and its workplace to another thread, if the command has a long value. Operation `id`
+    /// then resumes when it has run.
+    pub(super) fn runs_aside(&mut self, caller: Caller, block: &mut Block, id: OperationId) -> bool {
+        let (command, args) = &mut block.commands[block.next - 1];
+        let Run::Shard(definition) = command.run else { return false };
+        if !route::has_long_value(command, args.args()) || self.core.loading || !matches!(block.place, Workplace::Scratch(_)) {
+            return false;
+        }
+        let Workplace::Scratch(mut scratch) = std::mem::replace(&mut block.place, Workplace::Own) else {
+            unreachable!("checked")
+        };
+        let name_and_key = args.args().slice(0, 2).to_buf();
+        let (args, now) = (std::mem::replace(args, name_and_key), *block.now.get_or_insert(self.core.now));
+        let (done, aside) = bounded(1);
+        block.aside = Some(aside);
+        let (node, core) = (self.core.node.clone(), self.core.id);
+        self.core.tell_peers(ToPeers::Aside(Box::new(move || {
+            let mut reply = Vec::new();
+            let outcome = scratch.execute(caller.session.request(definition, args.args(), now), &mut reply);
+            scratch.effects.share_last(SLICE_BYTES);
+            // The receiver is gone only if the node is shutting down.
+            let _gone = done.send(RunAside { scratch, args, reply, outcome });
+            node.replication.tell(ToPeers::Publish { core, operation: (id.index, id.generation) });
+        })));
+        true
+    }
+
+    /// Completes the block's latest command, if another thread has run it.
+    pub(super) fn take_from_aside(&mut self, caller: Caller, block: &mut Block) {
+        let Some((aside, now)) = block.aside.take().zip(block.now) else { return };
+        let RunAside { mut scratch, args, reply, outcome } = aside.try_recv().expect("the block goes on when it has run");
+        block.log.iter_mut().for_each(|log| log.take_from_scratch(&mut scratch));
+        block.place = Workplace::Scratch(scratch);
+        let (command, session, counted) = (block.commands[block.next - 1].0, caller.session, Counted::Call);
+        let run = Execution { command, args: args.args(), session, may_block: false, key: None, reply_max: usize::MAX, counted };
+        self.last_stamp = self.clock.nanos();
+        let outcome = run.run(now, &mut self.core.counters, &mut block.out, |_, out| {
+            out.extend_from_slice(&reply);
+            outcome
+        });
+        self.account_in_block(caller, &run, &outcome);
+        self.free_aside(args);
+    }
+
+    /// Frees a large buffer on another thread.
+    pub(super) fn free_aside(&self, buffer: impl Send + 'static) {
+        self.core.node.replication.tell(ToPeers::Aside(Box::new(move || drop(buffer))));
+    }
+}
