@@ -122,11 +122,10 @@ impl Cluster {
         }
         // Ignore this node's own packets, which arrive after a MEET with its own address.
         let Some(sender) = sender.filter(|sender| *sender != self.topology.own_key()) else { return };
-        // A node's current epoch is never below its config epoch, so a lower one was sent before the node got that config epoch.
-        let is_stale = head.current_epoch < self.topology.get(sender).config_epoch;
-        if !is_stale {
+        if !self.is_stale(sender, head) {
             self.take_role(sender, head);
             self.compare_slots(sender, head);
+            self.end_sub_replication();
             self.avoid_collision(sender, head);
         }
         gossip.iter().for_each(|entry| self.take_gossip(sender, entry));

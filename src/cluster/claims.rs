@@ -126,22 +126,37 @@ impl Cluster {
     /// Called after `new` may have taken slots from this node or its primary. If it took the last one, this node becomes its
     /// replica.
     fn adapt_to_loss(&mut self, new: NodeKey, claimed: usize, lost_by_shard: usize, lost: Vec<SlotId>) {
-        let own = self.topology.own();
         let shard = self.topology.primary_of(self.topology.own_key());
         let has_none = shard.is_some_and(|shard| self.topology.get(shard).slots.is_empty());
         let may_follow = self.config.cluster_allow_replica_migration || claimed == lost_by_shard;
         if lost_by_shard > 0 && has_none && may_follow {
             return self.follow_new_primary(new);
         }
-        let above = own.primary.and_then(|primary| self.topology.get(primary).primary);
-        if let Some(above) = above.filter(|above| *above != self.topology.own_key()) {
+        if !lost.is_empty() {
+            self.drop_keys(lost);
+        }
+    }
+
+    /// If this node's primary has become the replica of a node with slots, follows that node.
+    pub(super) fn end_sub_replication(&mut self) {
+        let above = self.topology.own().primary.and_then(|primary| self.topology.get(primary).primary);
+        if let Some(above) =
+            above.filter(|above| *above != self.topology.own_key() && !self.topology.get(*above).slots.is_empty())
+        {
             let id = self.topology.get(above).label();
             let what = "I'm a sub-replica! Reconfiguring myself as a replica of grandmaster";
             self.log(Level::Warning, format!("{what} {id}"));
             self.follow(above);
-        } else if !lost.is_empty() {
-            self.drop_keys(lost);
         }
+    }
+
+    /// Whether the sender has got its config epoch after it sent this. Packets on the two links to a node overtake each other.
+    pub(super) fn is_stale(&self, sender: NodeKey, head: &Head) -> bool {
+        let epoch = self.topology.get(sender).config_epoch;
+        let is_replaced = |id| self.topology.find(id).is_some_and(|primary| self.topology.get(primary).primary == Some(sender));
+        // A node's current epoch is never below its config epoch. A candidate has that current epoch already, but still names the
+        // primary that it then replaces.
+        head.current_epoch < epoch || (head.config_epoch < epoch && head.primary.is_some_and(is_replaced))
     }
 
     pub(super) fn follow_new_primary(&mut self, new: NodeKey) {

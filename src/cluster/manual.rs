@@ -12,6 +12,9 @@ use crate::observe::log::Level;
 
 /// After this time both sides abort the manual failover and resume normal operation.
 const TIMEOUT_MS: i64 = 5000;
+/// The replica may have won at the last moment, or while the primary's process stood still. So the primary keeps its pause for this
+/// long after it has noticed the timeout, to hear of that.
+const GRACE_MS: i64 = 1000;
 
 /// A manual failover under way, on either side.
 #[derive(Default)]
@@ -22,6 +25,8 @@ pub(super) struct Manual {
     pub replica: Option<NodeKey>,
     /// On the primary: client writes are paused, and the offset is final.
     pub is_paused: bool,
+    /// On the primary: the deadline is that of [`GRACE_MS`].
+    is_in_grace: bool,
     /// On the replica: the offset at which the primary paused writes.
     pause_offset: Option<u64>,
     /// On the replica: the election may start.
@@ -51,6 +56,11 @@ impl Cluster {
             return;
         }
         if self.manual.ends_ms < self.now {
+            if self.manual.is_paused && !std::mem::replace(&mut self.manual.is_in_grace, true) {
+                self.manual.ends_ms = self.now + GRACE_MS;
+                // Any node that knows of a successor answers with an UPDATE.
+                return self.broadcast_pong(false);
+            }
             self.log(Level::Warning, "Manual failover timed out.".to_owned());
             return self.manual.reset(&mut self.out);
         }
@@ -81,7 +91,7 @@ impl Cluster {
 
     /// A replica of this node wants to take over.
     pub(super) fn begin_to_hand_over(&mut self, replica: NodeKey) {
-        if self.topology.get(replica).primary != Some(self.topology.own_key()) {
+        if self.is_replica() || self.topology.get(replica).primary != Some(self.topology.own_key()) {
             return;
         }
         self.give_up_departure_in_pause();
@@ -90,6 +100,7 @@ impl Cluster {
             self.out.push(Output::PauseWrites(true));
         }
         (self.manual.ends_ms, self.manual.replica) = (self.now + TIMEOUT_MS, Some(replica));
+        self.manual.is_in_grace = false;
         let id = self.topology.get(replica).label();
         self.log(Level::Warning, format!("Manual failover requested by replica {id}."));
     }

@@ -302,8 +302,9 @@ impl World {
         self.now - began
     }
 
-    /// The last lines of the logs.
+    /// The last lines of the logs; all of them with `KVCORE_AS_IS=1`.
     pub fn story(&self, lines: usize) -> String {
+        let lines = if std::env::var_os("KVCORE_AS_IS").is_some() { usize::MAX } else { lines };
         let last = &self.told[self.told.len().saturating_sub(lines)..];
         last.iter().map(|(at, host, line)| format!("{at} node {host}: {line}\n")).collect()
     }
