@@ -3,7 +3,7 @@
 //! Every script leaves a few tables and strings to the collector. The node's allocator would put these into the gaps between keys,
 //! where each costs a cache miss when it is made and another when it is collected. Whatever does not fit here comes from there.
 
-use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
+use std::alloc::{Layout, alloc, dealloc, realloc};
 use std::ptr::null_mut;
 
 /// Lua's own alignment: that of doubles and pointers. Also the step between size classes.
@@ -25,13 +25,11 @@ fn layout(len: usize) -> Layout {
 }
 
 impl Arena {
-    pub fn new() -> Arena {
+    /// `None` if there is no memory.
+    pub fn new() -> Option<Arena> {
         // SAFETY: the size is not zero.
         let start = unsafe { alloc(layout(ARENA_BYTES)) };
-        if start.is_null() {
-            handle_alloc_error(layout(ARENA_BYTES));
-        }
-        Arena { start, used: 0, free: [null_mut(); _] }
+        (!start.is_null()).then(|| Arena { start, used: 0, free: [null_mut(); _] })
     }
 
     fn contains(&self, object: *mut u8) -> bool {
@@ -103,7 +101,7 @@ mod tests {
 
     #[test]
     fn objects_keep_their_bytes_within_and_beyond_the_block() {
-        let (mut arena, mut random, mut objects) = (Arena::new(), Random::new(1), vec![(null_mut::<u8>(), 0); 2000]);
+        let (mut arena, mut random, mut objects) = (Arena::new().unwrap(), Random::new(1), vec![(null_mut::<u8>(), 0); 2000]);
         // SAFETY: each object is used with the length that it was given out for.
         unsafe {
             for _ in 0..20_000 {

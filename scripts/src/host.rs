@@ -26,9 +26,15 @@ const STACK_RESERVE_BYTES: usize = 512 << 10;
 pub struct Callable {
     /// The reference in the Lua registry.
     pub(crate) reference: c_int,
-    pub(crate) is_script: bool,
+    pub(crate) kind: CallableKind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CallableKind {
+    Function,
+    Script,
     /// A script whose code assigns to a global, and so must see the globals through their proxy.
-    pub(crate) assigns_globals: bool,
+    AssigningScript,
 }
 
 /// What the interpreter is to do next. `Fail` never comes from the host: it turns the running script's error into its reply.
@@ -135,11 +141,11 @@ pub(crate) const KILLED: &[u8] = b"ERR Script killed by user with SCRIPT KILL...
 pub(crate) const LOADS_TOO_LONG: &[u8] = b"ERR FUNCTION LOAD timeout";
 
 impl Host {
-    pub fn new(memory_max: usize, seed: u64, stack_limit: usize) -> Host {
+    pub fn new(arena: Arena, memory_max: usize, seed: u64, stack_limit: usize) -> Host {
         Host {
             memory_used: 0,
             memory_max,
-            arena: Arena::new(),
+            arena,
             way: None,
             stack_limit,
             call: ArgsBuf::default(),

@@ -1,7 +1,10 @@
 //! One interpreter: compiles scripts, runs one at a time, and stops when the script needs its host.
 
+use crate::arena::Arena;
 use crate::functions::Function;
-use crate::host::{Callable, Host, KILLED, LOADS_TOO_LONG, Step, Turn, Way, allocate, begin_slices, end_slices, suspend};
+use crate::host::{
+    Callable, CallableKind, Host, KILLED, LOADS_TOO_LONG, Step, Turn, Way, allocate, begin_slices, end_slices, suspend,
+};
 use crate::{convert, functions, sandbox, stack};
 use ahash::HashMap;
 use corosensei::stack::{DefaultStack, Stack};
@@ -64,7 +67,7 @@ impl Interpreter {
     /// `None`: there is no memory for it.
     pub fn new(memory_max: usize, seed: u64) -> Option<Interpreter> {
         let fiber_stack = DefaultStack::new(STACK_BYTES).ok()?;
-        let host = Box::into_raw(Box::new(Host::new(NO_LIMIT, seed, fiber_stack.limit().get())));
+        let host = Box::into_raw(Box::new(Host::new(Arena::new()?, NO_LIMIT, seed, fiber_stack.limit().get())));
         // SAFETY: the host lives until `drop` has closed the state.
         let lua = unsafe { lua_newstate(allocate, host.cast::<c_void>()) };
         if lua.is_null() {
@@ -176,7 +179,7 @@ impl Interpreter {
     /// A function of a library. `None`: the library is not [loaded](Interpreter::load), or has no function of this name.
     pub fn function(&self, library: &Digest, name: &str) -> Option<Callable> {
         let function = self.libraries.get(library)?.iter().find(|function| function.name.eq_ignore_ascii_case(name))?;
-        Some(Callable { reference: function.reference, is_script: false, assigns_globals: false })
+        Some(Callable { reference: function.reference, kind: CallableKind::Function })
     }
 
     /// Starts a script or function of this interpreter; none is running.
@@ -378,8 +381,8 @@ unsafe fn compile(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
         } else if luaL_loadbuffer(lua, source.as_ptr().cast(), source.len(), c"@user_script".as_ptr()) != LUA_OK {
             (*host).out.extend_from_slice(stack::bytes(lua, -1).unwrap_or_default());
         } else {
-            let assigns_globals = stack::may_assign_globals(lua, -1);
-            (*host).compiled = Some(Callable { reference: luaL_ref(lua, LUA_REGISTRYINDEX), is_script: true, assigns_globals });
+            let kind = if stack::may_assign_globals(lua, -1) { CallableKind::AssigningScript } else { CallableKind::Script };
+            (*host).compiled = Some(Callable { reference: luaL_ref(lua, LUA_REGISTRYINDEX), kind });
         }
     }
 }
@@ -390,7 +393,7 @@ unsafe fn run(lua: *mut lua_State, host: *mut Host, callable: Callable, args: &A
     unsafe {
         (*host).runs = true;
         lua_rawgeti_(lua, LUA_REGISTRYINDEX, callable.reference);
-        let passed = if callable.is_script {
+        let passed = if callable.kind != CallableKind::Function {
             prepare_globals(lua, callable, args, keys);
             0
         } else {
@@ -421,7 +424,7 @@ unsafe fn prepare_globals(lua: *mut lua_State, script: Callable, args: &Args<'_>
         // An earlier run may have changed what the script sees as its globals.
         lua_pushvalue(lua, SEEN_GLOBALS);
         lua_replace(lua, LUA_GLOBALSINDEX);
-        lua_pushvalue(lua, if script.assigns_globals { SEEN_GLOBALS } else { GLOBALS });
+        lua_pushvalue(lua, if script.kind == CallableKind::AssigningScript { SEEN_GLOBALS } else { GLOBALS });
         lua_setfenv(lua, -2);
     }
 }

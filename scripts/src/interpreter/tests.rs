@@ -179,7 +179,7 @@ fn run_as_function(body: &str) -> String {
 #[test]
 fn code_that_only_reads_globals_needs_no_proxy() {
     let script = interpreter().prepare(&[1; 20], b"local function f(t) t.a = KEYS[1] end f({})").expect("it compiles");
-    assert!(!script.assigns_globals);
+    assert_eq!(script.kind, CallableKind::Script);
 }
 
 #[test]
