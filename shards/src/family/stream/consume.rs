@@ -35,6 +35,7 @@ struct Done {
     claims: Vec<(Pending, StreamId)>,
     /// Whether the command created the consumer.
     has_consumer: bool,
+    no_ack: bool,
     /// The group's new read position, if no claim carries it.
     read: Option<(StreamId, Option<u64>)>,
 }
@@ -47,8 +48,8 @@ impl Done {
             x.event(NotifyFlags::STREAM, "xgroup-createconsumer", key);
             x.changed_quietly(key, 1);
             // A replayed XCLAIM creates the consumer too. As in redis-server 7.0, a consumer created by reading its history is
-            // not propagated.
-            if self.read.is_some() || (is_7_2(x) && self.claims.is_empty()) {
+            // propagated only with NOACK.
+            if self.no_ack || self.read.is_some() || (is_7_2(x) && self.claims.is_empty()) {
                 x.effect_of(&XGROUP_CREATECONSUMER.spec, &[b"XGROUP", b"CREATECONSUMER", key.bytes, group, consumer]);
             }
         }
@@ -172,7 +173,7 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
             }
         };
         x.changed_quietly(&key, u64::from(after.is_none() || !is_7_2));
-        Done { has_consumer: is_new, ..done }.tell(x, &key, group, consumer);
+        Done { has_consumer: is_new, no_ack: reading.no_ack, ..done }.tell(x, &key, group, consumer);
     }
     reading.finish(x, r, at, streams);
     Ok(())

@@ -67,6 +67,7 @@ fn create(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if last_id.is_none() && !makes_stream {
         return Err(NO_KEY);
     }
+    check_repeats(a, 8)?;
     let id = if a.at(4) == b"$" { last_id.unwrap_or_default() } else { parse_id(a.at(4), 0)? };
     let group = Group::new(id, entries_read);
     match x.stream_mut(&key)? {
@@ -112,9 +113,12 @@ fn options(a: Args<'_>, may_make: bool) -> Result<(bool, Option<u64>), Error> {
             return Err(wrong_form(a));
         }
     }
-    // More arguments than this mean that an option was repeated.
-    let most = if may_make { 8 } else { 7 };
-    if a.len() > most { Err(wrong_form(a)) } else { Ok((makes_stream, entries_read)) }
+    Ok((makes_stream, entries_read))
+}
+
+/// More than `most` arguments mean that an option was repeated. redis-server checks this after the key and the group.
+fn check_repeats(a: Args<'_>, most: usize) -> CommandResult {
+    if a.len() > most { Err(wrong_form(a)) } else { Ok(()) }
 }
 
 /// The stream and the group that a subcommand names.
@@ -149,6 +153,7 @@ fn set_id(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (_, entries_read) = options(a, false)?;
     let key = x.key(a.at(2));
     let (stream, last_id) = find(x, &key, a.at(3))?;
+    check_repeats(a, 7)?;
     let id = if a.at(4) == b"$" { last_id } else { parse_id_or_end(a.at(4), 0)? };
     if let Some(group) = stream.groups.get_mut(a.at(3)) {
         (group.last_id, group.entries_read) = (id, entries_read);

@@ -211,3 +211,23 @@ fn a_copy_has_the_counters_that_a_client_has_set() {
     assert_eq!(copy.run("XINFO GROUPS k"), s.run("XINFO GROUPS k"));
     copy.check(&[("XSETID k 3-0 MAXDELETEDID 5-0", "+OK")]);
 }
+
+#[test]
+fn a_missing_key_is_reported_before_a_repeated_option() {
+    let mut s = stream_of(1);
+    s.run("XGROUP CREATE k g 0");
+    for name in ["CREATE", "SETID"] {
+        let mut run = |key| s.run(&format!("XGROUP {name} {key} g 0 ENTRIESREAD 0 ENTRIESREAD 0"));
+        assert!(run("none").contains("requires the key to exist") && run("k").contains("wrong number of arguments"), "{name}");
+    }
+}
+
+#[test]
+fn a_consumer_made_by_reading_its_history_is_propagated_with_noack() {
+    let mut s = stream_of(1);
+    s.run("XGROUP CREATE k g 0");
+    s.effects();
+    s.run("XREADGROUP GROUP g a STREAMS k 0");
+    s.run("XREADGROUP GROUP g b NOACK STREAMS k 0");
+    assert_eq!(s.effects(), ["XGROUP CREATECONSUMER k g b"]);
+}
