@@ -80,18 +80,18 @@ pub struct Effect<'a> {
 
 /// A buffer that effects are written to.
 pub trait Sink {
-    /// For appending bytes.
-    fn bytes(&mut self) -> &mut Vec<u8>;
+    /// The buffer to which further bytes are appended.
+    fn tail(&mut self) -> &mut Vec<u8>;
 
     #[inline]
     fn effect(&mut self, effect: Effect<'_>) {
-        self.bytes().extend_from_slice(effect.resp);
+        self.tail().extend_from_slice(effect.resp);
     }
 }
 
 impl Sink for Vec<u8> {
     #[inline]
-    fn bytes(&mut self) -> &mut Vec<u8> {
+    fn tail(&mut self) -> &mut Vec<u8> {
         self
     }
 }
@@ -129,7 +129,7 @@ impl Effects {
     /// Removes the open group and returns it, still open. The earlier groups stay. `None`: no group is open.
     pub fn split_off_group(&mut self) -> Option<Effects> {
         let at = self.is_in_group().then_some(self.group)?;
-        debug_assert!(!self.has_shared(), "a core's own shard shares no effects");
+        debug_assert!(self.shared.is_empty(), "a core's own shard shares no effects");
         let index: Vec<Mark> = self.index.drain(at.effects..).map(|mark| Mark { end: mark.end - at.bytes, ..mark }).collect();
         let bytes = self.bytes.split_off(at.bytes);
         let (fresh, depth) = (index.is_empty(), std::mem::take(&mut self.depth));
@@ -176,8 +176,14 @@ impl Effects {
         }
     }
 
-    pub fn has_shared(&self) -> bool {
-        !self.shared.is_empty()
+    /// Gives the append-only file this command instead of the last effect, which only replicas get.
+    pub fn replace_last_in_files(&mut self, args: Args<'_>) {
+        let Some(last) = self.index.last_mut() else { return };
+        let hidden = Hidden { from_replicas: true, ..last.hidden };
+        last.hidden.from_files = true;
+        write_command(&mut self.bytes, args.iter());
+        let db = last.db;
+        self.index.push(Mark { end: self.bytes.len(), db, opens_group: false, hidden, spec: None });
     }
 
     /// Moves the effects of another buffer to this one. If a group is open here they join it; otherwise they keep their groups.
@@ -254,14 +260,14 @@ impl Effects {
         let mut in_group = false;
         for (at, effect) in self.iter().enumerate() {
             let last = self.index.get(at + 1).is_none_or(|next| next.opens_group);
-            select(effect.db, selected, out.bytes());
+            select(effect.db, selected, out.tail());
             if effect.opens_group && !last {
-                out.bytes().extend_from_slice(MULTI);
+                out.tail().extend_from_slice(MULTI);
                 in_group = true;
             }
             out.effect(effect);
             if last && in_group {
-                out.bytes().extend_from_slice(EXEC);
+                out.tail().extend_from_slice(EXEC);
                 in_group = false;
             }
         }
@@ -272,7 +278,7 @@ impl Effects {
     pub fn write_block(&self, selected: &mut Option<usize>, out: &mut impl Sink) {
         debug_assert_eq!(self.depth, 0, "a group is written whole");
         for effect in self.iter() {
-            select(effect.db, selected, out.bytes());
+            select(effect.db, selected, out.tail());
             out.effect(effect);
         }
     }

@@ -15,8 +15,6 @@ struct Insert {
     /// How many own bytes precede it.
     at: usize,
     bytes: Shared,
-    /// How many of `bytes` have been taken from the rope.
-    taken: usize,
 }
 
 /// Consecutive bytes of a rope.
@@ -33,14 +31,6 @@ impl<'a, T: AsRef<[u8]> + ?Sized> From<&'a T> for Piece<'a> {
     }
 }
 
-/// What [`Rope::take_front`] has taken.
-#[derive(PartialEq, Eq, Debug)]
-pub enum Front {
-    Own,
-    /// A slice of a shared piece. With the last slice comes the piece, as freeing it may take long.
-    Slice(Option<Shared>),
-}
-
 impl From<Vec<u8>> for Rope {
     fn from(own: Vec<u8>) -> Rope {
         Rope { own, shared: Vec::new() }
@@ -49,14 +39,14 @@ impl From<Vec<u8>> for Rope {
 
 impl Sink for Rope {
     #[inline]
-    fn bytes(&mut self) -> &mut Vec<u8> {
+    fn tail(&mut self) -> &mut Vec<u8> {
         &mut self.own
     }
 
     #[inline]
     fn effect(&mut self, effect: Effect<'_>) {
         match effect.shared {
-            Some(bytes) => self.shared.push(Insert { at: self.own.len(), bytes: bytes.clone(), taken: 0 }),
+            Some(bytes) => self.shared.push(Insert { at: self.own.len(), bytes: bytes.clone() }),
             None => self.own.extend_from_slice(effect.resp),
         }
     }
@@ -65,7 +55,7 @@ impl Sink for Rope {
 impl Rope {
     /// Bytes of all pieces.
     pub fn len(&self) -> usize {
-        self.own.len() + self.shared.iter().map(|insert| insert.bytes.len() - insert.taken).sum::<usize>()
+        self.own.len() + self.shared.iter().map(|insert| insert.bytes.len()).sum::<usize>()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -85,28 +75,11 @@ impl Rope {
     /// The pieces in order; none is empty.
     pub fn pieces(&self) -> impl Iterator<Item = Piece<'_>> {
         let (mut start, last) = (0, self.shared.last().map_or(0, |insert| insert.at));
-        let pairs = self.shared.iter().flat_map(move |Insert { at, bytes, taken }| {
+        let pairs = self.shared.iter().flat_map(move |Insert { at, bytes }| {
             let before = Piece::from(&self.own[std::mem::replace(&mut start, *at)..*at]);
-            [before, Piece { bytes: &bytes[*taken..], shared: (*taken == 0).then_some(bytes) }]
+            [before, Piece { bytes, shared: Some(bytes) }]
         });
         pairs.chain([Piece::from(&self.own[last..])]).filter(|piece| !piece.bytes.is_empty())
-    }
-
-    /// Moves the first piece to the empty buffer `out`; of a shared piece, at most `slice_bytes`.
-    pub fn take_front(&mut self, slice_bytes: usize, out: &mut Vec<u8>) -> Front {
-        match self.shared.first_mut() {
-            None => std::mem::swap(out, &mut self.own),
-            Some(Insert { at: 0, bytes, taken }) => {
-                let end = bytes.len().min(*taken + slice_bytes);
-                out.extend_from_slice(&bytes[std::mem::replace(taken, end)..end]);
-                return Front::Slice((end == bytes.len()).then(|| self.shared.remove(0).bytes));
-            }
-            Some(&mut Insert { at, .. }) => {
-                out.extend(self.own.drain(..at));
-                self.shared.iter_mut().for_each(|insert| insert.at -= at);
-            }
-        }
-        Front::Own
     }
 }
 
@@ -133,17 +106,8 @@ mod tests {
                 plain.write_log(&mut Some(0), &mut want);
                 rope.append(&half);
             }
-            let mut spent = 0;
-            while !rope.is_empty() {
-                assert!(rope.len() == want.len() && rope.pieces().flat_map(|piece| piece.bytes).eq(&want));
-                let mut front = Vec::new();
-                if let Front::Slice(piece) = rope.take_front(10, &mut front) {
-                    assert!(front.len() <= 10);
-                    spent += u32::from(piece.is_some());
-                }
-                assert!(want.drain(..front.len()).eq(front));
-            }
-            assert_eq!((want.len(), spent), (0, 2 * u8::count_ones(shared)));
+            assert!(rope.len() == want.len() && rope.pieces().flat_map(|piece| piece.bytes).eq(&want));
+            assert_eq!(rope.pieces().filter_map(|piece| piece.shared).count() as u32, 2 * u8::count_ones(shared));
         }
     }
 }

@@ -12,8 +12,7 @@
 //!
 //! **Without `always`** the core writes synchronously at the end of its turn, before it sends anything: if only the process dies,
 //! the kernel has every change that was acknowledged. A sync blocks writes to its file, so while one is in flight, writes go
-//! through the ring instead, and replies do not wait for them. So does a shared effect (a huge RESTORE), a slice at a time: only
-//! its own reply waits.
+//! through the ring instead, and replies do not wait for them.
 //!
 //! A chunk is kept until it is written (with `always`: until it is on disk), so a failed write is retried from the same offset: a
 //! temporarily full disk loses no data. Segments are synced in order, so a single chunk number says how much is on disk.
@@ -30,8 +29,6 @@ use crate::exchange::durability::{Mark, Segment};
 use crate::persistence::segment::{Line, SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{Operation, SegmentSeq};
 use kvshard::Effects;
-use kvshard::effects::{Shared, Sink};
-use kvshard::rope::{Front, Rope};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
@@ -43,10 +40,6 @@ const RETRY_MS: i64 = 1000;
 const DELAYED_MS: i64 = 2000;
 /// Largest chunk buffer that is kept for reuse, bytes.
 const SPARE_BYTES_MAX: usize = 1 << 20;
-/// Bytes of a shared effect that one write takes: about 0.3 ms of work. Few in tests, so that the simulated node has slices.
-pub const SLICE_BYTES: usize = if cfg!(test) { 40 } else { 512 << 10 };
-/// The same with `always`, where each write is synced, and all replies wait for the last.
-const SYNCED_SLICE_BYTES: usize = 8 * SLICE_BYTES;
 
 #[derive(Default)]
 pub struct Log {
@@ -86,14 +79,12 @@ pub struct Log {
     /// Number of slow syncs that delayed writes, since startup.
     pub delayed_syncs: u64,
     spare: Vec<u8>,
-    /// A shared effect that the log no longer needs, for another thread to free.
-    pub spent: Option<Shared>,
 }
 
 struct Chunk {
     segment: Rc<Segment>,
     number: u64,
-    bytes: Rope,
+    bytes: Vec<u8>,
 }
 
 /// The write in flight. `through`: it completes only when the bytes are on disk.
@@ -124,7 +115,7 @@ pub enum LogOperation {
 pub enum How {
     /// Synchronously by the core, before it sends anything.
     AtOnce,
-    /// By the ring, while the core goes on: during a sync, or for a slice of a shared effect.
+    /// By the ring, concurrently with a sync.
     Beside,
     /// By the ring; it ends when the bytes are on disk.
     Through,
@@ -156,7 +147,7 @@ impl Log {
         self.settles_at = None;
         if let Some((before, bytes)) = before.filter(|_| self.is_on() && !self.is_synced()) {
             self.settles_at = Some(self.last);
-            self.encode(|_, out| out.bytes().extend_from_slice(&Line::after(before, bytes)));
+            self.encode(|_, out| out.extend_from_slice(&Line::after(before, bytes)));
         }
     }
 
@@ -202,14 +193,14 @@ impl Log {
         self.encode(|encoder, out| encoder.operation(now, operation, own, out));
     }
 
-    fn encode(&mut self, write: impl FnOnce(&mut SegmentEncoder, &mut Rope)) {
+    fn encode(&mut self, write: impl FnOnce(&mut SegmentEncoder, &mut Vec<u8>)) {
         let Some(segment) = &self.segment else { return };
         // Start a new chunk after a failed write or a policy change, so that new data can be told apart from earlier data.
         let closed = self.refused_at.unwrap_or(0).max(self.before_always);
         let grows = self.queue.back().is_some_and(|chunk| Rc::ptr_eq(&chunk.segment, segment) && chunk.number > closed);
         if !grows {
             self.last += 1;
-            let (segment, bytes) = (segment.clone(), std::mem::take(&mut self.spare).into());
+            let (segment, bytes) = (segment.clone(), std::mem::take(&mut self.spare));
             self.queue.push_back(Chunk { segment, number: self.last, bytes });
         }
         let bytes = &mut self.queue.back_mut().expect("just looked at").bytes;
@@ -219,8 +210,7 @@ impl Log {
         if bytes.is_empty() {
             // Nothing was encoded: drop the chunk and reuse its number.
             self.last -= 1;
-            self.spare = std::mem::take(bytes.bytes());
-            self.queue.pop_back();
+            self.spare = self.queue.pop_back().expect("pushed above").bytes;
         }
     }
 
@@ -326,36 +316,21 @@ impl Log {
         if through && self.syncing.is_some() {
             return None;
         }
-        self.next_write(through)
-    }
-
-    /// Starts writing the oldest chunk or, if it has shared effects, its next piece.
-    fn next_write(&mut self, through: bool) -> Option<LogOperation> {
-        let (oldest, mut bytes) = (self.queue.front_mut()?, Vec::new());
-        let front = oldest.bytes.take_front(if through { SYNCED_SLICE_BYTES } else { SLICE_BYTES }, &mut bytes);
-        let (segment, offset) = (oldest.segment.clone(), oldest.segment.bytes.get());
-        let chunk = match oldest.bytes.is_empty() {
-            true => self.queue.pop_front()?,
-            // Only the last piece completes the chunk.
-            false => Chunk { segment: segment.clone(), number: oldest.number - 1, bytes: Rope::default() },
-        };
+        let mut chunk = self.queue.pop_front()?;
+        let (segment, offset, bytes) = (chunk.segment.clone(), chunk.segment.bytes.get(), std::mem::take(&mut chunk.bytes));
         self.writing = Some(Writing { chunk, len: bytes.len(), through });
-        let is_syncing = self.syncing.as_ref().is_some_and(|syncing| syncing.segment == segment.seq);
         let how = match through {
             true => How::Through,
-            false if is_syncing || front != Front::Own => How::Beside,
+            false if self.syncing.as_ref().is_some_and(|syncing| syncing.segment == segment.seq) => How::Beside,
             false => How::AtOnce,
         };
-        if let Front::Slice(spent) = front {
-            self.spent = spent;
-        }
         Some(LogOperation::Write { segment, bytes, offset, how })
     }
 
     /// Completes the write in flight. `bytes`: its buffer, handed back.
     pub fn written(&mut self, now_ms: i64, result: Result<usize, i32>, bytes: Vec<u8>) -> Completed {
         let Writing { mut chunk, len, through } = self.writing.take().expect("a write that was begun");
-        chunk.bytes = bytes.into();
+        chunk.bytes = bytes;
         if result != Ok(len) {
             // Rewrite the chunk even if only its linked sync failed: the kernel may have dropped the unwritten pages.
             self.queue.push_front(chunk);
@@ -399,7 +374,7 @@ impl Log {
     /// Appends `SETTLED` to the current segment once all earlier segments are on disk.
     fn settle(&mut self) {
         if self.settles_at.take_if(|last| *last <= self.synced).is_some() {
-            self.encode(|_, out| out.bytes().extend_from_slice(SETTLED));
+            self.encode(|_, out| out.extend_from_slice(SETTLED));
         }
     }
 
@@ -440,11 +415,11 @@ impl Log {
     }
 
     /// Records that a chunk has been written, and recycles its buffer.
-    fn finish(&mut self, mut chunk: Chunk, len: usize) {
+    fn finish(&mut self, chunk: Chunk, len: usize) {
         chunk.segment.bytes.update(|bytes| bytes + len as u64);
         self.durable = chunk.number;
-        if chunk.bytes.bytes().capacity() <= SPARE_BYTES_MAX {
-            self.spare = std::mem::take(chunk.bytes.bytes());
+        if chunk.bytes.capacity() <= SPARE_BYTES_MAX {
+            self.spare = chunk.bytes;
             self.spare.clear();
         }
     }
@@ -494,25 +469,6 @@ mod tests {
         assert_eq!(written(&mut log, write), "43: *2 $3 DEL $1 b *2 $3 DEL $1 c ");
         assert!(!log.is_pending() && log.is_idle(true));
         assert_eq!(log.bytes(), 43 + 40);
-    }
-
-    #[test]
-    fn a_shared_effect_is_written_in_slices_beside_the_core() {
-        let (mut log, mut long) = (Log::default(), effects(&"k".repeat(2 * SLICE_BYTES)));
-        log.switch(Some(segment(1)), false);
-        long.share_last(0);
-        [effects("a"), long, effects("b")].iter_mut().for_each(|effects| log.append(0, effects));
-        let mut writes = Vec::new();
-        while log.is_pending() {
-            let now = writes.len() as i64 * RETRY_MS;
-            let Some(LogOperation::Write { bytes, offset, how, .. }) = log.next_operation(now, AppendFsync::No, false) else {
-                panic!("a write")
-            };
-            writes.push((offset, how == How::Beside));
-            log.written(now, if writes.len() == 3 { Err(libc::ENOSPC) } else { Ok(bytes.len()) }, bytes);
-        }
-        assert_eq!(writes, [(0, false), (43, true), (83, true), (83, false), (123, true), (143, false)]);
-        assert!(log.is_idle(false) && log.spent.is_some() && log.bytes() == 163);
     }
 
     /// Regression: if more was appended after a failed write, replies to reads were held until the disk recovered.

@@ -49,7 +49,7 @@ impl Engine {
         undurable: Option<Undurable>,
     ) -> (Option<OperationId>, Option<Answered>) {
         let nobody_hears = answered.reply.is_none() && answered.served.is_empty();
-        let waits_for_disk = logged.is_some_and(|logged| self.core.config.appendfsync == AppendFsync::Always || logged.is_long());
+        let waits_for_disk = logged.is_some_and(|logged| self.core.config.appendfsync == AppendFsync::Always || logged.is_long);
         let awaits_logs = waits_for_disk && !(nobody_hears && undurable.is_none());
         if !awaits_logs && !answered.awaits_invalidations {
             return (None, Some(answered));

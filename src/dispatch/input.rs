@@ -35,8 +35,8 @@ pub(super) const TURN_NANOS_MAX: u64 = 1_000_000;
 const TAKEN_BYTES_MIN: usize = 1 << 20;
 /// Capacity, in argument positions, that the pipeline's buffers may keep from one cron run to the next.
 const RANGES_KEPT_MAX: usize = 4096;
-/// Maximum extra bytes reserved for the input that follows a long argument.
-const BEHIND_LONG_MAX: usize = 64 << 10;
+/// Bytes of a long request that are received in one turn, and so the most that are reserved for the input behind it.
+pub const LONG_READ_BYTES: usize = 64 << 10;
 /// Unused input buffer that an idle connection keeps, bytes.
 const QUERY_KEPT_MAX: usize = 0;
 
@@ -61,7 +61,7 @@ impl Pipeline {
     fn make_room(&mut self, query: &mut Vec<u8>) {
         let missing = std::mem::take(&mut self.missing);
         if missing > query.capacity() - query.len() {
-            query.reserve(missing + (missing / 8).min(BEHIND_LONG_MAX));
+            query.reserve(missing + (missing / 8).min(LONG_READ_BYTES));
         }
     }
 

@@ -26,6 +26,8 @@ const FREE_BUDGET: usize = 1000;
 const WORTH_PURGING: i64 = 4 << 20;
 const PURGE_BUDGET: usize = 32;
 const PURGE_NANOS: u64 = 100_000;
+/// Time spent on trash after which an idle core sleeps briefly: a thread that wakes on its CPU would wait for the scheduler's tick.
+const FREE_NANOS_MAX: u64 = 400_000;
 /// Share of a core's time that expiry may take at effort 1, percent; each further effort adds 2.
 const EXPIRE_SHARE_PERCENT: u64 = 25;
 
@@ -42,7 +44,7 @@ const WORTH_INTERRUPTING: u64 = 64 << 20;
 const QUEUED_STREAM_MAX: usize = 32 << 20;
 /// Minimum number of connections that one run of the periodic client check visits.
 const CHECKED_MIN: usize = 5;
-/// Longest sleep of a core that waits for another core to consume its replies, or that deletes the keys of lost slots.
+/// Longest sleep of a core that waits for another core to consume its replies, or that does long work a slice at a time.
 const SHORT_SLEEP: Duration = Duration::from_micros(100);
 /// Clients get -LOADING only once loading has taken this long, or has read `BRIEF_LOAD_BYTES`. Until then they wait.
 const BRIEF_LOAD_MS: i64 = 1000;
@@ -146,6 +148,7 @@ impl Engine {
         let retried = self.retry_refused() | self.go_on_with_script();
         self.resume_stalled();
         self.go_on_dropping();
+        self.go_on_staging();
         let busy = retried | self.work_on_shard() | self.go_on_exporting();
         #[cfg(test)]
         crate::core::witness::tell(crate::core::witness::Event::Turn {
@@ -174,16 +177,16 @@ impl Engine {
         }
     }
 
-    /// Frees a slice of the deleted values. True if more remain.
+    /// Frees a slice of the deleted values. True if the next one is to follow at once.
     fn free_trash(&mut self) -> bool {
         let mut has_more = false;
         for shard in self.core.shard.iter_mut().chain([&mut self.core.scratch]).filter(|shard| !shard.trash.is_empty()) {
-            let (trash, used) = (&mut shard.trash, memory::of_this_thread());
+            let (trash, used, began) = (&mut shard.trash, memory::of_this_thread(), self.clock.nanos());
             if self.rest.trash_freed < WORTH_PURGING {
                 trash.free_some(FREE_BUDGET);
             } else {
                 // Limited by time: each of the last members of a set frees a whole page.
-                let until = self.clock.nanos() + PURGE_NANOS;
+                let until = began + PURGE_NANOS;
                 memory::purging(|| {
                     trash.free_some(PURGE_BUDGET);
                     while !trash.is_empty() && self.clock.nanos() < until {
@@ -192,12 +195,17 @@ impl Engine {
                 });
             }
             self.rest.trash_freed += used - memory::of_this_thread();
+            self.rest.trash_nanos += self.clock.nanos() - began;
             has_more |= !trash.is_empty();
         }
         if !has_more {
             self.rest.trash_freed = 0;
         }
-        has_more
+        let goes_on = has_more && self.rest.trash_nanos < FREE_NANOS_MAX;
+        if !goes_on {
+            self.rest.trash_nanos = 0;
+        }
+        goes_on
     }
 
     /// Refreshes what the gate knows of the node.
@@ -345,7 +353,8 @@ impl Engine {
 
     /// How long the core may sleep if no event arrives.
     pub fn sleep(&self) -> Duration {
-        if self.has_unfinished_batches() || !self.slots_to_drop.is_empty() {
+        let has_trash = self.core.shard.iter().chain([&self.core.scratch]).any(|shard| !shard.trash.is_empty());
+        if has_trash || self.has_unfinished_batches() || !self.slots_to_drop.is_empty() || self.staging.is_due(&self.core.log) {
             return SHORT_SLEEP;
         }
         let cron = 1000 / u64::from(self.core.config.hz.max(1));

@@ -26,6 +26,7 @@ use crate::exchange::persistence::{Busy, Saving};
 use crate::exchange::phase::Phase;
 use crate::observe::log;
 use crate::persistence::spanning::{self, Part, SegmentSeq};
+use crate::persistence::staged::Staged;
 use crate::replication::encoded::Encoded;
 use crossbeam_channel::Sender;
 use kvshard::effects::Hidden;
@@ -48,11 +49,30 @@ pub struct BlockLog {
     /// If the block starts new segments and depends on the data that it read (SWAPDB): the old segments, to which `seen_bytes`
     /// refers. Otherwise empty.
     before: Arc<[SegmentSeq]>,
+    /// The long RESTOREs whose payloads are in the segments already. Kept for another thread to free.
+    staged: Vec<Staged>,
 }
 
 impl BlockLog {
     pub fn new(seen_bytes: Vec<u64>, together: bool) -> Self {
-        BlockLog { parts: seen_bytes.iter().map(|_| Effects::default()).collect(), seen_bytes, together, before: Arc::default() }
+        let parts = seen_bytes.iter().map(|_| Effects::default()).collect();
+        BlockLog { parts, seen_bytes, together, before: Arc::default(), staged: Vec::new() }
+    }
+
+    /// Whether each effect goes to the segment of its key's shard.
+    pub fn is_divided(&self) -> bool {
+        !self.together
+    }
+
+    /// Records that the block depends on the first `bytes` of a shard's segment.
+    pub fn depend_on(&mut self, shard: usize, bytes: u64) {
+        self.seen_bytes[shard] = bytes;
+    }
+
+    /// Makes the shard's segment get its last effect in the staged form.
+    pub fn replace_last(&mut self, shard: usize, staged: Staged) {
+        self.parts[shard].replace_last_in_files(staged.last.args());
+        self.staged.push(staged);
     }
 
     /// Records that the block starts new segments and depends on the final contents of the segments `before`.
@@ -132,13 +152,8 @@ pub struct LoggedOperation {
     id: spanning::OperationId,
     /// Per segment: its number, its length in bytes as the operation saw it, and its effects.
     parts: Vec<(SegmentSeq, u64, Effects)>,
-}
-
-impl LoggedOperation {
-    /// Whether an effect is so long that its core writes it over many turns.
-    pub fn is_long(&self) -> bool {
-        self.parts.iter().any(|(_, _, effects)| effects.has_shared())
-    }
+    /// It completes a [`Staged`] RESTORE.
+    pub is_long: bool,
 }
 
 /// Work that resumes when new segments have been created.
@@ -383,11 +398,13 @@ impl Engine {
             return None;
         }
         let persistence = &self.core.node.persistence;
-        let BlockLog { parts, seen_bytes, together, before } = block;
+        let BlockLog { parts, seen_bytes, together, before, staged } = block;
+        let is_long = !staged.is_empty();
+        staged.into_iter().for_each(|staged| self.free_aside(staged));
         // Without `always` the reply is sent before other cores have written their parts. So this core logs the operation too,
         // even if its shard is unchanged: at startup, recovery completes the other segments from this one. The reply of a
         // long operation waits instead.
-        let replies_early = self.core.config.appendfsync != AppendFsync::Always && !parts.iter().any(Effects::has_shared);
+        let replies_early = self.core.config.appendfsync != AppendFsync::Always && !is_long;
         let own = replies_early.then_some(self.core.id);
         let segments = persistence.segments();
         let parts = segments.iter().zip(parts).enumerate();
@@ -400,7 +417,7 @@ impl Engine {
         let outgoing = self.core.log.segment().filter(|segment| own.is_some() && !together && !segments.contains(segment));
         let parts = parts.chain(before).chain(outgoing.map(|segment| (segment, 0, Effects::default()))).collect();
         let id = spanning::OperationId(persistence.next_operation.fetch_add(1, Ordering::Relaxed));
-        Some(LoggedOperation { id, parts })
+        Some(LoggedOperation { id, parts, is_long })
     }
 
     /// Appends an operation to this core's log if this core's shard is not involved. The shards in `needs` log it when their keys
@@ -565,9 +582,6 @@ impl Engine {
     /// Handles the completion of a log write.
     pub fn log_written(&mut self, result: Result<usize, i32>, bytes: Vec<u8>) {
         self.go_on_with_log(|log, now| log.written(now, result, bytes));
-        if let Some(spent) = self.core.log.spent.take() {
-            self.free_aside(spent);
-        }
     }
 
     /// Handles the completion of a log fsync.
@@ -646,7 +660,7 @@ mod tests {
             let ToPeers::Feed { done, .. } = message else { continue };
             done.write_to(&mut Some(0), &mut stream);
         }
-        let text = String::from_utf8_lossy(stream.bytes());
+        let text = String::from_utf8_lossy(stream.tail());
         let values: Vec<&str> = text.lines().filter(|line| ["before", "after"].contains(line)).collect();
         assert_eq!(values, ["before", "after"]);
     }
@@ -666,7 +680,7 @@ mod tests {
         let mut stream = Rope::default();
         let effects = &engine.core.shard.as_ref().expect("nothing is lent").effects;
         Encoded::groups(effects).expect("the transaction has changed keys").write_to(&mut Some(0), &mut stream);
-        let text = String::from_utf8_lossy(stream.bytes());
+        let text = String::from_utf8_lossy(stream.tail());
         let words: Vec<&str> = text.lines().filter(|line| line.bytes().all(|byte| byte.is_ascii_uppercase())).collect();
         assert_eq!(words, ["MULTI", "SET", "SET", "EXEC"]);
     }

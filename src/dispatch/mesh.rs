@@ -16,6 +16,7 @@ use crate::core::reorder::Place as ReplyPlace;
 use crate::core::session::Session;
 use crate::core::tracking::Invalidation;
 use crate::observe::slowlog::SlowEntry;
+use crate::persistence::staged::Slices;
 use crate::reactor::Wake;
 use crossbeam_utils::Backoff;
 use crossbeam_utils::atomic::AtomicCell;
@@ -193,6 +194,8 @@ pub enum Request {
     Batch(Box<Batch>),
     Lock(Box<LockRequest>),
     Release(Box<Release>),
+    /// The core is to log these slices for an operation that holds their key: see [`aside`](super::aside).
+    Stage(OperationId, Box<Slices>),
     Job {
         operation: OperationId,
         position: usize,
@@ -236,6 +239,11 @@ pub enum Answer {
     /// Everything that the operation wrote or read on this shard is durable, and the shard's invalidations have been sent.
     Confirmed {
         operation: OperationId,
+    },
+    /// The slices of [`Request::Stage`] are in the first `log_bytes` of the sender's segment.
+    Staged {
+        operation: OperationId,
+        log_bytes: u64,
     },
     /// All cores have told the sender that their gates are closed.
     GatesClosed(PauseId),

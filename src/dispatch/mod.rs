@@ -116,6 +116,7 @@ pub struct Engine {
     exporting: Option<Exporting>,
     snapshotting: Option<departure::Snapshotting>,
     long_request: aside::LongRequest,
+    staging: aside::Staging,
     /// MIGRATE transfers that use this core's own outgoing connections.
     pub migrations: Migrations,
     /// Until this time (nanoseconds), scripts are sent to their core instead of being run on its shard while it sleeps; see
@@ -138,6 +139,8 @@ struct Rest {
     used_most: u64,
     /// Bytes freed since the trash was last empty.
     trash_freed: i64,
+    /// Time spent on trash without a pause.
+    trash_nanos: u64,
 }
 
 impl Engine {
@@ -175,7 +178,7 @@ impl Engine {
             holding: holding::Holding::default(),
             awaiting_segments: VecDeque::new(),
             turning_off: false,
-            rest: Rest { processed: 0, tidied: true, used_most: 0, trash_freed: 0 },
+            rest: Rest { processed: 0, tidied: true, used_most: 0, trash_freed: 0, trash_nanos: 0 },
             is_tending_due: false,
             is_slice_due: false,
             loader: loading::Loader::default(),
@@ -185,6 +188,7 @@ impl Engine {
             exporting: None,
             snapshotting: None,
             long_request: aside::LongRequest::default(),
+            staging: aside::Staging::default(),
             migrations: Migrations::default(),
             sends_scripts_until: 0,
         }

@@ -77,6 +77,7 @@ impl Engine {
             Request::Batch(batch) => self.run_batch(from, batch),
             Request::Lock(request) => self.lock(*request),
             Request::Release(release) => self.release(*release),
+            Request::Stage(operation, slices) => self.staging.add(operation, *slices),
             Request::Job { operation, position, needs, job } => self.run_job_or_park(operation, position, needs, job),
             Request::Tell(job) => {
                 let _nobody_asks = job(&mut self.core);
@@ -281,6 +282,7 @@ impl Engine {
             Answer::Granted(grant) => self.granted(*grant),
             Answer::Refused { operation } => self.refused(operation),
             Answer::Confirmed { operation } => self.confirmed(operation),
+            Answer::Staged { operation, log_bytes } => self.staged(operation, from, log_bytes),
             Answer::GatesClosed(pause) => self.gates_closed(pause),
             Answer::JobDone { operation, position, part, nanos } => self.job_done(operation, position, part, nanos),
             Answer::Served { client, reply, slow } => self.served(client, &reply, slow),

@@ -31,7 +31,7 @@ pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, 
         Plan::Cursor if hasher.shards() > 1 && scan::begins(args) => Target::AllShards,
         Plan::Cursor => Target::One(scan::cursor_shard(args.at(1), hasher).unwrap_or(own)),
         Plan::OneKey(_) | Plan::Keys => {
-            if has_long_value(command, args) {
+            if has_long_value(command.spec, args) {
                 return Target::Several;
             }
             if hasher.shards() == 1 {
@@ -56,8 +56,8 @@ pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, 
 }
 
 /// Whether another thread has to run a command (see [`Spec::decodes_value`]). An operation can wait for it.
-pub fn has_long_value(command: &Registered, args: Args<'_>) -> bool {
-    command.spec.decodes_value && args.iter().map(<[u8]>::len).sum::<usize>() > LONG_VALUE_BYTES
+pub fn has_long_value(spec: &Spec, args: Args<'_>) -> bool {
+    spec.decodes_value && args.iter().map(<[u8]>::len).sum::<usize>() > LONG_VALUE_BYTES
 }
 
 /// Whether a command changes the data set without touching a key, as changes to the function libraries do.
@@ -117,7 +117,7 @@ impl KeyHint {
 pub fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Option<KeyHint> {
     let at = match command.plan {
         Plan::OneKey(at) => at,
-        _ if command.spec.decodes_value && !has_long_value(command, args) => command.spec.only_key_at()?,
+        _ if command.spec.decodes_value && !has_long_value(command.spec, args) => command.spec.only_key_at()?,
         _ if command.is_script() && args.get(KEYS_AT - 1) == Some(b"1") => KEYS_AT,
         _ => return None,
     };

@@ -381,4 +381,8 @@ impl<T: Transport> Owner for Peers<T> {
     fn wants_bytes(&self, connection: ClientId) -> bool {
         !self.is_primary(connection) || self.has_room()
     }
+
+    fn has_long_message(&self, connection: ClientId) -> bool {
+        self.is_primary(connection) && self.machine.endpoint().link().has_long_command()
+    }
 }

@@ -7,6 +7,7 @@ use crate::core::shared::Node;
 use crate::exchange::peers::ToPeers;
 use crate::observe::clock;
 use crate::replication::link::Address;
+use crate::system::scheduling;
 use crate::wait;
 use futures_lite::{AsyncReadExt, AsyncWriteExt, future, io};
 use glommio::channels::local_channel::{self, LocalReceiver, LocalSender};
@@ -305,12 +306,18 @@ fn serve(line: Line, stream: net::TcpStream, posted: LocalReceiver<Post>) {
 }
 
 async fn read(line: Line, mut socket: io::ReadHalf<net::TcpStream>) {
-    let mut buffer = vec![0; READ_BYTES_MIN];
+    let (mut buffer, mut offer_cpu) = (vec![0; READ_BYTES_MIN], wait::yielding());
     let why = loop {
         match socket.read(&mut buffer).await {
             Ok(0) => break "Connection reset by peer".to_owned(),
             Ok(len) => {
-                line.owner.borrow_mut().received(clock::wall_ms(), line.connection, &buffer[..len]);
+                let pass_on = || line.owner.borrow_mut().received(clock::wall_ms(), line.connection, &buffer[..len]);
+                if line.owner.borrow().has_long_message(line.connection) {
+                    offer_cpu();
+                    scheduling::preempted(pass_on);
+                } else {
+                    pass_on();
+                }
                 if len == buffer.len() && len < READ_BYTES_MAX {
                     buffer = vec![0; READ_BYTES_MAX];
                 }
@@ -345,10 +352,11 @@ async fn write(line: Line, mut socket: io::WriteHalf<net::TcpStream>, posted: Lo
 
 /// Yields the CPU between the parts of a long message: a socket with a fast reader takes many megabytes without a wait.
 async fn write_bytes(socket: &mut io::WriteHalf<net::TcpStream>, bytes: &[u8]) -> io::Result<()> {
-    let mut offer_cpu = wait::yielding();
     for part in bytes.chunks(PART_BYTES) {
-        offer_cpu();
         socket.write_all(part).await?;
+        if part.len() == PART_BYTES {
+            std::thread::yield_now();
+        }
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ pub mod manifest;
 pub mod recovery;
 pub mod segment;
 pub mod spanning;
+pub mod staged;
 
 #[cfg(test)]
 mod loading_tests;

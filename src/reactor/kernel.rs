@@ -39,6 +39,10 @@ pub trait Kernel {
         outputs.iter_mut().for_each(|output| output.done = self.send_now(output.fd, &output.bytes));
     }
 
+    fn recv_once(&mut self, fd: RawFd, _bytes_max: u32, token: Token) {
+        self.recv(fd, token);
+    }
+
     /// See [`enter::schedule_as_batch`].
     fn schedule_as_batch(&mut self, _is_batch: bool) -> bool {
         false
@@ -60,6 +64,10 @@ impl Kernel for Ring {
 
     fn recv(&mut self, fd: RawFd, token: Token) {
         self.recv(fd, token);
+    }
+
+    fn recv_once(&mut self, fd: RawFd, bytes_max: u32, token: Token) {
+        self.recv_once(fd, bytes_max, token);
     }
 
     #[inline]

@@ -120,7 +120,7 @@ pub struct Completion {
     pub more: bool,
     /// The bytes of a [`Ring::recv`]; give it back with [`Ring::recycle`].
     pub received: Option<Received>,
-    /// The buffer passed to [`Ring::send`], returned to the caller.
+    /// The buffer passed to [`Ring::send`], returned to the caller; or the bytes of a [`Ring::recv_once`].
     pub bytes: Option<Vec<u8>>,
 }
 

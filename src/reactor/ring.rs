@@ -90,6 +90,8 @@ struct Flight {
 enum Task {
     /// Writes `bytes` to `sink`. The first `done` bytes are already written.
     Out { bytes: Vec<u8>, done: usize, sink: Sink },
+    /// Receives into this buffer.
+    In(Vec<u8>),
     /// Waits until the socket is readable.
     Readable,
 }
@@ -204,6 +206,14 @@ impl Ring {
             let index = self.fly(fd, token, Task::Readable);
             self.arm_readable(index, fd);
         }
+    }
+
+    /// Receives once, at most `bytes_max`, and takes none of the ring's buffers. Completes with [`Completion::bytes`].
+    pub fn recv_once(&mut self, fd: RawFd, bytes_max: u32, token: Token) {
+        let mut bytes = vec![0; bytes_max as usize];
+        let entry = opcode::Recv::new(Fd(fd), bytes.as_mut_ptr(), bytes_max).build();
+        let index = self.fly(fd, token, Task::In(bytes));
+        self.arm(entry.user_data(user_data(kind::FLIGHT, index as u32)));
     }
 
     /// Sends all of `bytes` but the first `done`, however many steps the socket takes for it; the completion gives `bytes` back. One
@@ -509,6 +519,10 @@ impl Ring {
                 };
                 self.end_flight(index, ended, None)
             }
+            Task::In(bytes) => {
+                bytes.truncate(moved);
+                self.end_flight(index, result, None)
+            }
             Task::Readable if ending => self.end_flight(index, Err(Errno::CANCELED), None),
             Task::Readable => match result.map(|_| self.pool.fill(|buffer| receive_now(fd, buffer))) {
                 Ok(Some(Ok((len, received)))) => self.end_flight(index, Ok(len), received),
@@ -525,7 +539,7 @@ impl Ring {
     fn end_flight(&mut self, index: usize, result: Result<usize, Errno>, received: Option<Received>) -> Option<Completion> {
         let Flight { token, task, .. } = self.flights.remove(index);
         let bytes = match task {
-            Task::Out { bytes, .. } => Some(bytes),
+            Task::Out { bytes, .. } | Task::In(bytes) => Some(bytes),
             Task::Readable => None,
         };
         Some(Completion { token, result, more: false, received, bytes })

@@ -606,3 +606,22 @@ fn the_scheduling_policy_is_changed_only_from_the_expected_one() {
         assert_eq!((schedule_as_batch(is_batch), policy()), if before == from { (true, to) } else { (false, before) });
     }
 }
+
+#[test]
+fn a_single_receive_keeps_to_its_size_and_can_be_cancelled() {
+    for (without, features) in feature_sets() {
+        let (mut ring, token) = (Ring::new(&features).unwrap(), Token::new(RECV, 0, 0));
+        let (fd, mut peer) = connect(&TcpListener::bind("127.0.0.1:0").unwrap());
+        ring.recv_once(fd, 4, token);
+        ring.cancel(token);
+        assert_eq!(next(&mut ring).result, Err(Errno::CANCELED), "without {without}");
+        peer.write_all(b"abcdef").unwrap();
+        drop(peer);
+        for want in ["abcd", "ef", ""] {
+            ring.recv_once(fd, 4, token);
+            let Completion { result, more: false, received: None, bytes, .. } = next(&mut ring) else { panic!("it has ended") };
+            assert_eq!((result, bytes), (Ok(want.len()), Some(want.into())), "without {without}");
+        }
+        ring.close(fd);
+    }
+}

@@ -11,6 +11,7 @@ use super::{Completion, Errno, Kernel, Output, Token};
 use crate::core::connection::{Connection, Stall};
 use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
+use crate::dispatch::input::LONG_READ_BYTES;
 use crate::dispatch::mesh::Adopted;
 use crate::dispatch::prefetch::READS_MAX;
 use crate::observe::{clock, log};
@@ -35,6 +36,11 @@ const LOG_SYNC: Token = Token::new(kind::LOG, 0, 1);
 const LOOK_NANOS: u64 = 3_000;
 /// Most connections whose output is sent with one system call.
 const OUTPUTS_MAX: usize = 32;
+/// Unprocessed input from which a connection is read once a turn. A fast sender of a huge value would otherwise take all of the
+/// ring's buffers, turn after turn, before the other connections get one.
+const LONG_INPUT_BYTES: usize = 256 << 10;
+/// Such a sender never lets the core sleep, so it yields after this many bytes: see [`scheduling`](crate::system::scheduling).
+const YIELD_BYTES: usize = 512 << 10;
 /// At shutdown, how long a core waits for the other cores to finish work that involves it.
 const LAST_MAIL_NANOS: u64 = 2_000_000_000;
 /// How long shutdown waits for the log to reach the disk.
@@ -59,6 +65,8 @@ pub struct Runtime<K> {
     /// Whether this thread was moved to `SCHED_BATCH`. `None`: its policy is not the core's to change.
     is_batch: Option<bool>,
     outgoing: Outgoing,
+    /// Bytes of long requests received since the core has last yielded its CPU for them.
+    long_input: usize,
     last_cron_ms: i64,
 }
 
@@ -106,6 +114,7 @@ impl<K: Kernel> Runtime<K> {
             coalescer: Coalescer::new(),
             is_batch: Some(false),
             outgoing: Outgoing::default(),
+            long_input: 0,
             last_cron_ms: 0,
         }
     }
@@ -131,6 +140,10 @@ impl<K: Kernel> Runtime<K> {
             self.run_cron();
             if polls && !has_completed {
                 // The other node, or the client that was answered, may need this same CPU. Often its wake has given it the CPU already.
+                std::thread::yield_now();
+            }
+            if self.long_input >= YIELD_BYTES {
+                self.long_input = 0;
                 std::thread::yield_now();
             }
             self.sleep(busy || polls)?;
@@ -370,22 +383,34 @@ impl<K: Kernel> Runtime<K> {
             let Some(connection) = self.engine.core.connections.get_mut(index) else { continue };
             if !connection.link.receiving && connection.wants_input() {
                 connection.link.receiving = true;
-                self.ring.recv(connection.link.fd, Token::new(kind::RECEIVE, connection.generation, index as u32));
+                let (fd, token) = (connection.link.fd, Token::new(kind::RECEIVE, connection.generation, index as u32));
+                match connection.link.pending_input() {
+                    ..LONG_INPUT_BYTES => self.ring.recv(fd, token),
+                    _ => self.ring.recv_once(fd, LONG_READ_BYTES as u32, token),
+                }
             }
         }
     }
 
     fn received(&mut self, completion: Completion) {
-        let Completion { token, result, more, received, .. } = completion;
+        let Completion { token, result, more, received, bytes } = completion;
         let index = token.index() as usize;
         let current = self.engine.core.connections.get(index).is_some_and(|c| is_of(token, c.generation));
         if let Some(received) = received {
             if current {
                 let link = &mut self.engine.core.connections[index].link;
                 link.active_in = self.coalescer.note(link.active_in, || link.is_local());
-                self.engine.receive(index, self.ring.bytes(&received));
+                let (bytes, pending) = (self.ring.bytes(&received), link.pending_input());
+                let becomes_long = (pending + 1..=pending + bytes.len()).contains(&LONG_INPUT_BYTES);
+                self.engine.receive(index, bytes);
+                if becomes_long && more {
+                    self.ring.cancel(token);
+                }
             }
             self.ring.recycle(received);
+        } else if let Some(bytes) = bytes.filter(|bytes| current && !bytes.is_empty()) {
+            self.engine.receive(index, &bytes);
+            self.long_input += bytes.len();
         }
         let Some(connection) = self.engine.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else { return };
         if more {

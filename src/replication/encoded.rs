@@ -36,9 +36,9 @@ impl Encoded {
             return Encoded::groups(effects);
         }
         Encoded::write(effects, |selected, bytes| {
-            bytes.bytes().extend_from_slice(MULTI);
+            bytes.tail().extend_from_slice(MULTI);
             effects.write_block(selected, bytes);
-            bytes.bytes().extend_from_slice(EXEC);
+            bytes.tail().extend_from_slice(EXEC);
         })
     }
 
@@ -71,7 +71,7 @@ impl Encoded {
     /// Appends these bytes to a stream, with a SELECT first if needed. `selected`: the stream's current database; `None`: none
     /// yet.
     pub fn write_to(&self, selected: &mut Option<usize>, out: &mut Rope) {
-        select(self.first_db, selected, out.bytes());
+        select(self.first_db, selected, out.tail());
         out.append(&self.bytes);
         *selected = Some(self.last_db);
     }

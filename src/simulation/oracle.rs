@@ -18,6 +18,7 @@ use crate::config::Config;
 use crate::core::session::Session;
 use crate::core::shared::shard_settings;
 use crate::core::witness::{Event, ExpiredFields};
+use crate::dispatch::route;
 use crate::observe::{clock, story};
 use kvshard::command::{ArgsBuf, key_uses};
 use kvshard::exec::ShardCommand;
@@ -244,7 +245,7 @@ impl Oracle {
     /// Checks that a shard uses the current time. Time is frozen for scripts, transactions, and a command on another thread.
     fn check_time(&mut self, event: &Event<'_>) {
         let is_in_block = matches!(event, Event::Command { session, .. } if self.in_turn.is_some() || self.blocks.contains_key(&session.client));
-        let may_run_aside = matches!(event, Event::Command { command, .. } if command.spec.decodes_value);
+        let may_run_aside = matches!(event, Event::Command { command, args, .. } if route::has_long_value(&command.spec, *args));
         if let Event::Command { now, .. } | Event::Served { now, .. } | Event::Watched { now, .. } | Event::Exec { now, .. } =
             *event
             && !(is_in_block || may_run_aside)

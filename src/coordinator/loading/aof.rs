@@ -21,6 +21,7 @@ use crate::persistence::aof_reader::{AofReader, Command, Corrupt, End, Step};
 use crate::persistence::disk::{FileLayer, create_directory};
 use crate::persistence::manifest::{Entry, Kind, Manifest, store};
 use crate::persistence::spanning::OperationId;
+use crate::persistence::staged::Joiner;
 use kvshard::command::Split;
 use kvshard::effects::write_command;
 use kvshard::keyspace::load::LoadRules;
@@ -175,7 +176,7 @@ impl Session<'_> {
             let subject = Subject::of(place, entry);
             let source = subject.open()?;
             let bytes = source.len;
-            let mut reading = Reading { subject, source, out: Vec::new(), block: Vec::new() };
+            let mut reading = Reading { subject, source, out: Vec::new(), block: Vec::new(), staged: Joiner::default() };
             self.tell_first(Load::File);
             let end = self.read_file(&mut reading)?;
             cut_tail(disk, config, &reading.subject, bytes, end, at + 1 == files)?;
@@ -313,6 +314,7 @@ struct Reading<'p> {
     out: Vec<u8>,
     /// Commands of a transaction whose EXEC has not been read yet.
     block: Vec<u8>,
+    staged: Joiner,
 }
 
 impl Reading<'_> {
@@ -326,6 +328,9 @@ impl Reading<'_> {
             Some(_) if command.args.is(0, "multi") => return,
             Some(_) => &mut self.block,
         };
+        if self.staged.takes(command.args, out) {
+            return;
+        }
         match spec.split {
             Split::PerKey { name, step, .. } if partition.shards() > 1 && command.args.len() > 1 + step => {
                 divide(command.args, name, step, partition, out);

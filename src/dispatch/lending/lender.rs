@@ -100,7 +100,7 @@ impl Engine {
         if let Some(operation) = confirm {
             self.tell_caches();
             let (to, answer) = (usize::from(operation.core), Answer::Confirmed { operation });
-            match logged.is_some_and(|logged| logged.is_long()) {
+            match logged.is_some_and(|logged| logged.is_long) {
                 true => self.answer_when_written(to, answer),
                 false => self.answer_when_durable(to, answer),
             }

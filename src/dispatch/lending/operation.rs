@@ -432,7 +432,9 @@ impl Engine {
             #[cfg(test)]
             crate::core::witness::tell(crate::core::witness::Event::Block { client: caller.session.client, ends: false });
         }
-        self.take_from_aside(*caller, block);
+        if parent.is_some_and(|id| !self.take_from_aside(*caller, block, id)) {
+            return false;
+        }
         if block.is_exec && block.next > 0 && self.is_alive(*caller) {
             // The command that has waited for other cores may have changed the session or the configuration.
             *caller = self.caller(caller.index);

@@ -5,7 +5,7 @@
 use super::apart::Share;
 use crate::core::Core;
 use crate::core::registry::Registered;
-use crate::dispatch::aside::RunAside;
+use crate::dispatch::aside::Aside;
 use crate::dispatch::execute::{Execution, on_one};
 use crate::dispatch::log::BlockLog;
 use crate::dispatch::migrate::OnTheirWay;
@@ -13,7 +13,6 @@ use crate::dispatch::script::{Follower, Running};
 use crate::dispatch::snapshot::OnAllShards;
 use crate::dispatch::{gate, whole};
 use crate::exchange::durability::{Segment, Undurable};
-use crossbeam_channel::Receiver;
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
 use kvshard::keyspace::slot::SlotId;
@@ -49,8 +48,8 @@ pub struct Block {
     pub apart: Option<Vec<Share>>,
     /// Keys that were sent to another node, which has not answered yet.
     pub(in crate::dispatch) moving: Option<OnTheirWay>,
-    /// Receives the workplace back from the thread that runs the latest command.
-    pub(in crate::dispatch) aside: Option<Receiver<RunAside>>,
+    /// The latest command, if it has gone to another thread with the workplace.
+    pub(in crate::dispatch) aside: Option<Aside>,
     /// Callback that runs before the commands, once the operation holds all shards.
     pub on_all_shards: Option<OnAllShards>,
     /// Number of the last save during which the returned shards stay claimed; see [`OnAllShards`].
