@@ -100,6 +100,37 @@ fn every_type_and_encoding_reaches_redis() {
     }
 }
 
+/// Large values are saved in slices. Their writers wait meanwhile.
+#[test]
+fn large_values_are_saved_as_they_were_whoever_changes_them() {
+    let writes = ["HSET {t}h # x", "SADD {t}s m#", "ZADD {t}z # m#", "RPUSH {t}l #", "APPEND {t}a #,#,#"];
+    // The two tags are on different cores.
+    for (cores, tag) in [(1, "{a}"), (2, "{a}"), (2, "{b}")] {
+        let server = kvcore(cores, &[]);
+        let mut client = server.client();
+        let words = |line: &str, number: usize| -> Vec<String> {
+            line.replace("{t}", tag).replace('#', &number.to_string()).split(' ').map(str::to_owned).collect()
+        };
+        for write in writes {
+            client.pipeline(&(0..20_000).map(|number| words(write, number)).collect::<Vec<_>>());
+        }
+        let script = "EVAL redis.call('LPOP',KEYS[1]);redis.call('SPOP','{t}s') 1 {t}l";
+        let rounds: [&[&str]; 4] =
+            [&writes, &["MULTI", writes[2], "INCR c", "EXEC"], &[script], &["RENAME {t}z d", "DEL {t}s {t}a", "PEXPIRE {t}l 1"]];
+        for (round, lines) in rounds.into_iter().enumerate() {
+            let before = content(&server);
+            ok(&mut client, "CONFIG SET rdb-key-save-delay 50000");
+            bgsave(&mut client);
+            let is_writing = || names(server.dir.path()).iter().any(|name| name.starts_with("temp-"));
+            wait_until("the cut", || is_writing() || field(&mut client, "rdb_bgsave_in_progress") == "0");
+            let requests: Vec<_> = lines.iter().map(|line| words(line, 30_000 + round)).collect();
+            assert!(!client.pipeline(&requests).iter().any(Value::is_error));
+            wait_for_bgsave(&mut client);
+            check_file(&server.dir.path().join("dump.rdb"), &before);
+        }
+    }
+}
+
 #[test]
 fn without_rdbchecksum_the_last_eight_bytes_are_zero() {
     let server = kvcore(1, &["--rdbchecksum", "no"]);

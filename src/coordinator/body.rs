@@ -13,7 +13,7 @@ use kvshard::codec::rdb::{Compression, RDB_VERSION, ValueLimits, encode_stream, 
 use kvshard::codec::stream::{StreamPart, write_stream_part};
 use kvshard::effects::{select, write_command};
 use kvshard::keyspace::Value;
-use kvshard::keyspace::cut::StreamRecord;
+use kvshard::keyspace::cut::{LongRecord, StreamRecord};
 
 /// Turns the cores' records into bytes of the file.
 pub enum Body {
@@ -71,7 +71,23 @@ impl Body {
         }
     }
 
-    /// Appends a large stream. `send` is called after each part of it, and may take bytes from `out`.
+    /// Appends a large value. `send` is called after each part of it, and may take bytes from `out`.
+    pub fn long<E>(
+        &mut self,
+        LongRecord(mut slices): LongRecord,
+        out: &mut Vec<u8>,
+        mut send: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if let Body::Commands(_) = self {
+            slices = vec![slices.concat()];
+        }
+        slices.into_iter().try_for_each(|slice| {
+            self.records(&slice, out);
+            send(out)
+        })
+    }
+
+    /// The same for a large stream.
     pub fn stream<E>(
         &mut self,
         record: &StreamRecord,

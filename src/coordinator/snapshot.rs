@@ -348,15 +348,17 @@ fn collect(
         if given_up() {
             return Err(SaveError::GivenUp);
         }
-        let Piece { records, step: CutStep { keys, streams, ended } } = match wait::receive_within(&snapshot.pieces, LOOK) {
+        let piece = match wait::receive_within(&snapshot.pieces, LOOK) {
             Ok(piece) => piece,
             Err(RecvTimeoutError::Timeout) => continue,
             Err(RecvTimeoutError::Disconnected) => return Err(SaveError::GivenUp),
         };
+        let (bytes, Piece { records, step: CutStep { keys, long, streams, ended } }) = (piece.bytes(), piece);
         body.records(&records, buffer);
         send(buffer)?;
+        long.into_iter().try_for_each(|record| body.long(record, buffer, &mut send))?;
         dawdle(keys_pause(keys, snapshot.key_delay_us), &given_up)?;
-        written(records.len(), keys);
+        written(bytes, keys);
         cores_left -= usize::from(ended);
         large.extend(streams);
     }

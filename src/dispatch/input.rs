@@ -494,7 +494,7 @@ impl Engine {
     /// Runs a command on this core's own shard.
     #[inline]
     fn run_here(&mut self, index: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
-        if self.locks.blocks(command, args) {
+        if self.has_to_park(self.core.connections[index].client.id(), command, args) {
             return self.park(index, command, args, key);
         }
         self.run_on_shard(index, command, args, key);
@@ -590,8 +590,8 @@ impl Engine {
             return self.refuse(index, Some(command), &self.busy_error());
         }
         let new = self.await_item(index, command, key);
-        // The command names no key on which the client's later commands would queue behind it, so stall the connection.
-        if route::is_about_all(command, args) {
+        // The client's later commands must not overtake one that names no key, or that a save delays: stall the connection.
+        if route::is_about_all(command, args) || !self.unsaved.is_empty() {
             self.core.connections[index].stall = Stall::AwaitingBlock(new.origin.place);
         }
         self.locks.park_command(Item::alone(new), args);

@@ -149,6 +149,7 @@ impl Engine {
         self.resume_stalled();
         self.go_on_dropping();
         self.go_on_staging();
+        self.go_on_with_unsaved();
         let busy = retried | self.work_on_shard() | self.go_on_exporting();
         #[cfg(test)]
         crate::core::witness::tell(crate::core::witness::Event::Turn {
@@ -183,7 +184,10 @@ impl Engine {
         for shard in self.core.shard.iter_mut().chain([&mut self.core.scratch]).filter(|shard| !shard.trash.is_empty()) {
             let (trash, used, began) = (&mut shard.trash, memory::of_this_thread(), self.clock.nanos());
             if self.rest.trash_freed < WORTH_PURGING {
-                trash.free_some(FREE_BUDGET);
+                // In steps, as a few long elements may be worth purging.
+                let enough = used - WORTH_PURGING + self.rest.trash_freed;
+                let steps = (0..FREE_BUDGET / PURGE_BUDGET).take_while(|_| memory::of_this_thread() > enough);
+                steps.for_each(|_| trash.free_some(PURGE_BUDGET));
             } else {
                 // Limited by time: each of the last members of a set frees a whole page.
                 let until = began + PURGE_NANOS;
@@ -354,7 +358,8 @@ impl Engine {
     /// How long the core may sleep if no event arrives.
     pub fn sleep(&self) -> Duration {
         let has_trash = self.core.shard.iter().chain([&self.core.scratch]).any(|shard| !shard.trash.is_empty());
-        if has_trash || self.has_unfinished_batches() || !self.slots_to_drop.is_empty() || self.staging.is_due(&self.core.log) {
+        let has_slices = !self.slots_to_drop.is_empty() || !self.unsaved.is_empty() || self.staging.is_due(&self.core.log);
+        if has_trash || has_slices || self.has_unfinished_batches() {
             return SHORT_SLEEP;
         }
         let cron = 1000 / u64::from(self.core.config.hz.max(1));

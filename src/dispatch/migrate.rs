@@ -11,7 +11,7 @@ use kvshard::Reply;
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
 use kvshard::family::generic::DEL;
-use kvshard::keyspace::ClientId;
+use kvshard::keyspace::{ClientId, NewValue, OwnedEntry, Value};
 use kvshard::settings::Replica;
 use kvshard::shard::READ_ONLY;
 
@@ -26,7 +26,7 @@ pub struct OnTheirWay {
     outcome: Receiver<Moved>,
 }
 
-/// Total [`Value::weight`] (about a millisecond of work) from which values are encoded and sent off this core, so that its other
+/// Total [`Value::encoding_weight`] (about a millisecond of work) from which values are encoded and sent off this core, so that its other
 /// clients do not wait.
 const WEIGHT_MAX: usize = 4000;
 
@@ -70,8 +70,9 @@ impl Engine {
     /// Encodes and sends the keys of a transfer, on other threads if they are large.
     pub(super) fn transfer(&mut self, mut transfer: Box<Transfer>, operation: (u32, u32)) {
         let (now, core, node) = (self.core.now, self.core.id, self.core.node.clone());
-        let weight: usize = transfer.entries.iter().map(|entry| entry.value().weight()).sum();
-        if weight < WEIGHT_MAX {
+        let values = || transfer.entries.iter().map(OwnedEntry::value);
+        if !values().any(|value| value.outweighs(WEIGHT_MAX)) && values().map(Value::encoding_weight).sum::<usize>() < WEIGHT_MAX
+        {
             transfer.encode(now);
             return self.migrations.begin(now, *transfer, (core, operation), || node.new_client_id());
         }
@@ -92,9 +93,15 @@ impl Engine {
         let Moved { entries, has_it, error } = outcome.try_recv().expect("the block goes on when the outcome is there");
         let mut words = Vec::with_capacity(1 + entries.len());
         words.push(&b"DEL"[..]);
-        words.extend(entries.iter().zip(has_it).filter(|(_, has_it)| *has_it).map(|(entry, _)| entry.key()));
+        words.extend(entries.iter().zip(&has_it).filter(|(_, has_it)| **has_it).map(|(entry, _)| entry.key()));
         let args = ArgsBuf::from_slices(&words);
-        for entry in entries {
+        for (at, mut entry) in entries.into_iter().enumerate() {
+            let is_deleted = !copies && has_it.get(at) == Some(&true);
+            if is_deleted && matches!(entry.value(), Value::Long(_)) && entry.value().outweighs(WEIGHT_MAX) {
+                // A shard cannot free a string in slices, so it gets a short one to delete.
+                let short = OwnedEntry::new(entry.key(), NewValue::Integer(0), entry.expiry());
+                self.free_aside(std::mem::replace(&mut entry, short));
+            }
             block.shard_of(&mut self.core.shard, entry.key()).install(session.db as usize, entry);
         }
         let end = block.out.len();

@@ -40,6 +40,7 @@ mod stalled;
 pub mod transaction;
 #[cfg(test)]
 mod under_way;
+mod unsaved;
 pub mod whole;
 
 use crate::core::Core;
@@ -49,6 +50,7 @@ use crate::peers::migration::Migrations;
 use crate::protocol;
 use departure::Exporting;
 use hashbrown::HashSet;
+use kvshard::keyspace::KeyName;
 use kvshard::keyspace::slot::SlotId;
 use lending::locks::Locks;
 use mesh::{Job, Mesh, OperationId};
@@ -99,6 +101,8 @@ pub struct Engine {
     evictions_seen: u64,
     admitted_at: u64,
     snapshot: snapshot::CutStream,
+    /// Keys that are locked until the cut has written them, in order; see [`unsaved`].
+    unsaved: VecDeque<KeyName>,
     /// Batches from other cores that are suspended because their replies are long, each with the sending core.
     unfinished: Vec<(usize, Unfinished)>,
     /// Output and answers held back until the log is durable.
@@ -174,6 +178,7 @@ impl Engine {
             evictions_seen: 0,
             admitted_at: 0,
             snapshot: snapshot::CutStream::default(),
+            unsaved: VecDeque::new(),
             unfinished: Vec::new(),
             holding: holding::Holding::default(),
             awaiting_segments: VecDeque::new(),

@@ -125,7 +125,7 @@ impl Engine {
             let item = &batch.items[next];
             let args = batch.args(item);
             next += 1;
-            if self.locks.blocks(item.command, args) {
+            if self.has_to_park(item.session.client, item.command, args) {
                 match self.is_refused_as_busy(item.session) {
                     true => self.refuse_item(item, &self.busy_error(), &mut replies),
                     false => self.locks.park_command(*item, args),

@@ -27,6 +27,8 @@ use std::time::Duration;
 /// Entries of the shard's cut written per turn, and bytes of records per piece.
 const SLICE_ENTRIES: usize = 256;
 const PIECE_BYTES: usize = 64 << 10;
+/// See [`CutForm::slice_weight`]: about 0.2 ms of work.
+const SLICE_WEIGHT: usize = 1024;
 /// Records buffered in all shards together may take 1/`WAITING_PART` of the memory in use. Their buffers may be twice as large,
 /// and records queued or being written come on top; the total must stay well below a tenth. Each shard may buffer at least
 /// `WAITING_BYTES_MIN`.
@@ -34,6 +36,12 @@ const WAITING_PART: usize = 64;
 const WAITING_BYTES_MIN: usize = 256 << 10;
 /// Polling interval while the coordinator's queue is full.
 const COORDINATOR_LOOK: Duration = Duration::from_millis(1);
+
+#[cfg(test)]
+thread_local! {
+    /// Lets the small values of a simulated node count as large.
+    pub static SIMULATED_SLICE_WEIGHT: std::cell::Cell<Option<usize>> = const { std::cell::Cell::new(None) };
+}
 
 /// This core's part of the snapshot under way.
 #[derive(Default)]
@@ -111,7 +119,7 @@ impl Engine {
     /// core then pauses the cut for as long as the slice took, for the sake of its clients and other users of its CPU: a save
     /// that used the whole CPU would finish sooner, but clients would wait milliseconds to be scheduled.
     pub(super) fn continue_snapshot(&mut self) -> bool {
-        if !self.core.shard.as_ref().is_some_and(|shard| shard.is_cutting()) {
+        if !self.is_cutting() {
             self.snapshot.rests_until = None;
             self.watch_waiting_records();
             return false;
@@ -153,11 +161,11 @@ impl Engine {
         }
         let mut records = Vec::new();
         let step = shard.continue_cut(SLICE_ENTRIES, PIECE_BYTES, &mut records);
-        let ended = step.ended;
+        let (ended, piece) = (step.ended, Piece { records, step });
         persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
-        persistence.queued_bytes.fetch_add(records.len(), Ordering::Relaxed);
+        persistence.queued_bytes.fetch_add(piece.bytes(), Ordering::Relaxed);
         // If the save has just been aborted, the next slice will notice.
-        let _gone = to_coordinator.send(Piece { records, step });
+        let _gone = to_coordinator.send(piece);
         !ended
     }
 
@@ -209,7 +217,9 @@ impl Engine {
 pub(super) fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
     let persistence = &core.node.persistence;
     let compression = if core.config.rdbcompression { Compression::Lzf } else { Compression::None };
-    let form = CutForm { compression, policy: shards[0].settings.maxmemory_policy, now: core.now };
+    let form = CutForm { compression, policy: shards[0].settings.maxmemory_policy, now: core.now, slice_weight: SLICE_WEIGHT };
+    #[cfg(test)]
+    let form = CutForm { slice_weight: SIMULATED_SLICE_WEIGHT.get().unwrap_or(SLICE_WEIGHT), ..form };
     let mut databases = vec![(0, 0); shards[0].dbs.len()];
     let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
     let cores = if without_data { 0 } else { shards.len() };

@@ -320,6 +320,7 @@ impl Engine {
         check_watch: Option<ClientId>,
         unshown: &Option<(&'static Registered, ArgsBuf)>,
     ) -> bool {
+        queue.iter().for_each(|(command, args)| self.lock_unsaved(command, args.args()));
         if !self.locks.is_quiet() {
             return false;
         }

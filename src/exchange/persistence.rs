@@ -9,7 +9,7 @@ use crate::observe::clock::Moment;
 use crate::persistence::spanning::SegmentSeq;
 use crate::replication::primary::request::Contents;
 use crossbeam_channel::Sender;
-use kvshard::keyspace::cut::CutStep;
+use kvshard::keyspace::cut::{CutStep, LongRecord};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -115,6 +115,12 @@ pub struct Reload {
 pub struct Piece {
     pub records: Vec<u8>,
     pub step: CutStep,
+}
+
+impl Piece {
+    pub fn bytes(&self) -> usize {
+        self.records.len() + self.step.long.iter().map(LongRecord::bytes).sum::<usize>()
+    }
 }
 
 /// The status of RDB saves.

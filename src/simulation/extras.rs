@@ -1,5 +1,6 @@
 //! Client behaviour that only some histories have ([`Plan::has_extras`](super::runs::Plan::has_extras)): client-side caching,
-//! SCAN, functions, MONITOR, restricted users, SCRIPT KILL, long RESTOREs, and node commands in transactions and scripts.
+//! SCAN, functions, MONITOR, restricted users, SCRIPT KILL, long RESTOREs, values that are saved in slices, and node commands in
+//! transactions and scripts.
 //!
 //! The other histories draw no random number for these, so the seeds that tests and mutations name keep their meaning.
 

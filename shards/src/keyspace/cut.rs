@@ -12,10 +12,11 @@
 //! After a cut was aborted the scan goes on without writing, until all entries have the same mark again.
 //!
 //! Cost: a branch for each change of a key; while a cut is under way also a test of the mark, and the encoding of each entry
-//! once. A value is encoded in one step, which takes long for a huge value; but of a large stream the caller gets a [`StreamRecord`].
+//! once. Of a large stream the caller gets a [`StreamRecord`]. Other large values are encoded a slice per step; if one is about to
+//! change, all the rest is encoded at once, which the caller can avoid with [`Shard::cut_ahead`].
 
 use super::Db;
-pub use super::owed::{CutForm, CutStep, StreamRecord};
+pub use super::owed::{CutForm, CutStep, LongRecord, StreamRecord};
 use crate::shard::{Cutting, Shard};
 
 impl Shard {
@@ -60,6 +61,18 @@ impl Shard {
         step
     }
 
+    /// Whether, in any database, this key has a large value that the cut has yet to write.
+    pub fn owes_large(&self, key: &[u8]) -> bool {
+        let key = self.hasher.key(key);
+        self.dbs.iter().any(|db| db.owes_large(&key))
+    }
+
+    /// Writes a slice of such a value, ahead of the scan; true if more follow.
+    pub fn cut_ahead(&mut self, key: &[u8]) -> bool {
+        let key = self.hasher.key(key);
+        self.dbs.iter_mut().any(|db| db.cut_ahead(&key))
+    }
+
     /// Aborts the cut (for a shutdown, FLUSHALL, or a write error). Call [`Shard::continue_cut`] until it reports the end all the
     /// same; it returns no more records.
     pub fn give_up_cut(&mut self) {
@@ -93,7 +106,8 @@ mod tests {
     use crate::settings::{EvictionPolicy, Settings};
     use std::collections::BTreeMap;
 
-    const FORM: CutForm = CutForm { compression: Compression::None, policy: EvictionPolicy::NoEviction, now: 0 };
+    const FORM: CutForm =
+        CutForm { compression: Compression::None, policy: EvictionPolicy::NoEviction, now: 0, slice_weight: 100 };
 
     fn shard() -> Shard {
         Shard::new(KeyHasher::new([1, 2, 3, 4], 1), 3, Settings::default(), 7)
@@ -171,6 +185,8 @@ mod tests {
                 let flushed = shard.dbs[db].replace_by_empty();
                 shard.discard_db(flushed);
             }
+            18 if number % 2 == 0 => set(shard, db, &name, &format!("{:9}", random.below(1000)).repeat(1500), Expiry::Keep),
+            18 => (0..400).step_by(20).for_each(|number| _ = shard.cut_ahead(format!("key:{number}").as_bytes())),
             _ => set(shard, db, &format!("fresh:{}", random.below(1000)), "x", Expiry::At(5)),
         }
     }
@@ -191,6 +207,7 @@ mod tests {
                 }
                 let step = shard.continue_cut(1 + random.below(40) as usize, 300, &mut records);
                 keys += step.keys;
+                step.long.iter().for_each(|record| records.extend(record.0.concat()));
                 if step.ended {
                     break;
                 }
@@ -250,6 +267,22 @@ mod tests {
         assert!(shard.trash.pending() > 0);
         while !shard.trash.is_empty() {
             shard.trash.free_some(1000);
+        }
+    }
+
+    #[test]
+    fn a_large_value_takes_many_steps_and_may_be_given_up_amid_them() {
+        let mut shard = shard();
+        set(&mut shard, 0, "large", &"v".repeat(100_000), Expiry::Clear);
+        for gives_up in [true, false, false] {
+            shard.begin_cut(FORM);
+            assert!((0..20).all(|_| shard.continue_cut(50, usize::MAX, &mut Vec::new()).keys == 0) && shard.owes_large(b"large"));
+            if gives_up {
+                shard.give_up_cut();
+            }
+            let last = std::iter::repeat_with(|| shard.continue_cut(50, usize::MAX, &mut Vec::new())).find(|step| step.ended);
+            let records: Vec<u8> = last.iter().flat_map(|step| &step.long).flat_map(|record| record.0.concat()).collect();
+            assert_eq!(read(&records, &shard), if gives_up { Content::new() } else { content(&shard) });
         }
     }
 

@@ -453,27 +453,42 @@ impl Db {
     /// Continues the cut with about `want` entries, until there are about `bytes` bytes of records. Appends the records to `out`
     /// and adds the rest to `done`. Without a cut it does nothing.
     pub fn continue_cut(&mut self, mut want: usize, bytes: usize, out: &mut Vec<u8>, done: &mut CutStep) {
+        if let Some(key) = self.cut.cut.as_ref().and_then(|cut| cut.unfinished()).filter(|_| want > 0) {
+            let entry = self.table.get(self.hasher.key(key).place, |entry| entry.key() == key);
+            self.cut.write_slice(entry.expect("an entry is written before it is removed"));
+        }
         let CutState { mark, cut: Some(cut) } = &mut self.cut else { return };
-        let mut next = Some(cut.cursor);
         let mut found = Vec::with_capacity(2 * CUT_STEP);
-        while let Some(cursor) = next
+        while let Some(cursor) = cut.cursor
+            && cut.unfinished().is_none()
             && want > 0
             && cut.waiting_bytes() < bytes
         {
             let step = want.min(CUT_STEP);
             // All entries of the step are prefetched before the first is read, as each is a cache miss.
-            next = self.table.scan_ahead(cursor, step, &mut found);
+            cut.cursor = self.table.scan_ahead(cursor, step, &mut found);
             for entry in found.drain(..).filter(|entry| entry.mark() != *mark) {
+                if cut.is_large(entry) {
+                    cut.begin(entry);
+                    continue;
+                }
                 entry.set_mark(*mark);
                 cut.write(entry);
             }
             want -= step;
         }
         cut.take(out, done);
-        match next {
-            Some(cursor) => cut.cursor = cursor,
-            None => self.cut.cut = None,
-        }
+        self.cut.cut.take_if(|cut| cut.cursor.is_none() && cut.unfinished().is_none());
+    }
+
+    /// Whether the key has a large value that the cut has yet to write.
+    pub(super) fn owes_large(&self, key: &Key<'_>) -> bool {
+        self.is_cutting() && self.find(key).is_some_and(|entry| self.cut.owes_large(entry))
+    }
+
+    /// Writes a slice of the key's value, if the cut has yet to write it; true if more follow.
+    pub(super) fn cut_ahead(&mut self, key: &Key<'_>) -> bool {
+        self.find_mut(key).is_some_and(|EntryMut { entry, cut }| cut.write_slice(entry))
     }
 
     /// Bytes of records that wait to be taken.
@@ -653,136 +668,4 @@ impl Db {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::slot::SLOTS;
-    use super::*;
-    use crate::family::testing::Session;
-    use crate::miri;
-
-    fn db() -> Db {
-        Db::new(KeyHasher::new([1, 2, 3, 4], 3))
-    }
-
-    fn name(i: u32) -> Vec<u8> {
-        format!("key:{i}").into_bytes()
-    }
-
-    #[test]
-    fn keys_come_and_go() {
-        let mut db = db();
-        let hasher = db.hasher().clone();
-        let count = miri::size(5000, 60);
-        for i in 0..count {
-            let expiry = if i % 3 == 0 { Expiry::At(i64::from(i)) } else { Expiry::Clear };
-            assert!(db.set(&hasher.key(&name(i)), NewValue::Integer(i.into()), expiry, 0).is_none());
-        }
-        db.check_invariants();
-        for i in 0..count {
-            let name = name(i);
-            let key = hasher.key(&name);
-            db.prefetch_all([&key].into_iter());
-            assert!(matches!(db.value(&key), Some(Value::Integer(n)) if n == i64::from(i)));
-            assert!(db.set_expiry(&key, (i % 2 == 0).then_some(9)));
-        }
-        assert_eq!(db.volatile(), count as usize / 2);
-        db.check_invariants();
-        for i in 0..count - 1 {
-            assert_eq!(db.take(&hasher.key(&name(i))).map(|e| e.key().to_vec()), Some(name(i)));
-        }
-        assert_eq!(db.len(), 1);
-        db.check_invariants();
-    }
-
-    /// Gives Miri each way in which an entry's value is written, borrowed, moved and freed.
-    #[test]
-    fn values_of_every_kind_are_changed_in_place_and_moved() {
-        let mut session = Session::new();
-        for (create, change, read, want) in [
-            ("SET k 1", "INCR k", "GET moved", "$1 2"),
-            ("SET k 1", "SET k 3", "GET moved", "$1 3"),
-            ("SET k ab", "SET k cd", "GET moved", "$2 cd"),
-            ("SETRANGE k 0 a", "APPEND k b", "GET moved", "$2 ab"),
-            ("RPUSH k a", "RPUSH k b", "LRANGE moved 0 -1", "*2 $1 a $1 b"),
-            ("HSET k f a", "HSET k f b", "HGET moved f", "$1 b"),
-            ("SADD k a", "SADD k b", "SCARD moved", ":2"),
-            ("ZADD k 1 a", "ZADD k 0 b", "ZRANK moved a", ":1"),
-            ("XADD k 1-1 f a", "XADD k 2-1 f b", "XLEN moved", ":2"),
-        ] {
-            session.run(create);
-            session.run(change);
-            session.check(&[("RENAME k moved", "+OK"), (read, want)]);
-        }
-    }
-
-    #[test]
-    fn a_slot_s_keys_are_found_by_its_pages() {
-        let mut db = Db::new(KeyHasher::new([1, 2, 3, 4], 1));
-        let hasher = db.hasher().clone();
-        let count = miri::size(20_000, 100);
-        for i in 0..count {
-            db.set(&hasher.key(&name(i)), NewValue::Bytes(b"v"), Expiry::Clear, 0);
-        }
-        for slot in [0, 1, 500, 16383].map(SlotId).into_iter().chain([SlotId::of_key(&name(7))]) {
-            let want = (0..count).filter(|&i| SlotId::of_key(&name(i)) == slot).count();
-            assert_eq!((db.keys_in_slot(slot, usize::MAX).len(), db.count_in_slot(slot)), (want, want));
-            assert_eq!(db.keys_in_slot(slot, 1).len(), want.min(1));
-        }
-    }
-
-    /// Covers pages that hold several slots, and pages that hold part of one slot.
-    #[test]
-    fn slots_are_counted_and_scanned_in_order() {
-        for partition in [Partition::single(1), Partition::single(3), Partition::runs(2)] {
-            let mut db = Db::new(KeyHasher::new([1, 2, 3, 4], partition));
-            let hasher = db.hasher().clone();
-            let own: Vec<SlotId> = (0..SLOTS).map(SlotId).filter(|slot| hasher.shard_of(*slot) == 0).collect();
-            let keys: Vec<Vec<u8>> = (0..miri::size(30_000, 30))
-                .map(|i| if i % 3 == 0 { format!("{{big}}{i}").into_bytes() } else { name(i) })
-                .filter(|key| hasher.shard_of(SlotId::of_key(key)) == 0)
-                .collect();
-            keys.iter().for_each(|key| assert!(db.set(&hasher.key(key), NewValue::Integer(1), Expiry::Clear, 0).is_none()));
-            let counted = |slots: &[SlotId]| {
-                let mut counts = vec![0; slots.len()];
-                db.count_in_slots(slots, &mut counts);
-                counts
-            };
-            let mut want = vec![0; own.len()];
-            keys.iter().for_each(|key| want[own.binary_search(&SlotId::of_key(key)).unwrap()] += 1);
-            assert_eq!(counted(&own), want);
-            assert_eq!(counted(&own[100..300]), want[100..300]);
-            assert_eq!(counted(&[own[9], own[3], own[9]]), [want[9], want[3], want[9]]);
-            for (step, end) in [(1, SLOTS), (10, SLOTS), (100_000, 9000)] {
-                let (mut at, mut seen) = (Some((own[50], Cursor::START)), Vec::new());
-                while let Some(from) = at {
-                    at = db.scan_slots(from, end, step, &mut |slot, entry| seen.push((slot, entry.key().to_vec())));
-                }
-                assert!(seen.is_sorted_by_key(|(slot, _)| *slot));
-                seen.sort_unstable();
-                seen.dedup();
-                let within = keys.iter().filter(|key| (own[50]..SlotId(end)).contains(&SlotId::of_key(key))).count();
-                assert_eq!(seen.len(), within, "{partition:?}, {step} at a time");
-            }
-        }
-    }
-
-    /// Regression: a page kept the entries that a panicking closure had already taken, and freed them twice.
-    #[test]
-    fn a_panic_while_entries_are_drained_frees_nothing_twice() {
-        let mut db = db();
-        let hasher = db.hasher().clone();
-        let count = miri::size(3000, 60);
-        (0..count as u32).for_each(|i| assert!(db.set(&hasher.key(&name(i)), NewValue::Bytes(b"v"), Expiry::Clear, 0).is_none()));
-        let mut kept = Vec::new();
-        let drained = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            db.drain_some(usize::MAX, &mut |entry| {
-                kept.push(entry);
-                assert!(kept.len() < count / 3);
-            })
-        }));
-        assert!(drained.is_err());
-        db.for_each(|key, _, _| kept.push(OwnedEntry::new(key, NewValue::Integer(0), None)));
-        let names: std::collections::BTreeSet<_> = kept.iter().map(|entry| entry.key().to_vec()).collect();
-        assert_eq!((names.len(), db.len()), (count, count - count / 3));
-        assert!(db.drain_some(usize::MAX, &mut drop));
-    }
-}
+mod tests;

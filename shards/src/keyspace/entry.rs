@@ -80,7 +80,7 @@ impl Value<'_> {
         }
     }
 
-    /// How long it takes to encode the value, in elements of a collection.
+    /// The value's size in elements of a collection. O(1).
     pub fn weight(self) -> usize {
         match self {
             Value::Integer(_) => 1,
@@ -92,6 +92,26 @@ impl Value<'_> {
             Value::SortedSet(zset) => zset.len(),
             Value::Stream(stream) => stream.elements(),
         }
+    }
+
+    /// How long it takes to encode the value: as [`Value::weight`], but a long element counts several times. Visits each of the
+    /// value's pages.
+    pub fn encoding_weight(self) -> usize {
+        let heap_bytes = match self {
+            Value::Integer(_) | Value::Short(_) | Value::Long(_) => 0,
+            Value::List(list) => list.bytes(),
+            Value::Hash(hash) => hash.bytes(),
+            Value::Set(set) => set.bytes(),
+            Value::SortedSet(zset) => zset.bytes(),
+            Value::Stream(stream) => stream.bytes(),
+        };
+        // Twice as many bytes, so that the overhead of short elements does not count.
+        self.weight().max(heap_bytes / (2 * BYTES_PER_ELEMENT))
+    }
+
+    /// Whether [`Value::encoding_weight`] is above `limit`. O(`limit`).
+    pub fn outweighs(self, limit: usize) -> bool {
+        self.weight() > limit || self.encoding_weight() > limit
     }
 }
 

@@ -3,8 +3,8 @@
 
 use super::access;
 use super::entry::{Entry, Value};
-use crate::codec::rdb::Compression;
-use crate::codec::rdb::file::{Access, encode_record, select_db};
+use crate::codec::rdb::file::{Access, begin_record, encode_record, select_db};
+use crate::codec::rdb::{Compression, Sliced, value_type};
 use crate::settings::EvictionPolicy;
 use crate::table::Cursor;
 use crate::value::Stream;
@@ -17,6 +17,8 @@ pub struct CutForm {
     pub policy: EvictionPolicy,
     /// The instant of the cut, in milliseconds since 1970. Idle times are counted up to it.
     pub now: i64,
+    /// The [`Value::encoding_weight`] of a slice. A value of more than two slices is large.
+    pub slice_weight: usize,
 }
 
 /// A stream of more elements than this is not encoded by its shard: that would take more than a millisecond.
@@ -33,11 +35,21 @@ pub struct StreamRecord {
     pub access: Option<Access>,
 }
 
+/// The record of a large value, with its SELECTDB in front, in slices.
+pub struct LongRecord(pub Vec<Vec<u8>>);
+
+impl LongRecord {
+    pub fn bytes(&self) -> usize {
+        self.0.iter().map(Vec::len).sum()
+    }
+}
+
 /// The output of one step of a cut.
 #[derive(Default)]
 pub struct CutStep {
-    /// Number of keys in the records and in `streams`.
+    /// Number of keys in the records, in `long` and in `streams`.
     pub keys: u64,
+    pub long: Vec<LongRecord>,
     /// Keys for which the caller has to make the records.
     pub streams: Vec<StreamRecord>,
     /// Whether the cut has ended.
@@ -49,7 +61,13 @@ pub(super) struct Cut {
     /// The database's number at the instant of the cut. SWAPDB does not change it.
     number: usize,
     form: CutForm,
-    pub(super) cursor: Cursor,
+    /// Where the scan goes on. `None`: it has ended.
+    pub(super) cursor: Option<Cursor>,
+    /// The large values that are being encoded. Their entries are unchanged, and do not count as written yet.
+    begun: Vec<(Box<[u8]>, Sliced)>,
+    long: Vec<LongRecord>,
+    /// Bytes of `long` without the first: a single record may exceed any limit, and delaying commands would not shorten it.
+    long_bytes: usize,
     /// Records not yet taken, with their SELECTDB in front.
     records: Vec<u8>,
     streams: Vec<StreamRecord>,
@@ -78,24 +96,84 @@ impl CutState {
             cut.write(entry);
         }
     }
+
+    /// Whether the entry is large, and still has to be written.
+    pub(super) fn owes_large(&self, entry: Entry<'_>) -> bool {
+        self.cut.as_ref().is_some_and(|cut| entry.mark() != self.mark && cut.is_large(entry))
+    }
+
+    /// Does the next step towards writing the entry; true if more are needed.
+    pub(super) fn write_slice(&mut self, entry: Entry<'_>) -> bool {
+        let has_more = self.owes_large(entry) && self.cut.as_mut().is_some_and(|cut| cut.begin(entry).advance(entry.value()));
+        if !has_more {
+            self.before_change(entry);
+        }
+        has_more
+    }
 }
 
 impl Cut {
     pub(super) fn new(number: usize, form: CutForm) -> Self {
-        Cut { number, form, cursor: Cursor::START, records: Vec::new(), streams: Vec::new(), keys: 0, given_up: false }
+        Cut {
+            number,
+            form,
+            cursor: Some(Cursor::START),
+            begun: Vec::new(),
+            long: Vec::new(),
+            long_bytes: 0,
+            records: Vec::new(),
+            streams: Vec::new(),
+            keys: 0,
+            given_up: false,
+        }
     }
 
+    /// Whether the entry would be encoded in slices.
+    #[inline]
+    pub(super) fn is_large(&self, entry: Entry<'_>) -> bool {
+        !self.given_up && !matches!(entry.value(), Value::Stream(_)) && entry.value().outweighs(2 * self.form.slice_weight)
+    }
+
+    /// The encoding of a large value, begun now or earlier.
+    pub(super) fn begin(&mut self, entry: Entry<'_>) -> &mut Sliced {
+        let at = self.place_of(entry).unwrap_or_else(|| {
+            self.begun.push((entry.key().into(), Sliced::new(entry.value(), self.form.compression, self.form.slice_weight)));
+            self.begun.len() - 1
+        });
+        &mut self.begun[at].1
+    }
+
+    fn place_of(&self, entry: Entry<'_>) -> Option<usize> {
+        self.begun.iter().position(|(key, _)| **key == *entry.key())
+    }
+
+    /// The key of a value whose encoding is not finished.
+    pub(super) fn unfinished(&self) -> Option<&[u8]> {
+        self.begun.last().map(|(key, _)| &**key)
+    }
+
+    /// Writes the entry's record, or the rest of it.
     pub(super) fn write(&mut self, entry: Entry<'_>) {
+        let begun = self.place_of(entry).map(|at| self.begun.remove(at));
         if self.given_up {
             return;
         }
-        let CutForm { compression, policy, now } = self.form;
+        let CutForm { compression, policy, now, .. } = self.form;
         let access = match policy {
             policy if policy.is_lfu() => Some(Access::Frequency(entry.access() as u8)),
             policy if policy.is_lru() => Some(Access::IdleSeconds(access::lru_idle_seconds(entry.access(), now).into())),
             _ => None,
         };
         self.keys += 1;
+        if let Some((key, sliced)) = begun {
+            let mut head = Vec::new();
+            select_db(self.number as u64, &mut head);
+            begin_record(&key, value_type(entry.value()), entry.expiry(), access, compression, &mut head);
+            let slices = sliced.finish(entry.value(), &mut head);
+            let record = LongRecord([head].into_iter().chain(slices).collect());
+            self.long_bytes += if self.long.is_empty() { 0 } else { record.bytes() };
+            return self.long.push(record);
+        }
         if let Value::Stream(stream) = entry.value()
             && (stream.elements() > ENCODED_ELEMENTS_MAX || stream.bytes() > ENCODED_BYTES_MAX)
         {
@@ -110,11 +188,11 @@ impl Cut {
 
     pub(super) fn give_up(&mut self) {
         self.given_up = true;
-        (self.records, self.streams) = (Vec::new(), Vec::new());
+        (self.records, self.streams, self.long, self.long_bytes) = Default::default();
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.records.len()
+        self.records.len() + self.long_bytes
     }
 
     /// Moves the waiting records to `out`, and adds the rest to `step`. If `out` is empty the buffers are exchanged, which
@@ -127,5 +205,7 @@ impl Cut {
         }
         step.keys += std::mem::take(&mut self.keys);
         step.streams.append(&mut self.streams);
+        step.long.append(&mut self.long);
+        self.long_bytes = 0;
     }
 }

@@ -15,6 +15,7 @@ use kvshard::keyspace::{Key, KeyName};
 impl Engine {
     /// An operation of some core asks for keys of this core's shard.
     pub(in crate::dispatch) fn lock(&mut self, request: LockRequest) {
+        self.lock_unsaved_of(&request.scope);
         let decision = self.locks.request(request);
         let is_refused = matches!(decision, Decision::Refused(_));
         self.answer_operation(decision);
@@ -123,6 +124,7 @@ impl Engine {
                 self.core.shard_returned(shard);
                 self.publish_events();
                 self.locks.release_shard(ticket, freeze);
+                self.lock_unsaved_of_parked();
             }
             // An operation that needs no key here has not kept others from claiming the shard.
             Returned::Entries { keys, .. } if keys.is_empty() => {}

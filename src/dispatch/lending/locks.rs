@@ -10,7 +10,8 @@
 //!
 //! Lent keys are not in the shard's tables. (Where each shard runs its own part of an operation they stay there, untouched: see
 //! [`apart`](super::apart).) Commands that need one are parked and run, in order, when it is back, before any waiting operation is
-//! granted. A command that shares a key with a parked one is parked too, so per-key order holds.
+//! granted. A command that shares a key with a parked one is parked too, so per-key order holds. While a cut holds keys
+//! ([`unsaved`](crate::dispatch::unsaved)), so is one that shares its client: a save must not change the order within a pipeline.
 
 use super::{LockRequest, Scope};
 use crate::core::registry::Registered;
@@ -20,8 +21,12 @@ use crate::exchange::phase::Phase;
 use hashbrown::{HashMap, HashSet};
 use kvshard::Args;
 use kvshard::command::ArgsBuf;
-use kvshard::keyspace::KeyName;
+use kvshard::keyspace::{ClientId, KeyName};
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::Hash;
+
+/// The holder of [`Locks::lock_for_cut`]. It is older than every operation, so none waits for it while holding other shards.
+pub const CUT_TICKET: u64 = 0;
 
 #[derive(Default)]
 #[cfg_attr(test, derive(Clone))]
@@ -36,6 +41,10 @@ pub struct Locks {
     parked: VecDeque<Parked>,
     /// Keys of parked commands, with how many commands need them.
     parked_keys: HashMap<Box<[u8]>, usize>,
+    /// The same for their clients.
+    parked_clients: HashMap<ClientId, usize>,
+    /// Number of keys that [`CUT_TICKET`] holds.
+    held_by_cut: usize,
     /// Number of parked commands and jobs that need every key in place. While it is nonzero nothing more is lent, so that they
     /// don't starve.
     parked_whole: usize,
@@ -69,6 +78,13 @@ impl Parked {
     }
 }
 
+fn count_down<K: Hash + Eq>(counts: &mut HashMap<K, usize>, of: &K) {
+    match counts.get_mut(of) {
+        Some(count @ 2..) => *count -= 1,
+        _ => _ = counts.remove(of),
+    }
+}
+
 /// State of one pass over the parked queue, oldest first.
 #[derive(Default)]
 pub struct Sweep {
@@ -76,6 +92,7 @@ pub struct Sweep {
     /// parked too, to preserve order.
     stay: usize,
     keys: HashSet<Box<[u8]>>,
+    clients: HashSet<ClientId>,
 }
 
 /// What a shard answers an operation that has asked for keys.
@@ -106,6 +123,12 @@ impl Locks {
         self.claimed.is_some() || route::is_about_all(command, args) || route::keys(command, args).into_iter().any(is_locked)
     }
 
+    /// Whether a client's next command has to wait for its parked ones, whatever its keys.
+    #[inline]
+    pub fn holds_up(&self, client: ClientId) -> bool {
+        self.held_by_cut > 0 && self.parked_clients.contains_key(&client)
+    }
+
     /// Whether a command on these keys can run now: none of them is locked or needed by a parked command.
     pub fn are_free<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
         let is_locked = |key: &[u8]| self.held.contains_key(key) || self.parked_keys.contains_key(key);
@@ -130,7 +153,8 @@ impl Locks {
 
     pub fn park(&mut self, parked: Parked) {
         self.parked_whole += usize::from(parked.is_whole());
-        if let Parked::Command { keys, .. } = &parked {
+        if let Parked::Command { item, keys, .. } = &parked {
+            *self.parked_clients.entry(item.session.client).or_default() += 1;
             for key in keys {
                 *self.parked_keys.entry(key.clone()).or_default() += 1;
             }
@@ -189,9 +213,26 @@ impl Locks {
         self.claimed = Some(ticket);
     }
 
+    /// Locks a key ahead of all who wait for it; false if it is locked already. The cut waits for nobody and locks each value
+    /// once, so this can cause neither a cycle nor starvation.
+    pub fn lock_for_cut(&mut self, key: &[u8]) -> bool {
+        let is_locked = self.claimed.is_none() && self.held.try_insert(key.into(), CUT_TICKET).is_ok();
+        self.held_by_cut += usize::from(is_locked);
+        is_locked
+    }
+
+    /// The keys of the parked commands, in order.
+    pub fn parked_keys(&self) -> Vec<Box<[u8]>> {
+        let keys = self.parked.iter().filter_map(|parked| match parked {
+            Parked::Command { keys, .. } => Some(keys),
+            Parked::Job { .. } => None,
+        });
+        keys.flatten().cloned().collect()
+    }
+
     /// Removes and returns all parked commands and jobs, in order.
     pub fn take_parked(&mut self) -> VecDeque<Parked> {
-        (self.parked_whole, self.parked_keys) = (0, HashMap::default());
+        (self.parked_whole, self.parked_keys, self.parked_clients) = Default::default();
         std::mem::take(&mut self.parked)
     }
 
@@ -218,6 +259,7 @@ impl Locks {
         for key in keys {
             let holder = self.held.remove(key);
             assert_eq!(holder, Some(ticket), "who gives a key back has locked it");
+            self.held_by_cut -= usize::from(ticket == CUT_TICKET);
         }
     }
 
@@ -257,6 +299,7 @@ impl Locks {
         while self.claimed.is_none() {
             let stays = match self.parked.get(sweep.stay)? {
                 Parked::Job { whole, .. } => *whole && !self.held.is_empty(),
+                Parked::Command { item, .. } if sweep.clients.contains(&item.session.client) => true,
                 Parked::Command { keys, whole, .. } => {
                     let is_held = |key: &[u8]| self.held.contains_key(key) || sweep.keys.contains(key);
                     (*whole && (!self.held.is_empty() || sweep.stay > 0)) || keys.iter().any(|key| is_held(key))
@@ -267,7 +310,8 @@ impl Locks {
                 self.forget_parked(runnable.as_ref()?);
                 return runnable;
             }
-            if let Some(Parked::Command { keys, .. }) = self.parked.get(sweep.stay) {
+            if let Some(Parked::Command { item, keys, .. }) = self.parked.get(sweep.stay) {
+                sweep.clients.extend((self.held_by_cut > 0).then_some(item.session.client));
                 sweep.keys.extend(keys.iter().cloned());
             }
             sweep.stay += 1;
@@ -277,15 +321,9 @@ impl Locks {
 
     fn forget_parked(&mut self, parked: &Parked) {
         self.parked_whole -= usize::from(parked.is_whole());
-        let Parked::Command { keys, .. } = parked else { return };
-        for key in keys {
-            if let Some(count) = self.parked_keys.get_mut(key) {
-                *count -= 1;
-                if *count == 0 {
-                    self.parked_keys.remove(key);
-                }
-            }
-        }
+        let Parked::Command { item, keys, .. } = parked else { return };
+        keys.iter().for_each(|key| count_down(&mut self.parked_keys, key));
+        count_down(&mut self.parked_clients, &item.session.client);
     }
 
     /// Re-evaluates the waiting operations, oldest first, after the locks have changed. Grants those that no longer conflict, and

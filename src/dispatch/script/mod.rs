@@ -133,7 +133,7 @@ impl Engine {
             self.show_to_monitors(index, command, args);
         }
         let caller = self.caller(index);
-        if target == Target::One(self.core.id) && !self.locks.blocks(command, args) {
+        if target == Target::One(self.core.id) && !self.has_to_park(caller.session.client, command, args) {
             // Stall first: a deferred reply may be delivered before `run_script` returns.
             self.core.connections[index].stall = Stall::Operation;
             if let Some(reply) = self.run_script(caller, command, args, key) {

@@ -12,9 +12,10 @@ use crate::value::item::Item;
 use crate::value::sorted_set::Direction;
 use crate::value::stream::block::Block;
 use crate::value::stream::{Group, Producers, StreamId};
-use crate::value::timed::Timed;
+use crate::value::timed::{Field, Timed};
 use crate::value::{Hash, List, Set, SortedSet, Stream};
 use std::convert::Infallible;
+use std::ops::Range;
 
 /// Whether long strings are compressed (`rdbcompression`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,7 +74,7 @@ pub fn version_of(value_type: u8) -> u16 {
 
 /// Appends a value, without its type.
 pub fn encode_value(value: Value<'_>, compression: Compression, out: &mut Vec<u8>) {
-    let mut encoder = Encoder { out, compression, scratch: Vec::new() };
+    let mut encoder = Encoder::new(out, compression);
     match value {
         Value::Integer(number) => encoder.item(Item::Int(number)),
         Value::Short(bytes) => encoder.string(bytes),
@@ -96,7 +97,7 @@ pub fn encode_stream<E>(
     out: &mut Vec<u8>,
     mut drain: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut encoder = Encoder { out, compression, scratch: Vec::new() };
+    let mut encoder = Encoder::new(out, compression);
     encoder.length(stream.log.block_count());
     for block in stream.log.blocks() {
         let first = block.entries().next().map(|entry| entry.id).unwrap_or_default();
@@ -128,22 +129,26 @@ pub fn write_length(len: u64, out: &mut Vec<u8>) {
 
 /// Appends a string in its shortest form.
 pub fn write_string(bytes: &[u8], compression: Compression, out: &mut Vec<u8>) {
-    Encoder { out, compression, scratch: Vec::new() }.string(bytes);
+    Encoder::new(out, compression).string(bytes);
 }
 
-struct Encoder<'a> {
+pub(super) struct Encoder<'a> {
     out: &'a mut Vec<u8>,
     compression: Compression,
     /// Buffer for compressed data, as its length is written first.
     scratch: Vec<u8>,
 }
 
-impl Encoder<'_> {
+impl<'a> Encoder<'a> {
+    pub fn new(out: &'a mut Vec<u8>, compression: Compression) -> Self {
+        Encoder { out, compression, scratch: Vec::new() }
+    }
+
     fn length(&mut self, len: usize) {
         write_length(len as u64, self.out);
     }
 
-    fn item(&mut self, item: Item<'_>) {
+    pub fn item(&mut self, item: Item<'_>) {
         match item {
             Item::Int(int) if self.integer(int) => {}
             item => item.with_bytes(|bytes| self.string(bytes)),
@@ -189,32 +194,37 @@ impl Encoder<'_> {
 
     fn list(&mut self, list: &List) {
         // The node count precedes the nodes.
-        let (mut nodes, mut body) = (0, Vec::new());
-        let mut inner = Encoder { out: &mut body, compression: self.compression, scratch: Vec::new() };
-        let mut node = Writer::default();
-        let flush = |node: &mut Writer, inner: &mut Encoder<'_>, nodes: &mut usize| {
+        let mut body = Vec::new();
+        let nodes = Encoder::new(&mut body, self.compression).list_nodes(list, 0..list.len());
+        self.length(nodes);
+        self.out.extend_from_slice(&body);
+    }
+
+    /// Writes these elements as whole nodes, and returns the number of nodes.
+    pub fn list_nodes(&mut self, list: &List, elements: Range<usize>) -> usize {
+        let (mut nodes, mut node) = (0, Writer::default());
+        let flush = |node: &mut Writer, encoder: &mut Encoder<'_>, nodes: &mut usize| {
             if !node.is_empty() {
-                write_length(NODE_PACKED, inner.out);
-                inner.string(&std::mem::take(node).finish());
+                write_length(NODE_PACKED, encoder.out);
+                encoder.string(&std::mem::take(node).finish());
                 *nodes += 1;
             }
         };
-        list.iter().for_each(|item| {
+        list.range(elements.start, elements.len()).for_each(|item| {
             if item.len() >= PLAIN_BYTES_MIN {
-                flush(&mut node, &mut inner, &mut nodes);
-                write_length(NODE_PLAIN, inner.out);
-                item.with_bytes(|bytes| inner.string(bytes));
+                flush(&mut node, self, &mut nodes);
+                write_length(NODE_PLAIN, self.out);
+                item.with_bytes(|bytes| self.string(bytes));
                 nodes += 1;
                 return;
             }
             if node.len() + item.len() > NODE_BYTES {
-                flush(&mut node, &mut inner, &mut nodes);
+                flush(&mut node, self, &mut nodes);
             }
             node.push(item);
         });
-        flush(&mut node, &mut inner, &mut nodes);
-        self.length(nodes);
-        self.out.extend_from_slice(&body);
+        flush(&mut node, self, &mut nodes);
+        nodes
     }
 
     fn hash(&mut self, hash: &Hash) {
@@ -232,10 +242,12 @@ impl Encoder<'_> {
             return self.string(&node.finish());
         }
         self.length(hash.len());
-        hash.for_each(&mut |field, value| {
-            self.item(field);
-            self.item(value);
-        });
+        hash.for_each(&mut |field, value| self.pair(field, value));
+    }
+
+    pub fn pair(&mut self, field: Item<'_>, value: Item<'_>) {
+        self.item(field);
+        self.item(value);
     }
 
     /// Writes the earliest expiry, then each field with its time (0 if none). In a listpack the fields are sorted by time, those
@@ -254,11 +266,12 @@ impl Encoder<'_> {
             return self.string(&node.finish());
         }
         self.length(timed.len());
-        for (field, value, at_ms) in timed.iter() {
-            write_length(at_ms.map_or(0, |at_ms| (at_ms - first_ms + 1) as u64), self.out);
-            self.item(field);
-            self.item(value);
-        }
+        timed.iter().for_each(|field| self.timed_field(field, first_ms));
+    }
+
+    pub fn timed_field(&mut self, (field, value, at_ms): Field<'_>, first_ms: i64) {
+        write_length(at_ms.map_or(0, |at_ms| (at_ms - first_ms + 1) as u64), self.out);
+        self.pair(field, value);
     }
 
     fn set(&mut self, set: &Set) {
@@ -286,8 +299,12 @@ impl Encoder<'_> {
             return self.string(&node.finish());
         }
         self.length(zset.len());
-        // Begins with the greatest member: redis-server then inserts each at the head when it loads the file.
-        for (member, score) in zset.range(0..zset.len(), Direction::Descending) {
+        self.scored_members(zset, 0..zset.len());
+    }
+
+    /// Begins with the greatest member: redis-server then inserts each at the head when it loads the file.
+    pub fn scored_members(&mut self, zset: &SortedSet, ranks: Range<usize>) {
+        for (member, score) in zset.range(ranks, Direction::Descending) {
             self.item(member);
             self.out.extend_from_slice(&score.to_le_bytes());
         }

@@ -15,11 +15,13 @@ mod decode;
 mod encode;
 pub mod file;
 mod functions;
+mod sliced;
 mod stream;
 
 pub use decode::{Decoded, ValueLimits, decode_value};
 pub use encode::{Compression, encode_stream, encode_value, value_type, version_of, write_length, write_string};
 pub use functions::{PayloadError, libraries_payload, read_payload, write_library};
+pub use sliced::Sliced;
 pub use stream::StreamNodes;
 
 use super::lzf;
