@@ -50,7 +50,6 @@ use crate::peers::migration::Migrations;
 use crate::protocol;
 use departure::Exporting;
 use hashbrown::HashSet;
-use kvshard::keyspace::KeyName;
 use kvshard::keyspace::slot::SlotId;
 use lending::locks::Locks;
 use mesh::{Job, Mesh, OperationId};
@@ -101,8 +100,7 @@ pub struct Engine {
     evictions_seen: u64,
     admitted_at: u64,
     snapshot: snapshot::CutStream,
-    /// Keys that are locked until the cut has written them, in order; see [`unsaved`].
-    unsaved: VecDeque<KeyName>,
+    unsaved: unsaved::Unsaved,
     /// Batches from other cores that are suspended because their replies are long, each with the sending core.
     unfinished: Vec<(usize, Unfinished)>,
     /// Output and answers held back until the log is durable.
@@ -178,7 +176,7 @@ impl Engine {
             evictions_seen: 0,
             admitted_at: 0,
             snapshot: snapshot::CutStream::default(),
-            unsaved: VecDeque::new(),
+            unsaved: unsaved::Unsaved::default(),
             unfinished: Vec::new(),
             holding: holding::Holding::default(),
             awaiting_segments: VecDeque::new(),

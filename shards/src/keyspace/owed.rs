@@ -131,7 +131,10 @@ impl Cut {
     /// Whether the entry would be encoded in slices.
     #[inline]
     pub(super) fn is_large(&self, entry: Entry<'_>) -> bool {
-        !self.given_up && !matches!(entry.value(), Value::Stream(_)) && entry.value().outweighs(2 * self.form.slice_weight)
+        match entry.value() {
+            Value::Integer(_) | Value::Short(_) | Value::Stream(_) => false,
+            value => !self.given_up && value.outweighs(2 * self.form.slice_weight),
+        }
     }
 
     /// The encoding of a large value, begun now or earlier.
@@ -143,6 +146,7 @@ impl Cut {
         &mut self.begun[at].1
     }
 
+    #[inline]
     fn place_of(&self, entry: Entry<'_>) -> Option<usize> {
         self.begun.iter().position(|(key, _)| **key == *entry.key())
     }
@@ -154,27 +158,15 @@ impl Cut {
 
     /// Writes the entry's record, or the rest of it.
     pub(super) fn write(&mut self, entry: Entry<'_>) {
-        let begun = self.place_of(entry).map(|at| self.begun.remove(at));
+        if let Some(at) = self.place_of(entry) {
+            return self.finish(entry, at);
+        }
         if self.given_up {
             return;
         }
-        let CutForm { compression, policy, now, .. } = self.form;
-        let access = match policy {
-            policy if policy.is_lfu() => Some(Access::Frequency(entry.access() as u8)),
-            policy if policy.is_lru() => Some(Access::IdleSeconds(access::lru_idle_seconds(entry.access(), now).into())),
-            _ => None,
-        };
+        let (value, access) = (entry.value(), self.access(entry));
         self.keys += 1;
-        if let Some((key, sliced)) = begun {
-            let mut head = Vec::new();
-            select_db(self.number as u64, &mut head);
-            begin_record(&key, value_type(entry.value()), entry.expiry(), access, compression, &mut head);
-            let slices = sliced.finish(entry.value(), &mut head);
-            let record = LongRecord([head].into_iter().chain(slices).collect());
-            self.long_bytes += if self.long.is_empty() { 0 } else { record.bytes() };
-            return self.long.push(record);
-        }
-        if let Value::Stream(stream) = entry.value()
+        if let Value::Stream(stream) = value
             && (stream.elements() > ENCODED_ELEMENTS_MAX || stream.bytes() > ENCODED_BYTES_MAX)
         {
             let (key, stream) = (entry.key().into(), stream.clone());
@@ -183,7 +175,33 @@ impl Cut {
         if self.records.is_empty() {
             select_db(self.number as u64, &mut self.records);
         }
-        encode_record(entry.key(), entry.value(), entry.expiry(), access, compression, &mut self.records);
+        encode_record(entry.key(), value, entry.expiry(), access, self.form.compression, &mut self.records);
+    }
+
+    /// Completes the encoding `begun[at]`, which is that of `entry`.
+    #[cold]
+    fn finish(&mut self, entry: Entry<'_>, at: usize) {
+        let ((key, sliced), mut head) = (self.begun.remove(at), Vec::new());
+        if self.given_up {
+            return;
+        }
+        select_db(self.number as u64, &mut head);
+        begin_record(&key, value_type(entry.value()), entry.expiry(), self.access(entry), self.form.compression, &mut head);
+        let slices = sliced.finish(entry.value(), &mut head);
+        let record = LongRecord([head].into_iter().chain(slices).collect());
+        self.keys += 1;
+        self.long_bytes += if self.long.is_empty() { 0 } else { record.bytes() };
+        self.long.push(record);
+    }
+
+    #[inline]
+    fn access(&self, entry: Entry<'_>) -> Option<Access> {
+        let CutForm { policy, now, .. } = self.form;
+        match policy {
+            policy if policy.is_lfu() => Some(Access::Frequency(entry.access() as u8)),
+            policy if policy.is_lru() => Some(Access::IdleSeconds(access::lru_idle_seconds(entry.access(), now).into())),
+            _ => None,
+        }
     }
 
     pub(super) fn give_up(&mut self) {

@@ -213,10 +213,11 @@ impl Locks {
         self.claimed = Some(ticket);
     }
 
-    /// Locks a key ahead of all who wait for it; false if it is locked already. The cut waits for nobody and locks each value
-    /// once, so this can cause neither a cycle nor starvation.
+    /// Locks a key ahead of all who wait for it; the cut waits for nobody, so this closes no cycle. False: the key is locked
+    /// already, or something parked waits for all of the cut's keys, and further ones would starve it.
     pub fn lock_for_cut(&mut self, key: &[u8]) -> bool {
-        let is_locked = self.claimed.is_none() && self.held.try_insert(key.into(), CUT_TICKET).is_ok();
+        let is_awaited = self.held_by_cut > 0 && self.parked_whole > 0;
+        let is_locked = self.claimed.is_none() && !is_awaited && self.held.try_insert(key.into(), CUT_TICKET).is_ok();
         self.held_by_cut += usize::from(is_locked);
         is_locked
     }
