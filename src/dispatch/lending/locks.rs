@@ -45,9 +45,10 @@ pub struct Locks {
     parked_clients: HashMap<ClientId, usize>,
     /// Number of keys that [`CUT_TICKET`] holds.
     held_by_cut: usize,
-    /// Number of parked commands and jobs that need every key in place. While it is nonzero nothing more is lent, so that they
-    /// don't starve.
+    /// Number of parked commands and jobs that need every key in place.
     parked_whole: usize,
+    /// The youngest holder when the first of these was parked: see [`Locks::is_draining`].
+    awaited_ticket: Option<u64>,
 }
 
 /// A command or job that waits for lent keys to be returned.
@@ -152,6 +153,9 @@ impl Locks {
     }
 
     pub fn park(&mut self, parked: Parked) {
+        if self.parked_whole == 0 && parked.is_whole() {
+            self.awaited_ticket = self.held.values().copied().max();
+        }
         self.parked_whole += usize::from(parked.is_whole());
         if let Parked::Command { item, keys, .. } = &parked {
             *self.parked_clients.entry(item.session.client).or_default() += 1;
@@ -174,6 +178,12 @@ impl Locks {
         }
     }
 
+    /// Whether no more keys are lent, so that what is parked for all keys does not starve. That begins only when the holders it
+    /// has found are gone: one may be a huge MIGRATE, for which other operations must not wait.
+    fn is_draining(&self) -> bool {
+        self.parked_whole > 0 && self.held.values().all(|&ticket| Some(ticket) > self.awaited_ticket)
+    }
+
     fn youngest_rule(&self, request: &LockRequest) -> Rule {
         let mut rule = Rule::Free;
         let mut meet = |ticket: u64| {
@@ -184,7 +194,7 @@ impl Locks {
             }
         };
         self.claimed.iter().for_each(|&ticket| meet(ticket));
-        if self.parked_whole > 0 {
+        if self.is_draining() {
             self.held.values().for_each(|&ticket| meet(ticket));
         }
         match &request.scope {
@@ -214,9 +224,9 @@ impl Locks {
     }
 
     /// Locks a key ahead of all who wait for it; the cut waits for nobody, so this closes no cycle. False: the key is locked
-    /// already, or something parked waits for all of the cut's keys, and further ones would starve it.
+    /// already, or something parked waits for all locked keys, and further ones would starve it.
     pub fn lock_for_cut(&mut self, key: &[u8]) -> bool {
-        let is_awaited = self.held_by_cut > 0 && self.parked_whole > 0;
+        let is_awaited = self.lends_keys() && self.parked_whole > 0;
         let is_locked = self.claimed.is_none() && !is_awaited && self.held.try_insert(key.into(), CUT_TICKET).is_ok();
         self.held_by_cut += usize::from(is_locked);
         is_locked
@@ -354,7 +364,6 @@ impl Locks {
 
     /// Hashes the state for comparison; a parked command is identified by its connection.
     pub fn hash_state(&self, hasher: &mut impl std::hash::Hasher) {
-        use std::hash::Hash;
         let held: BTreeMap<_, _> = self.held.iter().collect();
         let waiting: Vec<_> = self.waiting.keys().collect();
         let index = |parked: &Parked| match parked {
@@ -451,6 +460,19 @@ mod tests {
         let ran: Vec<_> = std::iter::from_fn(|| bench.next(&mut sweep)).collect();
         assert_eq!(ran, ["MSET a 2 b 2", "SET b 3", "SCAN 0", "SET a 5"]);
         assert!(bench.locks.is_quiet() && bench.locks.parked_keys.is_empty() && bench.locks.parked_whole == 0);
+    }
+
+    #[test]
+    fn a_parked_scan_neither_makes_operations_wait_for_a_long_one_nor_starves() {
+        let mut bench = Bench::new();
+        assert!(bench.lock(1, &["huge"]));
+        bench.park("SCAN 0");
+        assert!(bench.lock(2, &["a"]));
+        bench.unlock(1, "huge");
+        bench.park("SCAN 1");
+        assert!(!bench.lock(3, &["b"]) && !bench.locks.lock_for_cut(b"c"));
+        bench.unlock(2, "a");
+        assert_eq!(bench.next(&mut Sweep::default()).as_deref(), Some("SCAN 0"));
     }
 
     /// Regression: the first of two parked pushes woke a BLMOVE, which borrowed the key at once, but the second push ran anyway.
