@@ -371,7 +371,7 @@ impl Locks {
             Parked::Job { .. } => None,
         };
         let parked: Vec<_> = self.parked.iter().map(index).collect();
-        (held, self.claimed, self.frozen, waiting, parked).hash(hasher);
+        (held, self.claimed, self.frozen, waiting, parked, self.awaited_ticket).hash(hasher);
     }
 }
 

@@ -4,9 +4,9 @@
 //! A [`World`] holds the state machines and the messages between them. From each state every possible step is taken: an operation
 //! begins, retries or ends, or the first message of a queue arrives.
 //!
-//! Checked in each state: no two operations hold the same lock; no operation is granted a lock that an older operation or a scan
-//! waits for; the oldest operation is never refused. Checked over all states: a final state is reachable from each, and has no
-//! locks or waiters left.
+//! Checked in each state: no two operations hold the same lock; no operation is granted a lock that an older operation waits
+//! for; none overtakes a scan once all holders are younger than those that the scan found; the oldest operation is never refused.
+//! Checked over all states: a final state is reachable from each, and has no locks or waiters left.
 
 use super::borrower::{Borrower, Progress};
 use super::locks::{Decision, Locks, Parked, Sweep};
@@ -99,6 +99,8 @@ struct World {
     /// For each shard the operations, and the commands, that wait there.
     waiting: Vec<Vec<usize>>,
     parked: Vec<Vec<usize>>,
+    /// The youngest holder that the scan found when it was parked.
+    found_by_scan: Option<usize>,
     /// By sender, then receiver.
     requests: Vec<Vec<VecDeque<Message>>>,
     answers: Vec<Vec<VecDeque<Answer>>>,
@@ -125,6 +127,7 @@ impl World {
             holders: vec![Vec::new(); cores],
             waiting: vec![Vec::new(); cores],
             parked: vec![Vec::new(); cores],
+            found_by_scan: None,
             requests: vec![vec![VecDeque::new(); cores]; cores],
             answers: vec![vec![VecDeque::new(); cores]; cores],
             sent: 0,
@@ -269,8 +272,9 @@ impl World {
                     let awaited = self.operations[older].1.scope(shard);
                     assert!(!overlap(awaited, &request.scope), "{operation} gets what {older} has waited for");
                 }
-                let scans = self.parked[shard].iter().filter(|&&at| setting.is_scan(at)).count();
-                assert_eq!(scans, 0, "{operation} gets keys of shard {shard}, and a scan waits");
+                let is_scan_due = self.parked[shard].iter().any(|&at| setting.is_scan(at))
+                    && self.holders[shard].iter().all(|&holder| Some(holder) > self.found_by_scan);
+                assert!(!is_scan_due, "{operation} gets keys of shard {shard}, and a scan starves");
                 self.holders[shard].push(operation);
                 self.answers[shard][usize::from(request.from.core)].push_back(Answer::Granted { operation, shard });
             }
@@ -297,6 +301,9 @@ impl World {
             let item = Item::alone(NewItem { origin, session: Session::NOBODY, command, may_block: false, key: None });
             locks.park_command(item, args.args());
             self.parked[shard].push(at);
+            if setting.is_scan(at) {
+                self.found_by_scan = self.holders[shard].iter().copied().max();
+            }
         } else {
             self.run(setting, shard, at);
         }
@@ -331,7 +338,7 @@ impl World {
                 }
             }
         }
-        (&self.answers, self.sent, &self.ran).hash(&mut hasher);
+        (&self.answers, self.sent, &self.ran, self.found_by_scan).hash(&mut hasher);
         hasher.finish()
     }
 
@@ -469,6 +476,15 @@ fn commands_between_operations_run_in_order() {
         }
     }
     println!("{states} states");
+}
+
+/// Three operations on different keys, which could take turns at keeping a scan parked.
+#[test]
+fn operations_in_relay_do_not_starve_a_scan() {
+    let registry = commands::registry(Mode::Standalone);
+    let operations = [b"a", b"b", b"c"].iter().enumerate().map(|(core, key)| Wanted { core, needs: vec![on(0, &[*key])] });
+    let setting = Setting { registry: &registry, operations: operations.collect(), commands: vec![sent(1, 0, "SCAN 0")] };
+    println!("{} states", explore(&setting, 3));
 }
 
 /// Three operations that need the same keys, begun on any cores, including one whose shard is not needed.
