@@ -435,6 +435,34 @@ fn output_limits_hold_while_replies_are_made() {
     }
 }
 
+/// Regression: a pipeline's replies were all made, whatever the limit, if it had waited for a key or they waited for the disk.
+#[test]
+fn output_limits_hold_for_pipelines_that_wait() {
+    let options = ["--client-output-buffer-limit", "normal", "2mb", "0", "0", "--appendonly", "yes", "--appendfsync", "always"];
+    for cores in [1, 2] {
+        let server = Server::kvcore(cores, &options);
+        let mut client = server.client();
+        let target = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let port = target.local_addr().expect("an address").port().to_string();
+        let before = peak(&server);
+        for (number, key) in ["a", "a", "b", "b", "c", "c", "d", "d"].into_iter().enumerate() {
+            client.command(&["SET", key, &"x".repeat(1 << 20)]);
+            // The target never answers, so the key stays locked until the timeout.
+            client.send(&["MIGRATE", "127.0.0.1", &port, key, "0", "200"]);
+            let _silent = target.accept();
+            let change = |byte| [encode(&["SETRANGE", key, "0", byte]), encode(&["GET", key]).repeat(250)].concat();
+            for (step, request) in [change("y"), change("z")].iter().enumerate() {
+                let mut greedy = server.client();
+                greedy.send_raw(request);
+                wait_until("the client is closed", || server.log().matches(OVERCOME).count() > 2 * number + step);
+            }
+            assert!(client.reply().text().starts_with("IOERR"));
+        }
+        let grown = peak(&server).saturating_sub(before);
+        assert!(grown < 100, "{cores} cores have grown by {grown} MiB");
+    }
+}
+
 /// Regression: a reply was copied each time its buffer grew, which took twice its length in memory and more.
 #[test]
 fn a_long_reply_takes_little_more_memory_than_its_length() {

@@ -20,7 +20,7 @@ const AWAITED_FIRST: u16 = 256;
 const AWAITED_MIN: u16 = 16;
 const AWAITED_MAX: u16 = 4096;
 /// A reply from another core that is longer than this halves that limit, bytes.
-const LONG_REPLY: usize = 16 << 10;
+pub const LONG_REPLY: usize = 16 << 10;
 
 pub struct Link {
     /// -1: there is no socket (see [`Special::LOADER`](super::client::Special::LOADER)).

@@ -174,11 +174,12 @@ pub struct ReplyItem {
 impl ReplyItem {
     /// The item for a script's `reply`. An empty `reply` means that it exceeded the client's output limit.
     pub fn of_script(origin: Origin, reply: &[u8], end: usize) -> ReplyItem {
-        ReplyItem { origin, end, news: reply.is_empty().then(|| Box::new(News { waits: None, overflowed: true, slow: None })) }
+        ReplyItem { origin, end, news: reply.is_empty().then(|| Box::new(News { overflowed: true, ..News::default() })) }
     }
 }
 
 /// Extra information that accompanies the replies of a few commands.
+#[derive(Default)]
 pub struct News {
     /// The client has blocked; there is no reply yet.
     pub waits: Option<(Wait, Arc<Waiter>)>,
@@ -186,6 +187,8 @@ pub struct News {
     pub overflowed: bool,
     /// The command was slow: its entry for the slow log of the client's core.
     pub slow: Option<Box<SlowEntry>>,
+    /// The length of a long reply. It counts against the client's output limit on the sending core until this is dropped.
+    pub in_transit: Option<Arc<usize>>,
 }
 
 pub type Job = Arc<dyn Fn(&mut Core) -> Part + Send + Sync>;

@@ -50,12 +50,14 @@ use crate::peers::migration::Migrations;
 use crate::protocol;
 use departure::Exporting;
 use hashbrown::HashSet;
+use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use lending::locks::Locks;
 use mesh::{Job, Mesh, OperationId};
 use operations::Operations;
 use remote::Unfinished;
 use std::collections::VecDeque;
+use std::sync::Weak;
 
 pub struct Engine {
     pub core: Core,
@@ -103,6 +105,8 @@ pub struct Engine {
     unsaved: unsaved::Unsaved,
     /// Batches from other cores that are suspended because their replies are long, each with the sending core.
     unfinished: Vec<(usize, Unfinished)>,
+    /// Lengths of the long replies that their clients' cores may not have taken yet. Only for clients with an output limit.
+    in_transit: Vec<(ClientId, Weak<usize>)>,
     /// Output and answers held back until the log is durable.
     holding: holding::Holding,
     awaiting_segments: VecDeque<log::AwaitingSegments>,
@@ -178,6 +182,7 @@ impl Engine {
             snapshot: snapshot::CutStream::default(),
             unsaved: unsaved::Unsaved::default(),
             unfinished: Vec::new(),
+            in_transit: Vec::new(),
             holding: holding::Holding::default(),
             awaiting_segments: VecDeque::new(),
             turning_off: false,

@@ -9,6 +9,8 @@ use super::operations::Caller;
 use super::route;
 use crate::cluster::slot_map::NOT_YET;
 use crate::core::connection::Stall;
+use crate::core::link::LONG_REPLY;
+use crate::core::session::Session;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, Error, Reply};
 use std::sync::Arc;
@@ -198,12 +200,14 @@ impl Engine {
             }
             return self.refuse_item(item, &error, replies);
         }
+        let start = replies.bytes.len();
         if item.command.is_script() {
             let caller = Caller::elsewhere(item.origin, item.session);
             if let Some(reply) = self.run_script(caller, item.command, args, item.key) {
                 replies.bytes.extend_from_slice(&reply);
                 replies.items.push(ReplyItem::of_script(item.origin, &reply, replies.bytes.len()));
                 self.core.scripts.recycle(reply);
+                self.limit_in_transit(item.session, replies, start);
             }
             return;
         }
@@ -216,8 +220,32 @@ impl Engine {
         let waits = outcome.wait.map(|wait| (wait, self.add_waiter(item, args, wait)));
         let slow = self.settle(&run, &outcome);
         let overflowed = outcome.overflowed;
-        let news = (waits.is_some() || slow.is_some() || overflowed).then(|| Box::new(News { waits, overflowed, slow }));
+        let news = (waits.is_some() || slow.is_some() || overflowed)
+            .then(|| Box::new(News { waits, overflowed, slow, in_transit: None }));
         replies.items.push(ReplyItem { origin: item.origin, end: replies.bytes.len(), news });
+        self.limit_in_transit(session, replies, start);
+    }
+
+    /// Drops the last reply, which begins at `start`, if those on the way to its client exceed the output limit. They pile up
+    /// where nothing waits for a receipt: when parked commands run, and while replies are held for the disk.
+    #[inline]
+    fn limit_in_transit(&mut self, session: Session, replies: &mut Replies, start: usize) {
+        let (len, most) = (replies.bytes.len() - start, session.output_max(&self.core.config.client_output_buffer_limit));
+        if len <= LONG_REPLY || most == usize::MAX {
+            return;
+        }
+        self.in_transit.retain(|(_, len)| len.strong_count() > 0);
+        let earlier = self.in_transit.iter().filter(|(client, _)| *client == session.client);
+        let item = replies.items.last_mut().expect("the reply has its item");
+        let news = item.news.get_or_insert_default();
+        if earlier.filter_map(|(_, len)| len.upgrade().map(|len| *len)).sum::<usize>() > most {
+            replies.bytes.truncate(start);
+            // The emptied buffers would pile up instead.
+            replies.bytes.shrink_to_fit();
+            (item.end, news.overflowed) = (start, true);
+        } else {
+            self.in_transit.push((session.client, Arc::downgrade(news.in_transit.insert(Arc::new(len)))));
+        }
     }
 
     /// Answers a command that is not run.
@@ -311,7 +339,9 @@ impl Engine {
                 continue;
             }
             let Some(connection) = self.core.connections.get_mut(index).filter(|_| alive) else { continue };
-            let is_shown = connection.link.take_reply(place, reply);
+            let most = || connection.client.session.output_max(&self.core.config.client_output_buffer_limit);
+            let overflowed = overflowed || (reply.len() > LONG_REPLY && connection.link.pending_output() > most());
+            let is_shown = connection.link.take_reply(place, if overflowed { &[] } else { reply });
             if connection.stall == Stall::AwaitingBlock(place) {
                 connection.stall = Stall::None;
                 self.core.to_resume.push(index);
