@@ -2,12 +2,8 @@
 //!
 //! `cargo bench --bench parser`; criterion's time per iteration divided by 64 is the time per request.
 
-#[allow(dead_code, unused_imports, reason = "a benchmark of one part")]
-#[path = "../src/protocol/mod.rs"]
-mod protocol;
-
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use protocol::{Args, Limits, Parsed, Parser};
+use kvcore::protocol::{Args, Limits, Parsed, Parser};
 use std::hint::black_box;
 
 const PIPELINE: u64 = 64;

@@ -5,11 +5,7 @@
 //! `cargo +nightly fuzz run aof_reader`
 #![no_main]
 
-#[allow(dead_code, reason = "a fuzz target of one part")]
-#[path = "../../src/persistence/aof_reader.rs"]
-mod aof_reader;
-
-use aof_reader::{AofReader, Corrupt, End, Step};
+use kvcore::fuzz::{AofReader, Corrupt, End, Step};
 use libfuzzer_sys::fuzz_target;
 
 /// Offset, end and text of what was read, and how it ended.

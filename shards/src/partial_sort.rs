@@ -104,7 +104,7 @@ mod tests {
     use super::*;
     use crate::random::Random;
 
-    /// The order of equal items is tested against redis-server, in `tests/differential.rs`.
+    /// The order of equal items is tested against redis-server, in `tests/commands/differential.rs`.
     #[test]
     fn the_wanted_range_is_as_in_the_sorted_slice() {
         let mut random = Random::new(1);

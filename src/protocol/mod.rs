@@ -1,8 +1,7 @@
 //! The request side of the wire protocol: bytes from a client become the arguments of a command.
 //!
 //! Owns RESP multibulk and inline requests, their limits and their errors. Knows nothing of sockets, clients and commands: `POST`
-//! and `Host:` are commands like any other here. Replies are written elsewhere. Depends on nothing of the crate, so that a fuzz
-//! target or a benchmark can include this directory as it is.
+//! and `Host:` are commands like any other here. Replies are written elsewhere. Depends on nothing else in the crate.
 
 mod error;
 mod inline;

@@ -6,7 +6,7 @@
 //! ([`client`], [`speech`]). An [`oracle`] knows the correct replies, and the [`history`] knows which writes a crash may lose.
 //!
 //! A failure prints its seed and the shortest history found that reproduces it.
-//! `KVCORE_SIMULATE_SEED=<seed> cargo test --bin kvcore simulation` replays it.
+//! `KVCORE_SIMULATE_SEED=<seed> cargo test --lib simulation` replays it.
 
 mod caches;
 mod channels;

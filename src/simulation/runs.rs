@@ -234,7 +234,7 @@ fn tell(plan: &Plan, failure: &str) -> String {
     let (story, why, acts, seed) = (story.join("\n"), last.failure.unwrap_or_default(), last.acted.len(), plan.seed);
     format!(
         "{story}\n{why}\n\nThis is the shortest history that was found, with {acts} acts of {} clients. The first was, from seed {seed}:\n{failure}\n\
-         Replay it: KVCORE_SIMULATE_SEED={seed} cargo test --bin kvcore simulation::runs",
+         Replay it: KVCORE_SIMULATE_SEED={seed} cargo test --lib simulation::runs",
         shortest.clients
     )
 }

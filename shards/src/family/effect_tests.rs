@@ -345,7 +345,7 @@ fn every_command_is_logged_as_redis_does() {
 
 #[test]
 fn no_writing_command_is_forgotten() {
-    // Tested in `dump`, as their payloads are binary; CLUSTER FLUSHSLOT and TRIMSLOTS in tests/newer.rs, as they need slots.
+    // Tested in `dump`, as their payloads are binary; CLUSTER FLUSHSLOT and TRIMSLOTS in tests/commands/newer.rs, as they need slots.
     const ELSEWHERE: &[&str] = &["restore", "restore-asking", "cluster", "trimslots"];
     let tested: Vec<String> = CASES.iter().map(|case| case.1.split(' ').next().unwrap().to_lowercase()).collect();
     for command in commands().filter(|command| command.spec.flags.has(Flags::WRITE)) {

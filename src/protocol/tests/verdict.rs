@@ -1,6 +1,6 @@
 //! The whole verdict on a stream of bytes, and the claim that it does not depend on how the stream was cut.
 //!
-//! Used by the unit tests and by the fuzz target, which include it beside `crate::protocol`.
+//! Used by the unit tests and by the fuzz target (through `crate::fuzz`).
 
 use crate::protocol::{Args, Limits, Parsed, Parser, ProtocolError};
 

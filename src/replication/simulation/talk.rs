@@ -7,7 +7,7 @@
 //! ..=255   something else happens; the next byte says more
 //! ```
 //!
-//! Used by the unit tests and by the fuzz targets, which include it beside `crate::replication`.
+//! Used by the unit tests and by the fuzz targets (through `crate::fuzz`).
 
 use crate::protocol::Args;
 use crate::replication::endpoint::{Endpoint, Output};

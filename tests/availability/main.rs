@@ -1,0 +1,24 @@
+//! Several nodes together: replication, Sentinel and cluster, among themselves and with redis-server.
+
+#[path = "../generated/mod.rs"]
+mod generated;
+#[path = "../harness/mod.rs"]
+mod harness;
+
+mod cluster;
+mod cluster_extras;
+mod diskless;
+mod haproxy;
+mod hostile_peers;
+mod partition;
+mod replication;
+mod resharding;
+mod roles;
+mod sentinel;
+mod sentinel_cases;
+mod sentinel_embedded;
+mod sentinel_failover;
+mod sentinel_monitoring;
+mod sentinel_partition;
+mod sentinel_safety;
+mod waiting;

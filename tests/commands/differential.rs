@@ -1,0 +1,189 @@
+//! Generated commands, run against redis-server 7.0.15 (8.6 for what that lacks) and kvcore side by side: the same replies, the same contents.
+//!
+//! A failure prints its seed; `KVCORE_SEED=… KVCORE_STEPS=… cargo nextest run --test commands differential::<name>` repeats it.
+
+mod run;
+mod statistics;
+
+use crate::generated::{self, Group, collections, extreme, generic, later, scripts, sorted_sets, streams, strings};
+use crate::harness::{Random, Server, seed};
+use run::{Plan, run, run_later};
+
+/// Steps of a run of one group. All runs of this file together take about 20 seconds on two CPUs.
+const STEPS: u64 = 2500;
+/// Steps of a run of all groups.
+const STEPS_OF_ALL: u64 = 8000;
+/// Steps of a run that compares statistics after each.
+const STEPS_OF_STATISTICS: u64 = 1000;
+
+const ALL: &[(usize, Group)] = &[
+    (10, strings::string),
+    (4, strings::bitmap),
+    (2, strings::hyperloglog),
+    (10, collections::list),
+    (10, collections::hash),
+    (12, collections::set),
+    (14, sorted_sets::sorted_set),
+    (4, sorted_sets::geo),
+    (10, streams::stream),
+    (20, generic::generic),
+    (3, generic::connection),
+];
+
+/// The four settings every run is made in.
+macro_rules! settings {
+    ($groups:expr, $steps:expr, $events:expr) => {
+        settings!(run, $groups, $steps, $events);
+    };
+    ($run:ident, $groups:expr, $steps:expr, $events:expr) => {
+        settings!(@one one_core_resp2, 1, false, $run, $groups, $steps, $events);
+        settings!(@one one_core_resp3, 1, true, $run, $groups, $steps, $events);
+        settings!(@one two_cores_resp2, 2, false, $run, $groups, $steps, $events);
+        settings!(@one two_cores_resp3, 2, true, $run, $groups, $steps, $events);
+    };
+    (@one $name:ident, $cores:expr, $resp3:expr, $run:ident, $groups:expr, $steps:expr, $events:expr) => {
+        #[test]
+        fn $name() {
+            let plan = Plan { groups: $groups, cores: $cores, resp3: $resp3, steps: $steps, events: $events };
+            $run(concat!(module_path!(), "::", stringify!($name)), plan);
+        }
+    };
+}
+
+/// A group's own commands, with some on keys of any type and some of other groups, so that types meet.
+macro_rules! group {
+    ($name:ident, $first:path $(, $other:path)*) => {
+        mod $name {
+            use super::*;
+            const GROUPS: &[(usize, Group)] = &[(20, $first), $((20, $other),)* (3, generic::generic)];
+            settings!(GROUPS, STEPS, false);
+        }
+    };
+}
+
+group!(string, strings::string);
+group!(bitmap, strings::bitmap);
+group!(hyperloglog, strings::hyperloglog);
+group!(list, collections::list);
+group!(hash, collections::hash);
+group!(set, collections::set);
+group!(sorted_set, sorted_sets::sorted_set);
+group!(geo, sorted_sets::geo);
+group!(stream, streams::stream);
+group!(any_type, generic::generic, strings::string, collections::list, collections::set);
+group!(connection, generic::connection);
+
+/// Scripts use keys of all cores, whether they declare them or not.
+mod scripted {
+    use super::*;
+    const GROUPS: &[(usize, Group)] = &[(40, scripts::script), (30, generated::any)];
+    settings!(GROUPS, STEPS, false);
+
+    #[test]
+    fn three_cores() {
+        run("scripted::three_cores", Plan { groups: GROUPS, cores: 3, resp3: false, steps: STEPS, events: false });
+    }
+}
+
+mod later_hash {
+    use super::*;
+    settings!(run_later, &[(2, later::timed_fields), (1, collections::hash)], STEPS, true);
+}
+
+mod later_string {
+    use super::*;
+    settings!(run_later, &[(1, later::conditions)], STEPS, true);
+}
+
+mod later_stream {
+    use super::*;
+    settings!(run_later, &[(1, later::stream)], STEPS, true);
+}
+
+mod at_the_edges {
+    use super::*;
+    /// The generators of ordinary commands fill the keys.
+    const GROUPS: &[(usize, Group)] = &[(40, extreme::extreme), (10, extreme::keys_by_words), (30, generated::any)];
+    settings!(GROUPS, STEPS_OF_ALL, false);
+}
+
+/// With three cores all keys of a command may be on other shards than the client's own.
+mod keys_by_words {
+    use super::*;
+    const GROUPS: &[(usize, Group)] =
+        &[(30, extreme::keys_by_words), (10, collections::set), (10, sorted_sets::sorted_set), (5, collections::list)];
+
+    #[test]
+    fn one_core() {
+        run("keys_by_words::one_core", Plan { groups: GROUPS, cores: 1, resp3: false, steps: STEPS, events: false });
+    }
+
+    #[test]
+    fn two_cores() {
+        run("keys_by_words::two_cores", Plan { groups: GROUPS, cores: 2, resp3: false, steps: STEPS, events: false });
+    }
+
+    #[test]
+    fn three_cores() {
+        run("keys_by_words::three_cores", Plan { groups: GROUPS, cores: 3, resp3: false, steps: STEPS, events: false });
+    }
+}
+
+mod all {
+    use super::*;
+    settings!(ALL, STEPS_OF_ALL, false);
+}
+
+mod events {
+    use super::*;
+    settings!(ALL, STEPS, true);
+}
+
+mod counted {
+    use super::*;
+
+    #[test]
+    fn one_core() {
+        statistics::run("counted::one_core", ALL, 1, STEPS_OF_STATISTICS);
+    }
+
+    #[test]
+    fn two_cores() {
+        statistics::run("counted::two_cores", ALL, 2, STEPS_OF_STATISTICS);
+    }
+
+    #[test]
+    fn three_cores() {
+        statistics::run("counted::three_cores", ALL, 3, STEPS_OF_STATISTICS);
+    }
+
+    #[test]
+    fn clients_that_wait() {
+        [1, 2, 3].into_iter().for_each(statistics::run_waits);
+    }
+}
+
+/// Which of several equal items a COUNT or a LIMIT selects depends on the sorting algorithm.
+#[test]
+fn ties_are_cut_off_as_in_redis() {
+    let servers = [Server::redis(&[]), Server::kvcore(2, &[])];
+    let mut clients = servers.each_ref().map(Server::client);
+    let mut both = |line: String| {
+        let [reference, tested] = clients.each_mut().map(|client| client.run(&line));
+        assert!(!reference.is_error(), "{line}: {reference:?}");
+        assert_eq!(tested, reference, "{line}");
+    };
+    let mut random = Random::new(seed());
+    for len in 1..=200 {
+        let weight = random.below(1 + len / 8);
+        both(format!("GEOADD places 13.{weight:03} 38 m{len}"));
+        both(format!("RPUSH list m{len}"));
+        both(format!("SET weight:m{len} w{weight}"));
+        for order in ["ASC", "DESC"] {
+            let (skipped, count) = (random.below(len), 1 + random.below(len + 1));
+            both(format!("GEOSEARCH places FROMLONLAT 13 38 BYRADIUS 100 km {order} COUNT {count}"));
+            both(format!("SORT list BY weight:* ALPHA {order} LIMIT {skipped} {count}"));
+            both(format!("SORT list BY weight:* ALPHA {order} LIMIT 0 {count}"));
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! What clients see of one node: commands, scripts, permissions and limits, on one core and on several, mostly beside redis-server.
+
+#[path = "../generated/mod.rs"]
+mod generated;
+#[path = "../harness/mod.rs"]
+mod harness;
+
+mod acl;
+mod bad_input;
+mod command_metadata;
+mod differential;
+mod eval;
+mod hash_fields;
+mod interleavings;
+mod keyspace;
+mod newer;
+mod observation;
+mod scripts;
+mod serializability;
+mod tracking;

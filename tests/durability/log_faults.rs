@@ -1,0 +1,297 @@
+//! What the append-only files hold when several things that concern all of them come at once, when a core's file cannot be written, and
+//! after crashes that took more from one core's file than from another's.
+
+use crate::harness::busy::{Busy, key_of};
+use crate::harness::following::{ONE, REDIS, TWO};
+use crate::harness::{Client, Server, Value, copied, encode, ok, wait_until, words};
+use std::time::Duration;
+
+/// Commands that concern every core's file, and how their end is seen.
+const ABOUT_ALL: &[&str] =
+    &["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "MULTI;FLUSHDB;SET in:it 1;EXEC", "BGREWRITEAOF", "CONFIG SET appendonly no"];
+
+/// Regression: two such commands, begun on two cores, could stand in the files in another order than they ran. Writes after them
+/// then stood before a FLUSHALL, and an orderly restart lost them.
+#[test]
+fn what_concerns_all_files_has_one_order() {
+    let pairs = ABOUT_ALL.iter().enumerate().flat_map(|(at, first)| ABOUT_ALL[at..].iter().map(move |second| (*first, *second)));
+    for (at, (first, second)) in pairs.enumerate() {
+        let (first, second) = if at % 2 == 0 { (first, second) } else { (second, first) };
+        let server = Server::kvcore(2, &["--appendonly", "yes", "--enable-debug-command", "yes"]);
+        let mut clients = [server.client(), server.client()];
+        let mut busy = Busy::prepared(&server, (0, 2));
+        let send = |client: &mut Client, lines: &str| lines.split(';').for_each(|line| client.send(&words(line)));
+        send(&mut clients[0], first);
+        busy.begin(3);
+        std::thread::sleep(Duration::from_millis(10));
+        send(&mut clients[1], second);
+        for (client, lines) in clients.iter_mut().zip([first, second]) {
+            lines.split(';').for_each(|_| drop(client.reply()));
+        }
+        busy.ends();
+        let client = &mut clients[0];
+        (0..50).for_each(|key| ok(client, &format!("SET after:{key} {key}")));
+        let keys = client.run("DBSIZE").integer();
+        assert!(keys >= 50);
+        if [first, second].contains(&"CONFIG SET appendonly no") {
+            append_again(&server);
+        }
+        let expected = server.digest();
+        server.client().send(&["SHUTDOWN"]);
+        wait_until("it has ended", || server.has_ended());
+        let copy = copied(server.dir.path());
+        let dir = copy.path().to_str().expect("a path in UTF-8");
+        let again = Server::kvcore(2, &["--appendonly", "yes", "--enable-debug-command", "yes", "--dir", dir]);
+        assert_eq!(again.digest(), expected, "{first} beside {second}, then {keys} keys:\n{}", again.log());
+    }
+}
+
+/// Switches appending on again once it has stopped, which is a moment after CONFIG SET is answered.
+fn append_again(server: &Server) {
+    let manifest =
+        || std::fs::read_to_string(server.dir.path().join("appendonlydir/appendonly.aof.manifest")).expect("a manifest");
+    let is_rewriting = || server.info("aof_rewrite_in_progress") == "1" || server.info("aof_rewrite_scheduled") == "1";
+    std::thread::sleep(Duration::from_millis(300));
+    wait_until("no rewrite is under way", || !is_rewriting());
+    let before = manifest();
+    ok(&mut server.client(), "CONFIG SET appendonly yes");
+    wait_until("a new base is whole", || manifest() != before && !is_rewriting());
+}
+
+/// Two cores' files of one run, and a directory with them.
+fn files(server: &Server) -> [std::path::PathBuf; 2] {
+    [1, 2].map(|seq| server.dir.path().join(format!("appendonlydir/appendonly.aof.{seq}.incr.aof")))
+}
+
+/// Regression: after a crash LMOVE was completed by popping an element from the source. Its file had lost the element that was
+/// moved, so an older one was removed.
+#[test]
+fn an_operation_is_not_completed_on_what_it_has_not_seen() {
+    let server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let mut client = server.client();
+    let (source, target) = (key_of(1, 2, "source"), key_of(0, 2, "target"));
+    client.run(&format!("RPUSH {source} old"));
+    let file = &files(&server)[1];
+    let kept = std::fs::metadata(file).expect("the file").len();
+    client.run(&format!("LPUSH {source} new"));
+    assert_eq!(client.run(&format!("LMOVE {source} {target} LEFT LEFT")), Value::bulk("new"));
+    let seen = std::fs::read(file).expect("the file");
+    let after_push = seen.windows(7).position(|bytes| bytes == b"\r\nMULTI").expect("a block") as u64 - "*1\r\n$5".len() as u64;
+    // (bytes that the source's file has kept, what is there then)
+    for (kept, in_source, in_target) in [(kept, vec!["old"], vec![]), (after_push, vec!["old"], vec!["new"])] {
+        let copy = copied(server.dir.path());
+        let lost = copy.path().join("appendonlydir").join(file.file_name().expect("a name"));
+        std::fs::File::options().write(true).open(lost).and_then(|file| file.set_len(kept)).expect("cut");
+        for _again in 0..2 {
+            let after = Server::kvcore(2, &["--appendonly", "yes", "--dir", copy.path().to_str().expect("a path in UTF-8")]);
+            let elements =
+                |key: &str| after.client().run(&format!("LRANGE {key} 0 -1")).items().iter().map(Value::text).collect::<Vec<_>>();
+            assert_eq!((elements(&source), elements(&target)), (owned(&in_source), owned(&in_target)), "{}", after.log());
+        }
+    }
+}
+
+fn owned(words: &[&str]) -> Vec<String> {
+    words.iter().map(|&word| word.to_owned()).collect()
+}
+
+/// Regression: FLUSHALL is in the first core's file only. If a crash took it from there, but later writes of another core were on
+/// disk, the flushed data was back, or an older operation was completed after the FLUSHALL.
+#[test]
+fn a_flush_is_there_before_what_came_after_it() {
+    let server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let mut client = server.client();
+    let (first, second) = (key_of(0, 2, "first"), key_of(1, 2, "second"));
+    client.run(&format!("MSET {first} 1 {second} 1"));
+    ok(&mut client, "FLUSHALL");
+    ok(&mut client, &format!("SET {second} 2"));
+    let cut = |seq: u32, len: u64| {
+        let copy = copied(server.dir.path());
+        let path = copy.path().join(format!("appendonlydir/appendonly.aof.{seq}.incr.aof"));
+        std::fs::File::options().write(true).open(path).and_then(|file| file.set_len(len)).expect("cut");
+        copy
+    };
+    for (what, copy) in [("FLUSHALL", cut(3, 16)), ("FLUSHALL, half", cut(3, 30)), ("a part of MSET", cut(2, 16))] {
+        for _again in 0..2 {
+            let after = Server::kvcore(2, &["--appendonly", "yes", "--dir", copy.path().to_str().expect("a path in UTF-8")]);
+            let values = after.client().run(&format!("MGET {first} {second}"));
+            assert_eq!(values, Value::Array(vec![Value::Null, Value::bulk("2")]), "{what} was lost:\n{}", after.log());
+        }
+    }
+}
+
+/// Regression: a FLUSHALL whose name does not stand in the script that the client sends (but in a function's library, or in the script's arguments) went to each
+/// core's old file: after a restart what had been written since was gone.
+#[test]
+fn a_flush_by_a_script_takes_only_what_was_there_before() {
+    let library = "#!lua name=tools\nredis.register_function('clear', function() redis.call('SET', 'x', 1) return redis.call('FLUSHALL') end)";
+    let mut server = Server::kvcore(2, &["--appendonly", "yes"]);
+    let mut client = server.client();
+    assert_eq!(client.command(&["FUNCTION", "LOAD", library]), Value::bulk("tools"));
+    let by_name = ["EVAL", "return redis.call(ARGV[1])", "0", "FLUSHALL"];
+    for clear in [&["FCALL", "clear", "0"][..], &by_name[..]] {
+        let keys: Vec<String> = (0..4).map(|at| key_of(at % 2, 2, &format!("key{at}:"))).collect();
+        keys.iter().for_each(|key| ok(&mut client, &format!("SET {key} before")));
+        assert_eq!(client.command(clear), Value::ok());
+        assert_eq!(client.run("DBSIZE"), Value::Integer(0));
+        keys.iter().skip(1).for_each(|key| ok(&mut client, &format!("SET {key} after")));
+        server.kill();
+        server.start_again();
+        client = server.client();
+        let values: Vec<Value> = keys.iter().map(|key| client.run(&format!("GET {key}"))).collect();
+        assert_eq!(values, [Value::Null, Value::bulk("after"), Value::bulk("after"), Value::bulk("after")], "{clear:?}");
+    }
+    // It has written before anybody could know.
+    let late = client.command(&["EVAL", "redis.call('SET', 'x', 1) return redis.call(ARGV[1])", "0", "FLUSHALL"]);
+    assert!(late.is_error() && client.run("DBSIZE") == Value::Integer(4));
+}
+
+/// Lets no file of the server grow beyond this many bytes.
+fn limit_files(server: &Server, bytes: &str) {
+    let (process, limit) = (server.process_id().to_string(), format!("--fsize={bytes}:unlimited"));
+    let status = std::process::Command::new("prlimit").args(["--pid", &process, &limit]).status();
+    assert!(status.is_ok_and(|status| status.success()), "prlimit {limit}");
+}
+
+/// Two cores, of which the first has the longer file. Once files may not grow beyond that length, only the second core can write.
+fn with_one_that_cannot_write(policy: &str) -> (Server, String, String) {
+    let server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", policy, "--auto-aof-rewrite-percentage", "0"]);
+    let (first, second) = (key_of(0, 2, "first"), key_of(1, 2, "second"));
+    ok(&mut server.client(), &format!("SET {first} {}", "x".repeat(200_000)));
+    wait_until("it is written", || std::fs::metadata(&files(&server)[0]).expect("the file").len() > 200_000);
+    (server, first, second)
+}
+
+fn value_after_a_kill(mut server: Server, key: &str) -> Value {
+    server.kill();
+    let copy = copied(server.dir.path());
+    Server::kvcore(2, &["--appendonly", "yes", "--dir", copy.path().to_str().expect("a path in UTF-8")])
+        .client()
+        .run(&format!("GET {key}"))
+}
+
+/// Regression: one core's success cleared the node's error while another core could not write its file: seconds of acknowledged
+/// writes were lost.
+#[test]
+fn the_disk_is_well_when_every_core_can_write() {
+    let (server, first, second) = with_one_that_cannot_write("everysec");
+    let mut client = server.client();
+    limit_files(&server, &std::fs::metadata(&files(&server)[0]).expect("the file").len().to_string());
+    let mut last = 0;
+    let mut set = |key: &str, number: u32| client.run(&format!("SET {key} {number}"));
+    while set(&first, last + 1) == Value::ok() {
+        last += 1;
+        assert!(last < 10_000, "writes are taken that can't be written");
+    }
+    for number in 0..300 {
+        assert!(set(&second, number).is_error() && set(&first, 0).is_error(), "refused once, taken again");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    limit_files(&server, "unlimited");
+    wait_until("writes are taken again", || set(&second, 1) == Value::ok());
+    assert_eq!(value_after_a_kill(server, &first).text(), last.to_string());
+}
+
+/// Regression: how much of the log must be on disk before a reply may leave was decided when the reply left. If a write's reply
+/// waited for another core's while the disk began to refuse, it was taken for a read's, and left; later only if it was behind the other.
+#[test]
+fn a_write_is_not_acknowledged_because_its_reply_had_to_wait() {
+    for reads_first in [false, true] {
+        let (server, first, second) = with_one_that_cannot_write("always");
+        let mut client = server.client();
+        let busy = Busy::second_core(&server, 6);
+        limit_files(&server, &std::fs::metadata(&files(&server)[0]).expect("the file").len().to_string());
+        let mut commands = [(encode(&["SET", &first, "new"]), Value::ok()), (encode(&["GET", &second]), Value::Null)];
+        commands.rotate_left(usize::from(reads_first));
+        client.send_raw(&commands.each_ref().map(|(command, _)| &command[..]).concat());
+        busy.ends();
+        assert_eq!(client.message_within(Duration::from_millis(1500)), None, "it is not on disk");
+        assert_eq!(server.client().run(&format!("GET {second}")), Value::Null, "reads go on");
+        limit_files(&server, "unlimited");
+        commands.into_iter().for_each(|(_, reply)| assert_eq!(client.reply(), reply));
+        assert_eq!(value_after_a_kill(server, &first), Value::bulk("new"));
+    }
+}
+
+/// Whether any append-only file of the server has this text.
+fn is_appended(server: &Server, text: &str) -> bool {
+    let files = std::fs::read_dir(server.dir.path().join("appendonlydir")).expect("the directory").flatten();
+    files
+        .filter_map(|file| std::fs::read(file.path()).ok())
+        .any(|bytes| bytes.windows(text.len()).any(|at| at == text.as_bytes()))
+}
+
+/// Regression: under `always` messages to other cores' subscribers and the replication stream left before the sync. Both could
+/// tell of a write that a power cut then undid.
+#[test]
+fn subscribers_and_replicas_hear_only_of_what_is_on_disk() {
+    for program in [ONE, TWO, REDIS] {
+        let spread: &[&str] = if program == REDIS { &[] } else { &["--spread-connections", "yes"] };
+        let options = ["--appendonly", "yes", "--appendfsync", "always", "--notify-keyspace-events", "KA"];
+        let server = Server::following(program, &[&options, spread].concat());
+        let replica = Server::following(ONE, &[]);
+        replica.follow(server.port);
+        replica.linked();
+        let mut hears: Vec<Client> = (0..3).map(|_| server.client()).collect();
+        hears.iter_mut().for_each(|client| _ = client.command(&["PSUBSCRIBE", "*"]));
+        let (mut client, mut reader) = (server.client(), replica.client());
+        let [a, b] = [0, 1].map(|core| key_of(core, 2, "key"));
+        ok(&mut client, "DEBUG AOF-FLUSH-SLEEP 150000");
+        let cases = [
+            (format!("SET {a} VALUE"), 1),
+            (format!("SET {b} VALUE"), 1),
+            (format!("MSET {a} VALUE {b} VALUE"), 2),
+            (format!("MULTI;SET {a} VALUE;SET {b} VALUE;EXEC"), 2),
+            (format!("MULTI;SET {b} VALUE;PUBLISH news {a};EXEC"), 2),
+            (format!("SET {a} VALUE;SET {b} VALUE;PUBLISH news {a}"), 3),
+        ];
+        for (number, (lines, messages)) in cases.iter().enumerate() {
+            for watched in ["replica", "subscribers"] {
+                let value = format!("{watched}-{number}");
+                let commands: Vec<_> = lines.replace("VALUE", &value).split(';').map(words).collect();
+                client.send_raw(&commands.iter().flat_map(|command| encode(command)).collect::<Vec<_>>());
+                let key = if lines.contains(&format!("SET {b}")) || lines.contains(&format!("{b} VALUE")) { &b } else { &a };
+                if watched == "replica" {
+                    wait_until("the replica has it", || reader.run(&format!("GET {key}")) == Value::bulk(&value));
+                    assert!(is_appended(&server, &value), "{program:?}: a replica has {lines:?} before the disk");
+                }
+                for hears in &mut hears {
+                    (0..*messages).for_each(|_| {
+                        hears.message();
+                        assert!(is_appended(&server, &value), "{program:?}: a subscriber hears of {lines:?} before the disk");
+                    });
+                }
+                commands.iter().for_each(|_| assert!(!client.reply().is_error()));
+            }
+        }
+        // When `always` ends, messages that wait for the disk are sent.
+        for (number, end) in ["appendfsync everysec", "appendfsync always", "appendonly no"].iter().enumerate() {
+            client.send_raw(&encode(&["MSET", &a, &number.to_string(), &b, &number.to_string()]));
+            ok(&mut server.client(), &format!("CONFIG SET {end}"));
+            assert_eq!(client.reply(), Value::ok());
+            wait_until("the replica has it", || reader.run(&format!("GET {b}")) == Value::bulk(number.to_string()));
+            hears.iter_mut().for_each(|hears| (0..2).for_each(|_| _ = hears.message()));
+        }
+        assert_eq!(client.run("WAIT 1 0"), Value::Integer(1));
+    }
+}
+
+/// While the disk refuses, clients can read data that is not on disk. Replicas get that data, too: nothing in the replication
+/// stream waits for the disk, and the node can be failed over.
+#[test]
+fn a_refusing_disk_stops_neither_the_stream_nor_info() {
+    let (server, first, second) = with_one_that_cannot_write("always");
+    let replica = Server::following(ONE, &[]);
+    replica.follow(server.port);
+    replica.linked();
+    let (mut client, mut reader) = (server.client(), replica.client());
+    limit_files(&server, &std::fs::metadata(&files(&server)[0]).expect("the file").len().to_string());
+    client.send_raw(&encode(&["MSET", &first, "new", &second, "new"]));
+    wait_until("the replica has it", || reader.run(&format!("GET {first}")) == Value::bulk("new"));
+    assert_eq!(server.info("connected_slaves"), "1");
+    assert_eq!(client.message_within(Duration::from_millis(300)), None, "it is not on disk");
+    assert_eq!(server.client().run("FAILOVER"), Value::ok());
+    wait_until("the replica has taken over", || replica.info("role") == "master");
+    limit_files(&server, "unlimited");
+    assert_eq!(client.reply(), Value::ok());
+}

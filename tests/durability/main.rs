@@ -1,0 +1,15 @@
+//! What is on disk: snapshots and append-only files, how they are written, checked and loaded, and what a crash leaves of them.
+
+#[path = "../generated/mod.rs"]
+mod generated;
+#[path = "../harness/mod.rs"]
+mod harness;
+
+mod append_only;
+mod check_aof;
+mod effects;
+mod loading;
+mod log_faults;
+mod rdb_files;
+mod saving;
+mod saving_faults;

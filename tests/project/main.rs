@@ -1,0 +1,9 @@
+//! The project as a whole: its house rules, its directives, and the clients and applications that people run on it.
+
+#[path = "../harness/mod.rs"]
+mod harness;
+
+mod applications;
+mod clients;
+mod directives;
+mod tidy;
