@@ -24,6 +24,12 @@ pub trait Setting {
         let required = value != default.text(spec);
         vec![FileLine { value, required }]
     }
+
+    /// The words that the value may be, for the manual. Empty: the value is not one out of a list.
+    #[cfg(test)]
+    fn choices(&self) -> Vec<&'static str> {
+        Vec::new()
+    }
 }
 
 /// One line of a rewritten file, without the directive's name.

@@ -8,6 +8,7 @@
 //! - `table` all directives; `directive` what a row of the table is; `values`, `structures`, `checks` the kinds of values
 //! - `load` files and overrides; `command_line` the arguments; `availability` missing features
 //! - `change` CONFIG GET and SET; `rewrite` CONFIG REWRITE
+//! - `reference` the tables of `docs/configuration.md`, made from `table` and `meanings.txt`
 
 mod availability;
 mod change;
@@ -15,6 +16,8 @@ mod checks;
 pub mod command_line;
 pub mod directive;
 pub mod load;
+#[cfg(test)]
+mod reference;
 pub mod rewrite;
 #[cfg(test)]
 mod samples;

@@ -1,5 +1,6 @@
 //! The table of directives: every one redis-server 7.0.15 knows, and kvcore's own. A directive exists here and nowhere
-//! else; `directive.rs` explains a row. The order is that of the families below.
+//! else; `directive.rs` explains a row. The order is that of the families below. An honoured directive also needs a line in
+//! `meanings.txt`, from which `reference.rs` makes the manual's page.
 
 use super::checks;
 use super::directive::{Refusal, Setting, Spec, Unit, directives, memory, number, optional_text, value, words};

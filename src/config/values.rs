@@ -38,6 +38,11 @@ impl Setting for bool {
         *self = value;
         Ok(())
     }
+
+    #[cfg(test)]
+    fn choices(&self) -> Vec<&'static str> {
+        vec!["yes", "no"]
+    }
 }
 
 /// Every integer type prints and reads the same way; the bounds of the row fit the type (tested over the table).
@@ -184,6 +189,11 @@ macro_rules! choices {
                 passes(spec, name.as_bytes())?;
                 *self = *choice;
                 Ok(())
+            }
+
+            #[cfg(test)]
+            fn choices(&self) -> Vec<&'static str> {
+                Self::NAMES.iter().map(|(name, _)| *name).collect()
             }
         }
     )* };

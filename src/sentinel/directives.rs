@@ -287,3 +287,16 @@ impl Group {
         file.lines
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_has_every_directive() {
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/configuration.md")).expect("the page");
+        for name in GENERAL.iter().chain(OF_A_PRIMARY.iter().map(|(name, _)| name)).chain(&["monitor"]) {
+            assert!(page.contains(&format!("`sentinel {name} ")), "docs/configuration.md lacks `sentinel {name}`");
+        }
+    }
+}

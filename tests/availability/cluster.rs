@@ -130,7 +130,7 @@ fn redirects_are_those_of_redis() {
                     wrong.push(format!("{cores} cores, {protocol}: {line}\n  redis-server {redis}\n  kvcore       {kvcore}"));
                 }
             }
-            // Only the core of a key knows that it has left. A client of another core hears it from EXEC: see the README's table.
+            // Only the core of a key knows that it has left. A client of another core hears it from EXEC: see docs/cluster.md.
             let [redis, kvcore] = clients.map(|mut client| {
                 ["MULTI", "SET {5000}a 2", "EXEC"]
                     .map(|line| format!("{:?}", client.run(&keyed(line))).split(' ').take(1).collect::<String>())

@@ -1,5 +1,5 @@
-//! Software that people run on Redis, at versions pinned by `tests/python/prepare` and `tests/node/prepare`: what each needs stands in the README
-//! ("Works with").
+//! Software that people run on Redis, at versions pinned by `tests/python/prepare` and `tests/node/prepare`: `docs/compatibility.md`
+//! lists what is tested with each.
 
 use crate::harness::Server;
 use crate::harness::applications::{node, python};

@@ -1,4 +1,4 @@
-//! The project as a whole: its house rules, its directives, and the clients and applications that people run on it.
+//! The project as a whole: its house rules, its manual, its directives, and the clients and applications that people run on it.
 
 #[path = "../harness/mod.rs"]
 mod harness;
@@ -6,4 +6,5 @@ mod harness;
 mod applications;
 mod clients;
 mod directives;
+mod manual;
 mod tidy;
