@@ -6,12 +6,13 @@
 //! mimalloc provides the small blocks. The largest are mappings of their own: when such a buffer grows, the kernel moves its
 //! pages instead of copying them, which would take the memory twice.
 
-use libmimalloc_sys::{
-    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+use super::mimalloc::{
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_get, mi_option_set, mi_realloc, mi_realloc_aligned,
+    mi_stats_print_out, mi_zalloc, mi_zalloc_aligned,
 };
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::ffi::{CStr, c_char, c_long, c_void};
+use std::ffi::{CStr, c_char, c_int, c_long, c_void};
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
@@ -120,7 +121,7 @@ fn class_size(size: usize) -> i64 {
     size.next_multiple_of(step) as i64
 }
 
-/// Alignment that mimalloc gives every allocation by itself (`MI_MAX_ALIGN_SIZE`, set in `.cargo/config.toml`).
+/// Alignment that mimalloc gives every allocation by itself (`MI_MAX_ALIGN_SIZE`, set in `build.rs`).
 const NATURAL_ALIGN: usize = 8;
 
 /// Blocks from this size on are mappings, bytes. Creating one costs little compared with filling it.
@@ -290,8 +291,8 @@ fn collect(force: bool) {
 /// Runs `free`, and returns each page freed meanwhile to the system immediately. Otherwise the allocator would return them all
 /// later in one pause of 130 ms per GiB.
 pub fn purging(free: impl FnOnce()) {
-    /// `mi_option_purge_delay`, for which the crate has no name.
-    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+    /// `mi_option_purge_delay` of `mimalloc.h`.
+    const PURGE_DELAY: c_int = 15;
     /// The number of threads that are purging, and the delay to restore after the last one.
     static PURGING: Mutex<(usize, c_long)> = Mutex::new((0, 0));
     let count = |by: isize| {
@@ -299,10 +300,10 @@ pub fn purging(free: impl FnOnce()) {
         // SAFETY: the option is one word, written under the lock; for threads that read it either value is right.
         unsafe {
             if *threads == 0 {
-                *delay = libmimalloc_sys::mi_option_get(PURGE_DELAY);
+                *delay = mi_option_get(PURGE_DELAY);
             }
             *threads = threads.wrapping_add_signed(by);
-            libmimalloc_sys::mi_option_set(PURGE_DELAY, if *threads == 0 { *delay } else { 0 });
+            mi_option_set(PURGE_DELAY, if *threads == 0 { *delay } else { 0 });
         }
     };
     count(1);
@@ -318,7 +319,7 @@ pub fn allocator_report() -> String {
     }
     let mut out: Vec<u8> = Vec::new();
     // SAFETY: `append` expects the argument passed with it, and is called before this returns, on this thread.
-    unsafe { libmimalloc_sys::mi_stats_print_out(Some(append), (&raw mut out).cast()) };
+    unsafe { mi_stats_print_out(Some(append), (&raw mut out).cast()) };
     String::from_utf8_lossy(&out).into_owned()
 }
 

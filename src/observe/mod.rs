@@ -7,6 +7,7 @@ pub mod greeting;
 pub mod latency;
 pub mod log;
 pub mod memory;
+mod mimalloc;
 pub mod rates;
 pub mod slowlog;
 #[cfg(test)]

@@ -19,6 +19,24 @@ fn what_has_no_end_is_stopped() {
     ]);
 }
 
+/// An installed program had a Lua that was compiled without `-fwrapv`. Lua's own `unpack` shows it: the compiler then removes its
+/// check for an overflow, and the process crashes here. Scripts get another `unpack`, but the same compiler flags.
+#[test]
+fn lua_keeps_its_checks_for_overflow() {
+    use mlua_sys::*;
+    // SAFETY: the state is live from its creation until it is closed, and the message is copied while it is on the stack.
+    let (status, message) = unsafe {
+        let lua = luaL_newstate();
+        luaL_openlibs(lua);
+        assert_eq!(luaL_loadstring(lua, c"return unpack({}, 0, 2^31 - 1)".as_ptr()), LUA_OK);
+        let outcome = (lua_pcall(lua, 0, 1, 0), crate::stack::bytes(lua, -1).map(<[u8]>::to_vec));
+        lua_close(lua);
+        outcome
+    };
+    assert_eq!(status, LUA_ERRRUN);
+    assert!(message.is_some_and(|message| message.ends_with(b"too many results to unpack")));
+}
+
 fn escaped(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\{byte:03}")).collect()
 }
