@@ -444,6 +444,7 @@ mod tests {
     fn kernel_features_are_named_as_the_reactor_has_them() {
         let names = |text: &str| read(text).map(|loaded| loaded.config.io_uring_features.names().to_vec());
         assert_eq!(names("io-uring-features no-multishot-recv NO-all").expect("right"), ["multishot_recv", "all"]);
+        assert_eq!(names("io-uring-features ALL").expect("right"), ["all"]);
         assert!(names("io-uring-features multishot-recv").is_err());
         assert!(names("io-uring-features \"\"").expect("right").is_empty());
     }

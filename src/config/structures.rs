@@ -406,8 +406,8 @@ pub fn os_reason(error: &io::Error) -> String {
     }
 }
 
-/// Kernel features that kvcore must not use, written `no-multishot-recv`, or `no-all`. The reactor knows their names and refuses
-/// others.
+/// Kernel features that kvcore must not use, written `no-multishot-recv`; `all` or `no-all` names every optional one. The reactor
+/// knows their names and refuses others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SwitchedOff(Vec<String>);
 
@@ -426,11 +426,12 @@ impl Setting for SwitchedOff {
     fn assign(&mut self, words: &[Vec<u8>], _: &Spec) -> Result<(), Refusal> {
         let name = |word: &Vec<u8>| {
             let word = String::from_utf8_lossy(word).to_ascii_lowercase().replace('-', "_");
-            word.strip_prefix("no_").filter(|name| !name.is_empty()).map(str::to_owned)
+            let name = if word == "all" { Some("all") } else { word.strip_prefix("no_") };
+            name.filter(|name| !name.is_empty()).map(str::to_owned)
         };
         let words = if is_nothing(words) { &[] } else { words };
         let names: Option<Vec<String>> = words.iter().map(name).collect();
-        self.0 = names.ok_or("each argument must name a feature to switch off, as in no-multishot-recv")?;
+        self.0 = names.ok_or("each argument must name a feature to switch off, as in no-multishot-recv, or be all")?;
         Ok(())
     }
 

@@ -83,6 +83,18 @@ fn features_of_the_kernel_are_switched_off() {
 }
 
 #[test]
+fn a_node_serves_without_any_optional_feature_of_the_kernel() {
+    let server = Server::kvcore(2, &["--io-uring-features", "all"]);
+    for feature in ["submit_all", "msg_ring", "buffer_ring", "multishot_accept", "min_wait"] {
+        assert!(server.log().contains(&format!("The kernel has no {feature}")), "{feature}: {}", server.log());
+    }
+    let mut client = server.client();
+    assert_eq!(client.run("MSET a 1 b 2 c 3 d 4"), Value::ok());
+    assert_eq!(server.client().run("MGET a b c d").to_string(), r#"["1", "2", "3", "4"]"#);
+    assert_eq!(client.run("CONFIG GET io-uring-features").items()[1].text(), "no-all");
+}
+
+#[test]
 fn huge_pages_are_off_unless_wanted() {
     for (disabled, shown) in [("yes", "0"), ("no", "1")] {
         let server = Server::kvcore(1, &["--disable-thp", disabled]);
