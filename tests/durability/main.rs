@@ -8,6 +8,7 @@ mod harness;
 mod append_only;
 mod check_aof;
 mod effects;
+mod fixtures;
 mod loading;
 mod log_faults;
 mod rdb_files;
