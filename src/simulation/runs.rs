@@ -248,13 +248,13 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|value| value.parse().ok())
 }
 
-/// `KVCORE_SIMULATE_SEED` replays one seed. `KVCORE_SIMULATE` sets for how many seconds new seeds are tried. With both, the seeds
-/// start at the given one. `KVCORE_AS_IS=1` prints a failure's whole history instead of shrinking it.
+/// `KVCORE_SIMULATE_SEED` replays one seed. `KVCORE_SIMULATE` sets for how many seconds new seeds are tried, or `KVCORE_SIMULATE_SEEDS`
+/// how many of them; they start at the given seed, if there is one. `KVCORE_AS_IS=1` prints a failure's whole history instead of shrinking it.
 #[test]
 fn whatever_happens_the_node_is_what_one_shard_would_be() {
     keep_panics();
     let (began, given) = (Instant::now(), number("KVCORE_SIMULATE_SEED"));
-    let seconds = number("KVCORE_SIMULATE");
+    let (seconds, count) = (number("KVCORE_SIMULATE"), number("KVCORE_SIMULATE_SEEDS"));
     let length = Duration::from_secs(seconds.unwrap_or(10));
     let first = given.unwrap_or_else(|| {
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
@@ -266,7 +266,12 @@ fn whatever_happens_the_node_is_what_one_shard_would_be() {
         (commands, seeds) = (commands + run.commands, seeds + 1);
         run.tally.0.iter().for_each(|(name, count)| tally.add(name, *count));
         failed = run.failure.map(|failure| (plan, failure));
-        if failed.is_some() || began.elapsed() > length || (given.is_some() && seconds.is_none()) {
+        let is_enough = match (seconds, count, given) {
+            (None, Some(count), _) => seeds >= count,
+            (None, None, Some(_)) => true,
+            _ => began.elapsed() > length,
+        };
+        if failed.is_some() || is_enough {
             break;
         }
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// follows the new one.
 #[test]
 fn writes_of_an_isolated_primary_are_discarded_when_it_follows_again() {
-    let Some(network) = network("e", 3) else { return };
+    let network = network("e", 3);
     let [old, new, other] = [0, 1, 2].map(|number| Node::start(&network, number, &[]));
     for replica in [&new, &other] {
         replica.follow(&old);
@@ -61,7 +61,7 @@ fn writes_of_an_isolated_primary_are_discarded_when_it_follows_again() {
 /// An isolated primary with `min-replicas-to-write` refuses writes once its replicas have been silent for too long.
 #[test]
 fn an_isolated_primary_that_needs_replicas_refuses_writes() {
-    let Some(network) = network("n", 2) else { return };
+    let network = network("n", 2);
     let options = ["--min-replicas-to-write", "1", "--min-replicas-max-lag", "2"];
     let [primary, replica] = [0, 1].map(|number| Node::start(&network, number, &options));
     replica.follow(&primary);
@@ -79,7 +79,7 @@ fn an_isolated_primary_that_needs_replicas_refuses_writes() {
 /// With `protected-mode` and without a password a node serves its own machine only.
 #[test]
 fn strangers_are_refused_in_protected_mode() {
-    let Some(network) = network("p", 2) else { return };
+    let network = network("p", 2);
     let [node, stranger] = [0, 1].map(|number| Node::start(&network, number, &[]));
     let ask = || stranger.run(&format!("-h {} PING", node.address));
     assert_eq!(ask(), "PONG");
@@ -93,7 +93,7 @@ fn strangers_are_refused_in_protected_mode() {
 /// nothing is missing.
 #[test]
 fn lost_packets_lose_nothing() {
-    let Some(network) = network("l", 2) else { return };
+    let network = network("l", 2);
     let [primary, replica] = [0, 1].map(|number| Node::start(&network, number, &[]));
     replica.follow(&primary);
     replica.linked();

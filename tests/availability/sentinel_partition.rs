@@ -67,7 +67,7 @@ fn isolate_the_first(network: &Network) {
 /// With fencing nothing is written on the old side any more when the new primary takes writes.
 #[test]
 fn an_isolated_primary_that_is_fenced_refuses_writes_in_time() {
-    let Some(network) = network("f", 3) else { return };
+    let network = network("f", 3);
     let hosts = Hosts::start(&network, &["--sentinel-fencing", "yes"]);
     let old = &hosts.nodes[FIRST];
     wait_until("it is confirmed", || old.run("SET iam master") == "OK");
@@ -85,7 +85,7 @@ fn an_isolated_primary_that_is_fenced_refuses_writes_in_time() {
 
 #[test]
 fn an_isolated_primary_is_replaced_and_follows_when_it_returns() {
-    let Some(network) = network("s", 3) else { return };
+    let network = network("s", 3);
     let hosts = Hosts::start(&network, &[]);
     let old = &hosts.nodes[FIRST];
     isolate_the_first(&network);

@@ -301,9 +301,19 @@ fn wait_for_rewrite(server: &Server) {
 
 #[test]
 fn a_message_is_added_once_on_replicas_and_after_restarts() {
+    a_message_is_added_once(&[|options| Server::start(TWO, options)]);
+}
+
+#[test]
+fn a_message_is_added_once_beside_redis_8() {
+    a_message_is_added_once(&[|options| Server::start(TWO, options), Server::later_redis]);
+}
+
+/// Each of these servers is once the primary, and each of them follows it.
+fn a_message_is_added_once(starts: &[fn(&[&str]) -> Server]) {
     let window = ["--stream-idmp-duration", "900", "--stream-idmp-maxsize", "7"];
     let options = [FOLLOWING, &window, &["--appendonly", "yes", "--appendfsync", "always"]].concat();
-    let both = || [Server::start(TWO, &options)].into_iter().chain(Server::later_redis(&options));
+    let both = || starts.iter().map(|start| start(&options));
     for mut primary in both() {
         let [early, late]: [Vec<Server>; 2] = [both().collect(), both().collect()];
         early.iter().for_each(|replica| replica.follow(primary.port));
@@ -425,7 +435,7 @@ fn a_replica_drops_the_slots_that_redis_8_has_given_away() {
             &harness::free_port().to_string(),
         ])
     };
-    let (Some(source), Some(target)) = (start(), start()) else { return };
+    let (source, target) = (start(), start());
     let replica = harness::clusters::lone(TWO, &[]);
     let mut client = source.client();
     ok(&mut client, "CLUSTER ADDSLOTSRANGE 0 16383");
@@ -452,7 +462,7 @@ fn key_sizes_are_those_of_redis_8() {
         for n = 1, 3000 do local k = math.floor(math.log(n))
         redis.call('rpush', 'l' .. k, n) redis.call('sadd', 's' .. k, n) redis.call('zadd', 'z' .. k, n, n) redis.call('hset', 'h' .. k, n, n) end
         redis.call('xadd', 'x', '*', 1, 1) return redis.call('setrange', 'long', 3000000, 'x')";
-    let servers = [ONE, TWO].map(|program| Server::start(program, &[])).into_iter().chain(Server::later_redis(&[]));
+    let servers = [ONE, TWO].map(|program| Server::start(program, &[])).into_iter().chain([Server::later_redis(&[])]);
     let sizes = servers.map(|server| {
         let mut client = server.client();
         assert_eq!(client.command(&["EVAL", fill, "0"]).integer(), 3_000_001);
@@ -469,7 +479,7 @@ fn overwriting_has_the_events_of_redis_8() {
         ZRANGESTORE k geo 0 -1; GEOSEARCHSTORE k geo FROMMEMBER a BYRADIUS 1 km; RENAME text k; COPY set k REPLACE; COPY set k; PFMERGE k;
         EVAL \"redis.call('restore', 'k', 0, redis.call('dump', 'set'), 'replace')\" 2 k set";
     let options = ["--notify-keyspace-events", "KAoc"];
-    let servers = [ONE, TWO].map(|program| Server::start(program, &options)).into_iter().chain(Server::later_redis(&options));
+    let servers = [ONE, TWO].map(|program| Server::start(program, &options)).into_iter().chain([Server::later_redis(&options)]);
     let servers: Vec<Server> = servers.collect();
     for (before, write) in
         writes.split(';').flat_map(|write| ["PING", "SET k 1", "SADD k 1 2"].map(|before| (before, write.trim())))

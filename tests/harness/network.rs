@@ -4,7 +4,6 @@
 
 use super::{kvcore_path, wait_until};
 use std::fs::File;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// Runs `ip` with these words.
@@ -162,14 +161,8 @@ impl Drop for Node {
     }
 }
 
-/// The network, or why there is none.
-pub fn network(test: &str, nodes: usize) -> Option<Network> {
-    assert!(Path::new("/usr/sbin/iptables").exists() || Path::new("/sbin/iptables").exists(), "iptables: tests/run installs it");
-    match Network::of(test, nodes) {
-        Ok(network) => Some(network),
-        Err(why) => {
-            println!("left out, as this machine forbids network namespaces: {why}");
-            None
-        }
-    }
+/// A network of so many nodes. The test must stand in `tests/needs`.
+pub fn network(test: &str, nodes: usize) -> Network {
+    Network::of(test, nodes)
+        .unwrap_or_else(|why| panic!("this test needs network namespaces; tests/run skips it without them: {why}"))
 }

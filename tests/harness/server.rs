@@ -87,10 +87,11 @@ impl Server {
         Server::start(Program::Redis, extra)
     }
 
-    /// redis-server 8.6 likewise. `None`: this machine does not have it, and `tests/later/prepare` has said so.
-    pub fn later_redis(extra: &[&str]) -> Option<Server> {
+    /// redis-server 8.6 likewise. The test must stand in `tests/needs`.
+    pub fn later_redis(extra: &[&str]) -> Server {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/target/later/bin");
-        Path::new(folder).exists().then(|| Server::with_environment(Program::Redis, extra, &[("PATH", folder)]))
+        assert!(Path::new(folder).exists(), "this test needs Redis 8.6 in {folder}; tests/run installs it, or skips the test");
+        Server::with_environment(Program::Redis, extra, &[("PATH", folder)])
     }
 
     /// kvcore on files that take a while to load: it answers, with -LOADING.

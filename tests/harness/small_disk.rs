@@ -9,7 +9,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// A disk of `kib` KiB below `folder`. Fails where the test may not mount: it needs root, or a user namespace in which it is.
+    /// A disk of `kib` KiB below `folder`. The test must stand in `tests/needs`: mounting takes root.
     pub fn new(folder: &Path, kib: u32) -> SmallDisk {
         let path = folder.join("small");
         std::fs::create_dir(&path).expect("a directory");
@@ -17,7 +17,10 @@ impl SmallDisk {
             Command::new("mount").args(["-t", "tmpfs", "-o", &format!("size={kib}k,mode=777"), "tmpfs"]).arg(&path).output();
         let mounted = mounted.expect("the program mount");
         let why = String::from_utf8_lossy(&mounted.stderr);
-        assert!(mounted.status.success(), "this test has to mount a small tmpfs, for which it must be root: {why}");
+        assert!(
+            mounted.status.success(),
+            "this test has to mount a small tmpfs, which takes root; tests/run skips it otherwise: {why}"
+        );
         SmallDisk { path }
     }
 }

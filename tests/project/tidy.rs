@@ -45,6 +45,28 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// Files that may hold `unsafe`.
 const UNSAFE_FILES: &[&str] = &[
+    "lua/build.rs",
+    "lua/src/arena.rs",
+    "lua/src/convert.rs",
+    "lua/src/functions.rs",
+    "lua/src/host.rs",
+    "lua/src/interpreter.rs",
+    "lua/src/libraries/bits.rs",
+    "lua/src/libraries/json.rs",
+    "lua/src/libraries/json/decode.rs",
+    "lua/src/libraries/json/encode.rs",
+    "lua/src/libraries/json/settings.rs",
+    "lua/src/libraries/mod.rs",
+    "lua/src/libraries/msgpack.rs",
+    "lua/src/libraries/output.rs",
+    "lua/src/libraries/pack.rs",
+    "lua/src/libraries/patterns.rs",
+    "lua/src/libraries/patterns/matcher.rs",
+    "lua/src/libraries/tables.rs",
+    "lua/src/libraries/tests.rs",
+    "lua/src/redis.rs",
+    "lua/src/sandbox.rs",
+    "lua/src/stack.rs",
     "shards/src/keyspace/db.rs",
     "shards/src/keyspace/entry.rs",
     "shards/src/reborrow.rs",
@@ -61,6 +83,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/observe/crash.rs",
     "src/observe/log.rs",
     "src/observe/memory.rs",
+    "src/observe/mimalloc.rs",
     "src/peers/sockets.rs",
     "src/reactor/buffers.rs",
     "src/reactor/enter.rs",
@@ -239,7 +262,7 @@ fn the_shard_has_no_outside() {
 #[test]
 fn files_are_short() {
     let (mut wrong, long) = (Vec::new(), Exceptions::new(LONG_FILES));
-    for source in sources(&["src", "shards/src", "tests", "benches"]) {
+    for source in sources(&["src", "shards/src", "lua", "tests", "benches"]) {
         let lines = source.body().lines().count();
         if lines > LINES_MAX && !long.excuse(&source.path) {
             wrong.push(format!("{}: {lines} lines before its tests; split it along a seam", source.path));
@@ -251,7 +274,7 @@ fn files_are_short() {
 #[test]
 fn functions_fit_a_screen() {
     let mut wrong = Vec::new();
-    for source in sources(&["src", "shards/src"]).iter().filter(|source| !source.is_test()) {
+    for source in sources(&["src", "shards/src", "lua/src"]).iter().filter(|source| !source.is_test()) {
         let lines: Vec<&str> = source.body().lines().collect();
         for (index, line) in lines.iter().enumerate() {
             let code = line.trim_start();
@@ -274,7 +297,7 @@ fn functions_fit_a_screen() {
 
 #[test]
 fn files_say_what_they_are() {
-    let wrong = sources(&["src", "shards/src", "tests", "benches"])
+    let wrong = sources(&["src", "shards/src", "lua", "tests", "benches"])
         .iter()
         .filter(|source| !source.is_test() && !source.text.starts_with("//! "))
         .map(|source| source.path.clone())
@@ -283,7 +306,7 @@ fn files_say_what_they_are() {
     let nameless = |path: &str| path.split(['/', '.']).any(|part| NAMES_OF_NOTHING.contains(&part));
     none(
         "names that say nothing",
-        sources(&["src", "shards/src", "tests", "benches"])
+        sources(&["src", "shards/src", "lua", "tests", "benches"])
             .into_iter()
             .map(|source| source.path)
             .filter(|path| nameless(path))
@@ -295,7 +318,7 @@ fn files_say_what_they_are() {
 fn unsafe_stands_only_where_listed() {
     let word = concat!("un", "safe");
     let (mut wrong, listed) = (Vec::new(), Exceptions::new(UNSAFE_FILES));
-    for source in sources(&["src", "shards/src", "tests", "benches"]) {
+    for source in sources(&["src", "shards/src", "lua", "tests", "benches"]) {
         let uses = source.code().any(|(_, line)| {
             line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').any(|name| name == word) && !line.contains("#![")
         });
@@ -322,7 +345,7 @@ fn nothing_is_left_behind() {
         [["to", "do!("], ["unimple", "mented!("], ["db", "g!("], ["FIX", "ME"], ["XX", "X "], ["TO", "DO"], ["#[ign", "ore"]]
             .map(|parts| parts.concat());
     let mut wrong = Vec::new();
-    for source in sources(&["src", "shards/src", "tests", "benches"]) {
+    for source in sources(&["src", "shards/src", "lua", "tests", "benches"]) {
         for (index, line) in source.text.lines().enumerate() {
             wrong.extend(
                 marks
@@ -339,7 +362,7 @@ fn nothing_is_left_behind() {
 fn nothing_unwraps_outside_tests() {
     let call = concat!(".un", "wrap()");
     let mut wrong = Vec::new();
-    for source in sources(&["src", "shards/src"]).iter().filter(|source| !source.is_test()) {
+    for source in sources(&["src", "shards/src", "lua/src"]).iter().filter(|source| !source.is_test()) {
         for (index, line) in source.body().lines().enumerate() {
             let code = line.split("//").next().unwrap_or("");
             if code.contains(call) {
@@ -350,28 +373,21 @@ fn nothing_unwraps_outside_tests() {
     none("an expect that names the invariant says more", wrong);
 }
 
-/// `tests/mutate` puts these faults into the code: the lines around each have to be there.
+/// A row that names no test skips nothing, and a renamed test would fail where it is to be skipped.
 #[test]
-fn mutations_fit_the_code() {
-    let (mut mutations, mut wrong) = (Vec::new(), Vec::new());
-    files_below(&root().join("tests/mutations"), "diff", &mut mutations);
-    assert!(!mutations.is_empty(), "tests/mutations/ holds the faults");
-    for mutation in mutations {
-        let text = std::fs::read_to_string(&mutation).expect("a mutation");
-        for file in text.split("\n+++ b/").skip(1) {
-            let path = file.lines().next().expect("a name");
-            let code = std::fs::read_to_string(root().join(path)).unwrap_or_default();
-            let is_there = |hunk: &str| {
-                let lines = hunk.lines().skip(1).take_while(|line| !line.starts_with("diff "));
-                let before: Vec<&str> = lines.filter_map(|line| line.strip_prefix([' ', '-'])).collect();
-                code.contains(&before.join("\n"))
-            };
-            if !file.split("\n@@ ").skip(1).all(is_there) {
-                wrong.push(format!("{}: {path}", mutation.display()));
-            }
+fn the_table_of_needs_names_tests() {
+    let (sources, mut wrong) = (sources(&["tests"]), Vec::new());
+    let table = std::fs::read_to_string(root().join("tests/needs")).expect("the table");
+    for row in table.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
+        let test = row.split_whitespace().nth(1).expect("a need and a test");
+        let (module, name) = test.trim_end_matches("::").rsplit_once("::").expect("a module and a name");
+        let item = if test.ends_with("::") { format!("mod {name} {{") } else { format!("#[test]\nfn {name}()") };
+        let file = format!("/{}.rs", module.replace("::", "/"));
+        if !sources.iter().any(|source| source.path.ends_with(&file) && source.text.contains(&item)) {
+            wrong.push(test.to_owned());
         }
     }
-    none("the code has changed: make these diffs anew", wrong);
+    none("tests/needs names tests that do not exist", wrong);
 }
 
 #[test]

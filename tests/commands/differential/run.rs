@@ -79,7 +79,7 @@ struct Pair {
 
 /// A run beside redis-server 7.0.
 pub fn run(name: &str, plan: Plan) {
-    run_beside(name, plan, |extra| Some(Server::redis(extra)));
+    run_beside(name, plan, Server::redis);
 }
 
 /// A run beside redis-server 8.6.
@@ -87,7 +87,7 @@ pub fn run_later(name: &str, plan: Plan) {
     run_beside(name, plan, Server::later_redis);
 }
 
-fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Option<Server>) {
+fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Server) {
     let seed = seed();
     let mut g = Gen::new(seed);
     // By their bytes blocks end elsewhere than redis-server's nodes, and `MAXLEN ~` removes whole ones.
@@ -98,7 +98,7 @@ fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Option<Server>) {
     if plan.events {
         extra.extend(["--notify-keyspace-events", "KEA"]);
     }
-    let Some(reference) = start(&extra) else { return };
+    let reference = start(&extra);
     let version = reference.info("redis_version");
     extra.extend(["--redis-version", &version]);
     let mut pair = Pair {
