@@ -20,6 +20,7 @@ mod persistence;
 pub mod protocol;
 mod reactor;
 mod replication;
+mod resolver;
 mod sentinel;
 #[cfg(test)]
 mod simulation;

@@ -2,6 +2,7 @@
 
 mod cpus;
 mod embedded;
+mod threads;
 mod users;
 
 use crate::acl::{Unknown, Users};
@@ -32,20 +33,22 @@ use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Persistence;
 use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
+use crate::exchange::worker::Worker;
 use crate::observe::clock::Moment;
 use crate::observe::latency::LatencyMonitor;
 use crate::observe::rates::Rates;
 use crate::observe::{clock, crash, greeting, log, memory};
 use crate::peers;
 use crate::peers::cluster::Member;
-use crate::peers::executor::Bus;
+use crate::peers::executor::{Bus, Executor};
 use crate::reactor::disk::RingDisk;
 use crate::reactor::listener::{self, ListenError, ListenOptions, Listener};
 use crate::reactor::listening::Listening;
 use crate::reactor::runtime::{Entrance, Runtime};
 use crate::reactor::{Features, Ring, Wake};
+use crate::resolver;
 use crate::sentinel::Sentinel;
-use crate::system::{oom_score, output, process, scheduling};
+use crate::system::{limits, oom_score, output, process, scheduling};
 use core_affinity::CoreId;
 use cpus::Cpus;
 use crossbeam_channel::{Receiver, Sender};
@@ -59,8 +62,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::Duration;
+use threads::{Ready, Thread, exit_on_error};
 
 /// Number of attempts to listen on a port that is in use, and the pause between attempts.
 const LISTEN_ATTEMPTS: u32 = 10;
@@ -142,7 +146,8 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     notices.iter().for_each(|notice| log::warning(notice));
     users::tell_disabled(&users);
     let users = users::or_of_file(users, &config, &declared.users)?;
-    let mut config = process::fit_limits(config, cores)?;
+    let mut config = limits::fit_clients(config, cores)?;
+    limits::raise_soft_limits();
     if config.disable_thp {
         process::disable_huge_pages();
     }
@@ -160,6 +165,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     config.replicaof = config.replicaof.or_else(|| bus.as_ref()?.member.primary());
     // A Sentinel is mostly idle, and takes no CPU away from the nodes beside it.
     let cpus = Cpus::choose(if mode.has_data() { cores } else { 0 }, coordinator_cpu);
+    start_resolver(cpus.own)?;
     let (own, beside) = if mode.has_data() { (None, sentinel) } else { (sentinel, None) };
     let embedded = beside
         .map(|sentinel| Embedded::start(sentinel, &config, &declared.users, config_file.clone(), features, &cpus))
@@ -176,7 +182,10 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let node = Arc::new(node);
     let first = node.relisten.set(relisten(entrances.clone()));
     assert!(first.is_ok(), "nobody else sets it");
-    let started = |wake| process::watch_signals(node.clone(), wake);
+    let started = |wake| {
+        let node = node.clone();
+        Thread::start_plain("signals".to_owned(), None, move || process::watch_signals(&node, wake)).map(drop)
+    };
     let ran =
         run_cores(&node, features, entrances, orders, PeersThread { messages: to_peers, sentinel: own, bus }, cpus, started);
     embedded.into_iter().for_each(Embedded::end);
@@ -188,6 +197,17 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let program = if mode.has_data() { "Redis" } else { "Sentinel" };
     log::warning(&format!("{program} is now ready to exit, bye bye..."));
     Ok(())
+}
+
+fn start_resolver(cpu: Option<CoreId>) -> Result<(), String> {
+    resolver::open();
+    (0..resolver::THREADS).try_for_each(|_| {
+        let serve = || {
+            resolver::serve();
+            Ok(())
+        };
+        Thread::start_plain("resolver".to_owned(), cpu, serve).map(drop)
+    })
 }
 
 fn listen_options(config: &Config) -> ListenOptions<'_> {
@@ -332,6 +352,7 @@ pub fn new_node(
         slots: None,
         sentinel_info: Mutex::default(),
         to_coordinator,
+        worker: Worker::default(),
         peak_memory: memory::Peak::default(),
         evictions: Evictions::default(),
         startup_memory: AtomicU64::new(0),
@@ -353,23 +374,14 @@ struct CoreThread {
     hasher: KeyHasher,
     seed: u64,
     inbox: Receiver<ToCore>,
-    /// The thread sends its core number here, with its ring's wake handle or the error from creating the ring.
-    made: mpsc::Sender<(usize, Result<Wake, String>)>,
     assigned: mpsc::Receiver<Assignment>,
 }
 
 impl CoreThread {
-    fn run(self) -> Result<(), String> {
-        let CoreThread { id, node, features, hasher, seed, inbox, made, assigned } = self;
-        let ring = match Ring::new(&features) {
-            Ok(ring) => ring,
-            Err(error) => {
-                let _starter_gone = made.send((id, Err(error.to_string())));
-                return Ok(());
-            }
-        };
-        let _starter_gone = made.send((id, Ok(ring.wake_handle())));
-        drop(made);
+    fn run(self, ready: Ready<'_, Wake>) -> Result<(), String> {
+        let CoreThread { id, node, features, hasher, seed, inbox, assigned } = self;
+        let ring = Ring::new(&features).map_err(|error| error.to_string())?;
+        ready.tell(ring.wake_handle());
         let Ok(Assignment { mesh, entrances }) = assigned.recv() else { return Ok(()) };
         let engine = Engine::new(new_core(id, &node, hasher, seed, inbox), mesh);
         let ran = Runtime::new(ring, engine, entrances).run();
@@ -388,23 +400,20 @@ struct PeersThread {
 }
 
 impl PeersThread {
-    fn start(self, node: Arc<Node>, to_cores: ToCores, cpu: Option<CoreId>) -> Result<Thread, String> {
-        start(thread_name(&node, "peers"), cpu, move || match self.sentinel {
-            Some(sentinel) => {
-                let ran = peers::executor::run_sentinel(node.clone(), self.messages, to_cores, sentinel);
-                // A Sentinel node is useless without this thread, so shut down if it fails.
-                ran.inspect_err(|_| node.shutdown.request())
-            }
-            None => {
-                // If the peers' executor fails, a data node keeps serving its clients.
-                peers::executor::run(node, self.messages, to_cores, self.bus).unwrap_or_else(|message| log::warning(&message));
-                Ok(())
-            }
-        })
+    /// Starts the thread. It begins its work when `begin` gets a message, and ends if `begin` is dropped instead.
+    fn start(self, node: Arc<Node>, to_cores: ToCores, cpu: Option<CoreId>, begin: Receiver<()>) -> Result<Thread, String> {
+        let started = Thread::start(thread_name(&node, "peers"), cpu, move |ready| {
+            let executor = Executor::new(&node)?;
+            ready.tell(());
+            exit_on_error(match (begin.recv(), self.sentinel) {
+                (Err(_), _) => Ok(()),
+                (Ok(()), Some(sentinel)) => peers::executor::run_sentinel(executor, node, self.messages, to_cores, sentinel),
+                (Ok(()), None) => peers::executor::run(executor, node, self.messages, to_cores, self.bus),
+            })
+        });
+        started.map(|(thread, ())| thread)
     }
 }
-
-type Thread = JoinHandle<Result<(), String>>;
 
 /// The thread name that tools like top show.
 fn thread_name(node: &Node, part: impl Display) -> String {
@@ -412,25 +421,10 @@ fn thread_name(node: &Node, part: impl Display) -> String {
     format!("{program}-{part}")
 }
 
-/// Starts a thread, pinned to `cpu` if that is given.
-fn start(
-    name: String,
-    cpu: Option<CoreId>,
-    body: impl FnOnce() -> Result<(), String> + Send + 'static,
-) -> Result<Thread, String> {
-    let pinned = move || {
-        if let Some(cpu) = cpu {
-            core_affinity::set_for_current(cpu);
-        }
-        body()
-    };
-    thread::Builder::new().name(name).spawn(pinned).map_err(|error| error.to_string())
-}
-
 /// Wakes all cores of a node, so that they notice a shutdown request.
 type WakeCores = Box<dyn Fn() + Send>;
 
-/// Runs a node's threads until it ends. `started` is called once they run.
+/// Runs a node's threads until it ends. `started` is called once all have what they need, before any begins its work.
 fn run_cores(
     node: &Arc<Node>,
     features: Features,
@@ -438,72 +432,84 @@ fn run_cores(
     orders: Receiver<Order>,
     peers: PeersThread,
     cpus: Cpus,
-    started: impl FnOnce(WakeCores),
+    started: impl FnOnce(WakeCores) -> Result<(), String>,
 ) -> Result<(), String> {
     let seeds = process::random_words();
     let hasher = KeyHasher::new(seeds, node.partition);
-    let (made, wakes) = mpsc::channel();
-    let (mut threads, mut assignments, mut inboxes) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut threads, mut assignments, mut inboxes, mut bells) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for id in 0..node.cores {
         let (assign, assigned) = mpsc::channel::<Assignment>();
         let (to_core, inbox) = crossbeam_channel::unbounded();
+        let core = CoreThread { id, node: node.clone(), features, hasher: hasher.clone(), seed: seeds[0], inbox, assigned };
+        let (thread, wake) = Thread::start(thread_name(node, id), cpus.cores.get(id).copied(), |ready| core.run(ready))?;
+        threads.push(thread);
         assignments.push(assign);
         inboxes.push(to_core);
-        let (node, hasher, made) = (node.clone(), hasher.clone(), made.clone());
-        let core = CoreThread { id, node, features, hasher, seed: seeds[0], inbox, made, assigned };
-        threads.push(start(thread_name(&core.node, id), cpus.cores.get(id).copied(), move || core.run())?);
+        bells.push(Doorbell::new(wake));
     }
-    drop(made);
-    let mut all: Vec<(usize, Wake)> = Vec::new();
-    for (id, wake) in wakes.iter().take(node.cores) {
-        all.push((id, wake?));
-    }
-    all.sort_by_key(|&(id, _)| id);
-    let bells = Arc::new(all.into_iter().map(|(_, wake)| Doorbell::new(wake)).collect::<Vec<_>>());
+    let bells = Arc::new(bells);
     node.startup_memory.store(memory::used(), Ordering::Relaxed);
     if let Some(sentinel) = &peers.sentinel {
         // A client may ask before the Sentinel's thread has published anything.
         *node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner) = sentinel.info(clock::wall_ms());
     }
+    let to_cores = || {
+        let to_ring = bells.clone();
+        ToCores::new(inboxes.clone(), Box::new(move |core: usize| to_ring[core].ring_from_outside()))
+    };
+    let [(begin_peers, peers_begin), (begin_coordinator, coordinator_begins)] = [(); 2].map(|()| crossbeam_channel::bounded(1));
+    let peers = peers.start(node.clone(), to_cores(), cpus.own, peers_begin)?;
+    start_worker(node.clone(), to_cores(), cpus.own)?;
+    let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(), aof: None };
+    let (coordinator, barrier) = start_coordinator(coordinator, features, cpus.own, coordinator_begins)?;
+    let to_wake = bells.clone();
+    started(Box::new(move || to_wake.iter().for_each(Doorbell::ring_from_outside)))?;
     if !node.is_embedded() {
         log::notice(&format!("Server initialized: {} cores, {} commands", node.cores, node.registry.len()));
     }
-    let to_cores = |inboxes| {
-        let to_ring = bells.clone();
-        ToCores::new(inboxes, Box::new(move |core: usize| to_ring[core].ring_from_outside()))
-    };
-    let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(inboxes.clone()), aof: None };
-    let coordinator = start_coordinator(coordinator, features, cpus.own)?;
+    let (_waits, _dropped) = (begin_coordinator.send(()), barrier.recv());
     for (core, mesh) in meshes(node.cores, bells.clone()).into_iter().enumerate() {
         let assignment = Assignment { mesh, entrances: entrances.of_core(core) };
         assignments[core].send(assignment).map_err(|_| "a core ended before it began".to_owned())?;
     }
-    let peers = peers.start(node.clone(), to_cores(inboxes), cpus.own)?;
-    let to_wake = bells.clone();
-    started(Box::new(move || to_wake.iter().for_each(Doorbell::ring_from_outside)));
+    let _waits = begin_peers.send(());
     let mut result = Ok(());
     for thread in threads {
-        let ended = thread.join().unwrap_or_else(|_| Err("a core's thread panicked".to_owned()));
+        result = result.and(thread.join());
         bells.iter().for_each(Doorbell::ring_from_outside);
-        result = result.and(ended);
     }
     node.persistence.give_up.store(true, Ordering::Relaxed);
     let _ended = node.to_coordinator.send(Order::Exit);
     node.replication.tell(ToPeers::Exit);
-    result = result.and(peers.join().unwrap_or_else(|_| Err("the thread for other nodes' connections panicked".to_owned())));
-    result.and(coordinator.join().unwrap_or_else(|_| Err("the coordinator panicked".to_owned())))
+    node.worker.end();
+    result.and(peers.join()).and(coordinator.join())
 }
 
-/// Starts the coordinator's thread and blocks until it allows the other threads to begin.
-fn start_coordinator(coordinator: Coordinator, features: Features, cpu: Option<CoreId>) -> Result<Thread, String> {
-    let (barrier, passed) = crossbeam_channel::bounded(0);
-    let thread = start(thread_name(&coordinator.node, "coord"), cpu, move || {
-        let mut disk = RingDisk::new(&features).map_err(|error| format!("coordinator: {error}"))?;
+/// Starts the worker's thread. Nobody waits for its end: its results are of no use by then.
+fn start_worker(node: Arc<Node>, to_cores: ToCores, cpu: Option<CoreId>) -> Result<(), String> {
+    let started = Thread::start_plain(thread_name(&node, "worker"), cpu, move || {
+        memory::free_in_slices();
+        node.worker.run(&to_cores, |job| scheduling::preempted(job));
+        Ok(())
+    });
+    started.map(drop)
+}
+
+/// Starts the coordinator's thread, which waits for a message in `begin`. The returned channel is disconnected when the other
+/// threads may begin.
+fn start_coordinator(
+    coordinator: Coordinator,
+    features: Features,
+    cpu: Option<CoreId>,
+    begin: Receiver<()>,
+) -> Result<(Thread, Receiver<()>), String> {
+    Thread::start(thread_name(&coordinator.node, "coord"), cpu, move |ready| {
+        let mut disk = RingDisk::new(&features).map_err(|error| error.to_string())?;
+        let (barrier, passed) = crossbeam_channel::bounded(0);
+        ready.tell(passed);
         // No client is served during the initial load. After it, the coordinator must not delay the cores.
-        coordinator.run(&mut disk, barrier, scheduling::yield_to_others)
-    })?;
-    let _dropped = passed.recv();
-    Ok(thread)
+        begin.recv().map_or(Ok(()), |()| coordinator.run(&mut disk, barrier, scheduling::yield_to_others))
+    })
 }
 
 pub fn new_core(id: usize, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox: Receiver<ToCore>) -> Core {

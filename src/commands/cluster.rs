@@ -10,7 +10,7 @@ use crate::cluster::slot_map::Closed;
 use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand, NodeHandler};
-use crate::exchange::peers::ClusterQuestion;
+use crate::exchange::peers::{ClusterQuestion, Question};
 use crate::peers::transport::ip_of;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::KeyName;
@@ -162,7 +162,7 @@ fn question(c: &mut Call<'_>, request: Request) -> Result<ClusterQuestion, Error
 
 /// Passes a command that does not depend on keys to the state machine.
 pub(super) fn tell(c: &mut Call<'_>, request: Request) -> Result<Action, Error> {
-    Ok(Action::Gather(Gather::of_cluster(question(c, request)?)))
+    Ok(Action::Gather(Gather::of_peers(Question::Cluster(question(c, request)?))))
 }
 
 /// Like `tell`, for a command that is refused if there are keys in `slot` or, without one, in the node. Slots of this node are
@@ -187,7 +187,7 @@ fn count_and_ask(mut question: ClusterQuestion, slot: Option<SlotId>) -> Gather 
     let next = move |counts: Vec<(usize, usize)>| {
         let (keys, in_slot): (Vec<usize>, Vec<usize>) = counts.into_iter().unzip();
         (question.known.keys, question.known.count_in_slot) = (keys.iter().sum(), in_slot.iter().sum());
-        Gather::of_cluster(question)
+        Gather::of_peers(Question::Cluster(question))
     };
     Gather { outlives_client: true, ..Gather::all_then(count, next).awaiting_all_keys() }
 }
@@ -533,7 +533,7 @@ fn sync_slots(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let count = move |core: &mut Core| core.count_in_slots(slots.iter().copied());
     let next = move |counts: Vec<usize>| {
         question.known.count_in_slot = counts.iter().sum();
-        Gather::of_cluster(question)
+        Gather::of_peers(Question::Cluster(question))
     };
     Ok(Action::Gather(Gather::all_then(count, next).awaiting_all_keys()))
 }
@@ -576,7 +576,7 @@ static REPLICATE: NodeCommand = Command {
         args: NODE,
         ..SPEC
     },
-    run: |c, _| ask_with_keys(c, Cluster::replicate, None),
+    run: |c, _| ask_with_keys(c, Cluster::replicate, None).map(Action::deferred),
 };
 
 static FAILOVER: NodeCommand = Command {
@@ -595,7 +595,7 @@ static FAILOVER: NodeCommand = Command {
         .flags(ArgFlags::OPTIONAL)],
         ..SPEC
     },
-    run: |c, _| if c.args.len() > 3 { Err(wrong_form(c.args)) } else { tell(c, Cluster::fail_over) },
+    run: |c, _| if c.args.len() > 3 { Err(wrong_form(c.args)) } else { tell(c, Cluster::fail_over).map(Action::deferred) },
 };
 
 static RESET: NodeCommand = Command {
@@ -615,7 +615,9 @@ static RESET: NodeCommand = Command {
         .flags(ArgFlags::OPTIONAL)],
         ..SPEC
     },
-    run: |c, _| if c.args.len() > 3 { Err(wrong_form(c.args)) } else { ask_with_keys(c, Cluster::reset, None) },
+    run: |c, _| {
+        if c.args.len() > 3 { Err(wrong_form(c.args)) } else { ask_with_keys(c, Cluster::reset, None).map(Action::deferred) }
+    },
 };
 
 static BUMPEPOCH: NodeCommand = Command {

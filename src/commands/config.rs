@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::shared::{Node, log_level};
 use crate::observe::{crash, log};
-use crate::system::{oom_score, process};
+use crate::system::{limits, oom_score};
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::env;
@@ -155,7 +155,7 @@ fn take_effect(node: &Node, current: &Config, next: &Config, changed: &[&Directi
 }
 
 fn make_room_for_clients(node: &Node, next: &Config) -> Result<(), SetError> {
-    let fitted = process::fit_limits(next.clone(), node.cores).map_err(|reason| SetError::failed("maxclients", reason))?;
+    let fitted = limits::fit_clients(next.clone(), node.cores).map_err(|reason| SetError::failed("maxclients", reason))?;
     if fitted.maxclients < next.maxclients {
         let reason =
             format!("The operating system is not able to handle the specified number of clients, try with {}", fitted.maxclients);

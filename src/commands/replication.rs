@@ -5,9 +5,8 @@ use crate::config::structures::PrimaryAddress;
 use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
-use crate::exchange::Asker;
 use crate::exchange::durability::Mark;
-use crate::exchange::peers::{Disks, ToPeers, Wait};
+use crate::exchange::peers::{Disks, Question, ToPeers, Wait};
 use crate::replication::failover::{Ask, NO_FAILOVER};
 use crate::replication::history::signed;
 use crate::replication::primary::request::{About, Answer, Request};
@@ -177,7 +176,7 @@ pub static SLAVEOF: NodeCommand = Command {
     run: replicaof,
 };
 
-fn replicaof(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
+fn replicaof(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.client().special.has(Special::LOADER) {
         return Err(IN_STREAM);
     }
@@ -192,28 +191,7 @@ fn replicaof(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         let port = port.ok_or(Error::Text("ERR Invalid master port"))?;
         Some(PrimaryAddress { host: String::from_utf8_lossy(args.at(1)).into_owned(), port })
     };
-    let node = c.core.node.clone();
-    if node.replication.facts().failover != NO_FAILOVER {
-        return Err(Error::Text("ERR REPLICAOF not allowed while failing over."));
-    }
-    if c.in_exec {
-        // Sentinel sends CONFIG REWRITE in the same transaction, which must write the new primary.
-        node.set_replicaof(primary.clone());
-        node.replication.announce(primary.as_ref());
-    }
-    Ok(ask(c, r, |asker| ToPeers::ReplicaOf { primary, asker }))
-}
-
-/// Sends a request to the executor for other nodes. The client is answered when the request is done; inside a transaction at
-/// once.
-fn ask(c: &mut Call<'_>, r: &mut Reply<'_>, message: impl FnOnce(Option<Asker>) -> ToPeers) -> Action {
-    let asker = (!c.in_exec).then(|| c.asker());
-    c.core.tell_peers(message(asker));
-    if c.in_exec {
-        r.ok();
-        return Action::Done;
-    }
-    Action::Await
+    Ok(Action::Gather(Gather::of_peers(Question::ReplicaOf { primary, in_exec: c.in_exec })).deferred())
 }
 
 pub static FAILOVER: NodeCommand = Command {
@@ -245,13 +223,16 @@ pub static FAILOVER: NodeCommand = Command {
     run: failover,
 };
 
-fn failover(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
+fn failover(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+    if c.client().special.has(Special::LOADER) {
+        return Err(IN_STREAM);
+    }
     if c.core.slots.is_some() {
         return Err(Error::Text("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."));
     }
     let args: Vec<&[u8]> = c.args.iter().skip(1).collect();
     let wish = Ask::parse(&args).map_err(|text| Error::Owned(format!("ERR {text}")))?;
-    Ok(ask(c, r, |asker| ToPeers::Failover { ask: wish, asker }))
+    Ok(Action::Gather(Gather::of_peers(Question::Failover(wish))).deferred())
 }
 
 pub static WAIT: NodeCommand = Command {

@@ -10,7 +10,7 @@ use super::registry::Registered;
 use super::scripts::Wanted;
 use crate::exchange::Asker;
 use crate::exchange::durability::Mark;
-use crate::exchange::peers::{ClusterQuestion, MovedKeys, Transfer};
+use crate::exchange::peers::{MovedKeys, Question, Transfer};
 use crate::replication::primary::request::Request;
 use kvshard::command::Command;
 use kvshard::{Args, Effects, Error, Reply};
@@ -69,8 +69,9 @@ pub enum Action {
     /// The node has been closed to clients in order to reload its data set. The function is called once all previously admitted
     /// commands have ended; the reply comes later, from the coordinator.
     Reload(Reloading),
-    /// A pause has begun. The client gets OK once no command that the pause forbids is still running.
-    Pause,
+    /// The reply is complete, but other threads have yet to complete the command's effect. The client gets the reply, or that of
+    /// its transaction or script, once the effect is in force.
+    Deferred,
     /// Try the command again when the connection's earlier commands have been answered.
     NotYet,
     /// Block the client until `claimed` is set or `timeout_ms` has passed (0: no limit). With a `mark`, every core notes it at
@@ -93,6 +94,16 @@ pub enum Action {
 /// The reply to a command that needs a shard, and can't wait for it because its own transaction or script may hold that shard.
 const SHARD_IS_AWAY: Error = Error::Text("ERR A transaction or script holds the keys; send this command on its own");
 
+impl Action {
+    /// Makes the reply of a [`Gather`] wait as for [`Action::Deferred`].
+    pub fn deferred(mut self) -> Action {
+        if let Action::Gather(gather) = &mut self {
+            gather.is_deferred = true;
+        }
+        self
+    }
+}
+
 pub type Part = Box<dyn Any + Send>;
 
 /// A job for several cores, and the function that makes the reply from their results.
@@ -108,6 +119,8 @@ pub struct Gather {
     pub finish: Finish,
     /// `finish` must run in any case, because it undoes something that the job has done. It must not use the connection.
     pub outlives_client: bool,
+    /// The reply waits as for [`Action::Deferred`].
+    pub is_deferred: bool,
 }
 
 /// Writes the reply, or returns the next gathering to run.
@@ -118,8 +131,8 @@ pub enum AsksPeers {
     Nothing,
     /// The executor publishes statistics that cover everything acknowledged so far.
     Figures,
-    /// The state machine of the cluster answers. Its reply is the last part.
-    Cluster(Box<ClusterQuestion>),
+    /// The executor answers. Its reply is the last part.
+    Question(Box<Question>),
     /// The executor sends keys to another node.
     Transfer(Box<Transfer>),
 }
@@ -159,6 +172,7 @@ impl Gather {
             asks: AsksPeers::Nothing,
             own_part: OwnPart::AtOnce,
             outlives_client: false,
+            is_deferred: false,
             job: Arc::new(move |core| Box::new(job(core))),
             finish: Box::new(move |core, connection, parts, reply| {
                 finish(core, connection, parts_of(parts), reply)?;
@@ -184,13 +198,13 @@ impl Gather {
         Gather { finish: then, ..Gather::all(job, |_, _, _, _| Ok(())) }
     }
 
-    /// Asks the cluster's state machine and replies with its answer.
-    pub fn of_cluster(question: ClusterQuestion) -> Gather {
+    /// Asks the executor for other nodes and replies with its answer.
+    pub fn of_peers(question: Question) -> Gather {
         let finish = |_: &mut Core, _: usize, parts: Vec<Vec<u8>>, reply: &mut Reply<'_>| {
             parts.iter().for_each(|answer| reply.encoded(answer));
             Ok(())
         };
-        Gather { asks: AsksPeers::Cluster(Box::new(question)), ..Gather::all(|_| Vec::new(), finish).on(Vec::new()) }
+        Gather { asks: AsksPeers::Question(Box::new(question)), ..Gather::all(|_| Vec::new(), finish).on(Vec::new()) }
     }
 
     /// Sends keys to another node.

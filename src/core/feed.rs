@@ -81,6 +81,7 @@ impl Core {
     pub fn tell_peers(&mut self, message: ToPeers) {
         self.seal();
         self.send_feed();
+        self.node.replication.begin_to_serve();
         self.node.replication.tell(message);
     }
 

@@ -11,6 +11,7 @@ use crate::exchange::functions::NewestFunctions;
 use crate::exchange::persistence::Persistence;
 use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
+use crate::exchange::worker::Worker;
 use crate::observe::clock::Moment;
 use crate::observe::cpu::CpuTime;
 use crate::observe::slowlog::REASONS;
@@ -69,6 +70,7 @@ pub struct Node {
     /// The fields of INFO's section `sentinel`. Empty in a node with data.
     pub sentinel_info: Mutex<String>,
     pub to_coordinator: Sender<Order>,
+    pub worker: Worker,
     pub peak_memory: crate::observe::memory::Peak,
     /// Memory in use when the node had started, bytes.
     pub startup_memory: AtomicU64,

@@ -30,6 +30,8 @@ pub struct Answered {
     pub served: Vec<(usize, Answer)>,
     /// The reply must wait for the shards' invalidations: see [`invalidate`](super::invalidate).
     pub awaits_invalidations: bool,
+    /// The reply must wait until a command's effect is in force: see [`deferred`](super::deferred).
+    pub is_deferred: bool,
 }
 
 impl Engine {
@@ -87,8 +89,10 @@ impl Engine {
 
     /// Sends an operation's replies to its caller and to the blocked clients that it served.
     pub(super) fn answer_all(&mut self, answered: Answered) {
-        if let Some(reply) = answered.reply {
-            self.answer_caller(answered.caller, answered.was_blocked, reply);
+        match answered.reply {
+            Some(reply) if answered.is_deferred => self.answer_when_in_force(answered.caller, reply),
+            Some(reply) => self.answer_caller(answered.caller, answered.was_blocked, reply),
+            None => {}
         }
         answered.served.into_iter().for_each(|(to, answer)| self.send_answer(to, answer));
     }

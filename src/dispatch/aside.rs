@@ -10,13 +10,12 @@ use super::execute::{Counted, Execution};
 use super::lending::program::{Block, Workplace};
 use super::log::BlockLog;
 use super::mesh::{Answer, OperationId, Request};
+use super::offload::Completion;
 use super::operations::Caller;
 use super::route;
 use crate::core::log::Log;
 use crate::core::registry::{Registered, Run};
-use crate::exchange::peers::ToPeers;
 use crate::persistence::staged::{Slices, Staged};
-use crossbeam_channel::{Receiver, bounded};
 use kvshard::command::ArgsBuf;
 use kvshard::{Args, Outcome, Shard};
 use std::collections::VecDeque;
@@ -36,9 +35,11 @@ pub struct LongRequest {
     ranges: Vec<(u32, u32)>,
 }
 
-/// What a block waits for.
+/// The state of a block's latest command when the block resumes.
 pub enum Aside {
-    Running(Receiver<Box<RunAside>>),
+    /// The worker has run the command.
+    Run(Box<RunAside>),
+    /// The command's payload is being logged.
     Staging(Box<RunAside>),
 }
 
@@ -109,28 +110,31 @@ impl Engine {
         };
         let name_and_key = args.args().slice(0, 2).to_buf();
         let (args, now) = (std::mem::replace(args, name_and_key), *block.now.get_or_insert(self.core.now));
-        let (done, aside) = bounded(1);
-        block.aside = Some(Aside::Running(aside));
         let is_logged = block.log.as_ref().is_some_and(BlockLog::is_divided);
-        let (node, core) = (self.core.node.clone(), self.core.id);
-        self.core.tell_peers(ToPeers::Aside(Box::new(move || {
+        let name = format!("{now}:{}", self.core.node.take_ticket());
+        self.offload(move || {
             let mut reply = Vec::new();
             let outcome = scratch.execute(caller.session.request(definition, args.args(), now), &mut reply);
             scratch.effects.share_last(WHOLE_BYTES_MAX);
             let effect = scratch.effects.iter().last().filter(|_| is_logged);
-            let staged = effect.and_then(|effect| Staged::of(effect, &format!("{now}:{}", node.take_ticket())));
-            // The receiver is gone only if the node is shutting down.
-            let _gone = done.send(Box::new(RunAside { scratch, args, reply, outcome, staged }));
-            node.replication.tell(ToPeers::Publish { core, operation: (id.index, id.generation) });
-        })));
+            let staged = effect.and_then(|effect| Staged::of(effect, &name));
+            Completion::Command(id, Box::new(RunAside { scratch, args, reply, outcome, staged }))
+        });
         true
+    }
+
+    /// Resumes an operation whose command the worker has run.
+    pub(super) fn has_run_aside(&mut self, id: OperationId, run: Box<RunAside>) {
+        let spanning = self.operations.spanning(id).expect("an operation lives until it has released its locks");
+        spanning.block.aside = Some(Aside::Run(run));
+        self.continue_block(id);
     }
 
     /// Completes the block's latest command, if another thread has run it. False: operation `id` has to wait for its slices first.
     pub(super) fn take_from_aside(&mut self, caller: Caller, block: &mut Block, id: OperationId) -> bool {
         let (run, is_logged) = match block.aside.take() {
             None => return true,
-            Some(Aside::Running(run)) => (run.try_recv().expect("the block goes on when it has run"), false),
+            Some(Aside::Run(run)) => (run, false),
             Some(Aside::Staging(run)) => (run, true),
         };
         let Some(Staged { slot, slices, .. }) = run.staged.as_ref().filter(|_| !is_logged) else {
@@ -160,7 +164,7 @@ impl Engine {
             outcome
         });
         self.account_in_block(caller, &run, &outcome);
-        self.free_aside(args);
+        self.core.node.worker.discard(args);
     }
 
     /// Logs one slice, or tells its operation that the last one is written. Call this once a turn.
@@ -190,10 +194,5 @@ impl Engine {
         let spanning = self.operations.spanning(id).expect("an operation lives until it has released its locks");
         spanning.block.log.iter_mut().for_each(|log| log.depend_on(shard, log_bytes));
         self.continue_block(id);
-    }
-
-    /// Frees a large buffer on another thread.
-    pub(super) fn free_aside(&self, buffer: impl Send + 'static) {
-        self.core.node.replication.tell(ToPeers::Aside(Box::new(move || drop(buffer))));
     }
 }

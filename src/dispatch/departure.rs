@@ -12,9 +12,9 @@ use super::Engine;
 use super::lending::locks::Decision;
 use super::lending::{Keys, LockRequest, Release, Returned, Scope};
 use super::mesh::OperationId;
+use super::offload::Completion;
 use crate::cluster::departure::{Export, Exported};
 use crate::exchange::peers::ToPeers;
-use crossbeam_channel::{Receiver, bounded};
 use kvshard::Shard;
 use kvshard::codec::commands::{PartStart, write_expiry, write_part};
 use kvshard::effects::{select, write_command};
@@ -69,8 +69,6 @@ struct Partly {
 pub struct Snapshotting {
     ticket: u64,
     key: DbKey,
-    /// The entry, and its snapshot.
-    done: Receiver<(OwnedEntry, OwnedEntry)>,
 }
 
 /// Commands for the other node.
@@ -238,7 +236,7 @@ impl Engine {
 
     /// Continues the export. True if there is more to do.
     pub(super) fn go_on_exporting(&mut self) -> bool {
-        if self.snapshotting.is_some() && !self.take_snapshot_over() {
+        if self.snapshotting.is_some() {
             return false;
         }
         let Some(exporting) = self.exporting.as_mut().filter(|exporting| exporting.is_wanted || exporting.has_ended) else {
@@ -269,34 +267,23 @@ impl Engine {
 
     /// Snapshots a value on another thread. Only clients that use its key wait meanwhile.
     fn begin_snapshot_of(&mut self, key: DbKey) {
-        let (node, core) = (self.core.node.clone(), self.core.id);
-        let (ticket, from) = (node.take_ticket(), OperationId::nobody(core));
+        let (ticket, from) = (self.core.node.take_ticket(), OperationId::nobody(self.core.id));
         let scope = Scope::Keys { keys: Keys::from([key.1[..].into()]), db: Some(key.0) };
         let decision = self.locks.request(LockRequest { from, ticket, scope, lends: true, check_watch: None });
         assert!(matches!(decision, Decision::Granted(_)), "the locks are quiet");
         let shard = self.core.shard.as_mut().expect("the locks are quiet");
         let entry = shard.dbs[key.0].take(&shard.hasher.key(&key.1)).expect("its value was just looked at");
         shard.journals.begin(&key);
-        let (made, done) = bounded(1);
-        self.snapshotting = Some(Snapshotting { ticket, key, done });
-        self.core.tell_peers(ToPeers::Aside(Box::new(move || {
-            let snapshot = copy_of(entry.value(), b"", None);
-            // The receiver is gone only if the node is shutting down.
-            let _gone = made.send((entry, snapshot));
-            node.replication.tell(ToPeers::wake(core));
-        })));
+        self.snapshotting = Some(Snapshotting { ticket, key });
+        self.offload(move || Completion::Snapshot { copy: copy_of(entry.value(), b"", None), entry });
     }
 
-    /// If the snapshot is ready, takes it and unlocks its key. False if it is not ready.
-    fn take_snapshot_over(&mut self) -> bool {
-        let Some((entry, snapshot)) = self.snapshotting.as_ref().and_then(|awaited| awaited.done.try_recv().ok()) else {
-            return false;
-        };
-        let Snapshotting { ticket, key, .. } = self.snapshotting.take().expect("it was just looked at");
+    /// Takes a snapshot that the worker has made, and unlocks its key.
+    pub(super) fn take_snapshot_over(&mut self, entry: OwnedEntry, snapshot: OwnedEntry) {
+        let Snapshotting { ticket, key } = self.snapshotting.take().expect("the worker makes one snapshot for each request");
         self.release(Release::new(ticket, Returned::untouched(Keys::from([key.1[..].into()]), vec![(key.0, entry)], Vec::new())));
         let exporting = self.exporting.as_mut().expect("a migration ends only when the locks are quiet");
         exporting.partly = Some(Partly { key, next: PartStart::First, snapshot: Some(snapshot) });
-        true
     }
 }
 

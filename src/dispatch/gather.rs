@@ -21,6 +21,7 @@ pub struct Gathering {
     parts: Vec<Option<Part>>,
     finish: Finish,
     outlives_client: bool,
+    is_deferred: bool,
     /// The operation whose block contains this command, if any.
     parent: Option<OperationId>,
     command: &'static Registered,
@@ -57,7 +58,7 @@ impl Engine {
         let asks_peers = match gather.asks {
             AsksPeers::Nothing => false,
             AsksPeers::Figures => self.core.node.replication.is_served(),
-            AsksPeers::Cluster(_) => {
+            AsksPeers::Question(_) => {
                 parts.push(None);
                 true
             }
@@ -66,8 +67,9 @@ impl Engine {
         let (args, due) = (args.to_buf(), cores.len() + usize::from(asks_peers));
         let may_wait = parent.is_none_or(|id| self.operations.spanning_ref(id).is_some_and(Spanning::holds_nothing));
         let needs = if may_wait { gather.needs } else { Needs::Nothing };
-        let (finish, outlives_client) = (gather.finish, gather.outlives_client);
-        let gathering = Gathering { caller, due, parts, finish, outlives_client, parent, command, args, nanos, job_nanos: 0 };
+        let Gather { finish, outlives_client, is_deferred, .. } = gather;
+        let gathering =
+            Gathering { caller, due, parts, finish, outlives_client, is_deferred, parent, command, args, nanos, job_nanos: 0 };
         let id = self.operations.add(self.core.id, Operation::Gathering(Box::new(gathering)));
         self.core.node.gatherings.fetch_add(1, Ordering::SeqCst);
         if due == 0 {
@@ -75,7 +77,7 @@ impl Engine {
         }
         let (core, operation) = (self.core.id, (id.index, id.generation));
         match gather.asks {
-            AsksPeers::Cluster(question) => self.core.tell_peers(ToPeers::AskCluster { question, core, operation }),
+            AsksPeers::Question(question) => self.core.tell_peers(ToPeers::Ask { question, core, operation }),
             AsksPeers::Transfer(transfer) => self.transfer(transfer, operation),
             AsksPeers::Figures if asks_peers => self.core.tell_peers(ToPeers::Publish { core, operation }),
             AsksPeers::Nothing | AsksPeers::Figures => {}
@@ -150,8 +152,8 @@ impl Engine {
     /// Called when the peers executor has published its state, or has a reply for the operation.
     pub fn peers_have_published(&mut self, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
         let id = OperationId { core: self.core.id as u16, index, generation };
-        if self.operations.spanning(id).is_some() {
-            return self.continue_block(id);
+        if let Some(Operation::Deferred(_)) = self.operations.get(id) {
+            return self.peers_have_settled(id);
         }
         if let (Some(reply), Some(Operation::Gathering(gathering))) = (reply, self.operations.get(id)) {
             let last = gathering.parts.last_mut().expect("there is a part for the answer");
@@ -171,7 +173,8 @@ impl Engine {
     fn end_gathering(&mut self, id: OperationId) {
         let Some(Operation::Gathering(gathering)) = self.operations.remove(id) else { return };
         self.core.node.gatherings.fetch_sub(1, Ordering::SeqCst);
-        let Gathering { caller, parts, finish, outlives_client, parent, command, args, nanos, job_nanos, .. } = *gathering;
+        let Gathering { caller, parts, finish, outlives_client, is_deferred, parent, command, args, nanos, job_nanos, .. } =
+            *gathering;
         let began = self.clock.nanos();
         let parts = parts.into_iter().flatten().collect();
         let alive = self.is_alive(caller);
@@ -181,7 +184,8 @@ impl Engine {
             let mut reply = Reply::new(&mut out, resp3);
             match finish(&mut self.core, caller.index, parts, &mut reply) {
                 Ok(None) => {}
-                Ok(Some(next)) => {
+                Ok(Some(mut next)) => {
+                    next.is_deferred |= is_deferred;
                     let nanos = nanos + job_nanos + (self.clock.nanos() - began);
                     return self.gather_for(caller, next, Measured { command, args: args.args(), nanos }, parent);
                 }
@@ -204,7 +208,9 @@ impl Engine {
             }
             return self.continue_block(parent);
         }
-        if self.is_alive(caller) {
+        if is_deferred {
+            self.answer_when_in_force(caller, out);
+        } else if self.is_alive(caller) {
             self.core.connections[caller.index].stall = Stall::None;
             self.core.to_resume.push(caller.index);
             self.append_reply(caller.index, &out);

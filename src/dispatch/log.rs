@@ -400,7 +400,7 @@ impl Engine {
         let persistence = &self.core.node.persistence;
         let BlockLog { parts, seen_bytes, together, before, staged } = block;
         let is_long = !staged.is_empty();
-        staged.into_iter().for_each(|staged| self.free_aside(staged));
+        staged.into_iter().for_each(|staged| self.core.node.worker.discard(staged));
         // Without `always` the reply is sent before other cores have written their parts. So this core logs the operation too,
         // even if its shard is unchanged: at startup, recovery completes the other segments from this one. The reply of a
         // long operation waits instead.

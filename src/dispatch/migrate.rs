@@ -3,9 +3,10 @@
 use super::Engine;
 use super::execute::{Counted, Execution};
 use super::lending::program::Block;
+use super::offload::Completion;
 use crate::core::command::{Action, Gather};
 use crate::core::session::Session;
-use crate::exchange::peers::{Moved, MovedKeys, ToPeers, Transfer};
+use crate::exchange::peers::{Moved, MovedKeys, Transfer};
 use crossbeam_channel::{Receiver, bounded};
 use kvshard::Reply;
 use kvshard::command::ArgsBuf;
@@ -76,10 +77,10 @@ impl Engine {
             transfer.encode(now);
             return self.migrations.begin(now, *transfer, (core, operation), || node.new_client_id());
         }
-        self.core.tell_peers(ToPeers::Aside(Box::new(move || {
+        self.offload(move || {
             transfer.encode(now);
-            node.replication.tell(ToPeers::Migrate { transfer, core, operation });
-        })));
+            Completion::Transfer(operation, transfer)
+        });
     }
 
     /// Called when one of this core's connections to other nodes has closed or failed to connect.
@@ -100,7 +101,7 @@ impl Engine {
             if is_deleted && matches!(entry.value(), Value::Long(_)) && entry.value().outweighs(WEIGHT_MAX) {
                 // A shard cannot free a string in slices, so it gets a short one to delete.
                 let short = OwnedEntry::new(entry.key(), NewValue::Integer(0), entry.expiry());
-                self.free_aside(std::mem::replace(&mut entry, short));
+                self.core.node.worker.discard(std::mem::replace(&mut entry, short));
             }
             block.shard_of(&mut self.core.shard, entry.key()).install(session.db as usize, entry);
         }

@@ -8,6 +8,7 @@ pub mod apply;
 mod aside;
 pub mod balance;
 pub mod block;
+mod deferred;
 mod departure;
 pub mod evict;
 mod execute;
@@ -24,6 +25,7 @@ pub mod log;
 pub mod mesh;
 mod migrate;
 pub mod node;
+mod offload;
 pub mod operations;
 pub mod pause;
 pub mod prefetch;
@@ -121,6 +123,7 @@ pub struct Engine {
     /// Progress of copying slots to another node; `None` if no slots are being exported.
     exporting: Option<Exporting>,
     snapshotting: Option<departure::Snapshotting>,
+    completions: offload::Completions,
     long_request: aside::LongRequest,
     staging: aside::Staging,
     /// MIGRATE transfers that use this core's own outgoing connections.
@@ -195,6 +198,7 @@ impl Engine {
             arriving_keys: HashSet::new(),
             exporting: None,
             snapshotting: None,
+            completions: offload::Completions::default(),
             long_request: aside::LongRequest::default(),
             staging: aside::Staging::default(),
             migrations: Migrations::default(),

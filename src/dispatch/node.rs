@@ -41,6 +41,7 @@ impl Engine {
                 ToCore::Configure => self.core.apply_config(self.core.node.current_config()),
                 ToCore::Load(load) => self.loader.steps.push_back(load),
                 ToCore::Published { operation, reply } => self.peers_have_published(operation, reply),
+                ToCore::Offloaded => self.take_completion(),
                 ToCore::TellSlots => self.tell_slots(),
                 ToCore::DropKeys(slots) => self.drop_keys(&slots),
                 ToCore::DropAllKeys => self.drop_all_keys(),

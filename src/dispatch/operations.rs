@@ -2,6 +2,7 @@
 
 use super::Engine;
 use super::answer::Committing;
+use super::deferred::Deferred;
 use super::gather::Gathering;
 use super::lending::operation::Spanning;
 use super::mesh::{Answer, OperationId, Origin};
@@ -29,6 +30,7 @@ pub enum Operation {
     Spanning(Box<Spanning>),
     Gathering(Box<Gathering>),
     Committing(Box<Committing>),
+    Deferred(Box<Deferred>),
 }
 
 /// The connection that an operation serves, and the client state that it needs. `session` applies to the block's next command.

@@ -16,9 +16,7 @@ use super::lending::program::Block;
 use super::mesh::{Answer, Request};
 use super::operations::Caller;
 use crate::core::Core;
-use crate::core::connection::Stall;
 use hashbrown::HashMap;
-use kvshard::Reply;
 
 /// Identifies a pending pause: the requesting core, and a sequence number of that core.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -55,19 +53,17 @@ impl Engine {
         self.wait_for_pause(Caller::NOBODY, block);
     }
 
-    /// Replies OK to a client once the pause is in effect.
-    pub(super) fn answer_when_paused(&mut self, index: usize) {
+    /// Sends `reply` to a client once every core has refreshed its gate, and a pause, if there is one, is in effect.
+    pub(super) fn answer_behind_gates(&mut self, caller: Caller, reply: Vec<u8>) {
         let mut block = Block::new(Vec::new(), false);
-        Reply::new(&mut block.out, false).ok();
-        let caller = self.caller(index);
-        self.core.connections[index].stall = Stall::Operation;
+        block.out = reply;
         self.wait_for_pause(caller, block);
     }
 
     fn wait_for_pause(&mut self, caller: Caller, block: Block) {
         let (own, cores, number) = (self.core.id, self.core.node.cores, self.pauses.next_number);
         if cores == 1 {
-            return self.begin_for(caller, self.whole_shards(), block, None, None);
+            return self.wait_for_running_commands(caller, block);
         }
         self.pauses.next_number = number.wrapping_add(1);
         self.pauses.asked.insert(number, (caller, block, cores));
@@ -100,7 +96,18 @@ impl Engine {
         if *due == 0
             && let Some((caller, block, _)) = self.pauses.asked.remove(&pause.number)
         {
+            self.wait_for_running_commands(caller, block);
+        }
+    }
+
+    /// The second step. A client skips it if nothing is paused, and during a load, when no command runs that a pause covers.
+    /// During the last save it has to wait: SHUTDOWN ABORT lets the parked writes run.
+    fn wait_for_running_commands(&mut self, caller: Caller, block: Block) {
+        self.look_at_node();
+        if caller.is_nobody() || (self.special.paused.is_some() && !self.special.phase.is_loading()) {
             self.begin_for(caller, self.whole_shards(), block, None, None);
+        } else {
+            self.answer_caller(caller, false, block.out);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::route;
 use super::stalled::WaitsFor;
 use crate::acl::{Context, Denied, Entry};
 use crate::core::client::{Special, Transaction};
-use crate::core::command::{Action, Call};
+use crate::core::command::{Action, Call, Gather};
 use crate::core::connection::{Connection, Stall};
 use crate::core::counters::Ending;
 use crate::core::registry::{Registered, Run};
@@ -49,8 +49,10 @@ impl Engine {
             self.feed_monitors(index, command, args);
         }
         if self.core.connections.contains(index) {
-            self.append_reply(index, &bytes);
-            self.act(index, action, Measured { command, args, nanos });
+            if !matches!(action, Action::Deferred) {
+                self.append_reply(index, &bytes);
+            }
+            self.act(index, action, Measured { command, args, nanos }, &bytes);
         }
         if overflowed && self.core.connections.contains(index) {
             self.close_for_output(index);
@@ -66,21 +68,25 @@ impl Engine {
         index: usize,
         command: &'static Registered,
         args: Args<'_>,
-        block: Option<&mut Block>,
+        mut block: Option<&mut Block>,
         reply: &mut Reply<'_>,
     ) -> Action {
         let Run::Node(node_command) = command.run else { unreachable!("a command with the node's route runs on the node") };
         self.core.block_until = block.as_ref().and_then(|block| block.undurable.as_ref()).map(Undurable::until);
-        let (in_exec, effects) = (block.is_some(), block.and_then(Block::open_effects));
+        let (in_exec, effects) = (block.is_some(), block.as_deref_mut().and_then(Block::open_effects));
         let mut call = Call { core: &mut self.core, connection: index, args, command, in_exec, effects };
         let result = (node_command.run)(&mut call, reply);
         call.core.block_until = None;
         self.after_job();
-        result.unwrap_or_else(|error| {
+        let action = result.unwrap_or_else(|error| {
             reply.out.clear();
             reply.error(&error);
             Action::Done
-        })
+        });
+        if let Some(block) = block {
+            block.is_deferred |= matches!(action, Action::Deferred | Action::Gather(Gather { is_deferred: true, .. }));
+        }
+        action
     }
 
     /// Records the statistics of a finished node command. `index`: its connection, if still open.
@@ -111,7 +117,8 @@ impl Engine {
         }
     }
 
-    fn act(&mut self, index: usize, action: Action, measured: Measured<'_>) {
+    /// Carries out a handler's action. `reply`: what the handler has written.
+    fn act(&mut self, index: usize, action: Action, measured: Measured<'_>, reply: &[u8]) {
         match action {
             // Only a command that is run in an operation moves keys.
             Action::Done | Action::NotYet | Action::Move(_) => {}
@@ -134,7 +141,7 @@ impl Engine {
                 self.core.connections[index].stall = Stall::Operation;
                 self.begin_reload(then);
             }
-            Action::Pause => self.answer_when_paused(index),
+            Action::Deferred => self.answer_when_in_force(self.caller(index), reply.to_vec()),
             Action::Exec => self.exec(index, measured.command, measured.args),
             Action::Unwatch => self.unwatch(index),
             Action::Close => self.core.close(index, true),

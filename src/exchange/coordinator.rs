@@ -124,8 +124,10 @@ pub enum ToCore {
     ForgetStream,
     /// The replication state has been published for this operation; see
     /// [`ToPeers::Publish`](crate::exchange::peers::ToPeers::Publish). `reply`: the answer to
-    /// [`ToPeers::AskCluster`](crate::exchange::peers::ToPeers::AskCluster).
+    /// [`ToPeers::Ask`](crate::exchange::peers::ToPeers::Ask).
     Published { operation: (u32, u32), reply: Option<Vec<u8>> },
+    /// The worker has completed a job of this core.
+    Offloaded,
     /// Report which slots contain keys.
     TellSlots,
     /// Remove the keys of these slots, because another node owns them.

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `coordinator` | `Order` to the coordinator, `ToCore` to a core | |
 //! | `peers` | `ToPeers` to the executor for other nodes | |
+//! | `worker` | jobs for the worker | |
 //! | `persistence` | | saves, loading, the append-only file |
 //! | `phase` | | whether the data set is served, loaded, or saved for the last time |
 //! | `replication` | | role, stream, links to other nodes |
@@ -21,6 +22,7 @@ pub mod persistence;
 pub mod phase;
 pub mod replication;
 pub mod slots;
+pub mod worker;
 
 /// Identifies a client connection from outside its core.
 #[derive(Clone, Copy, Debug)]

@@ -45,19 +45,6 @@ pub enum ToPeers {
     },
     /// Progress of the snapshot for replicas.
     Snapshot(SnapshotStep),
-    /// REPLICAOF.
-    ReplicaOf {
-        /// `None`: NO ONE.
-        primary: Option<PrimaryAddress>,
-        /// The client that is answered when the role has changed; `None`: the command was in a transaction and is answered already.
-        asker: Option<Asker>,
-    },
-    /// FAILOVER.
-    Failover {
-        ask: Ask,
-        /// The client that is answered; `None`: the command was in a transaction and is answered already.
-        asker: Option<Asker>,
-    },
     /// WAIT or WAITAOF.
     Wait(Wait),
     /// The last core has placed a [`Mark`] in its log, or has synced its log up to the mark.
@@ -92,12 +79,10 @@ pub enum ToPeers {
     Kill(Vec<u64>),
     /// DEBUG CHANGE-REPL-ID.
     ChangeId,
-    /// CLUSTER. The answer goes to the core's operation, as with [`ToPeers::Publish`].
-    AskCluster { question: Box<ClusterQuestion>, core: usize, operation: (u32, u32) },
+    /// The answer goes to the core's operation, as with [`ToPeers::Publish`].
+    Ask { question: Box<Question>, core: usize, operation: (u32, u32) },
     /// MIGRATE. The core's operation is notified as with [`ToPeers::Publish`] when the outcome is ready.
     Migrate { transfer: Box<Transfer>, core: usize, operation: (u32, u32) },
-    /// Work that would block a core for too long. The closure signals its own completion.
-    Aside(Box<dyn FnOnce() + Send>),
     /// A core requests its own connection to another node. The core is woken once `socket` has delivered the connection or is
     /// dropped.
     Connect { to: Address, core: usize, socket: Sender<OwnedFd> },
@@ -152,6 +137,20 @@ pub enum ToPeers {
     },
     /// The node ends.
     Exit,
+}
+
+/// A request to which [`Peers`](crate::peers::Peers) replies.
+pub enum Question {
+    ReplicaOf {
+        /// `None`: NO ONE.
+        primary: Option<PrimaryAddress>,
+        /// The command stands in a transaction, which may hold shards that the change needs. It is answered before the change.
+        in_exec: bool,
+    },
+    Failover(Ask),
+    Cluster(ClusterQuestion),
+    /// Answered, without a reply, once no change of the node's role is pending.
+    Settled,
 }
 
 /// A CLUSTER request for the state machine, with the context that the answer may depend on.

@@ -50,7 +50,7 @@ pub struct Replication {
     lease_sentinels: AtomicI64,
     /// FAILOVER waits until a replica has the whole stream: writes are paused.
     pub pauses_writes: AtomicBool,
-    /// [`Peers`](crate::peers::Peers) has published its state at least once, so it runs and takes messages.
+    /// [`Peers`](crate::peers::Peers) runs, or has a message that starts it.
     is_served: AtomicBool,
     /// The stream offset after the shards' last write.
     written: AtomicU64,
@@ -298,7 +298,9 @@ impl Replication {
 
     /// Marks the peers executor as running and accepting messages, before it has published any replication state.
     pub fn begin_to_serve(&self) {
-        self.is_served.store(true, Ordering::Relaxed);
+        if !self.is_served() {
+            self.is_served.store(true, Ordering::Relaxed);
+        }
     }
 
     /// `master_repl_offset`.

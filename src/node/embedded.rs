@@ -4,7 +4,8 @@
 //! file, each only its own lines. A client's SHUTDOWN at the Sentinel's port ends only the Sentinel. The Sentinel never outlives
 //! the data node.
 
-use super::{Cpus, Entrances, PeersThread, WakeCores, new_node, run_cores, start, users};
+use super::threads::{Thread, exit_on_error};
+use super::{Cpus, Entrances, PeersThread, WakeCores, new_node, run_cores, users};
 use crate::acl::Unknown;
 use crate::commands;
 use crate::config::load::Declaration;
@@ -19,7 +20,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-/// How long process shutdown waits for the Sentinel to end. The Sentinel may be blocked resolving a host name.
+/// How long process shutdown waits for the Sentinel to end.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A handle to the Sentinel's threads.
@@ -27,7 +28,7 @@ pub(super) struct Embedded {
     node: Arc<Node>,
     wake: WakeCores,
     /// This channel is disconnected when the Sentinel has ended.
-    running: mpsc::Receiver<WakeCores>,
+    running: mpsc::Receiver<()>,
 }
 
 impl Embedded {
@@ -53,19 +54,18 @@ impl Embedded {
             users::declared(&node.registry, of_node, declared_users, Unknown::LeftOut).map_err(|error| error.to_string())?;
         node.users = Mutex::new(Arc::new(users::or_of_file(users, of_node, declared_users)?));
         let node = Arc::new(node);
-        let (started, running) = mpsc::channel();
+        let (ends, running) = mpsc::channel();
         let (own, cpus) = (node.clone(), cpus.of_embedded());
-        let body = move || {
+        let (_ends_by_itself, wake) = Thread::start("sentinel".to_owned(), None, move |ready| {
+            let (_ends, mut ready) = (ends, Some(ready));
             let peers = PeersThread { messages, sentinel: Some(sentinel), bus: None };
-            let tell = |wake| drop(started.send(wake));
-            match run_cores(&own, features, entrances, orders, peers, cpus, tell) {
-                Ok(()) => log::warning("The Sentinel in this process has ended."),
-                Err(why) => log::warning(&format!("The Sentinel in this process has ended: {why}")),
+            let tell = |wake| ready.take().map(|ready| ready.tell(wake)).ok_or_else(String::new);
+            let ran = run_cores(&own, features, entrances, orders, peers, cpus, tell);
+            if ready.is_some() {
+                return ran;
             }
-            Ok(())
-        };
-        start("sentinel".to_owned(), None, body)?;
-        let wake = running.recv().map_err(|_| "The Sentinel in this process did not start.".to_owned())?;
+            exit_on_error(ran).inspect(|()| log::warning("The Sentinel in this process has ended."))
+        })?;
         Ok(Embedded { node, wake, running })
     }
 

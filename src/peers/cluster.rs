@@ -2,9 +2,9 @@
 //!
 //! [`Cluster`] decides; this carries out its outputs. The executor's tick drives it, as it drives replication.
 
-use super::Peers;
 use super::sentinel::act;
 use super::transport::{Ends, Transport, ip_of};
+use super::{Asking, Peers};
 use crate::cluster::departure::Exported;
 use crate::cluster::node::CorePorts;
 use crate::cluster::requests::Question;
@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::config::rewrite::replace_file;
 use crate::config::structures::{PrimaryAddress, os_reason};
 use crate::exchange::coordinator::ToCore;
-use crate::exchange::peers::{ClusterQuestion, ToPeers};
+use crate::exchange::peers::ClusterQuestion;
 use crate::exchange::phase::Phase;
 use crate::observe::log;
 use crate::system::process;
@@ -110,6 +110,11 @@ impl Member {
         self.machine.primary_address().map(|address| PrimaryAddress { host: address.host, port: address.port })
     }
 
+    /// Whether the cores are still dropping the keys that the node had as a replica.
+    pub fn is_changing(&self) -> bool {
+        self.is_dropping_all
+    }
+
     pub fn map(&mut self) -> Arc<SlotMap> {
         self.machine.new_map()
     }
@@ -170,7 +175,7 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    pub(super) fn ask_cluster(&mut self, question: &ClusterQuestion, core: usize, operation: (u32, u32)) {
+    pub(super) fn ask_cluster(&mut self, question: &ClusterQuestion, asking: Asking) {
         self.stream_on();
         let ClusterQuestion { request, args, resp3, known } = question;
         let question = Question { args: args.args(), known };
@@ -182,7 +187,7 @@ impl<T: Transport> Peers<T> {
                 reply.error(&error);
             }
         });
-        self.to_cores.tell(core, ToCore::Published { operation, reply: Some(bytes) });
+        self.reply(asking, bytes);
     }
 
     pub(super) fn exported(&mut self, exported: Exported) {
@@ -219,6 +224,7 @@ impl<T: Transport> Peers<T> {
     pub(super) fn all_keys_dropped(&mut self) {
         self.cluster.iter_mut().for_each(|member| member.is_dropping_all = false);
         self.switched_for_cluster();
+        self.answer_if_settled();
     }
 
     pub(super) fn fail_imports(&mut self, why: &str) {
@@ -282,7 +288,7 @@ impl<T: Transport> Peers<T> {
     fn close_replaced_files(&mut self) {
         let Some(member) = self.cluster.as_mut().filter(|member| !member.file.replaced.is_empty()) else { return };
         let files = std::mem::take(&mut member.file.replaced);
-        self.node.replication.tell(ToPeers::Aside(Box::new(move || drop(files))));
+        self.node.worker.discard(files);
     }
 
     /// Publishes a new map to the cores. A map that makes the node a primary is held back until the shards accept writes, and

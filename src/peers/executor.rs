@@ -1,8 +1,8 @@
 //! The thread that runs [`Peers`] in the node, or a Sentinel's [`Driver`]: a glommio executor, which hands it the messages of the queue, the time, and
 //! what its sockets read.
 //!
-//! In a node with data, the thread creates the executor when the first message arrives, so a node without replication spends
-//! neither rings nor memory on it.
+//! The executor, its rings and its descriptors are obtained when the node starts. In a node with data it runs from the first message
+//! on, so a node without replication spends no time on it.
 
 use super::Peers;
 use super::cluster::Member;
@@ -11,11 +11,11 @@ use super::sockets::{self, Bell, Sockets};
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
 use crate::exchange::peers::ToPeers;
-use crate::observe::{clock, memory};
+use crate::observe::{clock, log, memory};
 use crate::persistence::disk::Disk;
 use crate::replication::history::ReplId;
 use crate::sentinel::Sentinel;
-use crate::system::{process, scheduling};
+use crate::system::{limits, process};
 use crossbeam_channel::Receiver;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, timer};
 use kvshard::random::Random;
@@ -24,8 +24,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{io, panic, thread};
 
 /// How often [`Peers::tick`] is called.
 const TICK: Duration = Duration::from_millis(100);
@@ -48,9 +48,34 @@ pub fn new_id() -> ReplId {
     ReplId::from_random(bytes)
 }
 
-fn new_executor() -> Result<LocalExecutor, String> {
-    let executor = LocalExecutorBuilder::new(Placement::Unbound).name("kvcore-peers").io_memory(IO_BYTES).make();
-    executor.map_err(|error| format!("Connections to other nodes can't be served: {error}"))
+/// All that the thread needs of the system. To be made on that thread.
+pub struct Executor {
+    executor: LocalExecutor,
+    /// The socket by which other threads wake this one.
+    bell: UnixStream,
+}
+
+impl Executor {
+    /// An error gives the cause and the remedy.
+    pub fn new(node: &Node) -> Result<Executor, String> {
+        // glommio panics if it cannot start its helper thread.
+        let report = panic::take_hook();
+        panic::set_hook(Box::new(|panic| {
+            log::warning(&format!("Can't start glommio's executor: {}\n{panic}", limits::explain(&io::Error::last_os_error())));
+            std::process::exit(1);
+        }));
+        let executor = LocalExecutorBuilder::new(Placement::Unbound).name("kvcore-peers").io_memory(IO_BYTES).make();
+        panic::set_hook(report);
+        let executor = executor.map_err(|error| match io::Error::from(error) {
+            error if error.raw_os_error().is_some() => limits::explain(&error),
+            // Its own check of RLIMIT_MEMLOCK gives no error number.
+            error => limits::lack_of_locked_memory().unwrap_or_else(|| error.to_string()),
+        });
+        let pair = UnixStream::pair().and_then(|(rings, hears)| rings.set_nonblocking(true).map(|()| (rings, hears)));
+        let (executor, (rings, bell)) = (executor?, pair.map_err(|error| limits::explain(&error))?);
+        node.replication.mailbox().set_bell(rings);
+        Ok(Executor { executor, bell })
+    }
 }
 
 /// The additional state of a node in a cluster.
@@ -61,7 +86,13 @@ pub struct Bus {
 }
 
 /// Runs until [`ToPeers::Exit`] arrives at shutdown. `bus`: `None` unless the node is in a cluster.
-pub fn run(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCores, bus: Option<Bus>) -> Result<(), String> {
+pub fn run(
+    Executor { executor, bell }: Executor,
+    node: Arc<Node>,
+    messages: Receiver<ToPeers>,
+    to_cores: ToCores,
+    bus: Option<Bus>,
+) -> Result<(), String> {
     // A node of a cluster has others to talk to from the start.
     let first = match &bus {
         Some(_) => None,
@@ -71,7 +102,7 @@ pub fn run(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCores, bus:
         },
     };
     let (member, listeners) = bus.map(|bus| (bus.member, bus.listeners)).unzip();
-    new_executor()?.run(async move {
+    executor.run(async move {
         let peers = Rc::new_cyclic(|peers: &Weak<RefCell<Peers<Sockets>>>| {
             let sockets = Sockets::new(node.clone(), peers.clone());
             listeners.into_iter().flatten().for_each(|listener| sockets.accept(listener));
@@ -86,13 +117,19 @@ pub fn run(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCores, bus:
         };
         glommio::spawn_local(tick).detach();
         let take = |message| peers.borrow_mut().take(clock::wall_ms(), message);
-        serve(&node, first, &messages, take, || peers.borrow_mut().stream_on()).await
+        serve(&node, bell, first, &messages, take, || peers.borrow_mut().stream_on()).await
     })
 }
 
 /// Like [`run`], for a Sentinel.
-pub fn run_sentinel(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCores, machine: Sentinel) -> Result<(), String> {
-    new_executor()?.run(async move {
+pub fn run_sentinel(
+    Executor { executor, bell }: Executor,
+    node: Arc<Node>,
+    messages: Receiver<ToPeers>,
+    to_cores: ToCores,
+    machine: Sentinel,
+) -> Result<(), String> {
+    executor.run(async move {
         let driver = Rc::new_cyclic(|driver: &Weak<RefCell<Driver<Sockets>>>| {
             let sockets = Sockets::new(node.clone(), driver.clone());
             RefCell::new(Driver::new(clock::wall_ms(), node.clone(), to_cores, machine, sockets))
@@ -108,7 +145,7 @@ pub fn run_sentinel(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCo
         };
         glommio::spawn_local(tick).detach();
         let take = |message| driver.borrow_mut().take(clock::wall_ms(), message);
-        serve(&node, None, &messages, take, || {}).await
+        serve(&node, bell, None, &messages, take, || {}).await
     })
 }
 
@@ -116,6 +153,7 @@ pub fn run_sentinel(node: Arc<Node>, messages: Receiver<ToPeers>, to_cores: ToCo
 /// DEBUG SLEEP.
 async fn serve(
     node: &Arc<Node>,
+    bell: UnixStream,
     mut first: Option<ToPeers>,
     messages: &Receiver<ToPeers>,
     take: impl Fn(ToPeers),
@@ -123,10 +161,7 @@ async fn serve(
 ) -> Result<(), String> {
     memory::free_in_slices();
     let mailbox = node.replication.mailbox();
-    let (rings, hears) = UnixStream::pair().map_err(|error| format!("no pair of sockets: {error}"))?;
-    rings.set_nonblocking(true).map_err(|error| format!("a socket that does not block: {error}"))?;
-    mailbox.set_bell(rings);
-    let mut bell = Bell::new(hears);
+    let mut bell = Bell::new(bell);
     loop {
         let mut count = 0;
         for message in first.take().into_iter().chain(messages.try_iter()) {
@@ -134,13 +169,6 @@ async fn serve(
             match message {
                 ToPeers::Exit => return Ok(()),
                 ToPeers::Sleep(pause) => thread::sleep(pause),
-                ToPeers::Aside(work) => {
-                    let work = || {
-                        memory::free_in_slices();
-                        scheduling::preempted(work);
-                    };
-                    glommio::spawn_local(async { glommio::executor().spawn_blocking(work).await }).detach();
-                }
                 ToPeers::Connect { to, core, socket } => sockets::connect_for(node.clone(), to, core, socket),
                 message => take(message),
             }

@@ -2,13 +2,12 @@
 //! coordinator, and pending REPLICAOF commands. [`Replicator`](crate::replication::replicator::Replicator) decides; this module
 //! carries out its outputs.
 
-use super::Peers;
 use super::transport::{Ends, Post, Transport};
+use super::{Asking, Peers};
 use crate::acl::User;
 use crate::config::structures::PrimaryAddress;
 use crate::config::values::DisklessLoad;
 use crate::core::shared::Node;
-use crate::exchange::Asker;
 use crate::exchange::coordinator::{LoadTo, Order, Received, ReplicaLoad, ToCore};
 use crate::exchange::durability::Mark;
 use crate::exchange::peers::PeerConnection;
@@ -16,6 +15,7 @@ use crate::observe::{log, supervisor};
 use crate::replication::failover::Ask;
 use crate::replication::history::Standing;
 use crate::replication::link::{self, Address, HistoryChange, Input, Output};
+use crate::replication::replicator::ALREADY_CONNECTED;
 use crossbeam_channel::{Sender, unbounded};
 use kvshard::codec::rdb::file::{Checksum, Event, FileReader};
 use kvshard::keyspace::ClientId;
@@ -53,8 +53,8 @@ pub(super) struct Following {
 struct ReplicaOf {
     /// `None`: NO ONE.
     primary: Option<PrimaryAddress>,
-    /// `None`: the command was in a transaction, which is answered already.
-    asker: Option<Asker>,
+    /// `None`: the order is the cluster's, or the command stands in a transaction and is answered already.
+    asker: Option<Asking>,
 }
 
 /// Where the data set that comes from the primary goes.
@@ -112,13 +112,33 @@ impl<T: Transport> Peers<T> {
         self.settle();
     }
 
-    pub(super) fn replica_of(&mut self, primary: Option<PrimaryAddress>, asker: Option<Asker>) {
+    pub(super) fn replica_of(&mut self, primary: Option<PrimaryAddress>, asker: Option<Asking>) {
+        if let (Err(error), Some(asker)) = (self.order_replica_of(primary, asker), asker) {
+            self.reply(asker, error);
+        }
+    }
+
+    /// Answers a REPLICAOF before it takes effect. INFO and CONFIG REWRITE, which Sentinel sends in the same transaction, have the
+    /// new primary at once.
+    pub(super) fn replica_of_in_exec(&mut self, primary: Option<PrimaryAddress>, asker: Asking) {
+        let is_same = self.following.orders.is_empty()
+            && primary.clone().is_some_and(|primary| self.machine.endpoint().link().primary() == Some(&address(primary)));
+        let reply = self.order_replica_of(primary.clone(), None).map(|()| {
+            self.node.set_replicaof(primary);
+            if is_same { ALREADY_CONNECTED } else { "+OK\r\n" }.into()
+        });
+        self.reply(asker, reply.unwrap_or_else(|error| error));
+    }
+
+    /// An error is the reply for the client.
+    fn order_replica_of(&mut self, primary: Option<PrimaryAddress>, asker: Option<Asking>) -> Result<(), Vec<u8>> {
         self.following.orders.push_back(ReplicaOf { primary: primary.clone(), asker });
-        if let Err(text) = self.machine.replica_of(self.now, primary.map(address), &mut self.outputs) {
+        let ordered = self.machine.replica_of(self.now, primary.map(address), &mut self.outputs);
+        if ordered.is_err() {
             self.following.orders.pop_back();
-            self.answer(asker, format!("-ERR {text}\r\n").as_bytes());
         }
         self.settle();
+        ordered.map_err(|text| format!("-ERR {text}\r\n").into_bytes())
     }
 
     /// The oldest REPLICAOF has taken effect.
@@ -128,7 +148,7 @@ impl<T: Transport> Peers<T> {
             self.following.is_ordered = !self.machine.endpoint().link().is_up();
             // First, so that a client that has the answer finds the new role in INFO.
             self.publish();
-            self.answer(order.asker, reply.as_bytes());
+            order.asker.into_iter().for_each(|asker| self.reply(asker, reply.into()));
         }
     }
 
@@ -139,14 +159,11 @@ impl<T: Transport> Peers<T> {
     }
 
     /// FAILOVER.
-    pub(super) fn fail_over(&mut self, ask: Ask, asker: Option<Asker>) {
+    pub(super) fn fail_over(&mut self, ask: Ask, asker: Asking) {
         self.stream_on();
         let answer = self.machine.fail_over(self.now, ask, &mut self.outputs);
         self.settle();
-        match answer {
-            Ok(()) => self.answer(asker, b"+OK\r\n"),
-            Err(text) => self.answer(asker, format!("-ERR {text}\r\n").as_bytes()),
-        }
+        self.reply(asker, answer.map_or_else(|text| format!("-ERR {text}\r\n").into_bytes(), |()| b"+OK\r\n".to_vec()));
     }
 
     pub(super) fn pause_writes(&mut self) {
@@ -171,8 +188,12 @@ impl<T: Transport> Peers<T> {
     pub(super) fn switched(&mut self) {
         self.stream_on();
         self.machine.switched(self.now, self.node.replication.mode(), &mut self.outputs);
+        // These wait for the cluster's new slot map too.
+        let awaiting_role = std::mem::take(&mut self.awaiting_role);
         self.settle();
         self.switched_for_cluster();
+        self.awaiting_role = awaiting_role;
+        self.answer_if_settled();
     }
 
     // ---- the connection ----

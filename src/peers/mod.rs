@@ -29,7 +29,7 @@ use crate::config::Config;
 use crate::core::shared::Node;
 use crate::exchange::Asker;
 use crate::exchange::coordinator::{ToCore, ToCores};
-use crate::exchange::peers::{PeerConnection, ToPeers};
+use crate::exchange::peers::{PeerConnection, Question, ToPeers};
 use crate::persistence::disk::FileLayer;
 use crate::replication::applying::Part;
 use crate::replication::endpoint::Endpoint;
@@ -75,6 +75,16 @@ pub struct Peers<T> {
     /// `None`: the node is not in a cluster.
     cluster: Option<Member>,
     migrations: Migrations,
+    /// Operations that have asked [`Question::Settled`].
+    awaiting_role: Vec<Asking>,
+}
+
+/// A core's operation that waits for the answer to a [`Question`].
+#[derive(Clone, Copy)]
+struct Asking {
+    core: usize,
+    /// The operation's index and generation.
+    operation: (u32, u32),
 }
 
 impl<T: Transport> Peers<T> {
@@ -112,6 +122,7 @@ impl<T: Transport> Peers<T> {
             following,
             cluster,
             migrations: Migrations::default(),
+            awaiting_role: Vec::new(),
         }
     }
 
@@ -186,8 +197,6 @@ impl<T: Transport> Peers<T> {
             ToPeers::WritesPaused(number) => self.writes_paused(number),
             ToPeers::Ending { until_ms, is_paused } => self.ending(until_ms, is_paused),
             ToPeers::EndWait { claimed, answers } => self.end_wait(&claimed, answers),
-            ToPeers::ReplicaOf { primary, asker } => self.replica_of(primary, asker),
-            ToPeers::Failover { ask, asker } => self.fail_over(ask, asker),
             ToPeers::Restore(stored) => self.restore(stored),
             ToPeers::Started { stored } => self.started(stored),
             ToPeers::Switched => self.switched(),
@@ -206,7 +215,7 @@ impl<T: Transport> Peers<T> {
             ToPeers::Hello { message, own_address } => self.holder.hear(self.node.steady_ms(), &message, &own_address),
             ToPeers::ResetCounts => self.machine.endpoint_mut().primary_mut().counts = Counts::default(),
             ToPeers::Adopt(departed) => self.adopt(*departed),
-            ToPeers::AskCluster { question, core, operation } => self.ask_cluster(&question, core, operation),
+            ToPeers::Ask { question, core, operation } => self.ask(*question, Asking { core, operation }),
             ToPeers::Migrate { transfer, core, operation } => {
                 let new_id = || self.node.new_client_id();
                 self.migrations.begin(self.now, *transfer, (core, operation), new_id);
@@ -217,11 +226,33 @@ impl<T: Transport> Peers<T> {
             ToPeers::SlotsWithKeys(slots) => self.slots_with_keys(slots),
             ToPeers::AllKeysDropped => self.all_keys_dropped(),
             ToPeers::FailImports(why) => self.fail_imports(why),
-            // Only the executor has sockets to hand out. `Aside` arrives here only in simulated nodes, which have no other thread
-            // to run it.
+            // Only the executor has sockets to hand out.
             ToPeers::Connect { .. } => {}
-            ToPeers::Aside(work) => work(),
             ToPeers::Durable | ToPeers::Sleep(_) | ToPeers::Exit | ToPeers::AskSentinel { .. } => {}
+        }
+    }
+
+    fn ask(&mut self, question: Question, asking: Asking) {
+        match question {
+            Question::ReplicaOf { primary, in_exec: false } => self.replica_of(primary, Some(asking)),
+            Question::ReplicaOf { primary, in_exec: true } => self.replica_of_in_exec(primary, asking),
+            Question::Failover(ask) => self.fail_over(ask, asking),
+            Question::Cluster(question) => self.ask_cluster(&question, asking),
+            Question::Settled => {
+                self.awaiting_role.push(asking);
+                self.settle();
+            }
+        }
+    }
+
+    fn reply(&self, Asking { core, operation }: Asking, reply: Vec<u8>) {
+        self.to_cores.tell(core, ToCore::Published { operation, reply: Some(reply) });
+    }
+
+    /// Answers [`Question::Settled`], if no role change is pending.
+    fn answer_if_settled(&mut self) {
+        if !self.machine.is_changing() && !self.cluster.as_ref().is_some_and(Member::is_changing) {
+            std::mem::take(&mut self.awaiting_role).into_iter().for_each(|asking| self.reply(asking, Vec::new()));
         }
     }
 
@@ -232,6 +263,7 @@ impl<T: Transport> Peers<T> {
         self.perform();
         self.answer_waits();
         self.publish();
+        self.answer_if_settled();
     }
 
     fn publish(&self) {

@@ -13,6 +13,7 @@ use crate::exchange::coordinator::{ToCore, ToCores};
 use crate::exchange::peers::ToPeers;
 use crate::observe::log::{self, Level};
 use crate::replication::backlog::Chunk;
+use crate::resolver;
 use crate::sentinel::context::Outside;
 use crate::sentinel::scripts::Ending;
 use crate::sentinel::{Action, Answer, Output, Request, Sentinel};
@@ -21,7 +22,7 @@ use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::{Error, Reply};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ExitStatus};
@@ -39,9 +40,9 @@ pub fn configured(now: i64, config: &Config, lines: &[Declaration]) -> Result<Se
     Ok(sentinel)
 }
 
-/// Resolves a host name, blocking as redis-sentinel does. Used only with `resolve-hostnames`.
+/// Resolves a host name. Used only with `resolve-hostnames`.
 fn resolve(host: &str) -> Option<IpAddr> {
-    (host, 0).to_socket_addrs().ok()?.next().map(|address| address.ip())
+    resolver::resolve_soon(host).ok()?.first().copied()
 }
 
 fn is_executable(path: &str) -> bool {

@@ -7,6 +7,7 @@ use crate::core::shared::Node;
 use crate::exchange::peers::ToPeers;
 use crate::observe::clock;
 use crate::replication::link::Address;
+use crate::resolver;
 use crate::system::scheduling;
 use crate::wait;
 use futures_lite::{AsyncReadExt, AsyncWriteExt, future, io};
@@ -17,7 +18,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fs::File;
-use std::net::{IpAddr, Shutdown, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
@@ -253,10 +254,29 @@ async fn connect_to(Address { host, port }: Address, config: &Config) -> io::Res
 }
 
 async fn resolve(host: String, port: u16) -> io::Result<Vec<SocketAddr>> {
-    match host.parse::<IpAddr>() {
-        Ok(ip) => Ok(vec![SocketAddr::new(ip, port)]),
-        // Names may take seconds to be resolved.
-        Err(_) => Ok(glommio::executor().spawn_blocking(move || (host.as_str(), port).to_socket_addrs()).await?.collect()),
+    if let Ok(ip) = host.parse::<IpAddr>() {
+        return Ok(vec![SocketAddr::new(ip, port)]);
+    }
+    let (answer, mut backoff) = (resolver::resolve(&host), Backoff::default());
+    loop {
+        match answer.try_recv() {
+            Ok(found) => return Ok(found.map_err(io::Error::other)?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()),
+            Err(_) => backoff.sleep().await,
+        }
+    }
+}
+
+/// Pauses between the polls for something that the executor cannot wait for. They grow with the time waited.
+#[derive(Default)]
+struct Backoff {
+    waited: Duration,
+}
+
+impl Backoff {
+    async fn sleep(&mut self) {
+        let pause = Duration::from_millis(1) + self.waited / 4;
+        timer::sleep(pause).await;
+        self.waited += pause;
     }
 }
 
@@ -273,22 +293,20 @@ async fn connect_from(source: &str, addresses: &[SocketAddr], patience: Duration
     Err(failure)
 }
 
-/// Binds a socket and connects it, which glommio does not offer. Polls instead of blocking: there is one thread for blocking
-/// work, and a host that does not answer would keep it from all other connections.
+/// Binds a socket and connects it, which glommio does not offer. Polls instead of blocking, as the host may not answer.
 async fn connect_bound(own: SocketAddr, to: SocketAddr, patience: Duration) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(to), Type::STREAM.nonblocking(), None)?;
     socket.bind(&own.into())?;
     socket
         .connect(&to.into())
         .or_else(|error| if error.raw_os_error() == Some(libc::EINPROGRESS) { Ok(()) } else { Err(error) })?;
-    let mut waited = Duration::ZERO;
+    let mut backoff = Backoff::default();
     while socket.peer_addr().is_err() {
-        if let Some(error) = socket.take_error()?.or_else(|| (waited > patience).then(|| io::ErrorKind::TimedOut.into())) {
+        if let Some(error) = socket.take_error()?.or_else(|| (backoff.waited > patience).then(|| io::ErrorKind::TimedOut.into()))
+        {
             return Err(error);
         }
-        let pause = Duration::from_millis(1) + waited / 4;
-        timer::sleep(pause).await;
-        waited += pause;
+        backoff.sleep().await;
     }
     socket.set_nonblocking(false)?;
     Ok(socket)

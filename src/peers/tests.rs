@@ -159,7 +159,7 @@ fn replicas_attach_are_fed_and_acknowledge() {
 fn a_follower_hands_the_stream_to_the_first_core() {
     let mut script = Script::new();
     let primary = Some(PrimaryAddress { host: "10.0.0.1".to_owned(), port: 6379 });
-    script.take(ToPeers::ReplicaOf { primary, asker: None });
+    script.peers.replica_of(primary, None);
     assert!(script.peers.transport.connections.is_empty(), "the shards do not know yet");
     script.switch();
     let (connection, address) = script.peers.transport.connections.pop().expect("a connection is wanted");

@@ -113,6 +113,8 @@ pub enum SetupError {
     },
     /// The list of features to switch off contains an unknown name.
     UnknownFeature(String),
+    /// The thread that examines the kernel cannot be started.
+    NoThread(io::Error),
     Other(io::Error),
 }
 
@@ -149,6 +151,11 @@ impl fmt::Display for SetupError {
                 write!(f, "there is no io_uring feature '{name}'; known are {ALL}")?;
                 ROWS.iter().try_for_each(|row| write!(f, ", {}", row.name))
             }
+            Self::NoThread(error) => write!(
+                f,
+                "no thread can be started ({error}): raise the limit on threads (`ulimit -u`, TasksMax in the systemd unit, or the \
+                 container's limit on pids)"
+            ),
             Self::Other(error) if error.raw_os_error() == Some(libc::EMFILE) => write!(
                 f,
                 "no descriptor left for an io_uring: raise the limit on open files (`ulimit -n`, or LimitNOFILE in the systemd unit)"
@@ -195,7 +202,7 @@ impl Features {
         }
         // On a thread of its own: taking rings down later interrupts system calls of the thread that made them (EINTR).
         let prober = std::thread::Builder::new().name("probe".to_owned());
-        let probed = prober.spawn(move || Self::probe_here(allowed)).map_err(SetupError::Other)?.join();
+        let probed = prober.spawn(move || Self::probe_here(allowed)).map_err(SetupError::NoThread)?.join();
         probed.expect("probing does not panic")
     }
 

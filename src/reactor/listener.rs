@@ -6,10 +6,11 @@
 //! The sockets stay in blocking mode: io_uring waits for a blocking socket by itself, but hands the caller an EAGAIN
 //! for a non-blocking one.
 
+use crate::resolver;
 use std::fmt;
 use std::io;
 use std::mem::ManuallyDrop;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -196,11 +197,12 @@ fn resolve(address: &str, port: u16) -> Result<SocketAddr, BindFailure> {
         _ => {}
     }
     let v6 = address.contains(':');
-    let found = (address, port).to_socket_addrs().map_err(|error| {
-        let text = error.to_string();
-        let text = text.strip_prefix("failed to lookup address information: ").unwrap_or(&text);
-        BindFailure { errno: None, text: text.to_owned() }
-    })?;
+    // A zone, as in `fe80::1%eth0`, is part of a socket address only. Such an address needs no name server.
+    let found: Vec<SocketAddr> = match address.contains('%') || address.parse::<IpAddr>().is_ok() {
+        true => (address, port).to_socket_addrs().map(Iterator::collect).map_err(|error| error.to_string()),
+        false => resolver::resolve_soon(address).map(|ips| ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()),
+    }
+    .map_err(|text| BindFailure { errno: None, text })?;
     found
         .into_iter()
         .find(|found| found.is_ipv6() == v6)

@@ -20,6 +20,9 @@ use crate::protocol::Args;
 use kvshard::rope::Rope;
 use std::collections::VecDeque;
 
+/// The reply to a REPLICAOF that names the current primary.
+pub const ALREADY_CONNECTED: &str = "+OK Already connected to specified master\r\n";
+
 /// How the shards take part in replication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mode {
@@ -159,6 +162,11 @@ impl Replicator {
     /// current history.
     pub fn written(&self) -> Offset {
         self.written.min(self.endpoint.offset())
+    }
+
+    /// Whether a REPLICAOF has not taken effect yet, or the shards have yet to switch their mode.
+    pub fn is_changing(&self) -> bool {
+        !self.changes.is_empty() || self.ordered.is_some()
     }
 
     /// Whether more bytes of the primary may be received. A new connection's handshake waits until the shards have executed the
@@ -441,7 +449,7 @@ impl Replicator {
                 (Some(to), true) if self.endpoint.link().primary() == Some(&to) => {
                     let what = "REPLICAOF would result into synchronization with the master we are already connected with.";
                     notice(out, format!("{what} No operation performed."));
-                    self.changed("+OK Already connected to specified master\r\n", out);
+                    self.changed(ALREADY_CONNECTED, out);
                 }
                 (None, false) => self.changed("+OK\r\n", out),
                 (Some(to), true) => self.follow(now, to, out),

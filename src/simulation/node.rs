@@ -118,6 +118,8 @@ impl Life {
             let _dropped = crate::wait::receive(&passed);
             run_peers(of_node, &to_peers, to_all, &outside)
         }));
+        let (of_node, to_all) = (node.clone(), to_cores(inboxes.clone()));
+        threads.push(Thread::new(move || of_node.worker.run(&to_all, |job| job())));
         let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(inboxes), aof: None };
         let (mut disk, failure) = (SlowDisk { world: world.clone() }, Rc::new(RefCell::new(None)));
         let why = failure.clone();
@@ -206,6 +208,7 @@ impl Life {
             self.node.persistence.give_up.store(true, Ordering::Relaxed);
             let _ended = self.node.to_coordinator.send(Order::Exit);
             self.node.replication.tell(ToPeers::Exit);
+            self.node.worker.end();
         }
     }
 

@@ -1,6 +1,5 @@
-//! What a process does with the system around it: becoming a daemon, limits, signals, random numbers for ids.
+//! What a process does with the system around it: becoming a daemon, signals, random numbers for ids.
 
-use crate::config::Config;
 use crate::config::structures::ShutdownBySignal;
 use crate::config::values::Supervision;
 use crate::core::shared::{Node, ShutdownOptions};
@@ -8,14 +7,10 @@ use crate::observe::{log, supervisor};
 use std::env;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
-
-/// Descriptors kept back for files and the node itself, as Redis does.
-const RESERVED_DESCRIPTORS: u64 = 32;
 
 /// Detaches from the terminal. Must be called before any thread is started.
 pub fn daemonize() -> io::Result<()> {
@@ -89,50 +84,6 @@ pub fn disable_huge_pages() {
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
 }
 
-/// Raises the limit on descriptors for `maxclients`, or lowers `maxclients` to what the limit allows. An embedded Sentinel
-/// may have as many clients as the node.
-pub fn fit_limits(mut config: Config, cores: usize) -> Result<Config, String> {
-    let reserved = RESERVED_DESCRIPTORS + 8 * cores as u64;
-    let nodes = 1 + u64::from(config.embeds_sentinel());
-    let wanted = u64::from(config.maxclients) * nodes + reserved;
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a live value of the type the call fills.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } != 0 {
-        return Ok(config);
-    }
-    if limit.rlim_cur >= wanted {
-        return Ok(config);
-    }
-    let raised = libc::rlimit { rlim_cur: wanted.min(limit.rlim_max.max(wanted)), rlim_max: limit.rlim_max.max(wanted) };
-    // SAFETY: plain values are passed by a pointer to a live one.
-    let set = |limit: &libc::rlimit| unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, limit) } == 0;
-    if set(&raised) {
-        log::notice(&format!(
-            "Increased maximum number of open files to {wanted} (it was originally set to {}).",
-            limit.rlim_cur
-        ));
-        return Ok(config);
-    }
-    let most = libc::rlimit { rlim_cur: limit.rlim_max, rlim_max: limit.rlim_max };
-    let available = if set(&most) { limit.rlim_max } else { limit.rlim_cur };
-    if available >= wanted {
-        return Ok(config);
-    }
-    if available < reserved + nodes {
-        return Err(format!(
-            "Your current 'ulimit -n' of {available} is not enough for the server to start. Please increase your open file limit to at least {}. Exiting.",
-            reserved + nodes
-        ));
-    }
-    let clients = ((available - reserved) / nodes) as u32;
-    log::warning(&format!(
-        "You requested maxclients of {} requiring at least {wanted} max file descriptors. Current maximum open files is {available}. maxclients has been reduced to {clients} to compensate for low ulimit. If you need higher maxclients increase 'ulimit -n'.",
-        config.maxclients
-    ));
-    config.maxclients = clients;
-    Ok(config)
-}
-
 fn shutdown_signals() -> libc::sigset_t {
     // SAFETY: a signal set is plain bits; `sigemptyset` makes it valid before it is used.
     unsafe {
@@ -193,43 +144,42 @@ pub fn become_script(words: &[OsString]) -> io::Error {
     Command::new(program).args(arguments).exec()
 }
 
-/// Requests a graceful shutdown and wakes the cores on the first SIGTERM or SIGINT; exits immediately on a second SIGINT.
-pub fn watch_signals(node: Arc<Node>, wake_cores: impl Fn() + Send + 'static) {
-    let watch = move || {
-        let set = shutdown_signals();
-        loop {
-            let mut signal = 0;
-            // SAFETY: `set` is a valid signal set and `signal` a live integer.
-            if unsafe { libc::sigwait(&set, &mut signal) } != 0 {
-                return;
-            }
-            if node.shutdown.wanted().is_some() && signal == libc::SIGINT {
-                log::warning("You insist... exiting now.");
-                // The unfinished file of a save under way.
-                let _none = std::fs::remove_file(format!("temp-{}.rdb", std::process::id()));
-                std::process::exit(1);
-            }
-            let config = node.current_config();
-            let (name, how) = match signal {
-                libc::SIGINT => ("SIGINT", config.shutdown_on_sigint),
-                _ => ("SIGTERM", config.shutdown_on_sigterm),
-            };
-            log::warning(&format!("Received {name} scheduling shutdown..."));
-            let ShutdownBySignal { save, nosave: no_save, now, force } = how;
-            node.shutdown.want(ShutdownOptions { no_save, save, now, force }, None);
-            wake_cores();
+/// Requests a graceful shutdown and wakes the cores on the first SIGTERM or SIGINT; exits immediately on a second SIGINT. The
+/// body of a thread: it returns only if signals cannot be awaited.
+pub fn watch_signals(node: &Node, wake_cores: impl Fn()) -> Result<(), String> {
+    let set = shutdown_signals();
+    loop {
+        let mut signal = 0;
+        // SAFETY: `set` is a valid signal set and `signal` a live integer.
+        match unsafe { libc::sigwait(&set, &mut signal) } {
+            0 => {}
+            errno => return Err(io::Error::from_raw_os_error(errno).to_string()),
         }
-    };
-    // Without the thread the node runs, but does not react to SIGTERM and SIGINT.
-    if std::thread::Builder::new().name("signals".into()).spawn(watch).is_err() {
-        log::warning("Can't start the thread that waits for signals");
+        if node.shutdown.wanted().is_some() && signal == libc::SIGINT {
+            log::warning("You insist... exiting now.");
+            // The unfinished file of a save under way.
+            let _none = std::fs::remove_file(format!("temp-{}.rdb", std::process::id()));
+            std::process::exit(1);
+        }
+        let config = node.current_config();
+        let (name, how) = match signal {
+            libc::SIGINT => ("SIGINT", config.shutdown_on_sigint),
+            _ => ("SIGTERM", config.shutdown_on_sigterm),
+        };
+        log::warning(&format!("Received {name} scheduling shutdown..."));
+        let ShutdownBySignal { save, nosave: no_save, now, force } = how;
+        node.shutdown.want(ShutdownOptions { no_save, save, now, force }, None);
+        wake_cores();
     }
 }
 
+/// Needs no descriptor, so it works when all are in use.
 fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    let read = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut bytes));
-    read.expect("every Linux system has /dev/urandom");
+    // SAFETY: `bytes` is writable for `N` bytes.
+    while unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), N, 0) } != N as isize {
+        assert_eq!(io::Error::last_os_error().kind(), io::ErrorKind::Interrupted, "every supported kernel has getrandom");
+    }
     bytes
 }
 

@@ -10,6 +10,7 @@ mod cluster_extras;
 mod diskless;
 mod haproxy;
 mod hostile_peers;
+mod in_force;
 mod partition;
 mod replication;
 mod resharding;

@@ -7,4 +7,5 @@ mod applications;
 mod clients;
 mod directives;
 mod manual;
+mod resources;
 mod tidy;

@@ -18,7 +18,7 @@ const LAYERS: &[&[&str]] = &[
     &["exchange"],
     &["cluster", "replication", "sentinel"],
     &["acl", "persistence"],
-    &["protocol", "config", "observe", "wait"],
+    &["protocol", "config", "observe", "resolver", "wait"],
 ];
 
 /// Upward imports that are allowed, each with its reason.
@@ -94,6 +94,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/reactor/runtime.rs",
     "src/reactor/wake.rs",
     "src/simulation/threads.rs",
+    "src/system/limits.rs",
     "src/system/process.rs",
     "src/system/scheduling.rs",
 ];

@@ -181,6 +181,7 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         on: On::AllCores,
         needs: Needs::Nothing,
         outlives_client: false,
+        is_deferred: false,
         asks,
         own_part: OwnPart::AtOnce,
         job: Arc::new(find),

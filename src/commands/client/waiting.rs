@@ -93,7 +93,7 @@ pub static PAUSE: NodeCommand = Command {
 };
 
 /// A second pause can make the one in effect longer and stricter, never shorter or laxer.
-fn pause(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+fn pause(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let writes_only = match c.args.len() {
         3 => false,
         4 if c.args.is(3, "write") => true,
@@ -112,10 +112,8 @@ fn pause(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let stricter = pause.active(now) == Some(false);
     pause.writes_only.store(writes_only && !stricter, Ordering::SeqCst);
     pause.until_ms.fetch_max(until_ms, Ordering::SeqCst);
-    // A transaction cannot wait for commands that wait for it; and while data is being loaded, no command runs that the pause
-    // would have to wait for. During the last save it has to wait: SHUTDOWN ABORT lets the parked writes run.
-    let is_data_there = !c.core.node.persistence.phase().is_loading();
-    Ok(if is_data_there && !c.in_exec { Action::Pause } else { noticed_everywhere() })
+    r.ok();
+    Ok(Action::Deferred)
 }
 
 pub static UNPAUSE: NodeCommand = Command {

@@ -135,8 +135,9 @@ fn rewrite_whole_file(c: &mut Call<'_>, _args: Args<'_>, r: &mut Reply<'_>) -> R
 
 fn change_replication_id(c: &mut Call<'_>, _args: Args<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     log::warning("Changing replication IDs after receiving DEBUG change-repl-id");
-    c.core.node.replication.tell(ToPeers::ChangeId);
-    done(r)
+    c.core.tell_peers(ToPeers::ChangeId);
+    r.ok();
+    Ok(Action::Deferred)
 }
 
 /// Replies the argument as an error.

@@ -151,7 +151,8 @@ fn survey_all<'p>(node: &Node, place: &'p Place, entries: &[Entry]) -> Result<Ve
         Ok(surveyed)
     };
     let parts: Vec<Result<Vec<(usize, Surveyed<'p>)>, LoadError>> = std::thread::scope(|scope| {
-        let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
+        // If the system has no thread to spare, this one scans all files.
+        let others: Vec<_> = (1..threads).filter_map(|_| std::thread::Builder::new().spawn_scoped(scope, work).ok()).collect();
         let own = work();
         others.into_iter().map(|other| other.join().expect("reading does not panic")).chain([own]).collect()
     });

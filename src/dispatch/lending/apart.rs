@@ -107,8 +107,8 @@ impl Engine {
         let mut out = Vec::new();
         Reply::new(&mut out, false).ok();
         let alive = self.is_alive(caller);
-        let answered =
-            Answered { caller, was_blocked: false, reply: alive.then_some(out), served: Vec::new(), awaits_invalidations };
+        let (reply, served) = (alive.then_some(out), Vec::new());
+        let answered = Answered { caller, was_blocked: false, reply, served, awaits_invalidations, is_deferred: false };
         let undurable = self.if_logged(undurable, logged.is_some());
         let (confirm, answered) = self.commit(answered, &needs, logged.as_deref(), undurable);
         let mut own = None;

@@ -336,6 +336,8 @@ impl Engine {
             self.answer_released();
         }
         let block = &mut self.operations.spanning(id).expect("called for a live operation").block;
+        // A block without commands may bring a reply that was counted when it was written.
+        let is_counted = !block.out.is_empty();
         let refused = match standing {
             Standing::Run if broken => {
                 block.break_off(session.resp3);
@@ -349,11 +351,11 @@ impl Engine {
                 block.call_off(Some(&error), session.resp3)
             }
         };
-        if let Some(refused) = refused {
-            self.core.counters.commands[refused].rejected += 1;
+        refused.into_iter().for_each(|refused| self.core.counters.commands[refused].rejected += 1);
+        if !is_counted {
+            let block = &self.operations.spanning(id).expect("called for a live operation").block;
+            self.core.counters.replied(&block.out);
         }
-        let block = &self.operations.spanning(id).expect("called for a live operation").block;
-        self.core.counters.replied(&block.out);
         self.continue_block(id);
     }
 
@@ -536,7 +538,8 @@ impl Engine {
         let answers = alive && !waits && begins_anew.is_none() && (blocked_claim.is_none() || !block.out.is_empty());
         let reply = answers.then(|| std::mem::take(&mut block.out));
         let awaits_invalidations = answers && self.may_invalidate_caller(caller, &block, &needs);
-        let answered = Answered { caller, was_blocked: blocked_claim.is_some(), reply, served, awaits_invalidations };
+        let (was_blocked, is_deferred) = (blocked_claim.is_some(), block.is_deferred);
+        let answered = Answered { caller, was_blocked, reply, served, awaits_invalidations, is_deferred };
         let (confirm, answered) = self.commit(answered, &needs, logged.as_deref(), undurable);
         match std::mem::replace(&mut block.place, Workplace::Own) {
             Workplace::Shards(shards) => {

@@ -27,6 +27,8 @@ pub struct Block {
     /// MULTI/EXEC: replies are framed as one array, and no command blocks.
     pub is_exec: bool,
     pub out: Vec<u8>,
+    /// The reply must wait until the effect of one of the commands is in force: see [`deferred`](crate::dispatch::deferred).
+    pub is_deferred: bool,
     pub wait: Option<Wait>,
     /// The block's only command is a retry for a blocked client.
     pub has_waited: bool,
@@ -88,6 +90,7 @@ impl Block {
             next: 0,
             is_exec,
             out: Vec::new(),
+            is_deferred: false,
             wait: None,
             has_waited: false,
             unshown: None,

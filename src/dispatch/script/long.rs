@@ -224,6 +224,7 @@ impl Engine {
         self.show_held_messages(block.undurable);
         match begins_anew {
             Some(block) => self.begin_block_on_all(caller, block, None),
+            None if block.is_deferred => self.answer_when_in_force(caller, block.out),
             None => self.answer_caller(caller, false, block.out),
         }
     }

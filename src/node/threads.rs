@@ -1,0 +1,109 @@
+//! The threads of a node. Each obtains what it needs of the system before the node serves, so a limit that is too low ends the
+//! start. The node needs all of them: clients would wait forever for one that has died, so its death ends the process.
+
+use crate::observe::log;
+use crate::system::limits;
+use core_affinity::CoreId;
+use std::sync::mpsc;
+use std::thread::{self, JoinHandle};
+
+pub struct Thread(JoinHandle<Result<(), String>>);
+
+/// Lets a thread report that it has all that it needs, with a value for its starter.
+pub struct Ready<'a, T>(&'a mpsc::Sender<Result<T, String>>);
+
+impl<T> Ready<'_, T> {
+    pub fn tell(self, value: T) {
+        let _starter_gone = self.0.send(Ok(value));
+    }
+}
+
+impl Thread {
+    /// Starts a thread, pinned to `cpu` if that is given, and waits until `body` tells that it is ready. An error before that
+    /// is the result; a later one is returned by [`Thread::join`].
+    pub fn start<T: Send + 'static>(
+        name: String,
+        cpu: Option<CoreId>,
+        body: impl FnOnce(Ready<'_, T>) -> Result<(), String> + Send + 'static,
+    ) -> Result<(Thread, T), String> {
+        let (sender, ready) = mpsc::channel();
+        let pinned = move || {
+            let _guard = AbortOnPanic;
+            if let Some(cpu) = cpu {
+                core_affinity::set_for_current(cpu);
+            }
+            body(Ready(&sender)).inspect_err(|cause| drop(sender.send(Err(cause.clone()))))
+        };
+        let started = thread::Builder::new().name(name.clone()).spawn(pinned).map_err(|error| limits::explain(&error));
+        let ready = started.and_then(|handle| Ok((Thread(handle), ready.recv().map_err(|error| error.to_string())??)));
+        ready.map_err(|cause| format!("Can't start the thread {name}: {cause}"))
+    }
+
+    /// Starts a thread that needs nothing else, and whose failure ends the process.
+    pub fn start_plain(
+        name: String,
+        cpu: Option<CoreId>,
+        body: impl FnOnce() -> Result<(), String> + Send + 'static,
+    ) -> Result<Thread, String> {
+        let started = Thread::start(name, cpu, |ready| {
+            ready.tell(());
+            exit_on_error(body())
+        });
+        started.map(|(thread, ())| thread)
+    }
+
+    pub fn join(self) -> Result<(), String> {
+        self.0.join().expect("a panic ends the process")
+    }
+}
+
+/// Ends the process if the calling thread has failed. An orderly shutdown would need that thread.
+pub fn exit_on_error(result: Result<(), String>) -> Result<(), String> {
+    if let Err(cause) = result {
+        tell_failure(&cause);
+        std::process::exit(1);
+    }
+    Ok(())
+}
+
+fn tell_failure(cause: &str) {
+    log::warning(&format!("Fatal: the thread {} has failed: {cause}. Exiting.", thread::current().name().unwrap_or_default()));
+}
+
+/// Gives builds that unwind the behaviour of a release, which aborts.
+struct AbortOnPanic;
+
+impl Drop for AbortOnPanic {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            tell_failure("it has panicked");
+            std::process::abort();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    /// The test runs itself in a second process, in which the thread dies.
+    #[test]
+    fn a_thread_that_dies_ends_the_process() {
+        if let Ok(how) = std::env::var("KVCORE_THREAD_DIES") {
+            let body = move || if how == "panic" { panic!("on purpose") } else { Err(how) };
+            let _ = Thread::start_plain("unlucky".to_owned(), None, body).expect("a thread").0.join();
+            return;
+        }
+        for (how, cause) in [("panic", "it has panicked"), ("no luck", "no luck")] {
+            let output = Command::new(std::env::current_exe().expect("this program"))
+                .args(["--exact", "node::threads::tests::a_thread_that_dies_ends_the_process", "--nocapture"])
+                .env("KVCORE_THREAD_DIES", how)
+                .output()
+                .expect("a second process");
+            let printed = String::from_utf8_lossy(&output.stdout);
+            assert!(!output.status.success() && !printed.contains("test result"), "{printed}");
+            assert!(printed.contains(&format!("Fatal: the thread unlucky has failed: {cause}. Exiting.")), "{printed}");
+        }
+    }
+}

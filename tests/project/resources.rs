@@ -1,0 +1,184 @@
+//! A node gets all threads, rings and descriptors at its start or says what is missing, and a silent name server stalls nothing.
+
+use crate::harness::{Client, PATIENCE, Program, Random, Server, Value, free_port, kvcore_path, ok, wait_until};
+use std::fs::{self, File};
+use std::net::TcpStream;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+/// Where tests run as root, a node runs as this user plus its port: one without privileges, and without other threads.
+const USERS: u32 = 100_000;
+
+/// A node under limits, killed when this is dropped.
+struct Limited {
+    child: Child,
+    port: u16,
+}
+
+impl Drop for Limited {
+    fn drop(&mut self) {
+        let _ = (self.child.kill(), self.child.wait());
+    }
+}
+
+/// A folder with a copy of the program, which any user may run.
+fn folder() -> tempfile::TempDir {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("open to all");
+    fs::copy(kvcore_path(), dir.path().join("kvcore")).expect("a copy of the program");
+    dir
+}
+
+/// Starts a node with a limit in the form of `prlimit`. An error is the log of a node that has ended instead.
+fn start(dir: &Path, limit: &str) -> Result<Limited, String> {
+    let (port, log) = (free_port(), File::create(dir.join("out.log")).expect("a log file"));
+    let mut command = Command::new("prlimit");
+    command.args([limit, "./kvcore", "--cores", "2", "--bind", "127.0.0.1", "--save", "", "--port", &port.to_string()]);
+    command.current_dir(dir).stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log);
+    if fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0) {
+        command.uid(USERS + u32::from(port)).gid(USERS);
+    }
+    let mut node = Limited { child: command.spawn().expect("prlimit is installed"), port };
+    let log = || fs::read_to_string(dir.join("out.log")).expect("the log");
+    let mut status = None;
+    wait_until("it serves or ends", || {
+        status = node.child.try_wait().expect("the state of a child");
+        status.is_some() || log().contains("Ready to accept connections")
+    });
+    match status {
+        None => Ok(node),
+        Some(status) => Err(format!("{status}\n{}", log())),
+    }
+}
+
+/// Makes a list whose payload is too long for a core to decode, and returns the payload.
+fn huge_payload(client: &mut Client) -> Vec<u8> {
+    let mut random = Random::new(1);
+    let element = |_| (0..12).flat_map(|_| random.next().to_le_bytes()).collect();
+    let words: Vec<Vec<u8>> = [b"RPUSH".to_vec(), b"list".to_vec()].into_iter().chain((0..20_000).map(element)).collect();
+    client.command(&words);
+    client.run("DUMP list").bytes().to_vec()
+}
+
+/// Uses each of the node's threads, and ends the node.
+fn check_whole(mut node: Limited) {
+    let mut client = Client::connect(node.port).expect("a connection");
+    let payload = huge_payload(&mut client);
+    assert_eq!(client.command(&[&b"RESTORE"[..], b"copy", b"0", &payload]), Value::ok());
+    assert_eq!(client.run("WAIT 0 0"), Value::Integer(0));
+    ok(&mut client, &format!("REPLICAOF localhost {}", free_port()));
+    assert_eq!(client.info("replication", "role"), "slave");
+    ok(&mut client, "REPLICAOF NO ONE");
+    ok(&mut client, "SAVE");
+    assert!(Command::new("kill").arg(node.child.id().to_string()).status().is_ok_and(|status| status.success()));
+    wait_until("SIGTERM ends it", || node.child.try_wait().expect("the state of a child").is_some());
+}
+
+/// Raises a limit step by step. Below some value the start fails with the remedy; from there on everything works.
+fn sweep(limits: impl Iterator<Item = String>, remedy: &str) {
+    let dir = folder();
+    for (step, limit) in limits.enumerate() {
+        match start(dir.path(), &limit) {
+            Ok(node) if step > 0 => return check_whole(node),
+            Ok(_) => panic!("it starts with {limit}"),
+            Err(log) => assert!(log.starts_with("exit status: 1") && log.contains(remedy), "{limit}: {log}"),
+        }
+    }
+    panic!("it never starts");
+}
+
+#[test]
+fn too_little_locked_memory_ends_the_start() {
+    let limits = [0, 64, 256, 512, 1024, 2048, 4096, 8192].into_iter().map(|kb| format!("--memlock={}", kb << 10));
+    sweep(limits, "ulimit -l");
+}
+
+#[test]
+fn too_few_threads_end_the_start() {
+    sweep((1..40).chain([4000]).map(|threads| format!("--nproc={threads}")), "ulimit -u");
+}
+
+#[test]
+fn too_few_descriptors_end_the_start() {
+    sweep((8..100).map(|descriptors| format!("--nofile={descriptors}")), "ulimit -n");
+}
+
+#[test]
+fn a_soft_limit_is_raised() {
+    let dir = folder();
+    check_whole(start(dir.path(), "--memlock=65536:").expect("it starts"));
+}
+
+#[test]
+fn a_burst_of_connections_takes_nothing_that_the_node_needs() {
+    let dir = folder();
+    let node = start(dir.path(), "--nofile=128").expect("it starts");
+    let mut client = Client::connect(node.port).expect("a connection");
+    ok(&mut client, "SET a 1");
+    let burst: Vec<_> = (0..400).map(|_| TcpStream::connect(("127.0.0.1", node.port)).expect("a connection")).collect();
+    ok(&mut client, &format!("REPLICAOF 127.0.0.1 {}", free_port()));
+    ok(&mut client, "REPLICAOF NO ONE");
+    drop(burst);
+    wait_until("the burst is over", || client.info("clients", "connected_clients") == "1");
+    check_whole(node);
+}
+
+/// Builds a library whose `getaddrinfo` hangs for names that end in `.invalid` while the file `silent` exists beside it, and
+/// resolves them to the loopback address otherwise.
+fn mock_resolver(dir: &Path) -> String {
+    let source = r#"
+        #define _GNU_SOURCE
+        #include <dlfcn.h>
+        #include <string.h>
+        #include <unistd.h>
+        int getaddrinfo(const char *name, const char *service, const void *hints, void *result) {
+            int (*real)(const char *, const char *, const void *, void *) = dlsym(RTLD_NEXT, "getaddrinfo");
+            if (!name || !strstr(name, ".invalid")) return real(name, service, hints, result);
+            while (access(SILENT, F_OK) == 0) usleep(10000);
+            return real("127.0.0.1", service, hints, result);
+        }"#;
+    fs::write(dir.join("mock.c"), source).expect("a file");
+    let silent = format!("-DSILENT=\"{}\"", dir.join("silent").display());
+    let built =
+        Command::new("cc").args(["-shared", "-fPIC", "mock.c", "-o", "mock.so", "-ldl", &silent]).current_dir(dir).status();
+    assert!(built.is_ok_and(|status| status.success()), "cc builds the mock");
+    dir.join("mock.so").display().to_string()
+}
+
+#[test]
+fn a_silent_name_server_delays_only_the_connection_that_needs_it() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mock = mock_resolver(dir.path());
+    let server = Server::with_environment(Program::Kvcore { cores: 2 }, &[], &[("LD_PRELOAD", &mock)]);
+    let (target, mut client) = (Server::kvcore(1, &[]), server.client());
+    let payload = huge_payload(&mut client);
+    fs::write(dir.path().join("silent"), "").expect("a file");
+    for _ in 0..10 {
+        assert!(client.run(&format!("MIGRATE node.invalid {} list 0 20", target.port)).text().starts_with("IOERR"));
+    }
+    assert_eq!(client.command(&[&b"RESTORE"[..], b"copy", b"0", &payload]), Value::ok());
+    assert!(client.info("keyspace", "db0").starts_with("keys=2,"));
+    ok(&mut client, &format!("MIGRATE localhost {} copy 0 {}", target.port, PATIENCE.as_millis()));
+    assert!(client.run("CONFIG SET bind other.invalid").is_error());
+    ok(&mut client, &format!("REPLICAOF node.invalid {}", target.port));
+    fs::remove_file(dir.path().join("silent")).expect("it exists");
+    server.linked();
+}
+
+#[test]
+fn a_sentinel_answers_while_its_name_server_is_silent() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (mock, mut primary, file) = (mock_resolver(dir.path()), Server::kvcore(1, &[]), dir.path().join("sentinel.conf"));
+    let lines = format!("sentinel resolve-hostnames yes\nsentinel monitor m node.invalid {} 2\n", primary.port);
+    fs::write(&file, lines + "sentinel down-after-milliseconds m 500\n").expect("a file");
+    let arguments = [file.to_str().expect("text"), "--sentinel"];
+    let sentinel = Server::with_environment(Program::Kvcore { cores: 1 }, &arguments, &[("LD_PRELOAD", &mock)]);
+    let flags = || sentinel.client().run("SENTINEL MASTER m").field("flags").expect("a field").text();
+    wait_until("it is connected", || flags() == "master");
+    fs::write(dir.path().join("silent"), "").expect("a file");
+    primary.kill();
+    wait_until("it sees the failure", || flags().contains("s_down"));
+    assert_eq!(sentinel.client().info("sentinel", "sentinel_tilt"), "0");
+}
