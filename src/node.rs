@@ -465,6 +465,7 @@ fn run_cores(
     let to_wake = bells.clone();
     started(Box::new(move || to_wake.iter().for_each(Doorbell::ring_from_outside)))?;
     if !node.is_embedded() {
+        threads::check_spare(node.cores + 2)?;
         log::notice(&format!("Server initialized: {} cores, {} commands", node.cores, node.registry.len()));
     }
     let (_waits, _dropped) = (begin_coordinator.send(()), barrier.recv());

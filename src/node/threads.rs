@@ -57,6 +57,17 @@ impl Thread {
     }
 }
 
+/// Checks that `count` more threads can exist at once. The kernel starts one for a ring when it needs it for a file, and counts it
+/// against the process's limit.
+pub fn check_spare(count: usize) -> Result<(), String> {
+    let (keep, kept) = crossbeam_channel::bounded::<()>(0);
+    let started = thread::scope(|scope| {
+        let _keep = keep;
+        (0..count).try_for_each(|_| thread::Builder::new().spawn_scoped(scope, || kept.recv()).map(drop))
+    });
+    started.map_err(|error| format!("Can't leave the kernel {count} threads for file operations: {}", limits::explain(&error)))
+}
+
 /// Ends the process if the calling thread has failed. An orderly shutdown would need that thread.
 pub fn exit_on_error(result: Result<(), String>) -> Result<(), String> {
     if let Err(cause) = result {
