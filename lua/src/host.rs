@@ -19,7 +19,7 @@ const SLICE_INSTRUCTIONS: c_int = 10_000;
 const SLOW_SLICE_INSTRUCTIONS: c_int = 16;
 const LARGE_BYTES: usize = 256 << 10;
 /// Bytes of stack reserved for Lua library functions, which do not check the depth.
-const STACK_RESERVE_BYTES: usize = 512 << 10;
+const STACK_RESERVE_BYTES: usize = (512 << 10) * crate::FRAME_FACTOR;
 
 /// A compiled script or a library's function. Valid for the interpreter that has returned it, until that forgets the code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -16,7 +16,7 @@ use std::ffi::{c_int, c_void};
 use std::mem::ManuallyDrop;
 
 /// Address space for the interpreter's stack. Memory is used as far as the stack has ever been filled.
-const STACK_BYTES: usize = 4 << 20;
+const STACK_BYTES: usize = (4 << 20) * crate::FRAME_FACTOR;
 
 /// A garbage collection step runs after this many scripts, as in Redis.
 const GC_PERIOD: u32 = 50;

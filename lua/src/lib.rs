@@ -35,3 +35,6 @@ pub use host::{Callable, Log, Step};
 pub use interpreter::{Digest, Interpreter, Start, digest_of_hex};
 pub use redis::tell_version;
 pub use shebang::{ScriptFlags, Shebang};
+
+/// How many times larger stack frames may be than in an ordinary build. AddressSanitizer puts a guard around each local variable.
+const FRAME_FACTOR: usize = if cfg!(feature = "sanitizer") { 4 } else { 1 };
