@@ -112,7 +112,7 @@ impl Backlog {
     }
 
     /// Memory in use, bytes.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "fuzz"))]
     pub fn heap_bytes(&self) -> usize {
         self.blocks.iter().map(|block| block.bytes.capacity() + size_of::<Block>()).sum()
     }
