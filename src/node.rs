@@ -26,7 +26,7 @@ use crate::core::slot_use::SlotUses;
 use crate::core::spare::SpareBuffers;
 use crate::core::{Core, KeyspaceFacts};
 use crate::dispatch::Engine;
-use crate::dispatch::mesh::{Doorbell, Mesh, meshes};
+use crate::dispatch::mesh::{Mailbox, Mesh};
 use crate::exchange::coordinator::{Order, ToCore, ToCores};
 use crate::exchange::functions::NewestFunctions;
 use crate::exchange::peers::ToPeers;
@@ -42,6 +42,7 @@ use crate::peers;
 use crate::peers::cluster::Member;
 use crate::peers::executor::{Bus, Executor};
 use crate::reactor::disk::RingDisk;
+use crate::reactor::idle::IdleEngines;
 use crate::reactor::listener::{self, ListenError, ListenOptions, Listener};
 use crate::reactor::listening::Listening;
 use crate::reactor::runtime::{Entrance, Runtime};
@@ -335,7 +336,8 @@ pub fn new_node(
         run_id: process::random_hex(40),
         started: Moment::now(),
         next_client_id: AtomicU64::new(1),
-        next_ticket: AtomicU64::new(1),
+        long_scripts: AtomicUsize::new(0),
+        spanning_waiters: AtomicUsize::new(0),
         next_log_ids: Default::default(),
         hot_keys_cpu: Mutex::default(),
         per_core: (0..cores).map(|_| PerCore::default()).collect(),
@@ -363,6 +365,7 @@ pub fn new_node(
 /// The resources that a core's thread receives after it has created its ring.
 struct Assignment {
     mesh: Mesh,
+    idle: IdleEngines,
     entrances: Vec<Entrance>,
 }
 
@@ -382,9 +385,9 @@ impl CoreThread {
         let CoreThread { id, node, features, hasher, seed, inbox, assigned } = self;
         let ring = Ring::new(&features).map_err(|error| error.to_string())?;
         ready.tell(ring.wake_handle());
-        let Ok(Assignment { mesh, entrances }) = assigned.recv() else { return Ok(()) };
+        let Ok(Assignment { mesh, idle, entrances }) = assigned.recv() else { return Ok(()) };
         let engine = Engine::new(new_core(id, &node, hasher, seed, inbox), mesh);
-        let ran = Runtime::new(ring, engine, entrances).run();
+        let ran = Runtime::new(ring, engine, idle, entrances).run();
         node.shutdown.request();
         ran.map_err(|error| format!("core {id}: {error}"))
     }
@@ -436,7 +439,7 @@ fn run_cores(
 ) -> Result<(), String> {
     let seeds = process::random_words();
     let hasher = KeyHasher::new(seeds, node.partition);
-    let (mut threads, mut assignments, mut inboxes, mut bells) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut threads, mut assignments, mut inboxes, mut mailboxes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for id in 0..node.cores {
         let (assign, assigned) = mpsc::channel::<Assignment>();
         let (to_core, inbox) = crossbeam_channel::unbounded();
@@ -445,16 +448,16 @@ fn run_cores(
         threads.push(thread);
         assignments.push(assign);
         inboxes.push(to_core);
-        bells.push(Doorbell::new(wake));
+        mailboxes.push(Mailbox::new(wake));
     }
-    let bells = Arc::new(bells);
+    let (mailboxes, idle): (Arc<[Mailbox]>, _) = (mailboxes.into(), IdleEngines::new(node.cores));
     node.startup_memory.store(memory::used(), Ordering::Relaxed);
     if let Some(sentinel) = &peers.sentinel {
         // A client may ask before the Sentinel's thread has published anything.
         *node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner) = sentinel.info(clock::wall_ms());
     }
     let to_cores = || {
-        let to_ring = bells.clone();
+        let to_ring = mailboxes.clone();
         ToCores::new(inboxes.clone(), Box::new(move |core: usize| to_ring[core].ring_from_outside()))
     };
     let [(begin_peers, peers_begin), (begin_coordinator, coordinator_begins)] = [(); 2].map(|()| crossbeam_channel::bounded(1));
@@ -462,22 +465,24 @@ fn run_cores(
     start_worker(node.clone(), to_cores(), cpus.own)?;
     let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(), aof: None };
     let (coordinator, barrier) = start_coordinator(coordinator, features, cpus.own, coordinator_begins)?;
-    let to_wake = bells.clone();
-    started(Box::new(move || to_wake.iter().for_each(Doorbell::ring_from_outside)))?;
+    let to_wake = mailboxes.clone();
+    started(Box::new(move || to_wake.iter().for_each(Mailbox::ring_from_outside)))?;
     if !node.is_embedded() {
         threads::check_spare(node.cores + 2)?;
         log::notice(&format!("Server initialized: {} cores, {} commands", node.cores, node.registry.len()));
     }
     let (_waits, _dropped) = (begin_coordinator.send(()), barrier.recv());
-    for (core, mesh) in meshes(node.cores, bells.clone()).into_iter().enumerate() {
-        let assignment = Assignment { mesh, entrances: entrances.of_core(core) };
-        assignments[core].send(assignment).map_err(|_| "a core ended before it began".to_owned())?;
+    for (core, assign) in assignments.iter().enumerate() {
+        let (mesh, idle) = (Mesh::new(core, mailboxes.clone()), idle.clone());
+        assign
+            .send(Assignment { mesh, idle, entrances: entrances.of_core(core) })
+            .map_err(|_| "a core ended before it began".to_owned())?;
     }
     let _waits = begin_peers.send(());
     let mut result = Ok(());
     for thread in threads {
         result = result.and(thread.join());
-        bells.iter().for_each(Doorbell::ring_from_outside);
+        mailboxes.iter().for_each(Mailbox::ring_from_outside);
     }
     node.persistence.give_up.store(true, Ordering::Relaxed);
     let _ended = node.to_coordinator.send(Order::Exit);
@@ -490,7 +495,7 @@ fn run_cores(
 fn start_worker(node: Arc<Node>, to_cores: ToCores, cpu: Option<CoreId>) -> Result<(), String> {
     let started = Thread::start_plain(thread_name(&node, "worker"), cpu, move || {
         memory::free_in_slices();
-        node.worker.run(&to_cores, |job| scheduling::preempted(job));
+        node.worker.run(&to_cores);
         Ok(())
     });
     started.map(drop)

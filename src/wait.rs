@@ -4,6 +4,7 @@
 //! others.
 
 use crossbeam_channel::{Receiver, RecvError, RecvTimeoutError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a background thread works before it yields the CPU.
@@ -25,6 +26,15 @@ pub fn receive_within<T>(from: &Receiver<T>, patience: Duration) -> Result<T, Re
         return simulated::receive(from, Some(patience));
     }
     from.recv_timeout(patience)
+}
+
+/// Locks a mutex whose holder may wait for something else.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    #[cfg(test)]
+    while simulated::is_on() && matches!(mutex.try_lock(), Err(std::sync::TryLockError::WouldBlock)) {
+        simulated::pause(None);
+    }
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub fn sleep(pause: Duration) {
@@ -81,7 +91,7 @@ pub mod simulated {
         PAUSE.get().is_some()
     }
 
-    fn pause(until: Option<Duration>) {
+    pub fn pause(until: Option<Duration>) {
         PAUSE.get().expect("asked for while the simulation is on")(until);
     }
 

@@ -176,26 +176,28 @@ impl Effects {
         }
     }
 
-    /// Gives the append-only file this command instead of the last effect, which only replicas get.
-    pub fn replace_last_in_files(&mut self, args: Args<'_>) {
-        let Some(last) = self.index.last_mut() else { return };
-        let hidden = Hidden { from_replicas: true, ..last.hidden };
-        last.hidden.from_files = true;
-        write_command(&mut self.bytes, args.iter());
-        let db = last.db;
-        self.index.push(Mark { end: self.bytes.len(), db, opens_group: false, hidden, spec: None });
-    }
-
-    /// Moves the effects of another buffer to this one. If a group is open here they join it; otherwise they keep their groups.
-    pub fn append(&mut self, other: &mut Effects) {
+    /// Copies the effects of another buffer to this one. If a group is open here they join it; otherwise they keep their groups.
+    pub fn extend(&mut self, other: &Effects) {
         let shift = self.bytes.len();
         self.bytes.extend_from_slice(&other.bytes);
-        self.shared.append(&mut other.shared);
+        self.shared.extend_from_slice(&other.shared);
         for mark in &other.index {
             let opens_group = if self.depth == 0 { mark.opens_group } else { std::mem::take(&mut self.fresh) };
             self.index.push(Mark { end: mark.end + shift, opens_group, hidden: self.hidden, ..*mark });
         }
+    }
+
+    /// Like [`Effects::extend`], and clears the other buffer.
+    pub fn append(&mut self, other: &mut Effects) {
+        self.extend(other);
         other.clear();
+    }
+
+    /// Removes all but the first `len` effects. None of the removed ones may be shared.
+    pub fn truncate(&mut self, len: usize) {
+        self.fresh |= self.index.get(len..).is_some_and(|removed| removed.iter().any(|mark| mark.opens_group));
+        self.index.truncate(len);
+        self.bytes.truncate(self.index.last().map_or(0, |mark| mark.end));
     }
 
     #[inline]
@@ -303,6 +305,11 @@ impl Effects {
 }
 
 impl<'a> Effect<'a> {
+    /// Whether the command names no key, as FLUSHALL.
+    pub fn is_keyless(&self) -> bool {
+        self.spec.is_some_and(|spec| spec.keys.is_empty())
+    }
+
     /// The command's arguments. `ranges` is overwritten; callers reuse it to save allocations.
     pub fn args<'r>(&self, ranges: &'r mut Vec<(u32, u32)>) -> Args<'r>
     where

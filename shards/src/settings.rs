@@ -164,6 +164,9 @@ impl EvictionPolicy {
 pub struct NotifyFlags(pub u32);
 
 impl NotifyFlags {
+    /// The classes of events that commands cause by writing.
+    pub const OF_WRITES: Self =
+        Self(!(Self::KEYSPACE.0 | Self::KEYEVENT.0 | Self::EXPIRED.0 | Self::EVICTED.0 | Self::KEY_MISS.0));
     pub const KEYSPACE: Self = Self(1); // K
     pub const KEYEVENT: Self = Self(1 << 1); // E
     pub const GENERIC: Self = Self(1 << 2); // g

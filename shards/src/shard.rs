@@ -217,6 +217,17 @@ impl Shard {
         self.split_until = 0;
     }
 
+    /// The number of changes recorded so far.
+    pub fn recorded_len(&self) -> usize {
+        self.recorded.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Forgets all but the first `len` recorded changes, after the others were rolled back.
+    pub fn truncate_recording(&mut self, len: usize) {
+        self.recorded.iter_mut().for_each(|recorded| recorded.truncate(len));
+        self.split_until = self.split_until.min(len);
+    }
+
     /// Stops recording. Returns the keys changed since [`Shard::begin_recording`], with their databases, in the order of the
     /// changes. A key may occur several times.
     pub fn end_recording(&mut self) -> Vec<Change> {

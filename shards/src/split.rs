@@ -13,22 +13,25 @@ use crate::keyspace::slot::SlotId;
 use crate::keyspace::{Key, KeyHasher, Value};
 use crate::shard::Shard;
 
+/// The effects of each shard.
+pub trait Parts {
+    fn of(&mut self, shard: usize) -> &mut Effects;
+}
+
 /// The division of one effect.
 struct Division<'a> {
     shard: &'a Shard,
-    parts: &'a mut [Effects],
+    parts: &'a mut dyn Parts,
     db: usize,
     /// The keys that the command has changed, with their databases, sorted. May contain duplicates.
     changed: &'a [(usize, &'a [u8])],
 }
 
 impl Shard {
-    /// Moves the effects of the command that has just run here to `parts`, which has one element for each shard. In each part
-    /// they join the group that the caller has begun there, or else form a group of their own.
+    /// Moves the effects of the command that has just run here to the `parts` of their keys' shards.
     ///
     /// This shard must be recording (see [`Shard::begin_recording`]).
-    pub fn split_effects(&mut self, parts: &mut [Effects]) {
-        debug_assert_eq!(parts.len(), usize::from(self.hasher.shards()), "one part for each shard");
+    pub fn split_effects(&mut self, parts: &mut dyn Parts) {
         let recorded = self.recorded.as_deref().unwrap_or_default();
         let split_until = std::mem::replace(&mut self.split_until, recorded.len());
         if self.effects.is_empty() {
@@ -37,11 +40,9 @@ impl Shard {
         let mut effects = std::mem::take(&mut self.effects);
         let mut changed: Vec<_> = recorded.iter().skip(split_until).map(|change| (change.db, &*change.key)).collect();
         changed.sort_unstable();
-        parts.iter_mut().for_each(Effects::begin);
         for effect in effects.iter() {
             Division { shard: self, parts, db: effect.db, changed: &changed }.divide(effect);
         }
-        parts.iter_mut().for_each(Effects::end);
         effects.clear();
         self.effects = effects;
     }
@@ -53,16 +54,16 @@ impl Division<'_> {
         let args = effect.args(&mut ranges);
         let hasher = &self.shard.hasher;
         let owner = |name: &[u8]| owner(hasher, name);
-        let Some(spec) = effect.spec else { return self.parts[owner(args.at(1))].push_effect(effect) };
+        let Some(spec) = effect.spec else { return self.parts.of(owner(args.at(1))).push_effect(effect) };
         let mut uses = Vec::new();
         if key_uses(spec, args, &mut uses).is_err() || uses.is_empty() {
             // A command without keys, such as FLUSHALL, concerns all shards.
-            return self.parts.iter_mut().for_each(|part| part.push_effect(effect));
+            return (0..usize::from(hasher.shards())).for_each(|shard| self.parts.of(shard).push_effect(effect));
         }
         let first = owner(args.at(uses[0].index));
         let more_keys = hasher.shards() > 1 && spec.dynamic_keys.is_some_and(|dynamic| dynamic.possible(args));
         if !more_keys && uses.iter().all(|used| owner(args.at(used.index)) == first) {
-            return self.parts[first].push_effect(effect);
+            return self.parts.of(first).push_effect(effect);
         }
         match spec.split {
             Split::PerKey { name, step, keys } => self.per_key(args, name, step, keys),
@@ -88,7 +89,7 @@ impl Division<'_> {
     }
 
     fn value_in(&mut self, db: usize, key: &Key<'_>) {
-        let part = &mut self.parts[self.shard.hasher.shard_of(key.slot)];
+        let part = self.parts.of(self.shard.hasher.shard_of(key.slot));
         let value = self.shard.dbs[db].value(key);
         // Strings are written with SET, which replaces the old value, so they need no DEL.
         if !matches!(value, Some(Value::Integer(_) | Value::Short(_) | Value::Long(_))) {
@@ -103,8 +104,8 @@ impl Division<'_> {
     fn per_key(&mut self, args: Args<'_>, name: &[u8], step: usize, keys: SplitKeys) {
         let hasher = &self.shard.hasher;
         let owner = |key: &[u8]| (keys == SplitKeys::All || self.has_changed(key)).then(|| owner(hasher, key));
-        for (shard, command) in by_owner(args, name, step, self.parts.len(), owner) {
-            self.parts[shard].push(self.db, None, command.into_iter());
+        for (shard, command) in by_owner(args, name, step, usize::from(hasher.shards()), owner) {
+            self.parts.of(shard).push(self.db, None, command.into_iter());
         }
     }
 }
@@ -120,7 +121,7 @@ impl Divide for Division<'_> {
 
     fn push(&mut self, args: &[&[u8]]) {
         let key = args.get(1).copied().unwrap_or_default();
-        self.parts[owner(&self.shard.hasher, key)].push(self.db, None, args.iter().copied());
+        self.parts.of(owner(&self.shard.hasher, key)).push(self.db, None, args.iter().copied());
     }
 }
 

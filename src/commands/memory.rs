@@ -120,8 +120,15 @@ fn ratio(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
 
-pub static MEMORY_STATS: NodeCommand =
-    Command { spec: Spec { name: "memory|stats", summary: "Shows what the node's memory is used for.", ..SPEC }, run: stats };
+pub static MEMORY_STATS: NodeCommand = Command {
+    spec: Spec {
+        name: "memory|stats",
+        summary: "Shows what the node's memory is used for.",
+        flags: SPEC.flags.with(Flags::SHOWS_KEYSPACE),
+        ..SPEC
+    },
+    run: stats,
+};
 
 /// Number of fields that [`write_stats`] writes, without the one for each database with keys.
 const STATS_FIELDS: usize = 27;

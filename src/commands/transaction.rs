@@ -60,8 +60,9 @@ pub static EXEC: NodeCommand = Command {
     run: exec,
 };
 
-fn exec(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    if c.client().in_multi() { Ok(Action::Exec) } else { Err(Error::Text("ERR EXEC without MULTI")) }
+/// After MULTI, the dispatcher runs the queue instead of this handler.
+fn exec(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
+    Err(Error::Text("ERR EXEC without MULTI"))
 }
 
 pub static DISCARD: NodeCommand = Command {

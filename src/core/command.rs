@@ -62,8 +62,6 @@ pub enum Action {
     Done,
     /// Run a job on several cores; its `finish` writes the reply.
     Gather(Gather),
-    /// Run the transaction's queued commands.
-    Exec,
     /// The reply comes later, from the coordinator or from the executor for other nodes.
     Await,
     /// The node has been closed to clients in order to reload its data set. The function is called once all previously admitted

@@ -23,8 +23,50 @@ pub struct Connection {
     pub generation: u32,
     /// Why no further command of this connection may be started now.
     pub stall: Stall,
+    /// The connection's latest transaction in a group. It may have been answered since.
+    pub joined: Option<Joined>,
     pub link: Link,
     pub client: Client,
+}
+
+/// How the transactions of a [group](crate::dispatch::txn::group) run. Each kind can run those of the kinds before it, except that
+/// only `AllShards` can run those of `Survey`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum GroupKind {
+    /// Each shard runs its pieces in place.
+    Pieces,
+    /// The same for commands that read whole databases.
+    Survey,
+    /// The coordinator borrows the keys.
+    Keys,
+    /// The same for scripts, which may turn out to need more.
+    Scripts,
+    /// The coordinator borrows all shards.
+    AllShards,
+}
+
+impl GroupKind {
+    pub const ALL: [GroupKind; 5] = [Self::Pieces, Self::Survey, Self::Keys, Self::Scripts, Self::AllShards];
+
+    /// Whether a group of this kind can run the transactions of another.
+    pub fn includes(self, other: GroupKind) -> bool {
+        self == other || self == Self::AllShards || (other < self && ![self, other].contains(&Self::Survey))
+    }
+
+    /// Whether such a group may lose its place in the order, and be posted again.
+    pub fn may_retry(self) -> bool {
+        !matches!(self, Self::Pieces | Self::Keys)
+    }
+}
+
+/// A transaction's membership in a group.
+#[derive(Clone, Copy)]
+pub struct Joined {
+    /// The place of its reply.
+    pub place: Place,
+    pub kind: GroupKind,
+    /// The number of the group among its core's groups of that kind.
+    pub group: u32,
 }
 
 /// Why a connection's next command has to wait.
@@ -49,7 +91,7 @@ pub enum Stall {
 impl Connection {
     pub fn new(id: ClientId, fd: RawFd, generation: u32, peer: String, local: String, is_unix: bool, now: i64) -> Self {
         let link = Link::new(fd, peer, local, is_unix, now);
-        Connection { generation, stall: Stall::None, link, client: Client::new(id) }
+        Connection { generation, stall: Stall::None, joined: None, link, client: Client::new(id) }
     }
 
     /// Whether the connection can receive more input now. A client that may wait indefinitely always can, up to its query buffer
@@ -68,7 +110,7 @@ impl Connection {
         let is_free = !link.closing && !link.input_ended && link.fd >= 0 && !link.is_direct;
         let has_state = client.transaction.is_some() || client.subscriptions.is_some() || client.about.is_some();
         let is_told_of_changes = client.tracking.is_some() || client.hears_for_others;
-        is_free && !has_state && !is_told_of_changes && client.special == Special::default()
+        is_free && !has_state && !is_told_of_changes && client.special.0 & !Special::RESTRICTED == 0
     }
 
     /// Whether the client is, or may soon be, blocked. Earlier replies then need not wait for the blocking command's reply.

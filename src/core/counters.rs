@@ -1,5 +1,6 @@
 //! One core's counters: plain numbers, added up over the cores when somebody asks.
 
+use super::connection::GroupKind;
 use hashbrown::HashMap;
 use kvshard::Outcome;
 
@@ -23,14 +24,44 @@ pub struct Counters {
     pub sampled_cpu_nanos: Option<u64>,
     /// Commands sent to another core, which has their keys.
     pub hops: u64,
-    /// Commands that this core ran on the shard of a sleeping core.
-    pub on_sleeping_cores: u64,
+    pub mesh: MeshCounters,
     /// By the registry's index of a command.
     pub commands: Vec<CommandCounters>,
     /// By the first word of the error.
     pub errors: HashMap<Box<[u8]>, u64>,
     /// `latency-tracking`.
     pub tracking: bool,
+}
+
+/// What a core's work with other cores has cost.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MeshCounters {
+    /// Messages to other cores, and the bytes of the commands and replies in them.
+    pub messages: u64,
+    pub bytes: u64,
+    /// Sleeping cores that this one has woken, and those whose messages it has handled itself.
+    pub wakes: u64,
+    pub visits: u64,
+    /// Transactions that this core has coordinated, by [`GroupKind`], and the groups that they have formed.
+    pub transactions: [u64; GroupKind::ALL.len()],
+    pub groups: u64,
+    /// Transactions that it has coordinated outside of a group.
+    pub solos: u64,
+    /// Work that had to wait for a lock of this core's shard.
+    pub lock_waits: u64,
+}
+
+impl MeshCounters {
+    pub fn add(&mut self, other: &MeshCounters) {
+        self.messages += other.messages;
+        self.bytes += other.bytes;
+        self.wakes += other.wakes;
+        self.visits += other.visits;
+        self.transactions.iter_mut().zip(other.transactions).for_each(|(mine, theirs)| *mine += theirs);
+        self.groups += other.groups;
+        self.solos += other.solos;
+        self.lock_waits += other.lock_waits;
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -175,7 +206,7 @@ impl Counters {
             turns_nanos: self.turns_nanos,
             sampled_cpu_nanos: None,
             hops: self.hops,
-            on_sleeping_cores: self.on_sleeping_cores,
+            mesh: self.mesh,
             commands: Vec::new(),
             errors: self.errors.clone(),
             tracking: self.tracking,
@@ -203,7 +234,7 @@ impl Counters {
         self.turns += other.turns;
         self.turns_nanos += other.turns_nanos;
         self.hops += other.hops;
-        self.on_sleeping_cores += other.on_sleeping_cores;
+        self.mesh.add(&other.mesh);
         for (mine, theirs) in self.commands.iter_mut().zip(&other.commands) {
             mine.calls += theirs.calls;
             mine.nanos += theirs.nanos;

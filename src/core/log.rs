@@ -275,6 +275,19 @@ impl Log {
         !is_under_way && self.queue.is_empty() && (!synced || self.unsynced.is_empty())
     }
 
+    /// Whether data that is appended now reaches the file before the core sends anything that depends on it, without waiting for
+    /// a sync that it does not need.
+    pub fn is_prompt(&self, is_always: bool) -> bool {
+        !self.is_failing() && (is_always || (self.writing.is_none() && self.syncing.is_none()))
+    }
+
+    /// Whether the next operation is a write that needs no ring ([`How::AtOnce`]).
+    pub fn has_direct_write(&self, policy: AppendFsync) -> bool {
+        let Some(next) = self.queue.front() else { return false };
+        let needs_no_sync = self.unsynced.iter().all(|(segment, _)| Rc::ptr_eq(segment, &next.segment));
+        policy != AppendFsync::Always && self.is_prompt(false) && needs_no_sync
+    }
+
     /// Whether the operation under way is a write that replies wait for.
     #[inline]
     pub fn writes_through(&self) -> bool {

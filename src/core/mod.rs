@@ -200,7 +200,7 @@ impl DatabaseFacts {
 }
 
 impl KeyspaceFacts {
-    fn of(shard: &Shard) -> Self {
+    pub fn of(shard: &Shard) -> Self {
         KeyspaceFacts {
             databases: shard.dbs.iter().map(DatabaseFacts::of).collect(),
             stats: shard.stats,

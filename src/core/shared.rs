@@ -44,8 +44,10 @@ pub struct Node {
     pub run_id: String,
     pub started: Moment,
     pub next_client_id: AtomicU64,
-    /// The next ticket, which orders operations that span shards; starts at 1.
-    pub next_ticket: AtomicU64,
+    /// Cores with a script that has used up its time slice.
+    pub long_scripts: AtomicUsize,
+    /// Clients that are blocked on keys of several shards.
+    pub spanning_waiters: AtomicUsize,
     /// The next entry's number in each log of commands, by [`Reason`](crate::observe::slowlog::Reason).
     pub next_log_ids: [AtomicU64; REASONS],
     /// The process's CPU time when HOTKEYS started counting.
@@ -532,13 +534,13 @@ impl Node {
         self.per_core[core].asked_bytes.swap(0, Ordering::Relaxed)
     }
 
-    /// Memory in use that does not count towards `maxmemory`, bytes: unwritten log data, and replication stream kept for slow
-    /// replicas beyond the backlog. Evictions would only add to it.
+    /// Memory in use that does not count towards `maxmemory`, bytes: unwritten log data, commands between cores, and
+    /// replication stream kept for slow replicas beyond the backlog. Evictions would only add to it.
     pub fn uncounted_memory(&self, config: &Config) -> u64 {
         let log_waiting: u64 = self.per_core.iter().map(|core| core.log_waiting.load(Ordering::Relaxed)).sum();
         let is_feeding = self.replication.feeding.load(Ordering::Relaxed);
         let stream = if is_feeding { self.replication.place().1.map_or(0, |(_, len)| len) } else { 0 };
-        log_waiting + stream.saturating_sub(config.repl_backlog_size)
+        log_waiting + crate::observe::memory::uncounted() + stream.saturating_sub(config.repl_backlog_size)
     }
 
     /// Changes since the start.
@@ -590,10 +592,6 @@ impl Node {
             // A failure to set the score has already been logged.
             let _refused = oom_score::adjust(&config);
         }
-    }
-
-    pub fn take_ticket(&self) -> u64 {
-        self.next_ticket.fetch_add(1, Ordering::Relaxed)
     }
 }
 

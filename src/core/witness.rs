@@ -1,9 +1,10 @@
 //! Tells the checks of the simulated node (`simulation/oracle.rs`) what the shards do, in the order in which they do it.
 
 use super::session::Session;
+use kvshard::command::ArgsBuf;
 use kvshard::exec::ShardCommand;
-use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::Waiter;
+use kvshard::keyspace::{ClientId, KeyHasher};
 use kvshard::settings::{Names, Removal};
 use kvshard::{Args, Shard};
 use std::cell::{Cell, RefCell};
@@ -20,6 +21,26 @@ pub enum Event<'a> {
         args: Args<'a>,
         now: i64,
         again: bool,
+    },
+    /// A transaction is sent to the shards in pieces. Its commands are the steps of `operation` from `first_step` on.
+    Split {
+        operation: u64,
+        first_step: u32,
+        session: Session,
+        commands: Vec<ArgsBuf>,
+        hasher: &'a KeyHasher,
+    },
+    /// A shard runs its piece of a step.
+    Piece {
+        operation: u64,
+        step: u32,
+        shard: usize,
+        now: i64,
+    },
+    /// All shards have answered. `is_void`: the transactions only read, and will be run again.
+    SplitEnds {
+        operation: u64,
+        is_void: bool,
     },
     /// A script starts or resumes running commands, or (`rests`) stops. Events in between belong to the script.
     ScriptTurn {

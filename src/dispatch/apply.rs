@@ -150,7 +150,7 @@ mod tests {
                 engine.apply_stream();
             }
             engine.begin_cut(Saving::Background);
-            while engine.take_own_answers() {}
+            engine.finish_work();
             assert!(engine.core.shard.as_ref().is_some_and(|shard| shard.is_cutting() && shard.key_count() == 1));
             assert_eq!(to_peers.try_iter().any(|message| matches!(message, ToPeers::Cut { .. })), is_reported);
         }

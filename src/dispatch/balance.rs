@@ -8,13 +8,13 @@
 //! reports its own connections, so one that moved meanwhile would be missed or counted twice.
 
 use super::Engine;
-use super::mesh::Request;
+use super::message::Request;
 use crate::core::connection::{Connection, Stall};
 use crate::observe::clock::thread_cpu_nanos;
 use std::sync::atomic::Ordering;
 
 /// Load in percent from which a core gives connections away, and (`TAKES_PERCENT`) below which it accepts them.
-const FULL_PERCENT: u64 = 90;
+pub const FULL_PERCENT: u64 = 90;
 const TAKES_PERCENT: u64 = 50;
 /// Minimum interval over which load is measured.
 const MEASURED_NANOS: u64 = 50_000_000;
@@ -131,7 +131,7 @@ impl Engine {
         }
         if self.core.node.per_core[self.core.id].arriving.fetch_sub(1, Ordering::SeqCst) == 1 {
             for (operation, position, needs, job) in std::mem::take(&mut self.awaiting_arrivals) {
-                self.run_job_or_park(operation, position, needs, job);
+                self.run_job_or_queue(operation, position, needs, job);
             }
         }
     }

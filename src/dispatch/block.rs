@@ -5,8 +5,9 @@
 //! other nodes (WAIT), the peers executor takes the role of the shard.
 
 use super::Engine;
-use super::mesh::Origin;
-use super::route;
+use super::batch::Origin;
+use super::keys;
+use super::message::Request;
 use crate::core::client::Blocked;
 use crate::core::connection::{Connection, Stall};
 use crate::core::counters::Ending;
@@ -22,7 +23,7 @@ use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::{TimeoutReply, Wait, Waiter};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A core's blocked clients. Each client's wait is described by its [`Client::blocked`](crate::core::client::Client::blocked),
 /// which is set and cleared here.
@@ -104,7 +105,7 @@ impl Engine {
     pub(super) fn block(&mut self, index: usize, command: &'static Registered, args: Args<'_>, wait: Wait) {
         let claimed = Arc::new(AtomicBool::new(false));
         let session = self.core.connections[index].client.session;
-        let keys = route::awaited_keys(command.spec, args);
+        let keys = keys::awaited_keys(command.spec, args);
         let shard = self.core.shard.as_mut().expect("the command has just run on it");
         let repeated = shard.args_to_repeat(session.db as usize, wait.awaited, args);
         let waiter = new_waiter(self.core.id, session, command, repeated, wait, claimed.clone(), false);
@@ -133,7 +134,7 @@ impl Engine {
         if shard == self.core.id {
             self.with_shard_or_later(move |shard| shard.waiters.remove(client));
         } else {
-            self.end_wait_elsewhere(shard, client);
+            self.mesh.request(shard, Request::Unwait(client));
         }
     }
 
@@ -166,6 +167,9 @@ impl Engine {
     }
 
     fn set_blocked(&mut self, index: usize, blocked: Blocked) {
+        if blocked.shards.len() > 1 {
+            self.core.node.spanning_waiters.fetch_add(1, Ordering::Relaxed);
+        }
         let connection = &mut self.core.connections[index];
         let ready_early = self.blocked.begin(index, connection, blocked);
         self.core.tell_held(index);
@@ -255,6 +259,9 @@ impl Engine {
         if blocked.on_timeout.is_none() {
             self.core.node.replication.tell(ToPeers::EndWait { claimed: blocked.claimed, answers: false });
         }
+        if blocked.shards.len() > 1 {
+            self.core.node.spanning_waiters.fetch_sub(1, Ordering::Relaxed);
+        }
         for shard in blocked.shards {
             self.end_wait_on(shard, client);
         }
@@ -341,7 +348,6 @@ pub mod tests {
     use crate::exchange::phase::Phase;
     use crate::simulation::node::{lone_engine, run_on};
     use kvshard::keyspace::waiters::Awaited;
-    use std::sync::atomic::Ordering;
 
     fn connection(client: u64, stall: Stall) -> Connection {
         let mut connection = Connection::new(ClientId(client), -1, 1, String::new(), String::new(), false, 0);
@@ -439,7 +445,7 @@ pub mod tests {
             let is_served = |engine: &mut Engine| {
                 engine.look_at_node();
                 engine.serve_left();
-                while engine.retry_refused() | engine.take_own_answers() {}
+                engine.finish_work();
                 !engine.core.connections[index].link.out.is_empty()
             };
             assert!(!is_served(&mut engine), "remote: {is_remote}");

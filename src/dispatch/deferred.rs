@@ -14,7 +14,7 @@
 //! no change pending, and every core refreshes its gate.
 
 use super::Engine;
-use super::mesh::OperationId;
+use super::message::OperationId;
 use super::operations::{Caller, Operation};
 use crate::core::connection::Stall;
 use crate::exchange::peers::{Question, ToPeers};

@@ -9,10 +9,9 @@
 //! snapshots it while its key is locked, and the parts are taken from the snapshot.
 
 use super::Engine;
-use super::lending::locks::Decision;
-use super::lending::{Keys, LockRequest, Release, Returned, Scope};
-use super::mesh::OperationId;
 use super::offload::Completion;
+use super::txn::locks::Ticket;
+use super::txn::{Release, Returned, ReturnedEntries};
 use crate::cluster::departure::{Export, Exported};
 use crate::exchange::peers::ToPeers;
 use kvshard::Shard;
@@ -67,7 +66,7 @@ struct Partly {
 
 /// A key that is locked while another thread makes a snapshot of its value.
 pub struct Snapshotting {
-    ticket: u64,
+    ticket: Ticket,
     key: DbKey,
 }
 
@@ -267,10 +266,7 @@ impl Engine {
 
     /// Snapshots a value on another thread. Only clients that use its key wait meanwhile.
     fn begin_snapshot_of(&mut self, key: DbKey) {
-        let (ticket, from) = (self.core.node.take_ticket(), OperationId::nobody(self.core.id));
-        let scope = Scope::Keys { keys: Keys::from([key.1[..].into()]), db: Some(key.0) };
-        let decision = self.locks.request(LockRequest { from, ticket, scope, lends: true, check_watch: None });
-        assert!(matches!(decision, Decision::Granted(_)), "the locks are quiet");
+        let ticket = self.locks.lock_now(&key.1);
         let shard = self.core.shard.as_mut().expect("the locks are quiet");
         let entry = shard.dbs[key.0].take(&shard.hasher.key(&key.1)).expect("its value was just looked at");
         shard.journals.begin(&key);
@@ -281,7 +277,10 @@ impl Engine {
     /// Takes a snapshot that the worker has made, and unlocks its key.
     pub(super) fn take_snapshot_over(&mut self, entry: OwnedEntry, snapshot: OwnedEntry) {
         let Snapshotting { ticket, key } = self.snapshotting.take().expect("the worker makes one snapshot for each request");
-        self.release(Release::new(ticket, Returned::untouched(Keys::from([key.1[..].into()]), vec![(key.0, entry)], Vec::new())));
+        self.release(Release::new(
+            ticket,
+            Returned::Entries(ReturnedEntries { entries: vec![(key.0, entry)], ..Default::default() }),
+        ));
         let exporting = self.exporting.as_mut().expect("a migration ends only when the locks are quiet");
         exporting.partly = Some(Partly { key, next: PartStart::First, snapshot: Some(snapshot) });
     }

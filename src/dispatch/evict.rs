@@ -17,7 +17,7 @@
 
 use super::Engine;
 use super::gate::OUT_OF_MEMORY;
-use super::mesh::Request;
+use super::message::Request;
 use crate::config::values::MaxmemoryPolicy;
 use crate::observe::memory;
 use kvshard::Error;
@@ -414,7 +414,7 @@ mod tests {
             let (index, _) = engine.inner_client(ClientId(1));
             engine.core.connections[index].client.session.is_loader = false;
             engine.begin_on_all(engine.caller(index), REGISTRY.find(args.args()).expect("a command"), args.args());
-            while engine.take_own_answers() {}
+            engine.finish_work();
             assert_eq!(shard(&mut engine).key_count(), keys, "{line}");
         }
     }

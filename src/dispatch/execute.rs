@@ -1,11 +1,10 @@
-//! Runs one command on a shard, for any sender: a client of this core, another core, a transaction, or an operation in which each
-//! shard runs its share.
+//! Runs one command on a shard, for any sender: a client of this core, another core, or a transaction.
 //!
 //! Execution has two steps, between which the caller puts the reply in order: [`Execution::run`] produces the reply and counts an
 //! error; [`Engine::settle`] measures the time, counts the call and the changes, publishes events and serves blocked clients.
 
-use super::route::KeyHint;
-use super::{Engine, loading, route, scan};
+use super::keys::KeyHint;
+use super::{Engine, keys, loading, scan};
 use crate::core::counters::{Counters, Ending};
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::session::Session;
@@ -23,7 +22,7 @@ use std::sync::atomic::Ordering;
 const NOW_NANOS_MAX: u64 = 500_000;
 
 /// One run of a shard command.
-pub(super) struct Execution<'a> {
+pub struct Execution<'a> {
     pub command: &'static Registered,
     pub args: Args<'a>,
     /// The session of the client as the command was accepted.
@@ -39,15 +38,13 @@ pub(super) struct Execution<'a> {
 
 /// How a run of a command shows in the statistics of this core.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Counted {
+pub enum Counted {
     /// As a call.
     Call,
     /// As additional time for a call that was counted when its client blocked.
     Retry,
-    /// As a call that is divided: this shard runs its share, and others theirs.
-    Divided,
-    /// As this shard's part of a call that another core counts.
-    Share,
+    /// As a part of a call that is counted elsewhere.
+    Elsewhere,
 }
 
 impl<'a> Execution<'a> {
@@ -71,11 +68,13 @@ impl<'a> Execution<'a> {
         let outcome = on(request, out);
         // A replica's shard refuses clients' writes by itself.
         #[cfg(test)]
-        if matches!(self.counted, Counted::Call | Counted::Retry) && !out[start..].starts_with(b"-READONLY") {
+        if self.counted != Counted::Elsewhere && !out[start..].starts_with(b"-READONLY") {
             crate::core::witness::runs(self.session, command, self.args, now, self.counted == Counted::Retry);
         }
         if outcome.failed {
-            counters.error_reply(&out[start..]);
+            if self.counted != Counted::Elsewhere {
+                counters.error_reply(&out[start..]);
+            }
             if self.session.is_loader {
                 loading::tell_error(self.session.client, self.command.spec.name, &out[start..]);
             }
@@ -112,7 +111,14 @@ impl Engine {
     /// clients. Returns the command's slow log entry, if any; see [`Engine::keep_slow`].
     #[inline]
     pub(super) fn settle(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
-        let slow = self.account(run, run.args, outcome);
+        let slow = self.account(run, outcome);
+        self.after_command();
+        slow
+    }
+
+    /// Publishes the events of the commands that have just run on this core's shard, and serves blocked clients.
+    #[inline]
+    pub(super) fn after_command(&mut self) {
         if let Some(shard) = self.core.shard.as_ref() {
             let (events, ready) = (shard.has_events(), shard.waiters.has_ready());
             if events {
@@ -122,7 +128,13 @@ impl Engine {
                 self.serve_blocked();
             }
         }
-        slow
+    }
+
+    /// Nanoseconds since `last_stamp`, which becomes the present moment.
+    #[inline]
+    pub(super) fn lap(&mut self) -> u64 {
+        let stamp = self.clock.nanos();
+        stamp - std::mem::replace(&mut self.last_stamp, stamp)
     }
 
     /// Starts timing newly received commands, and refreshes `Core::now` if it is stale. The commands may have been sent after the
@@ -136,25 +148,23 @@ impl Engine {
         }
     }
 
-    /// Records a finished run: its duration since `last_stamp`, its outcome and its changes. `shown`: the arguments for the slow
-    /// log. Must be called for every run; if several commands run as one, events and blocked clients are handled after the last.
+    /// Records a finished run: its duration since `last_stamp`, its outcome and its changes. Must be called for every run;
+    /// if several commands run as one, events and blocked clients are handled after the last.
     #[inline]
-    pub(super) fn account(&mut self, run: &Execution<'_>, shown: Args<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
+    pub(super) fn account(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
         let Execution { command, counted, .. } = *run;
-        let stamp = self.clock.nanos();
-        let nanos = stamp - self.last_stamp;
-        self.last_stamp = stamp;
+        let nanos = self.lap();
         let core = &mut self.core;
         let mut slow = None;
         // Commands replayed from files during loading are not counted.
         if !core.loading {
             match counted {
-                Counted::Call | Counted::Divided => core.counters.called(command.index, nanos, Ending::of(outcome)),
+                Counted::Call => core.counters.called(command.index, nanos, Ending::of(outcome)),
                 Counted::Retry => core.counters.took(command.index, nanos, Ending::of(outcome)),
-                Counted::Share => core.counters.took_part(command.index, nanos),
+                Counted::Elsewhere => core.counters.took_part(command.index, nanos),
             }
             if core.is_notable(nanos, outcome.reply_bytes.max(run.args.extent())) {
-                slow = self.look_back(run, shown, outcome, nanos);
+                slow = self.look_back(run, outcome, nanos);
             }
         }
         if outcome.has_changed() {
@@ -168,31 +178,30 @@ impl Engine {
 
     /// Records a command whose duration or size reached the threshold of some log or statistic.
     #[cold]
-    fn look_back(&mut self, run: &Execution<'_>, shown: Args<'_>, outcome: &Outcome, nanos: u64) -> Option<Box<SlowEntry>> {
+    fn look_back(&mut self, run: &Execution<'_>, outcome: &Outcome, nanos: u64) -> Option<Box<SlowEntry>> {
         let Execution { command, args, session, key, counted, .. } = *run;
-        let bytes_in = if counted == Counted::Retry { 0 } else { request_bytes(shown) };
+        let bytes_in = if counted == Counted::Retry { 0 } else { request_bytes(args) };
         let bytes_out = if session.is_loader { 0 } else { outcome.reply_bytes as u64 };
         let used = SlotUse { nanos, bytes_in, bytes_out };
-        // A divided command has keys in several slots.
-        if matches!(counted, Counted::Call | Counted::Retry) {
+        if counted != Counted::Elsewhere {
             self.count_use(command, args, key.map(|key| key.slot), &used);
         }
         // A command that blocks is logged when it is served.
-        let is_call = outcome.wait.is_none() && counted != Counted::Share;
-        if is_call { self.slow(command, shown, &used).map(Box::new) } else { None }
+        let is_call = outcome.wait.is_none() && counted != Counted::Elsewhere;
+        if is_call { self.slow(command, args, &used).map(Box::new) } else { None }
     }
 
     /// Adds a command's resource usage to its keys (HOTKEYS) and, if they all share one slot, to that slot. `slot`: that slot, if
     /// known.
     pub(super) fn count_use(&mut self, command: &'static Registered, args: Args<'_>, slot: Option<SlotId>, used: &SlotUse) {
         if let Some(hot_keys) = self.core.hot_keys.as_mut().filter(|keys| keys.is_counting()) {
-            hot_keys.count(&route::keys(command, args), used);
+            hot_keys.count(&keys::keys(command, args), used);
         }
         if !self.core.config.cluster_slot_stats_enabled {
             return;
         }
         let slot = slot.or_else(|| {
-            let keys = route::keys(command, args);
+            let keys = keys::keys(command, args);
             let slot = SlotId::of_key(keys.first()?);
             keys.iter().all(|key| SlotId::of_key(key) == slot).then_some(slot)
         });

@@ -2,10 +2,10 @@
 //! into the reply.
 
 use super::Engine;
-use super::lending::locks::Parked;
-use super::lending::operation::Spanning;
-use super::mesh::{Answer, Job, OperationId, Request};
+use super::message::{Answer, Job, OperationId, Request};
 use super::operations::{Caller, Operation};
+use super::txn::lending::Lending;
+use super::txn::participant::Work;
 use crate::core::command::{AsksPeers, Finish, Gather, Needs, On, OwnPart, Part};
 use crate::core::connection::Stall;
 use crate::core::registry::Registered;
@@ -65,7 +65,7 @@ impl Engine {
             AsksPeers::Transfer(_) => true,
         };
         let (args, due) = (args.to_buf(), cores.len() + usize::from(asks_peers));
-        let may_wait = parent.is_none_or(|id| self.operations.spanning_ref(id).is_some_and(Spanning::holds_nothing));
+        let may_wait = parent.is_none_or(|id| self.operations.lending_ref(id).is_some_and(Lending::holds_nothing));
         let needs = if may_wait { gather.needs } else { Needs::Nothing };
         let Gather { finish, outlives_client, is_deferred, .. } = gather;
         let gathering =
@@ -88,13 +88,13 @@ impl Engine {
             self.mesh.request(core, request);
         }
         if gather.own_part == OwnPart::Together {
-            // The flush also sends pending answers, so feed the replication stream first.
             self.send_feed();
-            self.mesh.flush_now();
+            self.mesh.post_requests();
+            self.mesh.wake_sleepers();
         }
         if let Some(position) = cores.iter().position(|&core| core == self.core.id) {
             match gather.own_part {
-                OwnPart::AtOnce | OwnPart::Together => self.run_job_or_park(id, position, needs, gather.job),
+                OwnPart::AtOnce | OwnPart::Together => self.run_job_or_queue(id, position, needs, gather.job),
                 OwnPart::NextTurn => self.later_jobs.push((id, position, needs, gather.job)),
             }
         }
@@ -104,18 +104,17 @@ impl Engine {
     pub(super) fn run_later_jobs(&mut self) {
         if !self.later_jobs.is_empty() {
             for (operation, position, needs, job) in std::mem::take(&mut self.later_jobs) {
-                self.run_job_or_park(operation, position, needs, job);
+                self.run_job_or_queue(operation, position, needs, job);
             }
         }
     }
 
-    pub(super) fn run_job_or_park(&mut self, operation: OperationId, position: usize, needs: Needs, job: Job) {
+    pub(super) fn run_job_or_queue(&mut self, operation: OperationId, position: usize, needs: Needs, job: Job) {
         if self.core.node.per_core[self.core.id].arriving.load(Ordering::SeqCst) > 0 {
             return self.awaiting_arrivals.push((operation, position, needs, job));
         }
-        let whole = needs == Needs::AllKeys;
-        if whole && (self.core.shard.is_none() || self.locks.lends_keys()) && !self.shard_is_busy() {
-            self.locks.park(Parked::Job { operation, position, job, whole });
+        if needs == Needs::AllKeys && !self.locks.is_quiet() && !self.participant.is_frozen() && !self.shard_is_busy() {
+            self.queue_work(Work::Job { operation, position, job });
         } else {
             self.run_job(operation, position, &job);
         }
@@ -132,7 +131,7 @@ impl Engine {
 
     pub(super) fn run_job(&mut self, operation: OperationId, position: usize, job: &Job) {
         let began = self.clock.nanos();
-        self.core.lends_keys = self.locks.lends_keys();
+        self.core.lends_keys = self.locks.has_keys();
         let part = job(&mut self.core);
         self.after_job();
         let nanos = self.clock.nanos() - began;
@@ -199,10 +198,10 @@ impl Engine {
         let nanos = nanos + job_nanos + (self.clock.nanos() - began);
         self.count_node_command(alive.then_some(caller.index), command, args.args(), nanos, &out);
         if let Some(parent) = parent {
-            if let Some(spanning) = self.operations.spanning(parent) {
-                spanning.block.out.extend_from_slice(&out);
-                if spanning.running {
-                    spanning.answered = true;
+            if let Some(lending) = self.operations.lending(parent) {
+                lending.block.out.extend_from_slice(&out);
+                if lending.running {
+                    lending.answered = true;
                     return;
                 }
             }

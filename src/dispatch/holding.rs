@@ -7,7 +7,8 @@
 //! This module has no access to the log or the connection table. Entries of closed connections are not removed: the caller that
 //! releases an entry recognizes them by their generation.
 
-use super::mesh::Answer;
+use super::message::Answer;
+use super::txn::Release;
 use crate::core::connection::Connection;
 use std::collections::VecDeque;
 
@@ -15,6 +16,7 @@ use std::collections::VecDeque;
 pub enum Held {
     Connection { index: usize, generation: u32 },
     Answer { to: usize, answer: Answer },
+    Release { to: usize, release: Box<Release> },
 }
 
 #[derive(Default)]
@@ -32,6 +34,11 @@ impl Holding {
     /// Holds an answer to core `to`.
     pub fn hold_answer(&mut self, position: u64, to: usize, answer: Answer) {
         self.hold(position, Held::Answer { to, answer });
+    }
+
+    /// Holds the release of a transaction on shard `to`, whose log record refers to this core's log.
+    pub fn hold_release(&mut self, position: u64, to: usize, release: Box<Release>) {
+        self.hold(position, Held::Release { to, release });
     }
 
     /// Holds all of a connection's output, which could not be sent yet anyway, and any output that follows a dropped reply.
@@ -69,6 +76,10 @@ impl Holding {
         }
     }
 
+    pub fn has_releases(&self) -> bool {
+        self.queue.iter().any(|(_, held)| matches!(held, Held::Release { .. }))
+    }
+
     /// Pops the next item whose position is at most `durable`.
     pub fn let_go(&mut self, durable: u64) -> Option<Held> {
         self.queue.front().filter(|(position, _)| *position <= durable)?;
@@ -80,15 +91,17 @@ impl Holding {
         connection.link.held.take_if(|&mut (position, len)| position <= durable && len == 0);
     }
 
-    /// Removes the next held answer that lends keys or a whole shard to an operation, and returns it with its target core. Call
-    /// this when the disk fails: until the operation ends, nobody else can access those keys, not even to read them.
-    pub fn let_go_of_lent(&mut self) -> Option<(usize, Answer)> {
-        let is_lent = |(_, held): &(u64, Held)| matches!(held, Held::Answer { answer: Answer::Granted(_), .. });
-        let at = self.queue.iter().position(is_lent)?;
-        match self.queue.remove(at) {
-            Some((_, Held::Answer { to, answer })) => Some((to, answer)),
-            _ => None,
-        }
+    /// Removes and returns the messages for which keys stay locked. Call this when the disk fails: until they arrive, nobody can
+    /// access those keys, not even to read them.
+    pub fn let_go_of_locks(&mut self) -> Vec<Held> {
+        let keeps_locks = |(_, held): &(u64, Held)| match held {
+            Held::Answer { answer: Answer::Granted(_), .. } | Held::Release { .. } => true,
+            Held::Answer { answer: Answer::Pieces(pieces), .. } => pieces.terms.is_atomic_write,
+            Held::Answer { .. } | Held::Connection { .. } => false,
+        };
+        let (freed, rest) = self.queue.drain(..).partition::<VecDeque<_>, _>(keeps_locks);
+        self.queue = rest;
+        freed.into_iter().map(|(_, held)| held).collect()
     }
 }
 
@@ -101,8 +114,8 @@ impl Holding {
 
 #[cfg(test)]
 mod tests {
-    use super::super::lending::{Grant, Lent};
-    use super::super::mesh::OperationId;
+    use super::super::txn::Returned;
+    use super::super::txn::locks::Locks;
     use super::*;
     use kvshard::keyspace::ClientId;
     use proptest::prelude::*;
@@ -228,12 +241,11 @@ mod tests {
     #[test]
     fn what_an_operation_waits_for_leaves_when_the_disk_refuses() {
         let mut holding = Holding::default();
-        let operation = OperationId { core: 0, index: 1, generation: 1 };
-        let grant = Grant { operation, shard_id: 0, lent: Lent::Locks, watch_holds_until: 0, log_bytes: 0 };
+        let ticket = Locks::<()>::new(kvshard::keyspace::KeyHasher::new([1, 2, 3, 4], 2)).claim();
         holding.hold_answer(2, 0, Answer::Replies(Box::default()));
-        holding.hold_answer(2, 1, Answer::Granted(Box::new(grant)));
-        assert!(matches!(holding.let_go_of_lent(), Some((1, Answer::Granted(_)))));
-        assert!(holding.let_go_of_lent().is_none() && holding.let_go(1).is_none());
+        holding.hold_release(2, 1, Box::new(Release::new(ticket, Returned::Nothing)));
+        assert!(matches!(holding.let_go_of_locks()[..], [Held::Release { to: 1, .. }]));
+        assert!(holding.let_go_of_locks().is_empty() && holding.let_go(1).is_none());
         assert!(matches!(holding.let_go(2), Some(Held::Answer { to: 0, .. })));
     }
 }

@@ -5,12 +5,9 @@
 //! into the connection's output; others are collected into one batch per core.
 
 use super::Engine;
-use super::execute::{Counted, Execution};
 use super::gate::{self, Verdict};
-use super::lend::FEW_COMMANDS;
+use super::keys::{self, KeyHint};
 use super::loading;
-use super::mesh::{Item, NewItem, Origin};
-use super::route::{self, KeyHint, Target};
 use super::stalled::WaitsFor;
 use crate::acl::Context;
 use crate::core::client::{ReplyMode, Special};
@@ -30,7 +27,7 @@ const SCRIPTS_AHEAD_MIN: usize = 2;
 /// Bytes of output, and time, that one connection's commands may use in a row. Then their replies are sent and other connections
 /// get their turn.
 const TURN_OUTPUT_MAX: usize = 256 << 10;
-pub(super) const TURN_NANOS_MAX: u64 = 1_000_000;
+pub const TURN_NANOS_MAX: u64 = 1_000_000;
 /// Replies of at least this many bytes are moved into an empty output buffer instead of being copied.
 const TAKEN_BYTES_MIN: usize = 1 << 20;
 /// Capacity, in argument positions, that the pipeline's buffers may keep from one cron run to the next.
@@ -168,10 +165,6 @@ impl Engine {
                 self.core.to_close.push(index);
             } else if connection.link.input_ended {
                 self.core.close(index, true);
-            } else if connection.link.query_at > 0 {
-                // An operation has consumed the last commands: see `script::follow`.
-                (connection.link.query, connection.link.query_at) = (Vec::new(), 0);
-                self.core.to_receive.push(index);
             }
             return;
         }
@@ -224,7 +217,6 @@ impl Engine {
         while used < input.len() {
             let (parsed_to, rest) = self.parse(index, input, used, &mut pipeline);
             self.fetch_ahead(index, input, &mut pipeline);
-            self.pipeline_is_short = pipeline.commands.len() <= FEW_COMMANDS;
             self.begin_commands();
             let turn_ends = *turn_ends.get_or_insert(self.last_stamp + TURN_NANOS_MAX);
             let mut interrupted = false;
@@ -342,7 +334,7 @@ impl Engine {
             let args = parcel.args(input, inline_text, ranges);
             parcel.command = self.core.node.registry.find(args);
             let Some(command) = parcel.command else { continue };
-            parcel.key = route::only_key(command, args, hasher);
+            parcel.key = keys::only_key(command, args, hasher);
             let Some(key) = parcel.key else { continue };
             if let Some(db) = db.filter(|_| hasher.shard_of(key.slot) == own) {
                 db.prefetch(&key.without_name());
@@ -449,154 +441,6 @@ impl Engine {
         if is_loader { self.core.node.registry.find_written(args) } else { None }
     }
 
-    /// Runs an admitted command, here or elsewhere.
-    pub(super) fn start(
-        &mut self,
-        index: usize,
-        command: &'static Registered,
-        args: Args<'_>,
-        key: Option<KeyHint>,
-        uses: &mut Vec<KeyUse>,
-    ) -> bool {
-        let target = match key {
-            Some(key) => Target::One(self.core.scratch.hasher.shard_of(key.slot)),
-            None => route::target(command, args, &self.core.scratch.hasher, self.core.id, uses),
-        };
-        let connection = &mut self.core.connections[index];
-        // Wait for earlier replies: if the other core reruns the script with all shards, it could overtake commands that this
-        // core sent to a third core.
-        if command.is_script()
-            && !connection.link.reorder.is_empty()
-            && matches!(target, Target::One(shard) if shard != self.core.id)
-        {
-            self.stalled.add(index, connection, WaitsFor::Replies);
-            return false;
-        }
-        let before = connection.client.last_command.replace(command);
-        let mut started = true;
-        match target {
-            _ if command.is_script() => started = self.start_script(index, command, args, target, key),
-            Target::One(shard) if shard == self.core.id => self.run_here(index, command, args, key),
-            Target::One(shard) if self.run_asleep(index, shard, command, args, key, uses) => {
-                self.core.counters.on_sleeping_cores += 1
-            }
-            Target::One(shard) => started = self.send(index, shard, command, args, key),
-            Target::Several | Target::AllShards => self.begin_spanning(index, command, args, target == Target::AllShards),
-            Target::Node => started = self.run_node_command(index, command, args),
-        }
-        if !started {
-            // CLIENT CACHING must still apply when the command is retried.
-            self.core.connections[index].client.last_command = before;
-        }
-        started
-    }
-
-    /// Runs a command on this core's own shard.
-    #[inline]
-    fn run_here(&mut self, index: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
-        if self.has_to_park(self.core.connections[index].client.id(), command, args) {
-            return self.park(index, command, args, key);
-        }
-        self.run_on_shard(index, command, args, key);
-    }
-
-    /// Runs a command on the shard that is currently in `core.shard`.
-    #[inline]
-    pub(super) fn run_on_shard(&mut self, index: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
-        let core = &mut self.core;
-        let connection = &mut core.connections[index];
-        let (session, silent) = (connection.client.session, connection.client.special.has(Special::REPLY_MODE));
-        let reply_max = match session.output_max(&core.config.client_output_buffer_limit) {
-            _ if silent => 0,
-            usize::MAX => usize::MAX,
-            most => most.saturating_sub(connection.link.pending_output()),
-        };
-        let direct = connection.link.reorder.is_empty() && !silent;
-        let out = match (silent, direct) {
-            (true, _) => {
-                self.reply.clear();
-                &mut self.reply
-            }
-            (_, true) => &mut connection.link.out,
-            (_, false) => connection.link.reorder.held(),
-        };
-        let start = out.len();
-        let run = Execution { command, args, session, may_block: !session.is_loader, key, reply_max, counted: Counted::Call };
-        let shard = core.shard.as_mut().expect("quiet locks: the shard is in place");
-        let outcome = run.run_on(core.id, shard, core.now, &mut core.counters, out);
-        if outcome.wait.is_none() {
-            if !silent && !direct {
-                connection.link.reorder.held_reply(start);
-            }
-            if !silent || Self::reply_dropped(connection) {
-                core.want_flush(index);
-            }
-        }
-        if outcome.overflowed && !silent {
-            self.close_for_output(index);
-        }
-        if let Some(entry) = self.settle(&run, &outcome) {
-            self.keep_slow(*entry, Some(index));
-        }
-        if let Some(wait) = outcome.wait {
-            self.block(index, command, args, wait);
-        }
-    }
-
-    /// Sends a command to another core's shard. False: the queue is congested or too many replies are outstanding, and the
-    /// connection is stalled.
-    pub(super) fn send(
-        &mut self,
-        index: usize,
-        shard: usize,
-        command: &'static Registered,
-        args: Args<'_>,
-        key: Option<KeyHint>,
-    ) -> bool {
-        let connection = &mut self.core.connections[index];
-        if self.mesh.is_congested(shard) || connection.link.awaits_enough() {
-            self.stalled.add(index, connection, WaitsFor::Room);
-            return false;
-        }
-        let item = self.await_item(index, command, key);
-        self.mesh.batch(shard).push(item, args);
-        self.core.counters.hops += 1;
-        true
-    }
-
-    /// Reserves the command's position in the connection's reply order. Returns the metadata that the executing core needs.
-    fn await_item(&mut self, index: usize, command: &'static Registered, key: Option<KeyHint>) -> NewItem {
-        let connection = &mut self.core.connections[index];
-        let (session, place) = (connection.client.session, connection.link.reorder.await_reply());
-        let may_block = command.flags().has(Flags::BLOCKING) && !session.is_loader;
-        // A script may have to be rerun with all shards, so the client's later commands wait.
-        if may_block || command.is_script() {
-            connection.stall = Stall::AwaitingBlock(place);
-        }
-        let origin = Origin { core: self.core.id as u16, index: index as u32, generation: connection.generation, place };
-        if connection.client.special.has(Special::REPLY_MODE) {
-            connection.link.reorder.discard(place);
-            Self::reply_mode_passed(connection);
-        }
-        self.hops_outstanding += 1;
-        NewItem { origin, session, command, may_block, key }
-    }
-
-    /// Parks a command whose keys are lent out: queues it on this shard and reserves its position in the connection's reply
-    /// order.
-    #[cold]
-    pub(super) fn park(&mut self, index: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
-        if self.is_refused_as_busy(self.core.connections[index].client.session) {
-            return self.refuse(index, Some(command), &self.busy_error());
-        }
-        let new = self.await_item(index, command, key);
-        // The client's later commands must not overtake one that names no key, or that a save delays: stall the connection.
-        if route::is_about_all(command, args) || !self.unsaved.is_empty() {
-            self.core.connections[index].stall = Stall::AwaitingBlock(new.origin.place);
-        }
-        self.locks.park_command(Item::alone(new), args);
-    }
-
     #[cold]
     fn gated(&mut self, index: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) -> Verdict {
         if self.core.connections[index].client.special.has(Special::CACHING) {
@@ -623,9 +467,11 @@ impl Engine {
         if !needs_memory {
             return verdict;
         }
-        // The core that will run the command makes room itself.
+        // The core that gets the command in a batch makes room itself.
         let hasher = &self.core.scratch.hasher;
-        let elsewhere = key.is_some_and(|key| hasher.shard_of(key.slot) != self.core.id) && verdict == Verdict::Run;
+        let elsewhere = key.is_some_and(|key| hasher.shard_of(key.slot) != self.core.id)
+            && connection.joined.is_none()
+            && verdict == Verdict::Run;
         if elsewhere && !self.is_much_owed() {
             return verdict;
         }
@@ -663,7 +509,7 @@ impl Engine {
 
     /// Replies an error to a command that was not run.
     #[cold]
-    fn refuse(&mut self, index: usize, command: Option<&'static Registered>, error: &Error) {
+    pub(super) fn refuse(&mut self, index: usize, command: Option<&'static Registered>, error: &Error) {
         if let Some(command) = command {
             self.core.counters.commands[command.index].rejected += 1;
         }
@@ -762,7 +608,7 @@ impl Engine {
 
     /// Like [`Engine::reply_mode_passed`], for a command that ran on this core: later output waits for the log as the dropped
     /// reply would have.
-    fn reply_dropped(connection: &mut crate::core::connection::Connection) -> bool {
+    pub(super) fn reply_dropped(connection: &mut crate::core::connection::Connection) -> bool {
         let is_dropped = Self::reply_mode_passed(connection);
         connection.link.has_dropped |= is_dropped;
         is_dropped

@@ -4,15 +4,14 @@
 //!
 //! 1. **The key is tracked before anybody can change it.** A shard records the reader in the same call that reads
 //!    ([`Shard::execute`](kvshard::Shard::execute)). An operation's reads of lent keys are returned with the keys, and recorded
-//!    before these are unlocked ([`Returned::Entries`](super::lending::Returned)).
+//!    before these are unlocked ([`Returned::Entries`](super::txn::Returned)).
 //! 2. **The invalidation follows the reply.** A long delay does no harm: at worst the client drops a value that is still valid.
 //!
 //! | The value was read | and the message about its change comes behind it, because |
 //! |---|---|
 //! | on the client's own core | the reply is in the client's output since the command ran, and messages are written at the end of a turn |
-//! | on another core, or by a command that waits for lent keys | the reply has its place in the output since the command was sent; messages stand behind all such places |
-//! | on the shard of a core that sleeps ([`lend`](super::lend)) | the reply is in the output before the shard is put back |
-//! | by an operation over several shards, or by EXEC | there is no place for the reply, but the connection waits (`Stall::Operation`), and its messages wait with it ([`Core::tell_held`](crate::core::Core::tell_held)) |
+//! | on another core, in a group, or by a command that waits for locks | the reply has its place in the output since the command was sent; messages stand behind all such places |
+//! | by a transaction outside of a group | there is no place for the reply, but the connection waits (`Stall::Operation`), and its messages wait with it ([`Core::tell_held`](crate::core::Core::tell_held)) |
 //! | by a script | the same; also if the script was sent to another core, as messages may go before the reply of a client that waits there |
 //! | under `appendfsync always` | all this holds while replies wait for the disk: a place stays one, and operations end when their client is answered |
 //!
@@ -32,10 +31,11 @@
 //! table per change.
 
 use super::Engine;
-use super::lending::Scope;
-use super::lending::program::Block;
-use super::mesh::{Answer, Job, Replies, Request};
+use super::batch::Replies;
+use super::message::{Answer, Job, Request};
 use super::operations::Caller;
+use super::txn::Scope;
+use super::txn::block::Block;
 use crate::core::tracking::Invalidation;
 use kvshard::Flags;
 use kvshard::keyspace::tracking::News;
@@ -110,7 +110,8 @@ impl Engine {
 
     /// Whether an operation may change keys of other cores that its own client caches.
     pub(super) fn may_invalidate_caller(&self, caller: Caller, block: &Block, needs: &[(usize, Scope)]) -> bool {
-        if self.core.node.tracking_clients.load(Ordering::Relaxed) == 0 {
+        // The writes of such a client join no group.
+        if block.members.is_some() || self.core.node.tracking_clients.load(Ordering::Relaxed) == 0 {
             return false;
         }
         // Only a client's own core knows whether it tracks.

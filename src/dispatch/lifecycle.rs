@@ -1,8 +1,7 @@
 //! Connection setup and teardown, and a core's periodic work.
 
 use super::gate::{DiskError, NodeSpecial};
-use super::input::TURN_NANOS_MAX;
-use super::mesh::{Adopted, Answer, Request};
+use super::message::{Adopted, Answer, Request};
 use super::stalled::WaitsFor;
 use super::{Engine, Rest};
 use crate::commands::client;
@@ -42,9 +41,11 @@ const WORTH_TIDYING: u64 = 1 << 20;
 const WORTH_INTERRUPTING: u64 = 64 << 20;
 /// Bytes of the replication stream that may be queued for the peers executor before writes are paused.
 const QUEUED_STREAM_MAX: usize = 32 << 20;
+/// Unused scratch shards that a core keeps from one cron run to the next.
+const SPARE_SCRATCH_MAX: usize = 4;
 /// Minimum number of connections that one run of the periodic client check visits.
 const CHECKED_MIN: usize = 5;
-/// Longest sleep of a core that waits for another core to consume its replies, or that does long work a slice at a time.
+/// Longest sleep of a core that does long work a slice at a time.
 const SHORT_SLEEP: Duration = Duration::from_micros(100);
 /// Clients get -LOADING only once loading has taken this long, or has read `BRIEF_LOAD_BYTES`. Until then they wait.
 const BRIEF_LOAD_MS: i64 = 1000;
@@ -132,24 +133,21 @@ impl Engine {
     /// Does all work that is not triggered by input or messages; called once a turn. True if there is more to do at once.
     pub fn turn(&mut self) -> bool {
         self.core.counters.turns += 1;
+        self.is_turn_due = false;
         self.core.now = wall_ms();
         self.look_at_node();
         self.time_out_blocked();
         self.send_away();
         self.serve_left();
-        if self.locks.thaw(self.special.phase) {
-            self.run_unlocked();
-        }
+        self.tend_locks();
         if self.core.id == 0 {
             self.look_at_shutdown();
             self.look_at_replication();
         }
         self.run_later_jobs();
-        let retried = self.retry_refused() | self.go_on_with_script();
+        let retried = self.retry_operations() | self.go_on_with_script();
         self.resume_stalled();
         self.go_on_dropping();
-        self.go_on_staging();
-        self.go_on_with_unsaved();
         let busy = retried | self.work_on_shard() | self.go_on_exporting();
         #[cfg(test)]
         crate::core::witness::tell(crate::core::witness::Event::Turn {
@@ -317,31 +315,22 @@ impl Engine {
             || !self.core.to_resume.is_empty()
             || self.has_long_script()
             || !self.later_jobs.is_empty()
-            || self.migrations.has_news()
+            || self.is_turn_due
+            || self.mesh.has_outgoing()
+            || !self.groups.is_empty()
+            || !self.operations.yielded.is_empty()
+            || !self.operations.own_answers.is_empty()
     }
 
-    /// Resumes the connections whose stall has ended. True if the core should turn again at once.
-    ///
-    /// A command that has to wait again does not count: it may wait for seconds, and [`Engine::sleep`] has it retried every
-    /// millisecond. Only memory that other cores are freeing is worth polling for without a pause.
+    /// Resumes the connections whose stall has ended. True if there were any.
     pub fn resume_connections(&mut self) -> bool {
-        let (mut is_busy, mut turn_ends) = (false, None);
-        while !self.core.to_resume.is_empty() {
-            for index in std::mem::take(&mut self.core.to_resume) {
-                let before = self.core.connections.get(index).map(|connection| connection.link.pending_input());
-                self.continue_input(index);
-                // An operation that has its keys at once resumes its connection again: a long pipeline must not fill the turn.
-                if !self.operations.own_answers.is_empty() {
-                    let now = self.clock.nanos();
-                    is_busy |= now < *turn_ends.get_or_insert(now + TURN_NANOS_MAX) && self.take_own_answers();
-                }
-                let waits_again = self.core.connections.get(index).is_some_and(|connection| {
-                    connection.stall == Stall::BackPressure && Some(connection.link.pending_input()) == before
-                });
-                is_busy |= !waits_again || self.is_much_owed();
-            }
+        if self.core.to_resume.is_empty() {
+            return false;
         }
-        is_busy
+        std::mem::take(&mut self.core.to_resume).into_iter().for_each(|index| self.continue_input(index));
+        // Other waits are polled every millisecond; memory that other cores are freeing is worth polling for without a pause.
+        self.is_turn_due |= self.is_much_owed();
+        true
     }
 
     /// Does the follow-up work that a job or a gathering's `finish` callback may have left.
@@ -355,18 +344,22 @@ impl Engine {
         }
     }
 
+    /// Whether the core has long work that it does a slice at a time.
+    pub(super) fn has_slices(&self) -> bool {
+        let has_trash = self.core.shard.iter().chain([&self.core.scratch]).any(|shard| !shard.trash.is_empty());
+        has_trash || !self.slots_to_drop.is_empty() || self.participant.has_work()
+    }
+
     /// How long the core may sleep if no event arrives.
     pub fn sleep(&self) -> Duration {
-        let has_trash = self.core.shard.iter().chain([&self.core.scratch]).any(|shard| !shard.trash.is_empty());
-        let has_slices = !self.slots_to_drop.is_empty() || !self.unsaved.is_empty() || self.staging.is_due(&self.core.log);
-        if has_trash || has_slices || self.has_unfinished_batches() {
+        if self.has_slices() {
             return SHORT_SLEEP;
         }
         let cron = 1000 / u64::from(self.core.config.hz.max(1));
         let deadline = self.blocked.next_deadline().map_or(cron, |deadline| deadline.saturating_sub(self.core.now).max(0) as u64);
         let pause_until = self.core.node.pause.until_ms.load(Ordering::Relaxed);
-        // Poll soon for a pause that has no deadline, and for whatever else stalled clients wait for.
-        let pause_end = if self.stalled.has(WaitsFor::Room) || self.stalled.has(WaitsFor::Replies) {
+        // Poll soon for a pause that has no deadline, and for whatever else stalled clients and barriers wait for.
+        let pause_end = if self.stalled.has_polling() || self.locks.has_backlog() {
             1
         } else if !self.stalled.has_paused() && !self.operations.has_held_back() {
             cron
@@ -385,7 +378,6 @@ impl Engine {
         self.core.sample_figures();
         self.core.show_later_messages();
         self.tend_shard();
-        self.migrations.tick(self.core.now);
         self.check_clients();
         self.evict_clients();
         self.balance();
@@ -397,6 +389,10 @@ impl Engine {
         }
         self.parse_args.trim();
         self.pipeline.trim();
+        self.mesh.trim();
+        self.groups.trim();
+        self.locks.trim();
+        self.operations.spare.truncate(SPARE_SCRATCH_MAX);
         self.tidy();
     }
 
@@ -447,7 +443,7 @@ impl Engine {
         let effort = shard.settings.active_expire_effort;
         let share = EXPIRE_SHARE_PERCENT + 2 * (u64::from(effort) - 1);
         let budget_nanos = 10_000_000 * share / u64::from(self.core.config.hz.max(1));
-        let is_locked = |key: &[u8]| self.locks.holds(key);
+        let is_locked = |key: &[u8]| self.locks.is_wanted(key);
         let before = shard.stats;
         while shard.expire_cycle(self.core.now, CycleBudget::of_effort(effort), &is_locked).more {
             if self.clock.nanos() - began > budget_nanos {

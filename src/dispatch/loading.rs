@@ -98,7 +98,7 @@ impl Engine {
             && match load {
                 // The files to load may need data that the log has not written yet. And a cancelled operation returns the keys
                 // that it has borrowed from this shard; they must not end up in the loaded data.
-                Load::Begin(_) => !self.locks.lends_keys() && self.log_is_written(),
+                Load::Begin(_) => self.locks.is_quiet() && self.log_is_written(),
                 Load::Records { .. } | Load::StreamNodes(..) => true,
                 _ => self.client_is_idle(load),
             }

@@ -9,13 +9,12 @@
 
 use super::Engine;
 use super::holding::{Held, Holding};
-use super::lending::Scope;
-use super::lending::operation::Spanning;
-use super::lending::program::Block;
-use super::mesh::{Answer, OperationId};
+use super::keys;
+use super::message::{Answer, OperationId, Request};
 use super::operations::{Caller, Operation};
-use super::route;
 use super::snapshot::cut;
+use super::txn::block::Block;
+use super::txn::lending::Lending;
 use crate::config::structures::os_reason;
 use crate::config::values::AppendFsync;
 use crate::core::log::{Completed, Log, LogOperation};
@@ -25,136 +24,16 @@ use crate::exchange::durability::{Mark, Segment, Undurable};
 use crate::exchange::persistence::{Busy, Saving};
 use crate::exchange::phase::Phase;
 use crate::observe::log;
-use crate::persistence::spanning::{self, Part, SegmentSeq};
-use crate::persistence::staged::Staged;
+use crate::persistence::spanning::SegmentSeq;
 use crate::replication::encoded::Encoded;
 use crossbeam_channel::Sender;
-use kvshard::effects::Hidden;
 use kvshard::keyspace::ClientId;
-use kvshard::{Args, Effects, Flags, Shard};
+use kvshard::{Args, Flags};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Minimum delay in milliseconds before a failed rewrite is retried automatically.
 const RETRY_MS: i64 = 5000;
-
-/// The effects of a block, divided by the shard whose segment logs them.
-pub struct BlockLog {
-    parts: Vec<Effects>,
-    /// Length in bytes of each shard's segment at the time the block read that shard's data.
-    seen_bytes: Vec<u64>,
-    /// All effects go to the first segment, which is new and therefore loaded after all older ones: effects without keys
-    /// (FLUSHALL) apply to every shard. The other segments only record that the operation exists.
-    together: bool,
-    /// If the block starts new segments and depends on the data that it read (SWAPDB): the old segments, to which `seen_bytes`
-    /// refers. Otherwise empty.
-    before: Arc<[SegmentSeq]>,
-    /// The long RESTOREs whose payloads are in the segments already. Kept for another thread to free.
-    staged: Vec<Staged>,
-}
-
-impl BlockLog {
-    pub fn new(seen_bytes: Vec<u64>, together: bool) -> Self {
-        let parts = seen_bytes.iter().map(|_| Effects::default()).collect();
-        BlockLog { parts, seen_bytes, together, before: Arc::default(), staged: Vec::new() }
-    }
-
-    /// Whether each effect goes to the segment of its key's shard.
-    pub fn is_divided(&self) -> bool {
-        !self.together
-    }
-
-    /// Records that the block depends on the first `bytes` of a shard's segment.
-    pub fn depend_on(&mut self, shard: usize, bytes: u64) {
-        self.seen_bytes[shard] = bytes;
-    }
-
-    /// Makes the shard's segment get its last effect in the staged form.
-    pub fn replace_last(&mut self, shard: usize, staged: Staged) {
-        self.parts[shard].replace_last_in_files(staged.last.args());
-        self.staged.push(staged);
-    }
-
-    /// Records that the block starts new segments and depends on the final contents of the segments `before`.
-    pub fn begins_after(&mut self, before: Arc<[SegmentSeq]>) {
-        self.before = before;
-    }
-
-    /// Encodes all effects for the replication stream: in their existing groups, or as one block if they are divided among
-    /// shards.
-    pub fn whole(&self) -> Option<Encoded> {
-        if self.together {
-            return Encoded::groups(&self.parts[0]);
-        }
-        let mut all = Effects::default();
-        for part in &self.parts {
-            let shown = part.without(|hidden| hidden.from_replicas);
-            shown.as_ref().unwrap_or(part).iter().for_each(|effect| all.push_effect(effect));
-        }
-        Encoded::whole(&all)
-    }
-
-    /// Starts a group in each part, which lasts until [`BlockLog::end`].
-    pub fn begin(&mut self) {
-        self.parts.iter_mut().for_each(Effects::begin);
-    }
-
-    pub fn end(&mut self) {
-        self.parts.iter_mut().for_each(Effects::end);
-    }
-
-    /// Discards the effects so far, after a rollback.
-    pub fn clear(&mut self) {
-        self.parts.iter_mut().for_each(Effects::clear);
-    }
-
-    /// Sets which destinations must not receive the effects that follow.
-    pub fn hide(&mut self, hidden: Hidden) {
-        self.parts.iter_mut().for_each(|part| part.hidden = hidden);
-    }
-
-    /// The effects of the block's first shard, which also take the commands without keys.
-    pub fn first_part(&mut self) -> &mut Effects {
-        &mut self.parts[0]
-    }
-
-    /// Adds a command that a shard runs by itself.
-    pub fn push(&mut self, shard: usize, db: usize, args: Args<'_>) {
-        self.parts[shard].push(db, None, args.iter());
-    }
-
-    /// Takes the effects of the command that has just run on lent entries.
-    pub fn take_from_scratch(&mut self, scratch: &mut Shard) {
-        if self.together {
-            self.parts[0].append(&mut scratch.effects);
-        } else {
-            scratch.split_effects(&mut self.parts);
-        }
-    }
-
-    /// Takes the effects of the command that has just run on shards lent whole.
-    pub fn take_from_shards(&mut self, shards: &mut [Box<Shard>]) {
-        for (at, shard) in shards.iter_mut().enumerate().filter(|(_, shard)| !shard.effects.is_empty()) {
-            if !self.together || at == 0 {
-                self.parts[at].append(&mut shard.effects);
-                continue;
-            }
-            // Every shard records the same effect without keys; log it only once.
-            let said_before = |effect: &kvshard::effects::Effect<'_>| effect.spec.is_some_and(|spec| spec.keys.is_empty());
-            shard.effects.iter().filter(|effect| !said_before(effect)).for_each(|effect| self.parts[0].push_effect(effect));
-            shard.effects.clear();
-        }
-    }
-}
-
-/// An operation's effects, in the form in which its shards' segments record them.
-pub struct LoggedOperation {
-    id: spanning::OperationId,
-    /// Per segment: its number, its length in bytes as the operation saw it, and its effects.
-    parts: Vec<(SegmentSeq, u64, Effects)>,
-    /// It completes a [`Staged`] RESTORE.
-    pub is_long: bool,
-}
 
 /// Work that resumes when new segments have been created.
 pub enum AwaitingSegments {
@@ -171,7 +50,7 @@ impl Engine {
     pub(super) fn flushes(&mut self, command: &'static Registered, args: Args<'_>) -> bool {
         match command.run {
             Run::Script(_) => self.wanted_script(command, args).is_ok_and(|wanted| wanted.program.reach().may_flush),
-            _ if route::is_about_node(command) => true,
+            _ if keys::is_about_node(command) => true,
             _ => matches!(command.plan, Plan::AllShards(_)) && command.flags().has(Flags::WRITE),
         }
     }
@@ -207,8 +86,8 @@ impl Engine {
     /// operation has succeeded.
     pub(super) fn has_its_segments(&mut self, id: OperationId) -> bool {
         let (logging, newest) = (self.is_logging(), self.core.node.persistence.segments().last().copied());
-        let Some(spanning) = self.operations.spanning_ref(id) else { return true };
-        let block = &spanning.block;
+        let Some(lending) = self.operations.lending_ref(id) else { return true };
+        let block = &lending.block;
         let is_cut = block.on_all_shards.is_some();
         let has_its_segments = match &block.segments {
             None => !(block.flushes && self.has_segments()),
@@ -221,17 +100,17 @@ impl Engine {
         if has_its_segments {
             return true;
         }
-        let spanning = self.operations.spanning(id).expect("looked at above");
+        let lending = self.operations.lending(id).expect("looked at above");
         if !logging && !is_cut {
-            spanning.block.segments = None;
+            lending.block.segments = None;
             return true;
         }
         self.return_grants(id);
-        let Some(Operation::Spanning(spanning)) = self.operations.remove(id) else { return false };
+        let Some(Operation::Lending(lending)) = self.operations.remove(id) else { return false };
         if is_cut {
             self.begin_rewrite("rewrite");
         } else {
-            let Spanning { caller, block, check_watch, .. } = *spanning;
+            let Lending { caller, block, check_watch, .. } = *lending;
             self.order_segments(AwaitingSegments::Block { caller, block: Box::new(block), check_watch }, "flush");
         }
         false
@@ -259,14 +138,11 @@ impl Engine {
                 self.begin_without_segments(caller, *block, check_watch);
             }
             (AwaitingSegments::Nobody, _) => {}
-            (AwaitingSegments::Block { caller, .. }, Err(error)) => {
-                let mut reply = Vec::new();
-                kvshard::Reply::new(&mut reply, false).error_text(&format!("MISCONF Errors writing to the AOF file: {error}"));
-                self.core.counters.replied(&reply);
-                self.answer_caller(caller, false, reply);
-                #[cfg(test)]
-                crate::core::witness::tell(crate::core::witness::Event::Unwatched { client: caller.session.client });
-                (0..self.core.node.cores).for_each(|shard| self.unwatch_on(shard, caller.session.client));
+            (AwaitingSegments::Block { caller, mut block, check_watch }, Err(error)) => {
+                // The reply to EXEC is this error alone.
+                block.is_exec = false;
+                let error = kvshard::Error::Owned(format!("MISCONF Errors writing to the AOF file: {error}"));
+                self.fail_block(caller, *block, check_watch, &error);
             }
             (AwaitingSegments::Rewrite { begins }, Ok(segments)) => {
                 let saving = Saving::Rewrite { first_kept: segments[0].seq.0 };
@@ -390,56 +266,6 @@ impl Engine {
         self.core.log.is_idle(false)
     }
 
-    /// Converts a block's effects into the form in which its shards log them; `None` if it changed nothing. Call this while the
-    /// block's locks are held, so that operations that share a key get increasing ids in execution order.
-    pub(super) fn logged(&self, mut block: BlockLog) -> Option<LoggedOperation> {
-        block.parts.iter_mut().for_each(Effects::keep_for_files);
-        if !self.is_logging() || block.parts.iter().all(Effects::is_empty) {
-            return None;
-        }
-        let persistence = &self.core.node.persistence;
-        let BlockLog { parts, seen_bytes, together, before, staged } = block;
-        let is_long = !staged.is_empty();
-        staged.into_iter().for_each(|staged| self.core.node.worker.discard(staged));
-        // Without `always` the reply is sent before other cores have written their parts. So this core logs the operation too,
-        // even if its shard is unchanged: at startup, recovery completes the other segments from this one. The reply of a
-        // long operation waits instead.
-        let replies_early = self.core.config.appendfsync != AppendFsync::Always && !is_long;
-        let own = replies_early.then_some(self.core.id);
-        let segments = persistence.segments();
-        let parts = segments.iter().zip(parts).enumerate();
-        let parts = parts.filter(|(core, (_, effects))| together || !effects.is_empty() || Some(*core) == own);
-        let has_seen = |core: usize, effects: &Effects| if together || effects.is_empty() { 0 } else { seen_bytes[core] };
-        let parts = parts.map(|(core, (&segment, effects))| (segment, has_seen(core, &effects), effects));
-        let before = before.iter().zip(&seen_bytes).map(|(&segment, &bytes)| (segment, bytes, Effects::default()));
-        // This core's shard may not be back yet from an operation that started new segments; until it is, this core writes to its
-        // old segment.
-        let outgoing = self.core.log.segment().filter(|segment| own.is_some() && !together && !segments.contains(segment));
-        let parts = parts.chain(before).chain(outgoing.map(|segment| (segment, 0, Effects::default()))).collect();
-        let id = spanning::OperationId(persistence.next_operation.fetch_add(1, Ordering::Relaxed));
-        Some(LoggedOperation { id, parts, is_long })
-    }
-
-    /// Appends an operation to this core's log if this core's shard is not involved. The shards in `needs` log it when their keys
-    /// are released.
-    pub(super) fn log_for_others(&mut self, logged: Option<&Arc<LoggedOperation>>, needs: &[(usize, Scope)]) {
-        if let Some(logged) = logged.filter(|_| needs.iter().all(|(shard, _)| *shard != self.core.id)) {
-            self.log_operation(logged);
-        }
-    }
-
-    /// Appends this shard's part of an operation to the log, after the shard's earlier effects.
-    pub(super) fn log_operation(&mut self, logged: &LoggedOperation) {
-        self.core.seal();
-        let parts = logged.parts.iter().map(|(segment, seen_bytes, effects)| Part {
-            segment: *segment,
-            seen_bytes: *seen_bytes,
-            effects,
-        });
-        let parts: Vec<Part<'_>> = parts.collect();
-        self.core.log.append_operation(self.core.now / 1000, &spanning::Operation { id: logged.id, parts: &parts });
-    }
-
     /// Makes every core record `mark` in its log, after the requests that this core sent it earlier.
     pub(super) fn mark_logs(&mut self, mark: Arc<Mark>) {
         self.on_all_cores(Arc::new(move |core| {
@@ -531,14 +357,18 @@ impl Engine {
             self.tell_durable();
         }
         while let Some(held) = self.holding.let_go(durable) {
-            match held {
-                Held::Answer { to, answer } => self.send_answer(to, answer),
-                Held::Connection { index, generation } => {
-                    if let Some(connection) = self.core.connections.get_mut(index).filter(|found| found.generation == generation)
-                    {
-                        Holding::end_empty_hold(durable, connection);
-                        self.core.want_flush(index);
-                    }
+            self.pass_on(held);
+        }
+    }
+
+    fn pass_on(&mut self, held: Held) {
+        match held {
+            Held::Answer { to, answer } => self.send_answer(to, answer),
+            Held::Release { to, release } => self.mesh.request(to, Request::Release(release)),
+            Held::Connection { index, generation } => {
+                if let Some(connection) = self.core.connections.get_mut(index).filter(|found| found.generation == generation) {
+                    Holding::end_empty_hold(self.core.log.durable(), connection);
+                    self.core.want_flush(index);
                 }
             }
         }
@@ -579,6 +409,12 @@ impl Engine {
         next
     }
 
+    /// The next write for the log, if a thread can do it without this core's ring.
+    pub fn next_direct_write(&mut self) -> Option<LogOperation> {
+        self.core.seal();
+        self.core.log.has_direct_write(self.core.config.appendfsync).then(|| self.next_log_operation(false))?
+    }
+
     /// Handles the completion of a log write.
     pub fn log_written(&mut self, result: Result<usize, i32>, bytes: Vec<u8>) {
         self.go_on_with_log(|log, now| log.written(now, result, bytes));
@@ -604,8 +440,12 @@ impl Engine {
                 if let Some(segment) = self.core.log.doubtful() {
                     persistence.doubtful_segment.fetch_max(segment.0, Ordering::AcqRel);
                 }
-                while let Some((to, answer)) = self.holding.let_go_of_lent() {
-                    self.send_answer(to, answer);
+                for mut held in self.holding.let_go_of_locks() {
+                    // The anchor may never be written, so the other shard needs the full record.
+                    if let Held::Release { release, .. } = &mut held {
+                        release.record.iter_mut().for_each(|record| record.anchor = None);
+                    }
+                    self.pass_on(held);
                 }
             }
         }
@@ -683,35 +523,5 @@ mod tests {
         let text = String::from_utf8_lossy(stream.tail());
         let words: Vec<&str> = text.lines().filter(|line| line.bytes().all(|byte| byte.is_ascii_uppercase())).collect();
         assert_eq!(words, ["MULTI", "SET", "SET", "EXEC"]);
-    }
-
-    /// SWAPDB is logged in new segments. It must not survive a power cut in which the old segments lose the data that it moved.
-    #[test]
-    fn an_operation_in_new_segments_says_what_it_saw_of_the_old_ones() {
-        let (engine, _to_peers) = lone_engine();
-        let persistence = &engine.core.node.persistence;
-        persistence.logging.store(true, Ordering::Release);
-        persistence.set_segments([SegmentSeq(2)].into());
-        let mut log = BlockLog::new(vec![70], true);
-        log.begins_after([SegmentSeq(1)].into());
-        log.push(0, 0, ArgsBuf::from_slices(&[b"SWAPDB", b"0", b"1"]).args());
-        let logged = engine.logged(log).expect("it has changed something");
-        let seen: Vec<_> = logged.parts.iter().map(|(segment, bytes, _)| (segment.0, *bytes)).collect();
-        assert_eq!(seen, [(2, 0), (1, 70)]);
-    }
-
-    /// Otherwise the operation would be acknowledged before any file contains it.
-    #[test]
-    fn an_operation_is_logged_by_a_core_that_has_yet_to_change_its_segment() {
-        let (mut engine, _to_peers) = lone_engine();
-        let file = tempfile::tempfile().expect("a temporary file");
-        engine.core.log.switch(Some(Segment { file, seq: SegmentSeq(1), bytes: Default::default() }), false);
-        engine.core.node.persistence.logging.store(true, Ordering::Release);
-        engine.core.node.persistence.set_segments([SegmentSeq(3), SegmentSeq(4)].into());
-        let mut log = BlockLog::new(vec![0, 70], false);
-        log.push(1, 0, ArgsBuf::from_slices(&[b"SET", b"a", b"1"]).args());
-        let logged = engine.logged(log).expect("it has changed something");
-        engine.log_for_others(Some(&Arc::new(logged)), &[(1, Scope::Shard)]);
-        assert!(engine.core.log.waiting_bytes() > 0);
     }
 }

@@ -2,17 +2,17 @@
 
 use super::Engine;
 use super::execute::{Counted, Execution};
-use super::lending::program::Block;
 use super::offload::Completion;
+use super::txn::block::Block;
 use crate::core::command::{Action, Gather};
 use crate::core::session::Session;
-use crate::exchange::peers::{Moved, MovedKeys, Transfer};
+use crate::exchange::peers::{Moved, MovedKeys, ToPeers, Transfer};
 use crossbeam_channel::{Receiver, bounded};
 use kvshard::Reply;
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
 use kvshard::family::generic::DEL;
-use kvshard::keyspace::{ClientId, NewValue, OwnedEntry, Value};
+use kvshard::keyspace::{NewValue, OwnedEntry, Value};
 use kvshard::settings::Replica;
 use kvshard::shard::READ_ONLY;
 
@@ -27,7 +27,7 @@ pub struct OnTheirWay {
     outcome: Receiver<Moved>,
 }
 
-/// Total [`Value::encoding_weight`] (about a millisecond of work) from which values are encoded and sent off this core, so that its other
+/// Total [`Value::encoding_weight`] (about a millisecond of work) from which values are encoded off this core, so that its other
 /// clients do not wait.
 const WEIGHT_MAX: usize = 4000;
 
@@ -68,24 +68,19 @@ impl Engine {
         Action::Gather(Gather::of_transfer(transfer))
     }
 
-    /// Encodes and sends the keys of a transfer, on other threads if they are large.
+    /// Encodes the keys of a transfer, on the worker if they are large, and has the peers executor send them.
     pub(super) fn transfer(&mut self, mut transfer: Box<Transfer>, operation: (u32, u32)) {
-        let (now, core, node) = (self.core.now, self.core.id, self.core.node.clone());
+        let (now, core) = (self.core.now, self.core.id);
         let values = || transfer.entries.iter().map(OwnedEntry::value);
         if !values().any(|value| value.outweighs(WEIGHT_MAX)) && values().map(Value::encoding_weight).sum::<usize>() < WEIGHT_MAX
         {
             transfer.encode(now);
-            return self.migrations.begin(now, *transfer, (core, operation), || node.new_client_id());
+            return self.core.tell_peers(ToPeers::Migrate { transfer, core, operation });
         }
         self.offload(move || {
             transfer.encode(now);
             Completion::Transfer(operation, transfer)
         });
-    }
-
-    /// Called when one of this core's connections to other nodes has closed or failed to connect.
-    pub fn transfers_are_cut(&mut self, connection: ClientId, was_connected: bool) {
-        self.migrations.closed(self.core.now, connection, was_connected, || self.core.node.new_client_id());
     }
 
     /// Completes MIGRATE after the target has answered or the transfer has failed.
@@ -110,10 +105,17 @@ impl Engine {
             let command = self.core.node.registry.defined_by(&DEL.spec).expect("DEL is a command of every node with data");
             let args = args.args();
             self.last_stamp = self.clock.nanos();
-            let run =
-                Execution { command, args, session, may_block: false, key: None, reply_max: usize::MAX, counted: Counted::Share };
+            let run = Execution {
+                command,
+                args,
+                session,
+                may_block: false,
+                key: None,
+                reply_max: usize::MAX,
+                counted: Counted::Elsewhere,
+            };
             let outcome = block.execute_hidden(&mut self.core, &run, hidden, &mut Vec::new());
-            let _not_slow = self.account(&run, args, &outcome);
+            let _not_slow = self.account(&run, &outcome);
         }
         let mut reply = Reply::new(&mut block.out, session.resp3);
         match error {

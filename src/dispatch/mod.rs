@@ -3,28 +3,30 @@
 //! [`Engine`] is all of one core's logic, without kernel I/O: the reactor feeds it bytes, completions and time, and performs the
 //! work that it queues in its lists (output to send, connections to close, cores to wake).
 
-pub mod answer;
 pub mod apply;
 mod aside;
 pub mod balance;
+pub mod batch;
 pub mod block;
 mod deferred;
 mod departure;
 pub mod evict;
+mod exec;
 mod execute;
 pub mod gate;
 pub mod gather;
 mod holding;
 pub mod input;
 mod invalidate;
-pub mod lend;
-pub mod lending;
+pub mod keys;
 pub mod lifecycle;
 pub mod loading;
 pub mod log;
 pub mod mesh;
+pub mod message;
 mod migrate;
 pub mod node;
+mod node_command;
 mod offload;
 pub mod operations;
 pub mod pause;
@@ -39,40 +41,39 @@ pub mod script;
 pub mod serve;
 pub mod snapshot;
 mod stalled;
-pub mod transaction;
+mod start;
+pub mod txn;
 #[cfg(test)]
 mod under_way;
-mod unsaved;
-pub mod whole;
+pub mod visit;
 
 use crate::core::Core;
 use crate::core::command::Needs;
 use crate::observe::clock::Clock;
-use crate::peers::migration::Migrations;
 use crate::protocol;
 use departure::Exporting;
 use hashbrown::HashSet;
-use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
-use lending::locks::Locks;
-use mesh::{Job, Mesh, OperationId};
+use mesh::Mesh;
+use message::{Job, OperationId};
 use operations::Operations;
-use remote::Unfinished;
 use std::collections::VecDeque;
-use std::sync::Weak;
+use txn::group::Groups;
+use txn::locks::Locks;
+use txn::participant::{Participant, Queued};
 
 pub struct Engine {
     pub core: Core,
     pub mesh: Mesh,
     pub clock: Clock,
-    locks: Locks,
+    locks: Locks<Queued>,
+    participant: Participant,
+    groups: Groups,
     operations: Operations,
     long_script: script::LongScript,
     blocked: block::BlockedClients,
     parse_args: protocol::Args,
     pipeline: input::Pipeline,
-    /// The last read contained few commands; see [`lend`].
-    pipeline_is_short: bool,
     /// Node-level replies are written here before they go to their connection.
     reply: Vec<u8>,
     /// Node-wide states that force every command through the gate's full checks; see [`gate::NodeSpecial`].
@@ -87,8 +88,10 @@ pub struct Engine {
     last_stamp: u64,
     /// Once `last_stamp` reaches this value, [`Engine::begin_commands`] reads the wall clock again.
     now_is_old_at: u64,
-    /// Requests to other cores that await an answer. While there are any, the core polls its inbox before it sleeps.
-    pub hops_outstanding: usize,
+    /// Requests to other cores that await an answer.
+    hops_outstanding: usize,
+    /// Something has happened that may have left work for [`Engine::turn`].
+    is_turn_due: bool,
     next_generation: u32,
     pub load: balance::Load,
     /// Multi-core jobs deferred until the connections that are moving to this core have arrived.
@@ -104,11 +107,6 @@ pub struct Engine {
     evictions_seen: u64,
     admitted_at: u64,
     snapshot: snapshot::CutStream,
-    unsaved: unsaved::Unsaved,
-    /// Batches from other cores that are suspended because their replies are long, each with the sending core.
-    unfinished: Vec<(usize, Unfinished)>,
-    /// Lengths of the long replies that their clients' cores may not have taken yet. Only for clients with an output limit.
-    in_transit: Vec<(ClientId, Weak<usize>)>,
     /// Output and answers held back until the log is durable.
     holding: holding::Holding,
     awaiting_segments: VecDeque<log::AwaitingSegments>,
@@ -125,12 +123,6 @@ pub struct Engine {
     snapshotting: Option<departure::Snapshotting>,
     completions: offload::Completions,
     long_request: aside::LongRequest,
-    staging: aside::Staging,
-    /// MIGRATE transfers that use this core's own outgoing connections.
-    pub migrations: Migrations,
-    /// Until this time (nanoseconds), scripts are sent to their core instead of being run on its shard while it sleeps; see
-    /// [`script`].
-    sends_scripts_until: u64,
     rest: Rest,
     /// The shard was lent when the cron last ran; see [`Engine::tend_shard`].
     is_tending_due: bool,
@@ -155,16 +147,17 @@ struct Rest {
 impl Engine {
     pub fn new(core: Core, mesh: Mesh) -> Self {
         Engine {
+            locks: Locks::new(core.scratch.hasher.clone()),
             core,
             mesh,
             clock: Clock::new(),
-            locks: Locks::default(),
+            participant: Participant::default(),
+            groups: Groups::default(),
             operations: Operations::default(),
             long_script: script::LongScript::default(),
             blocked: block::BlockedClients::default(),
             parse_args: protocol::Args::new(),
             pipeline: input::Pipeline::default(),
-            pipeline_is_short: false,
             reply: Vec::new(),
             special: gate::NodeSpecial::default(),
             loads_since_ms: 0,
@@ -174,6 +167,7 @@ impl Engine {
             last_stamp: 0,
             now_is_old_at: 0,
             hops_outstanding: 0,
+            is_turn_due: false,
             next_generation: 0,
             load: balance::Load::default(),
             awaiting_arrivals: Vec::new(),
@@ -183,9 +177,6 @@ impl Engine {
             evictions_seen: 0,
             admitted_at: 0,
             snapshot: snapshot::CutStream::default(),
-            unsaved: unsaved::Unsaved::default(),
-            unfinished: Vec::new(),
-            in_transit: Vec::new(),
             holding: holding::Holding::default(),
             awaiting_segments: VecDeque::new(),
             turning_off: false,
@@ -200,9 +191,6 @@ impl Engine {
             snapshotting: None,
             completions: offload::Completions::default(),
             long_request: aside::LongRequest::default(),
-            staging: aside::Staging::default(),
-            migrations: Migrations::default(),
-            sends_scripts_until: 0,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Engine;
 use super::aside::RunAside;
-use super::mesh::OperationId;
+use super::message::OperationId;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::{ToPeers, Transfer};
 use crossbeam_channel::{Receiver, Sender, unbounded};

@@ -1,11 +1,13 @@
 //! A core's operations in progress: work that waits for answers from other cores, and the connection that each one serves.
 
 use super::Engine;
-use super::answer::Committing;
+use super::batch::Origin;
 use super::deferred::Deferred;
 use super::gather::Gathering;
-use super::lending::operation::Spanning;
-use super::mesh::{Answer, OperationId, Origin};
+use super::message::{Answer, OperationId};
+use super::txn::commit::Committing;
+use super::txn::lending::Lending;
+use super::txn::split::Split;
 use crate::core::session::Session;
 use kvshard::Shard;
 use slab::Slab;
@@ -15,9 +17,12 @@ use std::collections::VecDeque;
 #[derive(Default)]
 pub struct Operations {
     slots: Slab<(u32, Operation)>,
-    next_generation: u32,
+    /// The number of operations so far; its low bits are the next one's generation.
+    begun: u64,
     /// Operations that were refused their locks and will request them again.
     pub(super) retries: Vec<OperationId>,
+    /// Groups that have used their share of a turn, and go on in the next one.
+    pub(super) yielded: Vec<OperationId>,
     /// Empty shards for operations to work in.
     #[expect(clippy::vec_box, reason = "a shard is large, and moves as its box")]
     pub(super) spare: Vec<Box<Shard>>,
@@ -27,7 +32,8 @@ pub struct Operations {
 }
 
 pub enum Operation {
-    Spanning(Box<Spanning>),
+    Split(Box<Split>),
+    Lending(Box<Lending>),
     Gathering(Box<Gathering>),
     Committing(Box<Committing>),
     Deferred(Box<Deferred>),
@@ -39,7 +45,8 @@ pub struct Caller {
     pub index: usize,
     pub generation: u32,
     pub session: Session,
-    /// For a script sent by another core's client: the destination of the reply. Otherwise `None`.
+    /// The place of the reply, for the member of a group and for a script that was sent to its shard. `None`: the connection
+    /// waits for the reply.
     pub origin: Option<Origin>,
 }
 
@@ -51,6 +58,11 @@ impl Caller {
         Caller { session, origin: Some(origin), ..Caller::NOBODY }
     }
 
+    /// A client of this core whose transaction is in a group.
+    pub(super) fn member(origin: Origin, session: Session) -> Caller {
+        Caller { index: origin.index as usize, generation: origin.generation, session, origin: Some(origin) }
+    }
+
     pub fn is_nobody(&self) -> bool {
         self.session.is_nobody()
     }
@@ -58,10 +70,20 @@ impl Caller {
 
 impl Operations {
     pub(super) fn add(&mut self, core: usize, operation: Operation) -> OperationId {
-        let generation = self.next_generation;
-        self.next_generation = generation.wrapping_add(1);
-        let index = self.slots.insert((generation, operation)) as u32;
-        OperationId { core: core as u16, index, generation }
+        let id = self.next_id(core);
+        self.slots.insert((id.generation, operation));
+        self.begun += 1;
+        id
+    }
+
+    /// The id that the next [`Operations::add`] returns.
+    pub(super) fn next_id(&self, core: usize) -> OperationId {
+        OperationId { core: core as u16, index: self.slots.vacant_key() as u32, generation: self.begun as u32 }
+    }
+
+    /// A number that is greater for each later operation.
+    pub(super) fn sequence(&self) -> u64 {
+        self.begun
     }
 
     pub(super) fn get(&mut self, id: OperationId) -> Option<&mut Operation> {
@@ -71,16 +93,16 @@ impl Operations {
             .map(|(_, operation)| operation)
     }
 
-    pub(super) fn spanning_ref(&self, id: OperationId) -> Option<&Spanning> {
+    pub(super) fn lending_ref(&self, id: OperationId) -> Option<&Lending> {
         match self.slots.get(id.index as usize) {
-            Some((generation, Operation::Spanning(spanning))) if *generation == id.generation => Some(spanning),
+            Some((generation, Operation::Lending(lending))) if *generation == id.generation => Some(lending),
             _ => None,
         }
     }
 
-    pub(super) fn spanning(&mut self, id: OperationId) -> Option<&mut Spanning> {
+    pub(super) fn lending(&mut self, id: OperationId) -> Option<&mut Lending> {
         match self.get(id) {
-            Some(Operation::Spanning(spanning)) => Some(spanning),
+            Some(Operation::Lending(lending)) => Some(lending),
             _ => None,
         }
     }
@@ -93,10 +115,10 @@ impl Operations {
     /// Whether `spanning` is an operation for no client, and an earlier one of this core has not run yet. These operations keep
     /// their order although the earlier one may be refused its locks: the newest mode switch must be the last, and a snapshot for
     /// replicas must follow the switch that starts their stream.
-    pub(super) fn is_out_of_turn(&self, spanning: &Spanning) -> bool {
-        let is_earlier = |other: &Spanning| other.caller.is_nobody() && other.ticket() < spanning.ticket();
-        spanning.caller.is_nobody()
-            && self.slots.iter().any(|(_, (_, operation))| matches!(operation, Operation::Spanning(other) if is_earlier(other)))
+    pub(super) fn is_out_of_turn(&self, lending: &Lending) -> bool {
+        let is_earlier = |other: &Lending| other.caller.is_nobody() && other.sequence < lending.sequence;
+        lending.caller.is_nobody()
+            && self.slots.iter().any(|(_, (_, operation))| matches!(operation, Operation::Lending(other) if is_earlier(other)))
     }
 
     pub(super) fn remove(&mut self, id: OperationId) -> Option<Operation> {
@@ -113,8 +135,8 @@ impl Operations {
 
     /// Whether a script that a client of another core has sent runs as an operation. It is not cancelled if that client leaves.
     pub(super) fn has_sent_scripts(&self) -> bool {
-        let is_sent = |caller: Caller| caller.origin.is_some() && !caller.session.is_loader;
-        self.slots.iter().any(|(_, (_, operation))| matches!(operation, Operation::Spanning(it) if is_sent(it.caller)))
+        let is_sent = |caller: Caller| caller.origin.is_some() && caller.index == usize::MAX && !caller.session.is_loader;
+        self.slots.iter().any(|(_, (_, operation))| matches!(operation, Operation::Lending(it) if is_sent(it.caller)))
     }
 }
 

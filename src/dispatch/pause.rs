@@ -12,9 +12,9 @@
 //! An operation that has not got its locks when the pause begins runs after it: see [`resume`](super::resume).
 
 use super::Engine;
-use super::lending::program::Block;
-use super::mesh::{Answer, Request};
+use super::message::{Answer, Request};
 use super::operations::Caller;
+use super::txn::block::Block;
 use crate::core::Core;
 use hashbrown::HashMap;
 
@@ -75,6 +75,7 @@ impl Engine {
     /// Closes this core's gate to the commands that a new pause covers, and notifies the other cores.
     pub(super) fn close_gate(&mut self, pause: PauseId) {
         self.look_at_node();
+        self.close_groups();
         let others = (0..self.core.node.cores).filter(|&core| core != self.core.id);
         others.for_each(|core| self.mesh.request(core, Request::GateClosed(pause)));
     }

@@ -6,7 +6,7 @@
 //! effect on any reply.
 
 use super::Engine;
-use super::route;
+use super::keys;
 use crate::protocol::{Limits, Parsed, Parser};
 use kvshard::Args;
 
@@ -24,7 +24,7 @@ impl Engine {
             let Some(connection) = self.core.connections.get(index).filter(|c| c.link.pending_input() == 0) else { continue };
             let Parsed::Command { .. } = Parser::new().parse(bytes, &limits, &mut self.parse_args) else { continue };
             let args = Args::new(self.parse_args.bytes(bytes), self.parse_args.ranges());
-            let hint = self.core.node.registry.find(args).and_then(|command| route::only_key(command, args, &shard.hasher));
+            let hint = self.core.node.registry.find(args).and_then(|command| keys::only_key(command, args, &shard.hasher));
             if let Some(hint) = hint.filter(|hint| shard.hasher.shard_of(hint.slot) == self.core.id) {
                 wanted[count] = Some((&shard.dbs[connection.client.db()], hint));
                 count += 1;

@@ -4,7 +4,7 @@
 //! [`durability`](crate::core::durability).
 
 use super::Engine;
-use super::mesh::{Job, Request};
+use super::message::{Job, Request};
 use super::stalled::WaitsFor;
 use crate::core::Core;
 use crate::core::connection::Stall;
@@ -115,11 +115,9 @@ impl Engine {
         let from = path.map_or_else(|| connection.link.peer.to_string(), |path| format!("unix:{path}"));
         let line = format!("+{}.{:06} [{} {from}]", micros / 1_000_000, micros % 1_000_000, connection.client.db());
         self.tell_monitors(line, command, args);
-        for core in (0..self.core.node.cores).filter(|&core| core != self.core.id) {
-            let connection = &mut self.core.connections[index];
-            if self.mesh.is_congested(core) && connection.stall == Stall::None {
-                self.stalled.add(index, connection, WaitsFor::Room);
-            }
+        let connection = &mut self.core.connections[index];
+        if self.mesh.is_full() && connection.stall == Stall::None {
+            self.stalled.add(index, connection, WaitsFor::Room);
         }
     }
 

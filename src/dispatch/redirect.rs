@@ -11,7 +11,7 @@
 
 use super::Engine;
 use super::gate;
-use super::route::{self, KeyHint};
+use super::keys::{self, KeyHint};
 use super::stalled::WaitsFor;
 use crate::cluster::slot_map::{CROSS_SLOT, NOT_YET, SlotMap, Verdict, Wanted};
 use crate::cluster::slots;
@@ -192,7 +192,9 @@ impl Engine {
         let own = |key: &NeededKey<'_>| self.core.scratch.hasher.shard_of(key.slot) == self.core.id;
         match &self.core.shard {
             // MIGRATE may hold keys that are not free. A command that waits for its keys is checked again afterwards.
-            Some(shard) if needed.keys.iter().all(own) && self.locks.are_free(needed.keys.iter().map(|key| key.name)) => {
+            Some(shard)
+                if needed.keys.iter().all(own) && self.locks.are_free(needed.keys.iter().map(|key| self.locks.id(key.name))) =>
+            {
                 needed.refusal(&map, exists(shard, self.core.now))
             }
             _ => needed.refusal(&map, |_, _| true),
@@ -312,7 +314,7 @@ impl Engine {
     pub(super) fn note_import(&mut self, command: &'static Registered, args: Args<'_>) {
         // A whole value comes in a command that implies ASKING.
         let Some(map) = self.core.slots.as_ref().filter(|_| !command.flags().has(Flags::ASKING)) else { return };
-        let keys = route::keys(command, args).into_iter().filter(|key| map.is_importing(SlotId::of_key(key)));
+        let keys = keys::keys(command, args).into_iter().filter(|key| map.is_importing(SlotId::of_key(key)));
         self.arriving_keys.extend(keys.map(Box::from));
     }
 

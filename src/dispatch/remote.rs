@@ -1,86 +1,84 @@
 //! Cross-core commands: running other cores' requests, and handling their answers.
 
 use super::Engine;
+use super::batch::{Batch, Item, News, Origin, Replies};
 use super::block::new_waiter;
 use super::execute::{Counted, Execution};
-use super::lending::locks::{Parked, Sweep};
-use super::mesh::{Answer, Batch, Item, News, Origin, Replies, ReplyItem, Request};
+use super::keys;
+use super::message::{Answer, Job, Message, OperationId, Request};
 use super::operations::Caller;
-use super::route;
+use super::txn::participant::Work;
 use crate::cluster::slot_map::NOT_YET;
 use crate::core::connection::Stall;
 use crate::core::link::LONG_REPLY;
-use crate::core::session::Session;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, Error, Reply};
 use std::sync::Arc;
 
-/// Bytes of replies produced for one batch in a row. The rest of the batch waits until the other core has consumed them.
-const REPLIES_BYTES_MAX: usize = 1 << 20;
-
-/// Requests of one other core that are handled in a row, so that every core gets its turn.
-const REQUESTS_A_TURN: usize = 64;
-
-/// A partly executed batch. Its remaining commands run before any later request from the same core.
-pub(super) struct Unfinished {
-    batch: Box<Batch>,
-    /// The first command that has not been run.
-    next: usize,
-    /// Becomes the only reference once the other core has consumed the replies so far.
-    receipt: Arc<()>,
-}
-
-impl Unfinished {
-    fn may_go_on(&self) -> bool {
-        Arc::strong_count(&self.receipt) == 1
-    }
-}
-
 impl Engine {
-    /// Handles what other cores have sent: answers first, then requests. True if there was anything.
+    /// Handles all messages that have arrived, and this core's answers to itself. True if there were any.
+    #[inline]
     pub fn read_mail(&mut self) -> bool {
-        let mut any = self.take_own_answers();
-        while let Some((from, answer)) = self.mesh.next_answer() {
-            any = true;
-            self.answer(from, answer);
-        }
-        for from in 0..self.mesh.cores() {
-            if !self.unfinished.is_empty() && !self.go_on_with_batch(from, &mut any) {
-                continue;
+        let has_mail = self.mesh.has_mail() || !self.operations.own_answers.is_empty();
+        if has_mail {
+            self.read_messages(|_| true);
+            while let Some(answer) = self.operations.own_answers.pop_front() {
+                self.answer(self.core.id, answer);
             }
-            for _ in 0..REQUESTS_A_TURN {
-                let Some(request) = self.mesh.next_request(from) else { break };
-                any = true;
-                // The sender may have used a newer slot map.
-                self.follow_slots();
-                self.request(from, request);
-                if self.unfinished.iter().any(|(core, _)| *core == from) {
-                    break;
-                }
+            self.resume_awaiting();
+        }
+        has_mail
+    }
+
+    /// Handles the messages that have arrived, up to the first that does not `fit`.
+    pub(super) fn read_messages(&mut self, fits: impl Fn(&Message) -> bool) {
+        self.mesh.receive();
+        // The senders may have used a newer slot map.
+        self.follow_slots();
+        while let Some((from, message)) = self.mesh.next_if(&fits) {
+            self.is_turn_due |= !message.is_routine();
+            match message {
+                Message::Request(request) => self.request(from, request),
+                Message::Answer(answer) => self.answer(from, answer),
             }
         }
         self.serve_left();
-        any
     }
 
-    /// Handles this core's answers to itself; true if there were any.
-    #[inline]
-    pub fn take_own_answers(&mut self) -> bool {
-        let mut any = false;
-        while let Some(answer) = self.operations.own_answers.pop_front() {
-            any = true;
-            self.answer(self.core.id, answer);
+    /// Posts all messages. Call this after the log was written and the replication stream was fed.
+    pub fn post_all(&mut self) {
+        self.mesh.post_all();
+        self.core.counters.mesh.add(&self.mesh.take_counters());
+    }
+
+    /// Whether nothing that this core has begun is still under way between the cores.
+    pub fn has_finished_work(&self) -> bool {
+        self.hops_outstanding == 0 && !self.mesh.has_outgoing() && !self.holding.has_releases()
+    }
+
+    /// Does what the loop of a node with one core does, until nothing more happens.
+    #[cfg(test)]
+    pub fn finish_work(&mut self) {
+        loop {
+            let has_retried = self.retry_operations();
+            self.post_all();
+            if !(has_retried | self.read_mail() | self.resume_connections()) {
+                return;
+            }
         }
-        any
     }
 
     fn request(&mut self, from: usize, request: Request) {
         match request {
             Request::Batch(batch) => self.run_batch(from, batch),
-            Request::Lock(request) => self.lock(*request),
+            Request::Pieces(pieces) => self.receive_pieces(pieces),
+            Request::Acquire(acquire) => self.queue_work(Work::Acquire(acquire)),
             Request::Release(release) => self.release(*release),
-            Request::Stage(operation, slices) => self.staging.add(operation, *slices),
-            Request::Job { operation, position, needs, job } => self.run_job_or_park(operation, position, needs, job),
+            Request::Consumed(bytes) => {
+                self.mesh.was_consumed(from, bytes);
+                self.retry_postponed();
+            }
+            Request::Job { operation, position, needs, job } => self.run_job_or_queue(operation, position, needs, job),
             Request::Tell(job) => {
                 let _nobody_asks = job(&mut self.core);
                 self.after_job();
@@ -97,54 +95,48 @@ impl Engine {
         }
     }
 
-    /// Acts on this core's shard now or, while it is lent, when it is back.
+    /// Acts on this core's shard now or, while it is lent or a barrier waits for it, afterwards.
     pub(super) fn with_shard_or_later(&mut self, act: impl Fn(&mut kvshard::Shard) + Send + Sync + 'static) {
-        if let Some(shard) = &mut self.core.shard {
+        if let Some(shard) = self.core.shard.as_mut().filter(|_| !self.locks.has_backlog() || self.participant.is_frozen()) {
             return act(shard);
         }
-        let nobody = super::mesh::OperationId::nobody(self.core.id);
-        let job: super::mesh::Job = Arc::new(move |core| {
-            if let Some(shard) = &mut core.shard {
-                act(shard);
-            }
+        let job: Job = Arc::new(move |core| {
+            core.shard.iter_mut().for_each(|shard| act(shard));
             Box::new(())
         });
-        self.locks.park(Parked::Job { operation: nobody, position: 0, job, whole: false });
+        self.queue_work(Work::Job { operation: OperationId::nobody(self.core.id), position: 0, job });
     }
 
-    fn run_batch(&mut self, from: usize, batch: Box<Batch>) {
-        self.fetch_batch_ahead(&batch);
-        self.run_from(from, batch, 0);
-    }
-
-    /// Runs a batch's commands from `first` on, until their replies fill one answer.
-    fn run_from(&mut self, from: usize, mut batch: Box<Batch>, first: usize) {
-        let mut replies = batch.spent.take().unwrap_or_default();
-        replies.items.reserve(batch.items.len() - first);
+    /// Runs or queues a batch's commands, and returns it to core `from`.
+    fn run_batch(&mut self, from: usize, mut batch: Box<Batch>) {
+        let Batch { args, items, replies, .. } = &mut *batch;
+        if let Some(shard) = self.core.shard.as_deref().filter(|_| items.len() > 1) {
+            let keyed = || items.iter().filter_map(|(item, _)| Some((item.session.db as usize, item.key?.without_name())));
+            keyed().for_each(|(db, key)| shard.dbs[db].prefetch(&key));
+            keyed().for_each(|(db, key)| shard.dbs[db].prefetch_entry(&key));
+        }
         self.begin_commands();
-        let mut next = first;
-        while next < batch.items.len() && replies.bytes.len() < REPLIES_BYTES_MAX {
-            let item = &batch.items[next];
-            let args = batch.args(item);
-            next += 1;
-            if self.has_to_park(item.session.client, item.command, args) {
-                match self.is_refused_as_busy(item.session) {
-                    true => self.refuse_item(item, &self.busy_error(), &mut replies),
-                    false => self.locks.park_command(*item, args),
-                }
-                continue;
+        for (item, span) in items.iter() {
+            let (args, start) = (args.args(*span), replies.bytes.len());
+            if !self.is_ahead_of(from) && !self.has_to_queue(item.session.client, item.command, args) {
+                self.run_item(item, args, replies);
+            } else if self.is_refused_as_busy(item.session) {
+                self.refuse_item(item, &self.busy_error(), replies);
+            } else {
+                self.queue_work(Work::Command { item: *item, args: args.to_buf() });
             }
-            self.run_item(item, args, &mut replies);
+            self.mesh.produced(from, replies.bytes.len() - start);
         }
-        if next < batch.items.len() {
-            let receipt = Arc::new(());
-            // No receipt if the replies are held for the disk: the other core's later requests must not wait for it.
-            replies.receipt = self.hold().is_none().then(|| receipt.clone());
-            self.unfinished.push((from, Unfinished { batch, next, receipt }));
-        } else {
-            replies.spent = Some(batch);
-        }
-        self.send_replies(from, replies);
+        batch.count_memory();
+        self.attach_invalidations(from, &mut batch.replies);
+        self.answer_when_durable(from, Answer::Batch(batch));
+    }
+
+    /// Whether core `to` has to consume replies before this core makes more for it. Those that wait for a failing disk do not
+    /// count: reads must go on.
+    #[inline]
+    pub(super) fn is_ahead_of(&self, to: usize) -> bool {
+        self.mesh.is_ahead_of(to) && !self.core.log.is_failing()
     }
 
     /// Sends replies to core `to`, which serves their clients and may be this core.
@@ -152,40 +144,13 @@ impl Engine {
         if to == self.core.id {
             return self.take_replies(to, &mut replies);
         }
+        self.mesh.produced(to, replies.bytes.len());
         self.attach_invalidations(to, &mut replies);
         self.answer_when_durable(to, Answer::Replies(replies));
     }
 
-    /// Resumes the unfinished batch of core `from` if its replies so far have been consumed. True if no such batch remains, so
-    /// that core's later requests may be handled.
-    #[cold]
-    fn go_on_with_batch(&mut self, from: usize, any: &mut bool) -> bool {
-        let Some(at) = self.unfinished.iter().position(|(core, _)| *core == from) else { return true };
-        if self.unfinished[at].1.may_go_on() {
-            let (_, Unfinished { batch, next, .. }) = self.unfinished.swap_remove(at);
-            self.run_from(from, batch, next);
-            *any = true;
-        }
-        self.unfinished.iter().all(|(core, _)| *core != from)
-    }
-
-    /// Whether this core waits for other cores to consume its replies before it produces more.
-    pub(super) fn has_unfinished_batches(&self) -> bool {
-        !self.unfinished.is_empty()
-    }
-
-    fn fetch_batch_ahead(&self, batch: &Batch) {
-        let Some(shard) = self.core.shard.as_deref() else { return };
-        if batch.items.len() < 2 {
-            return;
-        }
-        let keyed = || batch.items.iter().filter_map(|item| Some((item.session.db as usize, item.first_key(batch.args(item))?)));
-        keyed().for_each(|(db, key)| shard.dbs[db].prefetch(&key));
-        keyed().for_each(|(db, key)| shard.dbs[db].prefetch_entry(&key));
-    }
-
     /// Runs one command on this core's shard for a connection of any core.
-    fn run_item(&mut self, item: &Item, args: Args<'_>, replies: &mut Replies) {
+    pub(super) fn run_item(&mut self, item: &Item, args: Args<'_>, replies: &mut Replies) {
         if self.special.any()
             && let Some(error) = self.refusal_of(item)
         {
@@ -200,14 +165,12 @@ impl Engine {
             }
             return self.refuse_item(item, &error, replies);
         }
-        let start = replies.bytes.len();
         if item.command.is_script() {
             let caller = Caller::elsewhere(item.origin, item.session);
-            if let Some(reply) = self.run_script(caller, item.command, args, item.key) {
-                replies.bytes.extend_from_slice(&reply);
-                replies.items.push(ReplyItem::of_script(item.origin, &reply, replies.bytes.len()));
+            let wanted = self.wanted_script(item.command, args);
+            if let Some(reply) = self.run_script(caller, (item.command, args), wanted, item.key) {
+                replies.push(item.origin, &reply);
                 self.core.scripts.recycle(reply);
-                self.limit_in_transit(item.session, replies, start);
             }
             return;
         }
@@ -215,37 +178,15 @@ impl Engine {
         let reply_max = session.output_max(&self.core.config.client_output_buffer_limit);
         let run = Execution { command, args, session, may_block, key, reply_max, counted: Counted::Call };
         let core = &mut self.core;
-        let shard = core.shard.as_mut().expect("parked otherwise: the shard is in place");
+        let shard = core.shard.as_mut().expect("queued otherwise: the shard is in place");
         let outcome = run.run_on(core.id, shard, core.now, &mut core.counters, &mut replies.bytes);
         let waits = outcome.wait.map(|wait| (wait, self.add_waiter(item, args, wait)));
         let slow = self.settle(&run, &outcome);
         let overflowed = outcome.overflowed;
-        let news = (waits.is_some() || slow.is_some() || overflowed)
-            .then(|| Box::new(News { waits, overflowed, slow, in_transit: None }));
-        replies.items.push(ReplyItem { origin: item.origin, end: replies.bytes.len(), news });
-        self.limit_in_transit(session, replies, start);
-    }
-
-    /// Drops the last reply, which begins at `start`, if those on the way to its client exceed the output limit. They pile up
-    /// where nothing waits for a receipt: when parked commands run, and while replies are held for the disk.
-    #[inline]
-    fn limit_in_transit(&mut self, session: Session, replies: &mut Replies, start: usize) {
-        let (len, most) = (replies.bytes.len() - start, session.output_max(&self.core.config.client_output_buffer_limit));
-        if len <= LONG_REPLY || most == usize::MAX {
-            return;
-        }
-        self.in_transit.retain(|(_, len)| len.strong_count() > 0);
-        let earlier = self.in_transit.iter().filter(|(client, _)| *client == session.client);
-        let item = replies.items.last_mut().expect("the reply has its item");
-        let news = item.news.get_or_insert_default();
-        if earlier.filter_map(|(_, len)| len.upgrade().map(|len| *len)).sum::<usize>() > most {
-            replies.bytes.truncate(start);
-            // The emptied buffers would pile up instead.
-            replies.bytes.shrink_to_fit();
-            (item.end, news.overflowed) = (start, true);
-        } else {
-            self.in_transit.push((session.client, Arc::downgrade(news.in_transit.insert(Arc::new(len)))));
-        }
+        replies.end(
+            item.origin,
+            (waits.is_some() || slow.is_some() || overflowed).then(|| Box::new(News { waits, overflowed, slow })),
+        );
     }
 
     /// Answers a command that is not run.
@@ -255,14 +196,14 @@ impl Engine {
         Reply::new(&mut replies.bytes, item.session.resp3).error(error);
         self.core.counters.commands[item.command.index].rejected += 1;
         self.core.counters.error_reply(&replies.bytes[start..]);
-        replies.items.push(ReplyItem { origin: item.origin, end: replies.bytes.len(), news: None });
+        replies.end(item.origin, None);
     }
 
     /// Registers a waiter for a client that blocks on keys of this shard only. The client is another core's, or this core's if
-    /// the command was parked.
+    /// the command was queued.
     fn add_waiter(&mut self, item: &Item, args: Args<'_>, wait: Wait) -> Arc<Waiter> {
         let (core, claimed) = (usize::from(item.origin.core), Arc::default());
-        let keys = route::awaited_keys(item.command.spec, args);
+        let keys = keys::awaited_keys(item.command.spec, args);
         let shard = self.core.shard.as_mut().expect("the command has just run on it");
         let repeated = shard.args_to_repeat(item.session.db as usize, wait.awaited, args);
         let waiter = Arc::new(new_waiter(core, item.session, item.command, repeated, wait, claimed, false));
@@ -270,27 +211,10 @@ impl Engine {
         waiter
     }
 
-    /// Runs the parked commands and jobs whose keys have been returned, then grants the waiting lock requests that can be met.
-    pub(super) fn run_unlocked(&mut self) {
-        let mut sweep = Sweep::default();
-        while let Some(parked) = self.locks.next_runnable(&mut sweep) {
-            match parked {
-                Parked::Command { item, args, .. } => {
-                    let mut replies = Box::new(Replies::default());
-                    self.last_stamp = self.clock.nanos();
-                    self.run_item(&item, args.args(), &mut replies);
-                    self.send_replies(usize::from(item.origin.core), replies);
-                }
-                Parked::Job { operation, position, job, .. } => self.run_job(operation, position, &job),
-            }
-        }
-        self.reconsider_waiting();
-    }
-
     /// An answer to any core, this one included.
     pub(super) fn send_answer(&mut self, to: usize, answer: Answer) {
         match answer {
-            Answer::Granted(_) | Answer::Refused { .. } | Answer::Confirmed { .. } if to == self.core.id => {
+            Answer::Pieces(_) | Answer::Granted(_) | Answer::Refused { .. } | Answer::Confirmed { .. } if to == self.core.id => {
                 self.operations.own_answers.push_back(answer)
             }
             answer if to == self.core.id => self.answer(to, answer),
@@ -300,17 +224,15 @@ impl Engine {
 
     fn answer(&mut self, from: usize, answer: Answer) {
         match answer {
-            Answer::Replies(mut replies) => {
-                if let Some(batch) = replies.spent.take() {
-                    self.mesh.reuse(from, batch);
-                }
-                self.take_replies(from, &mut replies);
-                self.mesh.give_back(from, replies);
+            Answer::Batch(mut batch) => {
+                self.take_replies(from, &mut batch.replies);
+                self.mesh.reuse(batch);
             }
-            Answer::Granted(grant) => self.granted(*grant),
-            Answer::Refused { operation } => self.refused(operation),
+            Answer::Replies(mut replies) => self.take_replies(from, &mut replies),
+            Answer::Pieces(pieces) => self.pieces_returned(from, pieces),
+            Answer::Granted(grant) => self.shard_has_answered(grant.operation, Some(*grant)),
+            Answer::Refused { operation } => self.shard_has_answered(operation, None),
             Answer::Confirmed { operation } => self.confirmed(operation),
-            Answer::Staged { operation, log_bytes } => self.staged(operation, from, log_bytes),
             Answer::GatesClosed(pause) => self.gates_closed(pause),
             Answer::JobDone { operation, position, part, nanos } => self.job_done(operation, position, part, nanos),
             Answer::Served { client, reply, slow } => self.served(client, &reply, slow),
@@ -321,6 +243,7 @@ impl Engine {
 
     /// Delivers the replies from core `from` to this core's clients.
     pub(super) fn take_replies(&mut self, from: usize, replies: &mut Replies) {
+        self.mesh.consumed(from, replies.bytes.len());
         let mut start = 0;
         for item in replies.items.drain(..) {
             let reply = &replies.bytes[start..item.end];
@@ -378,11 +301,15 @@ mod tests {
         engine.core.connections[index].client.session.is_loader = false;
         let args = ArgsBuf::from_line("EVAL_RO return(7) 1 a");
         let command = REGISTRY.find(args.args()).expect("a command");
-        engine.park(index, command, args.args(), None);
         engine.core.slots = Some(cluster.new_map().closing(&[Closed::All]));
-        engine.run_unlocked();
+        let origin = engine.reserve_reply(index);
+        engine.send_item(
+            0,
+            Item { origin, session: engine.caller(index).session, command, may_block: false, key: None },
+            args.args(),
+        );
         let is_answered = |engine: &mut Engine| {
-            while engine.retry_refused() | engine.take_own_answers() {}
+            engine.finish_work();
             engine.core.connections[index].link.reorder.is_empty()
         };
         assert!(!is_answered(&mut engine));

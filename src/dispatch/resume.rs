@@ -6,20 +6,24 @@
 //! when all its keys are locked, a single-shard command when that shard is about to run it.
 //!
 //! If the client has disconnected, an operation that does not hold all its keys yet is cancelled, and one that does runs to
-//! completion. A command or script already sent to its shard runs, even if the script becomes an operation there. So a prefix of
-//! the client's commands is executed, each completely or not at all.
+//! completion. Commands that were sent to their shards run, as do those in a group that keeps its place in the order. So a
+//! prefix of the client's commands is executed, each completely or not at all.
 
 use super::Engine;
+use super::batch::Item;
 use super::gate::{self, NodeSpecial};
-use super::lending::operation::Spanning;
-use super::mesh::{Item, OperationId};
+use super::message::OperationId;
+use super::operations::Caller;
+use super::txn::block::Block;
+use super::txn::lending::Lending;
 use crate::cluster::slot_map::NOT_YET;
+use crate::core::connection::GroupKind;
 use crate::exchange::phase::Phase;
 use kvshard::{Error, Flags};
 
 /// The result of rechecking commands that have waited.
 #[derive(Debug, PartialEq)]
-pub(super) enum Standing {
+pub enum Standing {
     Run,
     /// The node has paused these commands, another node is taking over their slots, or an earlier operation has to run first:
     /// the operation keeps waiting, and holds nothing meanwhile.
@@ -32,65 +36,97 @@ pub(super) enum Standing {
     Void,
 }
 
+/// The flags that any, and that all, of a block's commands have.
+#[derive(Clone, Copy)]
+struct Demands {
+    any: Flags,
+    all: Flags,
+}
+
+impl Demands {
+    fn of(block: &Block) -> Demands {
+        let add = |sum: Demands, flags: Flags| Demands { any: sum.any | flags, all: Flags(sum.all.0 & flags.0) };
+        block.commands.iter().map(|(command, _)| command.flags()).fold(Demands { any: Flags::NONE, all: Flags(u32::MAX) }, add)
+    }
+}
+
 impl Engine {
     /// Rechecks whether an operation may run at this moment.
     pub(super) fn standing_of(&mut self, id: OperationId) -> Standing {
         self.look_at_node();
-        let Some(spanning) = self.operations.spanning_ref(id) else { return Standing::Void };
-        if self.is_void(spanning) {
+        let Some(lending) = self.operations.lending_ref(id) else { return Standing::Void };
+        if let Some(members) = &lending.block.members {
+            let demands = Demands::of(&lending.block);
+            return self.standing_in_group(lending.caller, members.kind, demands);
+        }
+        if self.is_void(lending) {
             return Standing::Void;
         }
-        if self.operations.is_out_of_turn(spanning) {
+        if self.operations.is_out_of_turn(lending) {
             return Standing::Paused;
         }
-        let commands = &spanning.block.commands;
-        if self.core.slots.is_some() && spanning.blocked_claim.is_none() {
+        let commands = &lending.block.commands;
+        if self.core.slots.is_some() && lending.blocked_claim.is_none() {
             let commands = commands.iter().map(|(command, args)| (*command, args.args()));
-            match self.refusal_of_slots(spanning.caller.session, commands, |db, key| spanning.has_entry(db, key)) {
+            match self.refusal_of_slots(lending.caller.session, commands, |db, key| lending.has_entry(db, key)) {
                 Some(NOT_YET) => return Standing::Paused,
                 Some(error) => return Standing::Elsewhere(error),
                 None => {}
             }
         }
-        let any = |flags: Flags| commands.iter().any(|(command, _)| command.flags().any(flags));
-        if !self.special.any() || spanning.caller.session.is_loader {
+        if !self.special.any() || lending.caller.session.is_loader {
             return Standing::Run;
         }
-        if holds_back(self.special, spanning) {
+        if holds_back(self.special, lending) {
             return Standing::Paused;
         }
         // Nothing but a pause or a load keeps a blocked client from being served, as in Redis.
-        if spanning.blocked_claim.is_some() {
+        if lending.blocked_claim.is_some() {
             return Standing::Run;
         }
-        let all = |flag: Flags| commands.iter().all(|(command, _)| command.flags().has(flag));
-        if let Some(error) = gate::refusal(self.special, any, all) {
-            return Standing::Refused(error);
+        self.refusal_of_demands(Demands::of(&lending.block)).map_or(Standing::Run, Standing::Refused)
+    }
+
+    /// Rechecks the member of a group that is about to run. A pause has waited for the group, so it does not matter.
+    pub(super) fn standing_of_member(&mut self, caller: Caller, block: &Block) -> Standing {
+        self.standing_in_group(caller, block.members.as_ref().expect("called for a group").kind, Demands::of(block))
+    }
+
+    fn standing_in_group(&mut self, caller: Caller, kind: GroupKind, demands: Demands) -> Standing {
+        // Only the connection knows what the user of a script may do.
+        if kind.may_retry() && !self.is_alive(caller) {
+            return Standing::Void;
         }
-        self.lack_of_memory(any(Flags::DENYOOM)).map_or(Standing::Run, Standing::Refused)
+        let is_checked = self.is_special && !caller.session.is_loader;
+        is_checked.then(|| self.refusal_of_demands(demands)).flatten().map_or(Standing::Run, Standing::Refused)
+    }
+
+    fn refusal_of_demands(&mut self, Demands { any, all }: Demands) -> Option<Error> {
+        let refusal = gate::refusal(self.special, |flags| any.any(flags), |flag| all.has(flag));
+        refusal.or_else(|| self.lack_of_memory(any.has(Flags::DENYOOM)))
     }
 
     /// Whether an operation that was refused its locks has to wait before it asks for them again.
     pub(super) fn is_held_back(&self, id: OperationId) -> bool {
-        let Some(spanning) = self.operations.spanning_ref(id) else { return false };
-        if self.is_void(spanning) || spanning.caller.session.is_loader {
+        let Some(lending) = self.operations.lending_ref(id) else { return false };
+        if self.is_void(lending) || lending.caller.session.is_loader {
             return false;
         }
-        let commands = spanning.block.commands.iter().map(|(command, args)| (*command, args.args()));
-        holds_back(self.special, spanning)
-            || self.operations.is_out_of_turn(spanning)
-            || self.refusal_of_slots(spanning.caller.session, commands, |_, _| true) == Some(NOT_YET)
+        let commands = lending.block.commands.iter().map(|(command, args)| (*command, args.args()));
+        holds_back(self.special, lending)
+            || self.operations.is_out_of_turn(lending)
+            || self.refusal_of_slots(lending.caller.session, commands, |_, _| true) == Some(NOT_YET)
     }
 
-    fn is_void(&self, spanning: &Spanning) -> bool {
-        let caller = spanning.caller;
+    fn is_void(&self, lending: &Lending) -> bool {
+        let caller = lending.caller;
         if caller.is_nobody() || caller.origin.is_some() {
             return false;
         }
         let connection = self.core.connections.get(caller.index).filter(|connection| connection.generation == caller.generation);
         let Some(connection) = connection else { return true };
         let still_waits = |claimed| connection.client.blocked.as_ref().is_some_and(|blocked| blocked.is_unclaimed(claimed));
-        spanning.blocked_claim.as_ref().is_some_and(|claimed| !still_waits(claimed))
+        lending.blocked_claim.as_ref().is_some_and(|claimed| !still_waits(claimed))
     }
 
     /// The error, if any, that keeps a command from running on this shard after it came from another core or waited for a key.
@@ -100,25 +136,22 @@ impl Engine {
             return None;
         }
         self.look_before_refusing();
-        let flags = item.command.flags();
-        if let Some(error) = gate::refusal(self.special, |any| flags.any(any), |all| flags.has(all)) {
-            return Some(error);
-        }
-        self.lack_of_memory(flags.has(Flags::DENYOOM))
+        self.refusal_of_demands(Demands { any: item.command.flags(), all: item.command.flags() })
     }
 }
 
 /// Whether an operation must wait: a pause applies to its commands, or it would serve a blocked client from data that a load is
 /// replacing.
-fn holds_back(node: NodeSpecial, spanning: &Spanning) -> bool {
-    let any = |flags: Flags| spanning.block.commands.iter().any(|(command, _)| command.flags().any(flags));
-    let is_paused = node.paused.is_some_and(|writes_only| any(gate::MAY_WRITE) || (!writes_only && any(gate::ON_DATA)));
-    is_paused || (spanning.blocked_claim.is_some() && node.phase == Phase::Loading)
+fn holds_back(node: NodeSpecial, lending: &Lending) -> bool {
+    let Demands { any, .. } = Demands::of(&lending.block);
+    let may_write = any.any(gate::MAY_WRITE) || lending.block.members.as_ref().is_some_and(|members| members.may_write);
+    let is_paused = node.paused.is_some_and(|writes_only| may_write || (!writes_only && any.any(gate::ON_DATA)));
+    is_paused || (lending.blocked_claim.is_some() && node.phase == Phase::Loading)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::mesh::{NewItem, Origin};
+    use super::super::batch::Origin;
     use super::*;
     use crate::core::connection::Connection;
     use crate::simulation::node::lone_engine;
@@ -139,7 +172,7 @@ mod tests {
         let mut connection = connection();
         let origin = Origin { core: 0, index: 0, generation: 1, place: connection.link.reorder.await_reply() };
         let session = connection.client.session;
-        let item = Item::alone(NewItem { origin, session, command, may_block: false, key: None });
+        let item = Item { origin, session, command, may_block: false, key: None };
         node.persistence.close_for_another(Phase::Loading);
         engine.look_at_node();
         assert_eq!(engine.refusal_of(&item), Some(crate::commands::persistence::LOADING));

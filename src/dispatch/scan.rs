@@ -1,13 +1,13 @@
 //! SCAN over the shards of a node.
 //!
 //! A cursor has the number of a shard in the bits above that shard's own cursor, and a call runs on that shard alone. Only the
-//! first call (cursor 0) borrows all shards: on Redis it returns all keys of a database that has no more than COUNT, and
+//! first call (cursor 0) goes to all shards: on Redis it returns all keys of a database that has no more than COUNT, and
 //! applications rely on that.
 
 use kvshard::family::generic::{ScanOptions, Scanned};
 use kvshard::keyspace::KeyHasher;
 use kvshard::number::parse_u64;
-use kvshard::{Args, Outcome, Reply, Request, Shard};
+use kvshard::{Args, Reply};
 
 /// Whether a SCAN is the first call of an iteration.
 pub fn begins(args: Args<'_>) -> bool {
@@ -57,32 +57,38 @@ pub fn rewrite_cursor(out: &mut Vec<u8>, start: usize, shard: usize, hasher: &Ke
     out.splice(start..end, head);
 }
 
-/// Runs the first call of an iteration: scans shard after shard, until one is unfinished or more than COUNT keys were examined.
-pub fn run_first_call(shards: &mut [Box<Shard>], request: Request<'_>, out: &mut Vec<u8>) -> Outcome {
-    let wanted = ScanOptions::parse(request.args, 2, Scanned::Keys).map_or(0, |options| options.count);
-    let (mut examined, mut next, mut found, mut keys) = (0, 0, 0, Vec::new());
-    for (id, shard) in shards.iter_mut().enumerate() {
-        examined += shard.dbs[request.db].len();
-        let mut part = Vec::new();
-        let outcome = shard.execute(Request { reply_max: request.reply_max.saturating_sub(keys.len()), ..request }, &mut part);
-        let Some((cursor, array)) = split_reply(&part) else {
-            out.extend_from_slice(&part);
-            return outcome;
-        };
+fn count(args: Args<'_>) -> usize {
+    ScanOptions::parse(args, 2, Scanned::Keys).map_or(0, |options| options.count)
+}
+
+/// Whether the first call can include a shard that has so many `keys` in the database.
+pub fn is_in_first_call(args: Args<'_>, shard: usize, keys: usize) -> bool {
+    shard == 0 || keys <= count(args)
+}
+
+/// Writes the reply to the first call. It takes shard after shard, until one is unfinished or more than COUNT keys were examined.
+/// `parts`: each shard's reply, and its number of keys.
+pub fn merge_first_call<'a>(
+    args: Args<'_>,
+    parts: impl Iterator<Item = (&'a [u8], usize)>,
+    hasher: &KeyHasher,
+    reply: &mut Reply<'_>,
+) {
+    let (wanted, mut examined, mut next, mut found, mut lists) = (count(args), 0, 0, 0, Vec::new());
+    for (shard, (part, keys)) in parts.enumerate().take_while(|(shard, (_, keys))| is_in_first_call(args, *shard, *keys)) {
+        let Some((cursor, array)) = split_reply(part) else { return reply.encoded(part) };
         let (header, elements) = first_line(array).expect("the keys follow the cursor");
         found += parse_u64(&header[1..]).expect("an array begins with its length");
-        keys.extend_from_slice(elements);
-        next = node_cursor(cursor, id, &shard.hasher);
+        lists.push(elements);
+        (examined, next) = (examined + keys, node_cursor(cursor, shard, hasher));
         if cursor != 0 || examined > wanted {
             break;
         }
     }
-    let start = out.len();
-    write_cursor(out, next);
-    let mut reply = Reply::new(out, request.resp3);
+    reply.array(2);
+    reply.bulk(next.to_string().as_bytes());
     reply.array(found as usize);
-    reply.encoded(&keys);
-    Outcome { reply_bytes: out.len() - start, ..Outcome::default() }
+    lists.into_iter().for_each(|elements| reply.encoded(elements));
 }
 
 #[cfg(test)]
@@ -97,7 +103,7 @@ mod tests {
             rewrite_cursor(&mut out, 0, shard, &hasher);
             String::from_utf8(out).unwrap()
         };
-        let second = (1u64 << 52).to_string();
+        let second = (1u64 << 45).to_string();
         assert_eq!(rewritten("*2\r\n$1\r\n0\r\n*0\r\n", 0), format!("*2\r\n${}\r\n{second}\r\n*0\r\n", second.len()));
         assert_eq!(rewritten("*2\r\n$1\r\n0\r\n*0\r\n", 1), "*2\r\n$1\r\n0\r\n*0\r\n");
         assert_eq!(rewritten("*2\r\n$2\r\n77\r\n*0\r\n", 0), "*2\r\n$2\r\n77\r\n*0\r\n");

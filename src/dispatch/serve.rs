@@ -4,8 +4,8 @@
 //! delivers the replies.
 
 use super::Engine;
-use super::lending::program::{Block, Workplace};
-use super::mesh::Answer;
+use super::message::Answer;
+use super::txn::block::{Block, Workplace};
 use crate::core::counters::Ending;
 use crate::core::slot_use::SlotUse;
 use crate::exchange::phase::Phase;
@@ -25,7 +25,7 @@ impl Engine {
 
     /// Serving changes data, so keys stay ready until a pause is over. The same goes for a load, from the moment that the node is
     /// closed for it: the load would undo the change, and later commands in a file may empty the keys.
-    fn may_serve(&self) -> bool {
+    pub(super) fn may_serve(&self) -> bool {
         self.special.paused.is_none() && self.special.phase != Phase::Loading && !self.core.loading
     }
 
@@ -78,14 +78,15 @@ impl Engine {
                 changes = scratch.serve_ready(now, Some(&|_| false), &mut served);
                 served.retain(|one| matches!(one, Served::Done { .. }));
                 block.log.iter_mut().for_each(|log| log.take_from_scratch(scratch));
+                block.events.append(&mut scratch.take_events());
             }
             Workplace::Shards(shards) => {
                 for (shard, key) in std::mem::take(&mut block.filled) {
                     shards[shard].waiters.put_ready(key);
                     changes += shards[shard].serve_ready(now, None, &mut served);
+                    block.log.iter_mut().for_each(|log| log.take_from_shard(shard, &mut shards[shard]));
+                    block.events.append(&mut shards[shard].take_events());
                 }
-                block.log.iter_mut().for_each(|log| log.take_from_shards(shards));
-                block.events.extend(shards.iter_mut().flat_map(|shard| shard.take_events()));
             }
             Workplace::Own | Workplace::Taken(_) => {}
         }
@@ -95,7 +96,7 @@ impl Engine {
     }
 
     /// Builds the answer for a served client, with the core to send it to. `nanos`: the time that serving took.
-    fn answer_of(&mut self, served: Served, nanos: u64) -> (usize, Answer) {
+    pub(super) fn answer_of(&mut self, served: Served, nanos: u64) -> (usize, Answer) {
         match served {
             Served::Done { waiter, key: _key, reply } => {
                 #[cfg(test)]

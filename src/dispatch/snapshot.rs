@@ -115,6 +115,11 @@ impl Engine {
         self.core.to_rewrite || !self.core.to_save.is_empty() || self.snapshot.reload.is_some()
     }
 
+    #[inline]
+    pub(super) fn is_cutting(&self) -> bool {
+        self.core.shard.as_ref().is_some_and(|shard| shard.is_cutting())
+    }
+
     /// Writes a slice of this shard's cut, if one is in progress and a slice is due; true if there is more to do at once. The
     /// core then pauses the cut for as long as the slice took, for the sake of its clients and other users of its CPU: a save
     /// that used the whole CPU would finish sooner, but clients would wait milliseconds to be scheduled.

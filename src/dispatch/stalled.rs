@@ -7,9 +7,11 @@ use slab::Slab;
 /// What a connection's next command waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WaitsFor {
-    /// Queues to other cores must drain, replies from other cores must arrive, or other cores must evict keys. Also any other
-    /// condition that only retrying the command reveals, such as the end of a handover to another node.
+    /// Other cores must evict keys, or another condition that only retrying the command reveals must end, such as a handover to
+    /// another node.
     Room,
+    /// Other cores must answer some of the commands that this connection, or this core, has sent them.
+    Credit,
     /// All of the connection's earlier commands must be answered first.
     Replies,
     /// The connection has used its share of time or output for this turn.
@@ -24,7 +26,9 @@ pub enum WaitsFor {
 impl WaitsFor {
     fn stall(self) -> Stall {
         match self {
-            WaitsFor::Room | WaitsFor::Replies | WaitsFor::NextTurn | WaitsFor::ThrottleEnd => Stall::BackPressure,
+            WaitsFor::Room | WaitsFor::Credit | WaitsFor::Replies | WaitsFor::NextTurn | WaitsFor::ThrottleEnd => {
+                Stall::BackPressure
+            }
             WaitsFor::PauseEnd => Stall::Paused,
         }
     }
@@ -48,6 +52,11 @@ impl Stalled {
     /// Whether any connection waits for this.
     pub fn has(&self, what: WaitsFor) -> bool {
         self.0.iter().any(|(_, other)| *other == what)
+    }
+
+    /// Whether any connection waits for something that has to be polled soon.
+    pub fn has_polling(&self) -> bool {
+        self.0.iter().any(|(_, what)| matches!(what, WaitsFor::Room | WaitsFor::Credit | WaitsFor::Replies))
     }
 
     /// Whether any connection waits for the end of a pause of either kind.
@@ -84,12 +93,22 @@ impl Stalled {
 impl Engine {
     /// Resumes the connections whose wait is over.
     pub(super) fn resume_stalled(&mut self) {
+        self.resume_if(|_| true);
+    }
+
+    /// Like [`Engine::resume_stalled`], for the connections that wait for other cores' answers.
+    pub(super) fn resume_awaiting(&mut self) {
+        self.resume_if(|what| matches!(what, WaitsFor::Credit | WaitsFor::Replies));
+    }
+
+    fn resume_if(&mut self, is_meant: impl Fn(WaitsFor) -> bool) {
         if self.stalled.0.is_empty() {
             return;
         }
-        let (is_paused, is_congested) = (self.special.is_still(), self.mesh.has_backlog());
+        let (is_paused, is_congested) = (self.special.is_still(), self.mesh.is_full());
         let resumed = self.stalled.end(&mut self.core.connections, |connection, what| match what {
-            WaitsFor::Room => !is_congested && !connection.link.awaits_enough(),
+            _ if !is_meant(what) => false,
+            WaitsFor::Room | WaitsFor::Credit => !is_congested && !connection.link.awaits_enough(),
             WaitsFor::Replies => connection.link.reorder.is_empty(),
             WaitsFor::NextTurn => true,
             WaitsFor::PauseEnd | WaitsFor::ThrottleEnd => !is_paused,

@@ -1,7 +1,6 @@
 //! Lists a core's pending work. The simulation checks that none is left when all clients are idle.
 
 use super::Engine;
-use super::stalled::WaitsFor;
 use crate::core::connection::{Connection, Stall};
 use crate::core::witness::SENT_SCRIPTS;
 
@@ -10,7 +9,7 @@ impl Engine {
         let (core, shard) = (&self.core, self.core.shard.as_deref());
         let any = |is_it: fn(&Connection) -> bool| core.clients().any(|(_, connection)| is_it(connection));
         let all = [
-            ("locks", !self.locks.is_at_rest()),
+            ("locks", !self.locks.is_quiet() || self.participant.has_work()),
             ("operations", !self.operations.is_at_rest()),
             (SENT_SCRIPTS, self.operations.has_sent_scripts()),
             ("pauses that are not answered", !self.pauses.is_at_rest()),
@@ -25,12 +24,13 @@ impl Engine {
             ("answers that wait for the log", !self.holding.is_at_rest()),
             ("deadlines, or clients that were served early", !self.blocked.is_at_rest()),
             ("requests that are not answered", self.hops_outstanding > 0),
-            ("connections that wait for room", self.stalled.has(WaitsFor::Room)),
+            ("connections that wait for room", self.stalled.has_polling()),
             ("paused connections", self.stalled.has_paused()),
             ("jobs that wait for connections", !self.awaiting_arrivals.is_empty()),
-            ("unfinished batches", !self.unfinished.is_empty()),
+            ("open groups", !self.groups.is_empty()),
             ("operations that wait for segments", !self.awaiting_segments.is_empty()),
-            ("mail that has not left", self.mesh.has_backlog()),
+            ("mail that has not left", self.mesh.has_outgoing()),
+            ("commands that count as under way", self.mesh.in_flight_bytes() > 0),
             ("events that have come early", !core.events.is_at_rest()),
         ];
         all.into_iter().filter(|(_, is_there)| *is_there).map(|(what, _)| what).collect()

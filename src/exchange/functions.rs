@@ -26,6 +26,8 @@ pub struct Reach {
     /// The code has used undeclared keys of several cores, or changed values too large to copy, so it runs with all shards from
     /// the start.
     pub needs_all: AtomicBool,
+    /// The code has used undeclared keys on the shard of its declared ones, so it is sent to that shard.
+    pub needs_shard: AtomicBool,
     /// The code contains the name of a command that affects all keys (FLUSHALL, FLUSHDB, SWAPDB).
     pub may_flush: bool,
 }
@@ -34,7 +36,7 @@ impl Reach {
     pub fn of(code: &[u8]) -> Arc<Reach> {
         let names: [&[u8]; 2] = [b"flush", b"swapdb"];
         let may_flush = names.iter().any(|name| code.windows(name.len()).any(|part| part.eq_ignore_ascii_case(name)));
-        Arc::new(Reach { needs_all: AtomicBool::new(false), may_flush })
+        Arc::new(Reach { needs_all: AtomicBool::new(false), needs_shard: AtomicBool::new(false), may_flush })
     }
 }
 

@@ -83,9 +83,6 @@ pub enum ToPeers {
     Ask { question: Box<Question>, core: usize, operation: (u32, u32) },
     /// MIGRATE. The core's operation is notified as with [`ToPeers::Publish`] when the outcome is ready.
     Migrate { transfer: Box<Transfer>, core: usize, operation: (u32, u32) },
-    /// A core requests its own connection to another node. The core is woken once `socket` has delivered the connection or is
-    /// dropped.
-    Connect { to: Address, core: usize, socket: Sender<OwnedFd> },
     /// PUBLISH in a cluster: forward the message to the subscribers of other nodes.
     Broadcast { is_shard: bool, channel: Box<[u8]>, message: Box<[u8]> },
     /// One core's answer to [`ToCore::TellSlots`](super::coordinator::ToCore::TellSlots).
@@ -162,12 +159,7 @@ pub struct ClusterQuestion {
     pub known: cluster::requests::Known,
 }
 
-impl ToPeers {
-    /// A message that only wakes `core`, which then checks for itself what has happened.
-    pub fn wake(core: usize) -> ToPeers {
-        ToPeers::Publish { core, operation: (u32::MAX, u32::MAX) }
-    }
-}
+impl ToPeers {}
 
 /// The arguments of MIGRATE.
 pub struct MovedKeys {

@@ -37,10 +37,10 @@ impl Worker {
         self.send(None);
     }
 
-    /// The thread's body. `around` calls each job.
-    pub fn run(&self, to_cores: &ToCores, around: impl Fn(Box<dyn FnOnce() + '_>)) {
+    /// The thread's body.
+    pub fn run(&self, to_cores: &ToCores) {
         while let Ok(Some(job)) = wait::receive(&self.queue) {
-            around(Box::new(|| job(to_cores)));
+            job(to_cores);
         }
     }
 

@@ -94,6 +94,38 @@ pub fn of_this_thread() -> i64 {
     COUNTS[PLACE.with(Cell::get).min(THREADS_MAX - 1)].0.load(Ordering::Relaxed)
 }
 
+/// The sum of all [`Uncounted`].
+static UNCOUNTED: Count = Count(AtomicI64::new(0));
+
+/// Stands for a buffer whose memory is no reason to evict keys, until it is dropped.
+#[derive(Default)]
+pub struct Uncounted(usize);
+
+impl Uncounted {
+    /// `bytes`: the buffer's capacity.
+    #[inline]
+    pub fn set(&mut self, bytes: usize) {
+        if bytes != self.0 {
+            UNCOUNTED.0.fetch_add(bytes as i64 - std::mem::replace(&mut self.0, bytes) as i64, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Uncounted {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Bytes of the buffers that are [`Uncounted`].
+pub fn uncounted() -> u64 {
+    #[cfg(test)]
+    if super::clock::simulated::is_on() {
+        return 0;
+    }
+    UNCOUNTED.0.load(Ordering::Relaxed).max(0) as u64
+}
+
 /// The process's resident bytes, if the kernel reports them.
 pub fn resident() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;

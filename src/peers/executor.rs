@@ -7,7 +7,7 @@
 use super::Peers;
 use super::cluster::Member;
 use super::sentinel::Driver;
-use super::sockets::{self, Bell, Sockets};
+use super::sockets::{Bell, Sockets};
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
 use crate::exchange::peers::ToPeers;
@@ -169,7 +169,6 @@ async fn serve(
             match message {
                 ToPeers::Exit => return Ok(()),
                 ToPeers::Sleep(pause) => thread::sleep(pause),
-                ToPeers::Connect { to, core, socket } => sockets::connect_for(node.clone(), to, core, socket),
                 message => take(message),
             }
         }

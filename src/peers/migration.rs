@@ -1,7 +1,6 @@
 //! The connections by which MIGRATE sends keys to other nodes. They stay open for a while, as more transfers often follow.
 //!
-//! [`Migrations`] is a state machine: it takes events and outputs actions on connections. Each core has one for small values, and
-//! the peers executor has one for large values.
+//! [`Migrations`] is a state machine: it takes events and outputs actions on connections.
 
 use crate::exchange::peers::{Moved, Transfer};
 use crate::replication::backlog::Chunk;
@@ -67,16 +66,6 @@ impl Migrations {
         if before != self.counted {
             sockets.fetch_add(self.counted.wrapping_sub(before), Ordering::Relaxed);
         }
-    }
-
-    /// Whether [`Migrations::take`] has anything.
-    pub fn has_news(&self) -> bool {
-        !self.actions.is_empty() || !self.done.is_empty()
-    }
-
-    #[inline]
-    pub fn is_idle(&self) -> bool {
-        self.counted == 0 && !self.has_news()
     }
 
     pub fn has(&self, connection: ClientId) -> bool {

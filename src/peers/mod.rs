@@ -226,8 +226,6 @@ impl<T: Transport> Peers<T> {
             ToPeers::SlotsWithKeys(slots) => self.slots_with_keys(slots),
             ToPeers::AllKeysDropped => self.all_keys_dropped(),
             ToPeers::FailImports(why) => self.fail_imports(why),
-            // Only the executor has sockets to hand out.
-            ToPeers::Connect { .. } => {}
             ToPeers::Durable | ToPeers::Sleep(_) | ToPeers::Exit | ToPeers::AskSentinel { .. } => {}
         }
     }
@@ -412,9 +410,5 @@ impl<T: Transport> Owner for Peers<T> {
     /// False while the node cannot keep up with its primary.
     fn wants_bytes(&self, connection: ClientId) -> bool {
         !self.is_primary(connection) || self.has_room()
-    }
-
-    fn has_long_message(&self, connection: ClientId) -> bool {
-        self.is_primary(connection) && self.machine.endpoint().link().has_long_command()
     }
 }

@@ -4,12 +4,9 @@ use super::transport::{Ends, Owner, Post, Transport};
 use crate::config::Config;
 use crate::config::structures::os_reason;
 use crate::core::shared::Node;
-use crate::exchange::peers::ToPeers;
 use crate::observe::clock;
 use crate::replication::link::Address;
 use crate::resolver;
-use crate::system::scheduling;
-use crate::wait;
 use futures_lite::{AsyncReadExt, AsyncWriteExt, future, io};
 use glommio::channels::local_channel::{self, LocalReceiver, LocalSender};
 use glommio::{net, timer};
@@ -186,20 +183,6 @@ async fn connect(line: Line, to: Address, node: Arc<Node>, posted: LocalReceiver
     }
 }
 
-/// Opens a connection on behalf of a core: see [`ToPeers::Connect`].
-pub fn connect_for(node: Arc<Node>, to: Address, core: usize, connected: crossbeam_channel::Sender<OwnedFd>) {
-    spawn(async move {
-        // The core's ring waits for a socket only if the socket is in blocking mode.
-        if let Ok((_, socket)) = connect_to(to, &node.current_config()).await
-            && socket.set_nonblocking(false).is_ok()
-        {
-            let _given_up = connected.send(socket.into());
-        }
-        drop(connected);
-        node.replication.tell(ToPeers::wake(core));
-    });
-}
-
 fn ends(socket: &Socket) -> Ends {
     let address = |address: io::Result<SockAddr>| address.ok().and_then(|address| address.as_socket());
     let text = |address: Option<SocketAddr>| address.map_or_else(String::new, |address| address.to_string());
@@ -324,18 +307,12 @@ fn serve(line: Line, stream: net::TcpStream, posted: LocalReceiver<Post>) {
 }
 
 async fn read(line: Line, mut socket: io::ReadHalf<net::TcpStream>) {
-    let (mut buffer, mut offer_cpu) = (vec![0; READ_BYTES_MIN], wait::yielding());
+    let mut buffer = vec![0; READ_BYTES_MIN];
     let why = loop {
         match socket.read(&mut buffer).await {
             Ok(0) => break "Connection reset by peer".to_owned(),
             Ok(len) => {
-                let pass_on = || line.owner.borrow_mut().received(clock::wall_ms(), line.connection, &buffer[..len]);
-                if line.owner.borrow().has_long_message(line.connection) {
-                    offer_cpu();
-                    scheduling::preempted(pass_on);
-                } else {
-                    pass_on();
-                }
+                line.owner.borrow_mut().received(clock::wall_ms(), line.connection, &buffer[..len]);
                 if len == buffer.len() && len < READ_BYTES_MAX {
                     buffer = vec![0; READ_BYTES_MAX];
                 }

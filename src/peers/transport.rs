@@ -36,10 +36,6 @@ pub trait Owner {
     fn closed(&mut self, now: i64, connection: ClientId, why: &str);
     /// Whether more may be read from a connection.
     fn wants_bytes(&self, connection: ClientId) -> bool;
-    /// Whether a connection is amid a message so long that its next bytes may cause milliseconds of copying.
-    fn has_long_message(&self, _connection: ClientId) -> bool {
-        false
-    }
 }
 
 /// One thing to be sent on a connection.

@@ -9,7 +9,6 @@
 //! for the reply before sending again): 0.73 of redis-server's CPU per request, or 0.9 without waiting. Throughput is the same,
 //! because the client is the bottleneck. A core that stays near its limit all the same waits for half of the connections.
 
-use super::preemption::Preemption;
 use std::time::Duration;
 
 /// The longest that the first request waits for others: two microseconds for each active connection, and no more than this.
@@ -31,35 +30,20 @@ pub struct Coalescer {
     cpu_at_begin: u64,
     /// Connections that have sent something in this window.
     active: u32,
-    /// Those of them whose peer is on this machine.
-    local: u32,
     wanted: u32,
     within: Duration,
-    pub preemption: Preemption,
 }
 
 impl Coalescer {
     pub fn new() -> Self {
-        Coalescer {
-            window: 1,
-            began: 0,
-            cpu_at_begin: 0,
-            active: 0,
-            local: 0,
-            wanted: 1,
-            within: WITHIN_MAX,
-            preemption: Preemption::default(),
-        }
+        Coalescer { window: 1, began: 0, cpu_at_begin: 0, active: 0, wanted: 1, within: WITHIN_MAX }
     }
 
     /// Counts a connection as active in this window. `seen` is what this returned for the connection the last time,
     /// initially 0.
     #[inline]
-    pub fn note(&mut self, seen: u32, is_local: impl FnOnce() -> bool) -> u32 {
-        if seen != self.window {
-            self.active += 1;
-            self.local += u32::from(is_local());
-        }
+    pub fn note(&mut self, seen: u32) -> u32 {
+        self.active += u32::from(seen != self.window);
         self.window
     }
 
@@ -87,9 +71,8 @@ impl Coalescer {
         let batch = self.active / if is_still_busy { 2 } else { 4 };
         self.wanted = if percent >= enough && self.active >= ACTIVE_MIN { batch.min(MOST) } else { 1 };
         self.within = Duration::from_micros(2 * u64::from(self.active)).min(WITHIN_MAX);
-        self.preemption.measured(now, passed, self.local, percent);
         self.window = self.window.wrapping_add(1).max(1);
-        (self.began, self.cpu_at_begin, self.active, self.local) = (now, cpu, 0, 0);
+        (self.began, self.cpu_at_begin, self.active) = (now, cpu, 0);
     }
 }
 
@@ -102,8 +85,8 @@ mod tests {
         let mut seen = vec![0; connections];
         for _ in 0..windows {
             for mark in &mut seen {
-                *mark = coalescer.note(*mark, || false);
-                *mark = coalescer.note(*mark, || false);
+                *mark = coalescer.note(*mark);
+                *mark = coalescer.note(*mark);
             }
             let (now, cpu) = (coalescer.began + 10_000_000, coalescer.cpu_at_begin + 100_000 * busy_percent);
             coalescer.wanted(now, || cpu);
@@ -121,7 +104,6 @@ mod tests {
         let mut coalescer = Coalescer::new();
         assert_eq!(decided(&mut coalescer, 1, 20, 80), 5);
         assert_eq!(decided(&mut coalescer, 1, 20, 80), 10, "a quarter has brought no relief");
-        assert!(!coalescer.preemption.defers(), "the clients are on other machines");
         assert_eq!(decided(&mut coalescer, 1, 20, 50), 5, "it goes on a little below");
         assert_eq!(decided(&mut coalescer, 1, 20, 40), 1);
         assert_eq!(decided(&mut coalescer, 1, 1000, 90), MOST);

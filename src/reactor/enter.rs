@@ -72,14 +72,6 @@ pub(super) fn demand_exact_timers() {
     unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1_000) };
 }
 
-/// Moves the calling thread from the default scheduling policy to `SCHED_BATCH`, or back. False: the thread has another policy,
-/// which its administrator has chosen, or the kernel refuses.
-pub(super) fn schedule_as_batch(is_batch: bool) -> bool {
-    let (from, to) = if is_batch { (libc::SCHED_OTHER, libc::SCHED_BATCH) } else { (libc::SCHED_BATCH, libc::SCHED_OTHER) };
-    // SAFETY: the parameters are integers, which both policies want to be zero, and live during the call.
-    unsafe { libc::sched_getscheduler(0) == from && libc::sched_setscheduler(0, to, &std::mem::zeroed()) == 0 }
-}
-
 /// A ring's slot in its thread's table of registered rings. Using it saves a file lookup per system call.
 pub(super) struct RegisteredFd {
     ring_fd: RawFd,

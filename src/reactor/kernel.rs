@@ -3,9 +3,9 @@
 //!
 //! Each operation is described at [`Ring`], which is the only implementation outside of tests.
 
+use super::listener;
 use super::ring::{self, Ring};
 use super::{Completion, Output, Received, Token, Wake};
-use super::{enter, listener};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -43,11 +43,6 @@ pub trait Kernel {
         self.recv(fd, token);
     }
 
-    /// See [`enter::schedule_as_batch`].
-    fn schedule_as_batch(&mut self, _is_batch: bool) -> bool {
-        false
-    }
-
     fn submit_and_wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         self.submit_and_coalesce(timeout, 1, Duration::ZERO)
     }
@@ -78,10 +73,6 @@ impl Kernel for Ring {
     #[inline]
     fn send_all_now(&mut self, outputs: &mut [Output]) {
         self.send_all_now(outputs);
-    }
-
-    fn schedule_as_batch(&mut self, is_batch: bool) -> bool {
-        enter::schedule_as_batch(is_batch)
     }
 
     fn send(&mut self, fd: RawFd, bytes: Vec<u8>, done: usize, token: Token) {

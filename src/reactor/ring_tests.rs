@@ -594,20 +594,6 @@ fn sends_of_one_call_end_at_once_whatever_their_sockets_do() {
 }
 
 #[test]
-fn the_scheduling_policy_is_changed_only_from_the_expected_one() {
-    use super::super::enter::schedule_as_batch;
-    let policy = || {
-        let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
-        stat.rsplit_once(") ").unwrap().1.split(' ').nth(38).unwrap().parse::<i32>().unwrap()
-    };
-    for is_batch in [true, true, false, false] {
-        let (from, to) = if is_batch { (libc::SCHED_OTHER, libc::SCHED_BATCH) } else { (libc::SCHED_BATCH, libc::SCHED_OTHER) };
-        let before = policy();
-        assert_eq!((schedule_as_batch(is_batch), policy()), if before == from { (true, to) } else { (false, before) });
-    }
-}
-
-#[test]
 fn a_single_receive_keeps_to_its_size_and_can_be_cancelled() {
     for (without, features) in feature_sets() {
         let (mut ring, token) = (Ring::new(&features).unwrap(), Token::new(RECV, 0, 0));

@@ -1,18 +1,18 @@
 //! The loop of one core: takes completions, runs the engine, sends output and wakes, and enters the ring once a turn.
 //!
-//! Owns the ring and the accepts on the listening sockets; the engine owns everything else. A turn takes completions, reads mail,
-//! resumes stalled connections, flushes mail and output, then submits and sleeps until something happens.
+//! Owns the ring and the accepts on the listening sockets; the engine owns everything else. A turn takes completions, exchanges
+//! messages with other cores, writes the log, sends answers and output, then submits and sleeps until something happens.
 
 use super::coalesce::Coalescer;
+use super::idle::IdleEngines;
 use super::listener::{self, Listener};
 use super::listening::Listening;
-use super::outgoing::{self, Outgoing};
 use super::{Completion, Errno, Kernel, Output, Token};
 use crate::core::connection::{Connection, Stall};
 use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
-use crate::dispatch::input::LONG_READ_BYTES;
-use crate::dispatch::mesh::Adopted;
+use crate::dispatch::input::{LONG_READ_BYTES, TURN_NANOS_MAX};
+use crate::dispatch::message::Adopted;
 use crate::dispatch::prefetch::READS_MAX;
 use crate::observe::{clock, log};
 use slab::Slab;
@@ -31,16 +31,11 @@ mod kind {
 const LOG_WRITE: Token = Token::new(kind::LOG, 0, 0);
 const LOG_SYNC: Token = Token::new(kind::LOG, 0, 1);
 
-/// How long a core that awaits answers from other cores polls for mail before it sleeps. A wake costs more, but polling longer
-/// gained nothing in any measurement (0, 3, 20 µs; two cores and their client on two CPUs).
-const LOOK_NANOS: u64 = 3_000;
 /// Most connections whose output is sent with one system call.
 const OUTPUTS_MAX: usize = 32;
 /// Unprocessed input from which a connection is read once a turn. A fast sender of a huge value would otherwise take all of the
 /// ring's buffers, turn after turn, before the other connections get one.
 const LONG_INPUT_BYTES: usize = 256 << 10;
-/// Such a sender never lets the core sleep, so it yields after this many bytes: see [`scheduling`](crate::system::scheduling).
-const YIELD_BYTES: usize = 512 << 10;
 /// At shutdown, how long a core waits for the other cores to finish work that involves it.
 const LAST_MAIL_NANOS: u64 = 2_000_000_000;
 /// How long shutdown waits for the log to reach the disk.
@@ -62,11 +57,7 @@ pub struct Runtime<K> {
     /// The outputs that are about to be sent together.
     outputs: Vec<Output>,
     coalescer: Coalescer,
-    /// Whether this thread was moved to `SCHED_BATCH`. `None`: its policy is not the core's to change.
-    is_batch: Option<bool>,
-    outgoing: Outgoing,
-    /// Bytes of long requests received since the core has last yielded its CPU for them.
-    long_input: usize,
+    idle: IdleEngines,
     last_cron_ms: i64,
 }
 
@@ -100,7 +91,7 @@ struct Accepting {
 }
 
 impl<K: Kernel> Runtime<K> {
-    pub fn new(ring: K, engine: Engine, entrances: Vec<Entrance>) -> Self {
+    pub fn new(ring: K, engine: Engine, idle: IdleEngines, entrances: Vec<Entrance>) -> Self {
         Runtime {
             ring,
             engine,
@@ -112,9 +103,7 @@ impl<K: Kernel> Runtime<K> {
             completions: Vec::new(),
             outputs: Vec::new(),
             coalescer: Coalescer::new(),
-            is_batch: Some(false),
-            outgoing: Outgoing::default(),
-            long_input: 0,
+            idle,
             last_cron_ms: 0,
         }
     }
@@ -124,68 +113,79 @@ impl<K: Kernel> Runtime<K> {
         loop {
             self.follow_listening();
             let mut busy = self.engine.turn();
-            let has_completed = self.complete_all(&mut busy);
-            busy |= self.engine.read_mail();
+            self.complete_all();
             busy |= self.engine.read_inbox();
-            busy |= self.engine.resume_connections();
             busy |= self.engine.apply_stream();
             self.engine.begin_saves();
-            busy |= self.engine.take_own_answers();
-            let polls = self.outgoing.serve(&mut self.ring, &mut self.engine);
+            busy |= self.exchange();
             self.arm_receives();
             self.end_turn();
             if self.engine.core.node.shutdown.is_requested() {
                 return self.finish();
             }
             self.run_cron();
-            if polls && !has_completed {
-                // The other node, or the client that was answered, may need this same CPU. Often its wake has given it the CPU already.
-                std::thread::yield_now();
-            }
-            if self.long_input >= YIELD_BYTES {
-                self.long_input = 0;
-                std::thread::yield_now();
-            }
-            self.sleep(busy || polls)?;
+            self.sleep(busy)?;
         }
     }
 
-    /// Flushes the log, connections' output and mail to other cores.
+    /// Posts this core's requests and handles its mail, as long as that lets its clients go on. True if the turn's time is up
+    /// before that ends.
+    fn exchange(&mut self) -> bool {
+        let mut turn_ends = None;
+        loop {
+            self.engine.close_groups();
+            if self.engine.mesh.has_outgoing() && self.engine.mesh.may_post_early() {
+                self.engine.mesh.post_requests();
+                self.rouse_sleepers();
+            }
+            if !(self.engine.read_mail() | self.engine.resume_connections()) {
+                return false;
+            }
+            let now = self.engine.clock.nanos();
+            if now > *turn_ends.get_or_insert(now + TURN_NANOS_MAX) {
+                return true;
+            }
+        }
+    }
+
+    /// Sees to it that the sleeping cores' new messages are handled: by this thread if possible, otherwise by waking them.
+    fn rouse_sleepers(&mut self) {
+        while let Some(sleeper) = self.engine.mesh.next_sleeper() {
+            let visited =
+                self.engine.wants_to_visit(sleeper).then(|| self.idle.visit(sleeper.core, |host| visit(&mut self.ring, host)));
+            self.engine.core.counters.mesh.visits += u64::from(visited.flatten().is_some());
+            if visited.flatten() != Some(Visited::Done) {
+                self.engine.mesh.wake_of(sleeper.core).into_iter().for_each(|wake| self.ring.wake(wake));
+            }
+        }
+    }
+
+    /// Flushes the log, mail to other cores and connections' output.
     fn end_turn(&mut self) {
+        self.engine.close_groups();
         self.engine.tell_caches();
         if self.engine.core.log.is_on() || !self.engine.core.log.is_idle(true) {
             self.serve_log(false);
         }
         self.engine.publish_candidate();
         self.engine.send_feed();
+        // A client that has its reply may go to another core at once, and must come behind what this core has sent there.
+        self.engine.post_all();
         self.flush_output();
         self.close_connections();
         if !self.engine.core.to_move.is_empty() {
             self.engine.move_connections();
         }
-        self.engine.mesh.flush();
-        for wake in self.engine.mesh.take_wakes() {
-            self.ring.wake(wake);
+        if self.engine.mesh.has_outgoing() {
+            self.engine.post_all();
         }
+        self.rouse_sleepers();
     }
 
     /// Performs the log's pending writes and syncs, directly or through the ring.
     fn serve_log(&mut self, flush: bool) {
         while let Some(operation) = self.engine.next_log_operation(flush) {
-            match operation {
-                LogOperation::Write { segment, bytes, offset, how: How::AtOnce } => {
-                    let written = self.ring.write_now(&segment.file, &bytes, offset);
-                    let errno = |error: std::io::Error| error.raw_os_error().unwrap_or(libc::EIO);
-                    self.engine.log_written(written.map(|()| bytes.len()).map_err(errno), bytes);
-                }
-                LogOperation::Write { segment, bytes, offset, how: How::Through } => {
-                    self.ring.write_through(&segment.file, bytes, offset, LOG_WRITE);
-                }
-                LogOperation::Write { segment, bytes, offset, how: How::Beside } => {
-                    self.ring.write(&segment.file, bytes, offset, LOG_WRITE);
-                }
-                LogOperation::Sync { segment } => self.ring.sync(&segment.file, LOG_SYNC),
-            }
+            perform(&mut self.ring, &mut self.engine, operation);
         }
     }
 
@@ -199,42 +199,18 @@ impl<K: Kernel> Runtime<K> {
     }
 
     fn sleep(&mut self, busy: bool) -> std::io::Result<()> {
-        if busy || self.engine.has_turns_due() || self.engine.mesh.has_backlog() {
+        if busy || self.engine.has_turns_due() || !self.engine.mesh.sleep() {
             return self.ring.submit_and_wait(Some(Duration::ZERO));
         }
-        let wanted = self.coalescer.wanted(self.engine.clock.nanos(), clock::thread_cpu_nanos);
-        // A busy core has other work coming besides other cores' answers, and no time to spend on polling.
-        if self.engine.hops_outstanding > 0 && wanted == 1 {
-            // Answers are likely within microseconds: submit the queued operations, then poll briefly.
-            self.ring.submit_and_wait(Some(Duration::ZERO))?;
-            let until = self.engine.clock.nanos() + LOOK_NANOS;
-            while self.engine.clock.nanos() < until {
-                if self.engine.mesh.has_mail() {
-                    return Ok(());
-                }
-                std::hint::spin_loop();
-            }
-        }
-        if !self.engine.mesh.sleep() {
-            return self.ring.submit_and_wait(Some(Duration::ZERO));
-        }
-        // Clients are waiting for the fsync, so do not delay its completion.
-        let (wanted, defers) =
-            if self.engine.core.log.writes_through() { (1, false) } else { (wanted, self.coalescer.preemption.defers()) };
-        if self.is_batch == Some(!defers) {
-            self.is_batch = self.ring.schedule_as_batch(defers).then_some(defers);
-        }
-        let timeout = self.engine.sleep();
-        let is_left = self.engine.leave_shard();
         let began = self.engine.clock.nanos();
-        let slept = self.ring.submit_and_coalesce(Some(timeout), wanted, self.coalescer.within());
+        let wanted = self.coalescer.wanted(began, clock::thread_cpu_nanos);
+        // Clients are waiting for the fsync, so do not delay its completion.
+        let wanted = if self.engine.core.log.writes_through() { 1 } else { wanted };
+        let timeout = self.engine.sleep();
+        let mut sleep = || self.ring.submit_and_coalesce(Some(timeout), wanted, self.coalescer.within());
+        let slept = if self.engine.may_be_visited() { self.idle.offer(&mut self.engine, sleep) } else { sleep() };
         self.engine.mesh.awake();
-        if is_left {
-            self.engine.take_shard_back();
-        }
-        let now = self.engine.clock.nanos();
-        self.engine.load.slept += now - began;
-        self.coalescer.preemption.slept(now, now - began);
+        self.engine.load.slept += self.engine.clock.nanos() - began;
         slept
     }
 
@@ -254,12 +230,15 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// Handles all completions in their order, after prefetching the keys that the received commands name. False: there were none.
-    /// Sets `busy` if an operation has advanced.
-    fn complete_all(&mut self, busy: &mut bool) -> bool {
-        let (mut completions, mut any) = (std::mem::take(&mut self.completions), false);
+    /// Handles all completions in their order, after prefetching the keys that the received commands name.
+    fn complete_all(&mut self) {
+        let mut completions = std::mem::take(&mut self.completions);
         loop {
             completions.extend(std::iter::from_fn(|| self.ring.next_completion()).take(READS_MAX));
+            // These clients may have seen a part of a transaction on another shard. Its part for this shard is in the mailbox.
+            if !completions.is_empty() {
+                self.engine.read_mail();
+            }
             match completions.len() {
                 0 => break,
                 1 => {}
@@ -268,15 +247,9 @@ impl<K: Kernel> Runtime<K> {
                     Some((token.index() as usize, self.ring.bytes(received)))
                 })),
             }
-            any = true;
-            for completion in completions.drain(..) {
-                self.complete(completion);
-                // An operation that holds keys of a sleeping core ends before the next client needs that shard.
-                *busy |= self.engine.take_own_answers();
-            }
+            completions.drain(..).for_each(|completion| self.complete(completion));
         }
         self.completions = completions;
-        any
     }
 
     fn complete(&mut self, completion: Completion) {
@@ -285,7 +258,6 @@ impl<K: Kernel> Runtime<K> {
             kind::RECEIVE => self.received(completion),
             kind::SEND => self.sent(completion),
             kind::LOG => self.logged(completion),
-            outgoing::RECEIVE | outgoing::SEND => self.outgoing.complete(completion, &mut self.ring, &mut self.engine),
             other => debug_assert!(false, "a completion of unknown kind {other}"),
         }
     }
@@ -399,7 +371,7 @@ impl<K: Kernel> Runtime<K> {
         if let Some(received) = received {
             if current {
                 let link = &mut self.engine.core.connections[index].link;
-                link.active_in = self.coalescer.note(link.active_in, || link.is_local());
+                link.active_in = self.coalescer.note(link.active_in);
                 let (bytes, pending) = (self.ring.bytes(&received), link.pending_input());
                 let becomes_long = (pending + 1..=pending + bytes.len()).contains(&LONG_INPUT_BYTES);
                 self.engine.receive(index, bytes);
@@ -410,7 +382,6 @@ impl<K: Kernel> Runtime<K> {
             self.ring.recycle(received);
         } else if let Some(bytes) = bytes.filter(|bytes| current && !bytes.is_empty()) {
             self.engine.receive(index, &bytes);
-            self.long_input += bytes.len();
         }
         let Some(connection) = self.engine.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else { return };
         if more {
@@ -585,12 +556,13 @@ impl<K: Kernel> Runtime<K> {
         let mut is_quiet = false;
         while node.shutdown.quiet() < node.cores && self.engine.clock.nanos() < until {
             self.engine.read_mail();
-            self.engine.mesh.flush_now();
-            if !is_quiet && self.engine.hops_outstanding == 0 && !self.engine.mesh.has_backlog() {
+            self.serve_log(true);
+            self.engine.post_all();
+            self.engine.mesh.wake_sleepers();
+            if !is_quiet && self.engine.has_finished_work() {
                 is_quiet = true;
                 node.shutdown.count_quiet();
             }
-            self.serve_log(true);
             self.ring.submit_and_wait(Some(Duration::from_micros(100)))?;
             self.complete_output();
         }
@@ -630,6 +602,43 @@ impl<K: Kernel> Runtime<K> {
         fds.into_iter().for_each(|fd| self.ring.close(fd));
         self.ring.submit();
         Ok(())
+    }
+}
+
+/// How a visit has left a sleeping core.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Visited {
+    Done,
+    /// The core has to wake up.
+    LeftWork,
+}
+
+/// Does the turn of a sleeping core's engine, without its connections.
+fn visit(ring: &mut impl Kernel, host: &mut Engine) -> Visited {
+    host.read_mail_as_visitor();
+    while let Some(operation) = host.next_direct_write() {
+        perform(ring, host, operation);
+    }
+    let is_done = host.end_visit();
+    while let Some(sleeper) = host.mesh.next_sleeper() {
+        host.mesh.wake_of(sleeper.core).into_iter().for_each(|wake| ring.wake(wake));
+    }
+    if is_done { Visited::Done } else { Visited::LeftWork }
+}
+
+/// Starts an operation of an engine's log.
+fn perform(ring: &mut impl Kernel, engine: &mut Engine, operation: LogOperation) {
+    match operation {
+        LogOperation::Write { segment, bytes, offset, how: How::AtOnce } => {
+            let written = ring.write_now(&segment.file, &bytes, offset);
+            let errno = |error: std::io::Error| error.raw_os_error().unwrap_or(libc::EIO);
+            engine.log_written(written.map(|()| bytes.len()).map_err(errno), bytes);
+        }
+        LogOperation::Write { segment, bytes, offset, how: How::Through } => {
+            ring.write_through(&segment.file, bytes, offset, LOG_WRITE)
+        }
+        LogOperation::Write { segment, bytes, offset, how: How::Beside } => ring.write(&segment.file, bytes, offset, LOG_WRITE),
+        LogOperation::Sync { segment } => ring.sync(&segment.file, LOG_SYNC),
     }
 }
 

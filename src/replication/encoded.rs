@@ -30,18 +30,6 @@ impl Encoded {
         Encoded::write(effects, |selected, bytes| effects.write_log(selected, bytes))
     }
 
-    /// Encodes the effects of one operation in a single MULTI … EXEC, ignoring their groups.
-    pub fn whole(effects: &Effects) -> Option<Encoded> {
-        if effects.len() < 2 {
-            return Encoded::groups(effects);
-        }
-        Encoded::write(effects, |selected, bytes| {
-            bytes.tail().extend_from_slice(MULTI);
-            effects.write_block(selected, bytes);
-            bytes.tail().extend_from_slice(EXEC);
-        })
-    }
-
     /// A single command.
     pub fn command(db: usize, args: Args<'_>) -> Option<Encoded> {
         let mut bytes = Vec::new();
@@ -99,14 +87,5 @@ mod tests {
         let expected = "SELECT 0 SET a 1 MULTI SELECT 3 SET b 2 DEL c EXEC SET d 3 SELECT 5 SET f 5 SET e 4 ";
         assert_eq!(words(&stream).replace("SELECT 3 MULTI SET b", "MULTI SELECT 3 SET b"), expected);
         assert_eq!(selected, Some(5));
-    }
-
-    #[test]
-    fn an_operation_is_one_block() {
-        let (mut stream, mut selected) = (Rope::default(), Some(0));
-        let parts = groups(&[&[(0, "SET a 1")], &[(0, "SET b 2")]]);
-        Encoded::whole(&parts).unwrap().write_to(&mut selected, &mut stream);
-        assert_eq!(words(&stream), "MULTI SET a 1 SET b 2 EXEC ");
-        assert!(Encoded::whole(&Effects::default()).is_none());
     }
 }

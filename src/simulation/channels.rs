@@ -58,14 +58,6 @@ impl Channels {
         let channel = |event: &Event| [KEYSPACE, event.db.to_string().as_bytes(), b"__:", &event.key].concat();
         self.events.extend(events.into_iter().map(|event| (channel(&event), event.name)));
     }
-
-    /// Inserts an `expired` event before the key's first `set` event at index `events` or later.
-    pub fn expired_before(&mut self, events: usize, db: usize, key: &[u8]) {
-        let channel = [KEYSPACE, db.to_string().as_bytes(), b"__:", key].concat();
-        if let Some((_, name)) = self.events[events..].iter_mut().find(|(of, name)| *of == channel && *name == "set") {
-            *name = "expired set";
-        }
-    }
 }
 
 fn index(text: &[u8]) -> Option<usize> {

@@ -22,6 +22,7 @@ mod memory;
 mod network;
 pub mod node;
 mod oracle;
+mod order;
 #[allow(dead_code, reason = "tests of server processes use the rest")]
 #[path = "../../tests/harness/random.rs"]
 pub mod random;

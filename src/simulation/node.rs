@@ -13,7 +13,7 @@ use crate::core::session::Session;
 use crate::core::shared::Node;
 use crate::core::witness;
 use crate::dispatch::Engine;
-use crate::dispatch::mesh::{Doorbell, meshes};
+use crate::dispatch::mesh::{Mailbox, Mesh};
 use crate::exchange::coordinator::{Order, ToCores};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::replication::Replication;
@@ -25,6 +25,7 @@ use crate::peers::Peers;
 use crate::peers::transport::{Ends, Owner};
 use crate::persistence::disk::FileLayer;
 use crate::reactor::Wake;
+use crate::reactor::idle::IdleEngines;
 use crate::reactor::listener::{self, ListenOptions};
 use crate::reactor::listening::Listening;
 use crate::reactor::runtime::{Entrance, Runtime};
@@ -93,25 +94,25 @@ impl Life {
         let listeners = listener::listen(&options, &mut |_| {}).expect("a socket");
         let mut entrances = vec![Entrance::common(Arc::new(Listening::new(0, listeners)))];
         let wakes: Vec<Wake> = (0..cores).map(|_| Wake::simulated()).collect();
-        let bells = Arc::new(wakes.iter().cloned().map(Doorbell::new).collect::<Vec<_>>());
+        let (mailboxes, idle): (Arc<[Mailbox]>, _) = (wakes.iter().cloned().map(Mailbox::new).collect(), IdleEngines::new(cores));
         let (barrier, passed) = crossbeam_channel::bounded(0);
         let (hasher, mut inboxes, mut threads) = (KeyHasher::new(seeds, node.partition), Vec::new(), Vec::new());
-        for (id, mesh) in meshes(cores, bells.clone()).into_iter().enumerate() {
+        for id in 0..cores {
             let (to_core, inbox) = crossbeam_channel::unbounded();
             inboxes.push(to_core);
             let (node, hasher, world, entrances) = (node.clone(), hasher.clone(), world.clone(), std::mem::take(&mut entrances));
-            let passed = passed.clone();
+            let (passed, mesh, idle) = (passed.clone(), Mesh::new(id, mailboxes.clone()), idle.clone());
             threads.push(Thread::new(move || {
                 let _dropped = crate::wait::receive(&passed);
                 let engine = Engine::new(new_core(id, &node, hasher, seeds[0], inbox), mesh);
-                let ran = Runtime::new(SimulatedKernel::new(id, world), engine, entrances).run();
+                let ran = Runtime::new(SimulatedKernel::new(id, world), engine, idle, entrances).run();
                 ran.expect("the simulated kernel refuses nothing");
                 node.shutdown.request();
             }));
         }
         let to_cores = |inboxes: Vec<_>| {
-            let bells = bells.clone();
-            ToCores::new(inboxes, Box::new(move |core: usize| bells[core].ring_from_outside()))
+            let mailboxes = mailboxes.clone();
+            ToCores::new(inboxes, Box::new(move |core: usize| mailboxes[core].ring_from_outside()))
         };
         let (of_node, to_all, outside) = (node.clone(), to_cores(inboxes.clone()), world.clone());
         threads.push(Thread::new(move || {
@@ -119,7 +120,7 @@ impl Life {
             run_peers(of_node, &to_peers, to_all, &outside)
         }));
         let (of_node, to_all) = (node.clone(), to_cores(inboxes.clone()));
-        threads.push(Thread::new(move || of_node.worker.run(&to_all, |job| job())));
+        threads.push(Thread::new(move || of_node.worker.run(&to_all)));
         let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(inboxes), aof: None };
         let (mut disk, failure) = (SlowDisk { world: world.clone() }, Rc::new(RefCell::new(None)));
         let why = failure.clone();
@@ -249,7 +250,7 @@ pub fn lone_engine() -> (Engine, Receiver<ToPeers>) {
     let (mode, config, registry) = (Mode::Standalone, Config::default(), REGISTRY.clone());
     let (replication, to_peers) = Replication::new(new_id(&mut Random::new(1)), &config);
     let node = Arc::new(new_node(mode, config, None, 1, registry, crossbeam_channel::unbounded().0, replication));
-    let mesh = meshes(1, Arc::new(vec![Doorbell::new(Wake::simulated())])).remove(0);
+    let mesh = Mesh::new(0, Arc::new([Mailbox::new(Wake::simulated())]));
     let hasher = KeyHasher::new([1, 2, 3, 4], node.partition);
     (Engine::new(new_core(0, &node, hasher, 1, crossbeam_channel::unbounded().1), mesh), to_peers)
 }

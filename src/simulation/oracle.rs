@@ -4,11 +4,14 @@
 //! The differential tests check that shard against redis-server. So any deviation caused by a core, a multi-shard operation, a
 //! wait or a restart shows up as a different reply or data set.
 
+mod pieces;
+
 use super::caches::{self, Caches, Read};
 use super::channels::Channels;
 use super::expected::Expected;
 use super::history::{Effect, History, Values};
 use super::memory::{self, Memory};
+use super::order::Order;
 use super::scripts::ScriptErrors;
 use super::session::{Command, Does, Session as Known};
 use super::speech::{self, KEYS, LIBRARIES, is_key};
@@ -18,9 +21,9 @@ use crate::config::Config;
 use crate::core::session::Session;
 use crate::core::shared::shard_settings;
 use crate::core::witness::{Event, ExpiredFields};
-use crate::dispatch::route;
+use crate::dispatch::keys;
 use crate::observe::{clock, story};
-use kvshard::command::{ArgsBuf, key_uses};
+use kvshard::command::ArgsBuf;
 use kvshard::exec::ShardCommand;
 use kvshard::family::blocking_command;
 use kvshard::keyspace::waiters::Waiter;
@@ -72,9 +75,9 @@ pub struct Oracle {
     expired: Vec<(usize, Box<[u8]>)>,
     /// Like `expired`, for hash fields.
     expired_fields: Vec<ExpiredFields>,
-    /// Keys with an expiry that an MSET overwrote: database, key, old expiry time, and the number of keyspace events before the
-    /// MSET. The shards run their parts of an MSET later, and may find that the key has expired meanwhile.
-    overwritten: Vec<(usize, Box<[u8]>, i64, usize)>,
+    /// The commands that are under way in pieces, by operation and step.
+    in_pieces: BTreeMap<(u64, u32), pieces::InPieces>,
+    order: Order,
     /// The client whose script's commands are being run.
     in_turn: Option<ClientId>,
     /// The steps of unfinished scripts, buffered until each script ends.
@@ -129,6 +132,18 @@ struct Ran {
     /// The database and protocol with which the node ran the command.
     db: usize,
     resp3: bool,
+    /// The value of [`Oracle::commands`] when it ran.
+    moment: u64,
+    /// For a command in pieces: its operation and step, and the moment for each key whose piece has run.
+    step: Option<(u64, u32)>,
+    moments: Vec<(Vec<u8>, u64)>,
+}
+
+impl Ran {
+    fn moment_on(&self, key: &[u8]) -> u64 {
+        let of_piece = || self.moments.iter().find(|(of, _)| of == key).map_or(u64::MAX, |(_, moment)| *moment);
+        if self.step.is_some() { of_piece() } else { self.moment }
+    }
 }
 
 /// One step of a script.
@@ -162,7 +177,8 @@ impl Oracle {
             changes: Changes::default(),
             expired: Vec::new(),
             expired_fields: Vec::new(),
-            overwritten: Vec::new(),
+            in_pieces: BTreeMap::new(),
+            order: Order::default(),
             in_turn: None,
             of_scripts: Vec::new(),
             notifies,
@@ -192,7 +208,7 @@ impl Oracle {
         let _of_the_load = self.shard.take_events();
         self.expired.clear();
         self.expired_fields.clear();
-        self.overwritten.clear();
+        (self.in_pieces, self.order) = Default::default();
         (self.in_turn, self.of_scripts) = (None, Vec::new());
         self.ran.clear();
         self.blocks.clear();
@@ -245,7 +261,7 @@ impl Oracle {
     /// Checks that a shard uses the current time. Time is frozen for scripts, transactions, and a command on another thread.
     fn check_time(&mut self, event: &Event<'_>) {
         let is_in_block = matches!(event, Event::Command { session, .. } if self.in_turn.is_some() || self.blocks.contains_key(&session.client));
-        let may_run_aside = matches!(event, Event::Command { command, args, .. } if route::has_long_value(&command.spec, *args));
+        let may_run_aside = matches!(event, Event::Command { command, args, .. } if keys::has_long_value(&command.spec, *args));
         if let Event::Command { now, .. } | Event::Served { now, .. } | Event::Watched { now, .. } | Event::Exec { now, .. } =
             *event
             && !(is_in_block || may_run_aside)
@@ -265,6 +281,11 @@ impl Oracle {
             Event::Command { session, command, args, now, again } => {
                 self.run(Request { may_block: true, ..session.request(command, args, now) }, again);
             }
+            Event::Split { operation, first_step, session, commands, hasher } => {
+                self.split((operation, first_step), session, commands, hasher)
+            }
+            Event::Piece { operation, step, shard, now } => self.run_piece((operation, step), shard, now),
+            Event::SplitEnds { operation, is_void } => self.end_split(operation, is_void),
             Event::Script { session, args } => self.script_has_ended(session, args),
             Event::Busy { core, is_busy } => self.script_errors.set_busy(core, is_busy, self.channels.moment),
             Event::Kill => self.script_errors.kill(self.channels.moment),
@@ -381,12 +402,6 @@ impl Oracle {
             story::note(|| format!("{} in database {db} is removed, as was known", String::from_utf8_lossy(key)));
             return;
         }
-        let is_it = |(of, known, expiry, _): &mut (usize, Box<[u8]>, i64, usize)| {
-            why == Removal::Expired && *of == db && **known == *key && *expiry < clock::wall_ms()
-        };
-        if let Some((.., events)) = self.overwritten.extract_if(.., is_it).next() {
-            return self.channels.expired_before(events, db, key);
-        }
         let (of_key, shown) = (self.shard.hasher.key(key), String::from_utf8_lossy(key));
         if self.is_still() && why != Removal::NotLoaded {
             self.faults.push(format!("{shown} in database {db} is removed during a pause"));
@@ -457,12 +472,12 @@ impl Oracle {
         self.channels.happened(events);
     }
 
-    fn living(&self, db: usize, now: i64) -> usize {
+    fn living(&self, db: usize, now: i64, is_meant: impl Fn(&[u8]) -> bool) -> usize {
         let mut count = 0;
-        self.shard.dbs[db].for_each(|_, value, expiry| {
+        self.shard.dbs[db].for_each(|key, value, expiry| {
             // A hash whose fields have all expired counts as gone.
             let is_emptied = matches!(value, Value::Hash(hash) if Fields::new(hash, now).is_empty());
-            count += usize::from(!is_emptied && expiry.is_none_or(|expiry| expiry >= now));
+            count += usize::from(is_meant(key) && !is_emptied && expiry.is_none_or(|expiry| expiry >= now));
         });
         count
     }
@@ -474,16 +489,7 @@ impl Oracle {
         if writes && self.is_still() {
             self.faults.push(format!("client {} writes during a pause: {}", client.0, shown(args.args())));
         }
-        self.forget_overwritten(args.args());
-        if request.command.spec.blind {
-            let mut uses = Vec::new();
-            key_uses(&request.command.spec, args.args(), &mut uses).expect("it was routed by them");
-            for key in uses.iter().map(|key| args.args().at(key.index)) {
-                let expiry = self.shard.dbs[db].expiry(&self.shard.hasher.key(key)).flatten();
-                self.overwritten.extend(expiry.map(|expiry| (db, Box::from(key), expiry, self.channels.events.len())));
-            }
-        }
-        let living = if &request.args[0] == b"DBSIZE" { self.living(request.db, request.now) } else { 0 };
+        let living = if &request.args[0] == b"DBSIZE" { self.living(request.db, request.now, |_| true) } else { 0 };
         let is_unsure = self.is_unsure(request.command, db, request.args);
         let reads = caches::reads(&request, &self.shard, &self.history);
         let (reply, waits, effect) = self.execute(request);
@@ -493,17 +499,8 @@ impl Oracle {
             // Keep the arguments as the client sent them: a retry has ids in place of `$`.
             args = ran.remove(waits).expect("just found").args;
         }
-        ran.push_back(Ran {
-            args,
-            reply: (!waits).then_some(reply),
-            effect,
-            living,
-            reads,
-            is_unsure,
-            is_killable: false,
-            db,
-            resp3,
-        });
+        let (reply, moment) = ((!waits).then_some(reply), self.commands);
+        ran.push_back(Ran { args, reply, effect, living, reads, is_unsure, db, resp3, moment, ..Ran::default() });
     }
 
     /// Whether a command reads a hash with expired fields while the node may be a replica. Its primary removes the fields, and
@@ -528,11 +525,6 @@ impl Oracle {
         }
         let (mut replies, mut last) = (Vec::new(), None);
         let steps: Vec<_> = self.of_scripts.extract_if(.., |(of, _)| *of == client).collect();
-        for (_, step) in &steps {
-            if let Step::Command { args, .. } = step {
-                self.forget_overwritten(args.args());
-            }
-        }
         for (_, step) in steps {
             match step {
                 Step::Removed(why, db, key) => self.is_removed(why, db, &key),
@@ -583,23 +575,16 @@ impl Oracle {
             is_killable,
             db,
             resp3,
+            moment: self.commands,
             ..Ran::default()
         });
-    }
-
-    /// Drops the `overwritten` entries of the keys that this command touches. No command reaches a key before the key's part of
-    /// the MSET has run.
-    fn forget_overwritten(&mut self, args: Args<'_>) {
-        let is_over = |(_, key, ..): &mut (usize, Box<[u8]>, i64, usize)| {
-            args.iter().any(|arg| arg == &**key) || !args.iter().skip(1).any(is_key)
-        };
-        self.overwritten.extract_if(.., is_over).for_each(drop);
     }
 
     /// Runs a command. Returns its reply, whether it blocks, and the index of its effect in the history.
     fn execute(&mut self, request: Request<'_>) -> (Vec<u8>, bool, Option<usize>) {
         let mut reply = Vec::new();
         let outcome = self.shard.execute(request, &mut reply);
+        self.note_access(request.client, request.args, request.args.iter().skip(1));
         let effect = self.has_run(request, &outcome, &reply);
         (reply, outcome.wait.is_some(), effect)
     }
@@ -669,11 +654,13 @@ impl Oracle {
         let Some(at) = ran.iter().position(is_this) else { return Expected::Nothing };
         // A client's commands for different cores run side by side: some that have run before this one may be answered later. Those for the same
         // key run in the order in which they were sent.
-        let shares_key =
-            |ran: &&Ran| ran.args.args().iter().skip(1).any(|arg| is_key(arg) && args[1..].iter().any(|own| own == arg));
+        let is_earlier = |other: &&Ran| {
+            let mut keys = args[1..].iter().filter(|key| is_key(key) && other.args.args().iter().skip(1).any(|arg| arg == *key));
+            keys.any(|key| other.moment_on(key) < ran[at].moment_on(key))
+        };
         // A script whose commands were refused has not touched their keys.
         let is_whole = |ran: &&Ran| ran.reply.as_ref().is_none_or(|reply| !reply.is_empty());
-        if let Some(earlier) = ran.iter().take(at).filter(is_whole).find(shares_key) {
+        if let Some(earlier) = ran.iter().filter(is_whole).find(is_earlier) {
             let (earlier, later) = (shown(earlier.args.args()), speech::shown(args));
             self.faults.push(format!("client {}: {earlier} has run before {later}, and was sent after it", client.0));
         }

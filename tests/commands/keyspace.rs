@@ -111,7 +111,7 @@ fn a_scan_finds_what_stays_with_cursors_that_doubles_hold() {
             let reply = client.run(&format!("SCAN {cursor} COUNT 100")).items();
             found.extend(reply[1].items().iter().map(Value::text));
             cursor = reply[0].text().parse().expect("a number");
-            assert!(cursor < 1 << 53, "{cores} cores: {cursor}");
+            assert!(cursor < 10u64.pow(14), "{cores} cores: {cursor}");
             if cursor == 0 {
                 break;
             }

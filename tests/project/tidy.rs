@@ -88,6 +88,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/reactor/buffers.rs",
     "src/reactor/enter.rs",
     "src/reactor/features.rs",
+    "src/reactor/idle.rs",
     "src/reactor/listener.rs",
     "src/reactor/ring.rs",
     "src/reactor/ring_tests.rs",

@@ -38,11 +38,12 @@ pub struct Spec {
     pub route: Route,
     /// Uses keys of databases other than the selected one, or selects another.
     pub spans_databases: bool,
+    /// Set if the command treats each key independently, so that each shard can run it on its own keys.
+    pub pieces: Option<PerKey>,
     /// How the command's effect is divided when its keys are on several shards.
     pub split: Split,
     /// Whether the command is a blind write: a key's new value depends neither on other keys nor on the old value. The write may
-    /// then survive a crash even if earlier writes are lost. If `split` is [`Split::PerKey`] the command must also always reply
-    /// OK, as several shards may each run their part.
+    /// then survive a crash even if earlier writes are lost.
     pub blind: bool,
     /// For commands that use further keys depending on the data (the patterns of SORT).
     pub dynamic_keys: Option<DynamicKeys>,
@@ -76,6 +77,7 @@ impl Spec {
         find_keys: None,
         route: Route::Keys,
         spans_databases: false,
+        pieces: None,
         split: Split::Values,
         blind: false,
         dynamic_keys: None,
@@ -177,7 +179,7 @@ pub type FindKeysBy = fn(Args<'_>, &mut Vec<KeyUse>) -> Result<(), InvalidKeys>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Route {
     /// The shards of its keys. If that is one shard the command runs there. If there are several, their entries are locked and
-    /// lent to one core, or each shard runs its part ([`Spec::blind`]).
+    /// lent to one core, or each shard runs its piece ([`Spec::pieces`]).
     Keys,
     /// Every shard runs the command on all its keys. [`Merge`] says how their replies are combined.
     AllShards(Merge),
@@ -185,6 +187,22 @@ pub enum Route {
     Cursor,
     /// The node itself; no shard.
     Node,
+}
+
+/// How a command falls into pieces. A shard's piece is the same command with that shard's keys. No piece may fail, and the reply
+/// must not depend on the order of the pieces.
+#[derive(Clone, Copy)]
+pub struct PerKey {
+    /// All arguments after the name form groups of this size, each beginning with a key.
+    pub step: usize,
+    pub merge: Merge,
+}
+
+impl PerKey {
+    /// Whether the arguments are whole groups. Otherwise the command's handler has an error to report.
+    pub fn fits(self, args: Args<'_>) -> bool {
+        (args.len() - 1).is_multiple_of(self.step)
+    }
 }
 
 /// How an effect with keys of several shards becomes effects of one shard each.
@@ -219,11 +237,13 @@ pub enum SplitKeys {
     Changed,
 }
 
-/// How the replies of all shards become one.
+/// How the replies of several shards become one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Merge {
     /// Arrays are appended to each other.
     Concat,
+    /// Each shard answers an array with a string or a null for each of its keys; these are put into the order of the keys.
+    ByKey,
     /// Integers are added.
     Sum,
     /// All answer the same: the first one.
@@ -298,6 +318,8 @@ bits!(Flags {
     SYSTEM = 29, "";
     // Used as a health check (PING): refused, like writes, while the disk does not accept writes.
     HEALTH = 30, "";
+    // A node command that shows figures of the data set (INFO). A transaction with it holds all shards.
+    SHOWS_KEYSPACE = 31, "";
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -427,3 +427,10 @@ fn shards_are_reproduced_by_effects_split_among_them() {
         });
     }
 }
+
+/// Each effect forms a group of its own.
+impl crate::split::Parts for Vec<Effects> {
+    fn of(&mut self, shard: usize) -> &mut Effects {
+        &mut self[shard]
+    }
+}

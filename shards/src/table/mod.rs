@@ -80,19 +80,23 @@ pub struct Cursor {
 
 impl Cursor {
     pub const START: Cursor = Cursor { position: 0, order: 0 };
-    /// Bits of a cursor that clients get. Many clients keep numbers as doubles, which are exact up to 2^53.
-    pub const BITS: u32 = 53;
+    /// Bits of a cursor that clients get. Lua and its cjson print numbers with 14 digits, and 2^46 has no more.
+    pub const BITS: u32 = 46;
+    /// A scan stops only at orders that are multiples of `1 << (16 - ORDER_BITS)`.
+    const ORDER_BITS: u32 = 9;
 
-    /// The cursor as a number below 2^`bits`; the start is 0. The number has the top `bits - 16` bits of the position. They must
+    /// The cursor as a number below 2^`bits`; the start is 0. The number has the top `bits - 9` bits of the position. They must
     /// suffice for the deepest page: there are 37 bits for the members of a value, and at least 22 within a slot
     /// ([`KeyHasher::cursor_bits`](crate::keyspace::KeyHasher::cursor_bits)), enough for four million pages.
     pub fn to_number(self, bits: u32) -> u64 {
-        (self.position >> (64 - (bits - u16::BITS))) << u16::BITS | u64::from(self.order)
+        let order = u64::from(self.order >> (u16::BITS - Self::ORDER_BITS));
+        (self.position >> (64 - (bits - Self::ORDER_BITS))) << Self::ORDER_BITS | order
     }
 
     /// The cursor for a number. Any number gives a valid cursor; bits above the lowest `bits` are ignored.
     pub fn from_number(number: u64, bits: u32) -> Self {
-        Cursor { position: (number >> u16::BITS) << (64 - (bits - u16::BITS)), order: number as u16 }
+        let order = (number << (u16::BITS - Self::ORDER_BITS)) as u16;
+        Cursor { position: (number >> Self::ORDER_BITS) << (64 - (bits - Self::ORDER_BITS)), order }
     }
 }
 

@@ -221,14 +221,15 @@ impl Page {
     /// Returns the order to go on from, or `None` at the page's end.
     pub fn scan(&self, from: u16, want: usize, visit: &mut impl FnMut(u64)) -> Option<u16> {
         let count = self.chunks.len();
-        let mut visited = 0;
+        let (mut visited, mut until) = (0, None);
         for home in self.home(from)..count {
             let mut index = home;
             for _ in 0..count {
                 let chunk = &self.chunks[index];
                 for slot in chunk.occupied() {
                     let word = chunk.word(slot);
-                    if self.home(order_of(word)) == home && order_of(word) >= from {
+                    let order = order_of(word);
+                    if self.home(order) == home && order >= from && until.is_none_or(|until| order < until) {
                         visit(word & PAYLOAD);
                         visited += 1;
                     }
@@ -238,8 +239,13 @@ impl Page {
                 }
                 index = if index + 1 == count { 0 } else { index + 1 };
             }
+            if until.is_some() {
+                return until;
+            }
             if visited >= want && home + 1 < count {
-                return Some(((home + 1) << 16).div_ceil(count) as u16);
+                // The next order that a cursor can hold lies at the beginning of the next home chunk's range.
+                let step = 1 << (u16::BITS - super::Cursor::ORDER_BITS);
+                until = Some(((home + 1) << 16).div_ceil(count).next_multiple_of(step) as u16);
             }
         }
         None

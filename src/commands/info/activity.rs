@@ -4,6 +4,7 @@ use super::figures::Figures;
 use super::lines;
 use crate::acl::Reason;
 use crate::core::DatabaseFacts;
+use crate::core::connection::GroupKind;
 use crate::core::counters::{CommandCounters, percentile};
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
@@ -14,6 +15,7 @@ pub fn stats(f: &Figures, text: &mut String) {
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     let syncs = f.node.replication.facts().counts;
     let (exceeded_micros, exceeded_now_micros) = f.node.evictions.exceeded.lengths(f.node.uptime_micros());
+    let transactions = |kind: GroupKind| counters.mesh.transactions[kind as usize];
     text.push_str("# Stats\r\n");
     lines!(text,
         "total_connections_received" => counters.connections_received,
@@ -28,7 +30,17 @@ pub fn stats(f: &Figures, text: &mut String) {
         "instantaneous_input_repl_kbps" => kilobytes(0),
         "instantaneous_output_repl_kbps" => kilobytes(0),
         "rejected_connections" => counters.rejected_connections,
-        "kvcore_remote_commands" => counters.hops + counters.on_sleeping_cores,
+        "kvcore_remote_commands" => counters.hops,
+        "kvcore_transactions_in_pieces" => transactions(GroupKind::Pieces) + transactions(GroupKind::Survey),
+        "kvcore_transactions_on_lent_keys" => transactions(GroupKind::Keys) + transactions(GroupKind::Scripts),
+        "kvcore_transactions_on_all_shards" => transactions(GroupKind::AllShards),
+        "kvcore_transactions_alone" => counters.mesh.solos,
+        "kvcore_transaction_groups" => counters.mesh.groups,
+        "kvcore_mesh_messages" => counters.mesh.messages,
+        "kvcore_mesh_bytes" => counters.mesh.bytes,
+        "kvcore_mesh_wakes" => counters.mesh.wakes,
+        "kvcore_mesh_visits" => counters.mesh.visits,
+        "kvcore_lock_waits" => counters.mesh.lock_waits,
         "sync_full" => syncs.sync_full,
         "sync_partial_ok" => syncs.sync_partial_ok,
         "sync_partial_err" => syncs.sync_partial_err,

@@ -24,7 +24,7 @@ pub static INFO: NodeCommand = Command {
         group: Group::Server,
         summary: "Shows figures about the server, by sections.",
         arity: -1,
-        flags: Flags::LOADING.with(Flags::STALE).with(Flags::SENTINEL),
+        flags: Flags::LOADING.with(Flags::STALE).with(Flags::SENTINEL).with(Flags::SHOWS_KEYSPACE),
         acl: AclCategory::DANGEROUS,
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         args: &[Arg::new("section", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE))],

@@ -7,8 +7,8 @@ use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::dispatch::Engine;
 use crate::dispatch::gate::{self, OUT_OF_MEMORY};
-use crate::dispatch::lending::program::Block;
-use crate::dispatch::route;
+use crate::dispatch::keys;
+use crate::dispatch::txn::block::Block;
 use kvscript::ScriptFlags;
 use kvshard::family::stream;
 use kvshard::keyspace::slot::SlotId;
@@ -138,7 +138,7 @@ impl Engine {
         if self.core.slots.is_none() || rules.session.is_loader {
             return Ok(());
         }
-        let (mut keys, db, now) = (route::keys(command, args), rules.session.db as usize, block.now.unwrap_or(self.core.now));
+        let (mut keys, db, now) = (keys::keys(command, args), rules.session.db as usize, block.now.unwrap_or(self.core.now));
         let Some(slot) = keys.first().map(|key| SlotId::of_key(key)) else { return Ok(()) };
         keys.retain(|key| block.shard_of(&mut self.core.shard, key).living(db, key, now).is_some());
         match self.refusal_of_slots(rules.session, [(command, args)].into_iter(), |_, key| keys.contains(&key)) {

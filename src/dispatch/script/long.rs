@@ -12,15 +12,16 @@ use crate::core::shared::{PerCore, ScriptFacts};
 #[cfg(test)]
 use crate::core::witness::{Event, tell};
 use crate::dispatch::Engine;
-use crate::dispatch::lending::locks::Parked;
-use crate::dispatch::lending::operation::Spanning;
-use crate::dispatch::lending::program::{Block, Workplace};
-use crate::dispatch::lending::{Release, Returned, Scope};
-use crate::dispatch::mesh::{Answer, OperationId, Replies};
+use crate::dispatch::message::OperationId;
 use crate::dispatch::operations::{Caller, Operation};
+use crate::dispatch::txn::block::{Block, Workplace};
+use crate::dispatch::txn::lending::Lending;
+use crate::dispatch::txn::locks::Ticket;
+use crate::dispatch::txn::{Release, Returned, Scope};
 use crate::observe::log;
 use kvshard::command::ArgsBuf;
 use kvshard::{Args, Error};
+use std::sync::atomic::Ordering;
 
 /// A core's state for its own long-running script, and for one elsewhere that holds its shard.
 #[derive(Default)]
@@ -45,16 +46,12 @@ impl Engine {
         mut running: Running,
         progress: Progress,
     ) {
-        let ticket = self.core.node.take_ticket();
-        self.locks.claim(ticket);
+        let ticket = self.locks.claim();
         // The script's invalidations so far are sent now, although it may still be rolled back.
         if let (Some(undo), Some(shard)) = (&running.undo, &mut self.core.shard) {
             undo.disown_changes(shard);
         }
-        let mut shard = self.take_shard();
-        // Earlier commands' effects must not wait for the script.
-        self.core.take_effects(&mut shard);
-        self.core.shard_lent(&shard);
+        let shard = self.take_shard();
         block.commands = vec![command];
         block.next = 1;
         block.place = Workplace::Taken(shard);
@@ -69,8 +66,8 @@ impl Engine {
         // MIGRATE may wait as long as its timeout.
         let is_long = asks.is_none() || block.moving.is_some();
         block.script = Some(Box::new(running));
-        let spanning = Spanning::new(caller, ticket, vec![(self.core.id, Scope::Shard)], block);
-        let id = self.operations.add(self.core.id, Operation::Spanning(Box::new(spanning)));
+        let lending = Lending::new(caller, self.operations.sequence(), vec![(self.core.id, Scope::Shard)], vec![ticket], block);
+        let id = self.operations.add(self.core.id, Operation::Lending(Box::new(lending)));
         if is_long {
             self.note_long_script(id, facts);
         }
@@ -81,7 +78,10 @@ impl Engine {
 
     /// Records and publishes a long-running script. Called each time the script uses up its time slice, or waits for another node.
     pub(super) fn note_long_script(&mut self, id: OperationId, facts: ScriptFacts) {
-        (self.long_script.running, self.long_script.began_ms) = (Some(id), facts.began_ms);
+        if self.long_script.running.replace(id).is_none() {
+            self.core.node.long_scripts.fetch_add(1, Ordering::Relaxed);
+        }
+        self.long_script.began_ms = facts.began_ms;
         self.own_state().set_script(Some(facts));
     }
 
@@ -95,6 +95,7 @@ impl Engine {
             return;
         }
         self.own_state().set_script(None);
+        self.core.node.long_scripts.fetch_sub(1, Ordering::Relaxed);
         if std::mem::take(&mut self.long_script.is_busy) {
             self.core.node.per_core.iter().for_each(|core| core.end_busy(self.core.id));
             #[cfg(test)]
@@ -106,13 +107,13 @@ impl Engine {
     /// Runs the next time slice of the long-running script. True if there is such a script.
     pub(in crate::dispatch) fn go_on_with_script(&mut self) -> bool {
         self.core.shard_was_busy = self.own_state().is_busy();
-        // On every turn: work may have begun to wait between two busy scripts, and an older operation may ask for the shard late.
+        // On every turn: work may have begun to wait between two busy scripts, or come late.
         if self.core.shard_was_busy {
             self.refuse_waiting();
         }
         let Some(id) = self.long_script.running else { return false };
-        let Some(spanning) = self.operations.spanning(id) else { return false };
-        let Some(running) = &mut spanning.block.script else { return false };
+        let Some(lending) = self.operations.lending(id) else { return false };
+        let Some(running) = &mut lending.block.script else { return false };
         if self.core.node.per_core[self.core.id].take_kill() && !running.rules.has_written {
             log::warning("Lua script killed by user with SCRIPT KILL.");
             running.interpreter.kill();
@@ -128,7 +129,7 @@ impl Engine {
                 "Slow script detected: still in execution after {elapsed} milliseconds. You can try killing the script using the {command} \
                  command. Script name is: {name}."
             ));
-            let shards: Vec<usize> = spanning.needs().map(|(shard, _)| *shard).collect();
+            let shards: Vec<usize> = lending.needs.iter().map(|(shard, _)| *shard).collect();
             shards.into_iter().for_each(|shard| self.core.node.per_core[shard].begin_busy(self.core.id));
             #[cfg(test)]
             tell(Event::Busy { core: self.core.id, is_busy: true });
@@ -164,66 +165,18 @@ impl Engine {
         self.core.node.busy_error_of(self.core.id)
     }
 
-    /// Answers the commands, jobs and operations that wait for this core's shard, which a busy script holds. Work for which no
-    /// client waits stays parked.
-    #[cold]
-    fn refuse_waiting(&mut self) {
-        let error = self.busy_error();
-        for parked in self.locks.take_parked() {
-            match parked {
-                Parked::Command { item, .. } if self.is_refused_as_busy(item.session) => {
-                    let mut replies = Box::new(Replies::default());
-                    self.refuse_item(&item, &error, &mut replies);
-                    self.send_replies(usize::from(item.origin.core), replies);
-                }
-                Parked::Job { operation, position, job, .. } if !operation.is_nobody() => self.run_job(operation, position, &job),
-                parked => self.locks.park(parked),
-            }
-        }
-        for operation in self.locks.refuse_waiting() {
-            self.send_answer(usize::from(operation.core), Answer::Refused { operation });
-        }
-    }
-
-    /// If a refused operation needs a shard that a busy script holds, cancels it and replies BUSY. True if it was cancelled.
-    pub(in crate::dispatch) fn is_called_off_as_busy(&mut self, id: OperationId) -> bool {
-        let node = self.core.node.clone();
-        let Some(spanning) = self.operations.spanning_ref(id) else { return false };
-        let Some(busy) = spanning.needs().map(|(shard, _)| *shard).find(|shard| node.per_core[*shard].is_busy()) else {
-            return false;
-        };
-        // A block without commands (CLIENT PAUSE, an empty transaction) has its reply already.
-        let waits = spanning.blocked_claim.is_some() || spanning.block.commands.is_empty();
-        if waits || spanning.caller.is_nobody() || spanning.caller.session.is_loader {
-            return false;
-        }
-        let Some(Operation::Spanning(mut spanning)) = self.operations.remove(id) else { return false };
-        let (caller, watched) = (spanning.caller, spanning.check_watch);
-        if let Some(refused) = spanning.block.call_off(Some(&node.busy_error_of(busy)), caller.session.resp3) {
-            self.core.counters.commands[refused].rejected += 1;
-        }
-        self.core.counters.replied(&spanning.block.out);
-        if let Some(client) = watched {
-            #[cfg(test)]
-            tell(Event::Unwatched { client });
-            (0..node.cores).for_each(|shard| self.unwatch_on(shard, client));
-        }
-        self.answer_caller(caller, false, std::mem::take(&mut spanning.block.out));
-        true
-    }
-
     /// Ends the operation created by `take_away`: returns the shard, then either answers the client or restarts the script with
     /// all shards.
-    pub(in crate::dispatch) fn end_taken(&mut self, caller: Caller, ticket: u64, mut block: Block) {
-        let begins_anew = self.take_back_script(caller, &mut block);
+    pub(in crate::dispatch) fn end_taken(&mut self, caller: Caller, ticket: Ticket, mut block: Block) {
+        let restart = self.take_back_script(&mut block);
         let Workplace::Taken(mut shard) = block.place else { return };
-        if begins_anew.is_none() {
+        if restart.is_none() {
             shard.effects.end();
         }
         self.release(Release::new(ticket, Returned::Shard { shard, freeze: None, log_switch: None }));
         self.show_held_messages(block.undurable);
-        match begins_anew {
-            Some(block) => self.begin_block_on_all(caller, block, None),
+        match restart {
+            Some(restart) => self.restart_script(caller, restart, None),
             None if block.is_deferred => self.answer_when_in_force(caller, block.out),
             None => self.answer_caller(caller, false, block.out),
         }
@@ -246,7 +199,8 @@ impl Running {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dispatch::lending::LockRequest;
+    use crate::dispatch::txn::Acquire;
+    use crate::dispatch::txn::participant::Work;
     use crate::simulation::node::lone_engine;
 
     /// Regression: until its next turn a core replied BUSY, although the script on another core had ended.
@@ -263,14 +217,21 @@ mod tests {
 
     /// Regression: only work that was waiting when the core first saw the busy script was refused.
     #[test]
-    fn an_older_operation_that_comes_late_does_not_wait_for_a_busy_script() {
+    fn an_operation_that_comes_late_does_not_wait_for_a_busy_script() {
         let (mut engine, _to_peers) = lone_engine();
-        engine.locks.claim(2);
+        engine.locks.claim();
         engine.own_state().begin_busy(1);
         engine.go_on_with_script();
-        engine.lock(LockRequest { from: OperationId::nobody(0), ticket: 1, scope: Scope::Shard, lends: true, check_watch: None });
+        let from = OperationId::nobody(0);
+        engine.queue_work(Work::Acquire(Box::new(Acquire {
+            from,
+            scope: Scope::Shard,
+            check_watch: None,
+            may_be_refused: true,
+            attempt: 0,
+        })));
         engine.go_on_with_script();
-        assert!(engine.locks.refuse_waiting().is_empty());
+        assert!(!engine.locks.has_backlog());
     }
 
     /// Regression: the request stayed, and killed the core's next long script.

@@ -1,37 +1,37 @@
 //! Running scripts.
 //!
-//! A script runs as one command: on the core that owns its declared keys, or, if they span cores, in an operation to which these
+//! A script runs as one command: on this core's shard if that has its declared keys, and otherwise in a transaction to which these
 //! keys are lent. The interpreter yields whenever the script calls a command ([`Engine::drive`]), and the command runs in the
 //! script's workplace.
 //!
 //! A script may use undeclared keys. They may be on other shards, and the script may have written before it reaches them. So a
 //! script that does not hold all of the node's keys copies each value before changing it ([`Undo`]). If it needs a key that it
-//! does not hold, it is rolled back and runs again as an operation on all shards. The script is marked, and starts with all
-//! shards from then on. Cost: with several cores, a copy of each changed value; one extra run for each such script, and an
-//! operation on all shards (60 to 100 µs) for each further run, or each pipeline of runs: see [`follow`].
+//! does not hold, it is rolled back and runs again with all shards. Its [`Reach`](crate::exchange::functions::Reach) is marked, so
+//! later runs go straight to the shard of its keys, or start with all shards. Cost: with several cores, a copy of each changed
+//! value, and one extra run for each such script.
 //!
 //! A script that uses up its time slice, or waits for other cores, continues as an operation that holds whole shards: see
 //! [`long`].
 
 mod admission;
-mod asleep;
-mod follow;
 mod long;
 
-pub use follow::Follower;
 pub use long::LongScript;
 
+use super::batch::Item;
 use super::execute::{Counted, Execution};
 use super::gather::Measured;
-use super::lending::program::{Block, Workplace};
-use super::mesh::OperationId;
+use super::keys::{self, KeyHint, Target};
+use super::message::OperationId;
 use super::operations::Caller;
-use super::route::{self, KeyHint, Target};
+use super::txn::block::{Block, Workplace};
+use super::txn::effects::Savepoint;
+use super::txn::group::{Member, Members};
 use super::{Engine, gate};
 use crate::acl::{Keys, User};
 use crate::core::client::Special;
 use crate::core::command::{Action, Gather};
-use crate::core::connection::Stall;
+use crate::core::connection::GroupKind;
 use crate::core::counters::Ending;
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::{KEYS_AT, Program, Wanted, log_line};
@@ -41,9 +41,9 @@ use crate::exchange::durability::Undurable;
 use kvscript::{Callable, Interpreter, ScriptFlags, Start, Step};
 use kvshard::command::ArgsBuf;
 use kvshard::exec::Flushed;
+use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
-use kvshard::keyspace::{ClientId, Db, Key};
 use kvshard::undo::Undo;
 use kvshard::{Args, Error, Flags, Outcome, Reply, Shard};
 use std::sync::Arc;
@@ -69,6 +69,8 @@ pub struct Running {
     first_key: Option<KeyHint>,
     /// Undo log of the script's changes. `None`: the script holds all of the node's keys, and is never rolled back.
     undo: Option<Undo>,
+    /// The state of its block's log and the number of changes in its scratch shard when it began.
+    savepoint: (Savepoint, usize),
     /// The changes of all its commands.
     outcome: Outcome,
     began_nanos: u64,
@@ -115,51 +117,22 @@ enum AtHand {
     Yes,
     /// An operation has one of the keys at the moment.
     NotNow,
+    /// The command needs an undeclared key on the only shard of the declared ones.
+    OnItsShard,
     /// The command needs all shards, and will on later runs too.
     Never,
 }
 
-impl Engine {
-    /// Begins a script for one of this core's connections. False: the command has to be retried later.
-    pub(super) fn start_script(
-        &mut self,
-        index: usize,
-        command: &'static Registered,
-        args: Args<'_>,
-        target: Target,
-        key: Option<KeyHint>,
-    ) -> bool {
-        if self.special.monitored {
-            self.show_to_monitors(index, command, args);
-        }
-        let caller = self.caller(index);
-        if target == Target::One(self.core.id) && !self.has_to_park(caller.session.client, command, args) {
-            // Stall first: a deferred reply may be delivered before `run_script` returns.
-            self.core.connections[index].stall = Stall::Operation;
-            if let Some(reply) = self.run_script(caller, command, args, key) {
-                self.core.connections[index].stall = Stall::None;
-                self.append_reply(index, &reply);
-                self.core.scripts.recycle(reply);
-            }
-            return true;
-        }
-        if let Target::One(owner) = target
-            && self.run_script_asleep(caller, owner, (command, args), key)
-        {
-            return true;
-        }
-        let needs_all = self.wanted_script(command, args).is_ok_and(|wanted| wanted.program.needs_all());
-        match target {
-            // Only an operation of the client's own core knows what a restricted user may do.
-            Target::One(shard) if !needs_all && !self.is_restricted(index) => match shard == self.core.id {
-                true => self.park(index, command, args, key),
-                false => return self.send(index, shard, command, args, key),
-            },
-            _ => self.begin_spanning(index, command, args, needs_all || route::keys(command, args).is_empty()),
-        }
-        true
-    }
+/// A script that was rolled back, and has to run again.
+pub struct Restart {
+    commands: Vec<(&'static Registered, ArgsBuf)>,
+    /// See [`Block::flushes`].
+    flushes: bool,
+    /// It has only used up its time slice.
+    is_long: bool,
+}
 
+impl Engine {
     fn is_restricted(&self, index: usize) -> bool {
         self.core.connections[index].client.special.has(Special::RESTRICTED)
     }
@@ -168,32 +141,23 @@ impl Engine {
     pub(super) fn run_script(
         &mut self,
         caller: Caller,
-        command: &'static Registered,
-        args: Args<'_>,
+        (command, args): (&'static Registered, Args<'_>),
+        wanted: Result<Wanted, Error>,
         key: Option<KeyHint>,
     ) -> Option<Vec<u8>> {
-        // Prefetch the key while the script is looked up and started.
-        let fetch = |engine: &Engine, step: fn(&Db, &Key<'_>)| {
-            if let Some((shard, key)) = engine.core.shard.as_ref().zip(key) {
-                step(&shard.dbs[caller.session.db as usize], &key.key(args));
-            }
-        };
-        fetch(self, Db::prefetch);
         let mut block = Block::new(Vec::new(), false);
         let is_one_of_several = self.core.node.cores > 1;
-        let wanted = self.wanted_script(command, args);
         if is_one_of_several && wanted.as_ref().is_ok_and(|wanted| wanted.program.needs_all()) {
             self.begin_on_all(caller, command, args);
             return None;
         }
-        fetch(self, Db::prefetch_entry);
         let mut running = match wanted.and_then(|wanted| self.begin_script(caller, wanted, args)) {
             Ok(running) => running,
             Err(error) => return Some(self.refuse_script(caller, command, &error)),
         };
         running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
         running.undo = (is_one_of_several || !self.locks.is_quiet()).then(Undo::default);
-        let shard = self.core.shard.as_mut().expect("the script is parked otherwise");
+        let shard = self.core.shard.as_mut().expect("the script is queued otherwise");
         shard.effects.begin();
         match self.drive(&mut block, &mut running, args) {
             Progress::Ended => {
@@ -201,7 +165,7 @@ impl Engine {
                 self.show_held_messages(block.undurable);
                 Some(reply)
             }
-            progress @ (Progress::Slice | Progress::Asks(_)) if !self.locks.lends_keys() => {
+            progress @ (Progress::Slice | Progress::Asks(_)) if !self.locks.has_keys() => {
                 self.take_away(caller, (command, args.to_buf()), block, running, progress);
                 None
             }
@@ -266,6 +230,7 @@ impl Engine {
             keys,
             first_key: None,
             undo: None,
+            savepoint: Default::default(),
             outcome: Outcome::default(),
             began_nanos,
             until_nanos: Some(began_nanos + SLICE_NANOS),
@@ -363,6 +328,10 @@ impl Engine {
             match undo.as_mut().map_or(AtHand::Yes, |undo| self.keep_for_undo(block, undo, rules, declared, (command, args))) {
                 AtHand::Yes => self.check_slots(block, rules, command, args)?,
                 AtHand::NotNow => return Ok(None),
+                AtHand::OnItsShard => {
+                    program.reach().needs_shard.store(true, Ordering::Relaxed);
+                    return Ok(None);
+                }
                 AtHand::Never => {
                     program.reach().needs_all.store(true, Ordering::Relaxed);
                     return Ok(None);
@@ -402,7 +371,7 @@ impl Engine {
         }
         running.outcome.dirty += outcome.dirty;
         running.outcome.flushed = running.outcome.flushed.max(outcome.flushed);
-        let _no_client = self.account(&run, args, &Outcome { dirty: 0, flushed: Flushed::Nothing, ..outcome });
+        let _no_client = self.account(&run, &Outcome { dirty: 0, flushed: Flushed::Nothing, ..outcome });
         None
     }
 
@@ -417,19 +386,29 @@ impl Engine {
     ) -> AtHand {
         if let Run::Node(_) = command.run {
             // Messages to subscribers, replicas and other nodes can't be rolled back.
-            return if command.flags().any(gate::MAY_WRITE) { AtHand::Never } else { AtHand::Yes };
+            return if command.flags().any(gate::MAY_WRITE | Flags::SHOWS_KEYSPACE) { AtHand::Never } else { AtHand::Yes };
         }
-        if route::is_about_all(command, args) || command.spec.spans_databases {
+        if keys::is_about_all(command, args) || command.spec.spans_databases {
             return AtHand::Never;
         }
         let (db, now) = (rules.session.db, block.now.unwrap_or(self.core.now));
         for &used in Keys::of(command.spec, args).uses() {
             let key = args.at(used.index);
             let is_declared = || declared.iter().any(|other| other == key);
+            let shard_of = |key: &[u8]| self.core.scratch.hasher.shard_of(SlotId::of_key(key));
+            let is_free =
+                || self.locks.are_free([key].into_iter().map(|key| self.locks.id(key))) && !self.participant.runs_late();
             let is_here = match block.place {
-                Workplace::Scratch(_) => db == rules.caller.session.db && is_declared(),
-                Workplace::Own if !self.locks.are_free([key].into_iter()) && !is_declared() => return AtHand::NotNow,
-                _ => self.core.scratch.hasher.shard_of(SlotId::of_key(key)) == rules.shard,
+                Workplace::Scratch(_) if db == rules.caller.session.db && is_declared() => true,
+                Workplace::Scratch(_)
+                    if !declared.is_empty() && declared.iter().all(|other| shard_of(other) == shard_of(key)) =>
+                {
+                    return AtHand::OnItsShard;
+                }
+                Workplace::Scratch(_) => false,
+                _ if shard_of(key) != rules.shard => false,
+                Workplace::Own if !is_free() && !is_declared() => return AtHand::NotNow,
+                _ => true,
             };
             if !is_here || !undo.keep(block.only_shard(&mut self.core.shard), db as usize, (command.spec, args), used, now) {
                 return AtHand::Never;
@@ -478,21 +457,38 @@ impl Engine {
         }
     }
 
-    /// Rolls back the block's script if it could not finish in this operation. Returns the block in which to restart it with all
-    /// shards.
-    pub(in crate::dispatch) fn take_back_script(&mut self, caller: Caller, block: &mut Block) -> Option<Block> {
+    /// Rolls back the block's script if it could not finish in this operation.
+    pub(in crate::dispatch) fn take_back_script(&mut self, block: &mut Block) -> Option<Restart> {
         let mut running = block.script.take()?;
-        let may_flush = running.program.reach().may_flush;
+        // A script that holds all shards restarts only to get new log segments.
+        let (flushes, is_long) = (running.program.reach().may_flush || block.has_all_shards(), running.until_nanos.is_none());
         running.take_back(block, &mut self.core.shard);
         self.core.scripts.give_back(running.abandon());
-        if let Some(follower) = block.follower {
-            self.put_back_script(caller, follower);
-            return None;
+        Some(Restart { commands: std::mem::take(&mut block.commands), flushes, is_long })
+    }
+
+    /// Runs a script again with all shards, and after it the rest of its group. If it has only taken too long for lent keys, it goes
+    /// to its shard instead where possible, so that the other shards stay free.
+    pub(in crate::dispatch) fn restart_script(&mut self, caller: Caller, restart: Restart, members: Option<Box<Members>>) {
+        let Restart { commands, flushes, is_long } = restart;
+        let (Some(mut members), Some(origin)) = (members, caller.origin) else {
+            return self.begin_block_on_all(caller, Block { flushes, ..Block::new(commands, false) }, None);
+        };
+        self.look_at_node();
+        let (command, args, session) = (commands[0].0, commands[0].1.args(), caller.session);
+        let is_last = members.queue.iter().all(|member| member.caller.session.client != session.client);
+        let may_send =
+            is_long && is_last && self.special.paused.is_none() && self.is_alive(caller) && !self.is_restricted(caller.index);
+        match keys::target(command, args, &self.core.scratch.hasher, self.core.id, &mut Vec::new()) {
+            Target::One(shard) if may_send => {
+                self.send_item(shard, Item { origin, session, command, may_block: false, key: None }, args)
+            }
+            _ => {
+                members.kind = GroupKind::AllShards;
+                members.queue.push_front(Member { caller, commands, is_exec: false, script: None, flushes });
+            }
         }
-        let mut anew = Block::new(std::mem::take(&mut block.commands), false);
-        // A script that holds all shards restarts only to get new log segments.
-        anew.flushes = may_flush || block.has_all_shards();
-        Some(anew)
+        self.begin_group(members);
     }
 
     fn scripts_client(&mut self) -> usize {
@@ -523,6 +519,23 @@ impl Engine {
         has_ended
     }
 
+    fn begin_script_in_block(
+        &mut self,
+        caller: Caller,
+        block: &mut Block,
+        command: &'static Registered,
+        args: Args<'_>,
+    ) -> Result<Running, Error> {
+        let wanted = block.wanted.take().map_or_else(|| self.wanted_script(command, args), Ok)?;
+        let mut running = self.begin_script(caller, wanted, args)?;
+        if let Workplace::Scratch(scratch) = &block.place {
+            running.undo = Some(Undo::default());
+            running.savepoint = (block.log.as_ref().map(|log| log.savepoint()).unwrap_or_default(), scratch.recorded_len());
+        }
+        block.log.iter_mut().filter(|_| !block.is_exec).for_each(|log| log.begin());
+        Ok(running)
+    }
+
     /// Starts or resumes a script as a command of an operation's block. False: the block is suspended, and resumes later.
     pub(in crate::dispatch) fn run_script_in_block(
         &mut self,
@@ -540,12 +553,8 @@ impl Engine {
                 }
                 running
             }
-            None => match self.wanted_script(command, args).and_then(|wanted| self.begin_script(caller, wanted, args)) {
-                Ok(mut running) => {
-                    running.undo = (!block.has_all_shards()).then(Undo::default);
-                    block.log.iter_mut().filter(|_| !block.is_exec).for_each(super::log::BlockLog::begin);
-                    Box::new(running)
-                }
+            None => match self.begin_script_in_block(caller, block, command, args) {
+                Ok(running) => Box::new(running),
                 Err(error) => {
                     let reply = self.refuse_script(caller, command, &error);
                     block.out.extend_from_slice(&reply);
@@ -600,10 +609,8 @@ impl Running {
         let Some(undo) = self.undo.take() else { return };
         match &mut block.place {
             Workplace::Scratch(scratch) => {
-                // Discard the recorded changes, so that the owning shards are told of none.
-                scratch.begin_recording();
-                // Clear the log but keep it: the operation may still remove an expired key when it serves blocked clients.
-                block.log.iter_mut().for_each(super::log::BlockLog::clear);
+                scratch.truncate_recording(self.savepoint.1);
+                block.log.iter_mut().for_each(|log| log.roll_back(&self.savepoint.0));
             }
             _ => drop(block.only_shard(own).effects.split_off_group()),
         }

@@ -229,11 +229,6 @@ impl Link {
         }
     }
 
-    /// Whether more of a command or a MULTI block has arrived than the buffer usually holds.
-    pub fn has_long_command(&self) -> bool {
-        self.stream.bytes.len() - self.stream.taken > KEPT_BYTES_MAX
-    }
-
     /// The offset up to which bytes were received (`slave_read_repl_offset`).
     pub(super) fn read_offset(&self) -> Option<Offset> {
         let read = if matches!(self.state, State::Connected) { self.stream.bytes.len() - self.stream.boundary } else { 0 };

@@ -154,8 +154,7 @@ impl Host {
         }
         effects.end();
         if self.mode.feeds {
-            let encoded = if keys.len() > 1 { Encoded::whole(&effects) } else { Encoded::groups(&effects) };
-            self.machine.feed(&encoded.expect("an effect"));
+            self.machine.feed(&Encoded::groups(&effects).expect("an effect"));
             self.machine.stream_on(now, out);
         }
     }

@@ -1,7 +1,7 @@
 //! Deleting, counting, renaming, copying and moving keys.
 
 use crate::command::{
-    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec, Split, SplitKeys,
+    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Merge, PerKey, Spec, Split, SplitKeys,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -22,6 +22,7 @@ pub static DEL: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RM.with(KeyAccess::DELETE))],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
+        pieces: Some(PerKey { step: 1, merge: Merge::Sum }),
         split: Split::PerKey { name: b"DEL", step: 1, keys: SplitKeys::Changed },
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         ..Spec::DEFAULT
@@ -41,6 +42,7 @@ pub static UNLINK: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RM.with(KeyAccess::DELETE))],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
+        pieces: Some(PerKey { step: 1, merge: Merge::Sum }),
         split: Split::PerKey { name: b"UNLINK", step: 1, keys: SplitKeys::Changed },
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         ..Spec::DEFAULT
@@ -71,6 +73,7 @@ pub static EXISTS: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RO)],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
+        pieces: Some(PerKey { step: 1, merge: Merge::Sum }),
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         history: &[("3.0.3", "Takes several keys.")],
         ..Spec::DEFAULT
@@ -96,6 +99,7 @@ pub static TOUCH: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RO)],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
+        pieces: Some(PerKey { step: 1, merge: Merge::Sum }),
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         ..Spec::DEFAULT
     },

@@ -1,7 +1,7 @@
 //! Commands that read strings: GET, MGET, GETRANGE, GETDEL, GETEX, STRLEN.
 
 use super::{GivenExpiry, PREFETCHED, clip_range, is_string, prefetched, string_bytes, write_string};
-use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
+use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Merge, PerKey, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::Key;
@@ -44,6 +44,7 @@ pub static MGET: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RO.with(KeyAccess::ACCESS))],
         tips: &["request_policy:multi_shard"],
+        pieces: Some(PerKey { step: 1, merge: Merge::ByKey }),
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         ..Spec::DEFAULT
     },

@@ -3,8 +3,8 @@
 use super::condition::{Condition, names_condition};
 use super::{ExpiryForm, GivenExpiry, PREFETCHED, prefetched, store_string, write_or_null};
 use crate::command::{
-    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Spec, Split,
-    SplitKeys,
+    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Merge, PerKey,
+    Spec, Split, SplitKeys,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -302,6 +302,7 @@ pub static MSET: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::range(1, -1, 2, KeyAccess::OW.with(KeyAccess::UPDATE))],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        pieces: Some(PerKey { step: 2, merge: Merge::First }),
         split: Split::PerKey { name: b"MSET", step: 2, keys: SplitKeys::All },
         blind: true,
         args: &[Arg::new("key_value", ArgKind::Block(&[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)]))

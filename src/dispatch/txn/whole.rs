@@ -3,16 +3,16 @@
 //! A single-shard command runs on its shard. A command for all shards runs on each, and the replies are merged. For a command
 //! with keys on several shards, the keys are moved into a scratch shard, as in an operation, but without further locks.
 
-use super::execute::on_one;
-use super::log::BlockLog;
-use super::route::{self, Target};
-use super::scan;
+use super::effects::BlockLog;
+use super::merge::{self, Part};
 use crate::core::registry::{Plan, Registered};
-use kvshard::command::Merge;
+use crate::dispatch::execute::on_one;
+use crate::dispatch::keys::{self, Target};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Outcome, Reply, Request, Shard};
+use std::ops::Range;
 
-/// Runs one command while this core holds every shard.
+/// Runs one command while this core holds every shard. Also returns the shards that it may have changed.
 pub fn run_on_all(
     shards: &mut [Box<Shard>],
     scratch: &mut Shard,
@@ -20,83 +20,44 @@ pub fn run_on_all(
     request: Request<'_>,
     log: &mut Option<BlockLog>,
     out: &mut Vec<u8>,
-) -> Outcome {
-    let hasher = scratch.hasher.clone();
-    let mut uses = Vec::new();
-    let outcome = match route::target(command, request.args, &hasher, 0, &mut uses) {
-        Target::One(shard) => on_one(shard, &mut shards[shard], command, request, out),
-        _ => match command.plan {
-            Plan::AllShards(merge) => run_on_each(shards, merge, request, out),
-            Plan::Cursor => scan::run_first_call(shards, request, out),
-            _ => run_gathered(shards, scratch, command, request, log, out),
-        },
+) -> (Outcome, Range<usize>) {
+    let target = match command.plan {
+        Plan::OneKey(at) => Target::One(scratch.hasher.shard_of(SlotId::of_key(request.args.at(at)))),
+        _ => keys::target(command, request.args, &scratch.hasher, 0, &mut Vec::new()),
     };
-    if let Some(log) = log {
-        log.take_from_shards(shards);
-    }
-    outcome
+    let (outcome, used) = match (target, command.plan) {
+        (Target::One(shard), _) => (on_one(shard, &mut shards[shard], command, request, out), shard..shard + 1),
+        (_, Plan::AllShards(_) | Plan::Cursor) => (run_on_each(shards, scratch, command, request, out), 0..shards.len()),
+        _ => (run_gathered(shards, scratch, command, request, log, out), 0..shards.len()),
+    };
+    log.iter_mut().for_each(|log| used.clone().for_each(|id| log.take_from_shard(id, &mut shards[id])));
+    (outcome, used)
 }
 
 /// Runs a command on each shard and joins the replies.
-fn run_on_each(shards: &mut [Box<Shard>], merge: Merge, request: Request<'_>, out: &mut Vec<u8>) -> Outcome {
-    if merge == Merge::Random {
-        let sizes: Vec<u64> = shards.iter().map(|shard| shard.dbs[request.db].len() as u64).collect();
-        let mut drawn = shards[0].random.below(sizes.iter().sum());
-        let chosen = sizes.iter().position(|&size| {
-            let here = drawn < size;
-            drawn = drawn.wrapping_sub(if here { 0 } else { size });
-            here
-        });
-        // A shard whose keys have all expired answers null: the others are asked in turn.
-        let (chosen, start, count) = (chosen.unwrap_or(0), out.len(), shards.len());
-        let mut outcome = Outcome::default();
-        for shard in (0..count).map(|step| (chosen + step) % count) {
-            out.truncate(start);
-            outcome = shards[shard].execute(request, out);
-            if !matches!(&out[start..], b"$-1\r\n" | b"_\r\n") {
-                break;
-            }
+fn run_on_each(
+    shards: &mut [Box<Shard>],
+    scratch: &mut Shard,
+    command: &Registered,
+    request: Request<'_>,
+    out: &mut Vec<u8>,
+) -> Outcome {
+    let (mut total, mut bytes, mut ranges) = (Outcome::default(), Vec::new(), Vec::with_capacity(shards.len()));
+    for (id, shard) in shards.iter_mut().enumerate() {
+        let (start, keys) = (bytes.len(), shard.dbs[request.db].len());
+        if !total.failed && merge::is_needed(command, request.args, id, keys) {
+            let outcome = shard.execute(Request { ..request }, &mut bytes);
+            (total.dirty, total.flushed) = (total.dirty + outcome.dirty, total.flushed.max(outcome.flushed));
+            (total.failed, total.overflowed) = (outcome.failed, total.overflowed || outcome.overflowed);
         }
-        return outcome;
+        ranges.push((start..bytes.len(), keys));
     }
-    let mut total = Outcome::default();
-    let (mut sum, mut elements) = (0i64, 0i64);
-    let mut body = Vec::new();
-    for (at, shard) in shards.iter_mut().enumerate() {
-        let mut part = Vec::new();
-        let outcome = shard.execute(Request { ..request }, &mut part);
-        total.dirty += outcome.dirty;
-        total.flushed = total.flushed.max(outcome.flushed);
-        total.overflowed |= outcome.overflowed;
-        if outcome.failed {
-            // All shards fail alike, so the first error is enough.
-            out.extend_from_slice(&part);
-            return outcome;
-        }
-        let line_end = part.windows(2).position(|pair| pair == b"\r\n").unwrap_or(part.len());
-        let number = || kvshard::number::parse_i64(part.get(1..line_end).unwrap_or_default()).unwrap_or(0);
-        match merge {
-            Merge::Sum => sum += number(),
-            Merge::Concat => {
-                elements += number();
-                body.extend_from_slice(part.get(line_end + 2..).unwrap_or_default());
-            }
-            Merge::First | Merge::Random if at == 0 => body = part,
-            Merge::First | Merge::Random => {}
-        }
-    }
-    total.overflowed |= body.len() > request.reply_max;
-    if total.overflowed {
-        return total;
-    }
-    let mut reply = Reply::new(out, request.resp3);
-    match merge {
-        Merge::Sum => reply.integer(sum),
-        Merge::Concat => {
-            reply.array(elements as usize);
-            reply.encoded(&body);
-        }
-        Merge::First | Merge::Random => out.extend_from_slice(&body),
+    if !total.overflowed {
+        let parts: Vec<Part<'_>> = ranges.into_iter().map(|(range, keys)| Part { reply: &bytes[range], keys }).collect();
+        let (start, mut reply) = (out.len(), Reply::bounded(out, request.resp3, request.reply_max));
+        merge::of_all_shards(command, request.args, &parts, scratch, &mut reply);
+        total.overflowed = reply.is_dropped();
+        total.reply_bytes = out.len() - start;
     }
     total
 }
@@ -128,7 +89,7 @@ fn run_gathered(
         scratch.tracking.begin_notes();
     }
     scratch.effects.enabled = log.is_some();
-    for key in route::keys(command, request.args) {
+    for key in keys::keys(command, request.args) {
         lend(key, &mut keys, shards, scratch);
     }
     if let Some(dynamic) = command.spec.dynamic_keys {
@@ -185,9 +146,9 @@ mod tests {
         (lines[2].parse().expect("a number"), lines[4..].iter().skip(1).step_by(2).map(|key| key.to_string()).collect())
     }
 
-    /// Doubles hold numbers up to 2^53 exactly, and that is how many clients keep cursors.
+    /// Lua prints numbers with 14 digits.
     #[test]
-    fn cursors_fit_into_doubles_however_many_shards_there_are() {
+    fn cursors_have_14_digits_however_many_shards_there_are() {
         let registry = commands::registry(Mode::Standalone);
         for count in [1, 3, 9, 64, 255, 256, 1024] {
             let hasher = KeyHasher::new([1, 2, 3, 4], count);
@@ -203,7 +164,7 @@ mod tests {
             let (mut found, mut cursor) = (HashSet::new(), 0);
             loop {
                 let (next, keys) = scan(&registry, &mut shards, &mut scratch, cursor);
-                assert!(next < 1 << 53 && (next > cursor || next == 0), "{count} shards: {next} after {cursor}");
+                assert!(next < 10u64.pow(14) && (next > cursor || next == 0), "{count} shards: {next} after {cursor}");
                 found.extend(keys);
                 cursor = next;
                 if cursor == 0 {

@@ -1,17 +1,20 @@
 //! A block: a single command or a transaction that runs atomically, with its workplace and its results.
 //!
-//! Holds only the state of the run. For how keys are borrowed and returned, see [`operation`](super::operation).
+//! Holds only the state of the run. For how keys are borrowed and returned, see [`lending`](super::lending).
 
-use super::apart::Share;
+use super::effects::BlockLog;
+use super::group::{Member, Members};
+use super::whole;
 use crate::core::Core;
 use crate::core::registry::Registered;
-use crate::dispatch::aside::Aside;
+use crate::core::scripts::Wanted;
+use crate::dispatch::aside::RunAside;
 use crate::dispatch::execute::{Execution, on_one};
-use crate::dispatch::log::BlockLog;
+use crate::dispatch::gate;
 use crate::dispatch::migrate::OnTheirWay;
-use crate::dispatch::script::{Follower, Running};
+use crate::dispatch::operations::Caller;
+use crate::dispatch::script::Running;
 use crate::dispatch::snapshot::OnAllShards;
-use crate::dispatch::{gate, whole};
 use crate::exchange::durability::{Segment, Undurable};
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
@@ -29,6 +32,8 @@ pub struct Block {
     pub out: Vec<u8>,
     /// The reply must wait until the effect of one of the commands is in force: see [`deferred`](crate::dispatch::deferred).
     pub is_deferred: bool,
+    /// A key that the client watches has changed.
+    pub is_watch_broken: bool,
     pub wait: Option<Wait>,
     /// The block's only command is a retry for a blocked client.
     pub has_waited: bool,
@@ -38,20 +43,19 @@ pub struct Block {
     /// The unfinished script started by the block's latest command. `None`: that command has ended, or is not a script. If still
     /// set when the block ends, the script needs more than its workplace has and must restart.
     pub(in crate::dispatch) script: Option<Box<Running>>,
-    /// Set if the block runs a further script from the client's pipeline instead of the one that started the operation.
-    pub(in crate::dispatch) follower: Option<Follower>,
+    /// The script that the only command names, if that was looked up already.
+    pub(in crate::dispatch) wanted: Option<Wanted>,
+    /// The other transactions of the block's group, which use the same workplace in turn. `None`: there is no group.
+    pub(in crate::dispatch) members: Option<Box<Members>>,
     /// A command affects the keys of all shards, so the block must be logged in new segments, which load after all existing ones.
     /// Otherwise a FLUSHALL in one segment would wrongly delete, or miss, keys from the other segments.
     pub(in crate::dispatch) flushes: bool,
     /// The time for all commands of the block, milliseconds since 1970: no key expires amid a transaction or a script. `None`: none has run yet.
     pub(in crate::dispatch) now: Option<i64>,
-    /// Set if each shard runs its own share of the only command and lends nothing. The shares are in the order of the operation's
-    /// shards.
-    pub apart: Option<Vec<Share>>,
     /// Keys that were sent to another node, which has not answered yet.
     pub(in crate::dispatch) moving: Option<OnTheirWay>,
-    /// The latest command, if it has gone to another thread with the workplace.
-    pub(in crate::dispatch) aside: Option<Aside>,
+    /// The latest command and the workplace, if they are just back from another thread.
+    pub(in crate::dispatch) aside: Option<Box<RunAside>>,
     /// Callback that runs before the commands, once the operation holds all shards.
     pub on_all_shards: Option<OnAllShards>,
     /// Number of the last save during which the returned shards stay claimed; see [`OnAllShards`].
@@ -66,7 +70,7 @@ pub struct Block {
     /// With whole shards: keys that the commands filled and that blocked clients wait for, each with its shard, in the order they
     /// were filled.
     pub(in crate::dispatch) filled: Vec<(usize, DbKey)>,
-    /// Keyspace events of commands on whole shards, in their order.
+    /// Keyspace events that were taken from the workplace, in their order.
     pub(in crate::dispatch) events: Vec<Event>,
 }
 
@@ -91,15 +95,16 @@ impl Block {
             is_exec,
             out: Vec::new(),
             is_deferred: false,
+            is_watch_broken: false,
             wait: None,
             has_waited: false,
             unshown: None,
             place: Workplace::Own,
             script: None,
-            follower: None,
+            wanted: None,
+            members: None,
             flushes: false,
             now: None,
-            apart: None,
             moving: None,
             aside: None,
             on_all_shards: None,
@@ -111,6 +116,26 @@ impl Block {
             filled: Vec::new(),
             events: Vec::new(),
         }
+    }
+
+    /// Makes this the block of the next member of its group. Returns the member's caller.
+    pub(in crate::dispatch) fn load(&mut self, Member { caller, commands, is_exec, script, .. }: Member) -> Caller {
+        (self.commands, self.next, self.is_exec, self.wanted, self.now) = (commands, 0, is_exec, script, None);
+        caller
+    }
+
+    /// Bytes of replies that the block's client is about to get.
+    pub(in crate::dispatch) fn output_len(&self) -> usize {
+        self.out.len() + self.members.as_ref().map_or(0, |members| members.replies.bytes.len() - members.client_began)
+    }
+
+    /// Moves the keyspace events so far out of the block and its workplace. `own`: the shard of this core.
+    pub(in crate::dispatch) fn take_events(&mut self, own: &mut Option<Box<Shard>>) -> Vec<Event> {
+        if !self.has_all_shards() {
+            let mut newest = self.only_shard(own).take_events();
+            self.events.append(&mut newest);
+        }
+        std::mem::take(&mut self.events)
     }
 
     /// Closes the log group that holds a script's effects.
@@ -135,9 +160,9 @@ impl Block {
                 outcome
             }
             Workplace::Shards(shards) => {
-                let outcome = whole::run_on_all(shards, &mut core.scratch, run.command, request, log, out);
+                let (outcome, used) = whole::run_on_all(shards, &mut core.scratch, run.command, request, log, out);
                 events.append(&mut core.scratch.take_events());
-                for (at, shard) in shards.iter_mut().enumerate() {
+                for (at, shard) in used.clone().zip(&mut shards[used]) {
                     events.append(&mut shard.take_events());
                     filled.extend(shard.waiters.take_ready().into_iter().map(|key| (at, key)));
                 }
@@ -153,7 +178,7 @@ impl Block {
         match &mut self.place {
             Workplace::Own => None,
             Workplace::Taken(shard) => Some(&mut shard.effects),
-            Workplace::Scratch(_) | Workplace::Shards(_) => self.log.as_mut().map(BlockLog::first_part),
+            Workplace::Scratch(_) | Workplace::Shards(_) => self.log.as_mut().and_then(BlockLog::whole),
         }
     }
 
