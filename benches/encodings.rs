@@ -55,6 +55,7 @@ impl Bench {
             caches: None,
             first_key: None,
             reply_max: usize::MAX,
+            may_share: false,
         };
         self.shard.execute(request, &mut self.out);
         assert!(self.out.first().is_some_and(|kind| *kind != b'-'), "{}", String::from_utf8_lossy(&self.out));

@@ -40,6 +40,7 @@ fn run(shard: &mut Shard, command: &'static ShardCommand, args: &ArgsBuf, first_
         caches: None,
         first_key,
         reply_max: usize::MAX,
+        may_share: false,
     };
     shard.execute(request, out);
 }

@@ -105,14 +105,6 @@ pub(crate) unsafe fn load(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
             }
         }
         show(lua, host, (*host).globals);
-        for at in 0..(*host).functions.len() {
-            lua_rawgeti_(lua, LUA_REGISTRYINDEX, (&(*host).functions)[at].reference);
-            if !stack::may_assign_globals(lua, -1) {
-                lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).globals);
-                lua_setfenv(lua, -2);
-            }
-            lua_pop(lua, 1);
-        }
     }
 }
 

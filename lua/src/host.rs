@@ -3,13 +3,14 @@
 //! The host accesses a [`Host`] only while the script is suspended, and Lua only while it runs. Both use the same raw pointer,
 //! which every function can get from Lua as the allocator's user data.
 
-use crate::arena::Arena;
 use crate::functions::Function;
+use crate::libraries::json::JsonSettings;
 use crate::stack;
 use corosensei::Yielder;
 use kvshard::Args;
 use kvshard::command::ArgsBuf;
 use mlua_sys::*;
+use std::alloc::{Layout, alloc, dealloc, realloc};
 use std::ffi::{c_int, c_void};
 
 /// Instructions between two stops.
@@ -33,8 +34,6 @@ pub struct Callable {
 pub(crate) enum CallableKind {
     Function,
     Script,
-    /// A script whose code assigns to a global, and so must see the globals through their proxy.
-    AssigningScript,
 }
 
 /// What the interpreter is to do next. `Fail` never comes from the host: it turns the running script's error into its reply.
@@ -78,7 +77,8 @@ pub(crate) struct Host {
     /// Bytes that Lua has allocated, and the limit.
     pub memory_used: usize,
     pub memory_max: usize,
-    arena: Arena,
+    /// The settings of the global `cjson`, in Lua's memory. Null until that library is open.
+    pub json: *mut JsonSettings,
     /// The handle for suspending the interpreter's coroutine; `None` before its first run.
     pub way: Option<*const Way>,
     /// The lowest address of the interpreter's stack.
@@ -141,11 +141,11 @@ pub(crate) const KILLED: &[u8] = b"ERR Script killed by user with SCRIPT KILL...
 pub(crate) const LOADS_TOO_LONG: &[u8] = b"ERR FUNCTION LOAD timeout";
 
 impl Host {
-    pub fn new(arena: Arena, memory_max: usize, seed: u64, stack_limit: usize) -> Host {
+    pub fn new(memory_max: usize, seed: u64, stack_limit: usize) -> Host {
         Host {
             memory_used: 0,
             memory_max,
-            arena,
+            json: std::ptr::null_mut(),
             way: None,
             stack_limit,
             call: ArgsBuf::default(),
@@ -192,6 +192,11 @@ impl Host {
     }
 }
 
+/// With Lua's own alignment: that of doubles and pointers.
+fn layout(len: usize) -> Layout {
+    Layout::from_size_align(len, align_of::<f64>()).expect("Lua asks for less than half of the address space")
+}
+
 /// Lua's allocator, which counts and limits memory.
 ///
 /// # Safety
@@ -203,7 +208,7 @@ pub(crate) unsafe extern "C" fn allocate(host: *mut c_void, old: *mut c_void, ol
         let used = (*host).memory_used;
         if new_len == 0 {
             if !old.is_null() {
-                (*host).arena.free(old.cast(), old_len);
+                dealloc(old.cast(), layout(old_len));
                 (*host).memory_used = used - old_len;
             }
             return std::ptr::null_mut();
@@ -219,8 +224,7 @@ pub(crate) unsafe extern "C" fn allocate(host: *mut c_void, old: *mut c_void, ol
                 lua_sethook((*host).counted, Some(slice_ends), LUA_MASKCOUNT, 1);
             }
         }
-        let arena = &mut (*host).arena;
-        let new = if old.is_null() { arena.allocate(new_len) } else { arena.resize(old.cast(), old_len, new_len) };
+        let new = if old.is_null() { alloc(layout(new_len)) } else { realloc(old.cast(), layout(old_len), new_len) };
         if !new.is_null() {
             (*host).memory_used = used - old_len + new_len;
         }

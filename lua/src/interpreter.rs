@@ -1,10 +1,10 @@
 //! One interpreter: compiles scripts, runs one at a time, and stops when the script needs its host.
 
-use crate::arena::Arena;
 use crate::functions::Function;
 use crate::host::{
     Callable, CallableKind, Host, KILLED, LOADS_TOO_LONG, Step, Turn, Way, allocate, begin_slices, end_slices, suspend,
 };
+use crate::libraries::json::JsonSettings;
 use crate::{convert, functions, sandbox, stack};
 use ahash::HashMap;
 use corosensei::stack::{DefaultStack, Stack};
@@ -67,7 +67,7 @@ impl Interpreter {
     /// `None`: there is no memory for it.
     pub fn new(memory_max: usize, seed: u64) -> Option<Interpreter> {
         let fiber_stack = DefaultStack::new(STACK_BYTES).ok()?;
-        let host = Box::into_raw(Box::new(Host::new(Arena::new()?, NO_LIMIT, seed, fiber_stack.limit().get())));
+        let host = Box::into_raw(Box::new(Host::new(NO_LIMIT, seed, fiber_stack.limit().get())));
         // SAFETY: the host lives until `drop` has closed the state.
         let lua = unsafe { lua_newstate(allocate, host.cast::<c_void>()) };
         if lua.is_null() {
@@ -110,6 +110,12 @@ impl Interpreter {
             CoroutineResult::Yield(step) => step,
             CoroutineResult::Return(()) => unreachable!("the interpreter's loop has no end"),
         }
+    }
+
+    /// The settings of the global `cjson`, which scripts can change. `None`: there was no memory for that library.
+    pub fn json_settings(&mut self) -> Option<&mut JsonSettings> {
+        // SAFETY: the sealed library keeps its settings alive, and Lua's objects do not move. The interpreter is suspended.
+        unsafe { self.host().json.as_mut() }
     }
 
     /// Compiles a script, unless it is compiled already. `source`: its text without the shebang, but with that line's newline.
@@ -381,8 +387,7 @@ unsafe fn compile(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
         } else if luaL_loadbuffer(lua, source.as_ptr().cast(), source.len(), c"@user_script".as_ptr()) != LUA_OK {
             (*host).out.extend_from_slice(stack::bytes(lua, -1).unwrap_or_default());
         } else {
-            let kind = if stack::may_assign_globals(lua, -1) { CallableKind::AssigningScript } else { CallableKind::Script };
-            (*host).compiled = Some(Callable { reference: luaL_ref(lua, LUA_REGISTRYINDEX), kind });
+            (*host).compiled = Some(Callable { reference: luaL_ref(lua, LUA_REGISTRYINDEX), kind: CallableKind::Script });
         }
     }
 }
@@ -394,7 +399,7 @@ unsafe fn run(lua: *mut lua_State, host: *mut Host, callable: Callable, args: &A
         (*host).runs = true;
         lua_rawgeti_(lua, LUA_REGISTRYINDEX, callable.reference);
         let passed = if callable.kind != CallableKind::Function {
-            prepare_globals(lua, callable, args, keys);
+            prepare_globals(lua, args, keys);
             0
         } else {
             functions::push_arguments(lua, host, args, keys);
@@ -413,7 +418,7 @@ unsafe fn run(lua: *mut lua_State, host: *mut Host, callable: Callable, args: &A
 }
 
 /// Sets the globals of the script on top of the stack.
-unsafe fn prepare_globals(lua: *mut lua_State, script: Callable, args: &Args<'_>, keys: usize) {
+unsafe fn prepare_globals(lua: *mut lua_State, args: &Args<'_>, keys: usize) {
     // SAFETY: as for `serve`, whose upvalues are used here.
     unsafe {
         for (name, words) in [(KEYS_NAME, args.slice(0, keys)), (ARGV_NAME, args.from(keys))] {
@@ -424,7 +429,7 @@ unsafe fn prepare_globals(lua: *mut lua_State, script: Callable, args: &Args<'_>
         // An earlier run may have changed what the script sees as its globals.
         lua_pushvalue(lua, SEEN_GLOBALS);
         lua_replace(lua, LUA_GLOBALSINDEX);
-        lua_pushvalue(lua, if script.kind == CallableKind::AssigningScript { SEEN_GLOBALS } else { GLOBALS });
+        lua_pushvalue(lua, SEEN_GLOBALS);
         lua_setfenv(lua, -2);
     }
 }

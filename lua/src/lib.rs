@@ -19,7 +19,6 @@
 //! nothing that needs to be dropped across a Lua call that can raise an error, which includes any call that allocates. Buffers
 //! that have to outlive such calls belong to the `Host`.
 
-mod arena;
 mod convert;
 mod functions;
 mod host;
@@ -33,6 +32,7 @@ mod stack;
 pub use functions::{Function, is_name};
 pub use host::{Callable, Log, Step};
 pub use interpreter::{Digest, Interpreter, Start, digest_of_hex};
+pub use libraries::json::JsonSettings;
 pub use redis::tell_version;
 pub use shebang::{ScriptFlags, Shebang};
 

@@ -2,9 +2,7 @@
 
 use crate::convert::push_reply;
 use crate::host::{Host, Log, Step, end_if_killed, stop};
-use crate::stack::{
-    Argument, arguments, bytes, is_result_discarded, push, push_error, raise_error, set_function, set_number, set_text,
-};
+use crate::stack::{bytes, push, push_error, raise_error, set_function, set_number, set_text};
 use mlua_sys::*;
 use sha1::{Digest as _, Sha1};
 use std::ffi::{CStr, CString, c_int};
@@ -90,18 +88,18 @@ unsafe fn take_words(lua: *mut lua_State, host: *mut Host) -> bool {
     // SAFETY: called by Lua. Nothing else uses the host's buffers while a script runs. The stack changes only when the loop is left.
     unsafe {
         (*host).call.clear();
-        let arguments = arguments(lua);
-        if arguments.len() == 0 {
+        let count = lua_gettop(lua);
+        if count == 0 {
             push_error(lua, b"ERR Please specify at least one argument for this redis lib call");
             return false;
         }
         let mut total = 0;
-        for argument in arguments {
-            if let Argument::Number(number) = argument {
-                push_number(&mut (*host).call, number);
+        for index in 1..=count {
+            if lua_type(lua, index) == LUA_TNUMBER {
+                push_number(&mut (*host).call, lua_tonumber(lua, index));
                 continue;
             }
-            let Argument::Bytes(word) = argument else {
+            let Some(word) = bytes(lua, index) else {
                 lua_settop(lua, 0);
                 push_error(lua, b"ERR Lua redis lib command arguments must be strings or integers");
                 return false;
@@ -149,9 +147,6 @@ unsafe fn command(lua: *mut lua_State, raises: bool) -> c_int {
                 end_if_killed(lua);
             }
             fails = (*host).reply.first() == Some(&b'-');
-            if !fails && is_result_discarded(lua) {
-                return 0;
-            }
             push_reply(lua, &(*host).reply, 0);
         }
         if raises && fails {

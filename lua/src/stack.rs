@@ -3,7 +3,7 @@
 use kvshard::Args;
 use kvshard::error::until_nul;
 use mlua_sys::*;
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int};
 
 /// The string or number at `index` as bytes. `None`: it is something else. A number becomes a string in its place.
 ///
@@ -23,128 +23,6 @@ pub(crate) unsafe fn bytes<'a>(lua: *mut lua_State, index: c_int) -> Option<&'a 
 pub(crate) unsafe fn push(lua: *mut lua_State, bytes: &[u8]) {
     // SAFETY: Lua copies the bytes.
     unsafe { lua_pushlstring_(lua, bytes.as_ptr().cast::<c_char>(), bytes.len()) }
-}
-
-/// The first fields of Lua 5.1's `lua_State` (`lstate.h`).
-#[repr(C)]
-struct State {
-    next: *const c_void,
-    type_marks_status: [u8; 3],
-    top: *const TaggedValue,
-    base: *const TaggedValue,
-    global: *const c_void,
-    call: *const CallInfo,
-}
-
-/// The first fields of Lua 5.1's `CallInfo` (`lstate.h`).
-#[repr(C)]
-struct CallInfo {
-    base_function_top_counter: [*const c_void; 4],
-    results_wanted: c_int,
-}
-
-/// Lua 5.1's `TValue` (`lobject.h`).
-#[repr(C)]
-struct TaggedValue {
-    value: RawValue,
-    tag: c_int,
-}
-
-#[repr(C)]
-union RawValue {
-    number: f64,
-    string: *const StringHeader,
-}
-
-/// Lua 5.1's `TString` (`lobject.h`). The string's bytes follow it.
-#[repr(C)]
-struct StringHeader {
-    next: *const c_void,
-    type_marks_reserved: [u8; 3],
-    hash: u32,
-    len: usize,
-}
-
-/// The first fields of Lua 5.1's `LClosure` (`lobject.h`).
-#[repr(C)]
-struct Closure {
-    next: *const c_void,
-    type_marks_kind_upvalues: [u8; 4],
-    gray_list_environment: [*const c_void; 2],
-    prototype: *const Prototype,
-}
-
-/// The first fields of Lua 5.1's `Proto` (`lobject.h`).
-#[repr(C)]
-struct Prototype {
-    next: *const c_void,
-    type_marks: [u8; 2],
-    constants: *const c_void,
-    code: *const u32,
-    inner: *const *const Prototype,
-    lines_locals_upvalues_source: [*const c_void; 4],
-    upvalues_constants_len: [c_int; 2],
-    code_len: c_int,
-    lines_len: c_int,
-    inner_len: c_int,
-}
-
-/// False if the value at `index` is a function in Lua, and neither it nor a function within it has an assignment to a global.
-///
-/// # Safety
-/// `lua` is a live state, and `index` is valid.
-pub(crate) unsafe fn may_assign_globals(lua: *mut lua_State, index: c_int) -> bool {
-    /// `OP_SETGLOBAL` (`lopcodes.h`), in an instruction's lowest six bits.
-    const SET_GLOBAL: u32 = 7;
-    // SAFETY: the function on the stack keeps its prototypes alive. For the layouts see `is_result_discarded`.
-    unsafe {
-        if lua_type(lua, index) != LUA_TFUNCTION || lua_iscfunction(lua, index) != 0 {
-            return true;
-        }
-        let mut unread = vec![(*lua_topointer(lua, index).cast::<Closure>()).prototype];
-        while let Some(prototype) = unread.pop() {
-            let Prototype { code, code_len, inner, inner_len, .. } = *prototype;
-            if (0..code_len as usize).any(|at| *code.add(at) & 0x3F == SET_GLOBAL) {
-                return true;
-            }
-            unread.extend((0..inner_len as usize).map(|at| *inner.add(at)));
-        }
-    }
-    false
-}
-
-/// An argument of `redis.call`.
-pub(crate) enum Argument<'a> {
-    Number(f64),
-    Bytes(&'a [u8]),
-    Other,
-}
-
-/// The arguments of the running function. Lua's API would take two calls for each, which cannot be inlined.
-///
-/// # Safety
-/// Called by a function that Lua has called. Neither the iterator nor its items are used once Lua's stack has changed.
-#[inline]
-pub(crate) unsafe fn arguments<'a>(lua: *mut lua_State) -> impl ExactSizeIterator<Item = Argument<'a>> {
-    // SAFETY: the arguments lie between `base` and `top`, and a value's tag says what it holds. For the layouts see
-    // `is_result_discarded`.
-    unsafe {
-        let State { base, top, .. } = *lua.cast::<State>();
-        std::slice::from_raw_parts(base, top.offset_from_unsigned(base)).iter().map(|TaggedValue { value, tag }| match *tag {
-            LUA_TNUMBER => Argument::Number(value.number),
-            LUA_TSTRING => Argument::Bytes(std::slice::from_raw_parts(value.string.add(1).cast(), (*value.string).len)),
-            _ => Argument::Other,
-        })
-    }
-}
-
-/// Whether the running function was called as a statement, so that it need not build a result. Lua's API does not tell this.
-///
-/// # Safety
-/// Called by a function that Lua has called.
-pub(crate) unsafe fn is_result_discarded(lua: *mut lua_State) -> bool {
-    // SAFETY: a running function has a `CallInfo`. The layout is that of the vendored 5.1.5, the last release of Lua 5.1.
-    unsafe { (*(*lua.cast::<State>()).call).results_wanted == 0 }
 }
 
 /// Raises an error with the calling script's source position, as `error` does.

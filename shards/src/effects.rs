@@ -30,7 +30,7 @@ pub struct Effects {
     pub hidden: Hidden,
     bytes: Vec<u8>,
     index: Vec<Mark>,
-    /// The effects that take no room in `bytes`, in order: see [`Effects::share_last`].
+    /// The effects that take no room in `bytes`, in order: see [`Effects::push_long`].
     shared: Vec<Shared>,
     /// How many calls of [`Effects::begin`] have not been ended. Only the outermost makes a group.
     depth: u32,
@@ -100,6 +100,9 @@ impl Sink for Vec<u8> {
 pub const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 pub const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
+/// Room for what an effect has more than its command, such as an absolute time, bytes.
+const REWRITTEN_BYTES: usize = 64;
+
 /// [`Effects::clear`] frees buffer capacity beyond this size.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 const KEPT_EFFECTS_MAX: usize = 1 << 14;
@@ -129,11 +132,11 @@ impl Effects {
     /// Removes the open group and returns it, still open. The earlier groups stay. `None`: no group is open.
     pub fn split_off_group(&mut self) -> Option<Effects> {
         let at = self.is_in_group().then_some(self.group)?;
-        debug_assert!(self.shared.is_empty(), "a core's own shard shares no effects");
+        let shared = self.shared.split_off(self.shared_among(at.effects));
         let index: Vec<Mark> = self.index.drain(at.effects..).map(|mark| Mark { end: mark.end - at.bytes, ..mark }).collect();
         let bytes = self.bytes.split_off(at.bytes);
         let (fresh, depth) = (index.is_empty(), std::mem::take(&mut self.depth));
-        Some(Effects { enabled: self.enabled, hidden: self.hidden, bytes, index, depth, fresh, ..Effects::default() })
+        Some(Effects { enabled: self.enabled, hidden: self.hidden, bytes, index, shared, depth, fresh, ..Effects::default() })
     }
 
     /// Adds an effect. `spec` describes the command, for finding its keys; `None`: the first argument is the only key.
@@ -164,16 +167,27 @@ impl Effects {
         self.mark(effect.db, effect.spec);
     }
 
-    /// If the last effect is longer than `bytes_min`, other buffers and ropes get it by reference from now on.
-    pub fn share_last(&mut self, bytes_min: usize) {
-        let Some((last, earlier)) = self.index.split_last_mut() else { return };
-        let start = earlier.last().map_or(0, |mark| mark.end);
-        if last.end - start > bytes_min {
-            let mut long = std::mem::take(&mut self.bytes);
-            (self.bytes, last.end) = (long.drain(..start).collect(), start);
-            long.shrink_to_fit();
+    /// Like [`Effects::push`], for an effect of about `bytes`. Other buffers and ropes get it by reference.
+    pub fn push_long<'a>(
+        &mut self,
+        db: usize,
+        spec: Option<&'static Spec>,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
+        bytes: usize,
+    ) {
+        let mut long = Vec::with_capacity(bytes + REWRITTEN_BYTES);
+        write_command(&mut long, args);
+        if long.len() < bytes / 2 {
+            self.bytes.extend_from_slice(&long);
+        } else {
             self.shared.push(long.into());
         }
+        self.mark(db, spec);
+    }
+
+    /// The number of shared effects among the first `len`.
+    fn shared_among(&self, len: usize) -> usize {
+        if self.shared.is_empty() { 0 } else { self.iter().take(len).filter(|effect| effect.shared.is_some()).count() }
     }
 
     /// Copies the effects of another buffer to this one. If a group is open here they join it; otherwise they keep their groups.
@@ -193,9 +207,10 @@ impl Effects {
         other.clear();
     }
 
-    /// Removes all but the first `len` effects. None of the removed ones may be shared.
+    /// Removes all but the first `len` effects.
     pub fn truncate(&mut self, len: usize) {
         self.fresh |= self.index.get(len..).is_some_and(|removed| removed.iter().any(|mark| mark.opens_group));
+        self.shared.truncate(self.shared_among(len));
         self.index.truncate(len);
         self.bytes.truncate(self.index.last().map_or(0, |mark| mark.end));
     }

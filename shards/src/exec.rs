@@ -7,7 +7,7 @@
 //! A handler that fails returns its error before it has written or changed anything.
 
 use crate::codec::rdb::STRING_BYTES_MAX;
-use crate::command::{Args, ArgsBuf, Command, Flags, Spec};
+use crate::command::{Args, ArgsBuf, Command, Flags, SHARED_SLACK, Spec};
 use crate::error::{CommandResult, Error};
 use crate::keyspace::db::EntryMut;
 use crate::keyspace::entry::Entry;
@@ -23,6 +23,7 @@ use crate::shard::{ChangeKind, Shard, Stats};
 use crate::value::fitting::Schemas;
 use crate::value::timed::is_past;
 use crate::value::{Fields, Hash, List, Object, Set, SortedSet, Stream};
+use bytes::Bytes;
 
 /// A shard command's handler. `args[0]` is the command's name (for a subcommand, `args[1]` the subcommand's).
 pub type ShardHandler = fn(&mut Exec<'_>, Args<'_>, &mut Reply<'_>) -> CommandResult;
@@ -48,6 +49,10 @@ pub struct Exec<'s> {
     pub imports: bool,
     /// The client may read every key: SORT may use those that its patterns name.
     pub reads_all_keys: bool,
+    /// See [`Request::may_share`](crate::Request::may_share).
+    pub may_share: bool,
+    /// See [`Args::owner`].
+    owner: Option<&'s Bytes>,
     hint: Option<Key<'s>>,
     /// While a blocked client is served: the key that has received elements. Otherwise `None`.
     filled: Option<&'s [u8]>,
@@ -78,6 +83,8 @@ pub struct Outcome {
     pub failed: bool,
     /// The reply was longer than [`Request::reply_max`](crate::Request::reply_max) and has been discarded.
     pub overflowed: bool,
+    /// The reply is a bulk string of which only the header was written; [`Shard::shared_reply`] has the string.
+    pub is_shared: bool,
     /// Length of the reply.
     pub reply_bytes: usize,
     /// Any flush fails the imports of slots; FLUSHALL also stops a save that is under way.
@@ -157,6 +164,8 @@ impl<'s> Exec<'s> {
             no_touch: false,
             imports: false,
             reads_all_keys: true,
+            may_share: false,
+            owner: None,
             hint: None,
             filled: None,
             routed: RoutedKeys::default(),
@@ -169,6 +178,35 @@ impl<'s> Exec<'s> {
     pub(crate) fn with_hint(mut self, hint: Option<Key<'s>>) -> Self {
         self.hint = hint;
         self
+    }
+
+    /// Sets the buffer that holds the command's arguments, if that can be shared.
+    pub(crate) fn with_owner(mut self, owner: Option<&'s Bytes>) -> Self {
+        self.owner = owner;
+        self
+    }
+
+    /// An argument without a copy, if it fills nearly all of a buffer that can be shared.
+    #[inline]
+    pub fn share(&self, arg: &[u8]) -> Option<Bytes> {
+        let is_tight = |owner: &&Bytes| owner.as_ptr_range().contains(&arg.as_ptr()) && owner.len() - arg.len() <= SHARED_SLACK;
+        self.owner.filter(is_tight).map(|owner| owner.slice_ref(arg))
+    }
+
+    /// Makes `string` the whole reply, without a copy. Only if [`Exec::may_share`].
+    pub fn reply_shared(&mut self, string: Bytes, reply: &mut Reply<'_>) {
+        if reply.bulk_header(string.len()) {
+            (self.outcome.is_shared, self.outcome.reply_bytes) = (true, string.len() + 2);
+            self.shard.shared_reply = Some(string);
+        }
+    }
+
+    #[inline]
+    fn push_effect<'a>(&mut self, spec: Option<&'static Spec>, args: impl ExactSizeIterator<Item = &'a [u8]>) {
+        match self.owner {
+            Some(owner) => self.shard.effects.push_long(self.db, spec, args, owner.len()),
+            None => self.shard.effects.push(self.db, spec, args),
+        }
     }
 
     /// Says that the command of a blocked client runs because the key `filled` has received elements.
@@ -215,7 +253,7 @@ impl<'s> Exec<'s> {
             EffectText::Given => false,
         };
         if own_text {
-            self.shard.effects.push(self.db, Some(self.spec), args.iter());
+            self.push_effect(Some(self.spec), args.iter());
         }
         if grouped {
             self.shard.effects.end();
@@ -428,10 +466,10 @@ impl<'s> Exec<'s> {
             Some(_) => return Err(Error::WrongType),
         };
         if let Some(bytes) = long {
-            self.store(key, NewValue::Object(Object::String(Box::new(bytes))), Expiry::Keep);
+            self.store(key, NewValue::Object(Object::String(bytes.into())), Expiry::Keep);
         }
         match self.get_mut(key) {
-            Some(ValueMut::Long(bytes)) => Ok(bytes),
+            Some(ValueMut::Long(bytes)) => Ok(bytes.to_mut()),
             _ => Err(Error::WrongType),
         }
     }

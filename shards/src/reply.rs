@@ -115,12 +115,20 @@ impl<'a> Reply<'a> {
 
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        if !self.admits(bytes.len()) {
-            return;
+        if self.bulk_header(bytes.len()) {
+            self.out.extend_from_slice(bytes);
+            self.out.extend_from_slice(b"\r\n");
         }
-        self.header(b'$', bytes.len() as i64);
-        self.out.extend_from_slice(bytes);
-        self.out.extend_from_slice(b"\r\n");
+    }
+
+    /// Begins a bulk string of `len` bytes. False: it exceeds the limit.
+    #[inline]
+    pub(crate) fn bulk_header(&mut self, len: usize) -> bool {
+        let fits = self.admits(len);
+        if fits {
+            self.header(b'$', len as i64);
+        }
+        fits
     }
 
     /// An integer as a bulk string.

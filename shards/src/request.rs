@@ -28,6 +28,8 @@ pub struct Request<'a> {
     pub first_key: Option<Key<'a>>,
     /// Longest reply in bytes; `usize::MAX`: no limit. See [`Outcome::overflowed`].
     pub reply_max: usize,
+    /// The caller can handle [`Outcome::is_shared`].
+    pub may_share: bool,
 }
 
 impl Shard {
@@ -45,6 +47,8 @@ impl Shard {
         }
         let mut exec =
             Exec::new(self, &request.command.spec, request.db, request.now, request.client).with_hint(request.first_key);
+        exec = exec.with_owner(request.args.owner());
+        exec.may_share = request.may_share;
         exec.may_block = request.may_block;
         exec.no_touch = request.no_touch;
         exec.imports = request.imports;
@@ -57,7 +61,7 @@ impl Shard {
             out.truncate(start);
             outcome.overflowed = true;
         }
-        outcome.reply_bytes = out.len() - start;
+        outcome.reply_bytes += out.len() - start;
         outcome
     }
 

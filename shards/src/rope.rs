@@ -94,10 +94,9 @@ mod tests {
             let (mut plain, mut effects) = (Effects::default(), Effects::default());
             for at in 0..4 {
                 let (mut one, key) = (Effects::default(), [b'a' + at; 9]);
-                [&mut plain, &mut one]
-                    .into_iter()
-                    .for_each(|to| to.push(usize::from(at / 3), None, [&b"DEL"[..], &key].into_iter()));
-                one.share_last(if shared >> at & 1 == 1 { 0 } else { 100 });
+                let (db, words) = (usize::from(at / 3), [&b"DEL"[..], &key]);
+                plain.push(db, None, words.into_iter());
+                one.push_long(db, None, words.into_iter(), if shared >> at & 1 == 1 { 0 } else { 100 });
                 effects.append(&mut one);
             }
             let (mut want, mut half, mut rope) = (Vec::new(), Rope::default(), Rope::default());

@@ -25,6 +25,8 @@ pub struct Shard {
     pub tracking: Tracking,
     pub waiters: Waiters,
     pub effects: Effects,
+    /// See [`Outcome::is_shared`](crate::Outcome::is_shared). The caller takes it.
+    pub shared_reply: Option<bytes::Bytes>,
     pub trash: Trash,
     pub random: Random,
     /// Candidates for eviction.
@@ -132,6 +134,7 @@ impl Shard {
             tracking: Tracking::default(),
             waiters: Waiters::default(),
             effects: Effects::default(),
+            shared_reply: None,
             trash: Trash::default(),
             random: Random::new(seed),
             pool: Pool::default(),

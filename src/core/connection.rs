@@ -110,7 +110,7 @@ impl Connection {
         let is_free = !link.closing && !link.input_ended && link.fd >= 0 && !link.is_direct;
         let has_state = client.transaction.is_some() || client.subscriptions.is_some() || client.about.is_some();
         let is_told_of_changes = client.tracking.is_some() || client.hears_for_others;
-        is_free && !has_state && !is_told_of_changes && client.special.0 & !Special::RESTRICTED == 0
+        is_free && !has_state && !is_told_of_changes && client.special.0 & (Special::MONITOR | Special::LOADER) == 0
     }
 
     /// Whether the client is, or may soon be, blocked. Earlier replies then need not wait for the blocking command's reply.

@@ -163,6 +163,32 @@ impl Counters {
         }
     }
 
+    /// Takes back a call that took `nanos`, or (`None`) a rejection. The counters may have been reset since.
+    pub fn uncount(&mut self, command: usize, nanos: Option<u64>, has_failed: bool) {
+        let counters = &mut self.commands[command];
+        let Some(nanos) = nanos else { return counters.rejected = counters.rejected.saturating_sub(1) };
+        for (count, by) in [
+            (&mut self.commands_processed, 1),
+            (&mut counters.calls, 1),
+            (&mut counters.nanos, nanos),
+            (&mut counters.failed, u64::from(has_failed)),
+        ] {
+            *count = count.saturating_sub(by);
+        }
+        counters
+            .histogram
+            .iter_mut()
+            .map(|histogram| &mut histogram[bucket(nanos)])
+            .for_each(|count| *count = count.saturating_sub(1));
+    }
+
+    /// Takes back an [`Counters::error_reply`].
+    pub fn uncount_error(&mut self, reply: &[u8]) {
+        self.error_replies = self.error_replies.saturating_sub(1);
+        self.errors.get_mut(error_code(reply)).into_iter().for_each(|count| *count -= 1);
+        self.errors.retain(|_, count| *count > 0);
+    }
+
     /// A shard has run its share of a call that is counted elsewhere.
     pub fn took_part(&mut self, command: usize, nanos: u64) {
         self.commands[command].nanos += nanos;
@@ -179,12 +205,10 @@ impl Counters {
     /// An error reply has been written; `reply` begins with `-`.
     pub fn error_reply(&mut self, reply: &[u8]) {
         self.error_replies += 1;
-        let text = reply.strip_prefix(b"-").unwrap_or(reply);
-        let end = text.iter().position(|&b| b == b' ' || b == b'\r').unwrap_or(text.len());
-        if let Some(count) = self.errors.get_mut(&text[..end]) {
+        if let Some(count) = self.errors.get_mut(error_code(reply)) {
             *count += 1;
         } else if self.errors.len() < ERROR_KINDS_MAX {
-            self.errors.insert(text[..end].into(), 1);
+            self.errors.insert(error_code(reply).into(), 1);
         }
     }
 
@@ -249,6 +273,12 @@ impl Counters {
             *self.errors.entry(kind.clone()).or_default() += count;
         }
     }
+}
+
+/// The first word of an error reply.
+fn error_code(reply: &[u8]) -> &[u8] {
+    let text = reply.strip_prefix(b"-").unwrap_or(reply);
+    &text[..text.iter().position(|&b| b == b' ' || b == b'\r').unwrap_or(text.len())]
 }
 
 /// Maximum number of distinct error codes counted. A limit is needed because scripts can make up codes.

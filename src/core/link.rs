@@ -6,11 +6,17 @@
 use super::reorder::{Place, Reorder};
 use crate::protocol::Parser;
 use crate::replication::primary::request::Request;
+use bytes::{Buf, Bytes};
+use kvshard::command::SHARED_SLACK;
 use std::collections::VecDeque;
+use std::io::IoSlice;
 use std::os::fd::RawFd;
 
 /// Minimum size at which output is queued as a separate piece while a send is in flight, bytes.
 const QUEUED_MIN: usize = 64 << 10;
+
+/// An argument of which so many bytes are still missing is read into a buffer of its own size, in which it can stay.
+pub const LONG_ARGUMENT: usize = if cfg!(test) { 32 } else { 32 << 10 };
 
 /// Output of at least this size is sent without waiting for replies of other cores, bytes.
 const HELD_OUTPUT_MAX: usize = 16 << 10;
@@ -31,11 +37,17 @@ pub struct Link {
     pub is_unix: bool,
     /// The client connected to this core's own port, so the connection never moves to another core.
     pub is_direct: bool,
+    /// The connection has been sent to another core for its first subscription, which is tried only once.
+    pub has_moved_to_subscribe: bool,
 
     pub parser: Parser,
     /// Input not yet consumed: a partial request, or requests that wait while the connection is stalled. Begins at `query_at`.
     pub query: Vec<u8>,
     pub query_at: usize,
+    /// `query` was made for a request with a long argument, which is complete at this length. 0: it was not.
+    pub long_end: usize,
+    /// The latest request had a long argument, so the next one may have one too.
+    pub sends_long: bool,
     /// Size of the read whose commands are running, bytes; CLIENT LIST counts it as query buffer.
     pub in_hand: usize,
     /// A receive is armed in the ring.
@@ -57,7 +69,7 @@ pub struct Link {
     held_until: Option<Place>,
     /// Bytes handed to the kernel and not yet sent.
     pub sending: usize,
-    /// Output that goes after what is being sent and before `out`. `None` unless the client reads slowly.
+    /// Output that goes after what is being sent and before `out`. `None` unless the client reads slowly, or gets a long value.
     queued: Option<Box<Queued>>,
     /// Bytes of `out` that could not be sent when that was last tried.
     pub unsent: usize,
@@ -83,10 +95,10 @@ pub struct Link {
     pub total_net_out: u64,
 }
 
-/// A large amount of unread output, kept in pieces: a single buffer would be copied whenever it grows.
+/// A large amount of unread output, kept in pieces: a single buffer would be copied whenever it grows, and values are shared.
 #[derive(Default)]
 struct Queued {
-    pieces: VecDeque<Vec<u8>>,
+    pieces: VecDeque<Bytes>,
     bytes: usize,
 }
 
@@ -98,9 +110,12 @@ impl Link {
             local: local.into(),
             is_unix,
             is_direct: false,
+            has_moved_to_subscribe: false,
             parser: Parser::new(),
             query: Vec::new(),
             query_at: 0,
+            long_end: 0,
+            sends_long: false,
             in_hand: 0,
             receiving: false,
             input_ended: false,
@@ -130,6 +145,23 @@ impl Link {
     /// Bytes of input not consumed yet.
     pub fn pending_input(&self) -> usize {
         self.query.len() - self.query_at
+    }
+
+    /// Prepares the input buffer for the `missing` bytes of an argument. Growing it later would copy all of it.
+    pub fn expect_argument(&mut self, missing: usize) {
+        if missing < LONG_ARGUMENT {
+            self.query.reserve(missing);
+        } else if self.long_end == 0 {
+            let mut query = Vec::with_capacity(self.pending_input() + missing + SHARED_SLACK);
+            query.extend_from_slice(&self.query[self.query_at..]);
+            (self.long_end, self.sends_long) = (query.len() + missing, true);
+            (self.query, self.query_at) = (query, 0);
+        }
+    }
+
+    /// Whether the input buffer waits for the rest of a long argument.
+    pub fn lacks_long(&self) -> bool {
+        self.query.len() < self.long_end
     }
 
     /// Bytes of output that have come since output was last sent.
@@ -176,6 +208,17 @@ impl Link {
         is_shown
     }
 
+    /// Like [`Link::take_reply`], for a bulk string with its `header`. It is copied if it has to wait for other replies, or if
+    /// output `may_be_held` for the disk.
+    pub fn take_shared(&mut self, place: Place, header: &[u8], string: Bytes, may_be_held: bool) -> bool {
+        if may_be_held || self.held.is_some() || !self.reorder.is_next(place) {
+            return self.take_reply(place, &[header, &string, b"\r\n"].concat());
+        }
+        self.out.extend_from_slice(header);
+        self.push_shared(string);
+        self.fill(place, &[])
+    }
+
     /// Whether the output should wait for other cores' replies to commands of the same batch, so that all go out in one send. The
     /// output does not wait for later commands' replies, and does not wait at all if a reply may take long (`awaits_long`).
     pub(super) fn waits_for_replies(&mut self, awaits_long: bool) -> bool {
@@ -191,29 +234,58 @@ impl Link {
         waits
     }
 
-    fn queued_bytes(&self) -> usize {
+    pub fn queued_bytes(&self) -> usize {
         self.queued.as_ref().map_or(0, |queued| queued.bytes)
     }
 
-    /// While a send is in flight, moves `out` to the queue if it is large.
+    fn queue(&mut self, piece: Bytes) {
+        let queued = self.queued.get_or_insert_default();
+        queued.bytes += piece.len();
+        queued.pieces.push_back(piece);
+    }
+
+    /// Moves `out` to the queue: if it is large, or can be sent at once with what is there. None of it may be held.
     pub fn queue_output(&mut self) {
-        debug_assert!(self.sending > 0 && self.held.is_none());
+        debug_assert!(self.held.is_none());
         if self.out.len() >= QUEUED_MIN {
-            let queued = self.queued.get_or_insert_default();
-            queued.bytes += self.out.len();
-            queued.pieces.push_back(std::mem::take(&mut self.out));
+            let out = std::mem::take(&mut self.out);
+            self.queue(out.into());
+        } else if self.sending == 0 && !self.out.is_empty() {
+            self.queue_copy();
         }
     }
 
-    /// The next piece of the output that was put aside.
-    pub fn next_queued(&mut self) -> Option<Vec<u8>> {
-        let queued = self.queued.as_mut()?;
-        let piece = queued.pieces.pop_front();
-        queued.bytes -= piece.as_ref().map_or(0, Vec::len);
-        if queued.pieces.is_empty() {
-            self.queued = None;
+    fn queue_copy(&mut self) {
+        self.queue(Bytes::copy_from_slice(&self.out));
+        self.out.clear();
+    }
+
+    /// Completes the bulk string whose header ends `out`, without copying it. None of `out` may have to be held.
+    pub fn push_shared(&mut self, string: Bytes) {
+        self.queue_copy();
+        self.queue(string);
+        self.out.extend_from_slice(b"\r\n");
+        self.unsent = self.reorder.held_bytes();
+    }
+
+    /// The pieces of the queue.
+    pub fn queued_slices(&self) -> impl Iterator<Item = IoSlice<'_>> {
+        self.queued.iter().flat_map(|queued| &queued.pieces).map(|piece| IoSlice::new(piece))
+    }
+
+    /// Removes so many bytes from the front of the queue.
+    pub fn dequeue(&mut self, mut bytes: usize) {
+        let Some(queued) = &mut self.queued else { return };
+        queued.bytes -= bytes;
+        while let Some(piece) = queued.pieces.front_mut().filter(|_| bytes > 0) {
+            let taken = bytes.min(piece.len());
+            piece.advance(taken);
+            bytes -= taken;
+            if piece.is_empty() {
+                queued.pieces.pop_front();
+            }
         }
-        piece
+        self.queued.take_if(|queued| queued.bytes == 0);
     }
 
     /// The peer's address without its port.

@@ -67,6 +67,11 @@ impl Reorder {
         (place.wrapping_sub(self.first) as i32) < 0
     }
 
+    /// Whether the reply for `place` is the next to go to the output, and is shown.
+    pub fn is_next(&self, place: Place) -> bool {
+        place == self.first && matches!(self.entries.front(), Some(Entry::Awaited))
+    }
+
     /// The buffer for a local reply while others are awaited. After appending, call [`Reorder::held_reply`] with the buffer's
     /// previous length.
     pub fn held(&mut self) -> &mut Vec<u8> {

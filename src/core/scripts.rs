@@ -8,7 +8,7 @@ use crate::exchange::functions::{Functions, Library, NewestFunctions, Reach};
 use crate::observe::clock::Moment;
 use crate::observe::log;
 use hashbrown::HashMap;
-use kvscript::{Callable, Digest, Interpreter, ScriptFlags, Shebang};
+use kvscript::{Callable, Digest, Interpreter, JsonSettings, ScriptFlags, Shebang};
 use kvshard::Error;
 use sha1::{Digest as _, Sha1};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -117,6 +117,8 @@ pub struct ScriptCache {
     cached: Mutex<Cached>,
     /// Incremented by SCRIPT FLUSH, which invalidates the cores' local caches.
     flushes: AtomicU64,
+    /// Incremented when a script has changed the settings of `cjson`.
+    json_version: AtomicU64,
     /// Number of scripts that EVAL has added: the clock for [`Usage::used_at`].
     added: AtomicU64,
     /// Scripts of EVAL that were forgotten to keep their number small.
@@ -130,6 +132,7 @@ struct Cached {
     scripts: HashMap<Digest, Arc<Script>>,
     /// Scripts added only by EVAL, oldest first.
     evals: Vec<Arc<Script>>,
+    json: JsonSettings,
 }
 
 impl ScriptCache {
@@ -180,6 +183,7 @@ impl ScriptCache {
     pub fn flush(&self) {
         *self.cached() = Cached::default();
         self.flushes.fetch_add(1, Ordering::Release);
+        self.json_version.fetch_add(1, Ordering::Release);
     }
 
     /// How many scripts there are, and their bytes.
@@ -200,6 +204,8 @@ pub struct Scripts {
     functions: Arc<Functions>,
     /// Version of the node's function table when this core copied it.
     functions_version: u64,
+    /// The node's settings of `cjson`, and their version.
+    json: (JsonSettings, u64),
 }
 
 fn compile(script: &Script, interpreter: &mut Interpreter) -> Result<Callable, Error> {
@@ -293,6 +299,23 @@ impl Scripts {
                 self.give_back(interpreter);
                 Err(error)
             }
+        }
+    }
+
+    /// Gives an interpreter the node's settings of `cjson`, before it runs a script.
+    pub fn load_json_settings(&mut self, cache: &ScriptCache, interpreter: &mut Interpreter) {
+        let version = cache.json_version.load(Ordering::Acquire);
+        if version != self.json.1 {
+            self.json = (cache.cached().json, version);
+        }
+        interpreter.json_settings().into_iter().for_each(|settings| *settings = self.json.0);
+    }
+
+    /// Makes the settings of `cjson` that a script has changed the node's.
+    pub fn store_json_settings(&self, cache: &ScriptCache, interpreter: &mut Interpreter) {
+        if let Some(settings) = interpreter.json_settings().filter(|settings| **settings != self.json.0) {
+            cache.cached().json = *settings;
+            cache.json_version.fetch_add(1, Ordering::Release);
         }
     }
 

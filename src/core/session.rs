@@ -80,6 +80,7 @@ impl Session {
             caches,
             first_key: None,
             reply_max: usize::MAX,
+            may_share: false,
         }
     }
 }

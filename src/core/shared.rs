@@ -1,4 +1,4 @@
-//! What the cores of a node share. Nothing here is on the path of a single-key command.
+//! What the cores of a node share. A command on one key writes nothing here but its own core's [`PerCore`].
 
 use crate::acl::{self, Users};
 use crate::config::structures::{KeyspaceEvents, PrimaryAddress};
@@ -18,6 +18,7 @@ use crate::observe::slowlog::REASONS;
 use crate::observe::{log, supervisor};
 use crate::system::oom_score;
 use crossbeam_channel::Sender;
+use crossbeam_utils::CachePadded;
 use kvshard::codec::rdb::STRING_BYTES_MAX;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
@@ -43,13 +44,13 @@ pub struct Node {
     pub acl_log: Mutex<acl::Log>,
     pub run_id: String,
     pub started: Moment,
-    pub next_client_id: AtomicU64,
+    pub next_client_id: CachePadded<AtomicU64>,
     /// Cores with a script that has used up its time slice.
     pub long_scripts: AtomicUsize,
     /// Clients that are blocked on keys of several shards.
     pub spanning_waiters: AtomicUsize,
     /// The next entry's number in each log of commands, by [`Reason`](crate::observe::slowlog::Reason).
-    pub next_log_ids: [AtomicU64; REASONS],
+    pub next_log_ids: CachePadded<[AtomicU64; REASONS]>,
     /// The process's CPU time when HOTKEYS started counting.
     pub hot_keys_cpu: Mutex<CpuTime>,
     pub per_core: Vec<PerCore>,
@@ -60,7 +61,7 @@ pub struct Node {
     /// Connections that MIGRATE keeps to other nodes.
     pub migrate_sockets: AtomicUsize,
     /// Number of gatherings (jobs sent to several cores) in flight.
-    pub gatherings: AtomicUsize,
+    pub gatherings: CachePadded<AtomicUsize>,
     pub pause: Pause,
     pub shutdown: Shutdown,
     pub persistence: Persistence,

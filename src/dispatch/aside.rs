@@ -1,7 +1,7 @@
 //! Commands with a large value to decode (RESTORE). Another thread runs them, while the operation holds the key and this core
 //! serves other clients.
 //!
-//! The core neither copies nor frees such a value at once: the command takes over the connection's input buffer, and its effect
+//! The core neither copies nor frees such a value at once: the command keeps the buffer in which it has arrived, and its effect
 //! reaches the replication stream by reference ([`kvshard::rope`]).
 
 use super::Engine;
@@ -11,24 +11,9 @@ use super::message::OperationId;
 use super::offload::Completion;
 use super::operations::Caller;
 use super::txn::block::{Block, Workplace};
-use crate::core::registry::{Registered, Run};
+use crate::core::registry::Run;
 use kvshard::command::ArgsBuf;
-use kvshard::{Args, Outcome, Shard};
-use std::ops::Range;
-
-/// Longest effect that is copied: about 0.3 ms of work. Short in tests, so that the simulated node has longer ones.
-const WHOLE_BYTES_MAX: usize = if cfg!(test) { 40 } else { 512 << 10 };
-
-/// State for handing a connection's input buffer over to a command that fills most of it.
-#[derive(Default)]
-pub struct LongRequest {
-    /// Addresses of the buffer whose commands are being run. Empty: the input is not in a buffer of a connection.
-    buffer: Range<usize>,
-    /// The command that starts once it owns the buffer, and its client's state when the command was accepted.
-    command: Option<(&'static Registered, Caller)>,
-    /// Where its arguments are in the buffer.
-    ranges: Vec<(u32, u32)>,
-}
+use kvshard::{Outcome, Shard};
 
 /// A command that another thread has run.
 pub struct RunAside {
@@ -39,28 +24,6 @@ pub struct RunAside {
 }
 
 impl Engine {
-    /// Runs the commands in `query` from `start` on. Returns the offset consumed, or 0 if a long request has taken the consumed
-    /// part of the buffer.
-    pub(super) fn consume_kept(&mut self, index: usize, query: &mut Vec<u8>, start: usize) -> usize {
-        self.long_request.buffer = query.as_ptr().addr()..query.as_ptr().addr() + query.len();
-        let used = start + self.consume(index, &query[start..]);
-        let LongRequest { command: Some((command, caller)), ranges, .. } = std::mem::take(&mut self.long_request) else {
-            return used;
-        };
-        let rest = query.split_off(used);
-        self.begin_on_keys(caller, command, ArgsBuf::new(std::mem::replace(query, rest), ranges));
-        0
-    }
-
-    /// Whether a command's start is deferred until it can take over its connection's input buffer.
-    pub(super) fn wants_input_buffer(&mut self, caller: Caller, command: &'static Registered, args: Args<'_>) -> bool {
-        let request = &mut self.long_request;
-        let is_long = keys::has_long_value(command.spec, args) && args.extent() > request.buffer.len() / 2;
-        let Some(ranges) = is_long.then(|| args.ranges_in(&request.buffer)).flatten() else { return false };
-        (request.command, request.ranges) = (Some((command, caller)), ranges);
-        true
-    }
-
     /// Hands the block's current command and its workplace to another thread, if the command has a long value. Operation `id`
     /// then resumes when it has run.
     pub(super) fn runs_aside(&mut self, caller: Caller, block: &mut Block, id: OperationId) -> bool {
@@ -78,7 +41,6 @@ impl Engine {
         self.offload(move || {
             let mut reply = Vec::new();
             let outcome = scratch.execute(caller.session.request(definition, args.args(), now), &mut reply);
-            scratch.effects.share_last(WHOLE_BYTES_MAX);
             Completion::Command(id, Box::new(RunAside { scratch, args, reply, outcome }))
         });
         true

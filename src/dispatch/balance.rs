@@ -21,6 +21,9 @@ const MEASURED_NANOS: u64 = 50_000_000;
 /// Maximum number of connections given away at once.
 const GIVEN_MAX: usize = 256;
 
+/// Up to this difference subscribers stay on one core, where a message reaches them without passing through another.
+const SUBSCRIPTIONS_APART: usize = if cfg!(test) { 1 } else { 64 };
+
 /// A core's load measurements since `began`.
 #[derive(Default)]
 pub struct Load {
@@ -76,6 +79,21 @@ impl Engine {
             self.core.to_hush.push(index);
             self.core.to_move.push(index);
         }
+    }
+
+    /// Sends a connection that is about to subscribe to the core with the fewest subscriptions, if this one has many more. A
+    /// subscriber cannot move later, as it might miss a message. True: it is to run its command there.
+    pub(super) fn moves_to_subscribe(&mut self, index: usize) -> bool {
+        let (cores, connection) = (&self.core.node.per_core, &mut self.core.connections[index]);
+        let of = |core: usize| cores[core].subscriptions.load(Ordering::Relaxed);
+        let may_move =
+            of(self.core.id) >= SUBSCRIPTIONS_APART && connection.may_move() && !connection.link.has_moved_to_subscribe;
+        let fewest = may_move.then(|| (0..cores.len()).min_by_key(|core| of(*core))).flatten();
+        let Some(to) = fewest.filter(|to| of(*to) + SUBSCRIPTIONS_APART <= of(self.core.id)) else { return false };
+        (connection.stall, connection.link.has_moved_to_subscribe) = (Stall::Moving(to), true);
+        self.core.to_hush.push(index);
+        self.core.to_move.push(index);
+        true
     }
 
     /// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.

@@ -7,7 +7,9 @@ use crate::core::session::Session;
 use crate::core::tracking::Invalidation;
 use crate::observe::memory::Uncounted;
 use crate::observe::slowlog::SlowEntry;
+use bytes::Bytes;
 use kvshard::Args;
+use kvshard::command::ArgsBuf;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use std::sync::Arc;
 
@@ -25,9 +27,12 @@ pub struct Origin {
 pub struct Arena {
     bytes: Vec<u8>,
     ranges: Vec<(u32, u32)>,
+    /// The commands that have stayed in their own buffers, and the bytes of those.
+    long: Vec<ArgsBuf>,
+    long_bytes: usize,
 }
 
-/// One command's place in an [`Arena`].
+/// One command's place in an [`Arena`]. Without ranges, `base` is its position among the long commands.
 #[derive(Clone, Copy, Default)]
 pub struct Span {
     base: usize,
@@ -37,7 +42,7 @@ pub struct Span {
 impl Arena {
     /// Begins a command without arguments.
     #[inline]
-    pub fn begin(&self) -> Span {
+    fn begin(&self) -> Span {
         Span { base: self.bytes.len(), ranges: (self.ranges.len() as u32, self.ranges.len() as u32) }
     }
 
@@ -53,6 +58,11 @@ impl Arena {
 
     #[inline]
     pub fn push(&mut self, args: Args<'_>) -> Span {
+        if let Some(owner) = args.owner() {
+            self.long.push(args.to_buf());
+            self.long_bytes += owner.len();
+            return Span { base: self.long.len() - 1, ranges: (0, 0) };
+        }
         let mut span = self.begin();
         args.iter().for_each(|arg| self.extend(&mut span, arg));
         span
@@ -60,17 +70,22 @@ impl Arena {
 
     #[inline]
     pub fn args(&self, span: Span) -> Args<'_> {
+        if span.ranges.1 == 0 {
+            return self.long[span.base].args();
+        }
         Args::new(&self.bytes[span.base..], &self.ranges[span.ranges.0 as usize..span.ranges.1 as usize])
     }
 
     /// Bytes allocated.
     pub fn capacity(&self) -> usize {
-        self.bytes.capacity() + self.ranges.capacity() * size_of::<(u32, u32)>()
+        self.bytes.capacity() + self.ranges.capacity() * size_of::<(u32, u32)>() + self.long_bytes
     }
 
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.ranges.clear();
+        self.long.clear();
+        self.long_bytes = 0;
     }
 }
 
@@ -134,6 +149,7 @@ impl Reusable for Batch {
         self.items.clear();
         self.replies.clear();
         (self.weight, self.has_scripts) = (0, false);
+        self.count_memory();
     }
 }
 
@@ -214,4 +230,6 @@ pub struct News {
     pub overflowed: bool,
     /// The command was slow: its entry for the slow log of the client's core.
     pub slow: Option<Box<SlowEntry>>,
+    /// See [`Outcome::is_shared`](kvshard::Outcome::is_shared).
+    pub shared: Option<Bytes>,
 }

@@ -196,7 +196,7 @@ impl Engine {
             return;
         }
         connection.link.query.clear();
-        connection.link.query_at = 0;
+        (connection.link.query_at, connection.link.long_end) = (0, 0);
         if may_end == Some(true) {
             self.unblock(index, Some(b""));
         }

@@ -13,7 +13,7 @@
 //! the gate, where it holds nothing, until some core has evicted something. A command is refused only when no core has anything
 //! to evict or to free; keys held by operations do not count. While a script is busy the error is BUSY, as in Redis, and not OOM.
 //!
-//! Cost while memory suffices: one check of memory usage per command that may need more, and a few values published per turn.
+//! Cost while memory suffices: one look at the thread's own counter per command that may need more, and a few values published per turn.
 
 use super::Engine;
 use super::gate::OUT_OF_MEMORY;
@@ -36,6 +36,19 @@ const OWED_BYTES_MAX: u64 = 256 << 10;
 const DRAWN_BYTES_MAX: u64 = 8 << 10;
 /// Maximum rounds of candidate sampling that a core does per turn for other cores' evictions.
 const DRAWS_A_TURN: u64 = 64;
+
+/// How long an [`Allowance`] lasts.
+const ALLOWANCE_NANOS: u64 = 500_000;
+
+/// A core's share of the free memory, which it may use without adding up all threads' counters again.
+#[derive(Clone, Copy, Default)]
+pub struct Allowance {
+    /// The `maxmemory` for which it holds.
+    of_limit: u64,
+    /// It ends at this value of [`memory::of_this_thread`], or at this time of the core's clock.
+    until_bytes: i64,
+    until_nanos: u64,
+}
 
 /// The result of trying to free memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,7 +89,24 @@ impl Engine {
     /// Frees memory for a command that may need some.
     #[inline]
     pub(super) fn make_room(&mut self) -> Room {
-        if memory::used() <= self.core.config.maxmemory { Room::Enough } else { self.evict() }
+        let (limit, cores) = (self.core.config.maxmemory, self.core.node.cores as u64);
+        let Allowance { of_limit, until_bytes, until_nanos } = self.allowance;
+        if of_limit == limit && memory::of_this_thread() < until_bytes && self.last_stamp < until_nanos {
+            return Room::Enough;
+        }
+        let free = limit.checked_sub(memory::used());
+        let room = if free.is_some() { Room::Enough } else { self.evict() };
+        let evicts = self.core.config.maxmemory_policy != MaxmemoryPolicy::NoEviction;
+        let bytes = match room {
+            Room::Enough | Room::Coming if cores > 1 && !self.is_much_owed() => {
+                (free.unwrap_or(0) / cores).max(if evicts { LEFT_BYTES_MAX } else { 0 })
+            }
+            _ => 0,
+        };
+        let until_nanos = if bytes > 0 { self.last_stamp + ALLOWANCE_NANOS } else { 0 };
+        self.allowance =
+            Allowance { of_limit: limit, until_bytes: memory::of_this_thread().saturating_add_unsigned(bytes), until_nanos };
+        room
     }
 
     /// Like `make_room`, for a client's command at the gate. `None`: the command must wait because cores owe too much memory. One

@@ -85,7 +85,21 @@ impl<'a> Execution<'a> {
     /// Runs the command on `shard`, which is the one with the number `id`.
     #[inline(always)]
     pub fn run_on(&self, id: usize, shard: &mut Shard, now: i64, counters: &mut Counters, out: &mut Vec<u8>) -> Outcome {
-        self.run(now, counters, out, |request, out| on_one(id, shard, self.command, request, out))
+        self.run_sharing(id, shard, now, counters, out, false)
+    }
+
+    /// Like [`Execution::run_on`]. `may_share`: see [`Request::may_share`].
+    #[inline(always)]
+    pub fn run_sharing(
+        &self,
+        id: usize,
+        shard: &mut Shard,
+        now: i64,
+        counters: &mut Counters,
+        out: &mut Vec<u8>,
+        may_share: bool,
+    ) -> Outcome {
+        self.run(now, counters, out, |request, out| on_one(id, shard, self.command, Request { may_share, ..request }, out))
     }
 }
 

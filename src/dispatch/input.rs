@@ -15,6 +15,7 @@ use crate::core::connection::Stall;
 use crate::core::registry::Registered;
 use crate::protocol::{Limits, Parsed, ProtocolError};
 use crate::replication::failover::NO_FAILOVER;
+use bytes::Bytes;
 use kvshard::command::KeyUse;
 use kvshard::table::Place;
 use kvshard::{Args, Error, Flags, Reply};
@@ -32,8 +33,6 @@ pub const TURN_NANOS_MAX: u64 = 1_000_000;
 const TAKEN_BYTES_MIN: usize = 1 << 20;
 /// Capacity, in argument positions, that the pipeline's buffers may keep from one cron run to the next.
 const RANGES_KEPT_MAX: usize = 4096;
-/// Bytes of a long request that are received in one turn, and so the most that are reserved for the input behind it.
-pub const LONG_READ_BYTES: usize = 64 << 10;
 /// Unused input buffer that an idle connection keeps, bytes.
 const QUERY_KEPT_MAX: usize = 0;
 
@@ -53,15 +52,6 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// Reserves space for the rest of a long argument and for the read that completes it. Growing the buffer later would copy all
-    /// of it.
-    fn make_room(&mut self, query: &mut Vec<u8>) {
-        let missing = std::mem::take(&mut self.missing);
-        if missing > query.capacity() - query.len() {
-            query.reserve(missing + (missing / 8).min(LONG_READ_BYTES));
-        }
-    }
-
     /// Frees buffers that unusually long requests have enlarged.
     pub fn trim(&mut self) {
         if self.ranges.capacity() > RANGES_KEPT_MAX {
@@ -116,20 +106,31 @@ impl Engine {
         }
         if connection.link.pending_input() == 0 && connection.stall == Stall::None {
             connection.link.in_hand = bytes.len();
-            let used = self.consume(index, bytes);
+            connection.link.sends_long = false;
+            let used = self.consume(index, bytes, None);
             let Some(connection) = self.core.connections.get_mut(index) else { return };
             connection.link.in_hand = 0;
             if used < bytes.len() {
                 connection.link.query.clear();
                 connection.link.query_at = 0;
                 connection.link.query.extend_from_slice(&bytes[used..]);
-                self.pipeline.make_room(&mut connection.link.query);
+                connection.link.expect_argument(std::mem::take(&mut self.pipeline.missing));
             }
         } else {
             connection.link.query.extend_from_slice(bytes);
-            if self.limit_client(index) {
-                return;
-            }
+            self.input_has_grown(index);
+        }
+    }
+
+    /// Handles `len` bytes that were received straight into a connection's input buffer.
+    pub fn receive_in_place(&mut self, index: usize, len: usize) {
+        self.core.connections[index].link.total_net_in += len as u64;
+        self.core.counters.net_input_bytes += len as u64;
+        self.input_has_grown(index);
+    }
+
+    fn input_has_grown(&mut self, index: usize) {
+        if !self.limit_client(index) {
             self.limit_input(index);
             self.continue_input(index);
         }
@@ -170,7 +171,10 @@ impl Engine {
         }
         let mut query = std::mem::take(&mut connection.link.query);
         let start = std::mem::take(&mut connection.link.query_at);
-        let used = self.consume_kept(index, &mut query, start);
+        let used = match connection.link.long_end {
+            end if end > 0 && query.len() >= end => self.consume_long(index, &mut query),
+            _ => start + self.consume(index, &query[start..], None),
+        };
         let Some(connection) = self.core.connections.get_mut(index) else { return };
         if !connection.link.receiving {
             self.core.to_receive.push(index);
@@ -190,10 +194,21 @@ impl Engine {
             link.query.drain(..used);
             link.query_at = 0;
         }
-        self.pipeline.make_room(&mut link.query);
+        link.expect_argument(std::mem::take(&mut self.pipeline.missing));
         if is_over {
             self.core.close(index, true);
         }
+    }
+
+    /// Runs the commands in a buffer that was made for a long argument, and that they may keep. Returns how much of `query` is
+    /// consumed.
+    fn consume_long(&mut self, index: usize, query: &mut Vec<u8>) -> usize {
+        self.core.connections[index].link.long_end = 0;
+        let buffer = Bytes::from(std::mem::take(query));
+        let used = self.consume(index, &buffer, Some(&buffer));
+        // An incomplete request may be long, and must not be copied again and again.
+        *query = if used == 0 { buffer.into() } else { buffer[used..].to_vec() };
+        0
     }
 
     /// Handles end of input. Commands received before it are still run and answered, unless the client is blocked or paused.
@@ -207,8 +222,8 @@ impl Engine {
         }
     }
 
-    /// Runs the commands at the beginning of `input`. Returns the number of bytes consumed.
-    pub(super) fn consume(&mut self, index: usize, input: &[u8]) -> usize {
+    /// Runs the commands at the beginning of `input`. Returns the number of bytes consumed. `owner`: see [`Args::owner`].
+    fn consume(&mut self, index: usize, input: &[u8], owner: Option<&Bytes>) -> usize {
         let mut used = 0;
         let mut pipeline = std::mem::take(&mut self.pipeline);
         // A command answered before the client sent this input may have changed the slot map, even within this turn.
@@ -222,7 +237,7 @@ impl Engine {
             let mut interrupted = false;
             for at in 0..pipeline.commands.len() {
                 let parcel = pipeline.commands[at];
-                let args = parcel.args(input, &pipeline.inline_text, &pipeline.ranges);
+                let args = parcel.args(input, &pipeline.inline_text, &pipeline.ranges).within(owner);
                 let done = match self.is_plainly_here(index, parcel.key) {
                     true => self.command(index, parcel.command, args, parcel.key, &mut pipeline.uses),
                     false => self.command_in_cluster(index, parcel.command, args, parcel.key, &mut pipeline.uses),

@@ -106,6 +106,7 @@ pub struct Engine {
     /// last admitted while other cores still had memory to free.
     evictions_seen: u64,
     admitted_at: u64,
+    allowance: evict::Allowance,
     snapshot: snapshot::CutStream,
     /// Output and answers held back until the log is durable.
     holding: holding::Holding,
@@ -122,7 +123,6 @@ pub struct Engine {
     exporting: Option<Exporting>,
     snapshotting: Option<departure::Snapshotting>,
     completions: offload::Completions,
-    long_request: aside::LongRequest,
     rest: Rest,
     /// The shard was lent when the cron last ran; see [`Engine::tend_shard`].
     is_tending_due: bool,
@@ -176,6 +176,7 @@ impl Engine {
             checked_to: 0,
             evictions_seen: 0,
             admitted_at: 0,
+            allowance: evict::Allowance::default(),
             snapshot: snapshot::CutStream::default(),
             holding: holding::Holding::default(),
             awaiting_segments: VecDeque::new(),
@@ -190,7 +191,6 @@ impl Engine {
             exporting: None,
             snapshotting: None,
             completions: offload::Completions::default(),
-            long_request: aside::LongRequest::default(),
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::core::counters::Ending;
 use crate::core::registry::{Registered, Run};
 use crate::core::slot_use::{SlotUse, request_bytes};
 use crate::exchange::durability::Undurable;
+use kvshard::command::Channels;
 use kvshard::effects::Hidden;
 use kvshard::{Args, Flags, Reply};
 use std::sync::Arc;
@@ -22,6 +23,10 @@ use std::sync::Arc;
 impl Engine {
     /// Runs a node command for a connection. False: it must be retried later.
     pub(super) fn run_node_command(&mut self, index: usize, command: &'static Registered, args: Args<'_>) -> bool {
+        let subscribes = command.flags().has(Flags::SUBSCRIBED) && command.spec.channels != Channels::None;
+        if subscribes && self.moves_to_subscribe(index) {
+            return false;
+        }
         let mut bytes = std::mem::take(&mut self.reply);
         bytes.clear();
         let (session, is_shown) =

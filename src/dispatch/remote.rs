@@ -9,6 +9,7 @@ use super::message::{Answer, Job, Message, OperationId, Request};
 use super::operations::Caller;
 use super::txn::participant::Work;
 use crate::cluster::slot_map::NOT_YET;
+use crate::config::values::AppendFsync;
 use crate::core::connection::Stall;
 use crate::core::link::LONG_REPLY;
 use kvshard::keyspace::waiters::{Wait, Waiter};
@@ -179,14 +180,13 @@ impl Engine {
         let run = Execution { command, args, session, may_block, key, reply_max, counted: Counted::Call };
         let core = &mut self.core;
         let shard = core.shard.as_mut().expect("queued otherwise: the shard is in place");
-        let outcome = run.run_on(core.id, shard, core.now, &mut core.counters, &mut replies.bytes);
+        let outcome = run.run_sharing(core.id, shard, core.now, &mut core.counters, &mut replies.bytes, true);
+        let shared = shard.shared_reply.take();
         let waits = outcome.wait.map(|wait| (wait, self.add_waiter(item, args, wait)));
         let slow = self.settle(&run, &outcome);
         let overflowed = outcome.overflowed;
-        replies.end(
-            item.origin,
-            (waits.is_some() || slow.is_some() || overflowed).then(|| Box::new(News { waits, overflowed, slow })),
-        );
+        let has_news = waits.is_some() || slow.is_some() || overflowed || shared.is_some();
+        replies.end(item.origin, has_news.then(|| Box::new(News { waits, overflowed, slow, shared })));
     }
 
     /// Answers a command that is not run.
@@ -252,8 +252,7 @@ impl Engine {
             let Origin { index, generation, place, .. } = item.origin;
             let index = index as usize;
             let alive = self.core.connections.get(index).is_some_and(|c| c.generation == generation);
-            let (waits, slow, overflowed) =
-                item.news.map_or((None, None, false), |news| (news.waits, news.slow, news.overflowed));
+            let News { waits, slow, overflowed, shared } = item.news.map_or_else(News::default, |news| *news);
             if let Some(entry) = slow {
                 self.keep_slow(*entry, alive.then_some(index));
             }
@@ -263,8 +262,15 @@ impl Engine {
             }
             let Some(connection) = self.core.connections.get_mut(index).filter(|_| alive) else { continue };
             let most = || connection.client.session.output_max(&self.core.config.client_output_buffer_limit);
-            let overflowed = overflowed || (reply.len() > LONG_REPLY && connection.link.pending_output() > most());
-            let is_shown = connection.link.take_reply(place, if overflowed { &[] } else { reply });
+            let overflowed =
+                overflowed || ((reply.len() > LONG_REPLY || shared.is_some()) && connection.link.pending_output() > most());
+            let is_shown = match shared {
+                _ if overflowed => connection.link.take_reply(place, &[]),
+                None => connection.link.take_reply(place, reply),
+                Some(string) => {
+                    connection.link.take_shared(place, reply, string, self.core.config.appendfsync == AppendFsync::Always)
+                }
+            };
             if connection.stall == Stall::AwaitingBlock(place) {
                 connection.stall = Stall::None;
                 self.core.to_resume.push(index);

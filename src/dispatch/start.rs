@@ -8,6 +8,7 @@ use super::operations::Caller;
 use super::route::Route;
 use super::txn::group::Member;
 use super::txn::participant::Work;
+use crate::config::values::AppendFsync;
 use crate::core::client::Special;
 use crate::core::connection::{GroupKind, Stall};
 use crate::core::registry::Registered;
@@ -111,7 +112,7 @@ impl Engine {
                 let caller = self.wait_for_operation(index);
                 if target == Target::AllShards {
                     self.begin_on_all(caller, command, args);
-                } else if !self.wants_input_buffer(caller, command, args) {
+                } else {
                     self.begin_on_keys(caller, command, args.to_buf());
                 }
             }
@@ -130,6 +131,7 @@ impl Engine {
             usize::MAX => usize::MAX,
             most => most.saturating_sub(connection.link.pending_output()),
         };
+        let is_unheld = connection.link.held.is_none() && core.config.appendfsync != AppendFsync::Always;
         let direct = connection.link.reorder.is_empty() && !silent;
         let out = match (silent, direct) {
             (true, _) => {
@@ -142,7 +144,10 @@ impl Engine {
         let start = out.len();
         let run = Execution { command, args, session, may_block: !session.is_loader, key, reply_max, counted: Counted::Call };
         let shard = core.shard.as_mut().expect("free keys are in place");
-        let outcome = run.run_on(core.id, shard, core.now, &mut core.counters, out);
+        let outcome = run.run_sharing(core.id, shard, core.now, &mut core.counters, out, direct && is_unheld);
+        if outcome.is_shared {
+            shard.shared_reply.take().into_iter().for_each(|string| connection.link.push_shared(string));
+        }
         if outcome.wait.is_none() {
             if !silent && !direct {
                 connection.link.reorder.held_reply(start);

@@ -35,7 +35,10 @@ impl Engine {
     pub fn read_mail_as_visitor(&mut self) {
         self.core.now = wall_ms();
         self.look_at_node();
+        // An allowance goes by the counter of one thread.
+        let own = std::mem::take(&mut self.allowance);
         self.read_messages(Message::suits_visitor);
+        self.allowance = own;
         self.tell_caches();
     }
 

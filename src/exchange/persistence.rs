@@ -9,6 +9,7 @@ use crate::observe::clock::Moment;
 use crate::persistence::spanning::SegmentSeq;
 use crate::replication::primary::request::Contents;
 use crossbeam_channel::Sender;
+use crossbeam_utils::CachePadded;
 use kvshard::keyspace::cut::{CutStep, LongRecord};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -31,7 +32,7 @@ pub struct Persistence {
     /// The append-only file's base is written, so the file holds the whole data set except for changes not yet synced.
     pub is_founded: AtomicBool,
     /// The number for the next logged operation over several shards; see [`crate::persistence::spanning`].
-    pub next_operation: AtomicU64,
+    pub next_operation: CachePadded<AtomicU64>,
     segments: Mutex<Arc<[SegmentSeq]>>,
     /// Tells the running save to abort without producing a file.
     pub give_up: AtomicBool,
@@ -219,7 +220,7 @@ impl Persistence {
             first_kept: AtomicI64::new(0),
             logging: AtomicBool::new(false),
             is_founded: AtomicBool::new(false),
-            next_operation: AtomicU64::new(0),
+            next_operation: CachePadded::default(),
             segments: Mutex::new(Arc::new([])),
             give_up: AtomicBool::new(false),
             last_save: AtomicI64::new(now_s),

@@ -15,6 +15,7 @@ pub use crate::replication::replicator::Mode;
 use crate::replication::replicator::Replicator;
 use crate::sentinel::lease::Lease;
 use crossbeam_channel::Receiver;
+use crossbeam_utils::CachePadded;
 use kvshard::settings::Replica;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -37,7 +38,7 @@ pub struct Replication {
     /// The first core has begun a part of the primary's stream and not reported it as applied: no offset describes the data.
     pub is_within_part: AtomicBool,
     /// Bytes of [`ToPeers::Feed`] messages that are in the queue. Cores pause writes while there are too many.
-    pub queued_bytes: AtomicUsize,
+    pub queued_bytes: CachePadded<AtomicUsize>,
     /// Bytes of a streamed snapshot that the coordinator has sent and [`Peers`](crate::peers::Peers) has not passed on. The coordinator waits while there
     /// are too many.
     pub snapshot_bytes: AtomicUsize,
@@ -181,7 +182,7 @@ impl Replication {
             stream_holds: AtomicUsize::new(0),
             is_stream_held: AtomicBool::new(false),
             is_within_part: AtomicBool::new(false),
-            queued_bytes: AtomicUsize::new(0),
+            queued_bytes: CachePadded::default(),
             snapshot_bytes: AtomicUsize::new(0),
             is_replica: AtomicBool::new(is_replica),
             is_link_down: AtomicBool::new(is_replica),

@@ -7,7 +7,7 @@ use super::listener;
 use super::ring::{self, Ring};
 use super::{Completion, Output, Received, Token, Wake};
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -39,6 +39,17 @@ pub trait Kernel {
         outputs.iter_mut().for_each(|output| output.done = self.send_now(output.fd, &output.bytes));
     }
 
+    /// Like [`Kernel::send_now`], for bytes in several pieces.
+    fn send_vectored_now(&mut self, fd: RawFd, pieces: &[IoSlice<'_>]) -> usize {
+        self.send_now(fd, &pieces[0])
+    }
+
+    /// Appends up to `most` bytes that have arrived to the unused capacity of `buffer`, and returns their number. No receive may
+    /// be armed.
+    fn recv_now(&mut self, _fd: RawFd, _buffer: &mut Vec<u8>, _most: usize) -> usize {
+        0
+    }
+
     fn recv_once(&mut self, fd: RawFd, _bytes_max: u32, token: Token) {
         self.recv(fd, token);
     }
@@ -68,6 +79,14 @@ impl Kernel for Ring {
     #[inline]
     fn send_now(&mut self, fd: RawFd, bytes: &[u8]) -> usize {
         ring::send_now(fd, bytes)
+    }
+
+    fn send_vectored_now(&mut self, fd: RawFd, pieces: &[IoSlice<'_>]) -> usize {
+        ring::send_vectored_now(fd, pieces)
+    }
+
+    fn recv_now(&mut self, fd: RawFd, buffer: &mut Vec<u8>, most: usize) -> usize {
+        ring::append_now(fd, buffer, most)
     }
 
     #[inline]

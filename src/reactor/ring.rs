@@ -701,6 +701,30 @@ pub fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
     usize::try_from(sent).unwrap_or(0)
 }
 
+/// Like [`send_now`], for at most 1024 pieces.
+pub fn send_vectored_now(fd: RawFd, pieces: &[io::IoSlice<'_>]) -> usize {
+    // SAFETY: zeroes are a valid message without address. `IoSlice` has the layout of `iovec`, and the pieces are only read.
+    let sent = unsafe {
+        let mut message: libc::msghdr = std::mem::zeroed();
+        (message.msg_iov, message.msg_iovlen) = (pieces.as_ptr().cast_mut().cast(), pieces.len() as _);
+        libc::sendmsg(fd, &message, SEND_NOW)
+    };
+    usize::try_from(sent).unwrap_or(0)
+}
+
+/// Receives up to `most` of the available bytes into the unused capacity of `buffer`. An error counts as 0; the next
+/// [`Ring::recv`] then finds the connection ended.
+pub fn append_now(fd: RawFd, buffer: &mut Vec<u8>, most: usize) -> usize {
+    let spare = buffer.spare_capacity_mut();
+    // SAFETY: the kernel writes no more than the spare capacity, and the length grows by what it has written.
+    unsafe {
+        let len =
+            usize::try_from(libc::recv(fd, spare.as_mut_ptr().cast(), spare.len().min(most), libc::MSG_DONTWAIT)).unwrap_or(0);
+        buffer.set_len(buffer.len() + len);
+        len
+    }
+}
+
 /// Receives the available bytes without blocking.
 fn receive_now(fd: RawFd, buffer: &mut [u8]) -> Result<usize, Errno> {
     loop {

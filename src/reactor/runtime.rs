@@ -11,7 +11,7 @@ use super::{Completion, Errno, Kernel, Output, Token};
 use crate::core::connection::{Connection, Stall};
 use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
-use crate::dispatch::input::{LONG_READ_BYTES, TURN_NANOS_MAX};
+use crate::dispatch::input::TURN_NANOS_MAX;
 use crate::dispatch::message::Adopted;
 use crate::dispatch::prefetch::READS_MAX;
 use crate::observe::{clock, log};
@@ -36,6 +36,15 @@ const OUTPUTS_MAX: usize = 32;
 /// Unprocessed input from which a connection is read once a turn. A fast sender of a huge value would otherwise take all of the
 /// ring's buffers, turn after turn, before the other connections get one.
 const LONG_INPUT_BYTES: usize = 256 << 10;
+/// The size of such a read, and of one that is to bring only the beginning of a long argument, bytes.
+const LONG_READ_BYTES: u32 = 64 << 10;
+const HEAD_READ_BYTES: u32 = 2 << 10;
+/// Bytes of a long argument that are read straight into its buffer in one turn.
+const IN_PLACE_BYTES_MAX: usize = 1 << 20;
+/// Pieces of a connection's queued output that are sent with one system call.
+const PIECES_MAX: usize = 64;
+/// Bytes of queued output that are copied for the ring, which waits for room in the socket.
+const WAITING_BYTES_MAX: usize = 4 << 10;
 /// At shutdown, how long a core waits for the other cores to finish work that involves it.
 const LAST_MAIL_NANOS: u64 = 2_000_000_000;
 /// How long shutdown waits for the log to reach the disk.
@@ -357,8 +366,11 @@ impl<K: Kernel> Runtime<K> {
                 connection.link.receiving = true;
                 let (fd, token) = (connection.link.fd, Token::new(kind::RECEIVE, connection.generation, index as u32));
                 match connection.link.pending_input() {
+                    _ if connection.link.sends_long && connection.stall == Stall::None => {
+                        self.ring.recv_once(fd, HEAD_READ_BYTES, token)
+                    }
                     ..LONG_INPUT_BYTES => self.ring.recv(fd, token),
-                    _ => self.ring.recv_once(fd, LONG_READ_BYTES as u32, token),
+                    _ => self.ring.recv_once(fd, LONG_READ_BYTES, token),
                 }
             }
         }
@@ -373,9 +385,11 @@ impl<K: Kernel> Runtime<K> {
                 let link = &mut self.engine.core.connections[index].link;
                 link.active_in = self.coalescer.note(link.active_in);
                 let (bytes, pending) = (self.ring.bytes(&received), link.pending_input());
-                let becomes_long = (pending + 1..=pending + bytes.len()).contains(&LONG_INPUT_BYTES);
+                let (becomes_long, sent_long) =
+                    ((pending + 1..=pending + bytes.len()).contains(&LONG_INPUT_BYTES), link.sends_long);
                 self.engine.receive(index, bytes);
-                if becomes_long && more {
+                let sends_long = self.engine.core.connections.get(index).is_some_and(|connection| connection.link.sends_long);
+                if more && (becomes_long || (sends_long && !sent_long)) {
                     self.ring.cancel(token);
                 }
             }
@@ -390,7 +404,16 @@ impl<K: Kernel> Runtime<K> {
         connection.link.receiving = false;
         match result {
             Ok(0) => self.engine.end_input(index),
-            Ok(_) | Err(Errno::NOBUFS | Errno::CANCELED) => self.engine.core.to_receive.push(index),
+            Ok(_) | Err(Errno::NOBUFS | Errno::CANCELED) => {
+                let link = &mut connection.link;
+                if link.lacks_long() && !link.closing {
+                    let len = self.ring.recv_now(link.fd, &mut link.query, IN_PLACE_BYTES_MAX);
+                    // The client may have sent these bytes after the mail was read.
+                    self.engine.read_mail();
+                    self.engine.receive_in_place(index, len);
+                }
+                self.engine.core.to_receive.push(index);
+            }
             Err(errno) => {
                 log::verbose(&format!("Reading from client: {errno}"));
                 self.engine.core.close(index, false);
@@ -426,9 +449,14 @@ impl<K: Kernel> Runtime<K> {
             return;
         }
         let connection = &mut self.engine.core.connections[index];
-        if connection.link.sending > 0 && hold.is_none() && connection.link.held.is_none() {
+        if (connection.link.sending > 0 || connection.link.queued_bytes() > 0) && hold.is_none() && connection.link.held.is_none()
+        {
             connection.link.queue_output();
         }
+        if connection.link.sending == 0 && connection.link.queued_bytes() > 0 {
+            self.send_queued(index);
+        }
+        let connection = &mut self.engine.core.connections[index];
         connection.link.unsent = connection.link.out.len() + connection.link.reorder.held_bytes();
         if connection.link.out.is_empty() || connection.link.sending > 0 || connection.holds_output() {
             // The output cannot be sent yet. Record the log position now: it may be sent in a later turn that has no hold of its
@@ -467,23 +495,52 @@ impl<K: Kernel> Runtime<K> {
         self.outputs.push(Output { fd: link.fd, bytes, done: 0, token: Token::new(kind::SEND, *generation, index as u32) });
     }
 
-    /// Sends the outputs, and what is queued behind them, as far as the sockets take them at once; the ring sends the rest later.
-    fn send_outputs(&mut self) {
-        while !self.outputs.is_empty() {
-            self.ring.send_all_now(&mut self.outputs);
-            let count = self.outputs.len();
-            for at in 0..count {
-                let Output { fd, ref mut bytes, done, token } = self.outputs[at];
-                let bytes = std::mem::take(bytes);
-                if done < bytes.len() {
-                    self.ring.send(fd, bytes, done, token);
-                } else {
-                    self.engine.core.spare_output.give_back(bytes);
-                    self.continue_output(token.index() as usize);
-                }
+    /// Sends a connection's queued output as far as its socket takes it at once. The ring then waits with the next few bytes.
+    fn send_queued(&mut self, index: usize) {
+        let core = &mut self.engine.core;
+        let Connection { link, generation, stall, .. } = &mut core.connections[index];
+        let before = link.queued_bytes();
+        while link.queued_bytes() > 0 && link.sending == 0 {
+            let pieces: Vec<_> = link.queued_slices().take(PIECES_MAX).collect();
+            let (sent, all) = (self.ring.send_vectored_now(link.fd, &pieces), pieces.iter().map(|piece| piece.len()).sum());
+            link.dequeue(sent);
+            let next = link
+                .queued_slices()
+                .next()
+                .filter(|_| sent < all)
+                .map(|piece| piece[..piece.len().min(WAITING_BYTES_MAX)].to_vec());
+            if let Some(bytes) = next {
+                link.dequeue(bytes.len());
+                link.sending = bytes.len();
+                self.ring.send(link.fd, bytes, 0, Token::new(kind::SEND, *generation, index as u32));
             }
-            self.outputs.drain(..count);
         }
+        let sent = (before - link.queued_bytes()) as u64;
+        (link.total_net_out, link.last_interaction_ms) = (link.total_net_out + sent, core.now);
+        link.owes_writes &= !link.out.is_empty() || !link.reorder.is_empty() || *stall != Stall::None;
+        if link.out.is_empty() {
+            core.spare_output.give_back(std::mem::take(&mut link.out));
+        }
+        core.counters.net_output_bytes += sent;
+        core.counters.writes_processed += 1;
+    }
+
+    /// Sends the outputs as far as the sockets take them at once; the ring sends the rest later.
+    fn send_outputs(&mut self) {
+        if self.outputs.is_empty() {
+            return;
+        }
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.ring.send_all_now(&mut outputs);
+        for Output { fd, bytes, done, token } in outputs.drain(..) {
+            if done < bytes.len() {
+                self.ring.send(fd, bytes, done, token);
+            } else {
+                self.engine.core.spare_output.give_back(bytes);
+                self.continue_output(token.index() as usize);
+            }
+        }
+        self.outputs = outputs;
     }
 
     fn sent(&mut self, completion: Completion) {
@@ -503,16 +560,13 @@ impl<K: Kernel> Runtime<K> {
             return self.engine.core.close(index, false);
         }
         self.continue_output(index);
-        self.send_outputs();
     }
 
     /// Called when a connection's socket has taken all bytes of a send.
     fn continue_output(&mut self, index: usize) {
         let connection = &mut self.engine.core.connections[index];
         connection.link.sending = 0;
-        if let Some(next) = connection.link.next_queued() {
-            self.add_output(index, next);
-        } else if connection.link.out.is_empty() {
+        if connection.link.out.is_empty() && connection.link.queued_bytes() == 0 {
             let unused = std::mem::take(&mut connection.link.out);
             self.engine.core.spare_output.give_back(unused);
             if connection.link.closing {
@@ -530,7 +584,7 @@ impl<K: Kernel> Runtime<K> {
                 continue;
             }
             let output_due = !connection.link.reorder.is_empty() || connection.stall == Stall::Operation;
-            let output_left = connection.link.sending > 0 || !connection.link.out.is_empty() || output_due;
+            let output_left = connection.link.pending_output() > 0 || output_due;
             if connection.link.close_after_output && output_left {
                 continue;
             }

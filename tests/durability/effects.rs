@@ -172,6 +172,7 @@ impl Tested {
             caches: None,
             first_key: None,
             reply_max: usize::MAX,
+            may_share: false,
         };
         let outcome = self.shard.execute(request, &mut out);
         (out, outcome.wait)

@@ -67,7 +67,7 @@ fn strings(path: &Path) -> HashMap<String, String> {
         let entry = record.entry(&limits).expect("a good value");
         let value = match entry.value() {
             Stored::Short(bytes) => bytes.to_vec(),
-            Stored::Long(bytes) => bytes.clone(),
+            Stored::Long(bytes) => bytes.to_vec(),
             Stored::Integer(number) => number.to_string().into_bytes(),
             _ => continue,
         };

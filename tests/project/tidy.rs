@@ -46,7 +46,6 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// Files that may hold `unsafe`.
 const UNSAFE_FILES: &[&str] = &[
     "lua/build.rs",
-    "lua/src/arena.rs",
     "lua/src/convert.rs",
     "lua/src/functions.rs",
     "lua/src/host.rs",

@@ -177,12 +177,6 @@ fn run_as_function(body: &str) -> String {
 }
 
 #[test]
-fn code_that_only_reads_globals_needs_no_proxy() {
-    let script = interpreter().prepare(&[1; 20], b"local function f(t) t.a = KEYS[1] end f({})").expect("it compiles");
-    assert_eq!(script.kind, CallableKind::Script);
-}
-
-#[test]
 fn scripts_cannot_change_what_others_see() {
     let readonly = "Attempt to modify a readonly table";
     for script in [

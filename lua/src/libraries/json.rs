@@ -6,9 +6,10 @@ mod decode;
 mod encode;
 mod settings;
 
+use crate::host::Host;
 use crate::stack::set_text;
 use mlua_sys::*;
-use settings::{DEFAULTS, Settings};
+pub use settings::JsonSettings;
 use std::ffi::{CStr, c_int};
 
 /// Pushes the library's table.
@@ -31,7 +32,12 @@ pub(super) unsafe fn open(lua: *mut lua_State) {
     // SAFETY: the caller's promise. Lua aligns its memory for pointers.
     unsafe {
         lua_createtable(lua, 0, 0);
-        lua_newuserdata(lua, size_of::<Settings>()).cast::<Settings>().write(DEFAULTS);
+        let (settings, host) = (lua_newuserdata(lua, size_of::<JsonSettings>()).cast::<JsonSettings>(), Host::of(lua));
+        settings.write(JsonSettings::default());
+        // The first one is the global library.
+        if (*host).json.is_null() {
+            (*host).json = settings;
+        }
         for (name, function) in functions {
             lua_pushvalue(lua, -1);
             lua_pushcclosure(lua, function, 1);

@@ -1,7 +1,7 @@
 //! The libraries that Redis adds to Lua's own, and patterns that can be stopped.
 
 mod bits;
-mod json;
+pub(crate) mod json;
 mod msgpack;
 mod output;
 mod pack;

@@ -1,17 +1,37 @@
 //! The arguments of one command: byte ranges into the buffer they arrived in, never copied to be read.
 
-/// Borrowed arguments; `args[0]` is the command's name. Copying it copies two slices.
+use bytes::Bytes;
+
+/// A value stays in the buffer in which it has arrived if that holds no more than so many other bytes.
+pub const SHARED_SLACK: usize = 1024;
+
+/// Borrowed arguments; `args[0]` is the command's name.
 #[derive(Clone, Copy, Default)]
 pub struct Args<'a> {
     bytes: &'a [u8],
     ranges: &'a [(u32, u32)],
+    owner: Option<&'a Bytes>,
 }
 
 impl<'a> Args<'a> {
     /// `ranges` are (start, end) offsets into `bytes`; every range must lie within it.
     pub fn new(bytes: &'a [u8], ranges: &'a [(u32, u32)]) -> Self {
         debug_assert!(ranges.iter().all(|&(start, end)| start <= end && end as usize <= bytes.len()));
-        Args { bytes, ranges }
+        Args { bytes, ranges, owner: None }
+    }
+
+    /// Says that the arguments are in a buffer that can be shared. That counts only if they fill most of it.
+    #[inline]
+    pub fn within(self, buffer: Option<&'a Bytes>) -> Self {
+        let is_filled =
+            |buffer: &&Bytes| self.extent() > buffer.len() / 2 && buffer.as_ptr_range().contains(&self.bytes.as_ptr());
+        Args { owner: buffer.filter(is_filled), ..self }
+    }
+
+    /// The buffer of a long request, which can be kept instead of a copy of the arguments.
+    #[inline]
+    pub fn owner(&self) -> Option<&'a Bytes> {
+        self.owner
     }
 
     pub fn len(&self) -> usize {
@@ -44,13 +64,13 @@ impl<'a> Args<'a> {
 
     /// The arguments from `index` on (empty when there are none).
     pub fn from(&self, index: usize) -> Args<'a> {
-        Args { bytes: self.bytes, ranges: self.ranges.get(index..).unwrap_or_default() }
+        Args { bytes: self.bytes, ranges: self.ranges.get(index..).unwrap_or_default(), owner: None }
     }
 
     /// The arguments `start..end`, clipped to what is there.
     pub fn slice(&self, start: usize, end: usize) -> Args<'a> {
         let end = end.min(self.ranges.len());
-        Args { bytes: self.bytes, ranges: self.ranges.get(start..end).unwrap_or_default() }
+        Args { bytes: self.bytes, ranges: self.ranges.get(start..end).unwrap_or_default(), owner: None }
     }
 
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone + use<'a> {
@@ -63,16 +83,11 @@ impl<'a> Args<'a> {
         self.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
 
-    /// The arguments' offsets within the address range `buffer`, for [`ArgsBuf::new`]. `None`: they lie outside it.
-    pub fn ranges_in(&self, buffer: &std::ops::Range<usize>) -> Option<Vec<(u32, u32)>> {
-        let start = Some(self.bytes.as_ptr().addr()).filter(|start| buffer.contains(start))?;
-        let shift = u32::try_from(start - buffer.start).ok()?;
-        self.ranges.iter().map(|(start, end)| Some((start.checked_add(shift)?, end.checked_add(shift)?))).collect()
-    }
-
     /// An owned copy, for commands that outlive the buffer they came in (queued, blocked, sent to another core).
     pub fn to_buf(&self) -> ArgsBuf {
-        ArgsBuf::of(self.iter())
+        let Some(owner) = self.owner else { return ArgsBuf::of(self.iter()) };
+        let shared = Some(Box::new((owner.clone(), self.bytes.as_ptr().addr() - owner.as_ptr().addr())));
+        ArgsBuf { bytes: Vec::new(), ranges: self.ranges.to_vec(), shared }
     }
 }
 
@@ -89,21 +104,27 @@ impl std::ops::Index<usize> for Args<'_> {
 pub struct ArgsBuf {
     bytes: Vec<u8>,
     ranges: Vec<(u32, u32)>,
+    /// Instead of `bytes`: the [`Args::owner`], and where the request begins in it.
+    shared: Option<Box<(Bytes, usize)>>,
 }
 
 impl ArgsBuf {
     /// As [`Args::new`].
     pub fn new(bytes: Vec<u8>, ranges: Vec<(u32, u32)>) -> Self {
-        ArgsBuf { bytes, ranges }
+        ArgsBuf { bytes, ranges, shared: None }
     }
 
     /// Removes all arguments; their memory stays for the next ones.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.ranges.clear();
+        self.shared = None;
     }
 
     pub fn push(&mut self, arg: &[u8]) {
+        if self.shared.is_some() {
+            *self = ArgsBuf::of(self.args().iter());
+        }
         let start = self.bytes.len() as u32;
         self.bytes.extend_from_slice(arg);
         self.ranges.push((start, self.bytes.len() as u32));
@@ -120,16 +141,20 @@ impl ArgsBuf {
 
     fn of<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) -> Self {
         let bytes = args.clone().map(<[u8]>::len).sum();
-        let mut buf = ArgsBuf { bytes: Vec::with_capacity(bytes), ranges: Vec::with_capacity(args.len()) };
+        let mut buf = ArgsBuf::new(Vec::with_capacity(bytes), Vec::with_capacity(args.len()));
         args.for_each(|arg| buf.push(arg));
         buf
     }
 
+    #[inline]
     pub fn args(&self) -> Args<'_> {
-        Args { bytes: &self.bytes, ranges: &self.ranges }
+        match self.shared.as_deref() {
+            None => Args { bytes: &self.bytes, ranges: &self.ranges, owner: None },
+            Some((owner, start)) => Args { bytes: &owner[*start..], ranges: &self.ranges, owner: Some(owner) },
+        }
     }
 
     pub fn bytes_len(&self) -> usize {
-        self.bytes.len()
+        self.shared.as_ref().map_or(self.bytes.len(), |shared| shared.0.len())
     }
 }

@@ -6,7 +6,7 @@ mod keys;
 mod legacy;
 mod spec;
 
-pub use args::{Args, ArgsBuf};
+pub use args::{Args, ArgsBuf, SHARED_SLACK};
 pub use keys::{BeginSearch, FindKeys, InvalidKeys, KeyAccess, KeySpec, KeyUse};
 pub use legacy::LegacyRange;
 pub use spec::{

@@ -63,6 +63,7 @@ impl Session {
             caches: None,
             first_key: None,
             reply_max: self.reply_max,
+            may_share: false,
         };
         let outcome = self.shard.execute(request, &mut out);
         for db in &self.shard.dbs {

@@ -123,7 +123,7 @@ mod tests {
     fn text(value: Value<'_>) -> Vec<u8> {
         match value {
             Value::Short(bytes) => bytes.to_vec(),
-            Value::Long(bytes) => bytes.clone(),
+            Value::Long(bytes) => bytes.to_vec(),
             Value::Integer(number) => number.to_string().into_bytes(),
             _ => panic!("the tests hold strings only"),
         }

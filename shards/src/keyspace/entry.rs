@@ -16,7 +16,7 @@
 
 use crate::table::{self, Pointer};
 use crate::value::timed::Timed;
-use crate::value::{Hash, List, Object, Set, SortedSet, Stream};
+use crate::value::{Hash, List, LongString, Object, Set, SortedSet, Stream};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
@@ -46,9 +46,6 @@ const EXPIRES_HERE: u32 = 1 << 6;
 const HEADER: usize = 8;
 const OBJECT: usize = 16;
 
-/// A string longer than [`SHORT_MAX`], or one that has been modified in place.
-pub type LongString = Box<Vec<u8>>;
-
 const _: () = assert!(size_of::<Hash>() <= OBJECT && size_of::<Set>() <= OBJECT && size_of::<SortedSet>() <= OBJECT);
 const _: () = assert!(align_of::<Hash>() <= 8 && align_of::<Set>() <= 8 && align_of::<SortedSet>() <= 8);
 
@@ -59,7 +56,7 @@ pub enum Value<'a> {
     /// A string as it was set: `embstr` up to 44 bytes, else `raw`.
     Short(&'a [u8]),
     /// A long or modified string (`raw`).
-    Long(&'a Vec<u8>),
+    Long(&'a LongString),
     List(&'a List),
     Hash(&'a Hash),
     Set(&'a Set),
@@ -122,7 +119,7 @@ const BYTES_PER_ELEMENT: usize = 32;
 pub enum ValueMut<'a> {
     Integer(&'a mut i64),
     Short(&'a mut [u8]),
-    Long(&'a mut Vec<u8>),
+    Long(&'a mut LongString),
     List(&'a mut List),
     Hash(&'a mut Hash),
     Set(&'a mut Set),
@@ -338,7 +335,7 @@ impl<'a> Entry<'a> {
             match shape.kind {
                 Kind::Short => Value::Short(self.slice(shape.key_offset() + shape.key_len, shape.bytes_len)),
                 Kind::Integer => Value::Integer(*self.area::<i64>().as_ref()),
-                Kind::Long => Value::Long(self.area::<LongString>().as_ref()),
+                Kind::Long => Value::Long(self.area::<Box<LongString>>().as_ref()),
                 Kind::List => Value::List(self.area::<Box<List>>().as_ref()),
                 Kind::Hash => Value::Hash(self.area::<Hash>().as_ref()),
                 Kind::Set => Value::Set(self.area::<Set>().as_ref()),
@@ -377,7 +374,7 @@ impl<'a> Entry<'a> {
                     ValueMut::Short(std::slice::from_raw_parts_mut(start, shape.bytes_len))
                 }
                 Kind::Integer => ValueMut::Integer(self.area::<i64>().as_mut()),
-                Kind::Long => ValueMut::Long(self.area::<LongString>().as_mut()),
+                Kind::Long => ValueMut::Long(self.area::<Box<LongString>>().as_mut()),
                 Kind::List => ValueMut::List(self.area::<Box<List>>().as_mut()),
                 Kind::Hash => ValueMut::Hash(self.area::<Hash>().as_mut()),
                 Kind::Set => ValueMut::Set(self.area::<Set>().as_mut()),
@@ -459,8 +456,10 @@ impl OwnedEntry {
                 NewValue::Bytes(_) if kind == Kind::Short => {
                     std::ptr::copy_nonoverlapping(bytes.as_ptr(), end_of_key, bytes.len());
                 }
-                NewValue::Bytes(bytes) => entry.area::<LongString>().write(Box::new(bytes.to_vec())),
-                NewValue::Object(Object::String(string)) => entry.area::<LongString>().write(string),
+                NewValue::Bytes(bytes) => {
+                    entry.area::<Box<LongString>>().write(Box::new(LongString::Shared(bytes.to_vec().into())))
+                }
+                NewValue::Object(Object::String(string)) => entry.area::<Box<LongString>>().write(string),
                 NewValue::Object(Object::List(list)) => entry.area::<Box<List>>().write(list),
                 NewValue::Object(Object::Hash(hash)) => entry.area::<Hash>().write(hash),
                 NewValue::Object(Object::Set(set)) => entry.area::<Set>().write(set),
@@ -554,7 +553,7 @@ impl OwnedEntry {
         unsafe {
             let object = match entry.kind() {
                 Kind::Integer | Kind::Short => None,
-                Kind::Long => Some(Object::String(entry.area::<LongString>().read())),
+                Kind::Long => Some(Object::String(entry.area::<Box<LongString>>().read())),
                 Kind::List => Some(Object::List(entry.area::<Box<List>>().read())),
                 Kind::Hash => Some(Object::Hash(entry.area::<Hash>().read())),
                 Kind::Set => Some(Object::Set(entry.area::<Set>().read())),

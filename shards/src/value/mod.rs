@@ -17,6 +17,7 @@ mod scored;
 pub mod set;
 pub mod sorted_set;
 pub mod stream;
+mod string;
 pub mod thin;
 pub mod timed;
 
@@ -26,11 +27,12 @@ pub use list::List;
 pub use set::Set;
 pub use sorted_set::SortedSet;
 pub use stream::Stream;
+pub use string::LongString;
 
 /// A value with an allocation of its own: everything but integers and short strings, which live in the entry.
 pub enum Object {
     /// A string longer than an entry holds, or one that has been modified in place.
-    String(Box<Vec<u8>>),
+    String(Box<LongString>),
     List(Box<List>),
     Hash(Hash),
     Set(Set),

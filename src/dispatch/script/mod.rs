@@ -15,6 +15,7 @@
 
 mod admission;
 mod long;
+mod tentative;
 
 pub use long::LongScript;
 
@@ -29,6 +30,7 @@ use super::txn::effects::Savepoint;
 use super::txn::group::{Member, Members};
 use super::{Engine, gate};
 use crate::acl::{Keys, User};
+use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Gather};
 use crate::core::connection::GroupKind;
@@ -45,9 +47,10 @@ use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
 use kvshard::undo::Undo;
-use kvshard::{Args, Error, Flags, Outcome, Reply, Shard};
+use kvshard::{Args, Error, Flags, Outcome, Reply};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tentative::Tentative;
 
 /// How long a script may run before it yields.
 const SLICE_NANOS: u64 = 1_000_000;
@@ -69,6 +72,8 @@ pub struct Running {
     first_key: Option<KeyHint>,
     /// Undo log of the script's changes. `None`: the script holds all of the node's keys, and is never rolled back.
     undo: Option<Undo>,
+    /// Used only with `undo`.
+    tentative: Tentative,
     /// The state of its block's log and the number of changes in its scratch shard when it began.
     savepoint: (Savepoint, usize),
     /// The changes of all its commands.
@@ -159,6 +164,7 @@ impl Engine {
         running.undo = (is_one_of_several || !self.locks.is_quiet()).then(Undo::default);
         let shard = self.core.shard.as_mut().expect("the script is queued otherwise");
         shard.effects.begin();
+        running.tentative.stats = shard.stats;
         match self.drive(&mut block, &mut running, args) {
             Progress::Ended => {
                 let reply = self.end_script_in_place(running, command, args);
@@ -170,7 +176,7 @@ impl Engine {
                 None
             }
             _ => {
-                running.take_back(&mut block, &mut self.core.shard);
+                running.take_back(&mut block, &mut self.core);
                 self.core.scripts.give_back(running.abandon());
                 self.begin_on_all(caller, command, args);
                 None
@@ -207,7 +213,8 @@ impl Engine {
         let Wanted { program, keys, is_read_only } = wanted;
         let is_out_of_memory = self.admit_script(program.flags(), caller.session, is_read_only)?;
         let seed = self.core.scratch.random.next();
-        let (interpreter, callable) = self.core.scripts.take(&program, seed)?;
+        let (mut interpreter, callable) = self.core.scripts.take(&program, seed)?;
+        self.core.scripts.load_json_settings(&self.core.node.scripts, &mut interpreter);
         let began_nanos = self.clock.nanos();
         let is_restricted = self.is_alive(caller) && self.is_restricted(caller.index);
         let rules = Rules {
@@ -230,6 +237,7 @@ impl Engine {
             keys,
             first_key: None,
             undo: None,
+            tentative: Tentative::default(),
             savepoint: Default::default(),
             outcome: Outcome::default(),
             began_nanos,
@@ -259,7 +267,9 @@ impl Engine {
             use crate::core::witness::{Event, tell};
             tell(Event::Script { session: caller.session, args });
         }
-        let Running { interpreter, outcome, began_nanos, .. } = running;
+        self.show_unshown(&mut running.tentative);
+        let Running { mut interpreter, outcome, began_nanos, .. } = running;
+        self.core.scripts.store_json_settings(&self.core.node.scripts, &mut interpreter);
         self.core.scripts.give_back(interpreter);
         if outcome.has_changed() {
             self.changed(&outcome);
@@ -318,7 +328,7 @@ impl Engine {
 
     /// Runs the command that the script has called. `None`: the reply is ready and the script can continue.
     fn run_for_script(&mut self, block: &mut Block, running: &mut Running, declared: Args<'_>) -> Option<Progress> {
-        let Running { interpreter, rules, undo, program, .. } = running;
+        let Running { interpreter, rules, undo, tentative, program, .. } = running;
         rules.session.resp3 = interpreter.wants_resp3();
         let hidden = interpreter.hidden();
         let (args, reply) = interpreter.exchange();
@@ -346,18 +356,20 @@ impl Engine {
                 Reply::new(reply, false).error(&error);
                 found.into_iter().for_each(|command| self.core.counters.commands[command.index].rejected += 1);
                 self.core.counters.error_reply(reply);
+                undo.iter().for_each(|_| tentative.count(found, None, reply));
                 return None;
             }
         };
-        if self.special.monitored && !command.flags().any(Flags::SKIP_MONITOR | Flags::ADMIN) {
-            self.show_of_script(rules.session.db, command, args);
+        let is_shown = self.special.monitored && !command.flags().any(Flags::SKIP_MONITOR | Flags::ADMIN);
+        if is_shown && (!tentative.show_later(rules.session.db, command, args) || undo.is_none()) {
+            self.show_unshown(tentative);
         }
         rules.has_written |= command.flags().has(Flags::WRITE);
         if let Run::Node(_) = command.run {
             return self.run_node_command_for_script(block, running, command);
         }
-        self.last_stamp = self.clock.nanos();
-        let session = rules.session;
+        let (session, began) = (rules.session, self.clock.nanos());
+        self.last_stamp = began;
         let key = running
             .first_key
             .filter(|_| command.plan == Plan::OneKey(1) && args.get(1) == declared.get(0))
@@ -372,7 +384,12 @@ impl Engine {
         running.outcome.dirty += outcome.dirty;
         running.outcome.flushed = running.outcome.flushed.max(outcome.flushed);
         let _no_client = self.account(&run, &Outcome { dirty: 0, flushed: Flushed::Nothing, ..outcome });
+        undo.iter().for_each(|_| tentative.count(Some(command), Some(self.last_stamp - began), reply));
         None
+    }
+
+    fn show_unshown(&mut self, tentative: &mut Tentative) {
+        tentative.take_unshown().into_iter().for_each(|(db, command, args)| self.show_of_script(db, command, args.args()));
     }
 
     /// Copies the values that a script's command is about to change, if the workplace has everything that the command needs.
@@ -446,6 +463,7 @@ impl Engine {
                 let nanos = self.clock.nanos() - began;
                 self.core.counters.called(command.index, nanos, Ending::of_reply(out));
                 self.core.counters.replied(out);
+                running.undo.iter().for_each(|_| running.tentative.count(Some(command), Some(nanos), out));
                 None
             }
             Action::Gather(gather) => Some(Progress::Asks(Box::new(gather))),
@@ -462,7 +480,7 @@ impl Engine {
         let mut running = block.script.take()?;
         // A script that holds all shards restarts only to get new log segments.
         let (flushes, is_long) = (running.program.reach().may_flush || block.has_all_shards(), running.until_nanos.is_none());
-        running.take_back(block, &mut self.core.shard);
+        running.take_back(block, &mut self.core);
         self.core.scripts.give_back(running.abandon());
         Some(Restart { commands: std::mem::take(&mut block.commands), flushes, is_long })
     }
@@ -529,7 +547,7 @@ impl Engine {
         let wanted = block.wanted.take().map_or_else(|| self.wanted_script(command, args), Ok)?;
         let mut running = self.begin_script(caller, wanted, args)?;
         if let Workplace::Scratch(scratch) = &block.place {
-            running.undo = Some(Undo::default());
+            (running.undo, running.tentative.stats) = (Some(Undo::default()), scratch.stats);
             running.savepoint = (block.log.as_ref().map(|log| log.savepoint()).unwrap_or_default(), scratch.recorded_len());
         }
         block.log.iter_mut().filter(|_| !block.is_exec).for_each(|log| log.begin());
@@ -600,13 +618,14 @@ impl Engine {
 
 impl Running {
     /// Rolls back the script's changes in its workplace. A script that holds all shards restarts only if it has not written.
-    fn take_back(&mut self, block: &mut Block, own: &mut Option<Box<Shard>>) {
+    fn take_back(&mut self, block: &mut Block, core: &mut Core) {
         #[cfg(test)]
         {
             use crate::core::witness::{Event, tell};
             tell(Event::ScriptBreaksOff { client: self.rules.session.client, undone: self.undo.is_some() });
         }
-        let Some(undo) = self.undo.take() else { return };
+        let (Some(undo), own) = (self.undo.take(), &mut core.shard) else { return };
+        self.tentative.take_back(&mut core.counters);
         match &mut block.place {
             Workplace::Scratch(scratch) => {
                 scratch.truncate_recording(self.savepoint.1);
@@ -616,6 +635,7 @@ impl Running {
         }
         let shard = block.only_shard(own);
         let _unheard = shard.take_events();
+        shard.stats = self.tentative.stats;
         undo.take_back(shard);
     }
 

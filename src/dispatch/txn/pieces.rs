@@ -148,6 +148,7 @@ impl Reusable for Pieces {
         self.list.clear();
         self.replies.clear();
         (self.refusal, self.is_withdrawn, self.held) = (None, false, None);
+        self.count_memory();
     }
 }
 

@@ -1,11 +1,14 @@
 //! Commands that the node runs in pieces. The oracle divides and merges them by rules of its own, and runs each piece when the
 //! node's shard does.
 
-use super::{Oracle, Ran, command_of, shown};
+use super::{Oracle, Ran, shown};
+use crate::core::registry::Run;
 use crate::core::session::Session;
+use crate::simulation::node::REGISTRY;
 use crate::simulation::speech::{self, KEYS};
 use crate::simulation::{caches, scan};
 use kvshard::command::ArgsBuf;
+use kvshard::exec::ShardCommand;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{ClientId, KeyHasher};
 use kvshard::{Args, Flags, Reply, Route};
@@ -40,7 +43,7 @@ impl InPieces {
     }
 
     fn is_global(&self) -> bool {
-        command_of(self.args.args().at(0)).spec.route != Route::Keys
+        command_of(self.args.args()).spec.route != Route::Keys
     }
 
     /// The shard of each key.
@@ -94,6 +97,11 @@ impl InPieces {
     }
 }
 
+fn command_of(args: Args<'_>) -> &'static ShardCommand {
+    let Some(Run::Shard(command)) = REGISTRY.find(args).map(|command| command.run) else { panic!("only shards run pieces") };
+    command
+}
+
 /// The elements of an array of strings and nulls.
 fn elements(reply: &[u8]) -> Vec<&[u8]> {
     let line_len = |bytes: &[u8]| bytes.iter().position(|&byte| byte == b'\n').expect("a line") + 1;
@@ -119,7 +127,7 @@ impl Oracle {
     pub(super) fn run_piece(&mut self, id: StepId, shard: usize, now: i64) {
         let Some(mut whole) = self.in_pieces.remove(&id) else { return };
         let (Session { client, db, resp3, .. }, piece) = (whole.session, whole.piece(shard));
-        let (db, command) = (db as usize, command_of(piece.args().at(0)));
+        let (db, command) = (db as usize, command_of(piece.args()));
         let request = whole.session.request(command, piece.args(), now);
         if command.spec.flags.has(Flags::WRITE) && self.is_still() {
             self.faults.push(format!("client {} writes during a pause: {}", client.0, shown(piece.args())));

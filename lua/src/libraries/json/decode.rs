@@ -1,6 +1,6 @@
 //! `cjson.decode`.
 
-use super::settings::{Settings, settings};
+use super::settings::{JsonSettings, settings};
 use crate::host::check_depth;
 use crate::libraries::output::Output;
 use crate::stack::{check_bytes, has_room, raise};
@@ -75,7 +75,7 @@ impl Token {
 
 struct Decoder<'a> {
     lua: *mut lua_State,
-    settings: *const Settings,
+    settings: *const JsonSettings,
     /// Ends before the first zero byte.
     source: &'a [u8],
     at: usize,

@@ -1,6 +1,6 @@
 //! `cjson.encode`.
 
-use super::settings::{Settings, settings};
+use super::settings::{JsonSettings, settings};
 use crate::host::check_depth;
 use crate::libraries::output::{Output, STEPS_FOR_TABLE};
 use crate::stack::{bytes, has_room};
@@ -20,7 +20,7 @@ pub(super) unsafe extern "C-unwind" fn encode(lua: *mut lua_State) -> c_int {
 
 struct Encoder {
     lua: *mut lua_State,
-    settings: *const Settings,
+    settings: *const JsonSettings,
     output: Output,
 }
 

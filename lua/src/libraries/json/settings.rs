@@ -5,45 +5,50 @@ use std::ffi::{c_char, c_int};
 use std::ptr::null;
 
 /// Lives in memory of Lua, as the only upvalue of each function. `cjson.new()` makes a library with settings of its own.
-pub(super) struct Settings {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct JsonSettings {
     /// Whether extremely sparse arrays become objects; they are an error otherwise.
-    pub encode_sparse_convert: c_int,
+    pub(super) encode_sparse_convert: c_int,
     /// Ratio of slots to elements beyond which an array counts as sparse; 0: never.
-    pub encode_sparse_ratio: c_int,
+    pub(super) encode_sparse_ratio: c_int,
     /// Arrays up to this length are never sparse.
-    pub encode_sparse_safe: c_int,
-    pub encode_max_depth: c_int,
+    pub(super) encode_sparse_safe: c_int,
+    pub(super) encode_max_depth: c_int,
     /// Infinite numbers and such are an error (0), themselves (1) or `null` (2).
-    pub encode_invalid_numbers: c_int,
+    pub(super) encode_invalid_numbers: c_int,
     /// Digits of a number.
-    pub encode_number_precision: c_int,
+    pub(super) encode_number_precision: c_int,
     /// Has no effect here: the buffer is the host's.
-    pub encode_keep_buffer: c_int,
+    pub(super) encode_keep_buffer: c_int,
     /// Whether infinite and hexadecimal numbers and such are accepted.
-    pub decode_invalid_numbers: c_int,
-    pub decode_max_depth: c_int,
+    pub(super) decode_invalid_numbers: c_int,
+    pub(super) decode_max_depth: c_int,
 }
 
-pub(super) const DEFAULTS: Settings = Settings {
-    encode_sparse_convert: 0,
-    encode_sparse_ratio: 2,
-    encode_sparse_safe: 10,
-    encode_max_depth: 1000,
-    encode_invalid_numbers: 0,
-    encode_number_precision: 14,
-    encode_keep_buffer: 1,
-    decode_invalid_numbers: 1,
-    decode_max_depth: 1000,
-};
+impl Default for JsonSettings {
+    fn default() -> JsonSettings {
+        JsonSettings {
+            encode_sparse_convert: 0,
+            encode_sparse_ratio: 2,
+            encode_sparse_safe: 10,
+            encode_max_depth: 1000,
+            encode_invalid_numbers: 0,
+            encode_number_precision: 14,
+            encode_keep_buffer: 1,
+            decode_invalid_numbers: 1,
+            decode_max_depth: 1000,
+        }
+    }
+}
 
 /// The settings of the function that Lua has called.
-pub(super) unsafe fn settings(lua: *mut lua_State) -> *mut Settings {
+pub(super) unsafe fn settings(lua: *mut lua_State) -> *mut JsonSettings {
     // SAFETY: `open` gives each function its settings.
     unsafe { lua_touserdata(lua, lua_upvalueindex(1)).cast() }
 }
 
 /// The settings, for a function that changes `count` of them. Arguments that are missing become nil.
-unsafe fn settings_for(lua: *mut lua_State, count: c_int) -> *mut Settings {
+unsafe fn settings_for(lua: *mut lua_State, count: c_int) -> *mut JsonSettings {
     // SAFETY: called by Lua.
     unsafe {
         luaL_argcheck(lua, c_int::from(lua_gettop(lua) <= count), count + 1, c"found too many arguments".as_ptr());

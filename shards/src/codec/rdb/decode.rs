@@ -15,7 +15,7 @@ use crate::value::set::SetLimits;
 use crate::value::sorted_set::Limits as SortedSetLimits;
 use crate::value::stream::BlockLimits;
 use crate::value::timed::TIME_MAX;
-use crate::value::{Hash, List, Object, Set, SortedSet};
+use crate::value::{Hash, List, LongString, Object, Set, SortedSet};
 use ahash::RandomState;
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -61,7 +61,7 @@ impl Decoded<'_> {
         match self {
             Decoded::Integer(number) => OwnedEntry::new(key, NewValue::Integer(number), expiry),
             Decoded::Bytes(Cow::Owned(bytes)) if bytes.len() > MOVED_BYTES_MIN => {
-                OwnedEntry::new(key, NewValue::Object(Object::String(Box::new(bytes))), expiry)
+                OwnedEntry::new(key, NewValue::Object(Object::String(Box::new(LongString::Shared(bytes.into())))), expiry)
             }
             Decoded::Bytes(bytes) => OwnedEntry::new(key, NewValue::Bytes(&bytes), expiry),
             Decoded::Object(object) => OwnedEntry::new(key, NewValue::Object(object), expiry),

@@ -32,7 +32,7 @@ pub(super) fn contents(value: Value<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     match value {
         Value::Integer(int) => out.push((int.to_string().into_bytes(), Vec::new())),
         Value::Short(bytes) => out.push((bytes.to_vec(), Vec::new())),
-        Value::Long(bytes) => out.push((bytes.clone(), Vec::new())),
+        Value::Long(bytes) => out.push((bytes.to_vec(), Vec::new())),
         Value::List(list) => {
             sort = false;
             list.iter().for_each(|item| out.push((item.to_vec(), Vec::new())));

@@ -136,7 +136,7 @@ fn store(x: &mut Exec<'_>, a: Args<'_>, result: Vec<u8>, operation: Operation, r
         if operation.is_new() {
             x.effect_before_storing(&key, &[b"SET", key.bytes, &result]);
         }
-        x.overwrite(&key, NewValue::Object(Object::String(Box::new(result))), Expiry::Clear);
+        x.overwrite(&key, NewValue::Object(Object::String(result.into())), Expiry::Clear);
         x.changed(&key);
         x.event(NotifyFlags::STRING, "set", &key);
     } else if x.delete_even_expired(&key) {

@@ -262,7 +262,7 @@ impl Db {
         let entry = self.find(key)?;
         let beside = match entry.value() {
             Value::Integer(_) | Value::Short(_) => 0,
-            Value::Long(bytes) => size_of::<Vec<u8>>() + bytes.capacity(),
+            Value::Long(bytes) => size_of_val(bytes) + bytes.capacity(),
             Value::List(list) => size_of_val(list) + list.bytes(),
             Value::Hash(hash) => hash.bytes(),
             Value::Set(set) => set.bytes(),

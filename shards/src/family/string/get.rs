@@ -4,11 +4,12 @@ use super::{GivenExpiry, PREFETCHED, clip_range, is_string, prefetched, string_b
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Merge, PerKey, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::keyspace::Key;
+use crate::keyspace::{Key, Value};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::shard::deletion;
+use crate::value::LongString;
 
 pub static GET: ShardCommand = Command {
     spec: Spec {
@@ -26,8 +27,13 @@ pub static GET: ShardCommand = Command {
 };
 
 fn get(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let may_share = x.may_share;
     match x.get(&x.key(a.at(1))) {
         None => r.null(),
+        Some(Value::Long(LongString::Shared(string))) if may_share => {
+            let string = string.clone();
+            x.reply_shared(string, r);
+        }
         Some(value) => write_string(value, r)?,
     }
     Ok(())

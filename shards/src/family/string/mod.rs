@@ -15,7 +15,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::{Expiry, Key, NewValue, Value, ValueMut};
 use crate::number::parse_i64;
 use crate::reply::Reply;
-use crate::value::Object;
+use crate::value::{LongString, Object};
 
 pub static COMMANDS: &[&ShardCommand] = &[
     &get::GET,
@@ -106,7 +106,9 @@ pub(super) fn clip_to(start: i64, end: i64, len: usize) -> Option<(usize, usize)
 fn store_string(x: &mut Exec<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
     let value = match parse_i64(bytes) {
         Some(number) => NewValue::Integer(number),
-        None => NewValue::Bytes(bytes),
+        None => x
+            .share(bytes)
+            .map_or(NewValue::Bytes(bytes), |shared| NewValue::Object(Object::String(Box::new(LongString::Shared(shared))))),
     };
     x.overwrite(key, value, expiry);
     x.changed(key);
@@ -134,10 +136,10 @@ pub(super) fn string_mut<'x>(x: &'x mut Exec<'_>, key: &Key<'_>) -> Result<&'x m
         Some(_) => return Err(Error::WrongType),
     };
     if let Some(bytes) = made {
-        x.store(key, NewValue::Object(Object::String(Box::new(bytes))), Expiry::Keep);
+        x.store(key, NewValue::Object(Object::String(bytes.into())), Expiry::Keep);
     }
     match x.get_mut(key) {
-        Some(ValueMut::Long(bytes)) => Ok(bytes),
+        Some(ValueMut::Long(bytes)) => Ok(bytes.to_mut()),
         _ => Err(Error::WrongType),
     }
 }

@@ -1,0 +1,59 @@
+//! What a script that may be rolled back has shown of itself. If it runs again, statistics and monitors must have it only once.
+
+use crate::core::counters::Counters;
+use crate::core::registry::Registered;
+use kvshard::Args;
+use kvshard::command::ArgsBuf;
+use kvshard::shard::Stats;
+
+/// A script may run for ever. Its commands beyond this many are counted and shown for good.
+const COMMANDS_MAX: usize = 10_000;
+
+#[derive(Default)]
+pub struct Tentative {
+    calls: Vec<Call>,
+    /// The commands that monitors have yet to be shown, each with its database.
+    unshown: Vec<(u32, &'static Registered, ArgsBuf)>,
+    /// The statistics of the script's shard before it began.
+    pub stats: Stats,
+}
+
+/// What one command has added to the counters.
+struct Call {
+    command: Option<usize>,
+    /// `None`: it was rejected.
+    nanos: Option<u64>,
+    error: Option<Box<[u8]>>,
+}
+
+impl Tentative {
+    /// Notes a command that was counted with this `reply`.
+    #[inline]
+    pub fn count(&mut self, command: Option<&Registered>, nanos: Option<u64>, reply: &[u8]) {
+        if self.calls.len() < COMMANDS_MAX {
+            self.calls.push(Call {
+                command: command.map(|command| command.index),
+                nanos,
+                error: reply.starts_with(b"-").then(|| reply.into()),
+            });
+        }
+    }
+
+    /// Keeps a command for monitors. False: there are too many.
+    pub fn show_later(&mut self, db: u32, command: &'static Registered, args: Args<'_>) -> bool {
+        self.unshown.push((db, command, args.to_buf()));
+        self.unshown.len() < COMMANDS_MAX
+    }
+
+    pub fn take_unshown(&mut self) -> Vec<(u32, &'static Registered, ArgsBuf)> {
+        std::mem::take(&mut self.unshown)
+    }
+
+    /// Takes the script's commands out of the counters.
+    pub fn take_back(&mut self, counters: &mut Counters) {
+        for Call { command, nanos, error } in self.calls.drain(..) {
+            command.into_iter().for_each(|command| counters.uncount(command, nanos, error.is_some()));
+            error.into_iter().for_each(|error| counters.uncount_error(&error));
+        }
+    }
+}
