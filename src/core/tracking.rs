@@ -1,7 +1,7 @@
 //! Client-side caching (CLIENT TRACKING): the state kept by the core that serves the clients.
 //!
 //! The keys' shards record which clients have read them ([`kvshard::keyspace::tracking`]).
-//! [`dispatch::invalidate`](crate::dispatch::invalidate) explains how invalidations travel, and why none overtakes the reply that
+//! [`dispatch::invalidate`](crate::dispatch::notify::invalidate) explains how invalidations travel, and why none overtakes the reply that
 //! it invalidates. This module delivers them, on the client's own connection (RESP3) or on that of another client.
 
 use super::Core;

@@ -1,8 +1,8 @@
 //! Lists a core's pending work. The simulation checks that none is left when all clients are idle.
 
-use super::Engine;
 use crate::core::connection::{Connection, Stall};
 use crate::core::witness::SENT_SCRIPTS;
+use crate::dispatch::Engine;
 
 impl Engine {
     pub(super) fn under_way(&self) -> Vec<&'static str> {
@@ -21,14 +21,14 @@ impl Engine {
             ("blocked clients", any(|connection| connection.client.blocked.is_some())),
             ("replies that are awaited", any(|connection| !connection.link.reorder.is_empty())),
             ("output that is held", any(|connection| connection.link.held.is_some())),
-            ("answers that wait for the log", !self.holding.is_at_rest()),
+            ("answers that wait for the log", !self.durability.holding.is_at_rest()),
             ("deadlines, or clients that were served early", !self.blocked.is_at_rest()),
             ("requests that are not answered", self.hops_outstanding > 0),
             ("connections that wait for room", self.stalled.has_polling()),
             ("paused connections", self.stalled.has_paused()),
-            ("jobs that wait for connections", !self.awaiting_arrivals.is_empty()),
+            ("jobs that wait for connections", self.requests.awaits_arrivals()),
             ("open groups", !self.groups.is_empty()),
-            ("operations that wait for segments", !self.awaiting_segments.is_empty()),
+            ("operations that wait for segments", self.durability.awaits_segments()),
             ("mail that has not left", self.mesh.has_outgoing()),
             ("commands that count as under way", self.mesh.in_flight_bytes() > 0),
             ("events that have come early", !core.events.is_at_rest()),

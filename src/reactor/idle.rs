@@ -1,4 +1,4 @@
-//! The engines of the cores that sleep, which other cores may [visit](crate::dispatch::visit).
+//! The engines of the cores that sleep, which other cores may [visit](crate::dispatch::mesh::visit).
 
 use crate::dispatch::Engine;
 use crate::wait;

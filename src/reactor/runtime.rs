@@ -11,9 +11,9 @@ use super::{Completion, Errno, Kernel, Output, Token};
 use crate::core::connection::{Connection, Stall};
 use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
-use crate::dispatch::input::TURN_NANOS_MAX;
-use crate::dispatch::message::Adopted;
-use crate::dispatch::prefetch::READS_MAX;
+use crate::dispatch::mesh::message::Adopted;
+use crate::dispatch::request::input::TURN_NANOS_MAX;
+use crate::dispatch::request::prefetch::READS_MAX;
 use crate::observe::{clock, log};
 use slab::Slab;
 use std::os::fd::RawFd;
@@ -219,7 +219,7 @@ impl<K: Kernel> Runtime<K> {
         let mut sleep = || self.ring.submit_and_coalesce(Some(timeout), wanted, self.coalescer.within());
         let slept = if self.engine.may_be_visited() { self.idle.offer(&mut self.engine, sleep) } else { sleep() };
         self.engine.mesh.awake();
-        self.engine.load.slept += self.engine.clock.nanos() - began;
+        self.engine.background.load.slept += self.engine.clock.nanos() - began;
         slept
     }
 

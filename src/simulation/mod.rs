@@ -115,7 +115,7 @@ impl Simulation {
         wait::simulated::set(Some(|until| threads::pause(Wait::Change(until))));
         let world = Rc::new(RefCell::new(World::new(plan.seed, PORT)));
         let mut config = config(&mut world.borrow_mut());
-        crate::dispatch::snapshot::SIMULATED_SLICE_WEIGHT.set(plan.has_extras.then_some(0));
+        crate::dispatch::durability::snapshot::SIMULATED_SLICE_WEIGHT.set(plan.has_extras.then_some(0));
         let extras = plan.has_extras.then(|| {
             let random = &mut Random::new(!plan.grammar);
             clock::simulated::preempt_one_in(*random.pick(&[0, 5, 20, 200]));

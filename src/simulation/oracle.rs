@@ -21,7 +21,7 @@ use crate::config::Config;
 use crate::core::session::Session;
 use crate::core::shared::shard_settings;
 use crate::core::witness::{Event, ExpiredFields};
-use crate::dispatch::keys;
+use crate::dispatch::request::keys;
 use crate::observe::{clock, story};
 use kvshard::command::ArgsBuf;
 use kvshard::exec::ShardCommand;

@@ -8,7 +8,7 @@ use super::node::REGISTRY;
 use super::random::Random;
 use super::session::{Command, Does, Kind, Replies, Session};
 use crate::core::registry::Run;
-use crate::dispatch::keys::is_about_node;
+use crate::dispatch::request::keys::is_about_node;
 use crate::observe::clock;
 use kvshard::Args;
 use kvshard::command::ArgsBuf;

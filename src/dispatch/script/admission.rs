@@ -6,8 +6,8 @@ use crate::cluster::slot_map;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::dispatch::Engine;
-use crate::dispatch::gate::{self, OUT_OF_MEMORY};
-use crate::dispatch::keys;
+use crate::dispatch::request::gate::{self, OUT_OF_MEMORY};
+use crate::dispatch::request::keys;
 use crate::dispatch::txn::block::Block;
 use kvscript::ScriptFlags;
 use kvshard::family::stream;
@@ -66,12 +66,7 @@ impl Engine {
     }
 
     /// The error for a client in MULTI that queues or executes a script that declares writes while the node accepts no writes.
-    pub(in crate::dispatch) fn refusal_in_transaction(
-        &mut self,
-        index: usize,
-        command: &'static Registered,
-        args: Args<'_>,
-    ) -> Option<Error> {
+    pub fn refusal_in_transaction(&mut self, index: usize, command: &'static Registered, args: Args<'_>) -> Option<Error> {
         let client = &self.core.connections[index].client;
         let queue = &client.transaction.as_ref().filter(|_| client.in_multi() && !client.session.is_loader)?.queue;
         let error = gate::refusal(self.special, |flags| Flags::WRITE.any(flags), |_| true)?;
@@ -82,7 +77,7 @@ impl Engine {
         scripts.iter().any(|(command, args)| self.script_declares_writes(command, args.args())).then_some(error)
     }
 
-    pub(in crate::dispatch) fn script_declares_writes(&mut self, command: &'static Registered, args: Args<'_>) -> bool {
+    pub fn script_declares_writes(&mut self, command: &'static Registered, args: Args<'_>) -> bool {
         self.wanted_script(command, args).is_ok_and(|wanted| declares_writes(wanted.program.flags()))
     }
 

@@ -12,11 +12,11 @@ use crate::core::shared::{PerCore, ScriptFacts};
 #[cfg(test)]
 use crate::core::witness::{Event, tell};
 use crate::dispatch::Engine;
-use crate::dispatch::message::OperationId;
-use crate::dispatch::operations::{Caller, Operation};
+use crate::dispatch::mesh::message::OperationId;
 use crate::dispatch::txn::block::{Block, Workplace};
 use crate::dispatch::txn::lending::Lending;
 use crate::dispatch::txn::locks::Ticket;
+use crate::dispatch::txn::operations::{Caller, Operation};
 use crate::dispatch::txn::{Release, Returned, Scope};
 use crate::observe::log;
 use kvshard::command::ArgsBuf;
@@ -33,7 +33,7 @@ pub struct LongScript {
     /// The script has exceeded `busy-reply-threshold`, so clients get BUSY.
     is_busy: bool,
     /// The client that runs scripts' node commands, with its generation.
-    pub(super) client: Option<(usize, u32)>,
+    pub client: Option<(usize, u32)>,
 }
 
 impl Engine {
@@ -105,7 +105,7 @@ impl Engine {
     }
 
     /// Runs the next time slice of the long-running script. True if there is such a script.
-    pub(in crate::dispatch) fn go_on_with_script(&mut self) -> bool {
+    pub fn go_on_with_script(&mut self) -> bool {
         self.core.shard_was_busy = self.own_state().is_busy();
         // On every turn: work may have begun to wait between two busy scripts, or come late.
         if self.core.shard_was_busy {
@@ -142,32 +142,32 @@ impl Engine {
     }
 
     /// Whether a script waits for the next turn.
-    pub(in crate::dispatch) fn has_long_script(&self) -> bool {
+    pub fn has_long_script(&self) -> bool {
         self.long_script.running.is_some()
     }
 
     /// Whether a script holds this core's shard and has exceeded `busy-reply-threshold`.
     #[inline]
-    pub(in crate::dispatch) fn shard_is_busy(&self) -> bool {
+    pub fn shard_is_busy(&self) -> bool {
         // The script may have ended, and been answered, since this turn began.
         self.core.shard_was_busy && self.own_state().is_busy()
     }
 
     /// Whether a command of this session gets BUSY instead of waiting for the shard. The primary's commands always wait: nobody
     /// would send them again.
-    pub(in crate::dispatch) fn is_refused_as_busy(&self, session: Session) -> bool {
+    pub fn is_refused_as_busy(&self, session: Session) -> bool {
         self.shard_is_busy() && !session.is_loader
     }
 
     /// The BUSY error for clients that need this core's shard.
     #[cold]
-    pub(in crate::dispatch) fn busy_error(&self) -> Error {
+    pub fn busy_error(&self) -> Error {
         self.core.node.busy_error_of(self.core.id)
     }
 
     /// Ends the operation created by `take_away`: returns the shard, then either answers the client or restarts the script with
     /// all shards.
-    pub(in crate::dispatch) fn end_taken(&mut self, caller: Caller, ticket: Ticket, mut block: Block) {
+    pub fn end_taken(&mut self, caller: Caller, ticket: Ticket, mut block: Block) {
         let restart = self.take_back_script(&mut block);
         let Workplace::Taken(mut shard) = block.place else { return };
         if restart.is_none() {
@@ -184,7 +184,7 @@ impl Engine {
 }
 
 impl Running {
-    pub(super) fn facts(&self, args: Args<'_>, block: &Block) -> ScriptFacts {
+    pub fn facts(&self, args: Args<'_>, block: &Block) -> ScriptFacts {
         ScriptFacts {
             name: self.program.name().to_owned(),
             command: args.to_buf(),

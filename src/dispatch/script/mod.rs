@@ -19,16 +19,6 @@ mod tentative;
 
 pub use long::LongScript;
 
-use super::batch::Item;
-use super::execute::{Counted, Execution};
-use super::gather::Measured;
-use super::keys::{self, KeyHint, Target};
-use super::message::OperationId;
-use super::operations::Caller;
-use super::txn::block::{Block, Workplace};
-use super::txn::effects::Savepoint;
-use super::txn::group::{Member, Members};
-use super::{Engine, gate};
 use crate::acl::{Keys, User};
 use crate::core::Core;
 use crate::core::client::Special;
@@ -39,6 +29,17 @@ use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::{KEYS_AT, Program, Wanted, log_line};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
+use crate::dispatch::Engine;
+use crate::dispatch::mesh::batch::Item;
+use crate::dispatch::mesh::message::OperationId;
+use crate::dispatch::request::execute::{Counted, Execution};
+use crate::dispatch::request::gate;
+use crate::dispatch::request::gather::Measured;
+use crate::dispatch::request::keys::{self, KeyHint, Target};
+use crate::dispatch::txn::block::{Block, Workplace};
+use crate::dispatch::txn::effects::Savepoint;
+use crate::dispatch::txn::group::{Member, Members};
+use crate::dispatch::txn::operations::Caller;
 use crate::exchange::durability::Undurable;
 use kvscript::{Callable, Interpreter, ScriptFlags, Start, Step};
 use kvshard::command::ArgsBuf;
@@ -143,7 +144,7 @@ impl Engine {
     }
 
     /// Runs a script on this core's shard, which is in place with the declared keys. `None`: the reply comes later.
-    pub(super) fn run_script(
+    pub fn run_script(
         &mut self,
         caller: Caller,
         (command, args): (&'static Registered, Args<'_>),
@@ -203,7 +204,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn wanted_script(&mut self, command: &'static Registered, args: Args<'_>) -> Result<Wanted, Error> {
+    pub fn wanted_script(&mut self, command: &'static Registered, args: Args<'_>) -> Result<Wanted, Error> {
         let Run::Script(definition) = command.run else { unreachable!("only commands that run scripts come here") };
         (definition.run)(&mut self.core, args)
     }
@@ -476,7 +477,7 @@ impl Engine {
     }
 
     /// Rolls back the block's script if it could not finish in this operation.
-    pub(in crate::dispatch) fn take_back_script(&mut self, block: &mut Block) -> Option<Restart> {
+    pub fn take_back_script(&mut self, block: &mut Block) -> Option<Restart> {
         let mut running = block.script.take()?;
         // A script that holds all shards restarts only to get new log segments.
         let (flushes, is_long) = (running.program.reach().may_flush || block.has_all_shards(), running.until_nanos.is_none());
@@ -487,7 +488,7 @@ impl Engine {
 
     /// Runs a script again with all shards, and after it the rest of its group. If it has only taken too long for lent keys, it goes
     /// to its shard instead where possible, so that the other shards stay free.
-    pub(in crate::dispatch) fn restart_script(&mut self, caller: Caller, restart: Restart, members: Option<Box<Members>>) {
+    pub fn restart_script(&mut self, caller: Caller, restart: Restart, members: Option<Box<Members>>) {
         let Restart { commands, flushes, is_long } = restart;
         let (Some(mut members), Some(origin)) = (members, caller.origin) else {
             return self.begin_block_on_all(caller, Block { flushes, ..Block::new(commands, false) }, None);
@@ -529,7 +530,7 @@ impl Engine {
     }
 
     /// Resumes the script started by the block's latest command. False: the script is suspended again.
-    pub(super) fn go_on_with_script_in_block(&mut self, caller: Caller, block: &mut Block, id: Option<OperationId>) -> bool {
+    pub fn go_on_with_script_in_block(&mut self, caller: Caller, block: &mut Block, id: Option<OperationId>) -> bool {
         let at = block.next - 1;
         let (command, args) = (block.commands[at].0, std::mem::take(&mut block.commands[at].1));
         let has_ended = self.run_script_in_block(caller, block, (command, args.args()), id);
@@ -555,7 +556,7 @@ impl Engine {
     }
 
     /// Starts or resumes a script as a command of an operation's block. False: the block is suspended, and resumes later.
-    pub(in crate::dispatch) fn run_script_in_block(
+    pub fn run_script_in_block(
         &mut self,
         caller: Caller,
         block: &mut Block,

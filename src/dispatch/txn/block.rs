@@ -4,17 +4,17 @@
 
 use super::effects::BlockLog;
 use super::group::{Member, Members};
+use super::long_value::RunAside;
+use super::operations::Caller;
 use super::whole;
 use crate::core::Core;
 use crate::core::registry::Registered;
 use crate::core::scripts::Wanted;
-use crate::dispatch::aside::RunAside;
-use crate::dispatch::execute::{Execution, on_one};
-use crate::dispatch::gate;
-use crate::dispatch::migrate::OnTheirWay;
-use crate::dispatch::operations::Caller;
+use crate::dispatch::cluster::migrate::OnTheirWay;
+use crate::dispatch::durability::snapshot::OnAllShards;
+use crate::dispatch::request::execute::{Execution, on_one};
+use crate::dispatch::request::gate;
 use crate::dispatch::script::Running;
-use crate::dispatch::snapshot::OnAllShards;
 use crate::exchange::durability::{Segment, Undurable};
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
@@ -30,7 +30,7 @@ pub struct Block {
     /// MULTI/EXEC: replies are framed as one array, and no command blocks.
     pub is_exec: bool,
     pub out: Vec<u8>,
-    /// The reply must wait until the effect of one of the commands is in force: see [`deferred`](crate::dispatch::deferred).
+    /// The reply must wait until the effect of one of the commands is in force: see [`deferred`](crate::dispatch::request::deferred).
     pub is_deferred: bool,
     /// A key that the client watches has changed.
     pub is_watch_broken: bool,
@@ -42,20 +42,20 @@ pub struct Block {
     pub place: Workplace,
     /// The unfinished script started by the block's latest command. `None`: that command has ended, or is not a script. If still
     /// set when the block ends, the script needs more than its workplace has and must restart.
-    pub(in crate::dispatch) script: Option<Box<Running>>,
+    pub script: Option<Box<Running>>,
     /// The script that the only command names, if that was looked up already.
-    pub(in crate::dispatch) wanted: Option<Wanted>,
+    pub wanted: Option<Wanted>,
     /// The other transactions of the block's group, which use the same workplace in turn. `None`: there is no group.
-    pub(in crate::dispatch) members: Option<Box<Members>>,
+    pub members: Option<Box<Members>>,
     /// A command affects the keys of all shards, so the block must be logged in new segments, which load after all existing ones.
     /// Otherwise a FLUSHALL in one segment would wrongly delete, or miss, keys from the other segments.
-    pub(in crate::dispatch) flushes: bool,
+    pub flushes: bool,
     /// The time for all commands of the block, milliseconds since 1970: no key expires amid a transaction or a script. `None`: none has run yet.
-    pub(in crate::dispatch) now: Option<i64>,
+    pub now: Option<i64>,
     /// Keys that were sent to another node, which has not answered yet.
-    pub(in crate::dispatch) moving: Option<OnTheirWay>,
+    pub moving: Option<OnTheirWay>,
     /// The latest command and the workplace, if they are just back from another thread.
-    pub(in crate::dispatch) aside: Option<Box<RunAside>>,
+    pub aside: Option<Box<RunAside>>,
     /// Callback that runs before the commands, once the operation holds all shards.
     pub on_all_shards: Option<OnAllShards>,
     /// Number of the last save during which the returned shards stay claimed; see [`OnAllShards`].
@@ -64,14 +64,14 @@ pub struct Block {
     pub segments: Option<Vec<Segment>>,
     /// Appending begins with these segments.
     pub begins_appending: bool,
-    pub(in crate::dispatch) log: Option<BlockLog>,
+    pub log: Option<BlockLog>,
     /// Token that keeps others from being told of the block's effects before they are on disk.
-    pub(in crate::dispatch) undurable: Option<Undurable>,
+    pub undurable: Option<Undurable>,
     /// With whole shards: keys that the commands filled and that blocked clients wait for, each with its shard, in the order they
     /// were filled.
-    pub(in crate::dispatch) filled: Vec<(usize, DbKey)>,
+    pub filled: Vec<(usize, DbKey)>,
     /// Keyspace events that were taken from the workplace, in their order.
-    pub(in crate::dispatch) events: Vec<Event>,
+    pub events: Vec<Event>,
 }
 
 /// Where a block's commands find their keys.
@@ -119,18 +119,18 @@ impl Block {
     }
 
     /// Makes this the block of the next member of its group. Returns the member's caller.
-    pub(in crate::dispatch) fn load(&mut self, Member { caller, commands, is_exec, script, .. }: Member) -> Caller {
+    pub fn load(&mut self, Member { caller, commands, is_exec, script, .. }: Member) -> Caller {
         (self.commands, self.next, self.is_exec, self.wanted, self.now) = (commands, 0, is_exec, script, None);
         caller
     }
 
     /// Bytes of replies that the block's client is about to get.
-    pub(in crate::dispatch) fn output_len(&self) -> usize {
+    pub(super) fn output_len(&self) -> usize {
         self.out.len() + self.members.as_ref().map_or(0, |members| members.replies.bytes.len() - members.client_began)
     }
 
     /// Moves the keyspace events so far out of the block and its workplace. `own`: the shard of this core.
-    pub(in crate::dispatch) fn take_events(&mut self, own: &mut Option<Box<Shard>>) -> Vec<Event> {
+    pub fn take_events(&mut self, own: &mut Option<Box<Shard>>) -> Vec<Event> {
         if !self.has_all_shards() {
             let mut newest = self.only_shard(own).take_events();
             self.events.append(&mut newest);
@@ -139,14 +139,14 @@ impl Block {
     }
 
     /// Closes the log group that holds a script's effects.
-    pub(in crate::dispatch) fn end_script_group(&mut self) {
+    pub fn end_script_group(&mut self) {
         if !self.is_exec && !matches!(self.place, Workplace::Taken(_)) {
             self.log.iter_mut().for_each(BlockLog::end);
         }
     }
 
     /// Runs one of the commands where the block's keys are. Its reply is appended to `out`, and its effects go to the block's log.
-    pub(in crate::dispatch) fn execute(&mut self, core: &mut Core, run: &Execution<'_>) -> Outcome {
+    pub fn execute(&mut self, core: &mut Core, run: &Execution<'_>) -> Outcome {
         let Block { place, log, events, filled, out, now, .. } = self;
         let outcome = run.run(*now.get_or_insert(core.now), &mut core.counters, out, |request, out| match place {
             Workplace::Own => {
@@ -174,7 +174,7 @@ impl Block {
     }
 
     /// The effects to which a command without keys is added, unless the block runs on the core's own shard or records none.
-    pub(in crate::dispatch) fn open_effects(&mut self) -> Option<&mut Effects> {
+    pub fn open_effects(&mut self) -> Option<&mut Effects> {
         match &mut self.place {
             Workplace::Own => None,
             Workplace::Taken(shard) => Some(&mut shard.effects),
@@ -184,7 +184,7 @@ impl Block {
 
     /// Gives the block's shards the core's settings, which CONFIG SET may have changed amid a transaction. The role and the pause
     /// stay as they were when the transaction was admitted.
-    pub(in crate::dispatch) fn follow_settings(&mut self, newest: &Settings) {
+    pub(super) fn follow_settings(&mut self, newest: &Settings) {
         let shards = match &mut self.place {
             Workplace::Own => return,
             Workplace::Taken(shard) | Workplace::Scratch(shard) => std::slice::from_mut(shard),
@@ -197,7 +197,7 @@ impl Block {
     }
 
     /// The shard in which the block looks for a key. `own`: that of this core.
-    pub(in crate::dispatch) fn shard_of<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>, key: &[u8]) -> &'a mut Shard {
+    pub fn shard_of<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>, key: &[u8]) -> &'a mut Shard {
         match &mut self.place {
             Workplace::Own => own.as_mut().expect("a local block runs with the shard in place"),
             Workplace::Taken(shard) | Workplace::Scratch(shard) => shard,
@@ -209,25 +209,19 @@ impl Block {
     }
 
     /// The shard of a block that does not have all shards.
-    pub(in crate::dispatch) fn only_shard<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>) -> &'a mut Shard {
+    pub fn only_shard<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>) -> &'a mut Shard {
         debug_assert!(!self.has_all_shards());
         self.shard_of(own, b"")
     }
 
-    pub(in crate::dispatch) fn has_all_shards(&self) -> bool {
+    pub fn has_all_shards(&self) -> bool {
         matches!(self.place, Workplace::Shards(_))
     }
 
     /// Like [`Block::execute`], but the effects may be hidden from the log or from replicas (`redis.set_repl`), and the reply is
     /// appended to `out`.
     #[inline(always)]
-    pub(in crate::dispatch) fn execute_hidden(
-        &mut self,
-        core: &mut Core,
-        run: &Execution<'_>,
-        hidden: Hidden,
-        out: &mut Vec<u8>,
-    ) -> Outcome {
+    pub fn execute_hidden(&mut self, core: &mut Core, run: &Execution<'_>, hidden: Hidden, out: &mut Vec<u8>) -> Outcome {
         // Only writes are hidden: the log and replicas must always see the expired keys that a read removes.
         let hides = hidden != Hidden::default() && run.command.flags().has(Flags::WRITE);
         if hides {
@@ -254,7 +248,7 @@ impl Block {
 
     /// Cancels all commands and replies with `error`, if any. Returns the counter index of the command to count as rejected, if
     /// there is one.
-    pub(in crate::dispatch) fn call_off(&mut self, error: Option<&Error>, resp3: bool) -> Option<usize> {
+    pub(super) fn call_off(&mut self, error: Option<&Error>, resp3: bool) -> Option<usize> {
         let commands = std::mem::take(&mut self.commands);
         self.unshown = None;
         self.out.clear();

@@ -10,13 +10,13 @@
 //! the client's own cache may need invalidations.
 
 use super::effects::{BlockLog, LogRecord};
+use super::operations::{Caller, Operation};
 use super::{Release, Returned};
 use crate::config::values::AppendFsync;
 use crate::core::connection::Stall;
 use crate::dispatch::Engine;
-use crate::dispatch::batch::Replies;
-use crate::dispatch::message::{Answer, OperationId, Request};
-use crate::dispatch::operations::{Caller, Operation};
+use crate::dispatch::mesh::batch::Replies;
+use crate::dispatch::mesh::message::{Answer, OperationId, Request};
 use crate::exchange::durability::Undurable;
 use kvshard::shard::Event;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub struct Ending {
     /// With their shards.
     pub releases: Vec<(usize, Release)>,
     pub answered: Answered,
-    /// The replies must wait for the shards' invalidations: see [`invalidate`](crate::dispatch::invalidate).
+    /// The replies must wait for the shards' invalidations: see [`invalidate`](crate::dispatch::notify::invalidate).
     pub awaits_invalidations: bool,
 }
 
@@ -51,7 +51,7 @@ pub struct LastReply {
     pub bytes: Vec<u8>,
     /// The caller was blocked in the command.
     pub was_blocked: bool,
-    /// The reply must wait until a command's effect is in force: see [`deferred`](crate::dispatch::deferred).
+    /// The reply must wait until a command's effect is in force: see [`deferred`](crate::dispatch::request::deferred).
     pub is_deferred: bool,
 }
 
@@ -63,7 +63,7 @@ pub struct Committing {
 }
 
 impl Engine {
-    pub fn commit(&mut self, Ending { log, undurable, events, mut releases, answered, awaits_invalidations }: Ending) {
+    pub(super) fn commit(&mut self, Ending { log, undurable, events, mut releases, answered, awaits_invalidations }: Ending) {
         log.iter().for_each(|log| self.feed_operation(undurable.as_ref(), || log.encoded()));
         let logged = log.and_then(|log| self.logged(log)).map(Arc::new);
         let is_always = self.core.config.appendfsync == AppendFsync::Always;
@@ -104,11 +104,11 @@ impl Engine {
         answered.into_iter().for_each(|answered| self.answer_all(answered));
     }
 
-    pub fn send_release(&mut self, shard: usize, release: Release) {
+    pub(super) fn send_release(&mut self, shard: usize, release: Release) {
         let is_anchored = release.record.as_ref().is_some_and(|record| record.anchor.is_some());
         match self.core.log.hold_position().filter(|_| is_anchored) {
             _ if shard == self.core.id => self.release(release),
-            Some(position) => self.holding.hold_release(position, shard, Box::new(release)),
+            Some(position) => self.durability.holding.hold_release(position, shard, Box::new(release)),
             None => self.mesh.request(shard, Request::Release(Box::new(release))),
         }
     }

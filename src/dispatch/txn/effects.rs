@@ -232,7 +232,7 @@ impl Engine {
     }
 
     /// Appends this shard's part of a transaction to the log, after the shard's earlier effects.
-    pub fn log_record(&mut self, LogRecord { logged, anchor }: &LogRecord) {
+    pub(super) fn log_record(&mut self, LogRecord { logged, anchor }: &LogRecord) {
         self.core.seal();
         let (own, nothing) = (self.core.log.segment(), Effects::default());
         let parts = logged.parts.iter().filter(|(segment, ..)| anchor.is_none() || Some(*segment) == own);
@@ -245,8 +245,8 @@ impl Engine {
 
 #[cfg(test)]
 mod tests {
-    use super::super::commit::Ending;
     use super::*;
+    use crate::dispatch::txn::commit::Ending;
     use crate::exchange::durability::Segment;
     use crate::persistence::segment::testing::groups;
     use crate::simulation::node::lone_engine;

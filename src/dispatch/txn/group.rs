@@ -4,18 +4,20 @@
 //! does not wait. The groups are closed and posted after the turn's input has been read.
 //!
 //! A connection's commands keep their order. While one of its transactions is unanswered, its later commands join a group too, or
-//! wait: see [`route`](crate::dispatch::route).
+//! wait: see [`route`](crate::dispatch::request::route).
 
 use super::block::Block;
+use super::operations::Caller;
 use super::pieces::Pieces;
 use super::split::{self, Command, Split};
 use crate::core::connection::{GroupKind, Joined};
 use crate::core::registry::Registered;
 use crate::core::scripts::Wanted;
-use crate::dispatch::batch::{Pool, Replies};
-use crate::dispatch::message::Answer;
-use crate::dispatch::operations::Caller;
-use crate::dispatch::{Engine, gate, mesh};
+use crate::dispatch::Engine;
+use crate::dispatch::mesh;
+use crate::dispatch::mesh::batch::{Pool, Replies};
+use crate::dispatch::mesh::message::Answer;
+use crate::dispatch::request::gate;
 use kvshard::command::ArgsBuf;
 use std::collections::VecDeque;
 

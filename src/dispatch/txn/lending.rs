@@ -10,16 +10,17 @@ use super::block::{Block, Workplace};
 use super::commit::{Answered, Ending, LastReply};
 use super::effects::BlockLog;
 use super::locks::Ticket;
+use super::operations::{Caller, Operation};
 use super::participant::backoff_nanos;
 use super::{Acquire, Grant, Lent, LogSwitch, Release, Returned, ReturnedEntries, Scope};
 use crate::core::Core;
 use crate::core::connection::{GroupKind, Stall};
 use crate::core::registry::Registered;
-use crate::dispatch::block::new_waiter;
-use crate::dispatch::message::{OperationId, Request};
-use crate::dispatch::operations::{Caller, Operation};
-use crate::dispatch::resume::Standing;
-use crate::dispatch::{Engine, keys};
+use crate::dispatch::Engine;
+use crate::dispatch::mesh::message::{OperationId, Request};
+use crate::dispatch::request::blocking::new_waiter;
+use crate::dispatch::request::keys;
+use crate::dispatch::request::resume::Standing;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{Wait, Waiter, Waiters};
@@ -44,7 +45,7 @@ pub struct Lending {
     /// How often a request for whole shards was refused, and when it is repeated: nanoseconds on the core's clock.
     attempt: u32,
     retry_at_nanos: u64,
-    /// See [`Operations::sequence`](crate::dispatch::operations::Operations::sequence).
+    /// See [`Operations::sequence`](super::operations::Operations::sequence).
     pub sequence: u64,
     pub check_watch: Option<ClientId>,
     pub block: Block,
@@ -167,7 +168,7 @@ impl Engine {
     }
 
     /// Starts an operation for nobody that runs `work` once it holds all shards. For its result see
-    /// [`OnAllShards`](crate::dispatch::snapshot::OnAllShards).
+    /// [`OnAllShards`](crate::dispatch::durability::snapshot::OnAllShards).
     pub fn with_all_shards(&mut self, work: impl FnOnce(&mut Core, &mut [Box<Shard>]) -> Option<u32> + 'static) {
         let mut block = Block::new(Vec::new(), false);
         block.on_all_shards = Some(Box::new(work));
@@ -332,7 +333,9 @@ impl Engine {
             if segments.is_empty() {
                 persistence.aof().begins_anew = false;
                 // Clear the flag now, not at the next check of `logging`: a rewrite may have turned logging on again by then.
-                self.turning_off &= !block.commands.is_empty();
+                if block.commands.is_empty() {
+                    self.durability.has_turned_off();
+                }
             }
             shards.iter_mut().for_each(|shard| shard.effects.enabled = is_feeding || !segments.is_empty());
             block.log.take_if(|_| segments.is_empty() && !is_feeding);
@@ -374,7 +377,7 @@ impl Engine {
     // ---- giving back ----
 
     /// Ends an operation: returns everything that was lent, and answers the clients.
-    pub fn end_lending(&mut self, id: OperationId) {
+    pub(super) fn end_lending(&mut self, id: OperationId) {
         let Some(Operation::Lending(lending)) = self.operations.remove(id) else { return };
         let Lending { caller, needs, tickets, check_watch, mut block, blocked_claim, .. } = *lending;
         if matches!(block.place, Workplace::Taken(_)) {

@@ -1,7 +1,7 @@
 //! Joins the replies of several shards to the reply of one command, as its definition says ([`Merge`]).
 
 use crate::core::registry::{Plan, Registered};
-use crate::dispatch::scan;
+use crate::dispatch::request::scan;
 use kvshard::command::Merge;
 use kvshard::number::parse_i64;
 use kvshard::{Args, Reply, Shard};

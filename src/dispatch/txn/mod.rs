@@ -2,7 +2,7 @@
 //!
 //! The core of the client coordinates a transaction, and each shard that it needs is a participant. The coordinator collects the
 //! transactions of a turn in [groups](group), and posts one message per group to each participant. Posting fixes the order of the
-//! transactions for all shards ([`mesh`](super::mesh)), and each shard's [`locks`] keep that order for each key.
+//! transactions for all shards ([`mesh`](crate::dispatch::mesh)), and each shard's [`locks`] keep that order for each key.
 //!
 //! ```text
 //! pieces: the work goes to the data                     lending: the data comes to the work
@@ -20,16 +20,19 @@ pub mod effects;
 pub mod group;
 pub mod lending;
 pub mod locks;
+pub mod long_value;
 mod merge;
 #[cfg(test)]
 mod model;
+pub mod operations;
 pub mod participant;
+pub mod pause;
 pub mod pieces;
 mod run;
 pub mod split;
 mod whole;
 
-use super::message::OperationId;
+use crate::dispatch::mesh::message::OperationId;
 use crate::exchange::durability::Segment;
 use effects::LogRecord;
 use kvshard::Shard;

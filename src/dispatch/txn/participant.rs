@@ -13,9 +13,10 @@ use super::{Acquire, Grant, Lent, LogSwitch, MovedEntry, Release, Returned, Retu
 use crate::core::registry::{Plan, Registered};
 #[cfg(test)]
 use crate::core::witness::{Event, tell};
-use crate::dispatch::batch::{Item, Replies};
-use crate::dispatch::message::{Answer, Job, OperationId};
-use crate::dispatch::{Engine, keys};
+use crate::dispatch::Engine;
+use crate::dispatch::mesh::batch::{Item, Replies};
+use crate::dispatch::mesh::message::{Answer, Job, OperationId};
+use crate::dispatch::request::keys;
 use crate::exchange::phase::Phase;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::{ClientId, Key, KeyName};
@@ -114,7 +115,7 @@ impl Engine {
     /// A large value that a command may change and that the running save has not encoded yet. The shard would do that in one
     /// step, while all its clients wait.
     #[inline]
-    pub fn unsaved_key_of<'a>(&self, command: &'static Registered, args: Args<'a>) -> Option<&'a [u8]> {
+    pub(super) fn unsaved_key_of<'a>(&self, command: &'static Registered, args: Args<'a>) -> Option<&'a [u8]> {
         let shard = self.core.shard.as_deref().filter(|shard| shard.is_cutting() && !command.flags().has(Flags::READONLY))?;
         match command.spec.only_key_at() {
             Some(at) => args.get(at).filter(|key| shard.owes_large(key)),
@@ -158,7 +159,7 @@ impl Engine {
     }
 
     /// Runs all work whose locks have become free.
-    pub fn grant_locks(&mut self) {
+    pub(super) fn grant_locks(&mut self) {
         if std::mem::replace(&mut self.participant.is_granting, true) {
             return;
         }
@@ -309,7 +310,7 @@ impl Engine {
 
     /// Answers a transaction, whose effects must not become durable before the changes that it has read here. This core's own log
     /// keeps that order by itself.
-    pub fn answer_coordinator(&mut self, operation: OperationId, answer: Answer) {
+    pub(super) fn answer_coordinator(&mut self, operation: OperationId, answer: Answer) {
         match usize::from(operation.core) {
             own if own == self.core.id => self.send_answer(own, answer),
             other => self.answer_when_durable(other, answer),

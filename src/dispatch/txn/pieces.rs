@@ -11,10 +11,10 @@ use crate::commands::persistence::LOADING;
 use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
 use crate::dispatch::Engine;
-use crate::dispatch::batch::{Arena, Reusable, Span};
-use crate::dispatch::execute::{Counted, Execution};
-use crate::dispatch::keys::KeyHint;
-use crate::dispatch::message::{Answer, OperationId};
+use crate::dispatch::mesh::batch::{Arena, Reusable, Span};
+use crate::dispatch::mesh::message::{Answer, OperationId};
+use crate::dispatch::request::execute::{Counted, Execution};
+use crate::dispatch::request::keys::KeyHint;
 use crate::observe::memory::Uncounted;
 use kvshard::command::key_uses;
 use kvshard::keyspace::serve::IsLocked;
@@ -172,7 +172,7 @@ impl Engine {
     }
 
     /// Runs a share whose keys are free, or locked with `ticket`.
-    pub fn run_pieces(&mut self, ticket: Option<Ticket>, mut pieces: Box<Pieces>) {
+    pub(super) fn run_pieces(&mut self, ticket: Option<Ticket>, mut pieces: Box<Pieces>) {
         if self.special.memory_limited && pieces.list.iter().any(|piece| piece.command.flags().has(Flags::DENYOOM)) {
             // The coordinator has admitted the pieces, so they run whatever comes of this.
             let _room = self.make_room();
@@ -287,14 +287,14 @@ impl Engine {
     }
 
     /// Returns a share of which nothing runs.
-    pub fn refuse_pieces(&mut self, mut pieces: Box<Pieces>, error: Error) {
+    pub(super) fn refuse_pieces(&mut self, mut pieces: Box<Pieces>, error: Error) {
         pieces.list.iter_mut().for_each(|piece| piece.done.is_refused = true);
         pieces.refusal = Some(error);
         self.send_answer(usize::from(pieces.terms.operation.core), Answer::Pieces(pieces));
     }
 
     /// Returns a barrier that has waited for too long.
-    pub fn withdraw_pieces(&mut self, mut pieces: Box<Pieces>) {
+    pub(super) fn withdraw_pieces(&mut self, mut pieces: Box<Pieces>) {
         pieces.is_withdrawn = true;
         self.send_answer(usize::from(pieces.terms.operation.core), Answer::Pieces(pieces));
     }

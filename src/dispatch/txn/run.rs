@@ -2,16 +2,16 @@
 
 use super::block::Block;
 use super::effects::BlockLog;
+use super::operations::Caller;
 use crate::core::connection::GroupKind;
 use crate::core::registry::{Registered, Run};
 #[cfg(test)]
 use crate::core::witness::{Event, TurnGuard, tell};
 use crate::dispatch::Engine;
-use crate::dispatch::execute::{Counted, Execution};
-use crate::dispatch::input::TURN_NANOS_MAX;
-use crate::dispatch::message::OperationId;
-use crate::dispatch::operations::Caller;
-use crate::dispatch::resume::Standing;
+use crate::dispatch::mesh::message::OperationId;
+use crate::dispatch::request::execute::{Counted, Execution};
+use crate::dispatch::request::input::TURN_NANOS_MAX;
+use crate::dispatch::request::resume::Standing;
 use kvshard::{Args, Outcome, Reply};
 
 /// How far an operation has come.
@@ -26,7 +26,7 @@ enum Progress {
 
 impl Engine {
     /// Lets the block of an operation that has just got its keys run, or gives it the reply of one that does not.
-    pub fn admit_block(&mut self, id: OperationId, standing: Standing) {
+    pub(super) fn admit_block(&mut self, id: OperationId, standing: Standing) {
         let lending = self.operations.lending(id).expect("called for a live operation");
         #[cfg(test)]
         if let Some(client) = lending.check_watch {
@@ -44,7 +44,7 @@ impl Engine {
     }
 
     /// Cancels a block's commands unless `standing` lets them run.
-    pub fn call_off(&mut self, caller: Caller, block: &mut Block, standing: Standing) {
+    pub(super) fn call_off(&mut self, caller: Caller, block: &mut Block, standing: Standing) {
         let error = match standing {
             Standing::Run | Standing::Paused => return,
             Standing::Void => None,
@@ -211,7 +211,7 @@ impl Engine {
         self.account_in_block(caller, &run, &outcome);
     }
 
-    pub fn account_in_block(&mut self, caller: Caller, run: &Execution<'_>, outcome: &Outcome) {
+    pub(super) fn account_in_block(&mut self, caller: Caller, run: &Execution<'_>, outcome: &Outcome) {
         if let Some(entry) = self.account(run, outcome) {
             let alive = self.is_alive(caller);
             self.keep_slow(*entry, alive.then_some(caller.index));

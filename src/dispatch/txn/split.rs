@@ -7,6 +7,7 @@ use super::commit::{Answered, Ending as Commit};
 use super::effects::BlockLog;
 use super::group::{Member, Members};
 use super::merge::{self, Part};
+use super::operations::{Caller, Operation};
 use super::pieces::{Done, Piece, Pieces, Terms};
 use super::{Release, Returned};
 use crate::core::connection::GroupKind;
@@ -14,11 +15,11 @@ use crate::core::counters::Ending;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
-use crate::dispatch::batch::{News, Origin, Pool, Replies, Reusable};
-use crate::dispatch::keys::{self, KeyHint, Target};
-use crate::dispatch::message::{OperationId, Request};
-use crate::dispatch::operations::{Caller, Operation};
-use crate::dispatch::{Engine, gate};
+use crate::dispatch::Engine;
+use crate::dispatch::mesh::batch::{News, Origin, Pool, Replies, Reusable};
+use crate::dispatch::mesh::message::{OperationId, Request};
+use crate::dispatch::request::gate;
+use crate::dispatch::request::keys::{self, KeyHint, Target};
 use crate::observe::clock::wall_ms;
 use kvshard::command::{ArgsBuf, KeyUse, Merge};
 use kvshard::effects::Effect;
@@ -266,7 +267,7 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
 
 impl Engine {
     /// Sends the shares of a group to their shards.
-    pub fn post_split(&mut self, mut split: Box<Split>) {
+    pub(super) fn post_split(&mut self, mut split: Box<Split>) {
         let operation = self.operations.next_id(self.core.id);
         split.terms = Terms { operation, now: wall_ms(), replica_read_only: self.core.config.replica_read_only, ..split.terms };
         #[cfg(test)]

@@ -6,8 +6,8 @@
 use super::effects::BlockLog;
 use super::merge::{self, Part};
 use crate::core::registry::{Plan, Registered};
-use crate::dispatch::execute::on_one;
-use crate::dispatch::keys::{self, Target};
+use crate::dispatch::request::execute::on_one;
+use crate::dispatch::request::keys::{self, Target};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Outcome, Reply, Request, Shard};
 use std::ops::Range;

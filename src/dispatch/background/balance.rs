@@ -1,0 +1,154 @@
+//! Which core serves which connections.
+//!
+//! One core serves a few connections best: the next request is ready when it has answered the last, whereas two cores would each
+//! sleep and be woken for every request. So cores are filled one after the other, and an overloaded core hands half of its busy
+//! connections to a lightly loaded one.
+//!
+//! A connection moves only while it has nothing in flight and no gathering (a query to several cores) is running: each core
+//! reports its own connections, so one that moved meanwhile would be missed or counted twice.
+
+use crate::core::connection::{Connection, Stall};
+use crate::dispatch::Engine;
+use crate::dispatch::mesh::message::Request;
+use crate::observe::clock::thread_cpu_nanos;
+use std::sync::atomic::Ordering;
+
+/// Load in percent from which a core gives connections away, and (`TAKES_PERCENT`) below which it accepts them.
+pub const FULL_PERCENT: u64 = 90;
+const TAKES_PERCENT: u64 = 50;
+/// Minimum interval over which load is measured.
+const MEASURED_NANOS: u64 = 50_000_000;
+/// Maximum number of connections given away at once.
+const GIVEN_MAX: usize = 256;
+
+/// Up to this difference subscribers stay on one core, where a message reaches them without passing through another.
+const SUBSCRIPTIONS_APART: usize = if cfg!(test) { 1 } else { 64 };
+
+/// A core's load measurements since `began`.
+#[derive(Default)]
+pub struct Load {
+    began: u64,
+    cpu_at_begin: u64,
+    /// Time that the core has slept, nanoseconds.
+    pub slept: u64,
+}
+
+impl Engine {
+    /// The core for a new connection.
+    pub fn core_for_new(&self) -> usize {
+        let cores = || self.core.node.per_core.iter().enumerate();
+        let has_time = |load: u64| load < TAKES_PERCENT && !self.core.config.spread_connections;
+        let first = cores().find(|(_, core)| has_time(core.load_percent.load(Ordering::Relaxed)));
+        let fewest = || cores().min_by_key(|(_, core)| core.connections.load(Ordering::Relaxed));
+        first.or_else(fewest).map_or(0, |(core, _)| core)
+    }
+
+    /// Publishes this core's load, and gives connections away if it is too high.
+    pub fn balance(&mut self) {
+        let now = self.clock.nanos();
+        let passed = now - self.background.load.began;
+        if self.core.node.cores == 1 || passed < MEASURED_NANOS {
+            return;
+        }
+        let cpu = thread_cpu_nanos();
+        // Load is CPU time over CPU time plus sleep: time during which other threads had the CPU does not count.
+        let worked = cpu - self.background.load.cpu_at_begin;
+        let percent = worked * 100 / (worked + self.background.load.slept).max(1);
+        self.background.load = Load { began: now, cpu_at_begin: cpu, slept: 0 };
+        self.core.node.per_core[self.core.id].load_percent.store(percent, Ordering::Relaxed);
+        if percent >= FULL_PERCENT {
+            self.give_connections_away(passed);
+        }
+    }
+
+    /// Gives half of the busy connections to the core with the least to do.
+    #[cold]
+    fn give_connections_away(&mut self, passed_nanos: u64) {
+        let others = self.core.node.per_core.iter().enumerate().filter(|&(core, _)| core != self.core.id);
+        let loads = others.map(|(core, figures)| (figures.load_percent.load(Ordering::Relaxed), core));
+        let Some((_, to)) = loads.min().filter(|&(load, _)| load < TAKES_PERCENT) else { return };
+        let busy_since = self.core.now - (passed_nanos / 1_000_000) as i64;
+        let stalled = &self.stalled;
+        let may_stall = |index, stall| stall == Stall::None || stalled.waits_for_turn(index);
+        let connections =
+            self.core.connections.iter_mut().filter(|(_, connection)| connection.link.last_interaction_ms >= busy_since);
+        let busy = connections.filter(|&(index, ref connection)| connection.may_move() && may_stall(index, connection.stall));
+        // The first connection stays, so a core never gives away its only busy connection.
+        for (index, connection) in busy.skip(1).step_by(2).take(GIVEN_MAX) {
+            connection.stall = Stall::Moving(to);
+            self.core.to_hush.push(index);
+            self.core.to_move.push(index);
+        }
+    }
+
+    /// Sends a connection that is about to subscribe to the core with the fewest subscriptions, if this one has many more. A
+    /// subscriber cannot move later, as it might miss a message. True: it is to run its command there.
+    pub fn moves_to_subscribe(&mut self, index: usize) -> bool {
+        let (cores, connection) = (&self.core.node.per_core, &mut self.core.connections[index]);
+        let of = |core: usize| cores[core].subscriptions.load(Ordering::Relaxed);
+        let may_move =
+            of(self.core.id) >= SUBSCRIPTIONS_APART && connection.may_move() && !connection.link.has_moved_to_subscribe;
+        let fewest = may_move.then(|| (0..cores.len()).min_by_key(|core| of(*core))).flatten();
+        let Some(to) = fewest.filter(|to| of(*to) + SUBSCRIPTIONS_APART <= of(self.core.id)) else { return false };
+        (connection.stall, connection.link.has_moved_to_subscribe) = (Stall::Moving(to), true);
+        self.core.to_hush.push(index);
+        self.core.to_move.push(index);
+        true
+    }
+
+    /// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.
+    #[cold]
+    pub fn move_connections(&mut self) {
+        for index in std::mem::take(&mut self.core.to_move) {
+            let Some(connection) = self.core.connections.get_mut(index) else { continue };
+            let Stall::Moving(to) = connection.stall else { continue };
+            let is_asked = self.core.node.gatherings.load(Ordering::SeqCst) > 0;
+            // Do not wait for a send in flight: the client may not read again until it has sent all its requests.
+            if connection.link.sending > 0 || !connection.may_move() || is_asked {
+                self.stay(index);
+            } else if connection.link.receiving || connection.link.pending_output() > 0 || !connection.link.reorder.is_empty() {
+                self.core.to_move.push(index);
+            } else {
+                self.move_away(index, to);
+            }
+        }
+    }
+
+    fn stay(&mut self, index: usize) {
+        self.core.connections[index].stall = Stall::None;
+        self.core.to_resume.push(index);
+        self.core.to_receive.push(index);
+    }
+
+    fn move_away(&mut self, index: usize, to: usize) {
+        let node = self.core.node.clone();
+        // Pairs with the start of a gathering: either this core sees the gathering, or the core that runs its job sees the
+        // connection in transit.
+        node.per_core[to].arriving.fetch_add(1, Ordering::SeqCst);
+        if node.gatherings.load(Ordering::SeqCst) > 0 {
+            self.stay(index);
+            return self.mesh.request(to, Request::Arrive(None));
+        }
+        let connection = self.core.connections.remove(index);
+        self.core.by_client.remove(&connection.client.id());
+        self.stalled.forget(index);
+        node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
+        node.per_core[self.core.id].connections.fetch_sub(1, Ordering::Relaxed);
+        self.mesh.request(to, Request::Arrive(Some(Box::new(connection))));
+    }
+
+    /// Takes over a connection from another core; `None` if the move was cancelled.
+    pub fn arrive(&mut self, connection: Option<Box<Connection>>) {
+        if let Some(mut connection) = connection {
+            self.next_generation = self.next_generation.wrapping_add(1);
+            (connection.generation, connection.link.active_in) = (self.next_generation, 0);
+            let id = connection.client.id();
+            let index = self.core.connections.insert(*connection);
+            self.core.by_client.insert(id, index);
+            self.stay(index);
+        }
+        if self.core.node.per_core[self.core.id].arriving.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.run_jobs_after_arrivals();
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The steps of MIGRATE within its operation: the keys are locked, sent to the target node, and deleted once the target has them.
+
+use crate::core::command::{Action, Gather};
+use crate::core::session::Session;
+use crate::dispatch::Engine;
+use crate::dispatch::background::offload::Completion;
+use crate::dispatch::request::execute::{Counted, Execution};
+use crate::dispatch::txn::block::Block;
+use crate::exchange::peers::{Moved, MovedKeys, ToPeers, Transfer};
+use crossbeam_channel::{Receiver, bounded};
+use kvshard::Reply;
+use kvshard::command::ArgsBuf;
+use kvshard::effects::Hidden;
+use kvshard::family::generic::DEL;
+use kvshard::keyspace::{NewValue, OwnedEntry, Value};
+use kvshard::settings::Replica;
+use kvshard::shard::READ_ONLY;
+
+/// Keys in transit to another node. Meanwhile they are absent from the shards that the operation works on.
+pub struct OnTheirWay {
+    /// The keys are also kept on this node (COPY).
+    copies: bool,
+    /// The session in which MIGRATE was called. A script may have another database than its client.
+    session: Session,
+    /// Where the deletion is not to be recorded (`redis.set_repl`).
+    hidden: Hidden,
+    outcome: Receiver<Moved>,
+}
+
+/// Total [`Value::encoding_weight`] (about a millisecond of work) from which values are encoded off this core, so that its other
+/// clients do not wait.
+const WEIGHT_MAX: usize = 4000;
+
+impl Engine {
+    /// Takes MIGRATE's keys out of a block's workplace, and returns the job that sends them; the block must wait for that job.
+    /// If none of the keys exists, replies at once.
+    pub fn take_keys(
+        &mut self,
+        block: &mut Block,
+        wanted: MovedKeys,
+        session: Session,
+        hidden: Hidden,
+        r: &mut Reply<'_>,
+    ) -> Action {
+        let (now, db) = (*block.now.get_or_insert(self.core.now), session.db as usize);
+        // The shards may have a new role before this core's gate has it.
+        if block.shard_of(&mut self.core.shard, b"").settings.replica == Replica::ReadOnly && !session.is_loader {
+            r.error(&READ_ONLY);
+            return Action::Done;
+        }
+        let mut entries = Vec::with_capacity(wanted.keys.args().len());
+        for key in wanted.keys.args().iter() {
+            let shard = block.shard_of(&mut self.core.shard, key);
+            match shard.dbs[db].take(&shard.hasher.key(key)) {
+                Some(entry) if shard.is_expired(entry.expiry(), now) => shard.install(db, entry),
+                living => entries.extend(living),
+            }
+        }
+        if entries.is_empty() {
+            r.simple("NOKEY");
+            return Action::Done;
+        }
+        let (told, outcome) = bounded(1);
+        let MovedKeys { to, db, auth, timeout_ms, copies, replaces, .. } = wanted;
+        let restore: &[u8] = if self.core.slots.is_some() { b"RESTORE-ASKING" } else { b"RESTORE" };
+        let transfer = Transfer { to, db, auth, entries, commands: None, restore, replaces, timeout_ms, outcome: told };
+        block.moving = Some(OnTheirWay { copies, session, hidden, outcome });
+        Action::Gather(Gather::of_transfer(transfer))
+    }
+
+    /// Encodes the keys of a transfer, on the worker if they are large, and has the peers executor send them.
+    pub fn transfer(&mut self, mut transfer: Box<Transfer>, operation: (u32, u32)) {
+        let (now, core) = (self.core.now, self.core.id);
+        let values = || transfer.entries.iter().map(OwnedEntry::value);
+        if !values().any(|value| value.outweighs(WEIGHT_MAX)) && values().map(Value::encoding_weight).sum::<usize>() < WEIGHT_MAX
+        {
+            transfer.encode(now);
+            return self.core.tell_peers(ToPeers::Migrate { transfer, core, operation });
+        }
+        self.offload(move || {
+            transfer.encode(now);
+            Completion::Transfer(operation, transfer)
+        });
+    }
+
+    /// Completes MIGRATE after the target has answered or the transfer has failed.
+    pub fn keys_have_moved(&mut self, block: &mut Block, moving: OnTheirWay) {
+        let OnTheirWay { copies, session, hidden, outcome } = moving;
+        let Moved { entries, has_it, error } = outcome.try_recv().expect("the block goes on when the outcome is there");
+        let mut words = Vec::with_capacity(1 + entries.len());
+        words.push(&b"DEL"[..]);
+        words.extend(entries.iter().zip(&has_it).filter(|(_, has_it)| **has_it).map(|(entry, _)| entry.key()));
+        let args = ArgsBuf::from_slices(&words);
+        for (at, mut entry) in entries.into_iter().enumerate() {
+            let is_deleted = !copies && has_it.get(at) == Some(&true);
+            if is_deleted && matches!(entry.value(), Value::Long(_)) && entry.value().outweighs(WEIGHT_MAX) {
+                // A shard cannot free a string in slices, so it gets a short one to delete.
+                let short = OwnedEntry::new(entry.key(), NewValue::Integer(0), entry.expiry());
+                self.core.node.worker.discard(std::mem::replace(&mut entry, short));
+            }
+            block.shard_of(&mut self.core.shard, entry.key()).install(session.db as usize, entry);
+        }
+        let end = block.out.len();
+        if !copies && args.args().len() > 1 {
+            let command = self.core.node.registry.defined_by(&DEL.spec).expect("DEL is a command of every node with data");
+            let args = args.args();
+            self.last_stamp = self.clock.nanos();
+            let run = Execution {
+                command,
+                args,
+                session,
+                may_block: false,
+                key: None,
+                reply_max: usize::MAX,
+                counted: Counted::Elsewhere,
+            };
+            let outcome = block.execute_hidden(&mut self.core, &run, hidden, &mut Vec::new());
+            let _not_slow = self.account(&run, &outcome);
+        }
+        let mut reply = Reply::new(&mut block.out, session.resp3);
+        match error {
+            None => reply.ok(),
+            Some(error) => reply.error_text(&error),
+        }
+        self.core.counters.replied(&block.out[end..]);
+    }
+}

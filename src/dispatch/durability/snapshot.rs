@@ -1,0 +1,287 @@
+//! Snapshots as the cores see them: one instant for all shards, then each shard's records in pieces to the coordinator.
+//!
+//! The cut is made like FLUSHALL, by an operation to which every core lends its shard, so no operation is half done at that
+//! instant. Afterwards each core writes its own shard's records, one slice per turn, while it serves clients. When the
+//! coordinator accepts no more pieces, writing pauses but clients continue, unless they change so much that the buffered records
+//! would grow without bound.
+//!
+//! The cut of the last save before shutdown returns the shards to their cores but keeps them claimed: later changes would not be
+//! in the file, so none may be acknowledged.
+
+use crate::core::Core;
+use crate::core::command::Reloading;
+use crate::dispatch::Engine;
+use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX, Snapshot};
+use crate::exchange::peers::ToPeers;
+use crate::exchange::persistence::{Piece, Saving};
+use crate::exchange::phase::Phase;
+use crate::observe::{log, memory};
+use crossbeam_channel::{bounded, unbounded};
+use kvshard::Shard;
+use kvshard::codec::rdb::{Compression, RDB_VERSION};
+use kvshard::keyspace::cut::CutForm;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Entries of the shard's cut written per turn, and bytes of records per piece.
+const SLICE_ENTRIES: usize = 256;
+const PIECE_BYTES: usize = 64 << 10;
+/// See [`CutForm::slice_weight`]: about 0.2 ms of work.
+const SLICE_WEIGHT: usize = 1024;
+/// Records buffered in all shards together may take 1/`WAITING_PART` of the memory in use. Their buffers may be twice as large,
+/// and records queued or being written come on top; the total must stay well below a tenth. Each shard may buffer at least
+/// `WAITING_BYTES_MIN`.
+const WAITING_PART: usize = 64;
+const WAITING_BYTES_MIN: usize = 256 << 10;
+/// Polling interval while the coordinator's queue is full.
+const COORDINATOR_LOOK: Duration = Duration::from_millis(1);
+
+#[cfg(test)]
+thread_local! {
+    /// Lets the small values of a simulated node count as large.
+    pub static SIMULATED_SLICE_WEIGHT: std::cell::Cell<Option<usize>> = const { std::cell::Cell::new(None) };
+}
+
+/// This core's part of the snapshot under way.
+#[derive(Default)]
+pub struct CutStream {
+    /// The coordinator's queue is full.
+    waits: bool,
+    /// The shard has buffered so many records that writes must wait; counted in `full_shards`.
+    is_full: bool,
+    /// This core has asked for the primary's stream to be paused for a save.
+    holds_stream: bool,
+    /// The next step of a DEBUG RELOAD or DEBUG LOADAOF that waits for that pause.
+    reload: Option<Reloading>,
+    /// There is more to write, but not before this moment of the core's clock, nanoseconds.
+    rests_until: Option<u64>,
+}
+
+/// A callback that runs once, while one core holds all shards. If it returns a number, the shards stay claimed during that [last
+/// save](crate::exchange::phase::Phase::LastSave).
+pub type OnAllShards = Box<dyn FnOnce(&mut Core, &mut [Box<Shard>]) -> Option<u32>>;
+
+impl Engine {
+    /// Starts the saves requested on this core, once all shards have finished the previous cut.
+    pub fn begin_saves(&mut self) {
+        if !self.has_saves_to_begin()
+            || self.core.node.persistence.cutting_shards.load(Ordering::Acquire) > 0
+            || !self.is_stream_held()
+        {
+            return;
+        }
+        if let Some(reload) = self.durability.snapshot.reload.take() {
+            // The node is loading, so the next part of the stream waits without the hold.
+            self.core.node.replication.release_stream();
+            return self.when_paused(reload);
+        }
+        if std::mem::take(&mut self.core.to_rewrite) {
+            self.begin_rewrite("background rewrite");
+        }
+        std::mem::take(&mut self.core.to_save).into_iter().for_each(|saving| self.begin_cut(saving));
+    }
+
+    /// Calls `reload` once no command runs any more. On a replica that includes the rest of the part of the stream in progress.
+    pub fn begin_reload(&mut self, reload: Reloading) {
+        self.durability.snapshot.reload = Some(reload);
+        self.begin_saves();
+    }
+
+    /// Starts the operation that makes a save's cut. On a replica the primary's stream is already paused, and the cut resumes it.
+    pub(super) fn begin_cut(&mut self, saving: Saving) {
+        self.with_all_shards(move |core, shards| cut(core, shards, saving));
+    }
+
+    /// On a replica, requests a pause of the primary's stream, and returns whether it has stopped at a known offset until the
+    /// cut. Always true on a primary.
+    fn is_stream_held(&mut self) -> bool {
+        let replication = &self.core.node.replication;
+        if !self.durability.snapshot.holds_stream {
+            if !replication.is_replica() {
+                return true;
+            }
+            self.durability.snapshot.holds_stream = true;
+            replication.is_stream_held.store(false, Ordering::Relaxed);
+            replication.stream_holds.fetch_add(1, Ordering::Release);
+            self.mesh.ring_all();
+        }
+        let is_held = replication.is_stream_held.load(Ordering::Acquire);
+        self.durability.snapshot.holds_stream &= !is_held;
+        is_held
+    }
+
+    fn has_saves_to_begin(&self) -> bool {
+        self.core.to_rewrite || !self.core.to_save.is_empty() || self.durability.snapshot.reload.is_some()
+    }
+
+    #[inline]
+    pub fn is_cutting(&self) -> bool {
+        self.core.shard.as_ref().is_some_and(|shard| shard.is_cutting())
+    }
+
+    /// Writes a slice of this shard's cut, if one is in progress and a slice is due; true if there is more to do at once. The
+    /// core then pauses the cut for as long as the slice took, for the sake of its clients and other users of its CPU: a save
+    /// that used the whole CPU would finish sooner, but clients would wait milliseconds to be scheduled.
+    pub fn continue_snapshot(&mut self) -> bool {
+        if !self.is_cutting() {
+            self.durability.snapshot.rests_until = None;
+            self.watch_waiting_records();
+            return false;
+        }
+        let began = self.clock.nanos();
+        if self.durability.snapshot.rests_until.is_some_and(|until| began < until) && !self.durability.snapshot.is_full {
+            return false;
+        }
+        let more = self.write_slice();
+        let ended = self.clock.nanos();
+        self.durability.snapshot.rests_until = more.then_some(ended + (ended - began));
+        self.watch_waiting_records();
+        more && self.durability.snapshot.is_full
+    }
+
+    /// The longest that the core may sleep before its cut needs attention, if there is a limit.
+    pub fn snapshot_rest(&self) -> Option<Duration> {
+        if self.durability.snapshot.waits || self.has_saves_to_begin() {
+            return Some(COORDINATOR_LOOK);
+        }
+        self.durability.snapshot.rests_until.map(|until| Duration::from_nanos(until.saturating_sub(self.clock.nanos())))
+    }
+
+    fn write_slice(&mut self) -> bool {
+        let stream = &mut self.durability.snapshot;
+        stream.waits = false;
+        let Some(shard) = self.core.shard.as_mut().filter(|shard| shard.is_cutting()) else { return false };
+        let persistence = &self.core.node.persistence;
+        let Some(to_coordinator) = persistence.rdb().pieces.clone() else {
+            // The coordinator has stopped receiving: abandon the rest of the cut.
+            shard.give_up_cut();
+            let ended = shard.continue_cut(SLICE_ENTRIES, PIECE_BYTES, &mut Vec::new()).ended;
+            persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
+            return !ended;
+        };
+        if persistence.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX {
+            stream.waits = true;
+            return false;
+        }
+        let mut records = Vec::new();
+        let step = shard.continue_cut(SLICE_ENTRIES, PIECE_BYTES, &mut records);
+        let (ended, piece) = (step.ended, Piece { records, step });
+        persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
+        persistence.queued_bytes.fetch_add(piece.bytes(), Ordering::Relaxed);
+        // If the save has just been aborted, the next slice will notice.
+        let _gone = to_coordinator.send(piece);
+        !ended
+    }
+
+    /// When writers outpace the coordinator, the records of the keys that they change pile up in the shard. Above a limit the
+    /// node's writes pause until half of it is free again; reads continue. Writes already in flight may still exceed the limit.
+    #[inline]
+    pub fn watch_waiting_records(&mut self) {
+        let Some(shard) = self.core.shard.as_ref().filter(|shard| shard.is_cutting() || self.durability.snapshot.is_full) else {
+            return;
+        };
+        let persistence = &self.core.node.persistence;
+        let most = persistence.waiting_bytes_max.load(Ordering::Relaxed);
+        let is_full = shard.cut_waiting_bytes() > if self.durability.snapshot.is_full { most / 2 } else { most };
+        if is_full == self.durability.snapshot.is_full {
+            return;
+        }
+        self.durability.snapshot.is_full = is_full;
+        if is_full {
+            persistence.full_shards.fetch_add(1, Ordering::Relaxed);
+        } else {
+            persistence.full_shards.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.look_at_node();
+    }
+
+    /// Logs a warning, once per value form, if replicas or the append-only file have received commands that Redis 7.0 does not
+    /// know. Replicas do not report their versions.
+    pub fn tell_of_newer_forms(&mut self) {
+        let Some(shard) = &mut self.core.shard else { return };
+        for (number, db) in shard.dbs.iter_mut().enumerate() {
+            if let Some((form, key)) = db.first_newer.take().filter(|_| shard.effects.enabled)
+                && !self.core.node.persistence.told_forms[form as usize].swap(true, Ordering::Relaxed)
+            {
+                let why = form.describe(number, &key);
+                log::warning(&format!("Older servers cannot follow this node, or load its append-only file: {why}."));
+            }
+        }
+    }
+
+    /// Called after a command on this core has flushed the whole data set.
+    #[cold]
+    pub fn flushed_all(&mut self) {
+        if self.core.loading {
+            return;
+        }
+        self.core.node.persistence.flushed_all(!self.core.config.save.is_empty());
+    }
+}
+
+/// Makes the cut: every shard starts its snapshot, and the coordinator is told what to expect.
+pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
+    let persistence = &core.node.persistence;
+    let compression = if core.config.rdbcompression { Compression::Lzf } else { Compression::None };
+    let form = CutForm { compression, policy: shards[0].settings.maxmemory_policy, now: core.now, slice_weight: SLICE_WEIGHT };
+    #[cfg(test)]
+    let form = CutForm { slice_weight: SIMULATED_SLICE_WEIGHT.get().unwrap_or(SLICE_WEIGHT), ..form };
+    let mut databases = vec![(0, 0); shards[0].dbs.len()];
+    let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
+    let cores = if without_data { 0 } else { shards.len() };
+    let format = file_version(&shards[..cores]);
+    for shard in &mut shards[..cores] {
+        for (sum, db) in databases.iter_mut().zip(&shard.dbs) {
+            *sum = (sum.0 + db.len() as u64, sum.1 + db.volatile() as u64);
+        }
+        shard.begin_cut(form);
+    }
+    let (sender, pieces) = unbounded();
+    let most = (memory::used() as usize / WAITING_PART / shards.len()).max(WAITING_BYTES_MIN);
+    persistence.waiting_bytes_max.store(most, Ordering::Relaxed);
+    persistence.queued_bytes.store(0, Ordering::Relaxed);
+    persistence.cutting_shards.store(cores, Ordering::Release);
+    {
+        let mut rdb = persistence.rdb();
+        rdb.pieces = Some(sender);
+        if let Some(running) = &mut rdb.running {
+            running.keys = databases.iter().map(|(keys, _)| keys).sum();
+        }
+    }
+    // A cut that was begun on a primary has not paused the stream, and the node may have become a replica since. Without an offset
+    // a file needs a full synchronization after a restart, and a snapshot for replicas is made again.
+    let is_within_part = core.node.replication.is_within_part.load(Ordering::Acquire);
+    let standing = ((core.is_feeding() || core.node.replication.is_replica()) && !is_within_part).then(|| {
+        let (standing, at) = bounded(1);
+        let for_replicas = matches!(saving, Saving::Replicas { .. });
+        core.node.replication.tell(ToPeers::Cut { for_replicas, standing });
+        at
+    });
+    // Resume the primary's stream if it was paused for this cut.
+    core.node.replication.release_stream();
+    // Use an absolute path: the working directory may change before the file is complete.
+    let path = core.config.dir.resolve(core.config.dbfilename.path());
+    let changes = core.node.changes();
+    let key_delay_us = core.config.rdb_key_save_delay;
+    let without_functions = matches!(saving, Saving::Replicas { contents, .. } if contents.without_functions);
+    let functions = if without_functions { Arc::default() } else { core.node.functions.get() };
+    let snapshot =
+        Snapshot { saving, path, compression, functions, key_delay_us, pieces, cores, databases, format, changes, standing };
+    // If the coordinator is gone, the node is shutting down; the cores will find the queue disconnected.
+    let _gone = core.node.to_coordinator.send(Order::Snapshot(Box::new(snapshot)));
+    match persistence.phase() {
+        Phase::LastSave(number) if matches!(saving, Saving::Shutdown) => Some(number),
+        _ => None,
+    }
+}
+
+/// The oldest RDB version that supports the forms of all values. Logs the reason if it is newer than Redis 7.0's.
+fn file_version(shards: &[Box<Shard>]) -> u16 {
+    let dbs = shards.iter().flat_map(|shard| shard.dbs.iter().enumerate());
+    let Some(((form, key), db)) = dbs.filter_map(|(number, db)| Some((db.newest_form()?, number))).max() else {
+        return RDB_VERSION;
+    };
+    log::notice(&format!("Older servers cannot load this snapshot: {}.", form.describe(db, key)));
+    form.file_version()
+}

@@ -1,0 +1,235 @@
+//! Commands on their way to another core's shard, and their replies on the way back.
+
+use crate::core::registry::Registered;
+use crate::core::reorder::Place;
+use crate::core::session::Session;
+use crate::core::tracking::Invalidation;
+use crate::dispatch::request::keys::KeyHint;
+use crate::observe::memory::Uncounted;
+use crate::observe::slowlog::SlowEntry;
+use bytes::Bytes;
+use kvshard::Args;
+use kvshard::command::ArgsBuf;
+use kvshard::keyspace::waiters::{Wait, Waiter};
+use std::sync::Arc;
+
+/// The destination of a reply: a connection of core `core`, and the position in its reply order.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    pub core: u16,
+    pub index: u32,
+    pub generation: u32,
+    pub place: Place,
+}
+
+/// The arguments of many commands in two allocations.
+#[derive(Default)]
+pub struct Arena {
+    bytes: Vec<u8>,
+    ranges: Vec<(u32, u32)>,
+    /// The commands that have stayed in their own buffers, and the bytes of those.
+    long: Vec<ArgsBuf>,
+    long_bytes: usize,
+}
+
+/// One command's place in an [`Arena`]. Without ranges, `base` is its position among the long commands.
+#[derive(Clone, Copy, Default)]
+pub struct Span {
+    base: usize,
+    ranges: (u32, u32),
+}
+
+impl Arena {
+    /// Begins a command without arguments.
+    #[inline]
+    fn begin(&self) -> Span {
+        Span { base: self.bytes.len(), ranges: (self.ranges.len() as u32, self.ranges.len() as u32) }
+    }
+
+    /// Adds an argument to the latest command.
+    #[inline]
+    pub fn extend(&mut self, span: &mut Span, arg: &[u8]) {
+        // A command is shorter than 4 GiB (`REQUEST_BYTES_MAX`); the arena need not be.
+        let start = (self.bytes.len() - span.base) as u32;
+        self.bytes.extend_from_slice(arg);
+        self.ranges.push((start, (self.bytes.len() - span.base) as u32));
+        span.ranges.1 += 1;
+    }
+
+    #[inline]
+    pub fn push(&mut self, args: Args<'_>) -> Span {
+        if let Some(owner) = args.owner() {
+            self.long.push(args.to_buf());
+            self.long_bytes += owner.len();
+            return Span { base: self.long.len() - 1, ranges: (0, 0) };
+        }
+        let mut span = self.begin();
+        args.iter().for_each(|arg| self.extend(&mut span, arg));
+        span
+    }
+
+    #[inline]
+    pub fn args(&self, span: Span) -> Args<'_> {
+        if span.ranges.1 == 0 {
+            return self.long[span.base].args();
+        }
+        Args::new(&self.bytes[span.base..], &self.ranges[span.ranges.0 as usize..span.ranges.1 as usize])
+    }
+
+    /// Bytes allocated.
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity() + self.ranges.capacity() * size_of::<(u32, u32)>() + self.long_bytes
+    }
+
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.ranges.clear();
+        self.long.clear();
+        self.long_bytes = 0;
+    }
+}
+
+/// One command for a shard, without its arguments.
+#[derive(Clone, Copy)]
+pub struct Item {
+    pub origin: Origin,
+    pub session: Session,
+    pub command: &'static Registered,
+    pub may_block: bool,
+    /// The first key's argument index and table position, if the sender has computed them.
+    pub key: Option<KeyHint>,
+}
+
+/// The commands that one core sends another in one turn. The batch returns to its sender with the replies.
+#[derive(Default)]
+pub struct Batch {
+    pub args: Arena,
+    pub items: Vec<(Item, Span)>,
+    /// Replies to the commands that did not have to wait.
+    pub replies: Replies,
+    /// What the batch counts against the sender's [`Mesh::is_full`](super::Mesh::is_full), bytes.
+    pub weight: usize,
+    /// A script needs the interpreter of the shard's own thread.
+    pub has_scripts: bool,
+    memory: Uncounted,
+}
+
+/// A buffer that travels between cores, and is reused.
+pub trait Reusable: Default {
+    /// Bytes allocated.
+    fn capacity(&self) -> usize;
+
+    fn clear(&mut self);
+}
+
+impl Batch {
+    #[inline]
+    pub fn push(&mut self, item: Item, args: Args<'_>) {
+        self.has_scripts |= item.command.is_script();
+        self.items.push((item, self.args.push(args)));
+        self.count_memory();
+    }
+
+    /// Keeps the batch's memory from causing evictions. Call this after it has grown.
+    #[inline]
+    pub fn count_memory(&mut self) {
+        self.memory.set(self.capacity());
+    }
+}
+
+impl Reusable for Batch {
+    #[inline]
+    fn capacity(&self) -> usize {
+        let replies = self.replies.bytes.capacity() + self.replies.items.capacity() * size_of::<ReplyItem>();
+        self.args.capacity() + self.items.capacity() * size_of::<(Item, Span)>() + replies
+    }
+
+    fn clear(&mut self) {
+        self.args.clear();
+        self.items.clear();
+        self.replies.clear();
+        (self.weight, self.has_scripts) = (0, false);
+        self.count_memory();
+    }
+}
+
+/// Bytes of buffers that one [`Pool`] keeps.
+const POOL_BYTES_MAX: usize = 2 << 20;
+
+/// A core's unused buffers of one kind.
+#[derive(Default)]
+pub struct Pool<T> {
+    spare: Vec<Box<T>>,
+    bytes: usize,
+    is_used: bool,
+}
+
+impl<T: Reusable> Pool<T> {
+    pub fn take(&mut self) -> Box<T> {
+        self.is_used = true;
+        self.spare.pop().inspect(|buffer| self.bytes -= buffer.capacity()).unwrap_or_default()
+    }
+
+    pub fn give_back(&mut self, mut buffer: Box<T>) {
+        buffer.clear();
+        if self.bytes + buffer.capacity() <= POOL_BYTES_MAX {
+            self.bytes += buffer.capacity();
+            self.spare.push(buffer);
+        }
+    }
+
+    /// Frees the buffers if none was taken since the last call.
+    pub fn trim(&mut self) {
+        if !std::mem::take(&mut self.is_used) {
+            *self = Pool::default();
+        }
+    }
+}
+
+/// Replies for connections of one core.
+#[derive(Default)]
+pub struct Replies {
+    pub bytes: Vec<u8>,
+    pub items: Vec<ReplyItem>,
+    /// Invalidations for the receiving core's clients, to be delivered after the replies: see [`invalidate`](crate::dispatch::notify::invalidate).
+    pub invalidations: Vec<Invalidation>,
+}
+
+impl Replies {
+    /// Ends a reply that was appended to `bytes`.
+    #[inline]
+    pub fn end(&mut self, origin: Origin, news: Option<Box<News>>) {
+        self.items.push(ReplyItem { origin, end: self.bytes.len(), news });
+    }
+
+    /// Adds the reply of a script or a transaction. An empty `reply` means that it exceeded the client's output limit.
+    pub fn push(&mut self, origin: Origin, reply: &[u8]) {
+        self.bytes.extend_from_slice(reply);
+        self.end(origin, reply.is_empty().then(|| Box::new(News { overflowed: true, ..News::default() })));
+    }
+
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.items.clear();
+    }
+}
+
+pub struct ReplyItem {
+    pub origin: Origin,
+    /// End of the reply in `bytes`; it begins where the one before ends.
+    pub end: usize,
+    pub news: Option<Box<News>>,
+}
+
+/// Extra information that accompanies the replies of a few commands.
+#[derive(Default)]
+pub struct News {
+    /// The client has blocked; there is no reply yet.
+    pub waits: Option<(Wait, Arc<Waiter>)>,
+    /// The reply exceeded the client's output limit and was dropped; the client must be disconnected.
+    pub overflowed: bool,
+    /// The command was slow: its entry for the slow log of the client's core.
+    pub slow: Option<Box<SlowEntry>>,
+    /// See [`Outcome::is_shared`](kvshard::Outcome::is_shared).
+    pub shared: Option<Bytes>,
+}

@@ -1,0 +1,407 @@
+//! The mailboxes of the cores, and one core's outbox.
+//!
+//! Each core has one mailbox, which it reads in order. A sender collects its messages and posts them together, taking each
+//! mailbox's lock once. So memory and the cost of a turn do not depend on the number of cores.
+//!
+//! **The order of transactions** comes from posting. A post with parts of transactions locks all its mailboxes, in the order of
+//! the cores, before it unlocks the first. Two posts thus have the same order in all mailboxes that they share, and no core can
+//! read its part of a post before all other parts are in place.
+//!
+//! **Limits.** A core has at most [`IN_FLIGHT_BYTES_MAX`] of commands under way, and [`UNCONSUMED_BYTES_MAX`] of replies towards
+//! each other core, plus one command or reply.
+
+pub mod batch;
+pub mod message;
+mod remote;
+mod visit;
+
+use crate::core::counters::MeshCounters;
+use crate::reactor::Wake;
+use batch::{Batch, Item, Pool};
+use kvshard::Args;
+use message::{Answer, Message, Request};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Bytes of a core's unanswered commands at which its connections stall.
+const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
+/// What a command counts in addition to its arguments, bytes.
+const COMMAND_BYTES: usize = 128;
+/// Bytes of replies that a core has not consumed, at which its further commands wait. It reports each quarter of that.
+const UNCONSUMED_BYTES_MAX: usize = 1 << 20;
+/// Unread messages of a mailbox at which the connections that add to them stall.
+const QUEUED_MAX: usize = 1024;
+
+/// Messages with their senders.
+type Queue = VecDeque<(usize, Message)>;
+
+/// A core's incoming messages, and the means to wake it. Each mailbox has its own cache lines.
+#[repr(align(128))]
+pub struct Mailbox {
+    queue: Mutex<Queue>,
+    /// The length of `queue`.
+    queued: AtomicUsize,
+    /// The core sleeps, or is about to: a sender has to see to it that its messages are read.
+    asleep: AtomicBool,
+    wake: Wake,
+}
+
+impl Mailbox {
+    pub fn new(wake: Wake) -> Self {
+        Mailbox { queue: Mutex::default(), queued: AtomicUsize::new(0), asleep: AtomicBool::new(false), wake }
+    }
+
+    /// Wakes the core from a thread that has no ring.
+    pub fn ring_from_outside(&self) {
+        self.wake.wake_from_outside();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A core that was asleep when it got messages.
+#[derive(Clone, Copy)]
+pub struct Sleeper {
+    pub core: usize,
+    /// Another thread can handle all of the messages.
+    pub may_visit: bool,
+    /// The number of commands in them.
+    pub commands: usize,
+}
+
+/// One core's access to the mailboxes.
+pub struct Mesh {
+    own: usize,
+    mailboxes: Arc<[Mailbox]>,
+    /// Messages that were taken from the mailbox and are not handled yet.
+    received: Queue,
+    /// Messages to be posted, with their targets.
+    requests: Vec<(usize, Message)>,
+    answers: Vec<(usize, Message)>,
+    /// `requests` has parts of transactions.
+    is_ordered: bool,
+    /// `requests` has one that may show what this core has changed.
+    is_revealing: bool,
+    peers: Vec<Peer>,
+    /// The targets whose `batch` is set.
+    open_batches: Vec<usize>,
+    spare: Pool<Batch>,
+    in_flight_bytes: usize,
+    /// Targets whose mailboxes had [`QUEUED_MAX`] messages when they were last looked at.
+    congested: Vec<usize>,
+    sleepers: Vec<Sleeper>,
+    counters: MeshCounters,
+}
+
+#[derive(Default)]
+struct Peer {
+    /// The commands collected for that core.
+    batch: Option<Box<Batch>>,
+    /// Bytes of replies for that core that it has not reported as consumed.
+    unconsumed_bytes: usize,
+    /// Bytes of its replies that this core has consumed and not reported.
+    consumed_bytes: usize,
+}
+
+/// What a command counts against [`IN_FLIGHT_BYTES_MAX`].
+#[inline]
+pub fn weight(args: Args<'_>) -> usize {
+    COMMAND_BYTES + args.extent()
+}
+
+impl Mesh {
+    pub fn new(own: usize, mailboxes: Arc<[Mailbox]>) -> Mesh {
+        Mesh {
+            own,
+            peers: mailboxes.iter().map(|_| Peer::default()).collect(),
+            mailboxes,
+            received: Queue::new(),
+            requests: Vec::new(),
+            answers: Vec::new(),
+            is_ordered: false,
+            is_revealing: false,
+            open_batches: Vec::new(),
+            spare: Pool::default(),
+            in_flight_bytes: 0,
+            congested: Vec::new(),
+            sleepers: Vec::new(),
+            counters: MeshCounters::default(),
+        }
+    }
+
+    // ---- sending ----
+
+    /// Adds a command to the batch for `target`.
+    #[inline]
+    pub fn send_command(&mut self, target: usize, item: Item, args: Args<'_>) {
+        let batch = self.peers[target].batch.get_or_insert_with(|| {
+            self.open_batches.push(target);
+            self.spare.take()
+        });
+        batch.push(item, args);
+        batch.weight += weight(args);
+        self.reserve(weight(args));
+    }
+
+    /// Queues a request, after the commands already batched for `target`, which may be this core.
+    pub fn request(&mut self, target: usize, request: Request) {
+        self.end_batch(target);
+        self.is_ordered |= matches!(request, Request::Pieces(_) | Request::Acquire(_));
+        self.is_revealing |= !request.is_for_shard();
+        self.requests.push((target, Message::Request(request)));
+    }
+
+    pub fn answer(&mut self, target: usize, answer: Answer) {
+        self.answers.push((target, Message::Answer(answer)));
+    }
+
+    fn end_batch(&mut self, target: usize) {
+        if let Some(batch) = self.peers[target].batch.take() {
+            self.requests.push((target, Message::Request(Request::Batch(batch))));
+        }
+    }
+
+    /// Whether the queued requests may leave before this core has written its log and fed the replication stream.
+    pub fn may_post_early(&self) -> bool {
+        !self.is_revealing
+    }
+
+    /// Posts all queued messages. Afterwards [`Mesh::next_sleeper`] yields the targets that may not notice them.
+    pub fn post_all(&mut self) {
+        self.requests.append(&mut self.answers);
+        self.post_requests();
+        self.congested.retain(|&target| self.mailboxes[target].queued.load(Ordering::Relaxed) >= QUEUED_MAX);
+    }
+
+    /// Like [`Mesh::post_all`], without the answers.
+    pub fn post_requests(&mut self) {
+        while let Some(target) = self.open_batches.pop() {
+            self.end_batch(target);
+        }
+        if self.requests.is_empty() {
+            return;
+        }
+        self.requests.sort_by_key(|(target, _)| *target);
+        self.counters.messages += self.requests.iter().filter(|(target, _)| *target != self.own).count() as u64;
+        let (mut messages, mut locked, first) = (self.requests.drain(..).peekable(), Vec::new(), self.sleepers.len());
+        while let Some(&(core, _)) = messages.peek() {
+            let (mailbox, mut sleeper) = (&self.mailboxes[core], Sleeper { core, may_visit: true, commands: 0 });
+            let mut queue = mailbox.lock();
+            while let Some((_, message)) = messages.next_if(|(target, _)| *target == core) {
+                sleeper.may_visit &= message.suits_visitor();
+                sleeper.commands += message.commands();
+                queue.push_back((self.own, message));
+            }
+            mailbox.queued.store(queue.len(), Ordering::Release);
+            if queue.len() >= QUEUED_MAX && !self.congested.contains(&core) {
+                self.congested.push(core);
+            }
+            self.sleepers.extend((core != self.own).then_some(sleeper));
+            locked.extend(self.is_ordered.then_some(queue));
+        }
+        drop((locked, messages));
+        (self.is_ordered, self.is_revealing) = (false, false);
+        // Pairs with the fence in `sleep`: either the sleeper sees the message, or this sees that it sleeps.
+        fence(Ordering::SeqCst);
+        let is_awake = |sleeper: &mut Sleeper| !self.mailboxes[sleeper.core].asleep.load(Ordering::Relaxed);
+        self.sleepers.extract_if(first.., is_awake).for_each(drop);
+    }
+
+    pub fn next_sleeper(&mut self) -> Option<Sleeper> {
+        self.sleepers.pop()
+    }
+
+    /// The handle that wakes a sleeping core; `None` if it is awake, or somebody else is waking it.
+    pub fn wake_of(&mut self, core: usize) -> Option<&Wake> {
+        let mailbox = &self.mailboxes[core];
+        let wakes = mailbox.asleep.swap(false, Ordering::Relaxed);
+        self.counters.wakes += u64::from(wakes);
+        wakes.then_some(&mailbox.wake)
+    }
+
+    /// Wakes the sleepers at once, without the ring.
+    pub fn wake_sleepers(&mut self) {
+        while let Some(sleeper) = self.next_sleeper() {
+            self.wake_of(sleeper.core).into_iter().for_each(Wake::wake_from_outside);
+        }
+    }
+
+    /// Wakes every core.
+    pub fn ring_all(&self) {
+        self.mailboxes.iter().for_each(Mailbox::ring_from_outside);
+    }
+
+    /// Whether messages are waiting to be posted.
+    pub fn has_outgoing(&self) -> bool {
+        !(self.requests.is_empty() && self.answers.is_empty() && self.open_batches.is_empty())
+    }
+
+    // ---- limits ----
+
+    /// Counts commands as under way, until [`Mesh::settle`].
+    #[inline]
+    pub fn reserve(&mut self, weight: usize) {
+        self.in_flight_bytes += weight;
+        self.counters.bytes += weight as u64;
+    }
+
+    pub fn settle(&mut self, weight: usize) {
+        self.in_flight_bytes -= weight;
+    }
+
+    /// Whether connections have to wait before they send more to other cores.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX || !self.congested.is_empty() || self.requests.len() >= QUEUED_MAX
+    }
+
+    #[cfg(test)]
+    pub fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
+    }
+
+    /// Takes back a batch whose replies were consumed.
+    pub fn reuse(&mut self, batch: Box<Batch>) {
+        self.settle(batch.weight);
+        self.spare.give_back(batch);
+    }
+
+    /// Counts replies that are on their way to core `to`.
+    #[inline]
+    pub fn produced(&mut self, to: usize, bytes: usize) {
+        if to != self.own {
+            self.peers[to].unconsumed_bytes += bytes;
+            self.counters.bytes += bytes as u64;
+        }
+    }
+
+    /// Whether core `to` has to consume replies before this core makes more for it.
+    #[inline]
+    pub fn is_ahead_of(&self, to: usize) -> bool {
+        self.peers[to].unconsumed_bytes >= UNCONSUMED_BYTES_MAX
+    }
+
+    /// Counts replies of core `from` as consumed, and reports that from time to time.
+    pub fn consumed(&mut self, from: usize, bytes: usize) {
+        let consumed = &mut self.peers[from].consumed_bytes;
+        *consumed += if from == self.own { 0 } else { bytes };
+        if *consumed >= UNCONSUMED_BYTES_MAX / 4 {
+            let bytes = std::mem::take(consumed);
+            self.request(from, Request::Consumed(bytes));
+        }
+    }
+
+    /// Handles [`Request::Consumed`].
+    pub fn was_consumed(&mut self, by: usize, bytes: usize) {
+        self.peers[by].unconsumed_bytes -= bytes;
+    }
+
+    /// Frees the buffers that an idle core does not need. Call this several times a second.
+    pub fn trim(&mut self) {
+        self.spare.trim();
+        self.received.shrink_to(QUEUED_MAX / 16);
+    }
+
+    /// What this core has sent since the last call.
+    pub fn take_counters(&mut self) -> MeshCounters {
+        std::mem::take(&mut self.counters)
+    }
+
+    // ---- receiving ----
+
+    /// Takes all messages that are in the mailbox now, for [`Mesh::next_if`].
+    #[inline]
+    pub fn receive(&mut self) {
+        let mailbox = &self.mailboxes[self.own];
+        if mailbox.queued.load(Ordering::Acquire) > 0 {
+            let mut queue = mailbox.lock();
+            self.received.append(&mut queue);
+            queue.shrink_to(QUEUED_MAX / 16);
+            mailbox.queued.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// The next received message with its sender, if it `fits`.
+    #[inline]
+    pub fn next_if(&mut self, fits: impl FnOnce(&Message) -> bool) -> Option<(usize, Message)> {
+        self.received.front().filter(|(_, message)| fits(message))?;
+        self.received.pop_front()
+    }
+
+    /// Whether received messages are not handled yet.
+    pub fn has_received(&self) -> bool {
+        !self.received.is_empty()
+    }
+
+    /// Whether any incoming message is waiting.
+    #[inline]
+    pub fn has_mail(&self) -> bool {
+        self.has_received() || self.mailboxes[self.own].queued.load(Ordering::Acquire) > 0
+    }
+
+    /// Announces that this core is about to sleep. False if a message has arrived meanwhile, so the core must stay awake.
+    pub fn sleep(&self) -> bool {
+        if self.peers.len() > 1 {
+            self.mailboxes[self.own].asleep.store(true, Ordering::Relaxed);
+            fence(Ordering::SeqCst);
+        }
+        let has_mail = self.has_mail();
+        if has_mail {
+            self.awake();
+        }
+        !has_mail
+    }
+
+    pub fn awake(&self) {
+        self.mailboxes[self.own].asleep.store(false, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dispatch::mesh::message::OperationId;
+    use crate::dispatch::txn::{Acquire, Scope};
+
+    fn mailboxes(cores: usize) -> Arc<[Mailbox]> {
+        (0..cores).map(|_| Mailbox::new(Wake::simulated())).collect()
+    }
+
+    /// Real threads post transactions to all mailboxes at once.
+    #[test]
+    fn transactions_have_one_order_in_all_mailboxes() {
+        const CORES: usize = 4;
+        let mailboxes = mailboxes(CORES);
+        let post = |own: usize| {
+            let mut mesh = Mesh::new(own, mailboxes.clone());
+            for index in 0..20_000 {
+                let from = OperationId { core: own as u16, index, generation: 0 };
+                let acquire = || Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0 };
+                (0..CORES).for_each(|step| mesh.request((own + step) % CORES, Request::Acquire(Box::new(acquire()))));
+                mesh.post_all();
+            }
+        };
+        std::thread::scope(|scope| (0..CORES).for_each(|own| drop(scope.spawn(move || post(own)))));
+        let senders = |mailbox: &Mailbox| mailbox.lock().iter().map(|(from, _)| *from).collect::<Vec<_>>();
+        assert!(mailboxes.iter().all(|mailbox| senders(mailbox) == senders(&mailboxes[0])));
+    }
+
+    #[test]
+    fn replies_wait_until_earlier_ones_are_consumed() {
+        let mailboxes = mailboxes(2);
+        let [mut producer, mut consumer] = [0, 1].map(|own| Mesh::new(own, mailboxes.clone()));
+        producer.produced(1, UNCONSUMED_BYTES_MAX - 1);
+        assert!(!producer.is_ahead_of(1));
+        producer.produced(1, 1);
+        assert!(producer.is_ahead_of(1));
+        consumer.consumed(0, UNCONSUMED_BYTES_MAX);
+        consumer.post_all();
+        producer.receive();
+        let Some((1, Message::Request(Request::Consumed(bytes)))) = producer.next_if(|_| true) else { panic!("no report") };
+        producer.was_consumed(1, bytes);
+        assert!(!producer.is_ahead_of(1));
+    }
+}

@@ -1,0 +1,142 @@
+//! Connections whose next command waits for a condition that triggers no notification, so the core polls it once a turn.
+
+use crate::core::connection::{Connection, Stall};
+use crate::dispatch::Engine;
+use slab::Slab;
+
+/// What a connection's next command waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WaitsFor {
+    /// Other cores must evict keys, or another condition that only retrying the command reveals must end, such as a handover to
+    /// another node.
+    Room,
+    /// Other cores must answer some of the commands that this connection, or this core, has sent them.
+    Credit,
+    /// All of the connection's earlier commands must be answered first.
+    Replies,
+    /// The connection has used its share of time or output for this turn.
+    NextTurn,
+    /// The end of CLIENT PAUSE or another temporary pause.
+    PauseEnd,
+    /// The end of a pause that only slows writers down. The client does not know of it, so its commands run even if it hangs up,
+    /// and the node stops reading from it instead of buffering its input.
+    ThrottleEnd,
+}
+
+impl WaitsFor {
+    fn stall(self) -> Stall {
+        match self {
+            WaitsFor::Room | WaitsFor::Credit | WaitsFor::Replies | WaitsFor::NextTurn | WaitsFor::ThrottleEnd => {
+                Stall::BackPressure
+            }
+            WaitsFor::PauseEnd => Stall::Paused,
+        }
+    }
+}
+
+/// Indexes of the stalled connections, in the order in which they stalled.
+#[derive(Default)]
+pub struct Stalled(Vec<(usize, WaitsFor)>);
+
+impl Stalled {
+    pub fn add(&mut self, index: usize, connection: &mut Connection, what: WaitsFor) {
+        connection.stall = what.stall();
+        self.0.push((index, what));
+    }
+
+    /// Removes a connection that has closed or moved to another core.
+    pub fn forget(&mut self, index: usize) {
+        self.0.retain(|(other, _)| *other != index);
+    }
+
+    /// Whether any connection waits for this.
+    pub fn has(&self, what: WaitsFor) -> bool {
+        self.0.iter().any(|(_, other)| *other == what)
+    }
+
+    /// Whether any connection waits for something that has to be polled soon.
+    pub fn has_polling(&self) -> bool {
+        self.0.iter().any(|(_, what)| matches!(what, WaitsFor::Room | WaitsFor::Credit | WaitsFor::Replies))
+    }
+
+    /// Whether any connection waits for the end of a pause of either kind.
+    pub fn has_paused(&self) -> bool {
+        self.has(WaitsFor::PauseEnd) || self.has(WaitsFor::ThrottleEnd)
+    }
+
+    /// Whether connection `index` waits for [`WaitsFor::ThrottleEnd`].
+    pub fn is_throttled(&self, index: usize) -> bool {
+        self.0.contains(&(index, WaitsFor::ThrottleEnd))
+    }
+
+    pub fn waits_for_turn(&self, index: usize) -> bool {
+        self.0.contains(&(index, WaitsFor::NextTurn))
+    }
+
+    /// Ends the waits for which `is_over` returns true. Returns the connections that may resume.
+    fn end(&mut self, connections: &mut Slab<Connection>, is_over: impl Fn(&Connection, WaitsFor) -> bool) -> Vec<usize> {
+        let mut resumed = Vec::new();
+        self.0.retain(|&(index, what)| {
+            let connection = &mut connections[index];
+            let is_over = is_over(connection, what);
+            // The connection may be stalled for another reason by now, such as a move to another core.
+            if is_over && connection.stall == what.stall() {
+                connection.stall = Stall::None;
+                resumed.push(index);
+            }
+            !is_over
+        });
+        resumed
+    }
+}
+
+impl Engine {
+    /// Resumes the connections whose wait is over.
+    pub fn resume_stalled(&mut self) {
+        self.resume_if(|_| true);
+    }
+
+    /// Like [`Engine::resume_stalled`], for the connections that wait for other cores' answers.
+    pub fn resume_awaiting(&mut self) {
+        self.resume_if(|what| matches!(what, WaitsFor::Credit | WaitsFor::Replies));
+    }
+
+    fn resume_if(&mut self, is_meant: impl Fn(WaitsFor) -> bool) {
+        if self.stalled.0.is_empty() {
+            return;
+        }
+        let (is_paused, is_congested) = (self.special.is_still(), self.mesh.is_full());
+        let resumed = self.stalled.end(&mut self.core.connections, |connection, what| match what {
+            _ if !is_meant(what) => false,
+            WaitsFor::Room | WaitsFor::Credit => !is_congested && !connection.link.awaits_enough(),
+            WaitsFor::Replies => connection.link.reorder.is_empty(),
+            WaitsFor::NextTurn => true,
+            WaitsFor::PauseEnd | WaitsFor::ThrottleEnd => !is_paused,
+        });
+        self.core.to_resume.extend(resumed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvshard::keyspace::ClientId;
+
+    #[test]
+    fn connections_go_on_when_their_own_wait_is_over() {
+        let (mut stalled, mut connections) = (Stalled::default(), Slab::new());
+        for what in [WaitsFor::PauseEnd, WaitsFor::NextTurn, WaitsFor::Room, WaitsFor::NextTurn, WaitsFor::NextTurn] {
+            let index = connections.insert(Connection::new(ClientId(1), -1, 1, String::new(), String::new(), false, 0));
+            stalled.add(index, &mut connections[index], what);
+        }
+        connections[3].stall = Stall::Moving(1);
+        connections.remove(4);
+        stalled.forget(4);
+        assert!(stalled.waits_for_turn(1) && !stalled.waits_for_turn(2));
+        assert_eq!(stalled.end(&mut connections, |_, what| what == WaitsFor::NextTurn), [1]);
+        assert!(!stalled.has(WaitsFor::NextTurn) && stalled.has(WaitsFor::Room));
+        assert_eq!(stalled.end(&mut connections, |_, _| true), [0, 2]);
+        let stalls: Vec<_> = connections.iter().map(|(_, connection)| connection.stall).collect();
+        assert_eq!(stalls, [Stall::None, Stall::None, Stall::None, Stall::Moving(1)]);
+    }
+}
