@@ -1,8 +1,8 @@
 //! Repairs operations that span segments, after a crash and before anything is loaded.
 //!
 //! An operation over several shards appends one block to the segment of each. A crash may leave some of these blocks and lose
-//! others, with the tail of their segment. Before anything is loaded the segments are mended ([`recover`]): as every block holds all
-//! effects, one of them is enough to complete the rest, at the end of the segment that has lost them:
+//! others, with the tail of their segment. Before anything is loaded the segments are mended ([`recover`]): as the anchor holds all
+//! effects, it is enough to complete the rest, at the end of the segment that has lost them:
 //!
 //! ```text
 //!   segment 3   … MULTI  #KV:17 [4: DEL b]  SET a 1  EXEC …            is whole
@@ -12,7 +12,7 @@
 //! **Dependencies.** A lost part may be appended only if its segment still has all the data that the operation saw there. Each
 //! block therefore records how long the other segments were when their keys were lent. If one of them is now shorter (only after
 //! a machine failure without `always`), the operation cannot be completed: the segments that still have it are truncated at its
-//! block.
+//! block. A block that only names its anchor depends on the anchor in the same way.
 //!
 //! **Changes to all shards** (FLUSHALL, SWAPDB) start new segments, and are written to the first of these. The other new segments
 //! begin with a block that holds only the annotation, so that no later write is durable without the change. SWAPDB depends on the

@@ -1,9 +1,8 @@
-//! The encoding of operations that span segments: each participant's segment also records the operation's effects on all the
-//! others.
+//! The encoding of operations that span segments.
 //!
-//! An operation over several shards appends one block to each shard's segment. Every block holds all effects, so that startup can
-//! restore blocks lost in a crash ([`recovery`](super::recovery)). Each block also records how long the other segments were when
-//! their keys were lent.
+//! An operation over several shards appends one block to each shard's segment. At least one block, the *anchor*, records all
+//! effects, so that startup can restore blocks lost in a crash ([`recovery`](super::recovery)). It also records how long the other
+//! segments were when their keys were locked. Any other block may name only the anchor's segment, and its length with the anchor.
 //!
 //! A segment's own effects are the block's commands. Effects on other segments are annotation lines, which redis-server skips. A
 //! line has at most 1023 bytes including CR LF (one byte more, and redis-server 7.0.15 says "Bad file format"), so a record is

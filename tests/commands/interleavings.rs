@@ -434,36 +434,24 @@ fn of_cores(client: &mut Client, cores: usize, name: &str) -> Vec<usize> {
     (0..cores).map(&mut figure).collect()
 }
 
-/// A command for a sleeping core's key does not wake that core, unless the command is to be logged.
+/// Commands for a sleeping core's keys do not wake that core, also if they are logged.
 #[test]
 fn a_core_that_sleeps_is_left_asleep() {
-    const ROUNDS: usize = 500;
-    for (options, is_logged) in
-        [(["--appendonly", "no"], false), (["--maxmemory", "1gb"], false), (["--appendonly", "yes"], true)]
-    {
+    const ROUNDS: i64 = 500;
+    for options in [["--appendonly", "no"], ["--maxmemory", "1gb"], ["--appendonly", "yes"]] {
         let server = Server::start(TWO, &options);
         let mut client = server.client();
-        let keys = [0, 1].map(|core| key_of(core, 2, "key"));
-        let hops = |client: &mut Client| of_cores(client, 2, "hops").iter().sum::<usize>();
-        let mut sent = [0; 2];
-        for (commands, sent) in [["SET", "INCR"], ["GET", "EXISTS"]].iter().zip(&mut sent) {
-            let before = hops(&mut client);
-            for round in 0..ROUNDS {
-                for key in &keys {
-                    let (first, expected) = match commands[0] {
-                        "SET" => (vec!["SET", key, "7"], [Value::ok(), Value::Integer(8)]),
-                        _ => (vec!["GET", key], [Value::bulk("8"), Value::Integer(1)]),
-                    };
-                    let replies = client.pipeline(&[first, vec![commands[1], key]]);
-                    assert_eq!(replies, expected, "round {round}");
-                }
-            }
-            *sent = hops(&mut client) - before;
+        let [here, there] = [0, 1].map(|core| key_of(core, 2, "key"));
+        let before = server.info_number("kvcore_mesh_wakes");
+        for round in 0..ROUNDS {
+            let replies = client.pipeline(&[vec!["SET", &there, "7"], vec!["INCR", &there], vec!["GET", &there]]);
+            assert_eq!(replies, [Value::ok(), Value::Integer(8), Value::bulk("8")], "round {round}");
+            ok(&mut client, &format!("RENAME {there} {here}"));
+            assert_eq!(client.run(&format!("DEL {here} {there}")), Value::Integer(1));
         }
-        let [writes, reads] = sent;
-        // Now and then a core is awake for its own purposes.
-        assert!(reads < ROUNDS, "{options:?}: {reads} reads were sent");
-        assert_eq!(writes < ROUNDS, !is_logged, "{options:?}: {writes} writes were sent");
+        // Now and then a core is awake for its own purposes, and falls asleep before its answer.
+        let wakes = server.info_number("kvcore_mesh_wakes") - before;
+        assert!(wakes < ROUNDS, "{options:?}: {wakes} wakes for {} round trips", 3 * ROUNDS);
     }
 }
 

@@ -36,7 +36,7 @@ fn check_loads(server: &Server, policy: &str) {
     }
 }
 
-/// A huge RESTORE is written in slices, and reaches the stream by reference. A source of MIGRATE deletes its key at the reply.
+/// A huge RESTORE reaches the stream by reference. A source of MIGRATE deletes its key at the reply.
 #[test]
 fn a_huge_value_is_in_the_log_when_it_is_acknowledged() {
     let mut random = Random::new(seed());
@@ -72,39 +72,24 @@ fn a_huge_value_is_in_the_log_when_it_is_acknowledged() {
     }
 }
 
-/// Other writes do not queue behind a huge RESTORE, and a crash amid its slices leaves nothing of it.
+/// A transaction's effects are logged twice at most, however many segments take part.
 #[test]
-fn a_crash_amid_a_huge_value_loses_only_that_value() {
-    let mut random = Random::new(seed());
-    let value: Vec<u8> = (0..16 << 20).map(|_| random.below(256) as u8).collect();
-    for (cores, policy) in [(1, "always"), (1, "no"), (2, "always"), (2, "no")] {
+fn the_log_of_a_write_does_not_grow_with_the_cores() {
+    let bytes_at = |cores: usize| -> u64 {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let mut server = Server::kvcore(cores, &options(folder.path(), policy));
-        let (mut client, mut restorer) = (server.client(), server.client());
-        client.command(&[&b"SET"[..], b"{a}first", &value]);
-        let payload = client.run("DUMP {a}first").bytes().to_vec();
-        let restore = [&b"RESTORE"[..], b"{a}huge", b"0", &payload];
-        let logged = || -> u64 {
-            let files = folder.path().join("appendonlydir").read_dir().expect("a directory").flatten();
-            files.map(|file| file.metadata().expect("a file").len()).sum()
-        };
-        let before = logged();
-        ok(&mut client, "DEBUG AOF-FLUSH-SLEEP 100000");
-        restorer.send(&restore);
-        wait_until("the first slice", || logged() > before);
-        ok(&mut client, "SET {a}small 1");
-        server.kill();
-        assert!(logged() - before < payload.len() as u64, "SET has waited for the value");
-        server.start_again();
+        let server = Server::kvcore(cores, &options(folder.path(), "always"));
         let mut client = server.client();
-        assert_eq!([client.run("DBSIZE"), client.run("EXISTS {a}first {a}small")], [Value::Integer(2), Value::Integer(2)]);
-        assert_eq!(client.command(&restore), Value::ok());
-        drop(server);
-        // redis-server has the stray slices in a key, for a minute.
-        let redis = Server::redis(&options(folder.path(), policy));
-        let mut client = redis.client();
-        wait_until("the files to be loaded", || client.info("persistence", "loading") == "0");
-        assert!(client.info("keyspace", "db0").starts_with("keys=4,expires=1,") && client.run("GET {a}huge").bytes() == value);
+        for round in 0..20 {
+            let pairs: String = (0..20).map(|key| format!(" key:{round}:{key} {}", "v".repeat(100))).collect();
+            ok(&mut client, &format!("MSET{pairs}"));
+        }
+        let files = folder.path().join("appendonlydir").read_dir().expect("a directory").flatten();
+        files.map(|file| file.metadata().expect("a file").len()).sum()
+    };
+    let one = bytes_at(1);
+    for cores in [2, 8] {
+        let bytes = bytes_at(cores);
+        assert!(bytes * 2 < one * 5, "{bytes} bytes at --cores {cores}, {one} with one core");
     }
 }
 
