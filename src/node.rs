@@ -54,10 +54,9 @@ use core_affinity::CoreId;
 use cpus::Cpus;
 use crossbeam_channel::{Receiver, Sender};
 use embedded::Embedded;
-use kvshard::Shard;
 use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::slot::Partition;
-use slab::Slab;
+use kvshard::{Shard, ShardId};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -272,9 +271,12 @@ impl Entrances {
     }
 
     /// The entrances at which `core` accepts. Core 0 also has the common one.
-    fn of_core(&self, core: usize) -> Vec<Entrance> {
-        let common = (core == 0).then(|| Entrance::common(self.common.clone()));
-        common.into_iter().chain(self.direct.get(core).map(|(_, listening)| Entrance::direct(listening.clone()))).collect()
+    fn of_core(&self, core: ShardId) -> Vec<Entrance> {
+        let common = (core == ShardId::FIRST).then(|| Entrance::common(self.common.clone()));
+        common
+            .into_iter()
+            .chain(self.direct.get(core.index()).map(|(_, listening)| Entrance::direct(listening.clone())))
+            .collect()
     }
 }
 
@@ -371,7 +373,7 @@ struct Assignment {
 
 /// The arguments of a core's thread.
 struct CoreThread {
-    id: usize,
+    id: ShardId,
     node: Arc<Node>,
     features: Features,
     hasher: KeyHasher,
@@ -440,11 +442,11 @@ fn run_cores(
     let seeds = process::random_words();
     let hasher = KeyHasher::new(seeds, node.partition);
     let (mut threads, mut assignments, mut inboxes, mut mailboxes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for id in 0..node.cores {
+    for id in ShardId::all(node.cores) {
         let (assign, assigned) = mpsc::channel::<Assignment>();
         let (to_core, inbox) = crossbeam_channel::unbounded();
         let core = CoreThread { id, node: node.clone(), features, hasher: hasher.clone(), seed: seeds[0], inbox, assigned };
-        let (thread, wake) = Thread::start(thread_name(node, id), cpus.cores.get(id).copied(), |ready| core.run(ready))?;
+        let (thread, wake) = Thread::start(thread_name(node, id), cpus.cores.get(id.index()).copied(), |ready| core.run(ready))?;
         threads.push(thread);
         assignments.push(assign);
         inboxes.push(to_core);
@@ -458,7 +460,7 @@ fn run_cores(
     }
     let to_cores = || {
         let to_ring = mailboxes.clone();
-        ToCores::new(inboxes.clone(), Box::new(move |core: usize| to_ring[core].ring_from_outside()))
+        ToCores::new(inboxes.clone(), Box::new(move |core: ShardId| to_ring[core].ring_from_outside()))
     };
     let [(begin_peers, peers_begin), (begin_coordinator, coordinator_begins)] = [(); 2].map(|()| crossbeam_channel::bounded(1));
     let peers = peers.start(node.clone(), to_cores(), cpus.own, peers_begin)?;
@@ -472,7 +474,7 @@ fn run_cores(
         log::notice(&format!("Server initialized: {} cores, {} commands", node.cores, node.registry.len()));
     }
     let (_waits, _dropped) = (begin_coordinator.send(()), barrier.recv());
-    for (core, assign) in assignments.iter().enumerate() {
+    for (core, assign) in ShardId::all(node.cores).zip(&assignments) {
         let (mesh, idle) = (Mesh::new(core, mailboxes.clone()), idle.clone());
         assign
             .send(Assignment { mesh, idle, entrances: entrances.of_core(core) })
@@ -518,7 +520,7 @@ fn start_coordinator(
     })
 }
 
-pub fn new_core(id: usize, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox: Receiver<ToCore>) -> Core {
+pub fn new_core(id: ShardId, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox: Receiver<ToCore>) -> Core {
     let config = node.current_config();
     let settings = shard_settings(&config);
     let databases = config.database_count() as usize;
@@ -528,10 +530,10 @@ pub fn new_core(id: usize, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox
         node: node.clone(),
         config: config.clone(),
         users: node.current_users(),
-        connections: Slab::new(),
+        connections: Default::default(),
         by_client: hashbrown::HashMap::new(),
-        shard: Some(new_shard(2 * id as u64)),
-        scratch: new_shard(2 * id as u64 + 1),
+        shard: Some(new_shard(2 * u64::from(id.0))),
+        scratch: new_shard(2 * u64::from(id.0) + 1),
         pubsub: PubSub::default(),
         scripts: Scripts::default(),
         events: EventOrder::default(),

@@ -6,6 +6,8 @@
 //!
 //! A handler that fails returns its error before it has written or changed anything.
 
+mod report;
+
 use crate::codec::rdb::STRING_BYTES_MAX;
 use crate::command::{Args, ArgsBuf, Command, Flags, SHARED_SLACK, Spec};
 use crate::error::{CommandResult, Error};
@@ -19,7 +21,7 @@ use crate::reborrow::{Borrowed, part_or_whole};
 use crate::reply::Reply;
 use crate::routed::RoutedKeys;
 use crate::settings::{NotifyFlags, Replica, Settings};
-use crate::shard::{ChangeKind, Shard, Stats};
+use crate::shard::{Shard, Stats};
 use crate::value::fitting::Schemas;
 use crate::value::timed::is_past;
 use crate::value::{Fields, Hash, List, Object, Set, SortedSet, Stream};
@@ -709,119 +711,6 @@ impl<'s> Exec<'s> {
         let now = self.fields_now();
         if self.removes_expired() {
             self.shard.expire_fields(self.db, key, now, EXPIRED_AT_ONCE);
-        }
-    }
-
-    // ---- reporting changes ----
-
-    /// Reports a change of `key`: counts it, and breaks the transactions of clients that watch the key.
-    #[inline]
-    pub fn changed(&mut self, key: &Key<'_>) {
-        self.outcome.dirty += 1;
-        self.shard.signal_changed(self.db, key.bytes, Some(self.client));
-    }
-
-    /// As [`Exec::changed`], but counts `changes` changes. With 0 changes the watching transactions are broken too.
-    pub fn changed_by(&mut self, key: &Key<'_>, changes: u64) {
-        self.outcome.dirty += changes;
-        self.shard.signal_changed(self.db, key.bytes, Some(self.client));
-    }
-
-    /// Reports changes to a stream's consumer groups, which do not affect clients that watch `key` or are blocked on it.
-    pub fn changed_quietly(&mut self, key: &Key<'_>, changes: u64) {
-        if changes > 0 {
-            self.outcome.dirty += changes;
-            self.shard.record(self.db, key.bytes, ChangeKind::Quiet);
-        }
-    }
-
-    /// Counts changes that do not belong to a single key (FLUSHALL, SWAPDB).
-    pub fn count_changes(&mut self, changes: u64) {
-        self.outcome.dirty += changes;
-    }
-
-    /// Sets [`Outcome::flushed`].
-    pub fn set_flushed(&mut self, what: Flushed) {
-        self.outcome.flushed = what;
-    }
-
-    /// Changes so far in this execution.
-    pub fn changes(&self) -> u64 {
-        self.outcome.dirty
-    }
-
-    /// Publishes a keyspace event, if `notify-keyspace-events` includes its class.
-    #[inline]
-    pub fn event(&mut self, class: NotifyFlags, name: &'static str, key: &Key<'_>) {
-        if self.shard.notifies(class) {
-            self.shard.push_event(class, name, self.db, key.bytes);
-        }
-    }
-
-    /// Sets the command that is written to the append-only file and sent to replicas instead of the one that the client sent.
-    /// Needed where the client's command would not have the same result again: relative times, random choices, blocking. Several
-    /// calls give several commands. The first argument after the name must be the only key.
-    pub fn effect(&mut self, args: &[&[u8]]) {
-        self.give_effect(None, args);
-    }
-
-    /// As [`Exec::effect`], for a key that the handler is about to overwrite and has not looked up. If the key has expired, its
-    /// deletion must be logged first.
-    pub fn effect_before_storing(&mut self, key: &Key<'_>, args: &[&[u8]]) {
-        self.exists(key);
-        self.effect(args);
-    }
-
-    /// As [`Exec::effect`], for a command with several keys; `spec` is that command's description.
-    pub fn effect_of(&mut self, spec: &'static Spec, args: &[&[u8]]) {
-        self.give_effect(Some(spec), args);
-    }
-
-    fn give_effect(&mut self, spec: Option<&'static Spec>, args: &[&[u8]]) {
-        self.effect = EffectText::Given;
-        if self.shard.effects.enabled {
-            self.shard.effects.push(self.db, spec, args.iter().copied());
-        }
-    }
-
-    /// The client's command is not written to the append-only file, nor sent to replicas; commands given to [`Exec::effect`] are.
-    pub fn effect_is_not_own_text(&mut self) {
-        self.effect = EffectText::Given;
-    }
-
-    /// The client's command is written to the append-only file and sent to replicas even if it has changed nothing or is not a
-    /// writing command.
-    pub fn effect_is_own_text(&mut self) {
-        self.effect = EffectText::Own;
-    }
-
-    /// Whether effects are recorded. If not, a handler need not prepare arguments for [`Exec::effect`].
-    pub fn wants_effects(&self) -> bool {
-        self.shard.effects.enabled
-    }
-
-    /// Whether a blocking command may take elements from this key. When the command arrives: from each of its keys. When a
-    /// blocked client is served: only from the key that has received elements.
-    pub fn may_serve(&self, key: &[u8]) -> bool {
-        self.filled.is_none_or(|filled| filled == key)
-    }
-
-    /// Whether the command runs for a client that was blocked.
-    pub fn is_served(&self) -> bool {
-        self.filled.is_some()
-    }
-
-    /// Blocks the client until one of the command's keys receives elements. The handler must then return `Ok` without writing a
-    /// reply; it runs again when a key has elements. Where blocking is not allowed, this writes the reply of a timeout instead.
-    pub fn wait(&mut self, wait: Wait, reply: &mut Reply<'_>) {
-        use crate::keyspace::waiters::TimeoutReply;
-        if self.may_block {
-            self.outcome.wait = Some(wait);
-        } else {
-            match wait.on_timeout {
-                TimeoutReply::Null => reply.null(),
-                TimeoutReply::NullArray => reply.null_array(),
-            }
         }
     }
 }

@@ -37,6 +37,7 @@ pub use command::{Args, Command, Flags, Group, KeySpec, Route, Spec};
 pub use effects::Effects;
 pub use error::Error;
 pub use exec::{Exec, Outcome};
+pub use keyspace::ShardId;
 pub use reply::Reply;
 pub use request::Request;
 pub use settings::Settings;

@@ -1,5 +1,6 @@
 //! Running one command on a shard.
 
+use crate::ShardId;
 use crate::command::{Args, DynamicKeys, Flags, key_uses};
 use crate::exec::{Exec, Outcome, ShardCommand};
 use crate::keyspace::tracking::Reader;
@@ -23,7 +24,7 @@ pub struct Request<'a> {
     pub imports: bool,
     pub reads_all_keys: bool,
     /// The client's core, if the client uses client-side caching; see [`tracking`](crate::keyspace::tracking).
-    pub caches: Option<u16>,
+    pub caches: Option<ShardId>,
     /// The command's first key with its hash, if the caller has computed it already.
     pub first_key: Option<Key<'a>>,
     /// Longest reply in bytes; `usize::MAX`: no limit. See [`Outcome::overflowed`].

@@ -6,6 +6,7 @@
 //!
 //! Dividing reads the present values, so it must follow the command directly, before the next command runs.
 
+use crate::ShardId;
 use crate::codec::commands::write_value;
 use crate::command::{Args, Divide, KeyAccess, Split, SplitKeys, key_uses};
 use crate::effects::{Effect, Effects};
@@ -15,7 +16,7 @@ use crate::shard::Shard;
 
 /// The effects of each shard.
 pub trait Parts {
-    fn of(&mut self, shard: usize) -> &mut Effects;
+    fn of(&mut self, shard: ShardId) -> &mut Effects;
 }
 
 /// The division of one effect.
@@ -58,7 +59,7 @@ impl Division<'_> {
         let mut uses = Vec::new();
         if key_uses(spec, args, &mut uses).is_err() || uses.is_empty() {
             // A command without keys, such as FLUSHALL, concerns all shards.
-            return (0..usize::from(hasher.shards())).for_each(|shard| self.parts.of(shard).push_effect(effect));
+            return ShardId::all(hasher.shards().into()).for_each(|shard| self.parts.of(shard).push_effect(effect));
         }
         let first = owner(args.at(uses[0].index));
         let more_keys = hasher.shards() > 1 && spec.dynamic_keys.is_some_and(|dynamic| dynamic.possible(args));
@@ -133,8 +134,8 @@ pub fn by_owner<'a>(
     name: &'a [u8],
     step: usize,
     shards: usize,
-    owner: impl Fn(&[u8]) -> Option<usize>,
-) -> Vec<(usize, Vec<&'a [u8]>)> {
+    owner: impl Fn(&[u8]) -> Option<ShardId>,
+) -> Vec<(ShardId, Vec<&'a [u8]>)> {
     let mut commands: Vec<Vec<&[u8]>> = vec![Vec::new(); shards];
     for at in (1..args.len()).step_by(step) {
         let Some(shard) = owner(args.at(at)) else { continue };
@@ -144,9 +145,9 @@ pub fn by_owner<'a>(
         }
         command.extend(args.slice(at, (at + step).min(args.len())).iter());
     }
-    commands.into_iter().enumerate().filter(|(_, command)| !command.is_empty()).collect()
+    ShardId::all(shards).zip(commands).filter(|(_, command)| !command.is_empty()).collect()
 }
 
-fn owner(hasher: &KeyHasher, name: &[u8]) -> usize {
+fn owner(hasher: &KeyHasher, name: &[u8]) -> ShardId {
     hasher.shard_of(SlotId::of_key(name))
 }

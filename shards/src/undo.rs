@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn a_client_that_caches_is_told_of_its_own_change_that_is_taken_back() {
         let (mut s, mut undo) = (Session::new(), Undo::default());
-        let reader = Reader { client: s.client, core: 0 };
+        let reader = Reader { client: s.client, core: Default::default() };
         [b"a", b"b"].into_iter().for_each(|key| s.shard.was_read(key, reader));
         s.run("SET a 1");
         run(&mut s, &mut undo, "SET b 1");

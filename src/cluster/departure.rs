@@ -26,7 +26,7 @@ use crate::sentinel::Action;
 use kvshard::effects::write_command;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
-use kvshard::{Args, Error, Reply};
+use kvshard::{Args, Error, Reply, ShardId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ pub enum Export {
 /// A batch of exported keys from one core.
 #[derive(Debug)]
 pub struct Exported {
-    pub core: usize,
+    pub core: ShardId,
     /// Encoded commands that bring the batch's keys up to date on the target.
     pub commands: Vec<u8>,
     /// Number of replies that `commands` will produce.
@@ -143,7 +143,7 @@ enum Step {
 enum Awaited {
     Order,
     /// A batch of keys: the core, and the number of replies still expected.
-    Keys(usize, usize),
+    Keys(ShardId, usize),
 }
 
 /// The export progress of one core.
@@ -187,9 +187,9 @@ pub(super) fn forget_old(jobs: &mut Vec<Job>) {
 
 impl Way {
     /// The cores with no pending request for keys and no batch in flight.
-    fn idle(&self) -> Vec<usize> {
-        let has_sent = |core: usize| self.awaited.iter().any(|awaited| matches!(awaited, Awaited::Keys(of, _) if *of == core));
-        (0..self.cores.len()).filter(|core| self.cores[*core].asked.is_none() && !has_sent(*core)).collect()
+    fn idle(&self) -> Vec<ShardId> {
+        let has_sent = |core: ShardId| self.awaited.iter().any(|awaited| matches!(awaited, Awaited::Keys(of, _) if *of == core));
+        ShardId::all(self.cores.len()).filter(|core| self.cores[*core].asked.is_none() && !has_sent(*core)).collect()
     }
 }
 
@@ -653,14 +653,14 @@ impl Cluster {
         self.settle();
     }
 
-    fn keys_were_taken(&mut self, core: usize) {
+    fn keys_were_taken(&mut self, core: ShardId) {
         if self.departures.way.as_ref().is_some_and(|way| way.step != Step::Pauses) {
             self.ask_for_keys(core);
         }
         self.conclude_departure();
     }
 
-    fn ask_for_keys(&mut self, core: usize) {
+    fn ask_for_keys(&mut self, core: ShardId) {
         let Some(way) = &mut self.departures.way else { return };
         let is_last = way.step == Step::Drains;
         way.cores[core].asked = Some(is_last);

@@ -45,6 +45,7 @@ use config_file::Stored;
 use departure::{Departures, Export, Job};
 use election::Election;
 use health::Health;
+use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::random::Random;
@@ -92,7 +93,7 @@ pub enum Output {
     /// All keys are to be removed.
     DropAllKeys,
     /// Ask a core (`None`: all cores) for keys to migrate to another node. Pass the result to [`Cluster::exported`].
-    Export(Option<usize>, Export),
+    Export(Option<ShardId>, Export),
     Log(Level, String),
 }
 

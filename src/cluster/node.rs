@@ -162,7 +162,7 @@ impl CorePorts {
 
     /// The core that has the slot.
     pub fn core_of(self, slot: SlotId) -> usize {
-        Partition::runs(self.cores).shard_of(slot)
+        Partition::runs(self.cores).shard_of(slot).index()
     }
 
     pub fn port_of(self, slot: SlotId) -> u16 {

@@ -10,6 +10,7 @@ use crate::config::structures::os_reason;
 use crate::config::values::AclPubsubDefault;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
+use crate::exchange::ConnectionId;
 use crate::observe::log;
 use crate::system::process::random_hex;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
@@ -105,7 +106,7 @@ pub fn allows_all_channels(config: &Config) -> bool {
 /// Makes all cores adopt the new users, then replies.
 fn tell_cores(c: &mut Call<'_>, answer: impl FnOnce(&mut Reply<'_>) + 'static) -> Action {
     let caller = c.client().id();
-    let finish = move |core: &mut Core, index: usize, parts: Vec<bool>, reply: &mut Reply<'_>| {
+    let finish = move |core: &mut Core, index: ConnectionId, parts: Vec<bool>, reply: &mut Reply<'_>| {
         answer(reply);
         // The caller's own user may have been deleted.
         if parts.contains(&true) {

@@ -10,13 +10,14 @@ use crate::cluster::slot_map::Closed;
 use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand, NodeHandler};
+use crate::exchange::ConnectionId;
 use crate::exchange::peers::{ClusterQuestion, Question};
 use crate::peers::transport::ip_of;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::KeyName;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::number::parse_i64;
-use kvshard::{Error, Flags, Group, Reply, Route, Spec};
+use kvshard::{Error, Flags, Group, Reply, Route, ShardId, Spec};
 
 pub static COMMANDS: &[&NodeCommand] = &[
     &ASKING,
@@ -156,7 +157,8 @@ const ABOUT_NODE: Spec = Spec { arity: 3, flags: Flags::ADMIN.with(Flags::STALE)
 fn question(c: &mut Call<'_>, request: Request) -> Result<ClusterQuestion, Error> {
     of_cluster(c)?;
     let asked_core = Some(c.core.id).filter(|_| c.connection().link.is_direct);
-    let known = Known { asked_core, own_ip: ip_of(&c.connection().link.local), ..Known::default() };
+    let known =
+        Known { asked_core: asked_core.map(ShardId::index), own_ip: ip_of(&c.connection().link.local), ..Known::default() };
     Ok(ClusterQuestion { request, args: c.args.to_buf(), resp3: c.client().session.resp3, known })
 }
 
@@ -301,7 +303,7 @@ static COUNTKEYSINSLOT: NodeCommand = Command {
         of_cluster(c)?;
         parse_i64(c.args.at(2)).ok_or(Error::NotInteger)?;
         let slot = slot(c.args.at(2)).map_err(|_| Error::Text("ERR Invalid slot"))?;
-        let finish = |_: &mut Core, _: usize, counts: Vec<usize>, r: &mut Reply<'_>| {
+        let finish = |_: &mut Core, _: ConnectionId, counts: Vec<usize>, r: &mut Reply<'_>| {
             r.integer(counts.iter().sum::<usize>() as i64);
             Ok(())
         };
@@ -334,7 +336,7 @@ fn keys_in_slot(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     let db = c.client().db();
     let find = move |core: &mut Core| core.shard.as_ref().map_or_else(Vec::new, |shard| shard.dbs[db].keys_in_slot(slot, most));
-    let finish = |_: &mut Core, _: usize, keys: Vec<Vec<KeyName>>, r: &mut Reply<'_>| {
+    let finish = |_: &mut Core, _: ConnectionId, keys: Vec<Vec<KeyName>>, r: &mut Reply<'_>| {
         r.array(keys.iter().map(Vec::len).sum());
         keys.iter().flatten().for_each(|key| r.bulk(key));
         Ok(())

@@ -15,11 +15,12 @@ use super::cluster::{SPEC, of_cluster};
 use crate::cluster::requests::slot;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
+use crate::exchange::ConnectionId;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, ArgsBuf, Command, KeyAccess};
 use kvshard::family::generic::{ScanOptions, Scanned, SlotScan, scan_slots};
 use kvshard::keyspace::slot::{SLOTS, SlotId};
 use kvshard::number::parse_u64;
-use kvshard::{Args, Error, Flags, KeySpec, Reply, Spec};
+use kvshard::{Args, Error, Flags, KeySpec, Reply, ShardId, Spec};
 use std::sync::LazyLock;
 
 pub static CLUSTERSCAN: NodeCommand = Command {
@@ -122,7 +123,7 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let hasher = &c.core.scratch.hasher;
     let own_layout = format!("{:x}", hasher.layout());
     let from = if layout == own_layout { number } else { 0 };
-    let cores = if only.is_some() { vec![hasher.shard_of(at)] } else { (0..c.core.node.cores).collect() };
+    let cores = if only.is_some() { vec![hasher.shard_of(at)] } else { ShardId::all(c.core.node.cores).collect() };
     let (db, count) = (c.client().db(), options.count.min(COUNT_MAX).div_ceil(cores.len()));
     let scan = move |core: &mut Core| {
         // Use this core's current view of the node's consecutive slots: it may have removed the keys of other slots.
@@ -136,7 +137,7 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         let scan = |slot| scan_slots(shard, db, place(slot), end, &ScanOptions { count, ..options }, core.now);
         (end, first.map_or_else(SlotScan::default, scan))
     };
-    let finish = move |_: &mut Core, _: usize, parts: Vec<(u16, SlotScan)>, r: &mut Reply<'_>| {
+    let finish = move |_: &mut Core, _: ConnectionId, parts: Vec<(u16, SlotScan)>, r: &mut Reply<'_>| {
         let end = parts.iter().map(|(end, _)| *end).min().unwrap_or(at.0);
         // Keys found beyond the position where another core stopped are returned by a later call.
         let next = parts.iter().filter_map(|(_, scan)| scan.next).min().filter(|(slot, _)| slot.0 < end);

@@ -45,11 +45,10 @@ struct Part {
 }
 
 fn part(core: &mut Core) -> Part {
-    let databases = core.shard.as_ref().map(|shard| &shard.dbs);
     Part {
         clients: core.clients().map(|(_, connection)| connection.memory()).sum(),
         connections: core.clients().count(),
-        databases: databases.into_iter().flatten().map(|db| (db.len(), db.table_bytes())).collect(),
+        databases: core.keyspace_facts().databases.iter().map(|db| (db.keys, db.table_bytes)).collect(),
     }
 }
 
@@ -112,7 +111,7 @@ fn from_usage(c: &Call<'_>, answer: impl FnOnce(&Usage, &mut Reply<'_>) + 'stati
         answer(&Usage::new(core, &parts), r);
         Ok(())
     });
-    // Inside EXEC the shard may be lent to this very transaction, so nothing waits for it: its tables are not counted then.
+    // Inside EXEC the shard may be lent to this very transaction, so nothing waits for it.
     Ok(Action::Gather(if c.in_exec { gather } else { gather.awaiting_all_keys() }))
 }
 

@@ -4,6 +4,7 @@ use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::shared::Node;
+use crate::exchange::ConnectionId;
 use kvshard::command::Command;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ fn monitor(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         return Ok(Action::Done);
     }
     let seat = Seat::take(&c.core.node);
-    let finish = move |core: &mut Core, index: usize, _: Vec<()>, reply: &mut Reply<'_>| {
+    let finish = move |core: &mut Core, index: ConnectionId, _: Vec<()>, reply: &mut Reply<'_>| {
         seat.keep();
         core.set_monitor(index, true);
         reply.ok();

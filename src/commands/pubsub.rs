@@ -6,6 +6,7 @@ use crate::core::Core;
 use crate::core::client::{ReplyMode, Special};
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::pubsub::Kind;
+use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
 use crate::sentinel::hello::HELLO_CHANNEL;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, KeyAccess};
@@ -244,7 +245,7 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
     Ok(Action::Gather(Gather::all(job, sum_of).on(cores)))
 }
 
-fn sum_of(_: &mut Core, _: usize, parts: Vec<usize>, r: &mut Reply<'_>) -> Result<(), Error> {
+fn sum_of(_: &mut Core, _: ConnectionId, parts: Vec<usize>, r: &mut Reply<'_>) -> Result<(), Error> {
     r.integer(parts.into_iter().sum::<usize>() as i64);
     Ok(())
 }
@@ -304,7 +305,7 @@ fn channels(c: &mut Call<'_>, shard: bool) -> Result<Action, Error> {
     }
     let pattern: Option<Box<[u8]>> = c.args.get(2).map(Box::from);
     let job = move |core: &mut Core| core.pubsub.channels(shard, pattern.as_deref());
-    let finish = |_: &mut Core, _: usize, parts: Vec<Vec<Box<[u8]>>>, r: &mut Reply<'_>| {
+    let finish = |_: &mut Core, _: ConnectionId, parts: Vec<Vec<Box<[u8]>>>, r: &mut Reply<'_>| {
         let channels = union(parts);
         r.array(channels.len());
         channels.iter().for_each(|channel| r.bulk(channel));
@@ -354,7 +355,7 @@ fn numsub(c: &mut Call<'_>, shard: bool) -> Result<Action, Error> {
     let asked = channels.clone();
     let job =
         move |core: &mut Core| -> Vec<usize> { asked.iter().map(|channel| core.pubsub.subscribers(shard, channel)).collect() };
-    let finish = move |_: &mut Core, _: usize, parts: Vec<Vec<usize>>, r: &mut Reply<'_>| {
+    let finish = move |_: &mut Core, _: ConnectionId, parts: Vec<Vec<usize>>, r: &mut Reply<'_>| {
         r.array(channels.len() * 2);
         for (at, channel) in channels.iter().enumerate() {
             r.bulk(channel);
@@ -379,7 +380,7 @@ pub static PUBSUB_NUMPAT: NodeCommand = Command {
 
 fn numpat(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let job = |core: &mut Core| -> Vec<Box<[u8]>> { core.pubsub.patterns().map(Box::from).collect() };
-    let finish = |_: &mut Core, _: usize, parts: Vec<Vec<Box<[u8]>>>, r: &mut Reply<'_>| {
+    let finish = |_: &mut Core, _: ConnectionId, parts: Vec<Vec<Box<[u8]>>>, r: &mut Reply<'_>| {
         r.integer(union(parts).len() as i64);
         Ok(())
     };

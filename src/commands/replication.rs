@@ -5,6 +5,7 @@ use crate::config::structures::PrimaryAddress;
 use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
+use crate::exchange::ConnectionId;
 use crate::exchange::durability::Mark;
 use crate::exchange::peers::{Disks, Question, ToPeers, Wait};
 use crate::replication::failover::{Ask, NO_FAILOVER};
@@ -354,7 +355,7 @@ fn how_far_on_disk() -> Gather {
 
 /// Writes the reply once the executor for other nodes has published a state that reflects all earlier work.
 fn once_published(answer: impl FnOnce(&Core, &mut Reply<'_>) + 'static) -> Gather {
-    let finish = |core: &mut Core, _: usize, _: Vec<()>, reply: &mut Reply<'_>| {
+    let finish = |core: &mut Core, _: ConnectionId, _: Vec<()>, reply: &mut Reply<'_>| {
         answer(core, reply);
         Ok(())
     };

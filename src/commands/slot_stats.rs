@@ -9,6 +9,7 @@ use crate::cluster::slots;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::slot_use::SlotUse;
+use crate::exchange::ConnectionId;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::slot::{SLOTS, SlotId};
 use kvshard::number::parse_i64;
@@ -116,7 +117,7 @@ fn slot_stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         own.into_iter().zip(keys).for_each(|(slot, keys)| parts[usize::from(slot.0 - first)].0 = keys);
         parts
     };
-    let finish = move |core: &mut Core, _: usize, cores: Vec<Vec<(usize, SlotUse)>>, r: &mut Reply<'_>| {
+    let finish = move |core: &mut Core, _: ConnectionId, cores: Vec<Vec<(usize, SlotUse)>>, r: &mut Reply<'_>| {
         let mut sums = vec![(0, SlotUse::default()); usize::from(wanted.last - first) + 1];
         for parts in cores {
             for ((all_keys, all_used), (keys, used)) in sums.iter_mut().zip(&parts) {

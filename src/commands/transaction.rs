@@ -4,9 +4,10 @@
 
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
+use crate::exchange::ConnectionId;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, KeyAccess};
 use kvshard::keyspace::slot::SlotId;
-use kvshard::{Error, Flags, Group, KeySpec, Reply, Route, Spec};
+use kvshard::{Error, Flags, Group, KeySpec, Reply, Route, ShardId, Spec};
 
 pub static COMMANDS: &[&NodeCommand] = &[&MULTI, &EXEC, &DISCARD, &WATCH, &UNWATCH];
 
@@ -127,7 +128,7 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         }
     }
     let hasher = &c.core.scratch.hasher;
-    let mut cores: Vec<usize> = keys.iter().map(|key| hasher.shard_of(SlotId::of_key(key))).collect();
+    let mut cores: Vec<ShardId> = keys.iter().map(|key| hasher.shard_of(SlotId::of_key(key))).collect();
     cores.sort_unstable();
     cores.dedup();
     let _written_by_finish = r;
@@ -142,7 +143,7 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
             }
         }
     };
-    let finish = |_: &mut crate::core::Core, _: usize, _: Vec<()>, reply: &mut Reply<'_>| {
+    let finish = |_: &mut crate::core::Core, _: ConnectionId, _: Vec<()>, reply: &mut Reply<'_>| {
         reply.ok();
         Ok(())
     };

@@ -11,6 +11,7 @@ use crate::observe::log;
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::{BaseFormat, Manifest};
 use crate::wait;
+use kvshard::ShardId;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -38,7 +39,7 @@ impl Coordinator {
         persistence.is_founded.store(true, Ordering::Release);
         persistence.logging.store(true, Ordering::Release);
         let (done, all) = crossbeam_channel::bounded(cores);
-        for (core, segment) in segments.into_iter().enumerate() {
+        for (core, segment) in ShardId::all(cores).zip(segments) {
             self.to_cores.tell(core, ToCore::Append { segment: Box::new(segment), done: done.clone() });
         }
         drop(done);
@@ -73,7 +74,7 @@ impl Coordinator {
     }
 
     /// Creates segments, and sends them to the requesting core.
-    pub(super) fn open_segments(&mut self, disk: &mut impl FileLayer, core: usize, turning_on: bool, why: &str) {
+    pub(super) fn open_segments(&mut self, disk: &mut impl FileLayer, core: ShardId, turning_on: bool, why: &str) {
         let cores = self.to_cores.cores();
         if turning_on {
             self.aof().wait_for_base();

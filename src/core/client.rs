@@ -9,6 +9,7 @@ use super::tracking::Tracking;
 use crate::acl::{User, Users};
 use crate::core::registry::Registered;
 use crate::replication::primary::request::About;
+use kvshard::ShardId;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::TimeoutReply;
@@ -119,7 +120,7 @@ pub struct Blocked {
     /// The reply's place among awaited ones, if the command was sent to another core.
     pub place: Option<Place>,
     /// The shards on which the client is registered as a waiter.
-    pub shards: Vec<usize>,
+    pub shards: Vec<ShardId>,
     pub command: &'static Registered,
     /// A key was filled, and an operation that runs the command again is under way.
     pub tries_again: bool,

@@ -9,11 +9,12 @@ use super::connection::Connection;
 use super::registry::Registered;
 use super::scripts::Wanted;
 use crate::exchange::Asker;
+use crate::exchange::ConnectionId;
 use crate::exchange::durability::Mark;
 use crate::exchange::peers::{MovedKeys, Question, Transfer};
 use crate::replication::primary::request::Request;
 use kvshard::command::Command;
-use kvshard::{Args, Effects, Error, Reply};
+use kvshard::{Args, Effects, Error, Reply, ShardId};
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -28,7 +29,7 @@ pub type ScriptCommand = Command<fn(&mut Core, Args<'_>) -> Result<Wanted, Error
 pub struct Call<'a> {
     pub core: &'a mut Core,
     /// Index of the caller's connection.
-    pub connection: usize,
+    pub connection: ConnectionId,
     pub args: Args<'a>,
     pub command: &'static Registered,
     /// The command is part of a block: a transaction that EXEC runs, or a script.
@@ -122,7 +123,7 @@ pub struct Gather {
 }
 
 /// Writes the reply, or returns the next gathering to run.
-pub type Finish = Box<dyn FnOnce(&mut Core, usize, Vec<Part>, &mut Reply<'_>) -> Result<Option<Gather>, Error>>;
+pub type Finish = Box<dyn FnOnce(&mut Core, ConnectionId, Vec<Part>, &mut Reply<'_>) -> Result<Option<Gather>, Error>>;
 
 /// What a gathering wants of the executor for other nodes.
 pub enum AsksPeers {
@@ -155,14 +156,14 @@ pub enum OwnPart {
 
 pub enum On {
     AllCores,
-    Cores(Vec<usize>),
+    Cores(Vec<ShardId>),
 }
 
 impl Gather {
     /// Runs `job` on every core and gives the results, by core, to `finish` with the connection's index.
     pub fn all<T: Send + 'static>(
         job: impl Fn(&mut Core) -> T + Send + Sync + 'static,
-        finish: impl FnOnce(&mut Core, usize, Vec<T>, &mut Reply<'_>) -> Result<(), Error> + 'static,
+        finish: impl FnOnce(&mut Core, ConnectionId, Vec<T>, &mut Reply<'_>) -> Result<(), Error> + 'static,
     ) -> Gather {
         Gather {
             on: On::AllCores,
@@ -198,7 +199,7 @@ impl Gather {
 
     /// Asks the executor for other nodes and replies with its answer.
     pub fn of_peers(question: Question) -> Gather {
-        let finish = |_: &mut Core, _: usize, parts: Vec<Vec<u8>>, reply: &mut Reply<'_>| {
+        let finish = |_: &mut Core, _: ConnectionId, parts: Vec<Vec<u8>>, reply: &mut Reply<'_>| {
             parts.iter().for_each(|answer| reply.encoded(answer));
             Ok(())
         };
@@ -223,7 +224,7 @@ impl Gather {
         Gather { finish, outlives_client: true, ..self }
     }
 
-    pub fn on(mut self, cores: Vec<usize>) -> Gather {
+    pub fn on(mut self, cores: Vec<ShardId>) -> Gather {
         self.on = On::Cores(cores);
         self
     }

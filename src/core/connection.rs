@@ -7,8 +7,8 @@ use super::link::Link;
 use super::registry::{Registered, Run};
 use super::reorder::Place;
 use crate::replication::primary::request::About;
-use kvshard::Flags;
 use kvshard::keyspace::ClientId;
+use kvshard::{Flags, ShardId};
 use std::os::fd::RawFd;
 
 /// A briefly stalled connection stops receiving while it has more unconsumed input than this, bytes.
@@ -85,7 +85,7 @@ pub enum Stall {
     /// Queues to other cores, or this connection's own output, are full; or the next command comes after awaited replies.
     BackPressure,
     /// The connection moves to the given core as soon as it has nothing in flight here.
-    Moving(usize),
+    Moving(ShardId),
 }
 
 impl Connection {

@@ -7,6 +7,7 @@
 
 use super::Core;
 use crate::config::values::AppendFsync;
+use crate::exchange::ConnectionId;
 use crate::exchange::durability::{Undurable, Until};
 use std::collections::VecDeque;
 
@@ -59,7 +60,7 @@ impl Core {
 
     /// Whether a subscriber may still have held messages, which must be delivered before its subscription ends. Only those count
     /// that were held at the first call: under load the queue never becomes empty.
-    pub fn owes_messages(&mut self, index: usize) -> bool {
+    pub fn owes_messages(&mut self, index: ConnectionId) -> bool {
         let (LaterMessages { queue, shown }, client) = (&self.later_messages, &mut self.connections[index].client);
         let owed = client.owed_messages.take().unwrap_or(shown + queue.len() as u64);
         client.owed_messages = Some(owed).filter(|owed| owed > shown && client.is_subscribed());

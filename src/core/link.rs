@@ -4,6 +4,7 @@
 //! `reorder`, and later ones wait behind them. An idle link keeps no buffers.
 
 use super::reorder::{Place, Reorder};
+use crate::observe::memory::Uncounted;
 use crate::protocol::Parser;
 use crate::replication::primary::request::Request;
 use bytes::{Buf, Bytes};
@@ -44,6 +45,8 @@ pub struct Link {
     /// Input not yet consumed: a partial request, or requests that wait while the connection is stalled. Begins at `query_at`.
     pub query: Vec<u8>,
     pub query_at: usize,
+    /// Stands for `query` once it holds input that waits for other cores.
+    pub backlog: Uncounted,
     /// `query` was made for a request with a long argument, which is complete at this length. 0: it was not.
     pub long_end: usize,
     /// The latest request had a long argument, so the next one may have one too.
@@ -114,6 +117,7 @@ impl Link {
             parser: Parser::new(),
             query: Vec::new(),
             query_at: 0,
+            backlog: Uncounted::default(),
             long_end: 0,
             sends_long: false,
             in_hand: 0,
@@ -156,6 +160,7 @@ impl Link {
             query.extend_from_slice(&self.query[self.query_at..]);
             (self.long_end, self.sends_long) = (query.len() + missing, true);
             (self.query, self.query_at) = (query, 0);
+            self.backlog.set(0);
         }
     }
 
@@ -208,15 +213,27 @@ impl Link {
         is_shown
     }
 
-    /// Like [`Link::take_reply`], for a bulk string with its `header`. It is copied if it has to wait for other replies, or if
-    /// output `may_be_held` for the disk.
-    pub fn take_shared(&mut self, place: Place, header: &[u8], string: Bytes, may_be_held: bool) -> bool {
+    /// Like [`Link::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position. They are copied if
+    /// they have to wait for other replies, or if output `may_be_held` for the disk.
+    pub fn take_shared(&mut self, place: Place, reply: &[u8], shared: Vec<(usize, Bytes)>, may_be_held: bool) -> bool {
+        let mut done = 0;
+        let mut up_to = |at: usize| &reply[std::mem::replace(&mut done, at)..at];
         if may_be_held || self.held.is_some() || !self.reorder.is_next(place) {
-            return self.take_reply(place, &[header, &string, b"\r\n"].concat());
+            self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
+            let write = |out: &mut Vec<u8>| {
+                out.reserve(reply.len() + shared.iter().map(|(_, part)| part.len()).sum::<usize>());
+                shared.iter().flat_map(|(at, part)| [up_to(*at), part]).for_each(|bytes| out.extend_from_slice(bytes));
+                out.extend_from_slice(up_to(reply.len()));
+            };
+            let is_shown = self.reorder.fill_with(place, write, &mut self.out);
+            self.has_dropped |= !is_shown;
+            return is_shown;
         }
-        self.out.extend_from_slice(header);
-        self.push_shared(string);
-        self.fill(place, &[])
+        for (at, part) in shared {
+            self.out.extend_from_slice(up_to(at));
+            self.queue_shared(part);
+        }
+        self.fill(place, up_to(reply.len()))
     }
 
     /// Whether the output should wait for other cores' replies to commands of the same batch, so that all go out in one send. The
@@ -262,9 +279,15 @@ impl Link {
 
     /// Completes the bulk string whose header ends `out`, without copying it. None of `out` may have to be held.
     pub fn push_shared(&mut self, string: Bytes) {
-        self.queue_copy();
-        self.queue(string);
+        self.queue_shared(string);
         self.out.extend_from_slice(b"\r\n");
+    }
+
+    fn queue_shared(&mut self, part: Bytes) {
+        if !self.out.is_empty() {
+            self.queue_copy();
+        }
+        self.queue(part);
         self.unsent = self.reorder.held_bytes();
     }
 

@@ -6,6 +6,7 @@
 pub mod client;
 pub mod command;
 pub mod connection;
+pub mod connections;
 pub mod counters;
 pub mod durability;
 pub mod feed;
@@ -27,6 +28,7 @@ pub mod witness;
 use crate::acl::Users;
 use crate::cluster::slot_map::{Closed, SlotMap};
 use crate::config::Config;
+use crate::exchange::ConnectionId;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::durability::{Mark, Until};
 use crate::exchange::peers::ToPeers;
@@ -38,6 +40,7 @@ use crate::observe::rates::Rates;
 use crate::observe::slowlog::{REASONS, Reason, SlowLog};
 use client::Special;
 use connection::Connection;
+use connections::Connections;
 use counters::Counters;
 use crossbeam_channel::Receiver;
 use hashbrown::HashMap;
@@ -48,11 +51,10 @@ use kvshard::keyspace::waiters::Waiter;
 use kvshard::keyspace::{ClientId, Db};
 use kvshard::settings::{NotifyFlags, Replica};
 use kvshard::shard::Stats;
-use kvshard::{Error, Settings, Shard};
+use kvshard::{Error, Settings, Shard, ShardId};
 use log::Log;
 use pubsub::{EventOrder, PubSub};
 use shared::Node;
-use slab::Slab;
 use slot_use::SlotUse;
 use spare::SpareBuffers;
 use std::sync::Arc;
@@ -60,13 +62,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub struct Core {
-    pub id: usize,
+    pub id: ShardId,
     pub node: Arc<Node>,
     pub config: Arc<Config>,
     /// This core's copy of the node's ACL users. Replaced only by [`Core::follow_users`].
     pub users: Arc<Users>,
-    pub connections: Slab<Connection>,
-    pub by_client: HashMap<ClientId, usize>,
+    pub connections: Connections,
+    pub by_client: HashMap<ClientId, ConnectionId>,
     /// `None` while another core works on the whole keyspace.
     pub shard: Option<Box<Shard>>,
     /// An empty shard: the template for operations' scratch shards, and where `whole::run_on_all` gathers one command's keys.
@@ -76,7 +78,7 @@ pub struct Core {
     pub events: EventOrder,
     pub caches: tracking::Caches,
     /// Connections with MONITOR.
-    pub monitors: Vec<usize>,
+    pub monitors: Vec<ConnectionId>,
     pub counters: Counters,
     /// By [`Reason`].
     pub logs: [SlowLog; REASONS],
@@ -93,21 +95,21 @@ pub struct Core {
     pub now: i64,
     pub spare_output: SpareBuffers,
     /// Connections with output that is not being sent yet.
-    pub to_flush: Vec<usize>,
+    pub to_flush: Vec<ConnectionId>,
     /// Connections to be closed at the end of this turn (once their output is sent, if `close_after_output`).
-    pub to_close: Vec<usize>,
+    pub to_close: Vec<ConnectionId>,
     /// Blocked clients, already claimed, to be released (CLIENT UNBLOCK): with an error or as if timed out.
     pub to_unblock: Vec<(ClientId, Option<&'static str>)>,
     /// Blocked clients of any core whose keys have moved to another node, already claimed, each with the error to reply.
     pub released: Vec<(Arc<Waiter>, Error)>,
     /// Connections whose receive is to be armed.
-    pub to_receive: Vec<usize>,
+    pub to_receive: Vec<ConnectionId>,
     /// Stalled connections that have exceeded their input limit; their receive is to be cancelled.
-    pub to_hush: Vec<usize>,
+    pub to_hush: Vec<ConnectionId>,
     /// Connections that are to go to other cores.
-    pub to_move: Vec<usize>,
+    pub to_move: Vec<ConnectionId>,
     /// Connections whose input processing may resume.
-    pub to_resume: Vec<usize>,
+    pub to_resume: Vec<ConnectionId>,
     /// Keyspace statistics as of the last time the shard was lent.
     pub lent_facts: KeyspaceFacts,
     /// Whether operations hold some of the shard's keys. Up to date only while a job runs.
@@ -179,11 +181,19 @@ pub struct DatabaseFacts {
     pub average_ttl_ms: i64,
     /// Hashes that have fields with an expiry.
     pub timed_hashes: usize,
+    /// Bytes of the table itself, without the entries.
+    pub table_bytes: usize,
 }
 
 impl DatabaseFacts {
     fn of(db: &Db) -> Self {
-        DatabaseFacts { keys: db.len(), expires: db.volatile(), average_ttl_ms: db.avg_ttl_ms, timed_hashes: db.timed_hashes() }
+        DatabaseFacts {
+            keys: db.len(),
+            expires: db.volatile(),
+            average_ttl_ms: db.avg_ttl_ms,
+            timed_hashes: db.timed_hashes(),
+            table_bytes: db.table_bytes(),
+        }
     }
 
     /// The facts of two cores; the average time to live is weighted by the number of keys that expire.
@@ -195,6 +205,7 @@ impl DatabaseFacts {
             expires,
             average_ttl_ms: if expires == 0 { 0 } else { ((ttl_sum(self) + ttl_sum(other)) / expires as i128) as i64 },
             timed_hashes: self.timed_hashes + other.timed_hashes,
+            table_bytes: self.table_bytes + other.table_bytes,
         }
     }
 }
@@ -221,7 +232,7 @@ impl Core {
     }
 
     /// The connections of clients.
-    pub fn clients(&self) -> impl Iterator<Item = (usize, &Connection)> {
+    pub fn clients(&self) -> impl Iterator<Item = (ConnectionId, &Connection)> {
         self.connections.iter().filter(|(_, connection)| !connection.client.special.has(Special::LOADER))
     }
 
@@ -265,12 +276,12 @@ impl Core {
         self.whole_shard().map_or(own.len(), |shard| shard.count_in_slots(&own).iter().sum())
     }
 
-    pub fn connection_of(&self, client: ClientId) -> Option<usize> {
+    pub fn connection_of(&self, client: ClientId) -> Option<ConnectionId> {
         self.by_client.get(&client).copied()
     }
 
     /// Appends an out-of-band message to a connection's output. A closing connection gets none, or its output might never drain.
-    pub fn push_to(&mut self, index: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn push_to(&mut self, index: ConnectionId, write: impl FnOnce(&mut Vec<u8>)) {
         if let Some(connection) = self.connections.get_mut(index).filter(|connection| !connection.link.closing) {
             connection.push(write);
             self.want_flush(index);
@@ -312,7 +323,7 @@ impl Core {
         Box::new(Shard::new(self.scratch.hasher.clone(), self.scratch.dbs.len(), self.scratch.settings.clone(), seed))
     }
 
-    pub fn want_flush(&mut self, index: usize) {
+    pub fn want_flush(&mut self, index: ConnectionId) {
         let connection = &mut self.connections[index];
         if !connection.link.flush_wanted {
             connection.link.flush_wanted = true;
@@ -321,7 +332,7 @@ impl Core {
     }
 
     /// Closes a connection at the end of this turn. With `after_output`, its pending output is sent first.
-    pub fn close(&mut self, index: usize, after_output: bool) {
+    pub fn close(&mut self, index: ConnectionId, after_output: bool) {
         if let Some(connection) = self.connections.get_mut(index) {
             connection.link.closing = true;
             connection.link.close_after_output = after_output;
@@ -331,7 +342,7 @@ impl Core {
 
     /// Turns MONITOR on or off for a connection. The caller increments `node.monitors` before turning it on; turning it off
     /// decrements it here.
-    pub fn set_monitor(&mut self, index: usize, on: bool) {
+    pub fn set_monitor(&mut self, index: ConnectionId, on: bool) {
         let special = &mut self.connections[index].client.special;
         if special.has(Special::MONITOR) == on {
             return;
@@ -418,7 +429,7 @@ impl Core {
         published.log_waiting.store(self.log.waiting_bytes() as u64, Ordering::Relaxed);
         published.log_delays.store(self.log.delayed_syncs, Ordering::Relaxed);
         published.log_syncs.store(u64::from(self.log.is_syncing()), Ordering::Relaxed);
-        if self.id == 0 {
+        if self.id == ShardId::FIRST {
             self.node.peak_memory.note(memory::used(), self.now);
         }
     }
@@ -514,12 +525,12 @@ impl Core {
         let users = self.node.current_users();
         let clients = self.connections.iter_mut().filter(|(_, connection)| !connection.client.special.has(Special::LOADER));
         let outdated = clients.filter_map(|(index, connection)| (!connection.client.follow_users(&users)).then_some(index));
-        let outdated: Vec<usize> = outdated.collect();
+        let outdated: Vec<ConnectionId> = outdated.collect();
         self.users = users;
-        let (callers, others): (Vec<usize>, Vec<usize>) =
+        let (callers, others): (Vec<ConnectionId>, Vec<ConnectionId>) =
             outdated.into_iter().partition(|&index| Some(self.connections[index].client.id()) == caller);
         others.into_iter().for_each(|index| self.close(index, false));
-        if self.id == 0 {
+        if self.id == ShardId::FIRST {
             let users = self.users.clone();
             self.node.replication.kill(|peer| !peer.is_primary && users.same(&peer.user).is_none());
         }

@@ -5,8 +5,9 @@
 
 use super::Core;
 use super::durability::Message;
+use crate::exchange::ConnectionId;
 use hashbrown::{HashMap, HashSet};
-use kvshard::{Reply, glob};
+use kvshard::{Reply, ShardId, glob};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -110,7 +111,7 @@ impl Subscriptions {
 
 impl Core {
     /// Subscribes a connection of this core, and updates the shared subscription count that other cores read.
-    pub fn subscribe(&mut self, kind: Kind, name: &[u8], index: usize) {
+    pub fn subscribe(&mut self, kind: Kind, name: &[u8], index: ConnectionId) {
         let connection = &mut self.connections[index];
         if connection.client.subscriptions.get_or_insert_default().insert(kind, name) {
             self.pubsub.subscribe(kind, name, index);
@@ -122,7 +123,7 @@ impl Core {
         connection.client.note_subscriptions();
     }
 
-    pub fn unsubscribe(&mut self, kind: Kind, name: &[u8], index: usize) {
+    pub fn unsubscribe(&mut self, kind: Kind, name: &[u8], index: ConnectionId) {
         let connection = &mut self.connections[index];
         let Some(subscriptions) = &mut connection.client.subscriptions else { return };
         if subscriptions.remove(kind, name) {
@@ -133,7 +134,7 @@ impl Core {
     }
 
     /// Ends all subscriptions of a connection, without sending confirmations.
-    pub fn unsubscribe_all(&mut self, index: usize) {
+    pub fn unsubscribe_all(&mut self, index: ConnectionId) {
         for kind in [Kind::Channel, Kind::Pattern, Kind::ShardChannel] {
             let names = self.connections[index].client.subscriptions.as_ref().map(|subscriptions| subscriptions.names(kind));
             for name in names.into_iter().flatten() {
@@ -165,23 +166,23 @@ impl Core {
     }
 
     /// The cores with subscribers, according to the shared subscription counts.
-    pub fn subscribing_cores(&self) -> Vec<usize> {
+    pub fn subscribing_cores(&self) -> Vec<ShardId> {
         let figures = self.node.per_core.iter().map(|core| core.subscriptions.load(Ordering::SeqCst));
-        figures.enumerate().filter(|&(_, subscriptions)| subscriptions > 0).map(|(core, _)| core).collect()
+        figures.enumerate().filter(|&(_, subscriptions)| subscriptions > 0).map(|(core, _)| ShardId::at(core)).collect()
     }
 }
 
 /// Maps channels and patterns to the indices of this core's subscribed connections.
 #[derive(Default)]
 pub struct PubSub {
-    channels: HashMap<Box<[u8]>, Vec<usize>>,
-    shard_channels: HashMap<Box<[u8]>, Vec<usize>>,
+    channels: HashMap<Box<[u8]>, Vec<ConnectionId>>,
+    shard_channels: HashMap<Box<[u8]>, Vec<ConnectionId>>,
     /// In the order of first subscription, as Redis walks them.
-    patterns: Vec<(Box<[u8]>, Vec<usize>)>,
+    patterns: Vec<(Box<[u8]>, Vec<ConnectionId>)>,
 }
 
 impl PubSub {
-    pub fn subscribe(&mut self, kind: Kind, name: &[u8], connection: usize) {
+    pub fn subscribe(&mut self, kind: Kind, name: &[u8], connection: ConnectionId) {
         match kind {
             Kind::Channel => self.channels.entry(name.into()).or_default().push(connection),
             Kind::ShardChannel => self.shard_channels.entry(name.into()).or_default().push(connection),
@@ -192,7 +193,7 @@ impl PubSub {
         }
     }
 
-    pub fn unsubscribe(&mut self, kind: Kind, name: &[u8], connection: usize) {
+    pub fn unsubscribe(&mut self, kind: Kind, name: &[u8], connection: ConnectionId) {
         let map = match kind {
             Kind::Channel => &mut self.channels,
             Kind::ShardChannel => &mut self.shard_channels,
@@ -213,7 +214,7 @@ impl PubSub {
     }
 
     /// The connections that get a message on `channel`, with the pattern through which they get it.
-    pub fn receivers(&self, shard: bool, channel: &[u8]) -> Vec<(usize, Option<Box<[u8]>>)> {
+    pub fn receivers(&self, shard: bool, channel: &[u8]) -> Vec<(ConnectionId, Option<Box<[u8]>>)> {
         let map = if shard { &self.shard_channels } else { &self.channels };
         let mut receivers: Vec<_> = map.get(channel).into_iter().flatten().map(|&c| (c, None)).collect();
         if !shard {

@@ -104,12 +104,18 @@ impl Reorder {
     }
 
     /// Stores the reply for `place`, and appends all replies that are now in order to `out`. False if this reply is discarded.
+    #[inline]
     pub(super) fn fill(&mut self, place: Place, reply: &[u8], out: &mut Vec<u8>) -> bool {
+        self.fill_with(place, |buffer| buffer.extend_from_slice(reply), out)
+    }
+
+    /// Like [`Reorder::fill`], for a reply that `write` appends to a buffer.
+    pub(super) fn fill_with(&mut self, place: Place, write: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) -> bool {
         let index = place.wrapping_sub(self.first) as usize;
         let is_wanted = !matches!(self.entries.get(index), Some(Entry::Unwanted));
-        let reply = if is_wanted { reply } else { &[] };
+        let write = |buffer: &mut Vec<u8>| is_wanted.then(|| write(buffer));
         if index == 0 && matches!(self.entries.front(), Some(Entry::Awaited | Entry::Unwanted)) {
-            out.extend_from_slice(reply);
+            write(out);
             self.advance(out);
             while let Some(Entry::Held { start, end }) = self.entries.front() {
                 out.extend_from_slice(&self.held[*start..*end]);
@@ -119,7 +125,7 @@ impl Reorder {
             self.free_passed();
         } else if let Some(entry @ (Entry::Awaited | Entry::Unwanted)) = self.entries.get_mut(index) {
             let start = self.held.len();
-            self.held.extend_from_slice(reply);
+            write(&mut self.held);
             *entry = Entry::Held { start, end: self.held.len() };
         } else {
             debug_assert!(false, "a reply came for a place that awaits none");

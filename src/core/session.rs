@@ -6,7 +6,7 @@
 use crate::config::structures::OutputLimits;
 use kvshard::exec::ShardCommand;
 use kvshard::keyspace::ClientId;
-use kvshard::{Args, Request};
+use kvshard::{Args, Request, ShardId};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Session {
@@ -22,7 +22,7 @@ pub struct Session {
     /// The client's user may read every key.
     pub reads_all_keys: bool,
     /// The client's core, if this command's reads are tracked for the client's cache (CLIENT TRACKING).
-    pub caches: Option<u16>,
+    pub caches: Option<ShardId>,
     /// The client has subscriptions, and with them another limit on its output.
     pub is_subscribed: bool,
     /// READONLY: in a cluster, this node may answer for its primary.

@@ -24,7 +24,7 @@ use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::Partition;
 use kvshard::settings::{EvictionPolicy, NotifyFlags, Replica};
-use kvshard::{Error, Settings};
+use kvshard::{Error, Settings, ShardId};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -175,13 +175,13 @@ impl PerCore {
     }
 
     /// Marks this core's shard as held by a busy script on `core`.
-    pub fn begin_busy(&self, core: usize) {
-        self.kept_by.store(core + 1, Ordering::SeqCst);
+    pub fn begin_busy(&self, core: ShardId) {
+        self.kept_by.store(core.index() + 1, Ordering::SeqCst);
     }
 
     /// Clears the busy mark, unless another core's script has set it.
-    pub fn end_busy(&self, core: usize) {
-        let _kept_by_another = self.kept_by.compare_exchange(core + 1, 0, Ordering::SeqCst, Ordering::SeqCst);
+    pub fn end_busy(&self, core: ShardId) {
+        let _kept_by_another = self.kept_by.compare_exchange(core.index() + 1, 0, Ordering::SeqCst, Ordering::SeqCst);
     }
 
     #[inline]
@@ -445,7 +445,7 @@ impl Node {
     }
 
     /// The BUSY error for clients that need a shard that a busy script holds.
-    pub fn busy_error_of(&self, shard: usize) -> Error {
+    pub fn busy_error_of(&self, shard: ShardId) -> Error {
         let keeper = self.per_core[shard].kept_by.load(Ordering::Relaxed).checked_sub(1);
         let facts = keeper.and_then(|core| self.per_core.get(core)?.script());
         busy_error(facts.is_some_and(|facts| facts.is_function))
@@ -518,20 +518,25 @@ impl Node {
         self.per_core.iter().map(|core| core.connections.load(Ordering::Relaxed)).sum()
     }
 
+    /// What each core publishes.
+    pub fn each_core(&self) -> impl Iterator<Item = (ShardId, &PerCore)> + Clone {
+        ShardId::all(self.cores).zip(&self.per_core[..])
+    }
+
     /// Keys, as of the last tenth of a second.
     pub fn keys(&self) -> usize {
         self.per_core.iter().map(|core| core.keys.load(Ordering::Relaxed)).sum()
     }
 
     /// Asks a core to free memory. True if it had not been asked before, and may have to be woken.
-    pub fn ask_for_room(&self, core: usize, bytes: u64) -> bool {
+    pub fn ask_for_room(&self, core: ShardId, bytes: u64) -> bool {
         self.evictions.owed_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.per_core[core].asked_bytes.fetch_add(bytes, Ordering::Relaxed) == 0
     }
 
     /// Takes the number of bytes that a core was asked to free. The core subtracts them from `owed_bytes` once it has handled the
     /// request.
-    pub fn take_asked(&self, core: usize) -> u64 {
+    pub fn take_asked(&self, core: ShardId) -> u64 {
         self.per_core[core].asked_bytes.swap(0, Ordering::Relaxed)
     }
 

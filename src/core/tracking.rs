@@ -8,9 +8,10 @@ use super::Core;
 use super::client::{Client, Special};
 use super::connection::{Connection, Stall};
 use super::registry::Registered;
-use kvshard::Reply;
+use crate::exchange::ConnectionId;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::tracking::Prefixes;
+use kvshard::{Reply, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -38,7 +39,7 @@ pub enum Mode {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Redirect {
     pub client: ClientId,
-    pub core: usize,
+    pub core: ShardId,
 }
 
 /// What a client has chosen with CLIENT TRACKING ON.
@@ -85,9 +86,9 @@ pub enum Invalidation {
     /// A key has changed that matches the prefix of some BCAST client.
     Broadcast { key: Arc<[u8]>, by: Option<ClientId> },
     /// Databases of this shard have changed as a whole. `flushes`: how often that has happened so far.
-    Flushed { shard: usize, flushes: u64 },
+    Flushed { shard: ShardId, flushes: u64 },
     /// A message for the client `to` about the cache of `of`, which is a client of the sender.
-    Redirected { to: ClientId, of: ClientId, from: usize, message: Message },
+    Redirected { to: ClientId, of: ClientId, from: ShardId, message: Message },
     /// The redirect target of client `of` has disconnected.
     RedirectGone { of: ClientId },
 }
@@ -98,14 +99,14 @@ pub struct Caches {
     /// Changed keys for BCAST clients, each with the client that changed it last. Sent at the end of the turn.
     broadcast: BTreeMap<Arc<[u8]>, Option<ClientId>>,
     /// The connections in BCAST mode.
-    hearers: Vec<usize>,
+    hearers: Vec<ConnectionId>,
     /// How often databases of each shard have changed as a whole, and how often clients were told.
     flushes: Vec<u64>,
     told_flushes: u64,
     /// Invalidations to send, in order, each with its destination core.
-    pub outbox: Vec<(usize, Invalidation)>,
+    pub outbox: Vec<(ShardId, Invalidation)>,
     /// The BCAST prefixes of each core's clients, with a version that rises with each change.
-    wanted: BTreeMap<u16, (u64, Prefixes)>,
+    wanted: BTreeMap<ShardId, (u64, Prefixes)>,
     /// The prefixes of this core's clients have changed, and the other cores have not been told yet.
     pub is_changed: bool,
 }
@@ -130,9 +131,9 @@ impl Client {
     }
 
     /// To be called when what the client caches may have changed. `core`: the one that serves the client.
-    fn note_caching(&mut self, core: usize) {
+    fn note_caching(&mut self, core: ShardId) {
         let tracking = self.tracking.as_deref();
-        self.session.caches = tracking.filter(|tracking| tracking.caches()).map(|_| core as u16);
+        self.session.caches = tracking.filter(|tracking| tracking.caches()).map(|_| core);
         self.special.set(Special::CACHING, tracking.is_some_and(|tracking| tracking.caching.is_some()));
     }
 }
@@ -149,7 +150,7 @@ impl Core {
     // ---- what clients choose ----
 
     /// CLIENT TRACKING ON.
-    pub fn begin_tracking(&mut self, index: usize, tracking: Tracking) {
+    pub fn begin_tracking(&mut self, index: ConnectionId, tracking: Tracking) {
         let client = &mut self.connections[index].client;
         let before = client.tracking.take();
         let is_broadcast = tracking.mode == Mode::Broadcast;
@@ -166,7 +167,7 @@ impl Core {
     }
 
     /// Handles CLIENT TRACKING OFF or a disconnect. Shards forget the keys that the client has read when these keys change.
-    pub fn end_tracking(&mut self, index: usize) {
+    pub fn end_tracking(&mut self, index: ConnectionId) {
         let client = &mut self.connections[index].client;
         let Some(tracking) = client.tracking.take() else { return };
         client.note_caching(self.id);
@@ -178,7 +179,7 @@ impl Core {
     }
 
     /// Sets CLIENT CACHING for the next command, or clears it (`None`) after that command.
-    pub fn set_caching(&mut self, index: usize, caching: Option<&'static Registered>) {
+    pub fn set_caching(&mut self, index: ConnectionId, caching: Option<&'static Registered>) {
         let client = &mut self.connections[index].client;
         client.tracking.iter_mut().for_each(|tracking| tracking.caching = caching);
         client.note_caching(self.id);
@@ -187,7 +188,7 @@ impl Core {
     /// Clears CLIENT CACHING after a command, unless that was a CLIENT subcommand or a transaction is still open. `last`: the
     /// finished command; `None`: there is no such command.
     #[cold]
-    pub fn pass_caching(&mut self, index: usize, last: Option<&'static Registered>) {
+    pub fn pass_caching(&mut self, index: ConnectionId, last: Option<&'static Registered>) {
         let client = &self.connections[index].client;
         let given = client.tracking.as_ref().and_then(|tracking| tracking.caching);
         let was_about_clients = given.zip(last).is_some_and(|(given, last)| given.container() == last.container());
@@ -198,11 +199,11 @@ impl Core {
 
     /// Collects the BCAST prefixes of this core's clients under a new version. All cores must pass the result to
     /// [`Core::want_prefixes`].
-    pub fn wanted_prefixes(&mut self) -> (u16, u64, Prefixes) {
+    pub fn wanted_prefixes(&mut self) -> (ShardId, u64, Prefixes) {
         self.caches.is_changed = false;
         let hearers = self.caches.hearers.iter().filter_map(|index| self.connections[*index].client.tracking.as_ref());
         let prefixes: BTreeSet<Box<[u8]>> = hearers.flat_map(|tracking| tracking.prefixes.iter().cloned()).collect();
-        let core = self.id as u16;
+        let core = self.id;
         let version = self.caches.wanted.get(&core).map_or(1, |(version, _)| version + 1);
         let prefixes: Prefixes = prefixes.into_iter().collect();
         self.want_prefixes(core, version, &prefixes);
@@ -210,7 +211,7 @@ impl Core {
     }
 
     /// Records the BCAST prefixes of a core's clients, unless the same or a higher version is already known.
-    pub fn want_prefixes(&mut self, core: u16, version: u64, prefixes: &Prefixes) {
+    pub fn want_prefixes(&mut self, core: ShardId, version: u64, prefixes: &Prefixes) {
         let known = self.caches.wanted.entry(core).or_default();
         if known.0 < version {
             *known = (version, prefixes.clone());
@@ -253,14 +254,14 @@ impl Core {
 
     /// Notifies clients of a flush once all shards have reported it. By then all replies with old values have arrived, and one
     /// message covers all shards.
-    fn note_flush(&mut self, shard: usize, flushes: u64) {
+    fn note_flush(&mut self, shard: ShardId, flushes: u64) {
         self.caches.flushes.resize(self.node.cores, 0);
         self.caches.flushes[shard] = flushes;
         let by_all = self.caches.flushes.iter().min().copied().unwrap_or(0);
         if by_all > self.caches.told_flushes {
             self.caches.told_flushes = by_all;
             let clients = self.connections.iter().filter(|(_, connection)| connection.client.tracking.is_some());
-            let clients: Vec<usize> = clients.map(|(index, _)| index).collect();
+            let clients: Vec<ConnectionId> = clients.map(|(index, _)| index).collect();
             clients.into_iter().for_each(|index| self.tell_cache(index, Message::All));
         }
     }
@@ -287,7 +288,7 @@ impl Core {
     }
 
     /// Sends an invalidation to a client. Holds it back while a reply that may contain the old values is pending.
-    fn tell_cache(&mut self, index: usize, message: Message) {
+    fn tell_cache(&mut self, index: ConnectionId, message: Message) {
         let connection = &mut self.connections[index];
         let waits = connection.awaits_values();
         let (own, resp3) = (connection.client.id(), connection.client.session.resp3);
@@ -318,7 +319,7 @@ impl Core {
 
     /// Sends the held invalidations, once the client has its reply or no longer waits for values.
     #[inline]
-    pub fn tell_held(&mut self, index: usize) {
+    pub fn tell_held(&mut self, index: ConnectionId) {
         let tracking = self.connections[index].client.tracking.as_mut();
         let held = tracking.map(|tracking| std::mem::take(&mut tracking.held)).unwrap_or_default();
         held.into_iter().for_each(|message| self.tell_cache(index, message));
@@ -342,7 +343,7 @@ impl Core {
         true
     }
 
-    fn redirect_is_gone(&mut self, index: usize) {
+    fn redirect_is_gone(&mut self, index: ConnectionId) {
         let client = &mut self.connections[index].client;
         let resp3 = client.session.resp3;
         let Some(tracking) = &mut client.tracking else { return };

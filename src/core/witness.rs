@@ -6,7 +6,7 @@ use kvshard::exec::ShardCommand;
 use kvshard::keyspace::waiters::Waiter;
 use kvshard::keyspace::{ClientId, KeyHasher};
 use kvshard::settings::{Names, Removal};
-use kvshard::{Args, Shard};
+use kvshard::{Args, Shard, ShardId};
 use std::cell::{Cell, RefCell};
 
 /// The entry of [`Event::Turn`]'s `under_way` for scripts of other cores' clients that have become operations.
@@ -34,7 +34,7 @@ pub enum Event<'a> {
     Piece {
         operation: u64,
         step: u32,
-        shard: usize,
+        shard: ShardId,
         now: i64,
     },
     /// All shards have answered. `is_void`: the transactions only read, and will be run again.
@@ -59,7 +59,7 @@ pub enum Event<'a> {
     },
     /// A core's script has exceeded `busy-reply-threshold`, or (not `is_busy`) that script has ended.
     Busy {
-        core: usize,
+        core: ShardId,
         is_busy: bool,
     },
     /// SCRIPT KILL or FUNCTION KILL has found a script to kill.
@@ -111,13 +111,13 @@ pub enum Event<'a> {
     FieldsRemoved(ExpiredFields),
     /// A core has lent so many entries to the operation with this ticket; 0: they are back.
     Lent {
-        core: usize,
+        core: ShardId,
         ticket: u64,
         entries: usize,
     },
     /// A turn of a core's loop, with the work that the core has in flight.
     Turn {
-        core: usize,
+        core: ShardId,
         under_way: Vec<&'static str>,
         shard: Option<&'a Shard>,
     },

@@ -13,6 +13,7 @@ use crate::cluster::departure::Export;
 use crate::replication::history::Standing;
 use crate::wait;
 use crossbeam_channel::{Receiver, Sender};
+use kvshard::ShardId;
 use kvshard::codec::rdb::Compression;
 use kvshard::codec::rdb::{CodecError, StreamNodes};
 use kvshard::keyspace::load::{LoadFault, LoadRules};
@@ -37,7 +38,7 @@ pub enum Order {
     LoadForReplica(ReplicaLoad),
     /// Open one new segment per core and send them all to the requesting `core`. `why`: the reason, for the server log.
     OpenSegments {
-        core: usize,
+        core: ShardId,
         turning_on: bool,
         why: &'static str,
     },
@@ -198,20 +199,20 @@ pub enum Fault {
 pub struct ToCores {
     inboxes: Vec<Sender<ToCore>>,
     /// Wakes a core.
-    wake: Box<dyn Fn(usize) + Send>,
+    wake: Box<dyn Fn(ShardId) + Send>,
 }
 
 impl ToCores {
-    pub fn new(inboxes: Vec<Sender<ToCore>>, wake: Box<dyn Fn(usize) + Send>) -> Self {
+    pub fn new(inboxes: Vec<Sender<ToCore>>, wake: Box<dyn Fn(ShardId) + Send>) -> Self {
         ToCores { inboxes, wake }
     }
 
-    pub fn wake(&self, core: usize) {
+    pub fn wake(&self, core: ShardId) {
         (self.wake)(core);
     }
 
     pub fn wake_all(&self) {
-        (0..self.cores()).for_each(&self.wake);
+        ShardId::all(self.cores()).for_each(&self.wake);
     }
 
     pub fn cores(&self) -> usize {
@@ -219,7 +220,7 @@ impl ToCores {
     }
 
     /// Sends a message to a core and wakes it. Never waits. A core that has ended ignores it.
-    pub fn tell(&self, core: usize, message: ToCore) {
+    pub fn tell(&self, core: ShardId, message: ToCore) {
         let _ended = self.inboxes[core].send(message);
         (self.wake)(core);
     }

@@ -1,6 +1,7 @@
 //! Values that cores share about their logs: the file that each appends to, and whether a change is on disk.
 
 use crate::persistence::spanning::SegmentSeq;
+use kvshard::ShardId;
 use std::cell::Cell;
 use std::fs::File;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +16,7 @@ pub struct Undurable(Arc<()>);
 pub struct Until {
     change: Weak<()>,
     /// The core whose log is waited for; `None` unless the wait is for a single core's log.
-    pub core: Option<usize>,
+    pub core: Option<ShardId>,
 }
 
 impl Undurable {
@@ -31,7 +32,7 @@ impl Undurable {
 
 impl Until {
     /// Names the core whose log is waited for.
-    pub fn of_core(self, core: usize) -> Until {
+    pub fn of_core(self, core: ShardId) -> Until {
         Until { core: Some(core), ..self }
     }
 

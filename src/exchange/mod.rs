@@ -24,10 +24,15 @@ pub mod replication;
 pub mod slots;
 pub mod worker;
 
+use kvshard::ShardId;
 /// Identifies a client connection from outside its core.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker {
-    pub core: usize,
-    pub index: usize,
+    pub core: ShardId,
+    pub index: ConnectionId,
     pub generation: u32,
 }
+
+/// A connection among those of its core. The id is reused once the connection has closed or moved.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct ConnectionId(pub u32);

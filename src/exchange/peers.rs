@@ -14,6 +14,7 @@ use crate::replication::link::Address;
 use crate::replication::primary::request::{About, Request};
 use crate::sentinel;
 use crossbeam_channel::{Receiver, Sender};
+use kvshard::ShardId;
 use kvshard::command::ArgsBuf;
 use kvshard::effects::write_command;
 use kvshard::family::generic::dump_into;
@@ -59,7 +60,7 @@ pub enum ToPeers {
     /// A command such as INFO or ROLE needs current figures: publish them in [`Replication`](super::replication::Replication),
     /// then notify the core that runs the command.
     Publish {
-        core: usize,
+        core: ShardId,
         /// The command's index among the core's operations, and its generation.
         operation: (u32, u32),
     },
@@ -80,9 +81,9 @@ pub enum ToPeers {
     /// DEBUG CHANGE-REPL-ID.
     ChangeId,
     /// The answer goes to the core's operation, as with [`ToPeers::Publish`].
-    Ask { question: Box<Question>, core: usize, operation: (u32, u32) },
+    Ask { question: Box<Question>, core: ShardId, operation: (u32, u32) },
     /// MIGRATE. The core's operation is notified as with [`ToPeers::Publish`] when the outcome is ready.
-    Migrate { transfer: Box<Transfer>, core: usize, operation: (u32, u32) },
+    Migrate { transfer: Box<Transfer>, core: ShardId, operation: (u32, u32) },
     /// PUBLISH in a cluster: forward the message to the subscribers of other nodes.
     Broadcast { is_shard: bool, channel: Box<[u8]>, message: Box<[u8]> },
     /// One core's answer to [`ToCore::TellSlots`](super::coordinator::ToCore::TellSlots).

@@ -18,9 +18,9 @@ use crate::exchange::peers::ClusterQuestion;
 use crate::exchange::phase::Phase;
 use crate::observe::log;
 use crate::system::process;
-use kvshard::Reply;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
+use kvshard::{Reply, ShardId};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -154,7 +154,7 @@ impl<T: Transport> Peers<T> {
         if matches!(member.opening, Opening::Loads) && is_loaded {
             let cores = self.to_cores.cores();
             member.opening = Opening::Asks(cores, Vec::new());
-            (0..cores).for_each(|core| self.to_cores.tell(core, ToCore::TellSlots));
+            ShardId::all(cores).for_each(|core| self.to_cores.tell(core, ToCore::TellSlots));
         }
         self.step_cluster(Cluster::tick);
         self.close_replaced_files();
@@ -214,7 +214,7 @@ impl<T: Transport> Peers<T> {
         let Some(member) = self.cluster.as_mut().filter(|_| !is_replica) else { return };
         if std::mem::take(&mut member.drops_all) {
             member.is_dropping_all = true;
-            self.to_cores.tell(0, ToCore::DropAllKeys);
+            self.to_cores.tell(ShardId::FIRST, ToCore::DropAllKeys);
         }
         if let Some(map) = member.early_map.take() {
             self.publish_map(map);
@@ -249,7 +249,7 @@ impl<T: Transport> Peers<T> {
             }
             Output::Publish { is_shard, channel, message } => {
                 let (channel, message): (Arc<[u8]>, Arc<[u8]>) = (channel.into(), message.into());
-                for (core, figures) in self.node.per_core.iter().enumerate() {
+                for (core, figures) in self.node.each_core() {
                     if figures.subscriptions.load(Ordering::SeqCst) > 0 {
                         let (channel, message) = (channel.clone(), message.clone());
                         self.to_cores.tell(core, ToCore::Publish { is_shard, channel, message });
@@ -257,12 +257,12 @@ impl<T: Transport> Peers<T> {
                 }
             }
             Output::Export(core, what) => {
-                let cores = core.map_or(0..self.to_cores.cores(), |core| core..core + 1);
+                let cores = ShardId::all(self.to_cores.cores()).filter(|id| core.is_none_or(|core| core == *id));
                 cores.for_each(|core| self.to_cores.tell(core, ToCore::Export(what.clone())));
             }
             Output::DropKeys(slots) => {
                 let slots: Arc<[SlotId]> = slots.into();
-                (0..self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::DropKeys(slots.clone())));
+                ShardId::all(self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::DropKeys(slots.clone())));
             }
             Output::DropAllKeys => self.cluster.iter_mut().for_each(|member| member.drops_all = true),
             Output::Log(level, line) => log::write(level, &line),

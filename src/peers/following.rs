@@ -17,6 +17,7 @@ use crate::replication::history::Standing;
 use crate::replication::link::{self, Address, HistoryChange, Input, Output};
 use crate::replication::replicator::ALREADY_CONNECTED;
 use crossbeam_channel::{Sender, unbounded};
+use kvshard::ShardId;
 use kvshard::codec::rdb::file::{Checksum, Event, FileReader};
 use kvshard::keyspace::ClientId;
 use std::collections::VecDeque;
@@ -155,7 +156,7 @@ impl<T: Transport> Peers<T> {
     /// Sets the directive `replicaof`, for CONFIG GET and CONFIG REWRITE.
     pub(super) fn remember(&mut self, primary: Option<Address>) {
         self.node.set_replicaof(primary.map(|Address { host, port }| PrimaryAddress { host, port }));
-        (0..self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::Configure));
+        ShardId::all(self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::Configure));
     }
 
     /// FAILOVER.
@@ -171,7 +172,7 @@ impl<T: Transport> Peers<T> {
         self.node.replication.pauses_writes.store(true, Ordering::Release);
         let number = self.following.pauses;
         self.node.replication.wish(|wishes| wishes.pause = Some(number));
-        self.to_cores.wake(0);
+        self.to_cores.wake(ShardId::FIRST);
     }
 
     /// Called when the write pause with this number is in effect.
@@ -374,7 +375,7 @@ impl<T: Transport> Peers<T> {
     pub(super) fn place_mark(&mut self) {
         let mark = Mark::new(self.node.cores);
         self.following.mark = Some(mark.clone());
-        self.to_cores.tell(0, ToCore::Mark(mark));
+        self.to_cores.tell(ShardId::FIRST, ToCore::Mark(mark));
     }
 }
 

@@ -6,6 +6,7 @@ use crate::exchange::peers::{Moved, Transfer};
 use crate::replication::backlog::Chunk;
 use crate::replication::link::Address;
 use crate::sentinel::Action;
+use kvshard::ShardId;
 use kvshard::effects::write_command;
 use kvshard::keyspace::ClientId;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +18,7 @@ const KEPT_MS: i64 = 10_000;
 const LINE_MAX: usize = 64 << 10;
 
 /// The core and the operation that wait for a transfer.
-type Asker = (usize, (u32, u32));
+type Asker = (ShardId, (u32, u32));
 
 /// A transfer whose keys were sent.
 struct Sent {
@@ -190,7 +191,7 @@ mod tests {
     use crossbeam_channel::{Receiver, bounded};
     use kvshard::keyspace::{NewValue, OwnedEntry};
 
-    const ASKER: Asker = (1, (2, 3));
+    const ASKER: Asker = (ShardId(1), (2, 3));
 
     fn transfer(db: i64, keys: usize) -> (Transfer, Receiver<Moved>) {
         let (outcome, heard) = bounded(1);

@@ -40,6 +40,7 @@ use crate::replication::replicator::{Output, Replicator};
 use crate::sentinel::lease::Holder;
 use cluster::Member;
 use following::Following;
+use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use migration::Migrations;
 use replicas::Replicas;
@@ -82,7 +83,7 @@ pub struct Peers<T> {
 /// A core's operation that waits for the answer to a [`Question`].
 #[derive(Clone, Copy)]
 struct Asking {
-    core: usize,
+    core: ShardId,
     /// The operation's index and generation.
     operation: (u32, u32),
 }
@@ -295,12 +296,12 @@ impl<T: Transport> Peers<T> {
                     Output::PauseWrites(false) => self.node.replication.pauses_writes.store(false, Ordering::Release),
                     Output::Switch(mode) => {
                         self.node.replication.wish(|wishes| wishes.mode = Some(mode));
-                        self.to_cores.wake(0);
+                        self.to_cores.wake(ShardId::FIRST);
                     }
                     Output::Apply(Part { bytes, end }) => {
-                        self.to_cores.tell(0, ToCore::Apply { bytes, end: end.offset.0 });
+                        self.to_cores.tell(ShardId::FIRST, ToCore::Apply { bytes, end: end.offset.0 });
                     }
-                    Output::ForgetStream => self.to_cores.tell(0, ToCore::ForgetStream),
+                    Output::ForgetStream => self.to_cores.tell(ShardId::FIRST, ToCore::ForgetStream),
                     Output::Mark => self.place_mark(),
                     Output::Follows(primary) => self.remember(primary),
                     Output::Changed(reply) => self.replica_of_done(reply),

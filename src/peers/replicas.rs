@@ -10,6 +10,7 @@ use crate::observe::log;
 use crate::replication::history::{Offset, Standing};
 use crate::replication::primary::{self, Close, Input, OtherSave, Output, ReplicaId};
 use crossbeam_channel::Sender;
+use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use std::collections::VecDeque;
 use std::fs::File;
@@ -84,7 +85,7 @@ impl<T: Transport> Peers<T> {
             }
             Output::BeginSnapshot { target, contents } => {
                 self.node.replication.wish(|wishes| wishes.snapshot = Some((target, contents)));
-                self.to_cores.wake(0);
+                self.to_cores.wake(ShardId::FIRST);
             }
             Output::GiveUpSnapshot => self.give_up_snapshot(),
             // Never emitted by `Replicator`, which requests a mode switch instead.
@@ -304,7 +305,7 @@ impl<T: Transport> Peers<T> {
             }
             self.replicas.ending = None;
             self.node.shutdown.replicas_are_done();
-            self.to_cores.wake(0);
+            self.to_cores.wake(ShardId::FIRST);
         } else if ending.asked != Some(place) {
             if ending.asked.replace(place).is_none() {
                 log::notice("Waiting for replicas before shutting down.");

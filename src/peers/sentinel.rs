@@ -20,7 +20,7 @@ use crate::sentinel::{Action, Answer, Output, Request, Sentinel};
 use crate::system::process;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
-use kvshard::{Error, Reply};
+use kvshard::{Error, Reply, ShardId};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -87,7 +87,7 @@ impl<T: Transport> Driver<T> {
             ToPeers::Ending { .. } => {
                 // A Sentinel has no replicas for SHUTDOWN to wait for.
                 self.node.shutdown.replicas_are_done();
-                self.to_cores.wake(0);
+                self.to_cores.wake(ShardId::FIRST);
             }
             // The other messages concern only nodes with data.
             _ => {}
@@ -151,7 +151,7 @@ impl<T: Transport> Driver<T> {
         log::write(level, &format!("{name} {text}"));
         if level != Level::Debug {
             let (channel, message) = (name.as_bytes().into(), text.into_bytes().into());
-            self.to_cores.tell(0, ToCore::Publish { is_shard: false, channel, message });
+            self.to_cores.tell(ShardId::FIRST, ToCore::Publish { is_shard: false, channel, message });
         }
     }
 

@@ -2,6 +2,7 @@
 
 use crate::dispatch::Engine;
 use crate::wait;
+use kvshard::ShardId;
 use std::ptr::NonNull;
 use std::sync::{Arc, Mutex};
 
@@ -34,7 +35,7 @@ impl Drop for Offer<'_> {
 
 impl IdleEngines {
     pub fn new(cores: usize) -> IdleEngines {
-        IdleEngines((0..cores).map(|_| Place::default()).collect())
+        IdleEngines(ShardId::all(cores).map(|_| Place::default()).collect())
     }
 
     /// Lets other threads use `engine` while `sleep` runs. Returns when the last of them is done.
@@ -45,7 +46,7 @@ impl IdleEngines {
     }
 
     /// Calls `visit` with the engine of `core`, if that is on offer and nobody else uses it.
-    pub fn visit<T>(&self, core: usize, visit: impl FnOnce(&mut Engine) -> T) -> Option<T> {
+    pub fn visit<T>(&self, core: ShardId, visit: impl FnOnce(&mut Engine) -> T) -> Option<T> {
         let mut place = self.0[core].0.try_lock().ok()?;
         // SAFETY: the offer keeps the engine borrowed mutably without using it, and cannot end while the place is locked.
         Some(visit(unsafe { place.as_mut()?.0.as_mut() }))

@@ -14,6 +14,7 @@ use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::Adopted;
 use crate::dispatch::request::input::TURN_NANOS_MAX;
 use crate::dispatch::request::prefetch::READS_MAX;
+use crate::exchange::ConnectionId;
 use crate::observe::{clock, log};
 use slab::Slab;
 use std::os::fd::RawFd;
@@ -253,7 +254,7 @@ impl<K: Kernel> Runtime<K> {
                 1 => {}
                 _ => self.engine.prefetch_reads(completions.iter().filter_map(|Completion { token, received, .. }| {
                     let received = received.as_ref().filter(|_| token.kind() == kind::RECEIVE)?;
-                    Some((token.index() as usize, self.ring.bytes(received)))
+                    Some((ConnectionId(token.index()), self.ring.bytes(received)))
                 })),
             }
             completions.drain(..).for_each(|completion| self.complete(completion));
@@ -357,14 +358,14 @@ impl<K: Kernel> Runtime<K> {
         for index in std::mem::take(&mut self.engine.core.to_hush) {
             let Some(connection) = self.engine.core.connections.get(index) else { continue };
             if connection.link.receiving && !connection.wants_input() {
-                self.ring.cancel(Token::new(kind::RECEIVE, connection.generation, index as u32));
+                self.ring.cancel(Token::new(kind::RECEIVE, connection.generation, index.0));
             }
         }
         for index in std::mem::take(&mut self.engine.core.to_receive) {
             let Some(connection) = self.engine.core.connections.get_mut(index) else { continue };
             if !connection.link.receiving && connection.wants_input() {
                 connection.link.receiving = true;
-                let (fd, token) = (connection.link.fd, Token::new(kind::RECEIVE, connection.generation, index as u32));
+                let (fd, token) = (connection.link.fd, Token::new(kind::RECEIVE, connection.generation, index.0));
                 match connection.link.pending_input() {
                     _ if connection.link.sends_long && connection.stall == Stall::None => {
                         self.ring.recv_once(fd, HEAD_READ_BYTES, token)
@@ -378,7 +379,7 @@ impl<K: Kernel> Runtime<K> {
 
     fn received(&mut self, completion: Completion) {
         let Completion { token, result, more, received, bytes } = completion;
-        let index = token.index() as usize;
+        let index = ConnectionId(token.index());
         let current = self.engine.core.connections.get(index).is_some_and(|c| is_of(token, c.generation));
         if let Some(received) = received {
             if current {
@@ -438,7 +439,7 @@ impl<K: Kernel> Runtime<K> {
         self.engine.core.log.turn_ends();
     }
 
-    fn flush_connection(&mut self, index: usize, hold: Option<u64>) {
+    fn flush_connection(&mut self, index: ConnectionId, hold: Option<u64>) {
         let Some(connection) = self.engine.core.connections.get_mut(index) else { return };
         connection.link.flush_wanted = false;
         if connection.link.closing {
@@ -485,18 +486,18 @@ impl<K: Kernel> Runtime<K> {
     }
 
     /// Adds a connection's output to the next [`Runtime::send_outputs`].
-    fn add_output(&mut self, index: usize, bytes: Vec<u8>) {
+    fn add_output(&mut self, index: ConnectionId, bytes: Vec<u8>) {
         let core = &mut self.engine.core;
         let Connection { link, generation, .. } = &mut core.connections[index];
         link.sending = bytes.len();
         link.total_net_out += bytes.len() as u64;
         core.counters.net_output_bytes += bytes.len() as u64;
         core.counters.writes_processed += 1;
-        self.outputs.push(Output { fd: link.fd, bytes, done: 0, token: Token::new(kind::SEND, *generation, index as u32) });
+        self.outputs.push(Output { fd: link.fd, bytes, done: 0, token: Token::new(kind::SEND, *generation, index.0) });
     }
 
     /// Sends a connection's queued output as far as its socket takes it at once. The ring then waits with the next few bytes.
-    fn send_queued(&mut self, index: usize) {
+    fn send_queued(&mut self, index: ConnectionId) {
         let core = &mut self.engine.core;
         let Connection { link, generation, stall, .. } = &mut core.connections[index];
         let before = link.queued_bytes();
@@ -512,7 +513,7 @@ impl<K: Kernel> Runtime<K> {
             if let Some(bytes) = next {
                 link.dequeue(bytes.len());
                 link.sending = bytes.len();
-                self.ring.send(link.fd, bytes, 0, Token::new(kind::SEND, *generation, index as u32));
+                self.ring.send(link.fd, bytes, 0, Token::new(kind::SEND, *generation, index.0));
             }
         }
         let sent = (before - link.queued_bytes()) as u64;
@@ -537,7 +538,7 @@ impl<K: Kernel> Runtime<K> {
                 self.ring.send(fd, bytes, done, token);
             } else {
                 self.engine.core.spare_output.give_back(bytes);
-                self.continue_output(token.index() as usize);
+                self.continue_output(ConnectionId(token.index()));
             }
         }
         self.outputs = outputs;
@@ -548,7 +549,7 @@ impl<K: Kernel> Runtime<K> {
         if let Some(bytes) = bytes {
             self.engine.core.spare_output.give_back(bytes);
         }
-        let index = token.index() as usize;
+        let index = ConnectionId(token.index());
         let Some(connection) = self.engine.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else { return };
         connection.link.sending = 0;
         connection.link.last_interaction_ms = self.engine.core.now;
@@ -563,7 +564,7 @@ impl<K: Kernel> Runtime<K> {
     }
 
     /// Called when a connection's socket has taken all bytes of a send.
-    fn continue_output(&mut self, index: usize) {
+    fn continue_output(&mut self, index: ConnectionId) {
         let connection = &mut self.engine.core.connections[index];
         connection.link.sending = 0;
         if connection.link.out.is_empty() && connection.link.queued_bytes() == 0 {

@@ -6,8 +6,8 @@ use super::session::Words;
 use crate::config::Config;
 use crate::core::shared::shard_settings;
 use crate::observe::memory::simulated::{USED, WITHOUT_KEYS};
-use kvshard::Shard;
 use kvshard::settings::EvictionPolicy;
+use kvshard::{Shard, ShardId};
 
 /// The size of each key, in bytes. It is large enough that a core frees it itself instead of leaving it to others, and that a few
 /// keys exceed what cores may owe.
@@ -53,7 +53,7 @@ pub struct Memory {
     /// The last moment at which a command could be refused, by the logical clock of [`Channels`](super::channels::Channels).
     last_refusal: usize,
     /// Entries lent to operations, which cannot be evicted either: core, ticket, number of entries.
-    lent: Vec<(usize, u64, usize)>,
+    lent: Vec<(ShardId, u64, usize)>,
 }
 
 impl Memory {
@@ -63,7 +63,7 @@ impl Memory {
         self.lent.clear();
     }
 
-    pub fn lent(&mut self, core: usize, ticket: u64, entries: usize) {
+    pub fn lent(&mut self, core: ShardId, ticket: u64, entries: usize) {
         self.lent.retain(|lent| (lent.0, lent.1) != (core, ticket));
         self.lent.extend((entries > 0).then_some((core, ticket, entries)));
     }

@@ -32,9 +32,9 @@ use crate::reactor::runtime::{Entrance, Runtime};
 use crate::replication::history::ReplId;
 use crate::wait;
 use crossbeam_channel::{Receiver, TryRecvError};
-use kvshard::Shard;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::{ClientId, KeyHasher};
+use kvshard::{Shard, ShardId};
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
@@ -97,7 +97,7 @@ impl Life {
         let (mailboxes, idle): (Arc<[Mailbox]>, _) = (wakes.iter().cloned().map(Mailbox::new).collect(), IdleEngines::new(cores));
         let (barrier, passed) = crossbeam_channel::bounded(0);
         let (hasher, mut inboxes, mut threads) = (KeyHasher::new(seeds, node.partition), Vec::new(), Vec::new());
-        for id in 0..cores {
+        for id in ShardId::all(cores) {
             let (to_core, inbox) = crossbeam_channel::unbounded();
             inboxes.push(to_core);
             let (node, hasher, world, entrances) = (node.clone(), hasher.clone(), world.clone(), std::mem::take(&mut entrances));
@@ -105,14 +105,14 @@ impl Life {
             threads.push(Thread::new(move || {
                 let _dropped = crate::wait::receive(&passed);
                 let engine = Engine::new(new_core(id, &node, hasher, seeds[0], inbox), mesh);
-                let ran = Runtime::new(SimulatedKernel::new(id, world), engine, idle, entrances).run();
+                let ran = Runtime::new(SimulatedKernel::new(id.index(), world), engine, idle, entrances).run();
                 ran.expect("the simulated kernel refuses nothing");
                 node.shutdown.request();
             }));
         }
         let to_cores = |inboxes: Vec<_>| {
             let mailboxes = mailboxes.clone();
-            ToCores::new(inboxes, Box::new(move |core: usize| mailboxes[core].ring_from_outside()))
+            ToCores::new(inboxes, Box::new(move |core: ShardId| mailboxes[core].ring_from_outside()))
         };
         let (of_node, to_all, outside) = (node.clone(), to_cores(inboxes.clone()), world.clone());
         threads.push(Thread::new(move || {
@@ -250,9 +250,9 @@ pub fn lone_engine() -> (Engine, Receiver<ToPeers>) {
     let (mode, config, registry) = (Mode::Standalone, Config::default(), REGISTRY.clone());
     let (replication, to_peers) = Replication::new(new_id(&mut Random::new(1)), &config);
     let node = Arc::new(new_node(mode, config, None, 1, registry, crossbeam_channel::unbounded().0, replication));
-    let mesh = Mesh::new(0, Arc::new([Mailbox::new(Wake::simulated())]));
+    let mesh = Mesh::new(ShardId::FIRST, Arc::new([Mailbox::new(Wake::simulated())]));
     let hasher = KeyHasher::new([1, 2, 3, 4], node.partition);
-    (Engine::new(new_core(0, &node, hasher, 1, crossbeam_channel::unbounded().1), mesh), to_peers)
+    (Engine::new(new_core(ShardId::FIRST, &node, hasher, 1, crossbeam_channel::unbounded().1), mesh), to_peers)
 }
 
 impl Drop for Life {

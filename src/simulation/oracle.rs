@@ -31,7 +31,7 @@ use kvshard::keyspace::{ClientId, KeyHasher, Value};
 use kvshard::settings::{Names, NotifyFlags, Removal};
 use kvshard::value::Fields;
 use kvshard::value::timed::is_past;
-use kvshard::{Args, Flags, Outcome, Request, Settings, Shard, shard};
+use kvshard::{Args, Flags, Outcome, Request, Settings, Shard, ShardId, shard};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
@@ -68,7 +68,7 @@ pub struct Oracle {
     pub answered: u64,
     pub faults: Vec<String>,
     /// Each core's work in progress, as of its last turn.
-    pub under_way: BTreeMap<usize, Vec<&'static str>>,
+    pub under_way: BTreeMap<ShardId, Vec<&'static str>>,
     pub changes: Changes,
     /// Keys that a command found expired in the oracle's shard, with their databases. The node must report each removal too, when
     /// its shard gets to the key.

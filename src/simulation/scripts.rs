@@ -1,13 +1,14 @@
 //! Errors that scripts and functions cause. A client may get one only if its cause existed after the command was sent.
 
 use super::speech;
+use kvshard::ShardId;
 use std::collections::BTreeSet;
 
 /// The last moment at which each cause existed, by the logical clock of [`Channels`](super::channels::Channels). `None`: never.
 #[derive(Default)]
 pub struct ScriptErrors {
     /// The cores whose scripts have exceeded `busy-reply-threshold`.
-    busy_cores: BTreeSet<usize>,
+    busy_cores: BTreeSet<ShardId>,
     busy: Option<usize>,
     killed: Option<usize>,
     no_library: Option<usize>,
@@ -17,7 +18,7 @@ pub struct ScriptErrors {
 const LASTS: Option<usize> = Some(usize::MAX);
 
 impl ScriptErrors {
-    pub fn set_busy(&mut self, core: usize, is_busy: bool, moment: usize) {
+    pub fn set_busy(&mut self, core: ShardId, is_busy: bool, moment: usize) {
         self.busy_cores.remove(&core);
         self.busy_cores.extend(is_busy.then_some(core));
         self.busy = if self.busy_cores.is_empty() { Some(moment) } else { LASTS };

@@ -524,7 +524,7 @@ fn a_long_pipeline_lets_others_in() {
     client.command(&["SET", "long", &"x".repeat(100_000)]);
     let served_between = (0..10).filter(|round| {
         let done = format!("done{round}");
-        greedy.send_raw(&[encode(&["GET", "long"]).repeat(2000), encode(&["SET", &done, "1"])].concat());
+        greedy.send_raw(&[encode(&["GETRANGE", "long", "0", "-1"]).repeat(2000), encode(&["SET", &done, "1"])].concat());
         let served_between = client.command(&["GET", &done]).is_null();
         (0..=2000).for_each(|_| _ = greedy.reply());
         served_between
@@ -542,7 +542,7 @@ fn memory_of_clients_that_have_gone_is_given_back() {
         let value = "x".repeat(100_000);
         ["a", "b", "c", "d"].iter().for_each(|key| _ = client.command(&["SET", key, &value]));
         let mut greedy = server.client();
-        greedy.send_raw(&["a", "b", "c", "d"].map(|key| encode(&["GET", key])).concat().repeat(500));
+        greedy.send_raw(&["a", "b", "c", "d"].map(|key| encode(&["GETRANGE", key, "0", "-1"])).concat().repeat(500));
         // The cores are idle once the memory has not changed for some tenths of a second.
         let (mut before, mut since) = (0, Instant::now());
         wait_until("much is unread", || {

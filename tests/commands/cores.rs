@@ -144,6 +144,15 @@ fn a_script_that_starts_again_is_counted_and_monitored_once() {
 }
 
 #[test]
+fn a_script_s_command_that_asks_other_cores_is_counted() {
+    let server = Server::kvcore(2, &SPREAD);
+    let (mut client, mut subscriber) = (server.client(), server.client());
+    subscriber.run("SUBSCRIBE news");
+    assert_eq!(client.command(&["EVAL", "return redis.call('publish', 'news', 'hello')", "0"]), Value::Integer(1));
+    assert!(client.info("commandstats", "cmdstat_publish").starts_with("calls=1,"));
+}
+
+#[test]
 fn settings_of_cjson_hold_on_all_cores() {
     let server = Server::kvcore(4, &SPREAD);
     server.client().command(&["EVAL", "cjson.encode_number_precision(3)", "0"]);
@@ -181,7 +190,8 @@ fn a_pipeline_needs_fewer_messages_than_it_has_commands() {
         let server = Server::kvcore(8, &["--appendonly", appendonly]);
         let mut client = server.client();
         for (line, route) in kinds {
-            let counts = || ["kvcore_mesh_messages", &format!("kvcore_transactions_{route}")].map(|name| server.info_number(name));
+            let counts =
+                || ["kvcore_mesh_messages", &format!("kvcore_transactions_{route}")].map(|name| server.info_number(name));
             let commands: Vec<_> = (0..COMMANDS).map(|number| words(&line.replace('#', &number.to_string()))).collect();
             let before = counts();
             assert!(!client.pipeline(&commands).iter().any(Value::is_error));

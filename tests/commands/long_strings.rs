@@ -16,9 +16,13 @@ fn a_reply_keeps_the_value_that_was_read() {
     let (mut reader, mut writer) = (server.client(), server.client());
     for core in [0, 1] {
         let key = key_of(core, 2, "key");
-        for change in ["SETRANGE # 5 changed", "APPEND # more", "SETBIT # 7 1", "BITFIELD # INCRBY u8 0 1", "SET # short", "DEL #"] {
+        for change in
+            ["SETRANGE # 5 changed", "APPEND # more", "SETBIT # 7 1", "BITFIELD # INCRBY u8 0 1", "SET # short", "DEL #"]
+        {
             assert_eq!(writer.command(&[b"SET", key.as_bytes(), &value]), Value::ok());
-            reader.send_raw(&[encode(&["GET", &key]).repeat(4), encode(&change.replace('#', &key).split(' ').collect::<Vec<_>>())].concat());
+            reader.send_raw(
+                &[encode(&["GET", &key]).repeat(4), encode(&change.replace('#', &key).split(' ').collect::<Vec<_>>())].concat(),
+            );
             (0..4).for_each(|_| assert!(reader.reply().bytes() == value, "{change}"));
             assert!(!reader.reply().is_error());
         }

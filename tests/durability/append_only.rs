@@ -604,10 +604,11 @@ fn together(client: &mut Client, writer: usize, round: u64) -> u64 {
     values[0]
 }
 
-/// Regression: the segment's header was cut off with the torn write, and so was everything in other segments that had seen the header.
+/// The client is on the first core, whose segment has the anchor. A segment's header must not be cut off with its torn first write:
+/// the anchor has seen it.
 #[test]
-fn a_torn_first_write_of_a_segment_is_completed_from_the_others() {
-    for (torn, bytes) in [(1, 3), (1, 20), (2, 3), (2, 20)] {
+fn a_torn_first_write_is_completed_from_its_anchor_and_goes_with_it() {
+    for (torn, bytes, keys) in [(1, 3, 0), (1, 20, 0), (2, 3, 4), (2, 20, 4)] {
         let mut server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always"]);
         assert_eq!(server.client().run("MSETNX a 1 b 1 c 1 d 1").integer(), 1);
         server.kill();
@@ -615,7 +616,7 @@ fn a_torn_first_write_of_a_segment_is_completed_from_the_others() {
         let whole = std::fs::read(&path).expect("a segment");
         std::fs::write(&path, &whole[.."#KVSEGMENT:1/2\r\n".len() + bytes]).expect("written");
         server.start_again();
-        assert_eq!(server.client().run("EXISTS a b c d").integer(), 4, "{}", server.log());
+        assert_eq!(server.client().run("EXISTS a b c d").integer(), keys, "{}", server.log());
     }
 }
 

@@ -257,7 +257,7 @@ impl Pair {
         let keys: Vec<Vec<u8>> = awaited_keys(&command.spec, buf.args()).iter().map(|&at| args[at].clone()).collect();
         let waiter = Waiter {
             client: ClientId(number),
-            core: 0,
+            core: kvshard::ShardId::FIRST,
             spec: &command.spec,
             args: buf,
             db: self.tested.db,

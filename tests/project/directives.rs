@@ -80,7 +80,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["databases"], LOADING, "a_file_that_is_not_as_it_should_be_ends_the_start"),
     (&["maxmemory", "replica-ignore-maxmemory"], SERVICE, "memory_is_limited_but_on_replicas"),
     (&["maxmemory-policy"], SAVING, "access_clocks_are_saved_under_a_policy_that_needs_them"),
-    (&["maxmemory-eviction-tenacity"], "src/dispatch/evict.rs", "*"),
+    (&["maxmemory-eviction-tenacity"], "src/dispatch/background/evict.rs", "*"),
     (&["lfu-log-factor"], SERVICE, "values_are_seen_in_replies"),
     (
         &["lazyfree-lazy-expire", "lazyfree-lazy-user-del"],

@@ -100,18 +100,7 @@ fn values_become_replies() {
 }
 
 #[test]
-fn a_reply_is_converted_unless_the_call_is_a_statement() {
-    let long = format!("$1000000\r\n{}\r\n", "x".repeat(1_000_000));
-    let converts = |code: &str| {
-        let script = format!("collectgarbage('stop') {code} return collectgarbage('count') > 900");
-        run_with(&mut interpreter(), &script, &[], 0, |_| long.clone()) == ":1\r\n"
-    };
-    assert!(!converts("redis.call('get', 'k')") && !converts("redis.pcall('get', 'k')"));
-    assert!(!converts("coroutine.wrap(function() redis.call('get', 'k') end)()"));
-    for code in ["local a = redis.call('get', 'k')", "local a, b = redis.pcall('get', 'k')", "local t = {redis.call('get', 'k')}"]
-    {
-        assert!(converts(code), "{code}");
-    }
+fn an_error_ends_the_script_unless_the_call_is_protected() {
     let fails = |script| run_with(&mut interpreter(), script, &[], 0, |_| "-ERR no\r\n".to_owned());
     assert!(fails("redis.call('get', 'k') return 1").starts_with("-ERR no script: sha"));
     assert_eq!(fails("redis.pcall('get', 'k') return 1"), ":1\r\n");

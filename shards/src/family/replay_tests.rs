@@ -1,6 +1,7 @@
 //! Effects reproduce the data: random commands on one shard, replayed from their effects alone.
 
 use super::testing::Session;
+use crate::ShardId;
 use crate::codec::commands::write_value;
 use crate::effects::Effects;
 use crate::keyspace::expire::CycleBudget;
@@ -411,7 +412,7 @@ fn shards_are_reproduced_by_effects_split_among_them() {
                 for db in &copy.shard.dbs {
                     db.for_each(|key, _, _| {
                         let placed = original.shard.hasher.key(key);
-                        assert_eq!(original.shard.hasher.shard_of(placed.slot), shard, "seed {seed}: {line}");
+                        assert_eq!(original.shard.hasher.shard_of(placed.slot).index(), shard, "seed {seed}: {line}");
                     });
                 }
             }
@@ -430,7 +431,7 @@ fn shards_are_reproduced_by_effects_split_among_them() {
 
 /// Each effect forms a group of its own.
 impl crate::split::Parts for Vec<Effects> {
-    fn of(&mut self, shard: usize) -> &mut Effects {
+    fn of(&mut self, shard: ShardId) -> &mut Effects {
         &mut self[shard]
     }
 }

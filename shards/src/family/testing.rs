@@ -1,6 +1,7 @@
 //! Helpers for tests of commands: running a command line, comparing its reply, moving the clock.
 
 use super::commands;
+use crate::ShardId;
 use crate::command::{Args, ArgsBuf};
 use crate::effects::{Effect, Effects};
 use crate::exec::ShardCommand;
@@ -106,7 +107,7 @@ impl Session {
         let args = self.shard.args_to_repeat(self.db, awaited, args.args());
         let waiter = Waiter {
             client: ClientId(client),
-            core: 0,
+            core: ShardId::FIRST,
             spec: &command.spec,
             args,
             db: self.db,

@@ -7,6 +7,7 @@ use super::KeyName;
 use super::entry::{Entry, NewValue, OwnedEntry, VOLATILE, Value, ValueMut};
 use super::owed::{Cut, CutForm, CutState, CutStep};
 use super::slot::{Partition, SlotId};
+use crate::ShardId;
 use crate::codec::rdb::{PRODUCERS_VERSION, TIMED_VERSION};
 use crate::random::Random;
 use crate::table::{Cursor, Place, PointerTable, Table, prefetch_target};
@@ -74,7 +75,7 @@ impl KeyHasher {
     }
 
     #[inline]
-    pub fn shard_of(&self, slot: SlotId) -> usize {
+    pub fn shard_of(&self, slot: SlotId) -> ShardId {
         self.partition.shard_of(slot)
     }
 

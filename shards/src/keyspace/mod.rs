@@ -13,6 +13,7 @@ pub mod load;
 pub mod owed;
 pub(crate) mod pool;
 pub mod serve;
+mod shard_id;
 pub mod sizes;
 pub mod slot;
 pub mod tracking;
@@ -21,6 +22,7 @@ pub mod watch;
 
 pub use db::{Db, Expiry, Key, KeyHasher, NewerForm};
 pub use entry::{NewValue, OwnedEntry, Value, ValueMut};
+pub use shard_id::ShardId;
 pub use watch::ClientId;
 
 /// A short-lived copy of a key's name; most names need no allocation. `from_slice` is faster than `from` and `clone`.

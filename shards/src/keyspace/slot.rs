@@ -2,6 +2,7 @@
 
 pub const SLOTS: u16 = 16384;
 
+use crate::ShardId;
 /// One of the 16384 hash slots of Redis Cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SlotId(pub u16);
@@ -57,8 +58,8 @@ impl Partition {
     }
 
     #[inline]
-    pub fn shard_of(self, slot: SlotId) -> usize {
-        usize::from((slot.0 >> self.run_bits) - self.runs_before(slot) * self.shards)
+    pub fn shard_of(self, slot: SlotId) -> ShardId {
+        ShardId((slot.0 >> self.run_bits) - self.runs_before(slot) * self.shards)
     }
 
     /// The slot's number within its shard.
@@ -188,7 +189,7 @@ mod tests {
     #[test]
     fn long_runs_keep_the_shards_of_a_third_of_the_slots_alike() {
         let partition = Partition::runs(2);
-        let of_first = (0..5461).filter(|slot| partition.shard_of(SlotId(*slot)) == 0).count();
+        let of_first = (0..5461).filter(|slot| partition.shard_of(SlotId(*slot)) == ShardId::FIRST).count();
         assert!((2600..=2900).contains(&of_first), "{of_first}");
         assert_eq!(
             (1..SLOTS).filter(|slot| partition.shard_of(SlotId(*slot)) != partition.shard_of(SlotId(slot - 1))).count(),

@@ -8,6 +8,7 @@
 //! owning shard replays when the key returns.
 
 use super::{ClientId, KeyHasher};
+use crate::ShardId;
 use crate::random::Random;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -22,7 +23,7 @@ const PARTS: usize = 1024;
 pub struct Reader {
     pub client: ClientId,
     /// The core that serves the client.
-    pub core: u16,
+    pub core: ShardId,
 }
 
 /// Prefixes of keys.
@@ -34,7 +35,7 @@ pub enum News {
     /// A key that the client has read has changed or is no longer tracked. `by`: the client that changed it.
     Read { reader: Reader, key: Arc<[u8]>, by: Option<ClientId> },
     /// A changed key matches a BCAST prefix of clients on this core.
-    Broadcast { core: u16, key: Arc<[u8]>, by: Option<ClientId> },
+    Broadcast { core: ShardId, key: Arc<[u8]>, by: Option<ClientId> },
     /// Whole databases have changed. Holds the number of such flushes so far.
     Flushed(u64),
 }
@@ -73,7 +74,7 @@ pub struct Tracking {
     keys: usize,
     items: usize,
     /// For each core, the BCAST prefixes of its clients.
-    broadcasts: Arc<[(u16, Prefixes)]>,
+    broadcasts: Arc<[(ShardId, Prefixes)]>,
     /// In a scratch shard: the notes for the owning shards to replay. `None`: this shard owns its keys.
     notes: Option<Vec<Note>>,
     news: Vec<News>,
@@ -224,7 +225,7 @@ impl Tracking {
     }
 
     /// Sets the BCAST prefixes of each core.
-    pub fn set_broadcasts(&mut self, broadcasts: Arc<[(u16, Prefixes)]>) {
+    pub fn set_broadcasts(&mut self, broadcasts: Arc<[(ShardId, Prefixes)]>) {
         self.broadcasts = broadcasts;
         self.note_use();
     }
@@ -273,13 +274,13 @@ mod tests {
     use super::*;
 
     const fn reader(client: u64) -> Reader {
-        Reader { client: ClientId(client), core: 0 }
+        Reader { client: ClientId(client), core: ShardId::FIRST }
     }
 
     fn told(tracking: &mut Tracking) -> Vec<(u64, String)> {
         let news = tracking.take_news().into_iter().map(|news| match news {
             News::Read { reader, key, .. } => (reader.client.0, String::from_utf8_lossy(&key).into_owned()),
-            News::Broadcast { core, key, .. } => (1000 + u64::from(core), String::from_utf8_lossy(&key).into_owned()),
+            News::Broadcast { core, key, .. } => (1000 + u64::from(core.0), String::from_utf8_lossy(&key).into_owned()),
             News::Flushed(flushes) => (flushes, "all".into()),
         });
         news.collect()
@@ -305,7 +306,7 @@ mod tests {
     fn broadcasts_go_to_the_cores_that_want_them() {
         let (hasher, mut tracking) = (KeyHasher::new([1, 2, 3, 4], 1), Tracking::default());
         let prefixes = |words: &[&str]| words.iter().map(|word| word.as_bytes().into()).collect::<Prefixes>();
-        tracking.set_broadcasts([(0, prefixes(&["a:", "b:"])), (2, prefixes(&[""]))].into());
+        tracking.set_broadcasts([(ShardId(0), prefixes(&["a:", "b:"])), (ShardId(2), prefixes(&[""]))].into());
         ["a:1", "c:1"].iter().for_each(|key| tracking.changed(&hasher, key.as_bytes(), None));
         assert_eq!(told(&mut tracking), [(1000, "a:1".into()), (1002, "a:1".into()), (1002, "c:1".into())]);
     }

@@ -5,6 +5,7 @@
 //! claims it, with an atomic flag that the shards share.
 
 use super::watch::ClientId;
+use crate::ShardId;
 use crate::command::{Args, ArgsBuf, Flags, KeyAccess, KeyUse, Spec, key_uses};
 use hashbrown::{Equivalent, HashMap};
 use std::collections::VecDeque;
@@ -48,7 +49,7 @@ pub struct Wait {
 pub struct Waiter {
     pub client: ClientId,
     /// The core that owns the client's connection.
-    pub core: u16,
+    pub core: ShardId,
     /// The blocking command.
     pub spec: &'static Spec,
     pub args: ArgsBuf,

@@ -6,6 +6,7 @@
 use super::world::{Host, World, slots_of};
 use crate::cluster::departure::{Export, Exported};
 use crate::cluster::slot_map::SlotMap;
+use kvshard::ShardId;
 use kvshard::effects::write_command;
 use kvshard::keyspace::slot::{SLOTS, SlotId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +67,7 @@ impl Data {
             self.leaving.insert(*slot, Some(*value));
             write_command(&mut commands, [b"SET", slot.to_string().as_bytes(), value.to_string().as_bytes()].into_iter());
         }
-        Exported { core: 0, commands, replies: next.len(), left, is_flushed: false }
+        Exported { core: ShardId::FIRST, commands, replies: next.len(), left, is_flushed: false }
     }
 }
 

@@ -5,8 +5,9 @@ use super::{ADMIN, SPEC};
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::connection::Connection;
+use crate::exchange::ConnectionId;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
-use kvshard::{Error, Reply, Spec};
+use kvshard::{Error, Reply, ShardId, Spec};
 
 pub static KILL: NodeCommand = Command {
     spec: Spec {
@@ -87,11 +88,13 @@ fn kill(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         let fits = |connection: &Connection| {
             connection.client.id() != caller && !connection.link.closing && filter.fits(Subject::Client(connection), now)
         };
-        let killed: Vec<usize> = core.clients().filter(|(_, connection)| fits(connection)).map(|(index, _)| index).collect();
+        let killed: Vec<ConnectionId> =
+            core.clients().filter(|(_, connection)| fits(connection)).map(|(index, _)| index).collect();
         killed.iter().for_each(|&index| core.close(index, false));
-        killed.len() + if core.id == 0 { core.node.replication.kill(|peer| filter.fits(Subject::Peer(peer), now)) } else { 0 }
+        killed.len()
+            + if core.id == ShardId::FIRST { core.node.replication.kill(|peer| filter.fits(Subject::Peer(peer), now)) } else { 0 }
     };
-    let finish = move |core: &mut Core, index: usize, parts: Vec<usize>, reply: &mut Reply<'_>| {
+    let finish = move |core: &mut Core, index: ConnectionId, parts: Vec<usize>, reply: &mut Reply<'_>| {
         let killed = parts.into_iter().sum::<usize>() + usize::from(kills_caller);
         if old_form && killed == 0 {
             return Err(Error::Text("ERR No such client"));

@@ -9,6 +9,7 @@ use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::connection::{Connection, Stall};
 use crate::core::tracking::Mode;
+use crate::exchange::ConnectionId;
 use crate::exchange::peers::PeerConnection;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::ClientId;
@@ -138,7 +139,7 @@ fn list(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         let args_of = |id: ClientId| if id == caller { args } else { 0 };
         listed.map(|connection| (connection.client.id().0, line(connection, core.now, args_of(connection.client.id())))).collect()
     };
-    let finish = move |core: &mut Core, _: usize, mut parts: Vec<Lines>, reply: &mut Reply<'_>| {
+    let finish = move |core: &mut Core, _: ConnectionId, mut parts: Vec<Lines>, reply: &mut Reply<'_>| {
         let peers = &core.node.replication.facts().connections;
         let listed = peers.iter().filter(|peer| of_peers.fits(Subject::Peer(peer), core.now));
         parts.push(listed.map(|peer| (peer.id, format!("{}\n", peer.line(core.now)).into_bytes())).collect());

@@ -4,9 +4,10 @@ use super::{OWN, SPEC};
 use crate::core::Core;
 use crate::core::command::{Action, AsksPeers, Call, Gather, Needs, NodeCommand, On, OwnPart, Part};
 use crate::core::tracking::{Mode, Redirect, Tracking};
+use crate::exchange::ConnectionId;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::ClientId;
-use kvshard::{Args, Error, Reply, Spec};
+use kvshard::{Args, Error, Reply, ShardId, Spec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -169,12 +170,12 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         found.into_iter().for_each(|index| core.connections[index].client.hears_for_others = true);
         Box::new(found.is_some())
     };
-    let finish = move |core: &mut Core, index: usize, parts: Vec<Part>, reply: &mut Reply<'_>| {
+    let finish = move |core: &mut Core, index: ConnectionId, parts: Vec<Part>, reply: &mut Reply<'_>| {
         let is_there = |part: &Part| part.downcast_ref() == Some(&true);
         let found =
             parts.iter().position(is_there).ok_or(Error::Text("ERR The client ID you want redirect to does not exist"))?;
         result?;
-        switch(core, index, options, Some(Redirect { client: id, core: found }), reply)
+        switch(core, index, options, Some(Redirect { client: id, core: ShardId::at(found) }), reply)
     };
     let asks = AsksPeers::Nothing;
     let gather = Gather {
@@ -193,7 +194,7 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
 /// Switches tracking on or off. With prefixes, the reply waits until all cores have registered them.
 fn switch(
     core: &mut Core,
-    index: usize,
+    index: ConnectionId,
     options: Options,
     redirect: Option<Redirect>,
     r: &mut Reply<'_>,

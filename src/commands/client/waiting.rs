@@ -5,6 +5,7 @@ use crate::commands::help;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::counters::Ending;
+use crate::exchange::ConnectionId;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::ClientId;
 use kvshard::{Error, Reply, Spec};
@@ -57,7 +58,7 @@ fn unblock(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         core.to_unblock.push((client, error));
         true
     };
-    let finish = move |core: &mut Core, _: usize, parts: Vec<bool>, reply: &mut Reply<'_>| {
+    let finish = move |core: &mut Core, _: ConnectionId, parts: Vec<bool>, reply: &mut Reply<'_>| {
         let has_released = parts.contains(&true);
         // As in redis-server, CLIENT UNBLOCK itself counts as failed if it makes another client's command end with an error.
         core.counters.commands[own_index].failed += u64::from(has_released && error.is_some());
@@ -136,7 +137,7 @@ fn unpause(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 
 /// Replies OK once every core has seen the change; a core checks the node's state after each job.
 fn noticed_everywhere() -> Action {
-    let finish = |_: &mut Core, _: usize, _: Vec<()>, reply: &mut Reply<'_>| {
+    let finish = |_: &mut Core, _: ConnectionId, _: Vec<()>, reply: &mut Reply<'_>| {
         reply.ok();
         Ok(())
     };

@@ -15,7 +15,6 @@ pub fn stats(f: &Figures, text: &mut String) {
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     let syncs = f.node.replication.facts().counts;
     let (exceeded_micros, exceeded_now_micros) = f.node.evictions.exceeded.lengths(f.node.uptime_micros());
-    let transactions = |kind: GroupKind| counters.mesh.transactions[kind as usize];
     text.push_str("# Stats\r\n");
     lines!(text,
         "total_connections_received" => counters.connections_received,
@@ -30,17 +29,6 @@ pub fn stats(f: &Figures, text: &mut String) {
         "instantaneous_input_repl_kbps" => kilobytes(0),
         "instantaneous_output_repl_kbps" => kilobytes(0),
         "rejected_connections" => counters.rejected_connections,
-        "kvcore_remote_commands" => counters.hops,
-        "kvcore_transactions_in_pieces" => transactions(GroupKind::Pieces) + transactions(GroupKind::Survey),
-        "kvcore_transactions_on_lent_keys" => transactions(GroupKind::Keys) + transactions(GroupKind::Scripts),
-        "kvcore_transactions_on_all_shards" => transactions(GroupKind::AllShards),
-        "kvcore_transactions_alone" => counters.mesh.solos,
-        "kvcore_transaction_groups" => counters.mesh.groups,
-        "kvcore_mesh_messages" => counters.mesh.messages,
-        "kvcore_mesh_bytes" => counters.mesh.bytes,
-        "kvcore_mesh_wakes" => counters.mesh.wakes,
-        "kvcore_mesh_visits" => counters.mesh.visits,
-        "kvcore_lock_waits" => counters.mesh.lock_waits,
         "sync_full" => syncs.sync_full,
         "sync_partial_ok" => syncs.sync_partial_ok,
         "sync_partial_err" => syncs.sync_partial_err,
@@ -88,6 +76,25 @@ pub fn stats(f: &Figures, text: &mut String) {
         "reply_buffer_expands" => 0,
     );
     stats_of_7_2(f, text);
+    stats_between_cores(f, text);
+}
+
+fn stats_between_cores(f: &Figures, text: &mut String) {
+    let counters = &f.counters;
+    let transactions = |kind: GroupKind| counters.mesh.transactions[kind as usize];
+    lines!(text,
+        "kvcore_remote_commands" => counters.hops,
+        "kvcore_transactions_in_pieces" => transactions(GroupKind::Pieces) + transactions(GroupKind::Survey),
+        "kvcore_transactions_on_lent_keys" => transactions(GroupKind::Keys) + transactions(GroupKind::Scripts),
+        "kvcore_transactions_on_all_shards" => transactions(GroupKind::AllShards),
+        "kvcore_transactions_alone" => counters.mesh.solos,
+        "kvcore_transaction_groups" => counters.mesh.groups,
+        "kvcore_mesh_messages" => counters.mesh.messages,
+        "kvcore_mesh_bytes" => counters.mesh.bytes,
+        "kvcore_mesh_wakes" => counters.mesh.wakes,
+        "kvcore_mesh_visits" => counters.mesh.visits,
+        "kvcore_lock_waits" => counters.mesh.lock_waits,
+    );
 }
 
 fn stats_of_7_2(f: &Figures, text: &mut String) {
@@ -160,7 +167,7 @@ pub fn latency_stats(f: &Figures, text: &mut String) {
 pub fn keyspace(f: &Figures, text: &mut String) {
     text.push_str("# Keyspace\r\n");
     for (db, facts) in f.databases.iter().enumerate().filter(|(_, facts)| facts.keys > 0) {
-        let DatabaseFacts { keys, expires, average_ttl_ms, timed_hashes } = facts;
+        let DatabaseFacts { keys, expires, average_ttl_ms, timed_hashes, .. } = facts;
         let _infallible =
             write!(text, "db{db}:keys={keys},expires={expires},avg_ttl={average_ttl_ms},subexpiry={timed_hashes}\r\n");
     }

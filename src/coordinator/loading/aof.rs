@@ -27,7 +27,7 @@ use kvshard::effects::write_command;
 use kvshard::keyspace::load::LoadRules;
 use kvshard::keyspace::slot::{Partition, SlotId};
 use kvshard::split::by_owner;
-use kvshard::{Args, Flags, Spec};
+use kvshard::{Args, Flags, ShardId, Spec};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -245,7 +245,7 @@ impl Session<'_> {
         }
         let bytes = std::mem::replace(&mut reading.out, Vec::with_capacity(COMMANDS_BYTES + COMMANDS_BYTES / 8));
         let len = bytes.len();
-        self.send(0, Load::Commands(bytes), len)
+        self.send(ShardId::FIRST, Load::Commands(bytes), len)
     }
 
     /// Checks that a command is allowed in a file. Commands that act on the node or on the connection never are.

@@ -33,6 +33,7 @@ use crate::persistence::spanning::OperationId;
 use crate::replication::history::{Standing, StoredStanding};
 use crate::wait;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use kvshard::ShardId;
 use kvshard::keyspace::load::LoadRules;
 use source::Source;
 use std::fs::File;
@@ -176,7 +177,7 @@ impl Coordinator {
     /// a start before the next base is complete would load a mixture of both.
     fn stop_appending(&self) {
         let (done, stopped) = crossbeam_channel::bounded(0);
-        self.to_cores.tell(0, ToCore::StopAppending { done });
+        self.to_cores.tell(ShardId::FIRST, ToCore::StopAppending { done });
         while !self.node.shutdown.is_requested() && wait::receive_within(&stopped, LOOK) == Err(RecvTimeoutError::Timeout) {}
     }
 
@@ -249,7 +250,7 @@ impl<'c> Session<'c> {
         node.persistence.begin_load(clock::wall_ms() / 1000, bytes);
         let (sender, reports): (Sender<LoadReport>, _) = unbounded();
         let delay = Delay::new(node.current_config().key_load_delay);
-        for core in 0..to_cores.cores() {
+        for core in ShardId::all(to_cores.cores()) {
             let begin = BeginLoad { rules, to, reports: sender.clone() };
             to_cores.tell(core, ToCore::Load(Load::Begin(begin)));
         }
@@ -267,11 +268,11 @@ impl<'c> Session<'c> {
 
     /// Sends the first core a message that does not count against the window.
     fn tell_first(&self, load: Load) {
-        self.to_cores.tell(0, ToCore::Load(load));
+        self.to_cores.tell(ShardId::FIRST, ToCore::Load(load));
     }
 
     /// Sends a message of `bytes` bytes, first waiting for room in the window.
-    fn send(&mut self, core: usize, load: Load, bytes: usize) -> Result<(), LoadError> {
+    fn send(&mut self, core: ShardId, load: Load, bytes: usize) -> Result<(), LoadError> {
         let applied = &self.node.persistence.load.applied_bytes;
         while self.sent - applied.load(Ordering::Relaxed) > WINDOW_BYTES {
             self.look()?;
@@ -361,7 +362,7 @@ impl<'c> Session<'c> {
     }
 
     fn tell_all(&self, step: impl Fn() -> Load) {
-        (0..self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::Load(step())));
+        ShardId::all(self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::Load(step())));
     }
 
     fn all_answer(&self, step: impl Fn() -> Load) -> Result<(), LoadError> {

@@ -10,6 +10,7 @@ use crate::observe::{clock, log};
 use crate::replication::history::{Standing, StoredStanding};
 use crossbeam_channel::{Receiver, bounded};
 use kvscript::Interpreter;
+use kvshard::ShardId;
 use kvshard::codec::SKIPS_CHECKSUMS;
 use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Record};
 use kvshard::codec::rdb::{CodecError, StreamNodes};
@@ -148,10 +149,10 @@ impl Session<'_> {
     }
 
     fn send_batches(&mut self, batches: &mut Batches) -> Result<(), LoadError> {
-        (0..self.to_cores.cores()).try_for_each(|core| self.send_batch(batches, core))
+        ShardId::all(self.to_cores.cores()).try_for_each(|core| self.send_batch(batches, core))
     }
 
-    fn send_batch(&mut self, batches: &mut Batches, core: usize) -> Result<(), LoadError> {
+    fn send_batch(&mut self, batches: &mut Batches, core: ShardId) -> Result<(), LoadError> {
         let batch = &mut batches.by_core[core];
         if batch.is_empty() {
             return Ok(());
@@ -164,7 +165,7 @@ impl Session<'_> {
     fn send_stream_nodes(&mut self, batches: &mut Batches, nodes: StreamNodes) -> Result<(), LoadError> {
         let ((decoded, awaited), bytes) = (bounded(1), nodes.bytes_len());
         batches.stream.push(awaited);
-        self.send(batches.stream.len() % self.to_cores.cores(), Load::StreamNodes(nodes, decoded), bytes)
+        self.send(ShardId::at(batches.stream.len() % self.to_cores.cores()), Load::StreamNodes(nodes, decoded), bytes)
     }
 
     /// Sends a huge stream to its owner: the parts that the cores have decoded, and the record with the remainder.
@@ -226,9 +227,9 @@ impl Batches {
 
     /// Adds a record. Returns the owning core if its batch is full and must be sent.
     #[inline]
-    fn add(&mut self, record: &Record<'_>) -> Option<usize> {
+    fn add(&mut self, record: &Record<'_>) -> Option<ShardId> {
         let core = match self.by_core.len() {
-            1 => 0,
+            1 => ShardId::FIRST,
             _ => self.partition.shard_of(SlotId::of_key(&record.key)),
         };
         let batch = &mut self.by_core[core];

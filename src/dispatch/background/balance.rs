@@ -10,7 +10,9 @@
 use crate::core::connection::{Connection, Stall};
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::Request;
+use crate::exchange::ConnectionId;
 use crate::observe::clock::thread_cpu_nanos;
+use kvshard::ShardId;
 use std::sync::atomic::Ordering;
 
 /// Load in percent from which a core gives connections away, and (`TAKES_PERCENT`) below which it accepts them.
@@ -35,12 +37,12 @@ pub struct Load {
 
 impl Engine {
     /// The core for a new connection.
-    pub fn core_for_new(&self) -> usize {
-        let cores = || self.core.node.per_core.iter().enumerate();
+    pub fn core_for_new(&self) -> ShardId {
+        let cores = || self.core.node.each_core();
         let has_time = |load: u64| load < TAKES_PERCENT && !self.core.config.spread_connections;
         let first = cores().find(|(_, core)| has_time(core.load_percent.load(Ordering::Relaxed)));
         let fewest = || cores().min_by_key(|(_, core)| core.connections.load(Ordering::Relaxed));
-        first.or_else(fewest).map_or(0, |(core, _)| core)
+        first.or_else(fewest).map_or(ShardId::FIRST, |(core, _)| core)
     }
 
     /// Publishes this core's load, and gives connections away if it is too high.
@@ -64,7 +66,7 @@ impl Engine {
     /// Gives half of the busy connections to the core with the least to do.
     #[cold]
     fn give_connections_away(&mut self, passed_nanos: u64) {
-        let others = self.core.node.per_core.iter().enumerate().filter(|&(core, _)| core != self.core.id);
+        let others = self.core.node.each_core().filter(|&(core, _)| core != self.core.id);
         let loads = others.map(|(core, figures)| (figures.load_percent.load(Ordering::Relaxed), core));
         let Some((_, to)) = loads.min().filter(|&(load, _)| load < TAKES_PERCENT) else { return };
         let busy_since = self.core.now - (passed_nanos / 1_000_000) as i64;
@@ -83,12 +85,12 @@ impl Engine {
 
     /// Sends a connection that is about to subscribe to the core with the fewest subscriptions, if this one has many more. A
     /// subscriber cannot move later, as it might miss a message. True: it is to run its command there.
-    pub fn moves_to_subscribe(&mut self, index: usize) -> bool {
+    pub fn moves_to_subscribe(&mut self, index: ConnectionId) -> bool {
         let (cores, connection) = (&self.core.node.per_core, &mut self.core.connections[index]);
-        let of = |core: usize| cores[core].subscriptions.load(Ordering::Relaxed);
+        let of = |core: ShardId| cores[core].subscriptions.load(Ordering::Relaxed);
         let may_move =
             of(self.core.id) >= SUBSCRIPTIONS_APART && connection.may_move() && !connection.link.has_moved_to_subscribe;
-        let fewest = may_move.then(|| (0..cores.len()).min_by_key(|core| of(*core))).flatten();
+        let fewest = may_move.then(|| ShardId::all(cores.len()).min_by_key(|core| of(*core))).flatten();
         let Some(to) = fewest.filter(|to| of(*to) + SUBSCRIPTIONS_APART <= of(self.core.id)) else { return false };
         (connection.stall, connection.link.has_moved_to_subscribe) = (Stall::Moving(to), true);
         self.core.to_hush.push(index);
@@ -114,13 +116,13 @@ impl Engine {
         }
     }
 
-    fn stay(&mut self, index: usize) {
+    fn stay(&mut self, index: ConnectionId) {
         self.core.connections[index].stall = Stall::None;
         self.core.to_resume.push(index);
         self.core.to_receive.push(index);
     }
 
-    fn move_away(&mut self, index: usize, to: usize) {
+    fn move_away(&mut self, index: ConnectionId, to: ShardId) {
         let node = self.core.node.clone();
         // Pairs with the start of a gathering: either this core sees the gathering, or the core that runs its job sees the
         // connection in transit.

@@ -20,8 +20,8 @@ use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::Request;
 use crate::dispatch::request::gate::OUT_OF_MEMORY;
 use crate::observe::memory;
-use kvshard::Error;
 use kvshard::keyspace::evict::NOT_LOOKED;
+use kvshard::{Error, ShardId};
 use std::sync::atomic::Ordering;
 
 /// Elements of a value freed in one step.
@@ -61,7 +61,7 @@ pub enum Room {
     /// No core has anything to evict.
     Nowhere,
     /// A busy script holds this shard, and no available shard has anything to evict.
-    Busy(usize),
+    Busy(ShardId),
 }
 
 /// Why a core has stopped evicting its keys.
@@ -219,7 +219,7 @@ impl Engine {
     fn room_without_candidate(&self) -> Room {
         let cores = &self.core.node.per_core;
         match cores.iter().position(|core| core.is_busy()) {
-            Some(shard) => Room::Busy(shard),
+            Some(shard) => Room::Busy(ShardId::at(shard)),
             // A busy script has ended since the search.
             None if cores.iter().any(|core| core.candidate_score.load(Ordering::Relaxed) > 0) => Room::Coming,
             None => Room::Nowhere,
@@ -242,7 +242,7 @@ impl Engine {
             if frees {
                 continue;
             }
-            let others = self.core.node.per_core.iter().enumerate().filter(|&(core, _)| core != self.core.id);
+            let others = self.core.node.each_core().filter(|&(core, _)| core != self.core.id);
             let best = others.map(|(_, other)| other.candidate().0).max().unwrap_or(0);
             let Some(shard) = &mut self.core.shard else { break };
             let score = shard.best_score(self.core.now);
@@ -274,7 +274,7 @@ impl Engine {
     }
 
     /// The core with the best eviction candidate. Ties are broken at random, weighted by the number of keys.
-    fn best_core(&mut self) -> Option<usize> {
+    fn best_core(&mut self) -> Option<ShardId> {
         let cores = &self.core.node.per_core;
         if let Some(shard) = &mut self.core.shard {
             let frees = !shard.trash.is_empty() || !self.core.scratch.trash.is_empty();
@@ -293,14 +293,14 @@ impl Engine {
             let share = evictable.max(1) as u64;
             keys += share;
             if self.core.scratch.random.below(keys) < share {
-                chosen = Some(core);
+                chosen = Some(ShardId::at(core));
             }
         }
         chosen
     }
 
     /// Whether `best` was chosen purely by chance: there are several cores, the policy is random, and no core has values to free.
-    fn are_all_keys_alike(&self, best: usize) -> bool {
+    fn are_all_keys_alike(&self, best: ShardId) -> bool {
         let node = &self.core.node;
         let is_random = self.core.scratch.settings.maxmemory_policy.is_random();
         is_random && node.cores > 1 && node.per_core[best].candidate_score.load(Ordering::Relaxed) != NOT_LOOKED
@@ -310,13 +310,13 @@ impl Engine {
     fn share_out(&mut self, bytes: u64) {
         let keys: Vec<usize> = self.core.node.per_core.iter().map(|core| core.candidate().1).collect();
         let bytes_a_key = bytes as f64 / keys.iter().sum::<usize>() as f64;
-        for (core, keys) in keys.into_iter().enumerate().filter(|&(_, keys)| keys > 0) {
+        for (core, keys) in ShardId::all(keys.len()).zip(keys).filter(|&(_, keys)| keys > 0) {
             self.ask_core(core, (bytes_a_key * keys as f64).ceil() as u64);
         }
     }
 
     /// Asks a core to free `bytes` as soon as it can.
-    fn ask_core(&mut self, core: usize, bytes: u64) {
+    fn ask_core(&mut self, core: ShardId, bytes: u64) {
         let is_first = self.core.node.ask_for_room(core, bytes);
         if is_first && core != self.core.id {
             self.mesh.request(core, Request::MakeRoom);
@@ -420,7 +420,7 @@ mod tests {
             let mut engine = full(MaxmemoryPolicy::AllkeysRandom);
             engine.core.node.replication.pauses_writes.store(is_paused, Ordering::Release);
             engine.look_at_node();
-            engine.ask_core(0, 1 << 20);
+            engine.ask_core(ShardId(0), 1 << 20);
             engine.continue_eviction();
             assert_eq!(shard(&mut engine).key_count(), usize::from(is_paused));
         }
@@ -454,10 +454,10 @@ mod tests {
     fn the_keys_of_a_busy_script_are_evictable_as_soon_as_it_ends() {
         let mut engine = full(MaxmemoryPolicy::AllkeysRandom);
         let _away = engine.take_shard();
-        engine.core.node.per_core[0].begin_busy(1);
+        engine.core.node.per_core[0].begin_busy(ShardId(1));
         engine.go_on_with_script();
         engine.continue_eviction();
-        engine.core.node.per_core[0].end_busy(1);
+        engine.core.node.per_core[0].end_busy(ShardId(1));
         assert_eq!(engine.make_room(), Room::Coming);
     }
 

@@ -9,11 +9,12 @@ use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::{Adopted, Answer, Request};
 use crate::dispatch::request::gate::{DiskError, NodeSpecial};
 use crate::dispatch::request::stalled::WaitsFor;
+use crate::exchange::ConnectionId;
 use crate::exchange::peers::{Departed, PeerConnection, ToPeers};
 use crate::observe::clock::wall_ms;
 use crate::observe::{log, memory};
 use kvshard::keyspace::expire::CycleBudget;
-use kvshard::{Error, Reply};
+use kvshard::{Error, Reply, ShardId};
 use std::collections::BinaryHeap;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
@@ -77,7 +78,7 @@ impl Engine {
     }
 
     /// Hands a connection over to the peers executor, if it has requested that. Called when the connection has nothing in flight.
-    pub fn departs(&mut self, index: usize, socket: OwnedFd) {
+    pub fn departs(&mut self, index: ConnectionId, socket: OwnedFd) {
         let connection = &mut self.core.connections[index];
         if let Some(request) = connection.link.leaving.take() {
             let about = std::mem::take(connection.about_mut());
@@ -104,7 +105,7 @@ impl Engine {
     }
 
     /// Forgets a connection whose socket is gone or about to go.
-    pub fn connection_ended(&mut self, index: usize) {
+    pub fn connection_ended(&mut self, index: ConnectionId) {
         let Some(connection) = self.core.connections.get_mut(index) else { return };
         let (id, generation, is_loader) =
             (connection.client.id(), connection.generation, connection.client.special.has(Special::LOADER));
@@ -114,7 +115,7 @@ impl Engine {
         }
         if matches!(connection.stall, Stall::AwaitingBlock(_)) {
             // The command may be blocked on the core that it was sent to, with the notice still in flight.
-            (0..self.core.node.cores).for_each(|core| self.end_wait_on(core, id));
+            ShardId::all(self.core.node.cores).for_each(|core| self.end_wait_on(core, id));
         }
         self.unblock(index, None);
         self.blocked.forget(id);
@@ -141,7 +142,7 @@ impl Engine {
         self.send_away();
         self.serve_left();
         self.tend_locks();
-        if self.core.id == 0 {
+        if self.core.id == ShardId::FIRST {
             self.look_at_shutdown();
             self.look_at_replication();
         }
@@ -296,7 +297,7 @@ impl Engine {
             let mut reply = Vec::new();
             Reply::new(&mut reply, waiter.resp3).error(&error);
             self.core.counters.replied(&reply);
-            self.send_answer(usize::from(waiter.core), Answer::Served { client: waiter.client, reply, slow: None });
+            self.send_answer(waiter.core, Answer::Served { client: waiter.client, reply, slow: None });
         }
     }
 
@@ -383,7 +384,7 @@ impl Engine {
         self.evict_clients();
         self.balance();
         self.free_stream_of_segments();
-        if self.core.id == 0 {
+        if self.core.id == ShardId::FIRST {
             self.look_at_appending();
             self.look_at_save_points();
             self.look_at_memory();
@@ -476,9 +477,10 @@ impl Engine {
         let part = (places / self.core.config.hz.max(1) as usize + 1).max(CHECKED_MIN).min(places);
         for _ in 0..part {
             self.background.checked_to = (self.background.checked_to + 1) % places;
-            if self.core.connections.contains(self.background.checked_to) {
-                self.check_idle(self.background.checked_to);
-                self.check_output(self.background.checked_to);
+            let index = ConnectionId(self.background.checked_to as u32);
+            if self.core.connections.get(index).is_some() {
+                self.check_idle(index);
+                self.check_output(index);
             }
         }
     }
@@ -493,7 +495,7 @@ impl Engine {
             return;
         };
         let node = self.core.node.clone();
-        let (own, cores) = (&node.per_core[self.core.id], || node.per_core.iter().enumerate());
+        let (own, cores) = (&node.per_core[self.core.id], || node.each_core());
         let (mut bytes, mut evictable) = (0, BinaryHeap::new());
         for (index, connection) in self.core.connections.iter().filter(|(_, client)| !client.client.special.has(Special::LOADER))
         {
@@ -508,7 +510,7 @@ impl Engine {
             own.clients_bytes.store(bytes, Ordering::Relaxed);
             own.largest_client.store(largest.map_or(0, |(size, _)| size), Ordering::Relaxed);
             let Some((size, index)) = largest else { return };
-            let is_larger = |(core, other): (usize, &PerCore)| {
+            let is_larger = |(core, other): (ShardId, &PerCore)| {
                 let theirs = other.largest_client.load(Ordering::Relaxed);
                 theirs > size || (theirs == size && core < self.core.id)
             };
@@ -522,7 +524,7 @@ impl Engine {
     }
 
     /// Evicts a client at once if it alone reaches `maxmemory-clients`. True if it was evicted.
-    pub fn limit_client(&mut self, index: usize) -> bool {
+    pub fn limit_client(&mut self, index: ConnectionId) -> bool {
         let (Some(most), connection) = (self.core.config.client_bytes_max(), &self.core.connections[index]) else { return false };
         let is_too_large = !connection.client.no_evict && connection.memory() as u64 >= most;
         if is_too_large {
@@ -531,19 +533,19 @@ impl Engine {
         is_too_large
     }
 
-    fn evict_client(&mut self, index: usize) {
+    fn evict_client(&mut self, index: ConnectionId) {
         log::notice(&format!("Evicting client: {}", self.shown(index)));
         self.core.counters.evicted_clients += 1;
         self.core.close(index, false);
     }
 
     /// A client as CLIENT LIST shows it, for the log.
-    pub fn shown(&self, index: usize) -> String {
+    pub fn shown(&self, index: ConnectionId) -> String {
         let line = client::list::line(&self.core.connections[index], self.core.now, 0);
         String::from_utf8_lossy(line.trim_ascii_end()).into_owned()
     }
 
-    fn check_idle(&mut self, index: usize) {
+    fn check_idle(&mut self, index: ConnectionId) {
         let connection = &self.core.connections[index];
         let timeout_ms = i64::from(self.core.config.timeout) * 1000;
         let waits = connection.client.blocked.is_some() || matches!(connection.stall, Stall::Paused | Stall::AwaitingBlock(_));
@@ -558,7 +560,7 @@ impl Engine {
 
     /// Called when a connection's output has grown. Enforces the output limits, and keeps replies to writes from being sent after
     /// the lease has ended, as a new primary may lack these writes. True if the client was closed.
-    pub fn check_output(&mut self, index: usize) -> bool {
+    pub fn check_output(&mut self, index: ConnectionId) -> bool {
         let Some(connection) = self.core.connections.get_mut(index) else { return true };
         if connection.link.closing && !connection.link.close_after_output {
             return true;
@@ -590,7 +592,7 @@ impl Engine {
 
     /// Closes a client whose unread output exceeds, or would exceed, its limit.
     #[cold]
-    pub fn close_for_output(&mut self, index: usize) {
+    pub fn close_for_output(&mut self, index: ConnectionId) {
         if self.core.connections[index].link.closing && !self.core.connections[index].link.close_after_output {
             return;
         }
@@ -601,7 +603,7 @@ impl Engine {
     }
 
     /// Passes an accepted connection to core `to`.
-    pub fn hand_over(&mut self, to: usize, adopted: Adopted) {
+    pub fn hand_over(&mut self, to: ShardId, adopted: Adopted) {
         self.core.node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
         if to == self.core.id { self.adopt(adopted) } else { self.mesh.request(to, Request::Adopt(Box::new(adopted))) }
     }

@@ -24,6 +24,10 @@ impl MovingSlots {
         !self.slots_to_drop.is_empty()
     }
 
+    pub fn is_exporting(&self) -> bool {
+        self.exporting.is_some()
+    }
+
     pub fn arriving_keys(&self) -> &HashSet<Box<[u8]>> {
         &self.arriving_keys
     }

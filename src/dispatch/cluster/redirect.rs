@@ -19,6 +19,7 @@ use crate::dispatch::Engine;
 use crate::dispatch::request::gate;
 use crate::dispatch::request::keys::{self, KeyHint};
 use crate::dispatch::request::stalled::WaitsFor;
+use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
 use kvshard::command::{KeyAccess, KeyUse, key_uses};
 use kvshard::keyspace::slot::SlotId;
@@ -123,7 +124,7 @@ impl Engine {
 
     /// Whether a client's command runs as if there were no cluster.
     #[inline]
-    pub fn is_plainly_here(&self, index: usize, key: Option<KeyHint>) -> bool {
+    pub fn is_plainly_here(&self, index: ConnectionId, key: Option<KeyHint>) -> bool {
         let Some(map) = &self.core.slots else { return true };
         key.is_some_and(|key| map.is_plain(key.slot)) && !self.core.connections[index].client.special.has(Special::ASKS)
     }
@@ -131,7 +132,7 @@ impl Engine {
     /// As [`Engine::command`], in a cluster: it may be for another node, or follow ASKING.
     pub fn command_in_cluster(
         &mut self,
-        index: usize,
+        index: ConnectionId,
         found: Option<&'static Registered>,
         args: Args<'_>,
         key: Option<KeyHint>,
@@ -171,7 +172,7 @@ impl Engine {
 
     /// The cluster error for a client's command, if any. Checks that only the shard's own core can make are left to that core.
     #[cold]
-    fn redirection(&mut self, index: usize, command: &'static Registered, args: Args<'_>) -> Option<Error> {
+    fn redirection(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> Option<Error> {
         let reads_replica = self.core.connections[index].client.session.reads_replica;
         let script_writes = reads_replica && command.is_script() && self.script_declares_writes(command, args);
         let (client, map) = (&self.core.connections[index].client, self.core.slots.clone()?);
@@ -229,7 +230,7 @@ impl Engine {
 
     /// Replies with a cluster error. If the command belongs to a transaction, none of the transaction runs.
     #[cold]
-    fn redirect(&mut self, index: usize, command: &'static Registered, error: &Error) {
+    fn redirect(&mut self, index: ConnectionId, command: &'static Registered, error: &Error) {
         self.core.counters.commands[command.index].rejected += 1;
         let client = &mut self.core.connections[index].client;
         if command.flags().has(Flags::RUNS_QUEUE) {

@@ -10,8 +10,10 @@
 use crate::core::connection::{Connection, Stall};
 use crate::core::reorder::Place;
 use crate::dispatch::Engine;
+use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::phase::Phase;
+use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -26,7 +28,7 @@ pub struct Part {
 #[derive(Default)]
 pub struct Applier {
     /// The connection that runs the commands, with its generation.
-    client: Option<(usize, u32)>,
+    client: Option<(ConnectionId, u32)>,
     queue: VecDeque<Part>,
     /// End offset of the part that is being consumed, if any.
     current: Option<u64>,
@@ -86,7 +88,7 @@ impl Engine {
         self.core.node.replication.is_within_part.store(false, Ordering::Release);
     }
 
-    fn applying_client(&self) -> Option<usize> {
+    fn applying_client(&self) -> Option<ConnectionId> {
         let (index, generation) = self.durability.applier.client?;
         self.core.connections.get(index).filter(|connection| connection.generation == generation).map(|_| index)
     }
@@ -94,7 +96,7 @@ impl Engine {
     /// Continues applying the stream. True if it made progress.
     #[inline]
     pub fn apply_stream(&mut self) -> bool {
-        let is_held = self.core.id == 0 && self.core.node.replication.stream_holds.load(Ordering::Acquire) > 0;
+        let is_held = self.core.id == ShardId::FIRST && self.core.node.replication.stream_holds.load(Ordering::Acquire) > 0;
         if self.durability.applier.is_empty() && !is_held {
             return false;
         }

@@ -8,15 +8,16 @@
 //! releases an entry recognizes them by their generation.
 
 use crate::core::connection::Connection;
-use crate::dispatch::mesh::message::Answer;
-use crate::dispatch::txn::Release;
+use crate::dispatch::mesh::message::{Answer, Request};
+use crate::exchange::ConnectionId;
+use kvshard::ShardId;
 use std::collections::VecDeque;
 
 /// An item that waits for a log position to become durable.
 pub enum Held {
-    Connection { index: usize, generation: u32 },
-    Answer { to: usize, answer: Answer },
-    Release { to: usize, release: Box<Release> },
+    Connection { index: ConnectionId, generation: u32 },
+    Answer { to: ShardId, answer: Answer },
+    Request { to: ShardId, request: Request },
 }
 
 #[derive(Default)]
@@ -32,17 +33,17 @@ impl Holding {
     }
 
     /// Holds an answer to core `to`.
-    pub fn hold_answer(&mut self, position: u64, to: usize, answer: Answer) {
+    pub fn hold_answer(&mut self, position: u64, to: ShardId, answer: Answer) {
         self.hold(position, Held::Answer { to, answer });
     }
 
-    /// Holds the release of a transaction on shard `to`, whose log record refers to this core's log.
-    pub fn hold_release(&mut self, position: u64, to: usize, release: Box<Release>) {
-        self.hold(position, Held::Release { to, release });
+    /// Holds the release of a transaction on shard `to`, whose log record refers to this core's log, or what must follow one.
+    pub fn hold_request(&mut self, position: u64, to: ShardId, request: Request) {
+        self.hold(position, Held::Request { to, request });
     }
 
     /// Holds all of a connection's output, which could not be sent yet anyway, and any output that follows a dropped reply.
-    pub fn hold_output(&mut self, position: u64, index: usize, connection: &mut Connection) {
+    pub fn hold_output(&mut self, position: u64, index: ConnectionId, connection: &mut Connection) {
         let link = &mut connection.link;
         let has_output = !link.out.is_empty() || link.has_replies_beside_output();
         if has_output && link.held.is_none_or(|(held, _)| held < position) {
@@ -53,7 +54,7 @@ impl Holding {
 
     /// How many bytes of a connection's output may leave, now that the log is durable up to `durable`. The rest is held until it is durable up to
     /// `position`.
-    pub fn sendable(&mut self, position: Option<u64>, durable: u64, index: usize, connection: &mut Connection) -> usize {
+    pub fn sendable(&mut self, position: Option<u64>, durable: u64, index: ConnectionId, connection: &mut Connection) -> usize {
         let link = &mut connection.link;
         let free = match link.held {
             Some((held, _)) if held > durable => return 0,
@@ -77,7 +78,7 @@ impl Holding {
     }
 
     pub fn has_releases(&self) -> bool {
-        self.queue.iter().any(|(_, held)| matches!(held, Held::Release { .. }))
+        self.queue.iter().any(|(_, held)| matches!(held, Held::Request { .. }))
     }
 
     /// Pops the next item whose position is at most `durable`.
@@ -95,7 +96,7 @@ impl Holding {
     /// access those keys, not even to read them.
     pub fn let_go_of_locks(&mut self) -> Vec<Held> {
         let keeps_locks = |(_, held): &(u64, Held)| match held {
-            Held::Answer { answer: Answer::Granted(_), .. } | Held::Release { .. } => true,
+            Held::Answer { answer: Answer::Granted(_), .. } | Held::Request { .. } => true,
             Held::Answer { answer: Answer::Pieces(pieces), .. } => pieces.terms.is_atomic_write,
             Held::Answer { .. } | Held::Connection { .. } => false,
         };
@@ -115,10 +116,12 @@ impl Holding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dispatch::txn::Returned;
     use crate::dispatch::txn::locks::Locks;
+    use crate::dispatch::txn::{Release, Returned};
     use kvshard::keyspace::ClientId;
     use proptest::prelude::*;
+
+    const ID: ConnectionId = ConnectionId(3);
 
     /// A turn of a core that serves one connection.
     #[derive(Clone, Copy, Debug)]
@@ -151,7 +154,7 @@ mod tests {
                 let refused_at = if synced.is_some() { 0 } else { newest };
                 durable = newest.min(durable.saturating_add(synced.unwrap_or(0)));
                 while let Some(held) = holding.let_go(durable) {
-                    is_due |= matches!(held, Held::Connection { index: 3, generation: 7 });
+                    is_due |= matches!(held, Held::Connection { index: ID, generation: 7 });
                     Holding::end_empty_hold(durable, &mut connection);
                 }
                 newest += u64::from(changes);
@@ -164,10 +167,10 @@ mod tests {
                 }
                 is_due |= replies;
                 if is_sending || connection.link.out.is_empty() {
-                    position.into_iter().for_each(|position| holding.hold_output(position, 3, &mut connection));
+                    position.into_iter().for_each(|position| holding.hold_output(position, ID, &mut connection));
                     connection.link.has_dropped = false;
                 } else if std::mem::take(&mut is_due) {
-                    let sendable = holding.sendable(position, durable, 3, &mut connection);
+                    let sendable = holding.sendable(position, durable, ID, &mut connection);
                     connection.link.out.drain(..sendable);
                     prop_assert!(awaited.drain(..sendable).all(|position| position <= durable));
                 }
@@ -182,9 +185,9 @@ mod tests {
         let (mut holding, place) = (Holding::default(), connection.link.reorder.await_reply());
         connection.link.reorder.held().extend_from_slice(b"own");
         connection.link.reorder.held_reply(0);
-        holding.hold_output(5, 3, &mut connection);
+        holding.hold_output(5, ID, &mut connection);
         connection.link.fill(place, b"other");
-        assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, 3, &mut connection)), [0, 8]);
+        assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, ID, &mut connection)), [0, 8]);
     }
 
     #[test]
@@ -192,25 +195,25 @@ mod tests {
         let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
         let mut holding = Holding::default();
         connection.link.out = b"earlier".to_vec();
-        assert_eq!(holding.sendable(Some(4), 3, 3, &mut connection), 0);
+        assert_eq!(holding.sendable(Some(4), 3, ID, &mut connection), 0);
         connection.link.has_dropped = true;
-        assert_eq!(holding.sendable(Some(5), 4, 3, &mut connection), 7);
+        assert_eq!(holding.sendable(Some(5), 4, ID, &mut connection), 7);
         connection.link.out = b"later".to_vec();
-        assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, 3, &mut connection)), [0, 5]);
+        assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, ID, &mut connection)), [0, 5]);
     }
 
     #[test]
     fn what_follows_a_dropped_reply_waits_for_it() {
         let mut connection = Connection::new(ClientId(1), -1, 7, String::new(), String::new(), false, 0);
         let mut holding = Holding::default();
-        holding.hold_output(2, 3, &mut connection);
+        holding.hold_output(2, ID, &mut connection);
         assert!(holding.is_at_rest(), "there is nothing to wait");
         connection.link.has_dropped = true;
-        holding.hold_output(2, 3, &mut connection);
+        holding.hold_output(2, ID, &mut connection);
         connection.link.out.push(b'.');
-        assert_eq!(holding.sendable(None, 1, 3, &mut connection), 0);
-        assert!(matches!(holding.let_go(2), Some(Held::Connection { index: 3, generation: 7 })));
-        assert_eq!(holding.sendable(None, 2, 3, &mut connection), 1);
+        assert_eq!(holding.sendable(None, 1, ID, &mut connection), 0);
+        assert!(matches!(holding.let_go(2), Some(Held::Connection { index: ID, generation: 7 })));
+        assert_eq!(holding.sendable(None, 2, ID, &mut connection), 1);
     }
 
     #[test]
@@ -219,20 +222,20 @@ mod tests {
         let (mut holding, place) = (Holding::default(), connection.link.reorder.await_reply());
         connection.link.reorder.discard(place);
         assert!(!connection.link.take_reply(place, b"+OK"));
-        holding.hold_output(2, 3, &mut connection);
+        holding.hold_output(2, ID, &mut connection);
         connection.link.out.push(b'.');
-        assert_eq!([1, 2].map(|durable| holding.sendable(None, durable, 3, &mut connection)), [0, 1]);
+        assert_eq!([1, 2].map(|durable| holding.sendable(None, durable, ID, &mut connection)), [0, 1]);
     }
 
     #[test]
     fn answers_leave_in_the_order_of_the_log() {
         let mut holding = Holding::default();
         for (position, to) in [(2, 0), (2, 1), (5, 2)] {
-            holding.hold_answer(position, to, Answer::Replies(Box::default()));
+            holding.hold_answer(position, ShardId(to), Answer::Replies(Box::default()));
         }
         let mut let_go = |durable| {
             let held = std::iter::from_fn(|| holding.let_go(durable));
-            held.map(|held| if let Held::Answer { to, .. } = held { to } else { usize::MAX }).collect::<Vec<_>>()
+            held.map(|held| if let Held::Answer { to, .. } = held { to.0 } else { u16::MAX }).collect::<Vec<_>>()
         };
         assert_eq!([1, 2, 4, 5].map(&mut let_go), [vec![], vec![0, 1], vec![], vec![2]]);
     }
@@ -242,10 +245,10 @@ mod tests {
     fn what_an_operation_waits_for_leaves_when_the_disk_refuses() {
         let mut holding = Holding::default();
         let ticket = Locks::<()>::new(kvshard::keyspace::KeyHasher::new([1, 2, 3, 4], 2)).claim();
-        holding.hold_answer(2, 0, Answer::Replies(Box::default()));
-        holding.hold_release(2, 1, Box::new(Release::new(ticket, Returned::Nothing)));
-        assert!(matches!(holding.let_go_of_locks()[..], [Held::Release { to: 1, .. }]));
+        holding.hold_answer(2, ShardId(0), Answer::Replies(Box::default()));
+        holding.hold_request(2, ShardId(1), Request::Release(Box::new(Release::new(ticket, Returned::Nothing))));
+        assert!(matches!(holding.let_go_of_locks()[..], [Held::Request { to: ShardId(1), .. }]));
         assert!(holding.let_go_of_locks().is_empty() && holding.let_go(1).is_none());
-        assert!(matches!(holding.let_go(2), Some(Held::Answer { to: 0, .. })));
+        assert!(matches!(holding.let_go(2), Some(Held::Answer { to: ShardId(0), .. })));
     }
 }

@@ -9,6 +9,7 @@
 use crate::core::connection::{Connection, Stall};
 use crate::core::registry::Registered;
 use crate::dispatch::Engine;
+use crate::exchange::ConnectionId;
 use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
 use crate::observe::log;
 use crossbeam_channel::Sender;
@@ -44,7 +45,7 @@ struct Begun {
     reports: Sender<LoadReport>,
     faulty: bool,
     /// The connection that runs commands, with its generation.
-    client: Option<(usize, u32)>,
+    client: Option<(ConnectionId, u32)>,
 }
 
 impl Engine {
@@ -198,7 +199,7 @@ impl Engine {
         taken && (matches!(next, Load::Commands(_)) || connection.link.reorder.is_empty())
     }
 
-    fn loading_client(&self) -> Option<usize> {
+    fn loading_client(&self) -> Option<ConnectionId> {
         let (index, generation) = self.durability.loader.begun.as_ref()?.client?;
         self.core.connections.get(index).filter(|connection| connection.generation == generation).map(|_| index)
     }
@@ -213,7 +214,7 @@ impl Engine {
     }
 
     /// Creates an internal client without a socket, whose replies nobody reads. Returns its index and generation.
-    pub fn inner_client(&mut self, id: ClientId) -> (usize, u32) {
+    pub fn inner_client(&mut self, id: ClientId) -> (ConnectionId, u32) {
         self.next_generation = self.next_generation.wrapping_add(1);
         let (generation, now) = (self.next_generation, self.core.now);
         let mut connection = Connection::new(id, -1, generation, String::new(), String::new(), true, now);
@@ -251,7 +252,7 @@ impl Engine {
 
     /// Fails the load if connection `index` runs its file. An error in the primary's stream, which can still be applied while a
     /// data set is loaded beside the present one, says nothing about that data set.
-    pub fn node_command_failed(&mut self, index: usize, command: &Registered) {
+    pub fn node_command_failed(&mut self, index: ConnectionId, command: &Registered) {
         if self.loading_client() == Some(index) {
             self.refuse_load(format!("'{}' can't be run", command.spec.name));
         }

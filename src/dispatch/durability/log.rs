@@ -14,11 +14,12 @@ use crate::config::values::AppendFsync;
 use crate::core::log::{Completed, Log, LogOperation};
 use crate::core::registry::{Plan, Registered, Run};
 use crate::dispatch::Engine;
-use crate::dispatch::mesh::message::{Answer, OperationId, Request};
+use crate::dispatch::mesh::message::{Answer, Job, OperationId, Request};
 use crate::dispatch::request::keys;
 use crate::dispatch::txn::block::Block;
 use crate::dispatch::txn::lending::Lending;
 use crate::dispatch::txn::operations::{Caller, Operation};
+use crate::exchange::ConnectionId;
 use crate::exchange::coordinator::Order;
 use crate::exchange::durability::{Mark, Segment, Undurable};
 use crate::exchange::persistence::{Busy, Saving};
@@ -28,7 +29,7 @@ use crate::persistence::spanning::SegmentSeq;
 use crate::replication::encoded::Encoded;
 use crossbeam_channel::Sender;
 use kvshard::keyspace::ClientId;
-use kvshard::{Args, Flags};
+use kvshard::{Args, Flags, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -268,12 +269,20 @@ impl Engine {
         self.core.log.is_idle(false)
     }
 
-    /// Makes every core record `mark` in its log, after the requests that this core sent it earlier.
+    /// Makes every core record `mark` in its log, after this core's earlier requests, also those that it holds.
     pub fn mark_logs(&mut self, mark: Arc<Mark>) {
-        self.on_all_cores(Arc::new(move |core| {
+        self.core.mark_log(&mark);
+        let job: Job = Arc::new(move |core| {
             core.mark_log(&mark);
             Box::new(())
-        }));
+        });
+        let position = self.core.log.hold_position().filter(|_| self.durability.holding.has_releases());
+        for core in ShardId::all(self.core.node.cores).filter(|&core| core != self.core.id) {
+            match position {
+                Some(position) => self.durability.holding.hold_request(position, core, Request::Tell(job.clone())),
+                None => self.mesh.request(core, Request::Tell(job.clone())),
+            }
+        }
     }
 
     /// Sends the effects so far to the replication stream. This must happen before anybody can observe them.
@@ -322,30 +331,30 @@ impl Engine {
     }
 
     /// How many bytes of a connection's output may be sent, given `hold` from [`Engine::hold`]; the rest is held.
-    pub fn sendable(&mut self, index: usize, hold: Option<u64>) -> usize {
+    pub fn sendable(&mut self, index: ConnectionId, hold: Option<u64>) -> usize {
         self.durability.holding.sendable(hold, self.core.log.durable(), index, &mut self.core.connections[index])
     }
 
     /// Holds a connection's output until `position` is durable, even though it cannot be sent yet anyway.
-    pub fn hold_output(&mut self, index: usize, position: u64) {
+    pub fn hold_output(&mut self, index: ConnectionId, position: u64) {
         self.durability.holding.hold_output(position, index, &mut self.core.connections[index]);
     }
 
     /// Sends an answer that reveals this shard's state, once that state is durable.
-    pub fn answer_when_durable(&mut self, to: usize, answer: Answer) {
+    pub fn answer_when_durable(&mut self, to: ShardId, answer: Answer) {
         let position = self.hold();
         self.answer_at(position, to, answer);
     }
 
     /// Sends an answer once the log so far is written, under any policy. A replica does not wait: it must go on even if its disk
     /// fails.
-    pub fn answer_when_written(&mut self, to: usize, answer: Answer) {
+    pub fn answer_when_written(&mut self, to: ShardId, answer: Answer) {
         let is_primary = !self.core.node.replication.mode().is_replica;
         let position = self.hold().or(self.core.log.hold_position().filter(|_| is_primary));
         self.answer_at(position, to, answer);
     }
 
-    fn answer_at(&mut self, position: Option<u64>, to: usize, answer: Answer) {
+    fn answer_at(&mut self, position: Option<u64>, to: ShardId, answer: Answer) {
         match position {
             Some(position) => self.durability.holding.hold_answer(position, to, answer),
             None => self.send_answer(to, answer),
@@ -366,7 +375,7 @@ impl Engine {
     fn pass_on(&mut self, held: Held) {
         match held {
             Held::Answer { to, answer } => self.send_answer(to, answer),
-            Held::Release { to, release } => self.mesh.request(to, Request::Release(release)),
+            Held::Request { to, request } => self.mesh.request(to, request),
             Held::Connection { index, generation } => {
                 if let Some(connection) = self.core.connections.get_mut(index).filter(|found| found.generation == generation) {
                     Holding::end_empty_hold(self.core.log.durable(), connection);
@@ -444,7 +453,7 @@ impl Engine {
                 }
                 for mut held in self.durability.holding.let_go_of_locks() {
                     // The anchor may never be written, so the other shard needs the full record.
-                    if let Held::Release { release, .. } = &mut held {
+                    if let Held::Request { request: Request::Release(release), .. } = &mut held {
                         release.record.iter_mut().for_each(|record| record.anchor = None);
                     }
                     self.pass_on(held);

@@ -27,6 +27,10 @@ impl Durability {
         self.turning_off = false;
     }
 
+    pub fn is_loading(&self) -> bool {
+        !self.loader.steps.is_empty()
+    }
+
     pub fn queue_load(&mut self, step: crate::exchange::coordinator::Load) {
         self.loader.steps.push_back(step);
     }

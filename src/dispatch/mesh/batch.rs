@@ -5,19 +5,20 @@ use crate::core::reorder::Place;
 use crate::core::session::Session;
 use crate::core::tracking::Invalidation;
 use crate::dispatch::request::keys::KeyHint;
+use crate::exchange::ConnectionId;
 use crate::observe::memory::Uncounted;
 use crate::observe::slowlog::SlowEntry;
 use bytes::Bytes;
-use kvshard::Args;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::waiters::{Wait, Waiter};
+use kvshard::{Args, ShardId};
 use std::sync::Arc;
 
 /// The destination of a reply: a connection of core `core`, and the position in its reply order.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
-    pub core: u16,
-    pub index: u32,
+    pub core: ShardId,
+    pub index: ConnectionId,
     pub generation: u32,
     pub place: Place,
 }
@@ -230,6 +231,6 @@ pub struct News {
     pub overflowed: bool,
     /// The command was slow: its entry for the slow log of the client's core.
     pub slow: Option<Box<SlowEntry>>,
-    /// See [`Outcome::is_shared`](kvshard::Outcome::is_shared).
-    pub shared: Option<Bytes>,
+    /// Long parts that were not copied into the reply, each with its position there.
+    pub shared: Vec<(usize, Bytes)>,
 }

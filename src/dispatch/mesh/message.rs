@@ -9,6 +9,7 @@ use crate::dispatch::txn::pause::PauseId;
 use crate::dispatch::txn::pieces::Pieces;
 use crate::dispatch::txn::{Acquire, Grant, Release};
 use crate::observe::slowlog::SlowEntry;
+use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::Waiter;
 use std::sync::Arc;
@@ -16,21 +17,21 @@ use std::sync::Arc;
 /// An operation in a core's table of operations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OperationId {
-    pub core: u16,
+    pub core: ShardId,
     pub index: u32,
     pub generation: u32,
 }
 
 impl OperationId {
     /// A placeholder id for work on `core` that no operation waits for.
-    pub fn nobody(core: usize) -> OperationId {
-        OperationId { core: core as u16, index: u32::MAX, generation: u32::MAX }
+    pub fn nobody(core: ShardId) -> OperationId {
+        OperationId { core: core, index: u32::MAX, generation: u32::MAX }
     }
 
     /// A number that no other operation of the node has at the same time.
     #[cfg(test)]
     pub fn number(self) -> u64 {
-        u64::from(self.core) << 32 | u64::from(self.generation)
+        u64::from(self.core.0) << 32 | u64::from(self.generation)
     }
 
     /// Whether this is a placeholder from [`OperationId::nobody`].

@@ -18,7 +18,7 @@ mod visit;
 use crate::core::counters::MeshCounters;
 use crate::reactor::Wake;
 use batch::{Batch, Item, Pool};
-use kvshard::Args;
+use kvshard::{Args, ShardId};
 use message::{Answer, Message, Request};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
@@ -34,7 +34,7 @@ const UNCONSUMED_BYTES_MAX: usize = 1 << 20;
 const QUEUED_MAX: usize = 1024;
 
 /// Messages with their senders.
-type Queue = VecDeque<(usize, Message)>;
+type Queue = VecDeque<(ShardId, Message)>;
 
 /// A core's incoming messages, and the means to wake it. Each mailbox has its own cache lines.
 #[repr(align(128))]
@@ -65,7 +65,7 @@ impl Mailbox {
 /// A core that was asleep when it got messages.
 #[derive(Clone, Copy)]
 pub struct Sleeper {
-    pub core: usize,
+    pub core: ShardId,
     /// Another thread can handle all of the messages.
     pub may_visit: bool,
     /// The number of commands in them.
@@ -74,24 +74,24 @@ pub struct Sleeper {
 
 /// One core's access to the mailboxes.
 pub struct Mesh {
-    own: usize,
+    own: ShardId,
     mailboxes: Arc<[Mailbox]>,
     /// Messages that were taken from the mailbox and are not handled yet.
     received: Queue,
     /// Messages to be posted, with their targets.
-    requests: Vec<(usize, Message)>,
-    answers: Vec<(usize, Message)>,
+    requests: Vec<(ShardId, Message)>,
+    answers: Vec<(ShardId, Message)>,
     /// `requests` has parts of transactions.
     is_ordered: bool,
     /// `requests` has one that may show what this core has changed.
     is_revealing: bool,
     peers: Vec<Peer>,
     /// The targets whose `batch` is set.
-    open_batches: Vec<usize>,
+    open_batches: Vec<ShardId>,
     spare: Pool<Batch>,
     in_flight_bytes: usize,
     /// Targets whose mailboxes had [`QUEUED_MAX`] messages when they were last looked at.
-    congested: Vec<usize>,
+    congested: Vec<ShardId>,
     sleepers: Vec<Sleeper>,
     counters: MeshCounters,
 }
@@ -113,7 +113,7 @@ pub fn weight(args: Args<'_>) -> usize {
 }
 
 impl Mesh {
-    pub fn new(own: usize, mailboxes: Arc<[Mailbox]>) -> Mesh {
+    pub fn new(own: ShardId, mailboxes: Arc<[Mailbox]>) -> Mesh {
         Mesh {
             own,
             peers: mailboxes.iter().map(|_| Peer::default()).collect(),
@@ -136,7 +136,7 @@ impl Mesh {
 
     /// Adds a command to the batch for `target`.
     #[inline]
-    pub fn send_command(&mut self, target: usize, item: Item, args: Args<'_>) {
+    pub fn send_command(&mut self, target: ShardId, item: Item, args: Args<'_>) {
         let batch = self.peers[target].batch.get_or_insert_with(|| {
             self.open_batches.push(target);
             self.spare.take()
@@ -147,18 +147,18 @@ impl Mesh {
     }
 
     /// Queues a request, after the commands already batched for `target`, which may be this core.
-    pub fn request(&mut self, target: usize, request: Request) {
+    pub fn request(&mut self, target: ShardId, request: Request) {
         self.end_batch(target);
         self.is_ordered |= matches!(request, Request::Pieces(_) | Request::Acquire(_));
         self.is_revealing |= !request.is_for_shard();
         self.requests.push((target, Message::Request(request)));
     }
 
-    pub fn answer(&mut self, target: usize, answer: Answer) {
+    pub fn answer(&mut self, target: ShardId, answer: Answer) {
         self.answers.push((target, Message::Answer(answer)));
     }
 
-    fn end_batch(&mut self, target: usize) {
+    fn end_batch(&mut self, target: ShardId) {
         if let Some(batch) = self.peers[target].batch.take() {
             self.requests.push((target, Message::Request(Request::Batch(batch))));
         }
@@ -215,7 +215,7 @@ impl Mesh {
     }
 
     /// The handle that wakes a sleeping core; `None` if it is awake, or somebody else is waking it.
-    pub fn wake_of(&mut self, core: usize) -> Option<&Wake> {
+    pub fn wake_of(&mut self, core: ShardId) -> Option<&Wake> {
         let mailbox = &self.mailboxes[core];
         let wakes = mailbox.asleep.swap(false, Ordering::Relaxed);
         self.counters.wakes += u64::from(wakes);
@@ -271,7 +271,7 @@ impl Mesh {
 
     /// Counts replies that are on their way to core `to`.
     #[inline]
-    pub fn produced(&mut self, to: usize, bytes: usize) {
+    pub fn produced(&mut self, to: ShardId, bytes: usize) {
         if to != self.own {
             self.peers[to].unconsumed_bytes += bytes;
             self.counters.bytes += bytes as u64;
@@ -280,12 +280,12 @@ impl Mesh {
 
     /// Whether core `to` has to consume replies before this core makes more for it.
     #[inline]
-    pub fn is_ahead_of(&self, to: usize) -> bool {
+    pub fn is_ahead_of(&self, to: ShardId) -> bool {
         self.peers[to].unconsumed_bytes >= UNCONSUMED_BYTES_MAX
     }
 
     /// Counts replies of core `from` as consumed, and reports that from time to time.
-    pub fn consumed(&mut self, from: usize, bytes: usize) {
+    pub fn consumed(&mut self, from: ShardId, bytes: usize) {
         let consumed = &mut self.peers[from].consumed_bytes;
         *consumed += if from == self.own { 0 } else { bytes };
         if *consumed >= UNCONSUMED_BYTES_MAX / 4 {
@@ -295,7 +295,7 @@ impl Mesh {
     }
 
     /// Handles [`Request::Consumed`].
-    pub fn was_consumed(&mut self, by: usize, bytes: usize) {
+    pub fn was_consumed(&mut self, by: ShardId, bytes: usize) {
         self.peers[by].unconsumed_bytes -= bytes;
     }
 
@@ -326,7 +326,7 @@ impl Mesh {
 
     /// The next received message with its sender, if it `fits`.
     #[inline]
-    pub fn next_if(&mut self, fits: impl FnOnce(&Message) -> bool) -> Option<(usize, Message)> {
+    pub fn next_if(&mut self, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
         self.received.front().filter(|(_, message)| fits(message))?;
         self.received.pop_front()
     }
@@ -367,7 +367,7 @@ mod tests {
     use crate::dispatch::txn::{Acquire, Scope};
 
     fn mailboxes(cores: usize) -> Arc<[Mailbox]> {
-        (0..cores).map(|_| Mailbox::new(Wake::simulated())).collect()
+        ShardId::all(cores).map(|_| Mailbox::new(Wake::simulated())).collect()
     }
 
     /// Real threads post transactions to all mailboxes at once.
@@ -375,16 +375,18 @@ mod tests {
     fn transactions_have_one_order_in_all_mailboxes() {
         const CORES: usize = 4;
         let mailboxes = mailboxes(CORES);
-        let post = |own: usize| {
+        let post = |own: ShardId| {
             let mut mesh = Mesh::new(own, mailboxes.clone());
             for index in 0..20_000 {
-                let from = OperationId { core: own as u16, index, generation: 0 };
+                let from = OperationId { core: own, index, generation: 0 };
                 let acquire = || Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0 };
-                (0..CORES).for_each(|step| mesh.request((own + step) % CORES, Request::Acquire(Box::new(acquire()))));
+                (0..CORES).for_each(|step| {
+                    mesh.request(ShardId::at((own.index() + step) % CORES), Request::Acquire(Box::new(acquire())))
+                });
                 mesh.post_all();
             }
         };
-        std::thread::scope(|scope| (0..CORES).for_each(|own| drop(scope.spawn(move || post(own)))));
+        std::thread::scope(|scope| ShardId::all(CORES).for_each(|own| drop(scope.spawn(move || post(own)))));
         let senders = |mailbox: &Mailbox| mailbox.lock().iter().map(|(from, _)| *from).collect::<Vec<_>>();
         assert!(mailboxes.iter().all(|mailbox| senders(mailbox) == senders(&mailboxes[0])));
     }
@@ -392,16 +394,18 @@ mod tests {
     #[test]
     fn replies_wait_until_earlier_ones_are_consumed() {
         let mailboxes = mailboxes(2);
-        let [mut producer, mut consumer] = [0, 1].map(|own| Mesh::new(own, mailboxes.clone()));
-        producer.produced(1, UNCONSUMED_BYTES_MAX - 1);
-        assert!(!producer.is_ahead_of(1));
-        producer.produced(1, 1);
-        assert!(producer.is_ahead_of(1));
-        consumer.consumed(0, UNCONSUMED_BYTES_MAX);
+        let [mut producer, mut consumer] = [0, 1].map(|own| Mesh::new(ShardId(own), mailboxes.clone()));
+        producer.produced(ShardId(1), UNCONSUMED_BYTES_MAX - 1);
+        assert!(!producer.is_ahead_of(ShardId(1)));
+        producer.produced(ShardId(1), 1);
+        assert!(producer.is_ahead_of(ShardId(1)));
+        consumer.consumed(ShardId(0), UNCONSUMED_BYTES_MAX);
         consumer.post_all();
         producer.receive();
-        let Some((1, Message::Request(Request::Consumed(bytes)))) = producer.next_if(|_| true) else { panic!("no report") };
-        producer.was_consumed(1, bytes);
-        assert!(!producer.is_ahead_of(1));
+        let Some((ShardId(1), Message::Request(Request::Consumed(bytes)))) = producer.next_if(|_| true) else {
+            panic!("no report")
+        };
+        producer.was_consumed(ShardId(1), bytes);
+        assert!(!producer.is_ahead_of(ShardId(1)));
     }
 }

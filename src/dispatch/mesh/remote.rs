@@ -13,7 +13,7 @@ use crate::dispatch::request::keys;
 use crate::dispatch::txn::operations::Caller;
 use crate::dispatch::txn::participant::Work;
 use kvshard::keyspace::waiters::{Wait, Waiter};
-use kvshard::{Args, Error, Reply};
+use kvshard::{Args, Error, Reply, ShardId};
 use std::sync::Arc;
 
 impl Engine {
@@ -69,7 +69,7 @@ impl Engine {
         }
     }
 
-    fn request(&mut self, from: usize, request: Request) {
+    fn request(&mut self, from: ShardId, request: Request) {
         match request {
             Request::Batch(batch) => self.run_batch(from, batch),
             Request::Pieces(pieces) => self.receive_pieces(pieces),
@@ -109,7 +109,7 @@ impl Engine {
     }
 
     /// Runs or queues a batch's commands, and returns it to core `from`.
-    fn run_batch(&mut self, from: usize, mut batch: Box<Batch>) {
+    fn run_batch(&mut self, from: ShardId, mut batch: Box<Batch>) {
         let Batch { args, items, replies, .. } = &mut *batch;
         if let Some(shard) = self.core.shard.as_deref().filter(|_| items.len() > 1) {
             let keyed = || items.iter().filter_map(|(item, _)| Some((item.session.db as usize, item.key?.without_name())));
@@ -136,12 +136,12 @@ impl Engine {
     /// Whether core `to` has to consume replies before this core makes more for it. Those that wait for a failing disk do not
     /// count: reads must go on.
     #[inline]
-    pub fn is_ahead_of(&self, to: usize) -> bool {
+    pub fn is_ahead_of(&self, to: ShardId) -> bool {
         self.mesh.is_ahead_of(to) && !self.core.log.is_failing()
     }
 
     /// Sends replies to core `to`, which serves their clients and may be this core.
-    pub fn send_replies(&mut self, to: usize, mut replies: Box<Replies>) {
+    pub fn send_replies(&mut self, to: ShardId, mut replies: Box<Replies>) {
         if to == self.core.id {
             return self.take_replies(to, &mut replies);
         }
@@ -180,12 +180,17 @@ impl Engine {
         let run = Execution { command, args, session, may_block, key, reply_max, counted: Counted::Call };
         let core = &mut self.core;
         let shard = core.shard.as_mut().expect("queued otherwise: the shard is in place");
+        let start = replies.bytes.len();
         let outcome = run.run_sharing(core.id, shard, core.now, &mut core.counters, &mut replies.bytes, true);
-        let shared = shard.shared_reply.take();
+        let mut shared = Vec::new();
+        if let Some(string) = shard.shared_reply.take() {
+            shared.push((replies.bytes.len() - start, string));
+            replies.bytes.extend_from_slice(b"\r\n");
+        }
         let waits = outcome.wait.map(|wait| (wait, self.add_waiter(item, args, wait)));
         let slow = self.settle(&run, &outcome);
         let overflowed = outcome.overflowed;
-        let has_news = waits.is_some() || slow.is_some() || overflowed || shared.is_some();
+        let has_news = waits.is_some() || slow.is_some() || overflowed || !shared.is_empty();
         replies.end(item.origin, has_news.then(|| Box::new(News { waits, overflowed, slow, shared })));
     }
 
@@ -202,7 +207,7 @@ impl Engine {
     /// Registers a waiter for a client that blocks on keys of this shard only. The client is another core's, or this core's if
     /// the command was queued.
     fn add_waiter(&mut self, item: &Item, args: Args<'_>, wait: Wait) -> Arc<Waiter> {
-        let (core, claimed) = (usize::from(item.origin.core), Arc::default());
+        let (core, claimed) = (item.origin.core, Arc::default());
         let keys = keys::awaited_keys(item.command.spec, args);
         let shard = self.core.shard.as_mut().expect("the command has just run on it");
         let repeated = shard.args_to_repeat(item.session.db as usize, wait.awaited, args);
@@ -212,7 +217,7 @@ impl Engine {
     }
 
     /// An answer to any core, this one included.
-    pub fn send_answer(&mut self, to: usize, answer: Answer) {
+    pub fn send_answer(&mut self, to: ShardId, answer: Answer) {
         match answer {
             Answer::Pieces(_) | Answer::Granted(_) | Answer::Refused { .. } | Answer::Confirmed { .. } if to == self.core.id => {
                 self.operations.own_answers.push_back(answer)
@@ -222,7 +227,7 @@ impl Engine {
         }
     }
 
-    fn answer(&mut self, from: usize, answer: Answer) {
+    fn answer(&mut self, from: ShardId, answer: Answer) {
         match answer {
             Answer::Batch(mut batch) => {
                 self.take_replies(from, &mut batch.replies);
@@ -242,7 +247,7 @@ impl Engine {
     }
 
     /// Delivers the replies from core `from` to this core's clients.
-    pub fn take_replies(&mut self, from: usize, replies: &mut Replies) {
+    pub fn take_replies(&mut self, from: ShardId, replies: &mut Replies) {
         self.mesh.consumed(from, replies.bytes.len());
         let mut start = 0;
         for item in replies.items.drain(..) {
@@ -250,7 +255,6 @@ impl Engine {
             start = item.end;
             self.hops_outstanding = self.hops_outstanding.saturating_sub(1);
             let Origin { index, generation, place, .. } = item.origin;
-            let index = index as usize;
             let alive = self.core.connections.get(index).is_some_and(|c| c.generation == generation);
             let News { waits, slow, overflowed, shared } = item.news.map_or_else(News::default, |news| *news);
             if let Some(entry) = slow {
@@ -263,13 +267,11 @@ impl Engine {
             let Some(connection) = self.core.connections.get_mut(index).filter(|_| alive) else { continue };
             let most = || connection.client.session.output_max(&self.core.config.client_output_buffer_limit);
             let overflowed =
-                overflowed || ((reply.len() > LONG_REPLY || shared.is_some()) && connection.link.pending_output() > most());
-            let is_shown = match shared {
+                overflowed || ((reply.len() > LONG_REPLY || !shared.is_empty()) && connection.link.pending_output() > most());
+            let is_shown = match shared.is_empty() {
                 _ if overflowed => connection.link.take_reply(place, &[]),
-                None => connection.link.take_reply(place, reply),
-                Some(string) => {
-                    connection.link.take_shared(place, reply, string, self.core.config.appendfsync == AppendFsync::Always)
-                }
+                true => connection.link.take_reply(place, reply),
+                false => connection.link.take_shared(place, reply, shared, self.core.config.appendfsync == AppendFsync::Always),
             };
             if connection.stall == Stall::AwaitingBlock(place) {
                 connection.stall = Stall::None;
@@ -310,7 +312,7 @@ mod tests {
         engine.core.slots = Some(cluster.new_map().closing(&[Closed::All]));
         let origin = engine.reserve_reply(index);
         engine.send_item(
-            0,
+            ShardId::FIRST,
             Item { origin, session: engine.caller(index).session, command, may_block: false, key: None },
             args.args(),
         );

@@ -27,9 +27,10 @@ impl Engine {
     /// Whether other cores may visit this one during the sleep that it is about to begin.
     pub fn may_be_visited(&self) -> bool {
         let log = &self.core.log;
-        let has_own_work =
-            self.participant.has_work() || (!self.locks.is_quiet() && self.locks.waiting().any(Queued::needs_own_thread));
-        self.core.node.cores > 1 && log.is_idle(false) && !log.is_failing() && !has_own_work && !self.is_cutting()
+        // Such work needs the shard in place when the core is awake, so the core must see it come back.
+        let has_steps = self.has_slices() || self.is_cutting() || self.durability.is_loading() || self.cluster.is_exporting();
+        let has_own_work = has_steps || (!self.locks.is_quiet() && self.locks.waiting().any(Queued::needs_own_thread));
+        self.core.node.cores > 1 && log.is_idle(false) && !log.is_failing() && !has_own_work
     }
 
     pub fn read_mail_as_visitor(&mut self) {

@@ -37,8 +37,8 @@ use crate::dispatch::mesh::message::{Answer, Job, Request};
 use crate::dispatch::txn::Scope;
 use crate::dispatch::txn::block::Block;
 use crate::dispatch::txn::operations::Caller;
-use kvshard::Flags;
 use kvshard::keyspace::tracking::News;
+use kvshard::{Flags, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -66,7 +66,7 @@ impl Engine {
                 other.want_prefixes(core, version, &prefixes);
                 Box::new(())
             });
-            (0..self.core.node.cores)
+            ShardId::all(self.core.node.cores)
                 .filter(|&core| core != own)
                 .for_each(|core| self.mesh.request(core, Request::Tell(job.clone())));
         }
@@ -76,7 +76,7 @@ impl Engine {
         let mut by_core: Vec<Vec<Invalidation>> = Vec::new();
         by_core.resize_with(self.core.node.cores, Vec::new);
         std::mem::take(&mut self.core.caches.outbox).into_iter().for_each(|(core, news)| by_core[core].push(news));
-        for (core, news) in by_core.into_iter().enumerate().filter(|(_, news)| !news.is_empty()) {
+        for (core, news) in ShardId::all(by_core.len()).zip(by_core).filter(|(_, news)| !news.is_empty()) {
             self.answer_when_durable(core, Answer::Invalidated(news));
         }
     }
@@ -89,12 +89,12 @@ impl Engine {
         for one in shard.tracking.take_news() {
             match one {
                 News::Read { reader, key, by } => {
-                    self.tell_core(usize::from(reader.core), Invalidation::Read { client: reader.client, key, by });
+                    self.tell_core(reader.core, Invalidation::Read { client: reader.client, key, by });
                 }
-                News::Broadcast { core, key, by } => self.tell_core(usize::from(core), Invalidation::Broadcast { key, by }),
+                News::Broadcast { core, key, by } => self.tell_core(core, Invalidation::Broadcast { key, by }),
                 News::Flushed(_) if self.core.node.tracking_clients.load(Ordering::SeqCst) == 0 => {}
                 News::Flushed(flushes) => {
-                    (0..self.core.node.cores)
+                    ShardId::all(self.core.node.cores)
                         .for_each(|core| self.tell_core(core, Invalidation::Flushed { shard: own, flushes }));
                 }
             }
@@ -102,14 +102,14 @@ impl Engine {
     }
 
     /// Adds the pending invalidations for the clients of core `to` to the replies for that core.
-    pub fn attach_invalidations(&mut self, to: usize, replies: &mut Replies) {
+    pub fn attach_invalidations(&mut self, to: ShardId, replies: &mut Replies) {
         self.collect_invalidations();
         let for_core = self.core.caches.outbox.extract_if(.., |(core, _)| *core == to);
         replies.invalidations.extend(for_core.map(|(_, news)| news));
     }
 
     /// Whether an operation may change keys of other cores that its own client caches.
-    pub fn may_invalidate_caller(&self, caller: Caller, block: &Block, needs: &[(usize, Scope)]) -> bool {
+    pub fn may_invalidate_caller(&self, caller: Caller, block: &Block, needs: &[(ShardId, Scope)]) -> bool {
         // The writes of such a client join no group.
         if block.members.is_some() || self.core.node.tracking_clients.load(Ordering::Relaxed) == 0 {
             return false;
@@ -121,7 +121,7 @@ impl Engine {
         may_track && may_write() && needs.iter().any(|(shard, _)| *shard != self.core.id)
     }
 
-    fn tell_core(&mut self, core: usize, news: Invalidation) {
+    fn tell_core(&mut self, core: ShardId, news: Invalidation) {
         if core == self.core.id { self.core.invalidate(news) } else { self.core.caches.outbox.push((core, news)) }
     }
 
@@ -135,7 +135,7 @@ impl Engine {
         }
         let (keys, most) = (shard.tracking.keys(), self.core.config.tracking_table_max_keys as usize);
         node.per_core[own].tracked_keys.store(keys, Ordering::Relaxed);
-        let all = || node.per_core.iter().map(|core| core.tracked_keys.load(Ordering::Relaxed)).enumerate();
+        let all = || node.each_core().map(|(id, core)| (id, core.tracked_keys.load(Ordering::Relaxed)));
         let surplus = all().map(|(_, keys)| keys).sum::<usize>().saturating_sub(most);
         if most == 0 || surplus == 0 || all().any(|(core, theirs)| theirs > keys || (theirs == keys && core < own)) {
             return;

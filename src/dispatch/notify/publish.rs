@@ -9,12 +9,13 @@ use crate::core::registry::Registered;
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::{Job, Request};
 use crate::dispatch::request::stalled::WaitsFor;
+use crate::exchange::ConnectionId;
 use crate::exchange::durability::Until;
 use crate::exchange::peers::ToPeers;
 use kvshard::command::ArgsBuf;
 use kvshard::settings::NotifyFlags;
 use kvshard::shard::Event;
-use kvshard::{Args, Flags};
+use kvshard::{Args, Flags, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -45,7 +46,7 @@ impl Engine {
         }
         let messages = Arc::new(messages);
         let until = until.unwrap_or_else(|| self.core.until_durable());
-        for core in 0..self.core.node.cores {
+        for core in ShardId::all(self.core.node.cores) {
             let receiver = &self.core.node.per_core[core];
             if receiver.subscriptions.load(Ordering::SeqCst) == 0 {
                 continue;
@@ -87,7 +88,7 @@ impl Engine {
             core.show_later_messages();
             Box::new(())
         });
-        for core in (0..node.cores).filter(|&core| core != self.core.id) {
+        for core in ShardId::all(node.cores).filter(|&core| core != self.core.id) {
             if is_monitored || node.per_core[core].subscriptions.load(Ordering::SeqCst) > 0 {
                 self.mesh.request(core, Request::Tell(job.clone()));
             }
@@ -96,7 +97,7 @@ impl Engine {
 
     /// Sends an executed command to the MONITOR clients on all cores.
     #[cold]
-    pub fn feed_monitors(&mut self, index: usize, command: &'static Registered, args: Args<'_>) {
+    pub fn feed_monitors(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) {
         let connection = &self.core.connections[index];
         if command.flags().any(Flags::SKIP_MONITOR | Flags::ADMIN)
             || connection.client.special.has(crate::core::client::Special::LOADER)
@@ -108,7 +109,7 @@ impl Engine {
 
     /// Like `feed_monitors`, for commands that choose when they are shown: a script appears before the commands that it runs.
     #[cold]
-    pub fn show_to_monitors(&mut self, index: usize, command: &'static Registered, args: Args<'_>) {
+    pub fn show_to_monitors(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) {
         let connection = &self.core.connections[index];
         let micros = crate::observe::clock::wall_micros();
         let path = connection.link.peer.strip_suffix(":0").filter(|_| connection.link.is_unix);
@@ -146,7 +147,7 @@ impl Engine {
             });
             Box::new(())
         });
-        for core in 0..self.core.node.cores {
+        for core in ShardId::all(self.core.node.cores) {
             if core == self.core.id {
                 let _nothing = job(&mut self.core);
             } else {

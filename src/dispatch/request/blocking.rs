@@ -15,12 +15,13 @@ use crate::dispatch::Engine;
 use crate::dispatch::mesh::batch::Origin;
 use crate::dispatch::mesh::message::Request;
 use crate::exchange::Asker;
+use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
 use crate::observe::slowlog::SlowEntry;
-use kvshard::Args;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::{TimeoutReply, Wait, Waiter};
+use kvshard::{Args, ShardId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,7 +31,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[derive(Default)]
 pub struct BlockedClients {
     /// (ms since 1970, connection) of the clients that have a timeout.
-    deadlines: BTreeSet<(i64, usize)>,
+    deadlines: BTreeSet<(i64, ConnectionId)>,
     /// Waiters whose key became ready before this core learned that their client is blocked.
     ready_early: Vec<Arc<Waiter>>,
 }
@@ -38,7 +39,7 @@ pub struct BlockedClients {
 impl BlockedClients {
     /// Marks a client as blocked. If its key is ready already, returns its waiter, which the caller must pass to
     /// [`BlockedClients::ready`] again.
-    fn begin(&mut self, index: usize, connection: &mut Connection, blocked: Blocked) -> Option<Arc<Waiter>> {
+    fn begin(&mut self, index: ConnectionId, connection: &mut Connection, blocked: Blocked) -> Option<Arc<Waiter>> {
         if blocked.deadline_ms != 0 {
             self.deadlines.insert((blocked.deadline_ms, index));
         }
@@ -51,7 +52,7 @@ impl BlockedClients {
     }
 
     /// Ends a client's wait. `None` if the client was not blocked.
-    fn end(&mut self, index: usize, connection: &mut Connection) -> Option<Box<Blocked>> {
+    fn end(&mut self, index: ConnectionId, connection: &mut Connection) -> Option<Box<Blocked>> {
         let blocked = connection.client.blocked.take()?;
         self.deadlines.remove(&(blocked.deadline_ms, index));
         connection.stall = Stall::None;
@@ -65,7 +66,7 @@ impl BlockedClients {
     }
 
     /// Pops the next connection whose timeout has expired.
-    fn next_timed_out(&mut self, now: i64) -> Option<usize> {
+    fn next_timed_out(&mut self, now: i64) -> Option<ConnectionId> {
         self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
         self.deadlines.pop_first().map(|(_, index)| index)
     }
@@ -102,7 +103,7 @@ impl BlockedClients {
 
 impl Engine {
     /// Blocks a client of this core on keys of this core's shard.
-    pub fn block(&mut self, index: usize, command: &'static Registered, args: Args<'_>, wait: Wait) {
+    pub fn block(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, wait: Wait) {
         let claimed = Arc::new(AtomicBool::new(false));
         let session = self.core.connections[index].client.session;
         let keys = keys::awaited_keys(command.spec, args);
@@ -115,8 +116,8 @@ impl Engine {
     }
 
     /// Handles the notice from core `from` that a command of one of this core's clients has blocked there.
-    pub fn waits_elsewhere(&mut self, from: usize, origin: Origin, wait: Wait, waiter: &Waiter) {
-        let (index, place) = (origin.index as usize, origin.place);
+    pub fn waits_elsewhere(&mut self, from: ShardId, origin: Origin, wait: Wait, waiter: &Waiter) {
+        let (index, place) = (origin.index, origin.place);
         let connection = self.core.connections.get(index).filter(|connection| connection.generation == origin.generation);
         let Some(connection) = connection.filter(|connection| connection.stall == Stall::AwaitingBlock(place)) else {
             // The client was served meanwhile, or has disconnected; in that case nobody else would remove its waiter.
@@ -130,7 +131,7 @@ impl Engine {
     }
 
     /// Removes a client of this core from the waiters of `shard`.
-    pub fn end_wait_on(&mut self, shard: usize, client: ClientId) {
+    pub fn end_wait_on(&mut self, shard: ShardId, client: ClientId) {
         if shard == self.core.id {
             self.with_shard_or_later(move |shard| shard.waiters.remove(client));
         } else {
@@ -140,19 +141,19 @@ impl Engine {
 
     pub fn mark_blocked(
         &mut self,
-        index: usize,
+        index: ConnectionId,
         command: &'static Registered,
         wait: Wait,
         claimed: Arc<AtomicBool>,
         place: Option<Place>,
-        shards: Vec<usize>,
+        shards: Vec<ShardId>,
     ) {
         let (deadline_ms, on_timeout) = (self.deadline_after(wait.timeout_ms), Some(wait.on_timeout));
         self.set_blocked(index, Blocked { deadline_ms, on_timeout, claimed, place, shards, command, tries_again: false });
     }
 
     /// Blocks a client that waits for other nodes; the peers executor tracks the wait.
-    pub(super) fn block_elsewhere(&mut self, index: usize, timeout_ms: i64, claimed: Arc<AtomicBool>) {
+    pub(super) fn block_elsewhere(&mut self, index: ConnectionId, timeout_ms: i64, claimed: Arc<AtomicBool>) {
         let command = self.core.connections[index].client.last_command.expect("it runs");
         let (deadline_ms, shards) = (self.deadline_after(timeout_ms), Vec::new());
         self.set_blocked(
@@ -166,7 +167,7 @@ impl Engine {
         if timeout_ms == 0 { 0 } else { self.core.now.saturating_add(timeout_ms) }
     }
 
-    fn set_blocked(&mut self, index: usize, blocked: Blocked) {
+    fn set_blocked(&mut self, index: ConnectionId, blocked: Blocked) {
         if blocked.shards.len() > 1 {
             self.core.node.spanning_waiters.fetch_add(1, Ordering::Relaxed);
         }
@@ -189,7 +190,7 @@ impl Engine {
     /// Handles end of input from a waiting client. As in redis-server, neither the waiting command nor those after it get a
     /// reply; earlier commands still do. If another party has just claimed the client, proceeds as if that reply had arrived
     /// before the end of input.
-    pub(super) fn give_up_waiting(&mut self, index: usize) {
+    pub(super) fn give_up_waiting(&mut self, index: ConnectionId) {
         let connection = &mut self.core.connections[index];
         let may_end = connection.client.blocked.as_ref().map(|blocked| blocked.claim());
         if may_end == Some(false) {
@@ -234,7 +235,7 @@ impl Engine {
                 self.core.want_flush(index);
                 // If an operation served the client, its shard still has the waiter. Only the notice would name that shard, so
                 // tell them all.
-                (0..self.core.node.cores).for_each(|shard| self.end_wait_on(shard, client));
+                ShardId::all(self.core.node.cores).for_each(|shard| self.end_wait_on(shard, client));
             }
             _ => self.unblock(index, Some(reply)),
         }
@@ -242,7 +243,7 @@ impl Engine {
 
     /// Ends a client's wait and notifies the shards or the peers executor that track it. `reply` is `None` when the client is
     /// disconnecting.
-    pub fn unblock(&mut self, index: usize, reply: Option<&[u8]>) {
+    pub fn unblock(&mut self, index: ConnectionId, reply: Option<&[u8]>) {
         let Some(connection) = self.core.connections.get_mut(index) else { return };
         let Some(blocked) = self.blocked.end(index, connection) else { return };
         let client = connection.client.id();
@@ -275,7 +276,7 @@ impl Engine {
     }
 
     /// Times out a blocked client, unless its reply is already in flight.
-    fn end_wait(&mut self, index: usize) {
+    fn end_wait(&mut self, index: ConnectionId) {
         if self
             .core
             .connections
@@ -289,7 +290,7 @@ impl Engine {
 
     /// Answers a blocked client that this core has claimed, with `error` or the timeout reply. If the wait has no fixed timeout
     /// reply, the peers executor answers.
-    pub fn end_claimed_wait(&mut self, index: usize, error: Option<&str>) {
+    pub fn end_claimed_wait(&mut self, index: ConnectionId, error: Option<&str>) {
         let Some(connection) = self.core.connections.get(index) else { return };
         let Some(blocked) = &connection.client.blocked else { return };
         let mut reply = Vec::new();
@@ -308,7 +309,7 @@ impl Engine {
     }
 
     /// Records that the retry of a blocked client's command found nothing; the client stays blocked.
-    pub fn goes_on_waiting(&mut self, index: usize) {
+    pub fn goes_on_waiting(&mut self, index: ConnectionId) {
         if let Some(blocked) = &mut self.core.connections[index].client.blocked {
             blocked.tries_again = false;
         }
@@ -326,7 +327,7 @@ impl Engine {
 
 /// Creates the waiter for a client of core `core` whose command blocks on keys.
 pub fn new_waiter(
-    core: usize,
+    core: ShardId,
     session: Session,
     command: &Registered,
     args: ArgsBuf,
@@ -336,15 +337,15 @@ pub fn new_waiter(
 ) -> Waiter {
     let Run::Shard(command) = command.run else { unreachable!("only shard commands wait") };
     let Session { client, db, resp3, .. } = session;
-    let (core, db, awaited, remote) = (core as u16, db as usize, wait.awaited, AtomicBool::new(remote));
+    let (core, db, awaited, remote) = (core, db as usize, wait.awaited, AtomicBool::new(remote));
     Waiter { client, core, spec: &command.spec, args, db, resp3, awaited, claimed, remote }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::commands;
     use crate::config::Mode;
-    use super::*;
     use crate::exchange::phase::Phase;
     use crate::simulation::node::{lone_engine, run_on};
     use kvshard::keyspace::waiters::Awaited;
@@ -361,8 +362,8 @@ mod tests {
         let command = commands::registry(Mode::Standalone).find(args.args()).expect("exists");
         let wait = Wait { awaited: Awaited::List, timeout_ms: 0, on_timeout: TimeoutReply::NullArray };
         let (claimed, session) = (Arc::default(), Session { client: ClientId(client), ..Session::NOBODY });
-        let waiter = Arc::new(new_waiter(0, session, command, args, wait, Arc::clone(&claimed), true));
-        let (on_timeout, shards) = (Some(wait.on_timeout), vec![1]);
+        let waiter = Arc::new(new_waiter(ShardId::FIRST, session, command, args, wait, Arc::clone(&claimed), true));
+        let (on_timeout, shards) = (Some(wait.on_timeout), vec![ShardId(1)]);
         (waiter, Blocked { deadline_ms, on_timeout, claimed, place: None, shards, command, tries_again: false })
     }
 
@@ -371,11 +372,14 @@ mod tests {
         let mut clients = BlockedClients::default();
         let mut connections: Vec<_> = (0..4).map(|client| connection(client, Stall::None)).collect();
         for (index, deadline_ms) in [30, 0, 10, 20].into_iter().enumerate() {
-            clients.begin(index, &mut connections[index], blpop(index as u64, deadline_ms).1);
+            clients.begin(ConnectionId(index as u32), &mut connections[index], blpop(index as u64, deadline_ms).1);
         }
-        assert!(clients.end(3, &mut connections[3]).is_some() && clients.end(3, &mut connections[3]).is_none());
+        assert!(
+            clients.end(ConnectionId(3), &mut connections[3]).is_some()
+                && clients.end(ConnectionId(3), &mut connections[3]).is_none()
+        );
         assert_eq!((clients.next_deadline(), clients.next_timed_out(9)), (Some(10), None));
-        assert_eq!([30, 30, 30].map(|now| clients.next_timed_out(now)), [Some(2), Some(0), None]);
+        assert_eq!([30, 30, 30].map(|now| clients.next_timed_out(now).map(|id| id.0)), [Some(2), Some(0), None]);
         assert_eq!((connections[1].stall, connections[3].stall), (Stall::Blocked, Stall::None));
     }
 
@@ -383,7 +387,7 @@ mod tests {
     fn a_command_is_tried_once_for_all_that_has_been_filled_meanwhile() {
         let (mut clients, mut connection) = (BlockedClients::default(), connection(1, Stall::None));
         let ((waiter, blocked), (earlier, _)) = (blpop(1, 0), blpop(1, 0));
-        assert!(clients.begin(0, &mut connection, blocked).is_none());
+        assert!(clients.begin(ConnectionId(0), &mut connection, blocked).is_none());
         assert!(clients.ready(&mut connection, &earlier).is_none(), "that wait is over");
         assert!(clients.ready(&mut connection, &waiter).is_some_and(|command| command.spec.name == "blpop"));
         assert!(clients.ready(&mut connection, &waiter).is_none(), "it is being tried");
@@ -396,7 +400,7 @@ mod tests {
         for ready in [&waiter, &waiter, &earlier, &other] {
             assert!(clients.ready(&mut connection, ready).is_none());
         }
-        assert!(clients.begin(0, &mut connection, blocked).is_some_and(|ready| Arc::ptr_eq(&ready, &waiter)));
+        assert!(clients.begin(ConnectionId(0), &mut connection, blocked).is_some_and(|ready| Arc::ptr_eq(&ready, &waiter)));
         assert!(clients.ready(&mut connection, &waiter).is_some());
         clients.forget(ClientId(2));
         assert!(clients.is_at_rest());
@@ -434,7 +438,7 @@ mod tests {
             waiter.remote.store(is_remote, Ordering::Relaxed);
             let index = engine.core.connections.insert(connection(9, Stall::None));
             engine.core.by_client.insert(ClientId(9), index);
-            engine.blocked.begin(index, &mut engine.core.connections[index], Blocked { shards: vec![0], ..blocked });
+            engine.blocked.begin(index, &mut engine.core.connections[index], Blocked { shards: vec![ShardId::FIRST], ..blocked });
             let shard = engine.core.shard.as_mut().expect("nothing is lent");
             shard.waiters.add(waiter.clone(), [&b"key"[..]].into_iter());
             run_on(shard, "RPUSH key element");

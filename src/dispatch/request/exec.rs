@@ -12,20 +12,21 @@ use crate::dispatch::mesh::message::Request;
 use crate::dispatch::txn::block::Block;
 use crate::dispatch::txn::group::Member;
 use crate::dispatch::txn::operations::Caller;
+use crate::exchange::ConnectionId;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
-use kvshard::{Args, Error, Reply};
+use kvshard::{Args, Error, Reply, ShardId};
 
 impl Engine {
     /// Takes the connection out of MULTI, and returns its queue and watches.
-    fn take_transaction(&mut self, index: usize) -> Transaction {
+    fn take_transaction(&mut self, index: ConnectionId) -> Transaction {
         let client = &mut self.core.connections[index].client;
         client.special.set(Special::TRANSACTION, false);
         client.transaction.take().map_or_else(Transaction::default, |transaction| *transaction)
     }
 
     /// Starts the queued commands on their route. `command` and `args` are EXEC itself.
-    pub fn exec(&mut self, index: usize, route: Route, command: &'static Registered, args: Args<'_>) {
+    pub fn exec(&mut self, index: ConnectionId, route: Route, command: &'static Registered, args: Args<'_>) {
         let Transaction { queue, watched, failed, .. } = self.take_transaction(index);
         let session = self.core.connections[index].client.session;
         self.count_node_command(Some(index), command, args, 0, b"");
@@ -73,7 +74,7 @@ impl Engine {
     }
 
     /// Runs a transaction whose keys are all on this core's shard, and free.
-    fn exec_here(&mut self, index: usize, mut block: Block, check_watch: Option<ClientId>) {
+    fn exec_here(&mut self, index: ConnectionId, mut block: Block, check_watch: Option<ClientId>) {
         let mut caller = self.caller(index);
         let shard = self.core.shard.as_mut().expect("free keys are in place");
         if let Some(client) = check_watch {
@@ -94,7 +95,7 @@ impl Engine {
     }
 
     /// Removes the connection's watches on every shard.
-    pub fn unwatch(&mut self, index: usize) {
+    pub fn unwatch(&mut self, index: ConnectionId) {
         let connection = &mut self.core.connections[index];
         let client = connection.client.id();
         let Some(transaction) = &mut connection.client.transaction else { return };
@@ -108,7 +109,7 @@ impl Engine {
     pub fn forget_watched(&mut self, client: ClientId, watched: &[(usize, Box<[u8]>)]) {
         #[cfg(test)]
         crate::core::witness::tell(crate::core::witness::Event::Unwatched { client });
-        let mut shards: Vec<usize> = watched
+        let mut shards: Vec<ShardId> = watched
             .iter()
             .map(|(_, key)| self.core.scratch.hasher.shard_of(kvshard::keyspace::slot::SlotId::of_key(key)))
             .collect();
@@ -117,7 +118,7 @@ impl Engine {
         shards.into_iter().for_each(|shard| self.unwatch_on(shard, client));
     }
 
-    pub fn unwatch_on(&mut self, shard: usize, client: ClientId) {
+    pub fn unwatch_on(&mut self, shard: ShardId, client: ClientId) {
         if shard == self.core.id {
             self.with_shard_or_later(move |shard| shard.watch.unwatch(client));
         } else {
@@ -126,7 +127,7 @@ impl Engine {
     }
 
     /// Refuses EXEC itself and discards the queued commands.
-    pub(super) fn abort_exec(&mut self, index: usize, error: &Error) {
+    pub(super) fn abort_exec(&mut self, index: ConnectionId, error: &Error) {
         let watched = self.take_transaction(index).watched;
         self.forget_watched(self.core.connections[index].client.id(), &watched);
         let error = gate::exec_abort(error);
@@ -154,7 +155,7 @@ impl Engine {
 
     /// Records a denied command in ACL LOG. `context`: where the command was issued.
     #[cold]
-    pub fn log_denied(&mut self, index: usize, command: &Registered, args: Args<'_>, denied: Denied, context: Context) {
+    pub fn log_denied(&mut self, index: ConnectionId, command: &Registered, args: Args<'_>, denied: Denied, context: Context) {
         let object = match denied {
             Denied::Command => command.spec.name.as_bytes(),
             Denied::Key(at) | Denied::Channel(at) => args.at(at),

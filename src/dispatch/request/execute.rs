@@ -12,13 +12,14 @@ use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
 use crate::dispatch::Engine;
 use crate::dispatch::durability::loading;
+use crate::exchange::ConnectionId;
 use crate::observe::clock::wall_ms;
 use crate::observe::slowlog::{Reason, SlowEntry, shortened};
 use kvshard::Request;
 use kvshard::command::ArgsBuf;
 use kvshard::exec::Flushed;
 use kvshard::keyspace::slot::SlotId;
-use kvshard::{Args, Flags, Outcome, Shard};
+use kvshard::{Args, Flags, Outcome, Shard, ShardId};
 use std::sync::atomic::Ordering;
 
 /// Greatest age of `Core::now` when newly received commands begin, nanoseconds.
@@ -87,7 +88,7 @@ impl<'a> Execution<'a> {
 
     /// Runs the command on `shard`, which is the one with the number `id`.
     #[inline(always)]
-    pub fn run_on(&self, id: usize, shard: &mut Shard, now: i64, counters: &mut Counters, out: &mut Vec<u8>) -> Outcome {
+    pub fn run_on(&self, id: ShardId, shard: &mut Shard, now: i64, counters: &mut Counters, out: &mut Vec<u8>) -> Outcome {
         self.run_sharing(id, shard, now, counters, out, false)
     }
 
@@ -95,7 +96,7 @@ impl<'a> Execution<'a> {
     #[inline(always)]
     pub fn run_sharing(
         &self,
-        id: usize,
+        id: ShardId,
         shard: &mut Shard,
         now: i64,
         counters: &mut Counters,
@@ -108,7 +109,7 @@ impl<'a> Execution<'a> {
 
 /// Runs a command on shard `id`, and encodes the shard in the cursor if the command is a scan.
 #[inline]
-pub fn on_one(id: usize, shard: &mut Shard, command: &'static Registered, request: Request<'_>, out: &mut Vec<u8>) -> Outcome {
+pub fn on_one(id: ShardId, shard: &mut Shard, command: &'static Registered, request: Request<'_>, out: &mut Vec<u8>) -> Outcome {
     let start = out.len();
     let outcome = shard.execute(request, out);
     if command.plan == Plan::Cursor {
@@ -241,7 +242,7 @@ impl Engine {
 
     /// Logs a slow or large command of a client of this core. `index`: its connection, if still open.
     #[cold]
-    pub fn log_slow(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse, index: Option<usize>) {
+    pub fn log_slow(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse, index: Option<ConnectionId>) {
         if let Some(entry) = self.slow(command, args, used) {
             self.keep_slow(entry, index);
         }
@@ -281,7 +282,7 @@ impl Engine {
     /// Adds `entry` and the entries chained to it to this core's logs, with the name and address of the client at `index`.
     /// `index` is `None` if the client has disconnected.
     #[cold]
-    pub fn keep_slow(&mut self, mut entry: SlowEntry, index: Option<usize>) {
+    pub fn keep_slow(&mut self, mut entry: SlowEntry, index: Option<ConnectionId>) {
         if let Some(also) = entry.also.take() {
             self.keep_slow(*also, index);
         }

@@ -9,9 +9,10 @@ use crate::dispatch::mesh::message::{Answer, Job, OperationId, Request};
 use crate::dispatch::txn::lending::Lending;
 use crate::dispatch::txn::operations::{Caller, Operation};
 use crate::dispatch::txn::participant::Work;
+use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
 use kvshard::command::ArgsBuf;
-use kvshard::{Args, Reply};
+use kvshard::{Args, Reply, ShardId};
 use std::sync::atomic::Ordering;
 
 /// A job on several cores.
@@ -40,7 +41,7 @@ pub struct Measured<'a> {
 }
 
 impl Engine {
-    pub fn gather(&mut self, index: usize, gather: Gather, measured: Measured<'_>, parent: Option<OperationId>) {
+    pub fn gather(&mut self, index: ConnectionId, gather: Gather, measured: Measured<'_>, parent: Option<OperationId>) {
         let caller = self.caller(index);
         if parent.is_none() {
             self.core.connections[index].stall = Stall::Operation;
@@ -50,7 +51,7 @@ impl Engine {
 
     fn gather_for(&mut self, caller: Caller, gather: Gather, measured: Measured<'_>, parent: Option<OperationId>) {
         let cores = match gather.on {
-            On::AllCores => (0..self.core.node.cores).collect(),
+            On::AllCores => ShardId::all(self.core.node.cores).collect(),
             On::Cores(cores) => cores,
         };
         let mut parts: Vec<Option<Part>> = cores.iter().map(|_| None).collect();
@@ -129,7 +130,7 @@ impl Engine {
 
     /// Runs `job` on every core without waiting for the results.
     pub fn on_all_cores(&mut self, job: Job) {
-        for core in (0..self.core.node.cores).filter(|&core| core != self.core.id) {
+        for core in ShardId::all(self.core.node.cores).filter(|&core| core != self.core.id) {
             self.mesh.request(core, Request::Tell(job.clone()));
         }
         let _nobody_asks = job(&mut self.core);
@@ -143,7 +144,7 @@ impl Engine {
         self.after_job();
         let nanos = self.clock.nanos() - began;
         if !operation.is_nobody() {
-            self.send_answer(usize::from(operation.core), Answer::JobDone { operation, position, part, nanos });
+            self.send_answer(operation.core, Answer::JobDone { operation, position, part, nanos });
         }
     }
 
@@ -157,7 +158,7 @@ impl Engine {
 
     /// Called when the peers executor has published its state, or has a reply for the operation.
     pub fn peers_have_published(&mut self, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
-        let id = OperationId { core: self.core.id as u16, index, generation };
+        let id = OperationId { core: self.core.id, index, generation };
         if let Some(Operation::Deferred(_)) = self.operations.get(id) {
             return self.peers_have_settled(id);
         }

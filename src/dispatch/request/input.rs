@@ -13,6 +13,7 @@ use crate::core::connection::Stall;
 use crate::core::registry::Registered;
 use crate::dispatch::Engine;
 use crate::dispatch::durability::loading;
+use crate::exchange::ConnectionId;
 use crate::protocol::{Limits, Parsed, ProtocolError};
 use crate::replication::failover::NO_FAILOVER;
 use bytes::Bytes;
@@ -33,8 +34,6 @@ pub const TURN_NANOS_MAX: u64 = 1_000_000;
 const TAKEN_BYTES_MIN: usize = 1 << 20;
 /// Capacity, in argument positions, that the pipeline's buffers may keep from one cron run to the next.
 const RANGES_KEPT_MAX: usize = 4096;
-/// Unused input buffer that an idle connection keeps, bytes.
-const QUERY_KEPT_MAX: usize = 0;
 
 /// Parsed commands on their way to execution; memory reused from turn to turn.
 #[derive(Default)]
@@ -92,7 +91,7 @@ enum Rest {
 
 impl Engine {
     /// Handles bytes received on a connection.
-    pub fn receive(&mut self, index: usize, bytes: &[u8]) {
+    pub fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
         let connection = &mut self.core.connections[index];
         connection.link.last_interaction_ms = self.core.now;
         connection.link.total_net_in += bytes.len() as u64;
@@ -123,13 +122,13 @@ impl Engine {
     }
 
     /// Handles `len` bytes that were received straight into a connection's input buffer.
-    pub fn receive_in_place(&mut self, index: usize, len: usize) {
+    pub fn receive_in_place(&mut self, index: ConnectionId, len: usize) {
         self.core.connections[index].link.total_net_in += len as u64;
         self.core.counters.net_input_bytes += len as u64;
         self.input_has_grown(index);
     }
 
-    fn input_has_grown(&mut self, index: usize) {
+    fn input_has_grown(&mut self, index: ConnectionId) {
         if !self.limit_client(index) {
             self.limit_input(index);
             self.continue_input(index);
@@ -137,10 +136,12 @@ impl Engine {
     }
 
     /// Limits the input that this core buffers for a stalled connection.
-    fn limit_input(&mut self, index: usize) {
-        let connection = &self.core.connections[index];
-        if connection.stall == Stall::None {
-            return;
+    fn limit_input(&mut self, index: ConnectionId) {
+        let connection = &mut self.core.connections[index];
+        match connection.stall {
+            Stall::None => return,
+            Stall::Blocked | Stall::Paused => {}
+            _ => connection.link.backlog.set(connection.link.query.capacity()),
         }
         let pending = connection.link.pending_input();
         if pending as u64 > self.core.config.client_query_buffer_limit {
@@ -154,7 +155,7 @@ impl Engine {
     }
 
     /// Processes a connection's buffered input.
-    pub fn continue_input(&mut self, index: usize) {
+    pub fn continue_input(&mut self, index: ConnectionId) {
         let Some(connection) = self.core.connections.get(index) else { return };
         if connection.stall != Stall::None {
             return;
@@ -185,11 +186,8 @@ impl Engine {
         link.query = query;
         link.query_at = used;
         if used == link.query.len() {
-            link.query.clear();
-            link.query_at = 0;
-            if link.query.capacity() > QUERY_KEPT_MAX {
-                link.query = Vec::new();
-            }
+            (link.query, link.query_at) = (Vec::new(), 0);
+            link.backlog.set(0);
         } else if used > link.query.len() / 2 {
             link.query.drain(..used);
             link.query_at = 0;
@@ -202,7 +200,7 @@ impl Engine {
 
     /// Runs the commands in a buffer that was made for a long argument, and that they may keep. Returns how much of `query` is
     /// consumed.
-    fn consume_long(&mut self, index: usize, query: &mut Vec<u8>) -> usize {
+    fn consume_long(&mut self, index: ConnectionId, query: &mut Vec<u8>) -> usize {
         self.core.connections[index].link.long_end = 0;
         let buffer = Bytes::from(std::mem::take(query));
         let used = self.consume(index, &buffer, Some(&buffer));
@@ -212,7 +210,7 @@ impl Engine {
     }
 
     /// Handles end of input. Commands received before it are still run and answered, unless the client is blocked or paused.
-    pub fn end_input(&mut self, index: usize) {
+    pub fn end_input(&mut self, index: ConnectionId) {
         let connection = &mut self.core.connections[index];
         connection.link.input_ended = true;
         match connection.stall {
@@ -223,7 +221,7 @@ impl Engine {
     }
 
     /// Runs the commands at the beginning of `input`. Returns the number of bytes consumed. `owner`: see [`Args::owner`].
-    fn consume(&mut self, index: usize, input: &[u8], owner: Option<&Bytes>) -> usize {
+    fn consume(&mut self, index: ConnectionId, input: &[u8], owner: Option<&Bytes>) -> usize {
         let mut used = 0;
         let mut pipeline = std::mem::take(&mut self.requests.pipeline);
         // A command answered before the client sent this input may have changed the slot map, even within this turn.
@@ -286,7 +284,7 @@ impl Engine {
 
     /// Stalls a client that has used its share of time or output until the next turn, so that other clients get to run.
     #[cold]
-    fn end_client_turn(&mut self, index: usize) {
+    fn end_client_turn(&mut self, index: ConnectionId) {
         let connection = &mut self.core.connections[index];
         if connection.stall == Stall::None && !connection.link.closing && !connection.client.special.has(Special::LOADER) {
             self.stalled.add(index, connection, WaitsFor::NextTurn);
@@ -294,7 +292,7 @@ impl Engine {
     }
 
     /// Parses whole commands from `input[from..]`. Returns where it stopped, and why.
-    fn parse(&mut self, index: usize, input: &[u8], from: usize, pipeline: &mut Pipeline) -> (usize, Rest) {
+    fn parse(&mut self, index: ConnectionId, input: &[u8], from: usize, pipeline: &mut Pipeline) -> (usize, Rest) {
         pipeline.commands.clear();
         pipeline.ranges.clear();
         let connection = &mut self.core.connections[index];
@@ -337,7 +335,7 @@ impl Engine {
 
     /// Looks up the commands, hashes their keys, and prefetches the keys' memory.
     #[inline]
-    fn fetch_ahead(&mut self, index: usize, input: &[u8], pipeline: &mut Pipeline) {
+    fn fetch_ahead(&mut self, index: ConnectionId, input: &[u8], pipeline: &mut Pipeline) {
         let Pipeline { commands, ranges, inline_text, members, .. } = pipeline;
         let several = commands.len() > 1;
         let hasher = &self.core.scratch.hasher;
@@ -383,7 +381,7 @@ impl Engine {
     #[inline]
     pub fn command(
         &mut self,
-        index: usize,
+        index: ConnectionId,
         found: Option<&'static Registered>,
         args: Args<'_>,
         key: Option<KeyHint>,
@@ -451,13 +449,13 @@ impl Engine {
 
     /// Looks up a renamed command by its original name, for commands from a file or the primary's stream.
     #[cold]
-    fn written_command(&self, index: usize, args: Args<'_>) -> Option<&'static Registered> {
+    fn written_command(&self, index: ConnectionId, args: Args<'_>) -> Option<&'static Registered> {
         let is_loader = self.core.connections[index].client.special.has(Special::LOADER);
         if is_loader { self.core.node.registry.find_written(args) } else { None }
     }
 
     #[cold]
-    fn gated(&mut self, index: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) -> Verdict {
+    fn gated(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) -> Verdict {
         if self.core.connections[index].client.special.has(Special::CACHING) {
             self.core.pass_caching(index, self.core.connections[index].client.last_command);
         }
@@ -506,7 +504,7 @@ impl Engine {
     }
 
     /// Marks a connection that runs a write: the reply must not be sent once another node may be the primary.
-    fn note_write(&mut self, index: usize, command: &'static Registered) {
+    fn note_write(&mut self, index: ConnectionId, command: &'static Registered) {
         let connection = &mut self.core.connections[index];
         let is_client = !connection.client.special.has(Special::LOADER) && !self.core.is_replica;
         connection.link.owes_writes |= is_client && gate::runs_any(connection, command, Flags::WRITE);
@@ -514,7 +512,7 @@ impl Engine {
 
     /// Closes the connection of a client that sends HTTP, and logs a rate-limited warning.
     #[cold]
-    fn drop_http(&mut self, index: usize) {
+    fn drop_http(&mut self, index: ConnectionId) {
         if self.core.now - self.requests.http_warned_ms > gate::HTTP_WARNING_PAUSE_MS {
             crate::observe::log::warning(gate::HTTP_WARNING);
             self.requests.http_warned_ms = self.core.now;
@@ -524,7 +522,7 @@ impl Engine {
 
     /// Replies an error to a command that was not run.
     #[cold]
-    pub fn refuse(&mut self, index: usize, command: Option<&'static Registered>, error: &Error) {
+    pub fn refuse(&mut self, index: ConnectionId, command: Option<&'static Registered>, error: &Error) {
         if let Some(command) = command {
             self.core.counters.commands[command.index].rejected += 1;
         }
@@ -549,7 +547,7 @@ impl Engine {
     }
 
     #[cold]
-    fn queue(&mut self, index: usize, command: &'static Registered, args: Args<'_>) {
+    fn queue(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) {
         let connection = &mut self.core.connections[index];
         connection.client.last_command = Some(command);
         let transaction = connection.client.transaction.get_or_insert_default();
@@ -559,7 +557,7 @@ impl Engine {
     }
 
     #[cold]
-    fn protocol_error(&mut self, index: usize, error: ProtocolError) {
+    fn protocol_error(&mut self, index: ConnectionId, error: ProtocolError) {
         let connection = &mut self.core.connections[index];
         let text = error.text();
         crate::observe::log::verbose(&format!(
@@ -578,7 +576,7 @@ impl Engine {
     }
 
     /// Writes an immediate reply, queued behind any replies that are still outstanding.
-    pub fn reply_with(&mut self, index: usize, write: impl FnOnce(&mut Reply<'_>)) {
+    pub fn reply_with(&mut self, index: ConnectionId, write: impl FnOnce(&mut Reply<'_>)) {
         let resp3 = self.core.connections[index].client.session.resp3;
         let mut bytes = std::mem::take(&mut self.requests.reply);
         bytes.clear();
@@ -589,7 +587,7 @@ impl Engine {
     }
 
     /// Like [`Engine::reply_with`], for an encoded reply. Does not count errors; they are counted where they arise.
-    pub(super) fn append_reply(&mut self, index: usize, bytes: &[u8]) {
+    pub(super) fn append_reply(&mut self, index: ConnectionId, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
         }
@@ -609,7 +607,7 @@ impl Engine {
 
     /// Like [`Engine::append_reply`], but a long reply becomes the output buffer if no other output is pending: a copy would
     /// double the memory.
-    pub fn take_reply(&mut self, index: usize, reply: Vec<u8>) {
+    pub fn take_reply(&mut self, index: ConnectionId, reply: Vec<u8>) {
         let connection = &mut self.core.connections[index];
         let is_first = connection.link.out.is_empty()
             && connection.link.reorder.is_empty()

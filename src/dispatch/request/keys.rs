@@ -6,7 +6,7 @@ use crate::core::scripts::KEYS_AT;
 use kvshard::command::{KeyUse, key_uses};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{Key, KeyHasher, waiters};
-use kvshard::{Args, Flags, Spec, table};
+use kvshard::{Args, Flags, ShardId, Spec, table};
 
 /// A command that decodes a value runs on another thread if its arguments take more than this. Few in tests, so that the
 /// simulated node has such commands.
@@ -15,7 +15,7 @@ const LONG_VALUE_BYTES: usize = if cfg!(test) { 64 } else { 128 << 10 };
 /// The shards that a command needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
-    One(usize),
+    One(ShardId),
     /// Keys of several shards.
     Several,
     AllShards,
@@ -23,10 +23,10 @@ pub enum Target {
 }
 
 /// The shards that a command needs. `uses` is scratch space and holds the command's keys afterwards.
-pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, own: usize, uses: &mut Vec<KeyUse>) -> Target {
+pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, own: ShardId, uses: &mut Vec<KeyUse>) -> Target {
     match command.plan {
         Plan::Node => Target::Node,
-        Plan::AllShards(_) if hasher.shards() == 1 => Target::One(0),
+        Plan::AllShards(_) if hasher.shards() == 1 => Target::One(ShardId::FIRST),
         Plan::AllShards(_) => Target::AllShards,
         Plan::Cursor if hasher.shards() > 1 && scan::begins(args) => Target::AllShards,
         Plan::Cursor => Target::One(scan::cursor_shard(args.at(1), hasher).unwrap_or(own)),
@@ -35,7 +35,7 @@ pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, 
                 return Target::Several;
             }
             if hasher.shards() == 1 {
-                return Target::One(0);
+                return Target::One(ShardId::FIRST);
             }
             uses.clear();
             // If no keys can be extracted, the command runs here and reports its own argument error.

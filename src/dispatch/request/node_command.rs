@@ -7,7 +7,7 @@ use super::stalled::WaitsFor;
 use crate::core::KeyspaceFacts;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather};
-use crate::core::connection::{Connection, Stall};
+use crate::core::connection::Stall;
 use crate::core::counters::Ending;
 use crate::core::registry::{Registered, Run};
 use crate::core::slot_use::{SlotUse, request_bytes};
@@ -15,6 +15,7 @@ use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::OperationId;
 use crate::dispatch::txn::block::{Block, Workplace};
 use crate::dispatch::txn::operations::Caller;
+use crate::exchange::ConnectionId;
 use crate::exchange::durability::Undurable;
 use kvshard::command::Channels;
 use kvshard::effects::Hidden;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 
 impl Engine {
     /// Runs a node command for a connection. False: it must be retried later.
-    pub(super) fn run_node_command(&mut self, index: usize, command: &'static Registered, args: Args<'_>) -> bool {
+    pub(super) fn run_node_command(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> bool {
         let subscribes = command.flags().has(Flags::SUBSCRIBED) && command.spec.channels != Channels::None;
         if subscribes && self.moves_to_subscribe(index) {
             return false;
@@ -51,13 +52,13 @@ impl Engine {
         if command.flags().has(Flags::RUNS_QUEUE) && self.special.monitored {
             self.feed_monitors(index, command, args);
         }
-        if self.core.connections.contains(index) {
+        if self.core.connections.get(index).is_some() {
             if !matches!(action, Action::Deferred) {
                 self.append_reply(index, &bytes);
             }
             self.act(index, action, Measured { command, args, nanos }, &bytes);
         }
-        if overflowed && self.core.connections.contains(index) {
+        if overflowed && self.core.connections.get(index).is_some() {
             self.close_for_output(index);
         }
         self.requests.reply = bytes;
@@ -68,7 +69,7 @@ impl Engine {
     /// command, if any.
     pub fn call(
         &mut self,
-        index: usize,
+        index: ConnectionId,
         command: &'static Registered,
         args: Args<'_>,
         mut block: Option<&mut Block>,
@@ -121,16 +122,17 @@ impl Engine {
     /// Records the statistics of a finished node command. `index`: its connection, if still open.
     pub(super) fn count_node_command(
         &mut self,
-        index: Option<usize>,
+        index: Option<ConnectionId>,
         command: &'static Registered,
         args: Args<'_>,
         nanos: u64,
         reply: &[u8],
     ) {
         let ending = Ending::of_reply(reply);
-        let loads =
-            |index: &usize| self.core.connections.get(*index).is_some_and(|c: &Connection| c.client.special.has(Special::LOADER));
-        if let Some(index) = index.filter(loads) {
+        let client = index.and_then(|index| self.core.connections.get(index)).map(|connection| &connection.client);
+        // The client that runs node commands for scripts has no socket either, but has the session of the script's client.
+        let is_for_script = client.is_some_and(|client| client.special.has(Special::LOADER));
+        if let Some(index) = index.filter(|_| client.is_some_and(|client| client.session.is_loader)) {
             if ending == Ending::Failed {
                 // For example a failed SELECT: the commands that follow would go to the wrong database.
                 self.node_command_failed(index, command);
@@ -139,7 +141,7 @@ impl Engine {
         }
         self.core.counters.called(command.index, nanos, ending);
         self.core.counters.replied(reply);
-        if self.core.is_notable(nanos, reply.len().max(args.extent())) {
+        if !is_for_script && self.core.is_notable(nanos, reply.len().max(args.extent())) {
             let used = SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 };
             self.count_use(command, args, None, &used);
             self.log_slow(command, args, &used, index);
@@ -147,7 +149,7 @@ impl Engine {
     }
 
     /// Carries out a handler's action. `reply`: what the handler has written.
-    fn act(&mut self, index: usize, action: Action, measured: Measured<'_>, reply: &[u8]) {
+    fn act(&mut self, index: ConnectionId, action: Action, measured: Measured<'_>, reply: &[u8]) {
         match action {
             // Only a command that is run in an operation moves keys.
             Action::Done | Action::NotYet | Action::Move(_) => {}

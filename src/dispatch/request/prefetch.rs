@@ -7,6 +7,7 @@
 
 use super::keys;
 use crate::dispatch::Engine;
+use crate::exchange::ConnectionId;
 use crate::protocol::{Limits, Parsed, Parser};
 use kvshard::Args;
 
@@ -15,7 +16,7 @@ pub const READS_MAX: usize = 32;
 
 impl Engine {
     /// Prefetches the key of each read's first command, if this core owns it. `reads`: connection index and received bytes.
-    pub fn prefetch_reads<'a>(&mut self, reads: impl Iterator<Item = (usize, &'a [u8])>) {
+    pub fn prefetch_reads<'a>(&mut self, reads: impl Iterator<Item = (ConnectionId, &'a [u8])>) {
         let Some(shard) = self.core.shard.as_deref() else { return };
         let limits = Limits::new(u64::MAX, u64::MAX, true);
         let (mut wanted, mut count) = ([None; READS_MAX], 0);
@@ -59,7 +60,9 @@ mod tests {
         ];
         for request in requests.map(str::as_bytes) {
             let prefixes = (0..=request.len()).map(|len| &request[..len]);
-            prefixes.for_each(|bytes| engine.prefetch_reads([(index, bytes), (index + 1, bytes)].into_iter()));
+            prefixes.for_each(|bytes| {
+                engine.prefetch_reads([(index, bytes), (crate::exchange::ConnectionId(index.0 + 1), bytes)].into_iter())
+            });
         }
         let link = &engine.core.connections[index].link;
         assert!(link.out.is_empty() && link.pending_input() == 0 && link.parser.heap_bytes() == 0 && !link.closing);

@@ -170,7 +170,12 @@ mod tests {
         let node = engine.core.node.clone();
         let command = node.registry.find(ArgsBuf::from_line("GET key").args()).expect("exists");
         let mut connection = connection();
-        let origin = Origin { core: 0, index: 0, generation: 1, place: connection.link.reorder.await_reply() };
+        let origin = Origin {
+            core: engine.core.id,
+            index: crate::exchange::ConnectionId(0),
+            generation: 1,
+            place: connection.link.reorder.await_reply(),
+        };
         let session = connection.client.session;
         let item = Item { origin, session, command, may_block: false, key: None };
         node.persistence.close_for_another(Phase::Loading);

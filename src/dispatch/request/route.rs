@@ -8,10 +8,11 @@ use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::Wanted;
 use crate::dispatch::Engine;
 use crate::dispatch::txn::locks::LockId;
+use crate::exchange::ConnectionId;
 use kvshard::command::{AclCategory, KeyUse};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::settings::NotifyFlags;
-use kvshard::{Args, Flags, Group};
+use kvshard::{Args, Flags, Group, ShardId};
 use std::sync::atomic::Ordering;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,7 +20,7 @@ pub enum Route {
     /// At once, on this core's shard.
     Local,
     /// In the batch for this shard. For this core's own shard: in the queue of its locks.
-    Remote(usize),
+    Remote(ShardId),
     /// In this core's open group of a kind.
     Group(GroupKind),
     /// As a transaction of its own that borrows these shards or its keys on them, while the connection waits.
@@ -59,7 +60,7 @@ impl Engine {
     #[inline]
     pub fn route(
         &mut self,
-        index: usize,
+        index: ConnectionId,
         command: &'static Registered,
         args: Args<'_>,
         key: Option<KeyHint>,
@@ -95,7 +96,7 @@ impl Engine {
     /// The route of a script.
     pub(super) fn route_script(
         &mut self,
-        index: usize,
+        index: ConnectionId,
         (command, args): (&'static Registered, Args<'_>),
         wanted: &Wanted,
         uses: &mut Vec<KeyUse>,
@@ -127,7 +128,7 @@ impl Engine {
 
     /// The route of a script that goes to the only shard of its keys. It waits for earlier replies: if that shard's core reruns it
     /// with all shards, it could overtake commands that this core has for a third one.
-    fn send_script(&self, index: usize, joined: Option<Joined>, shard: usize) -> Route {
+    fn send_script(&self, index: ConnectionId, joined: Option<Joined>, shard: ShardId) -> Route {
         let is_first = self.core.connections[index].link.reorder.is_empty();
         match is_first || (shard == self.core.id && joined.is_none()) {
             true => self.within_limits(index, Route::Remote(shard)),
@@ -135,7 +136,7 @@ impl Engine {
         }
     }
 
-    fn route_exec(&self, index: usize, joined: Option<Joined>, uses: &mut Vec<KeyUse>) -> Route {
+    fn route_exec(&self, index: ConnectionId, joined: Option<Joined>, uses: &mut Vec<KeyUse>) -> Route {
         let client = &self.core.connections[index].client;
         let transaction = client.transaction.as_deref().expect("the client is in MULTI");
         if transaction.failed {
@@ -236,14 +237,14 @@ impl Engine {
 
     /// The connection's latest transaction in a group, unless that has been answered.
     #[inline]
-    fn unanswered(&mut self, index: usize) -> Option<Joined> {
+    fn unanswered(&mut self, index: ConnectionId) -> Option<Joined> {
         let connection = &mut self.core.connections[index];
         connection.joined.take_if(|joined| connection.link.reorder.has_passed(joined.place));
         connection.joined
     }
 
     #[inline]
-    fn within_limits(&self, index: usize, route: Route) -> Route {
+    fn within_limits(&self, index: ConnectionId, route: Route) -> Route {
         let is_full = || self.mesh.is_full() || self.core.connections[index].link.awaits_enough();
         if matches!(route, Route::Remote(_) | Route::Group(_)) && is_full() { Route::Wait(WaitsFor::Credit) } else { route }
     }

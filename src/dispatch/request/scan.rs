@@ -7,7 +7,7 @@
 use kvshard::family::generic::{ScanOptions, Scanned};
 use kvshard::keyspace::KeyHasher;
 use kvshard::number::parse_u64;
-use kvshard::{Args, Reply};
+use kvshard::{Args, Reply, ShardId};
 
 /// Whether a SCAN is the first call of an iteration.
 pub fn begins(args: Args<'_>) -> bool {
@@ -15,17 +15,17 @@ pub fn begins(args: Args<'_>) -> bool {
 }
 
 /// The shard that a cursor belongs to.
-pub fn cursor_shard(cursor: &[u8], hasher: &KeyHasher) -> Option<usize> {
+pub fn cursor_shard(cursor: &[u8], hasher: &KeyHasher) -> Option<ShardId> {
     let shard = (parse_u64(cursor)? >> hasher.cursor_bits()) as usize;
-    (shard < usize::from(hasher.shards())).then_some(shard)
+    (shard < usize::from(hasher.shards())).then_some(ShardId::at(shard))
 }
 
 /// The node's cursor for the one that `shard` has returned. It moves on to the next shard, and ends after the last.
-fn node_cursor(cursor: u64, shard: usize, hasher: &KeyHasher) -> u64 {
+fn node_cursor(cursor: u64, shard: ShardId, hasher: &KeyHasher) -> u64 {
     match cursor {
-        0 if shard + 1 < usize::from(hasher.shards()) => ((shard + 1) as u64) << hasher.cursor_bits(),
+        0 if shard.0 + 1 < hasher.shards() => u64::from(shard.0 + 1) << hasher.cursor_bits(),
         0 => 0,
-        cursor => (shard as u64) << hasher.cursor_bits() | cursor,
+        cursor => u64::from(shard.0) << hasher.cursor_bits() | cursor,
     }
 }
 
@@ -50,7 +50,7 @@ fn write_cursor(out: &mut Vec<u8>, cursor: u64) {
 }
 
 /// Replaces the cursor in the reply of `shard`, which begins at `start`, with the node's.
-pub fn rewrite_cursor(out: &mut Vec<u8>, start: usize, shard: usize, hasher: &KeyHasher) {
+pub fn rewrite_cursor(out: &mut Vec<u8>, start: usize, shard: ShardId, hasher: &KeyHasher) {
     let Some((cursor, keys)) = split_reply(&out[start..]) else { return };
     let (end, mut head) = (out.len() - keys.len(), Vec::new());
     write_cursor(&mut head, node_cursor(cursor, shard, hasher));
@@ -62,8 +62,8 @@ fn count(args: Args<'_>) -> usize {
 }
 
 /// Whether the first call can include a shard that has so many `keys` in the database.
-pub fn is_in_first_call(args: Args<'_>, shard: usize, keys: usize) -> bool {
-    shard == 0 || keys <= count(args)
+pub fn is_in_first_call(args: Args<'_>, shard: ShardId, keys: usize) -> bool {
+    shard == ShardId::FIRST || keys <= count(args)
 }
 
 /// Writes the reply to the first call. It takes shard after shard, until one is unfinished or more than COUNT keys were examined.
@@ -75,7 +75,9 @@ pub fn merge_first_call<'a>(
     reply: &mut Reply<'_>,
 ) {
     let (wanted, mut examined, mut next, mut found, mut lists) = (count(args), 0, 0, 0, Vec::new());
-    for (shard, (part, keys)) in parts.enumerate().take_while(|(shard, (_, keys))| is_in_first_call(args, *shard, *keys)) {
+    for (shard, (part, keys)) in
+        ShardId::all(hasher.shards().into()).zip(parts).take_while(|(shard, (_, keys))| is_in_first_call(args, *shard, *keys))
+    {
         let Some((cursor, array)) = split_reply(part) else { return reply.encoded(part) };
         let (header, elements) = first_line(array).expect("the keys follow the cursor");
         found += parse_u64(&header[1..]).expect("an array begins with its length");
@@ -100,7 +102,7 @@ mod tests {
         let hasher = KeyHasher::new([1, 2, 3, 4], 2);
         let rewritten = |reply: &str, shard| {
             let mut out = reply.as_bytes().to_vec();
-            rewrite_cursor(&mut out, 0, shard, &hasher);
+            rewrite_cursor(&mut out, 0, ShardId(shard), &hasher);
             String::from_utf8(out).unwrap()
         };
         let second = (1u64 << 45).to_string();
@@ -108,7 +110,7 @@ mod tests {
         assert_eq!(rewritten("*2\r\n$1\r\n0\r\n*0\r\n", 1), "*2\r\n$1\r\n0\r\n*0\r\n");
         assert_eq!(rewritten("*2\r\n$2\r\n77\r\n*0\r\n", 0), "*2\r\n$2\r\n77\r\n*0\r\n");
         assert_eq!(rewritten("-ERR invalid cursor\r\n", 0), "-ERR invalid cursor\r\n");
-        assert_eq!(cursor_shard(second.as_bytes(), &hasher), Some(1));
+        assert_eq!(cursor_shard(second.as_bytes(), &hasher), Some(ShardId(1)));
         assert_eq!(cursor_shard(b"99999999999999999", &hasher), None);
     }
 }

@@ -11,6 +11,7 @@ use crate::dispatch::txn::block::{Block, Workplace};
 use crate::exchange::phase::Phase;
 use crate::observe::clock::wall_ms;
 use crate::observe::slowlog::SlowEntry;
+use kvshard::ShardId;
 use kvshard::keyspace::serve::{IsLocked, Served};
 use kvshard::keyspace::waiters::Waiter;
 
@@ -53,7 +54,7 @@ impl Engine {
 
     /// Serves the clients whose keys an operation's block has filled, in fill order and before any key is released, so a client
     /// blocked on keys of several shards gets the one filled first. Their replies follow the block's.
-    pub fn serve_in_block(&mut self, block: &mut Block) -> Vec<(usize, Answer)> {
+    pub fn serve_in_block(&mut self, block: &mut Block) -> Vec<(ShardId, Answer)> {
         let is_ready = match &block.place {
             Workplace::Scratch(scratch) => scratch.waiters.has_ready(),
             Workplace::Shards(_) => !block.filled.is_empty(),
@@ -96,7 +97,7 @@ impl Engine {
     }
 
     /// Builds the answer for a served client, with the core to send it to. `nanos`: the time that serving took.
-    pub fn answer_of(&mut self, served: Served, nanos: u64) -> (usize, Answer) {
+    pub fn answer_of(&mut self, served: Served, nanos: u64) -> (ShardId, Answer) {
         match served {
             Served::Done { waiter, key: _key, reply } => {
                 #[cfg(test)]
@@ -106,9 +107,9 @@ impl Engine {
                     now: self.core.now,
                 });
                 let slow = self.count_served(&waiter, nanos, &reply);
-                (usize::from(waiter.core), Answer::Served { client: waiter.client, reply, slow })
+                (waiter.core, Answer::Served { client: waiter.client, reply, slow })
             }
-            Served::Remote { waiter } => (usize::from(waiter.core), Answer::Ready { waiter }),
+            Served::Remote { waiter } => (waiter.core, Answer::Ready { waiter }),
         }
     }
 

@@ -1,8 +1,9 @@
 //! Connections whose next command waits for a condition that triggers no notification, so the core polls it once a turn.
 
 use crate::core::connection::{Connection, Stall};
+use crate::core::connections::Connections;
 use crate::dispatch::Engine;
-use slab::Slab;
+use crate::exchange::ConnectionId;
 
 /// What a connection's next command waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,16 +37,16 @@ impl WaitsFor {
 
 /// Indexes of the stalled connections, in the order in which they stalled.
 #[derive(Default)]
-pub struct Stalled(Vec<(usize, WaitsFor)>);
+pub struct Stalled(Vec<(ConnectionId, WaitsFor)>);
 
 impl Stalled {
-    pub fn add(&mut self, index: usize, connection: &mut Connection, what: WaitsFor) {
+    pub fn add(&mut self, index: ConnectionId, connection: &mut Connection, what: WaitsFor) {
         connection.stall = what.stall();
         self.0.push((index, what));
     }
 
     /// Removes a connection that has closed or moved to another core.
-    pub fn forget(&mut self, index: usize) {
+    pub fn forget(&mut self, index: ConnectionId) {
         self.0.retain(|(other, _)| *other != index);
     }
 
@@ -65,16 +66,16 @@ impl Stalled {
     }
 
     /// Whether connection `index` waits for [`WaitsFor::ThrottleEnd`].
-    pub fn is_throttled(&self, index: usize) -> bool {
+    pub fn is_throttled(&self, index: ConnectionId) -> bool {
         self.0.contains(&(index, WaitsFor::ThrottleEnd))
     }
 
-    pub fn waits_for_turn(&self, index: usize) -> bool {
+    pub fn waits_for_turn(&self, index: ConnectionId) -> bool {
         self.0.contains(&(index, WaitsFor::NextTurn))
     }
 
     /// Ends the waits for which `is_over` returns true. Returns the connections that may resume.
-    fn end(&mut self, connections: &mut Slab<Connection>, is_over: impl Fn(&Connection, WaitsFor) -> bool) -> Vec<usize> {
+    fn end(&mut self, connections: &mut Connections, is_over: impl Fn(&Connection, WaitsFor) -> bool) -> Vec<ConnectionId> {
         let mut resumed = Vec::new();
         self.0.retain(|&(index, what)| {
             let connection = &mut connections[index];
@@ -120,23 +121,25 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kvshard::ShardId;
     use kvshard::keyspace::ClientId;
 
     #[test]
     fn connections_go_on_when_their_own_wait_is_over() {
-        let (mut stalled, mut connections) = (Stalled::default(), Slab::new());
+        let (mut stalled, mut connections) = (Stalled::default(), Connections::default());
         for what in [WaitsFor::PauseEnd, WaitsFor::NextTurn, WaitsFor::Room, WaitsFor::NextTurn, WaitsFor::NextTurn] {
             let index = connections.insert(Connection::new(ClientId(1), -1, 1, String::new(), String::new(), false, 0));
             stalled.add(index, &mut connections[index], what);
         }
-        connections[3].stall = Stall::Moving(1);
-        connections.remove(4);
-        stalled.forget(4);
-        assert!(stalled.waits_for_turn(1) && !stalled.waits_for_turn(2));
-        assert_eq!(stalled.end(&mut connections, |_, what| what == WaitsFor::NextTurn), [1]);
+        let ids = [0, 1, 2, 3, 4].map(ConnectionId);
+        connections[ids[3]].stall = Stall::Moving(ShardId(1));
+        connections.remove(ids[4]);
+        stalled.forget(ids[4]);
+        assert!(stalled.waits_for_turn(ids[1]) && !stalled.waits_for_turn(ids[2]));
+        assert_eq!(stalled.end(&mut connections, |_, what| what == WaitsFor::NextTurn), [ids[1]]);
         assert!(!stalled.has(WaitsFor::NextTurn) && stalled.has(WaitsFor::Room));
-        assert_eq!(stalled.end(&mut connections, |_, _| true), [0, 2]);
+        assert_eq!(stalled.end(&mut connections, |_, _| true), [ids[0], ids[2]]);
         let stalls: Vec<_> = connections.iter().map(|(_, connection)| connection.stall).collect();
-        assert_eq!(stalls, [Stall::None, Stall::None, Stall::None, Stall::Moving(1)]);
+        assert_eq!(stalls, [Stall::None, Stall::None, Stall::None, Stall::Moving(ShardId(1))]);
     }
 }

@@ -13,15 +13,16 @@ use crate::dispatch::mesh::batch::{Item, Origin};
 use crate::dispatch::txn::group::Member;
 use crate::dispatch::txn::operations::Caller;
 use crate::dispatch::txn::participant::Work;
+use crate::exchange::ConnectionId;
 use kvshard::command::KeyUse;
-use kvshard::{Args, Flags};
+use kvshard::{Args, Flags, ShardId};
 
 impl Engine {
     /// Runs an admitted command, here or elsewhere. False: it was not started, and must be retried later.
     #[inline]
     pub fn start(
         &mut self,
-        index: usize,
+        index: ConnectionId,
         command: &'static Registered,
         args: Args<'_>,
         key: Option<KeyHint>,
@@ -53,7 +54,7 @@ impl Engine {
 
     fn start_script(
         &mut self,
-        index: usize,
+        index: ConnectionId,
         command: &'static Registered,
         args: Args<'_>,
         key: Option<KeyHint>,
@@ -88,7 +89,7 @@ impl Engine {
     #[inline]
     fn start_elsewhere(
         &mut self,
-        index: usize,
+        index: ConnectionId,
         route: Route,
         (command, args): (&'static Registered, Args<'_>),
         key: Option<KeyHint>,
@@ -122,7 +123,7 @@ impl Engine {
 
     /// Runs a command on this core's own shard.
     #[inline]
-    fn run_here(&mut self, index: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
+    fn run_here(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
         let core = &mut self.core;
         let connection = &mut core.connections[index];
         let (session, silent) = (connection.client.session, connection.client.special.has(Special::REPLY_MODE));
@@ -169,7 +170,7 @@ impl Engine {
 
     /// Sends a command to another core's shard, or queues it on this core's.
     #[inline]
-    fn send(&mut self, index: usize, shard: usize, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
+    fn send(&mut self, index: ConnectionId, shard: ShardId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
         let (session, is_own) = (self.core.connections[index].client.session, shard == self.core.id);
         if is_own && self.is_refused_as_busy(session) {
             return self.refuse(index, Some(command), &self.busy_error());
@@ -183,7 +184,7 @@ impl Engine {
     }
 
     #[inline]
-    pub fn send_item(&mut self, shard: usize, item: Item, args: Args<'_>) {
+    pub fn send_item(&mut self, shard: ShardId, item: Item, args: Args<'_>) {
         if shard == self.core.id {
             self.queue_work(Work::Command { item, args: args.to_buf() });
         } else {
@@ -194,13 +195,13 @@ impl Engine {
 
     /// Reserves the place of a reply that comes later.
     #[inline]
-    pub fn reserve_reply(&mut self, index: usize) -> Origin {
+    pub fn reserve_reply(&mut self, index: ConnectionId) -> Origin {
         let connection = &mut self.core.connections[index];
         let place = connection.link.reorder.await_reply();
         if connection.client.special.has(Special::REPLY_MODE) && Self::reply_mode_passed(connection) {
             connection.link.reorder.discard(place);
         }
         self.hops_outstanding += 1;
-        Origin { core: self.core.id as u16, index: index as u32, generation: connection.generation, place }
+        Origin { core: self.core.id, index, generation: connection.generation, place }
     }
 }

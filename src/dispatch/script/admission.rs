@@ -9,6 +9,7 @@ use crate::dispatch::Engine;
 use crate::dispatch::request::gate::{self, OUT_OF_MEMORY};
 use crate::dispatch::request::keys;
 use crate::dispatch::txn::block::Block;
+use crate::exchange::ConnectionId;
 use kvscript::ScriptFlags;
 use kvshard::family::stream;
 use kvshard::keyspace::slot::SlotId;
@@ -66,7 +67,7 @@ impl Engine {
     }
 
     /// The error for a client in MULTI that queues or executes a script that declares writes while the node accepts no writes.
-    pub fn refusal_in_transaction(&mut self, index: usize, command: &'static Registered, args: Args<'_>) -> Option<Error> {
+    pub fn refusal_in_transaction(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> Option<Error> {
         let client = &self.core.connections[index].client;
         let queue = &client.transaction.as_ref().filter(|_| client.in_multi() && !client.session.is_loader)?.queue;
         let error = gate::refusal(self.special, |flags| Flags::WRITE.any(flags), |_| true)?;

@@ -18,9 +18,10 @@ use crate::dispatch::txn::lending::Lending;
 use crate::dispatch::txn::locks::Ticket;
 use crate::dispatch::txn::operations::{Caller, Operation};
 use crate::dispatch::txn::{Release, Returned, Scope};
+use crate::exchange::ConnectionId;
 use crate::observe::log;
 use kvshard::command::ArgsBuf;
-use kvshard::{Args, Error};
+use kvshard::{Args, Error, ShardId};
 use std::sync::atomic::Ordering;
 
 /// A core's state for its own long-running script, and for one elsewhere that holds its shard.
@@ -33,7 +34,7 @@ pub struct LongScript {
     /// The script has exceeded `busy-reply-threshold`, so clients get BUSY.
     is_busy: bool,
     /// The client that runs scripts' node commands, with its generation.
-    pub client: Option<(usize, u32)>,
+    pub client: Option<(ConnectionId, u32)>,
 }
 
 impl Engine {
@@ -129,7 +130,7 @@ impl Engine {
                 "Slow script detected: still in execution after {elapsed} milliseconds. You can try killing the script using the {command} \
                  command. Script name is: {name}."
             ));
-            let shards: Vec<usize> = lending.needs.iter().map(|(shard, _)| *shard).collect();
+            let shards: Vec<ShardId> = lending.needs.iter().map(|(shard, _)| *shard).collect();
             shards.into_iter().for_each(|shard| self.core.node.per_core[shard].begin_busy(self.core.id));
             #[cfg(test)]
             tell(Event::Busy { core: self.core.id, is_busy: true });
@@ -208,10 +209,10 @@ mod tests {
     fn no_command_gets_busy_after_the_script_has_ended() {
         let (mut engine, _to_peers) = lone_engine();
         let session = Session { is_loader: false, ..Session::NOBODY };
-        engine.own_state().begin_busy(1);
+        engine.own_state().begin_busy(ShardId(1));
         engine.go_on_with_script();
         assert!(engine.is_refused_as_busy(session));
-        engine.own_state().end_busy(1);
+        engine.own_state().end_busy(ShardId(1));
         assert!(!engine.is_refused_as_busy(session));
     }
 
@@ -220,9 +221,9 @@ mod tests {
     fn an_operation_that_comes_late_does_not_wait_for_a_busy_script() {
         let (mut engine, _to_peers) = lone_engine();
         engine.locks.claim();
-        engine.own_state().begin_busy(1);
+        engine.own_state().begin_busy(ShardId(1));
         engine.go_on_with_script();
-        let from = OperationId::nobody(0);
+        let from = OperationId::nobody(ShardId(0));
         engine.queue_work(Work::Acquire(Box::new(Acquire {
             from,
             scope: Scope::Shard,

@@ -40,6 +40,7 @@ use crate::dispatch::txn::block::{Block, Workplace};
 use crate::dispatch::txn::effects::Savepoint;
 use crate::dispatch::txn::group::{Member, Members};
 use crate::dispatch::txn::operations::Caller;
+use crate::exchange::ConnectionId;
 use crate::exchange::durability::Undurable;
 use kvscript::{Callable, Interpreter, ScriptFlags, Start, Step};
 use kvshard::command::ArgsBuf;
@@ -48,7 +49,7 @@ use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
 use kvshard::undo::Undo;
-use kvshard::{Args, Error, Flags, Outcome, Reply};
+use kvshard::{Args, Error, Flags, Outcome, Reply, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tentative::Tentative;
@@ -99,7 +100,7 @@ struct Rules {
     slot: Option<SlotId>,
     is_read_only: bool,
     /// The shard on which the script runs, if it runs on one.
-    shard: usize,
+    shard: ShardId,
     /// The script has run a write command: its further writes are not refused, and it can't be killed.
     has_written: bool,
     /// The script has sent a message to subscribers, so it can't start again.
@@ -139,7 +140,7 @@ pub struct Restart {
 }
 
 impl Engine {
-    fn is_restricted(&self, index: usize) -> bool {
+    fn is_restricted(&self, index: ConnectionId) -> bool {
         self.core.connections[index].client.special.has(Special::RESTRICTED)
     }
 
@@ -510,8 +511,8 @@ impl Engine {
         self.begin_group(members);
     }
 
-    fn scripts_client(&mut self) -> usize {
-        let is_there = |&(index, generation): &(usize, u32)| {
+    fn scripts_client(&mut self) -> ConnectionId {
+        let is_there = |&(index, generation): &(ConnectionId, u32)| {
             self.core.connections.get(index).is_some_and(|connection| connection.generation == generation)
         };
         if let Some((index, _)) = self.long_script.client.filter(is_there) {

@@ -21,7 +21,7 @@ use kvshard::effects::Hidden;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{DbKey, Wait};
 use kvshard::shard::Event;
-use kvshard::{Effects, Error, Flags, Outcome, Reply, Settings, Shard};
+use kvshard::{Effects, Error, Flags, Outcome, Reply, Settings, Shard, ShardId};
 
 /// Commands that run as one.
 pub struct Block {
@@ -69,7 +69,7 @@ pub struct Block {
     pub undurable: Option<Undurable>,
     /// With whole shards: keys that the commands filled and that blocked clients wait for, each with its shard, in the order they
     /// were filled.
-    pub filled: Vec<(usize, DbKey)>,
+    pub filled: Vec<(ShardId, DbKey)>,
     /// Keyspace events that were taken from the workplace, in their order.
     pub events: Vec<Event>,
 }
@@ -164,7 +164,7 @@ impl Block {
                 events.append(&mut core.scratch.take_events());
                 for (at, shard) in used.clone().zip(&mut shards[used]) {
                     events.append(&mut shard.take_events());
-                    filled.extend(shard.waiters.take_ready().into_iter().map(|key| (at, key)));
+                    filled.extend(shard.waiters.take_ready().into_iter().map(|key| (ShardId::at(at), key)));
                 }
                 outcome
             }

@@ -18,6 +18,7 @@ use crate::dispatch::Engine;
 use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::{Answer, OperationId, Request};
 use crate::exchange::durability::Undurable;
+use kvshard::ShardId;
 use kvshard::shard::Event;
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ pub struct Ending {
     pub undurable: Option<Undurable>,
     pub events: Vec<Event>,
     /// With their shards.
-    pub releases: Vec<(usize, Release)>,
+    pub releases: Vec<(ShardId, Release)>,
     pub answered: Answered,
     /// The replies must wait for the shards' invalidations: see [`invalidate`](crate::dispatch::notify::invalidate).
     pub awaits_invalidations: bool,
@@ -43,7 +44,7 @@ pub struct Answered {
     /// For the caller of the last or only block. `None`: it has disconnected, stays blocked, or its script starts again.
     pub last: Option<LastReply>,
     /// Answers for the blocked clients that were served, each with the client's core.
-    pub served: Vec<(usize, Answer)>,
+    pub served: Vec<(ShardId, Answer)>,
 }
 
 pub struct LastReply {
@@ -104,11 +105,11 @@ impl Engine {
         answered.into_iter().for_each(|answered| self.answer_all(answered));
     }
 
-    pub(super) fn send_release(&mut self, shard: usize, release: Release) {
+    pub(super) fn send_release(&mut self, shard: ShardId, release: Release) {
         let is_anchored = release.record.as_ref().is_some_and(|record| record.anchor.is_some());
         match self.core.log.hold_position().filter(|_| is_anchored) {
             _ if shard == self.core.id => self.release(release),
-            Some(position) => self.durability.holding.hold_release(position, shard, Box::new(release)),
+            Some(position) => self.durability.holding.hold_request(position, shard, Request::Release(Box::new(release))),
             None => self.mesh.request(shard, Request::Release(Box::new(release))),
         }
     }
@@ -153,7 +154,7 @@ impl Engine {
         if let Some(origin) = caller.origin {
             let mut replies = Box::new(Replies::default());
             replies.push(origin, &reply);
-            return self.send_replies(usize::from(origin.core), replies);
+            return self.send_replies(origin.core, replies);
         }
         if !self.is_alive(caller) {
             return;

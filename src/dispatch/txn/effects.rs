@@ -11,7 +11,7 @@ use crate::persistence::spanning::{self, Part, SegmentSeq};
 use crate::replication::encoded::Encoded;
 use kvshard::effects::Hidden;
 use kvshard::split::Parts;
-use kvshard::{Args, Effects, Shard};
+use kvshard::{Args, Effects, Shard, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -28,7 +28,7 @@ pub struct BlockLog {
     /// one and thus loaded after all older ones, as effects without keys (FLUSHALL) require.
     parts: Option<Divided>,
     /// Shards with the length in bytes of their segments at the time that the transaction read their data.
-    seen_bytes: Vec<(usize, u64)>,
+    seen_bytes: Vec<(ShardId, u64)>,
     /// If the transaction starts new segments and depends on the data that it read (SWAPDB): the old segments, to which
     /// `seen_bytes` refers. Otherwise empty.
     before: Option<Arc<[SegmentSeq]>>,
@@ -37,12 +37,12 @@ pub struct BlockLog {
 /// The effects of the shards that have any. Each part is one open group.
 #[derive(Default)]
 struct Divided {
-    parts: Vec<(usize, Effects)>,
+    parts: Vec<(ShardId, Effects)>,
     hidden: Hidden,
 }
 
 impl Parts for Divided {
-    fn of(&mut self, shard: usize) -> &mut Effects {
+    fn of(&mut self, shard: ShardId) -> &mut Effects {
         let at = self.parts.binary_search_by_key(&shard, |(shard, _)| *shard).unwrap_or_else(|at| {
             self.parts.insert(at, (shard, Effects::default()));
             self.parts[at].1.begin();
@@ -56,11 +56,11 @@ impl Parts for Divided {
 
 /// The state of a [`BlockLog`] to which a script can be rolled back: the number of effects, undivided and by shard.
 #[derive(Default)]
-pub struct Savepoint(usize, Vec<(usize, usize)>);
+pub struct Savepoint(usize, Vec<(ShardId, usize)>);
 
 impl BlockLog {
     /// `is_divided`: each effect is logged in the segment of its key's shard.
-    pub fn new(seen_bytes: Vec<(usize, u64)>, is_feeding: bool, is_divided: bool) -> Self {
+    pub fn new(seen_bytes: Vec<(ShardId, u64)>, is_feeding: bool, is_divided: bool) -> Self {
         let (whole, parts) = ((is_feeding || !is_divided).then(Effects::default), is_divided.then(Divided::default));
         BlockLog { whole, parts, seen_bytes, before: None }
     }
@@ -70,7 +70,7 @@ impl BlockLog {
         BlockLog { whole, parts: Some(Divided::default()), ..BlockLog::default() }
     }
 
-    pub fn add_part(&mut self, shard: usize, seen_bytes: u64, mut effects: Effects) {
+    pub fn add_part(&mut self, shard: ShardId, seen_bytes: u64, mut effects: Effects) {
         self.seen_bytes.push((shard, seen_bytes));
         effects.begin();
         *self.parts.get_or_insert_default().of(shard) = effects;
@@ -134,13 +134,13 @@ impl BlockLog {
     }
 
     /// Takes the effects of the command that has just run on shard `id`, which is lent whole.
-    pub fn take_from_shard(&mut self, id: usize, shard: &mut Shard) {
+    pub fn take_from_shard(&mut self, id: ShardId, shard: &mut Shard) {
         if shard.effects.is_empty() {
             return;
         }
         match &mut self.whole {
             // Every shard records the same effect without keys; it is kept once.
-            Some(whole) if id > 0 && shard.effects.iter().any(|effect| effect.is_keyless()) => {
+            Some(whole) if id > ShardId::FIRST && shard.effects.iter().any(|effect| effect.is_keyless()) => {
                 shard.effects.iter().filter(|effect| !effect.is_keyless()).for_each(|effect| whole.push_effect(effect));
             }
             Some(whole) => whole.extend(&shard.effects),
@@ -157,7 +157,7 @@ pub struct Logged {
     /// Per segment: its number, its length in bytes as the transaction saw it, and its effects.
     parts: Vec<(SegmentSeq, u64, Effects)>,
     /// The shards that have to log something, in order.
-    shards: Vec<usize>,
+    shards: Vec<ShardId>,
     /// The effects are long, and only the segment of their own shard gets them.
     pub is_only_copy: bool,
     /// The coordinator's current segment can be the anchor.
@@ -165,7 +165,7 @@ pub struct Logged {
 }
 
 impl Logged {
-    pub fn concerns(&self, shard: usize) -> bool {
+    pub fn concerns(&self, shard: ShardId) -> bool {
         self.shards.binary_search(&shard).is_ok()
     }
 }
@@ -191,7 +191,8 @@ impl Engine {
             return None;
         }
         let (own, is_divided) = (self.core.id, parts.is_some());
-        let mut parts = parts.map_or_else(|| whole.map(|whole| (0, whole)).into_iter().collect(), |divided| divided.parts);
+        let mut parts =
+            parts.map_or_else(|| whole.map(|whole| (ShardId::FIRST, whole)).into_iter().collect(), |divided| divided.parts);
         parts.retain_mut(|(_, effects)| {
             if is_divided {
                 effects.end();
@@ -208,19 +209,19 @@ impl Engine {
         let persistence = &self.core.node.persistence;
         let segments = persistence.segments();
         // New segments all record that the transaction exists, so that no later write is durable without it.
-        let recording = if is_divided { own..own + usize::from(!is_only_copy) } else { 1..segments.len() };
-        for shard in recording {
+        let recording = if is_divided { own.index()..own.index() + usize::from(!is_only_copy) } else { 1..segments.len() };
+        for shard in recording.map(ShardId::at) {
             if let Err(at) = parts.binary_search_by_key(&shard, |(shard, _)| *shard) {
                 parts.insert(at, (shard, Effects::default()));
             }
         }
-        let seen = |shard: usize| seen_bytes.iter().find(|(of, _)| *of == shard).map_or(0, |(_, bytes)| *bytes);
+        let seen = |shard: ShardId| seen_bytes.iter().find(|(of, _)| *of == shard).map_or(0, |(_, bytes)| *bytes);
         let shards = parts.iter().map(|(shard, _)| *shard).collect();
         let parts = parts
             .into_iter()
             .map(|(shard, effects)| (segments[shard], if is_divided && !effects.is_empty() { seen(shard) } else { 0 }, effects));
         let before = before.iter().flat_map(|before| before.iter().enumerate());
-        let before = before.map(|(shard, &segment)| (segment, seen(shard), Effects::default()));
+        let before = before.map(|(shard, &segment)| (segment, seen(ShardId::at(shard)), Effects::default()));
         // This core's shard may not be back yet from a transaction that started new segments; until it is, this core writes to its
         // old segment.
         let is_anchored = is_divided && !is_only_copy;
@@ -259,7 +260,7 @@ mod tests {
         let persistence = &engine.core.node.persistence;
         persistence.logging.store(true, Ordering::Release);
         persistence.set_segments([SegmentSeq(2)].into());
-        let mut log = BlockLog::new(vec![(0, 70)], false, false);
+        let mut log = BlockLog::new(vec![(ShardId::FIRST, 70)], false, false);
         log.begins_after([SegmentSeq(1)].into());
         log.push(0, ArgsBuf::from_slices(&[b"SWAPDB", b"0", b"1"]).args());
         let logged = engine.logged(log).expect("it has changed something");
@@ -276,7 +277,7 @@ mod tests {
         engine.core.node.persistence.logging.store(true, Ordering::Release);
         engine.core.node.persistence.set_segments([SegmentSeq(3), SegmentSeq(4)].into());
         let mut log = BlockLog::with_whole(None);
-        log.add_part(1, 70, groups(&[&[(0, "SET a 1")]]));
+        log.add_part(ShardId(1), 70, groups(&[&[(0, "SET a 1")]]));
         engine.commit(Ending { log: Some(log), ..Ending::default() });
         assert!(engine.core.log.waiting_bytes() > 0);
     }

@@ -18,12 +18,17 @@ use crate::dispatch::mesh;
 use crate::dispatch::mesh::batch::{Pool, Replies};
 use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::request::gate;
+use crate::exchange::ConnectionId;
+use crate::observe::memory::Uncounted;
+use kvshard::ShardId;
 use kvshard::command::ArgsBuf;
 use std::collections::VecDeque;
 
 /// A group is closed when it has so many transactions, or commands of so many bytes.
 const MEMBERS_MAX: usize = 512;
 const BYTES_MAX: usize = 256 << 10;
+/// A group reports its memory in steps of this many bytes, as all cores share that counter.
+const UNCOUNTED_STEP: usize = 16 << 10;
 
 /// A core's open groups.
 #[derive(Default)]
@@ -60,19 +65,30 @@ pub struct Members {
     pub replies: Replies,
     pub client_began: usize,
     /// Answers for the blocked clients that they have served, each with the client's core.
-    pub served: Vec<(usize, Answer)>,
+    pub served: Vec<(ShardId, Answer)>,
     /// A pause of writes concerns one of them.
     pub may_write: bool,
     /// One of them is from a file or the primary, and must not fail.
     pub has_loader: bool,
     /// See [`Mesh::reserve`](crate::dispatch::mesh::Mesh::reserve).
     pub weight: usize,
+    memory: Uncounted,
 }
 
 impl Members {
     pub fn new(kind: GroupKind) -> Box<Members> {
-        let (queue, replies, served) = Default::default();
-        Box::new(Members { kind, queue, replies, client_began: 0, served, may_write: false, has_loader: false, weight: 0 })
+        let (queue, replies, served, memory) = Default::default();
+        Box::new(Members {
+            kind,
+            queue,
+            replies,
+            client_began: 0,
+            served,
+            may_write: false,
+            has_loader: false,
+            weight: 0,
+            memory,
+        })
     }
 
     pub fn push(&mut self, member: Member) {
@@ -103,7 +119,7 @@ impl Engine {
     /// Adds a connection's transaction to the open group of a kind that runs in pieces.
     pub fn join_split<'a>(
         &mut self,
-        index: usize,
+        index: ConnectionId,
         kind: GroupKind,
         is_exec: bool,
         commands: impl Iterator<Item = Command<'a>> + Clone,
@@ -126,7 +142,7 @@ impl Engine {
     }
 
     /// Adds a connection's transaction to the open group of a kind that borrows its keys.
-    pub fn join_members(&mut self, index: usize, kind: GroupKind, mut member: Member) {
+    pub fn join_members(&mut self, index: ConnectionId, kind: GroupKind, mut member: Member) {
         member.caller = self.join(index, kind);
         let Open::Members(members) = self.groups.open[kind as usize].get_or_insert_with(|| Open::Members(Members::new(kind)))
         else {
@@ -135,6 +151,7 @@ impl Engine {
         let weight = member.commands.iter().map(|(_, args)| mesh::weight(args.args())).sum();
         members.push(member);
         members.weight += weight;
+        members.memory.set(members.weight & !(UNCOUNTED_STEP - 1));
         self.mesh.reserve(weight);
         self.core.counters.mesh.transactions[kind as usize] += 1;
         if members.queue.len() >= MEMBERS_MAX || members.weight >= BYTES_MAX {
@@ -142,7 +159,7 @@ impl Engine {
         }
     }
 
-    fn join(&mut self, index: usize, kind: GroupKind) -> Caller {
+    fn join(&mut self, index: ConnectionId, kind: GroupKind) -> Caller {
         // The connection's earlier transactions must be posted first.
         let earlier = self.core.connections[index].joined.filter(|joined| joined.kind != kind && self.groups.is_open(*joined));
         earlier.into_iter().for_each(|joined| self.close_group(joined.kind));

@@ -21,16 +21,17 @@ use crate::dispatch::mesh::message::{OperationId, Request};
 use crate::dispatch::request::blocking::new_waiter;
 use crate::dispatch::request::keys;
 use crate::dispatch::request::resume::Standing;
+use crate::exchange::ConnectionId;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{Wait, Waiter, Waiters};
 use kvshard::keyspace::{ClientId, KeyName};
-use kvshard::{Args, Error, Shard};
+use kvshard::{Args, Error, Shard, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// What an operation borrows, by shard, in the order of the shards.
-pub type Needs = Vec<(usize, Scope)>;
+pub type Needs = Vec<(ShardId, Scope)>;
 
 /// An operation that borrows keys or shards.
 pub struct Lending {
@@ -122,7 +123,7 @@ impl Engine {
     }
 
     /// Tries a blocked client's command again; it stays blocked meanwhile.
-    pub fn retry_blocked(&mut self, index: usize, command: &'static Registered, waiter: &Waiter) {
+    pub fn retry_blocked(&mut self, index: ConnectionId, command: &'static Registered, waiter: &Waiter) {
         let needs = self.needs_of([(waiter.db, command, waiter.args.args())].into_iter(), &[]);
         let mut block = Block::new(vec![(command, waiter.args.clone())], false);
         block.has_waited = true;
@@ -132,7 +133,7 @@ impl Engine {
     }
 
     pub fn whole_shards(&self) -> Needs {
-        (0..self.core.node.cores).map(|shard| (shard, Scope::Shard)).collect()
+        ShardId::all(self.core.node.cores).map(|shard| (shard, Scope::Shard)).collect()
     }
 
     /// The keys that commands, each in its database, and a transaction's watches need. Without keys: an empty set on this core's
@@ -152,12 +153,12 @@ impl Engine {
             spans_databases |= *only_db.get_or_insert(*db) != *db;
             keys.push(key);
         }
-        let mut keys: Vec<(usize, &[u8])> = keys.into_iter().map(|key| (hasher.shard_of(SlotId::of_key(key)), key)).collect();
+        let mut keys: Vec<(ShardId, &[u8])> = keys.into_iter().map(|key| (hasher.shard_of(SlotId::of_key(key)), key)).collect();
         keys.sort_unstable();
         keys.dedup();
         let db = only_db.filter(|_| !spans_databases);
         let scope =
-            |own: &[(usize, &[u8])]| Scope::Keys { keys: own.iter().map(|(_, key)| KeyName::from_slice(key)).collect(), db };
+            |own: &[(ShardId, &[u8])]| Scope::Keys { keys: own.iter().map(|(_, key)| KeyName::from_slice(key)).collect(), db };
         let needs: Needs = keys.chunk_by(|one, next| one.0 == next.0).map(|own| (own[0].0, scope(own))).collect();
         if needs.is_empty() { vec![(self.core.id, scope(&[]))] } else { needs }
     }
@@ -286,7 +287,7 @@ impl Engine {
         any
     }
 
-    fn fail_as_busy(&mut self, id: OperationId, shard: usize) {
+    fn fail_as_busy(&mut self, id: OperationId, shard: ShardId) {
         let Some(Operation::Lending(lending)) = self.operations.remove(id) else { return };
         self.fail_block(lending.caller, lending.block, lending.check_watch, &self.core.node.busy_error_of(shard));
     }
@@ -296,7 +297,7 @@ impl Engine {
         if let Some(client) = check_watch {
             #[cfg(test)]
             crate::core::witness::tell(crate::core::witness::Event::Unwatched { client });
-            (0..self.core.node.cores).for_each(|shard| self.unwatch_on(shard, client));
+            ShardId::all(self.core.node.cores).for_each(|shard| self.unwatch_on(shard, client));
         }
         block.members.iter().for_each(|members| self.mesh.settle(members.weight));
         loop {
@@ -483,7 +484,7 @@ impl Engine {
     }
 
     /// Stalls a connection until the operation that is begun for the returned caller has answered.
-    pub fn wait_for_operation(&mut self, index: usize) -> Caller {
+    pub fn wait_for_operation(&mut self, index: ConnectionId) -> Caller {
         self.core.connections[index].stall = Stall::Operation;
         self.caller(index)
     }

@@ -4,7 +4,7 @@ use crate::core::registry::{Plan, Registered};
 use crate::dispatch::request::scan;
 use kvshard::command::Merge;
 use kvshard::number::parse_i64;
-use kvshard::{Args, Reply, Shard};
+use kvshard::{Args, Reply, Shard, ShardId};
 
 /// One shard's reply to a command.
 #[derive(Clone, Copy)]
@@ -16,7 +16,7 @@ pub struct Part<'a> {
 
 /// Whether a shard that has so many `keys` in the database has to run its part of a command.
 #[inline]
-pub fn is_needed(command: &Registered, args: Args<'_>, shard: usize, keys: usize) -> bool {
+pub fn is_needed(command: &Registered, args: Args<'_>, shard: ShardId, keys: usize) -> bool {
     command.plan != Plan::Cursor || scan::is_in_first_call(args, shard, keys)
 }
 

@@ -35,12 +35,12 @@ mod whole;
 use crate::dispatch::mesh::message::OperationId;
 use crate::exchange::durability::Segment;
 use effects::LogRecord;
-use kvshard::Shard;
 use kvshard::keyspace::journal::Journal;
 use kvshard::keyspace::tracking::Note;
 use kvshard::keyspace::waiters::{DbKey, LentWaiters, Waiter};
 use kvshard::keyspace::{ClientId, KeyName, OwnedEntry};
 use kvshard::shard::Change;
+use kvshard::{Shard, ShardId};
 use locks::Ticket;
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ pub struct Acquire {
 /// A shard has locked what a transaction needs of it, until the transaction's [`Release`].
 pub struct Grant {
     pub operation: OperationId,
-    pub shard_id: usize,
+    pub shard_id: ShardId,
     pub ticket: Ticket,
     pub lent: Lent,
     /// Last moment before any key that the client watches on this shard expires, milliseconds since 1970; `i64::MIN`: a watched

@@ -9,7 +9,8 @@ use crate::dispatch::mesh::batch::Origin;
 use crate::dispatch::mesh::message::{Answer, OperationId};
 use crate::dispatch::request::deferred::Deferred;
 use crate::dispatch::request::gather::Gathering;
-use kvshard::Shard;
+use crate::exchange::ConnectionId;
+use kvshard::{Shard, ShardId};
 use slab::Slab;
 use std::collections::VecDeque;
 
@@ -42,7 +43,7 @@ pub enum Operation {
 /// The connection that an operation serves, and the client state that it needs. `session` applies to the block's next command.
 #[derive(Clone, Copy)]
 pub struct Caller {
-    pub index: usize,
+    pub index: ConnectionId,
     pub generation: u32,
     pub session: Session,
     /// The place of the reply, for the member of a group and for a script that was sent to its shard. `None`: the connection
@@ -51,7 +52,8 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub const NOBODY: Caller = Caller { index: usize::MAX, generation: u32::MAX, session: Session::NOBODY, origin: None };
+    pub const NOBODY: Caller =
+        Caller { index: ConnectionId(u32::MAX), generation: u32::MAX, session: Session::NOBODY, origin: None };
 
     /// The client of another core.
     pub fn elsewhere(origin: Origin, session: Session) -> Caller {
@@ -60,7 +62,7 @@ impl Caller {
 
     /// A client of this core whose transaction is in a group.
     pub fn member(origin: Origin, session: Session) -> Caller {
-        Caller { index: origin.index as usize, generation: origin.generation, session, origin: Some(origin) }
+        Caller { index: origin.index, generation: origin.generation, session, origin: Some(origin) }
     }
 
     pub fn is_nobody(&self) -> bool {
@@ -69,7 +71,7 @@ impl Caller {
 }
 
 impl Operations {
-    pub fn add(&mut self, core: usize, operation: Operation) -> OperationId {
+    pub fn add(&mut self, core: ShardId, operation: Operation) -> OperationId {
         let id = self.next_id(core);
         self.slots.insert((id.generation, operation));
         self.begun += 1;
@@ -77,8 +79,8 @@ impl Operations {
     }
 
     /// The id that the next [`Operations::add`] returns.
-    pub(super) fn next_id(&self, core: usize) -> OperationId {
-        OperationId { core: core as u16, index: self.slots.vacant_key() as u32, generation: self.begun as u32 }
+    pub(super) fn next_id(&self, core: ShardId) -> OperationId {
+        OperationId { core: core, index: self.slots.vacant_key() as u32, generation: self.begun as u32 }
     }
 
     /// A number that is greater for each later operation.
@@ -135,13 +137,14 @@ impl Operations {
 
     /// Whether a script that a client of another core has sent runs as an operation. It is not cancelled if that client leaves.
     pub fn has_sent_scripts(&self) -> bool {
-        let is_sent = |caller: Caller| caller.origin.is_some() && caller.index == usize::MAX && !caller.session.is_loader;
+        let is_sent =
+            |caller: Caller| caller.origin.is_some() && caller.index == Caller::NOBODY.index && !caller.session.is_loader;
         self.slots.iter().any(|(_, (_, operation))| matches!(operation, Operation::Lending(it) if is_sent(it.caller)))
     }
 }
 
 impl Engine {
-    pub fn caller(&self, index: usize) -> Caller {
+    pub fn caller(&self, index: ConnectionId) -> Caller {
         let connection = &self.core.connections[index];
         Caller { index, generation: connection.generation, session: connection.client.session, origin: None }
     }

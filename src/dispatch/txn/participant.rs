@@ -170,7 +170,7 @@ impl Engine {
     }
 
     fn run_granted(&mut self, ticket: Ticket, work: Work) {
-        let is_throttled = matches!(&work, Work::Command { item, .. } if self.is_ahead_of(usize::from(item.origin.core)));
+        let is_throttled = matches!(&work, Work::Command { item, .. } if self.is_ahead_of(item.origin.core));
         if is_throttled || self.unsaved_key(&work).is_some() {
             return self.participant.postponed.push_back((ticket, work));
         }
@@ -183,7 +183,7 @@ impl Engine {
                 self.participant.runs_late = !self.locks.is_quiet();
                 self.run_item(&item, args.args(), &mut replies);
                 self.participant.runs_late = false;
-                self.send_replies(usize::from(item.origin.core), replies);
+                self.send_replies(item.origin.core, replies);
             }
             Work::Job { operation, position, job } => {
                 self.locks.release(ticket);
@@ -263,7 +263,7 @@ impl Engine {
     }
 
     fn refuse_acquire(&mut self, acquire: &Acquire) {
-        self.send_answer(usize::from(acquire.from.core), Answer::Refused { operation: acquire.from });
+        self.send_answer(acquire.from.core, Answer::Refused { operation: acquire.from });
     }
 
     /// Answers the work that waits for this core's shard, which a busy script holds. Work that cannot fail keeps waiting.
@@ -281,7 +281,7 @@ impl Engine {
                 Work::Command { item, .. } => {
                     let mut replies = Box::new(Replies::default());
                     self.refuse_item(&item, &error, &mut replies);
-                    self.send_replies(usize::from(item.origin.core), replies);
+                    self.send_replies(item.origin.core, replies);
                 }
                 Work::Job { operation, position, job } => self.run_job(operation, position, &job),
                 Work::Pieces(pieces) => self.refuse_pieces(pieces, error.clone()),
@@ -311,7 +311,7 @@ impl Engine {
     /// Answers a transaction, whose effects must not become durable before the changes that it has read here. This core's own log
     /// keeps that order by itself.
     pub(super) fn answer_coordinator(&mut self, operation: OperationId, answer: Answer) {
-        match usize::from(operation.core) {
+        match operation.core {
             own if own == self.core.id => self.send_answer(own, answer),
             other => self.answer_when_durable(other, answer),
         }
@@ -351,7 +351,7 @@ impl Engine {
         self.put_back(ticket, returned);
         if let Some(operation) = confirm {
             self.tell_caches();
-            let (to, answer) = (usize::from(operation.core), Answer::Confirmed { operation });
+            let (to, answer) = (operation.core, Answer::Confirmed { operation });
             match record.is_some_and(|record| record.is_only_copy()) {
                 true => self.answer_when_written(to, answer),
                 false => self.answer_when_durable(to, answer),

@@ -17,11 +17,12 @@ use crate::core::Core;
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::{Answer, Request};
 use hashbrown::HashMap;
+use kvshard::ShardId;
 
 /// Identifies a pending pause: the requesting core, and a sequence number of that core.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PauseId {
-    core: u16,
+    core: ShardId,
     number: u32,
 }
 
@@ -67,8 +68,8 @@ impl Engine {
         }
         self.pauses.next_number = number.wrapping_add(1);
         self.pauses.asked.insert(number, (caller, block, cores));
-        let pause = PauseId { core: own as u16, number };
-        (0..cores).filter(|&core| core != own).for_each(|core| self.mesh.request(core, Request::CloseGate(pause)));
+        let pause = PauseId { core: own, number };
+        ShardId::all(cores).filter(|&core| core != own).for_each(|core| self.mesh.request(core, Request::CloseGate(pause)));
         self.close_gate(pause);
     }
 
@@ -76,7 +77,7 @@ impl Engine {
     pub fn close_gate(&mut self, pause: PauseId) {
         self.look_at_node();
         self.close_groups();
-        let others = (0..self.core.node.cores).filter(|&core| core != self.core.id);
+        let others = ShardId::all(self.core.node.cores).filter(|&core| core != self.core.id);
         others.for_each(|core| self.mesh.request(core, Request::GateClosed(pause)));
     }
 
@@ -86,7 +87,7 @@ impl Engine {
         *closed += 1;
         if *closed == self.core.node.cores - 1 {
             self.pauses.closed.remove(&pause);
-            self.send_answer(usize::from(pause.core), Answer::GatesClosed(pause));
+            self.send_answer(pause.core, Answer::GatesClosed(pause));
         }
     }
 

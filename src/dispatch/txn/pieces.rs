@@ -16,11 +16,15 @@ use crate::dispatch::mesh::message::{Answer, OperationId};
 use crate::dispatch::request::execute::{Counted, Execution};
 use crate::dispatch::request::keys::KeyHint;
 use crate::observe::memory::Uncounted;
+use bytes::Bytes;
 use kvshard::command::key_uses;
 use kvshard::keyspace::serve::IsLocked;
 use kvshard::settings::Replica;
 use kvshard::shard::{Event, READ_ONLY};
-use kvshard::{Args, Effects, Error, Flags};
+use kvshard::{Args, Effects, Error, Flags, ShardId};
+
+/// Short in tests, so that the simulated node has such replies.
+const SHARED_REPLIES_MIN: usize = if cfg!(test) { 24 } else { 128 << 10 };
 
 /// The share of one shard. It travels there with the commands, and back with the results.
 #[derive(Default)]
@@ -29,6 +33,8 @@ pub struct Pieces {
     pub args: Arena,
     pub list: Vec<Piece>,
     pub replies: Vec<u8>,
+    /// Takes the place of `replies` if these are very long, so that the clients' output can share them.
+    pub long_replies: Bytes,
     /// Why the pieces with [`Done::is_refused`] did not run.
     pub refusal: Option<Error>,
     /// The share is a barrier that has given up; nothing has run.
@@ -54,7 +60,13 @@ pub struct Terms {
 
 impl Default for Terms {
     fn default() -> Terms {
-        Terms { operation: OperationId::nobody(0), now: 0, is_atomic_write: false, is_barrier: false, replica_read_only: true }
+        Terms {
+            operation: OperationId::nobody(ShardId::FIRST),
+            now: 0,
+            is_atomic_write: false,
+            is_barrier: false,
+            replica_read_only: true,
+        }
     }
 }
 
@@ -97,7 +109,7 @@ pub struct Held {
     pub effects: Effects,
     pub events: Vec<Event>,
     /// Answers for the blocked clients that were served, each with the client's core.
-    pub served: Vec<(usize, Answer)>,
+    pub served: Vec<(ShardId, Answer)>,
 }
 
 impl Pieces {
@@ -140,13 +152,14 @@ impl Pieces {
 impl Reusable for Pieces {
     #[inline]
     fn capacity(&self) -> usize {
-        self.args.capacity() + self.list.capacity() * size_of::<Piece>() + self.replies.capacity()
+        self.args.capacity() + self.list.capacity() * size_of::<Piece>() + self.replies.capacity() + self.long_replies.len()
     }
 
     fn clear(&mut self) {
         self.args.clear();
         self.list.clear();
         self.replies.clear();
+        self.long_replies = Bytes::new();
         (self.refusal, self.is_withdrawn, self.held) = (None, false, None);
         self.count_memory();
     }
@@ -204,8 +217,11 @@ impl Engine {
             first = end;
         }
         pieces.held.iter_mut().for_each(|held| held.effects.end());
-        pieces.count_memory();
         self.core.counters.mesh.bytes += pieces.replies.len() as u64;
+        if pieces.replies.len() >= SHARED_REPLIES_MIN {
+            pieces.long_replies = std::mem::take(&mut pieces.replies).into();
+        }
+        pieces.count_memory();
         self.answer_coordinator(pieces.terms.operation, Answer::Pieces(pieces));
     }
 
@@ -290,12 +306,12 @@ impl Engine {
     pub(super) fn refuse_pieces(&mut self, mut pieces: Box<Pieces>, error: Error) {
         pieces.list.iter_mut().for_each(|piece| piece.done.is_refused = true);
         pieces.refusal = Some(error);
-        self.send_answer(usize::from(pieces.terms.operation.core), Answer::Pieces(pieces));
+        self.send_answer(pieces.terms.operation.core, Answer::Pieces(pieces));
     }
 
     /// Returns a barrier that has waited for too long.
     pub(super) fn withdraw_pieces(&mut self, mut pieces: Box<Pieces>) {
         pieces.is_withdrawn = true;
-        self.send_answer(usize::from(pieces.terms.operation.core), Answer::Pieces(pieces));
+        self.send_answer(pieces.terms.operation.core, Answer::Pieces(pieces));
     }
 }

@@ -21,12 +21,18 @@ use crate::dispatch::mesh::message::{OperationId, Request};
 use crate::dispatch::request::gate;
 use crate::dispatch::request::keys::{self, KeyHint, Target};
 use crate::observe::clock::wall_ms;
+use bytes::Bytes;
 use kvshard::command::{ArgsBuf, KeyUse, Merge};
 use kvshard::effects::Effect;
 use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::slot::SlotId;
-use kvshard::{Args, Effects, Flags, Reply};
+use kvshard::{Args, Effects, Flags, Reply, ShardId};
 use std::ops::Range;
+
+/// A part of a reply is shared if it has so many bytes, and its piece's reply is not smaller than the whole buffer by more than
+/// this factor.
+const SHARED_PART_MIN: usize = if cfg!(test) { 7 } else { 16 << 10 };
+const SHARED_RATIO_MAX: usize = 16;
 
 /// A group of transactions in pieces, from its first command until all shards have answered.
 #[derive(Default)]
@@ -37,7 +43,7 @@ pub struct Split {
     /// For each step, the share of each of its keys; for a step that is not divided by keys, its shares.
     order: Vec<u16>,
     /// The shards with their shares. `None` while the share is away.
-    shares: Vec<(usize, Option<Box<Pieces>>)>,
+    shares: Vec<(ShardId, Option<Box<Pieces>>)>,
     /// By shard: its position in `shares` plus one; 0: it has no share.
     positions: Vec<u16>,
     /// Shares that have not come back.
@@ -88,7 +94,7 @@ impl Split {
             let target = match (key, command.spec.pieces) {
                 (Some(key), _) => Target::One(hasher.shard_of(key.slot)),
                 (None, Some(per_key)) if per_key.fits(args) => Target::Several,
-                (None, _) => keys::target(command, args, hasher, usize::from(origin.core), &mut self.uses),
+                (None, _) => keys::target(command, args, hasher, origin.core, &mut self.uses),
             };
             match (target, command.spec.pieces) {
                 (Target::Several, Some(per_key)) => {
@@ -105,8 +111,9 @@ impl Split {
                 }
                 (Target::One(_) | Target::AllShards, _) => {
                     self.terms.is_barrier |= target == Target::AllShards;
-                    let shards = if let Target::One(shard) = target { shard..shard + 1 } else { 0..self.positions.len() };
-                    for shard in shards {
+                    let shards =
+                        if let Target::One(shard) = target { shard.index()..shard.index() + 1 } else { 0..self.positions.len() };
+                    for shard in shards.map(ShardId::at) {
                         let share = self.share_for(shard, pool);
                         let span = share.args.push(args);
                         share.list.push(piece(span));
@@ -124,7 +131,7 @@ impl Split {
 
     /// The share of a shard, which is noted in `order`.
     #[inline]
-    fn share_for(&mut self, shard: usize, pool: &mut Pool<Pieces>) -> &mut Pieces {
+    fn share_for(&mut self, shard: ShardId, pool: &mut Pool<Pieces>) -> &mut Pieces {
         if self.positions[shard] == 0 {
             self.shares.push((shard, Some(pool.take())));
             self.positions[shard] = self.shares.len() as u16;
@@ -158,6 +165,8 @@ struct Reader<'a, E> {
     next: usize,
     /// What is left of the reply of the latest piece.
     reply: &'a [u8],
+    /// The length of all of that reply.
+    reply_len: usize,
     effects: Option<E>,
 }
 
@@ -175,8 +184,23 @@ impl<'a, E> Reader<'a, E> {
     fn advance_to(&mut self, step: usize) -> bool {
         let Some(piece) = self.share.list.get(self.next).filter(|piece| piece.step as usize == step) else { return false };
         let start = if self.next == 0 { 0 } else { self.piece().done.reply_end };
-        (self.reply, self.next) = (&self.share.replies[start..piece.done.reply_end], self.next + 1);
+        let replies = if self.share.long_replies.is_empty() { &self.share.replies[..] } else { &self.share.long_replies };
+        (self.reply, self.next) = (&replies[start..piece.done.reply_end], self.next + 1);
+        self.reply_len = self.reply.len();
         true
+    }
+
+    /// Appends a part of the latest piece's reply to `out`, or notes it in `shared`. A client that does not read must not keep a
+    /// buffer alive of which it has only a small part.
+    #[inline]
+    fn pass_on(&self, part: &[u8], out: &mut Vec<u8>, shared: &mut Vec<(usize, Bytes)>) {
+        let long = &self.share.long_replies;
+        if part.len() >= SHARED_PART_MIN && !long.is_empty() && self.reply_len * SHARED_RATIO_MAX >= long.len() && part[0] != b'-'
+        {
+            shared.push((out.len(), long.slice_ref(part)));
+        } else {
+            out.extend_from_slice(part);
+        }
     }
 }
 
@@ -187,6 +211,8 @@ struct Merger<'a, E> {
     /// The readers that have a piece of the current step.
     involved: Vec<usize>,
     parts: Vec<Part<'a>>,
+    /// The parts that the current transaction's reply shares, with their positions in the replies of the group.
+    shared: Vec<(usize, Bytes)>,
     /// The effects in the order of the commands, if replicas need them.
     stream: Option<Effects>,
     /// Effects of blocked clients, which follow those of the current transaction.
@@ -224,13 +250,17 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
         if let [only] = self.involved[..]
             && step.target != Target::AllShards
         {
-            return reply.encoded(self.readers[only].reply);
+            return self.readers[only].pass_on(self.readers[only].reply, reply.out, &mut self.shared);
         }
         if merge == Some(Merge::ByKey) {
             self.involved.iter().for_each(|&share| self.readers[share].reply = merge::first_line(self.readers[share].reply).1);
             reply.array(step.order.len());
             let shares = self.split.order[step.order.clone()].iter();
-            return shares.for_each(|&share| reply.encoded(merge::take_element(&mut self.readers[usize::from(share)].reply)));
+            return shares.for_each(|&share| {
+                let reader = &mut self.readers[usize::from(share)];
+                let element = merge::take_element(&mut reader.reply);
+                reader.pass_on(element, reply.out, &mut self.shared);
+            });
         }
         self.parts.clear();
         let part = |reader: &Reader<'a, E>| Part { reply: reader.reply, keys: reader.piece().done.keys };
@@ -283,7 +313,7 @@ impl Engine {
     }
 
     /// Takes back the share of shard `from`.
-    pub fn pieces_returned(&mut self, from: usize, share: Box<Pieces>) {
+    pub fn pieces_returned(&mut self, from: ShardId, share: Box<Pieces>) {
         self.hops_outstanding -= 1;
         let id = share.terms.operation;
         let Some(Operation::Split(split)) = self.operations.get(id) else {
@@ -323,9 +353,10 @@ impl Engine {
 
     /// Writes the replies of a group, and counts its commands. Returns its effects for replicas, if it `feeds` them.
     fn merge_split(&mut self, split: &Split, feeds: bool, replies: &mut Replies) -> Option<Effects> {
-        let reader = |share| Reader { share, next: 0, reply: &[], effects: Pieces::held_effects(share) };
+        let reader = |share| Reader { share, next: 0, reply: &[], reply_len: 0, effects: Pieces::held_effects(share) };
         let (readers, stream) = (split.returned().map(reader).collect(), feeds.then(Effects::default));
-        let mut merger = Merger { split, readers, involved: Vec::new(), parts: Vec::new(), stream, served: Vec::new() };
+        let mut merger =
+            Merger { split, readers, involved: Vec::new(), parts: Vec::new(), shared: Vec::new(), stream, served: Vec::new() };
         for member in &split.members {
             let (start, mut news, mut refusal) = (replies.bytes.len(), News::default(), None);
             if member.is_exec {
@@ -339,18 +370,20 @@ impl Engine {
                 let refused = merger.pieces().find(|reader| reader.piece().done.is_refused);
                 refusal = refusal.or(refused.and_then(|reader| reader.share.refusal.as_ref()));
                 news.overflowed |= merger.pieces().any(|reader| reader.piece().done.overflowed);
-                let begins = replies.bytes.len();
+                let (begins, shared) = (replies.bytes.len(), merger.shared.len());
                 if refusal.is_none() && !news.overflowed {
                     merger.write_reply(step, &mut self.core.scratch, &mut Reply::new(&mut replies.bytes, member.session.resp3));
                 }
                 if refusal.is_none() && !self.core.loading {
-                    self.count_step(&merger, step, member, &replies.bytes[begins..]);
+                    let shared_bytes = merger.shared[shared..].iter().map(|(_, part)| part.len()).sum();
+                    self.count_step(&merger, step, member, &replies.bytes[begins..], shared_bytes);
                 }
             }
             if let Some(stream) = &mut merger.stream {
                 stream.end();
                 merger.served.drain(..).for_each(|effect| stream.push_effect(effect));
             }
+            news.shared = merger.shared.drain(..).filter(|_| refusal.is_none()).map(|(at, part)| (at - start, part)).collect();
             if let Some(error) = refusal {
                 replies.bytes.truncate(start);
                 let error = if member.is_exec { &gate::exec_abort(error) } else { error };
@@ -358,7 +391,7 @@ impl Engine {
                 self.core.counters.commands[split.steps[member.steps.start].command.index].rejected += u64::from(!member.is_exec);
                 self.core.counters.error_reply(&replies.bytes[start..]);
             }
-            replies.end(member.origin, news.overflowed.then(|| Box::new(news)));
+            replies.end(member.origin, (news.overflowed || !news.shared.is_empty()).then(|| Box::new(news)));
         }
         merger.stream
     }
@@ -370,13 +403,15 @@ impl Engine {
         step: &Step,
         member: &SplitMember,
         reply: &[u8],
+        shared_bytes: usize,
     ) {
+        let reply_bytes = reply.len() + shared_bytes;
         let nanos = merger.pieces().map(|reader| reader.piece().done.nanos).sum();
         self.core.counters.called(step.command.index, nanos, Ending::of_reply(reply));
         self.core.counters.replied(reply);
-        if self.core.is_notable(nanos, reply.len().max(merger.pieces().map(|reader| reader.args().extent()).sum())) {
+        if self.core.is_notable(nanos, reply_bytes.max(merger.pieces().map(|reader| reader.args().extent()).sum())) {
             let args = merger.whole_args(step);
-            let bytes_out = if member.session.is_loader { 0 } else { reply.len() as u64 };
+            let bytes_out = if member.session.is_loader { 0 } else { reply_bytes as u64 };
             let used = SlotUse { nanos, bytes_in: request_bytes(args.args()), bytes_out };
             self.count_use(step.command, args.args(), None, &used);
             let caller = Caller::member(member.origin, member.session);
@@ -434,10 +469,17 @@ impl Split {
     #[cfg(test)]
     fn tell_witness(&self, hasher: &KeyHasher) {
         use crate::core::witness::{Event, tell};
-        let reader = |share| Reader { share, next: 0, reply: &[], effects: Pieces::held_effects(share) };
+        let reader = |share| Reader { share, next: 0, reply: &[], reply_len: 0, effects: Pieces::held_effects(share) };
         let readers = self.returned().map(reader).collect();
-        let mut merger =
-            Merger { split: self, readers, involved: Vec::new(), parts: Vec::new(), stream: None, served: Vec::new() };
+        let mut merger = Merger {
+            split: self,
+            readers,
+            involved: Vec::new(),
+            parts: Vec::new(),
+            shared: Vec::new(),
+            stream: None,
+            served: Vec::new(),
+        };
         for member in &self.members {
             let whole = |at: usize| {
                 merger.begin_step(at);

@@ -9,7 +9,7 @@ use crate::core::registry::{Plan, Registered};
 use crate::dispatch::request::execute::on_one;
 use crate::dispatch::request::keys::{self, Target};
 use kvshard::keyspace::slot::SlotId;
-use kvshard::{Outcome, Reply, Request, Shard};
+use kvshard::{Outcome, Reply, Request, Shard, ShardId};
 use std::ops::Range;
 
 /// Runs one command while this core holds every shard. Also returns the shards that it may have changed.
@@ -23,14 +23,14 @@ pub fn run_on_all(
 ) -> (Outcome, Range<usize>) {
     let target = match command.plan {
         Plan::OneKey(at) => Target::One(scratch.hasher.shard_of(SlotId::of_key(request.args.at(at)))),
-        _ => keys::target(command, request.args, &scratch.hasher, 0, &mut Vec::new()),
+        _ => keys::target(command, request.args, &scratch.hasher, ShardId::FIRST, &mut Vec::new()),
     };
     let (outcome, used) = match (target, command.plan) {
-        (Target::One(shard), _) => (on_one(shard, &mut shards[shard], command, request, out), shard..shard + 1),
+        (Target::One(shard), _) => (on_one(shard, &mut shards[shard], command, request, out), shard.index()..shard.index() + 1),
         (_, Plan::AllShards(_) | Plan::Cursor) => (run_on_each(shards, scratch, command, request, out), 0..shards.len()),
         _ => (run_gathered(shards, scratch, command, request, log, out), 0..shards.len()),
     };
-    log.iter_mut().for_each(|log| used.clone().for_each(|id| log.take_from_shard(id, &mut shards[id])));
+    log.iter_mut().for_each(|log| used.clone().map(ShardId::at).for_each(|id| log.take_from_shard(id, &mut shards[id])));
     (outcome, used)
 }
 
@@ -43,7 +43,7 @@ fn run_on_each(
     out: &mut Vec<u8>,
 ) -> Outcome {
     let (mut total, mut bytes, mut ranges) = (Outcome::default(), Vec::new(), Vec::with_capacity(shards.len()));
-    for (id, shard) in shards.iter_mut().enumerate() {
+    for (id, shard) in ShardId::all(shards.len()).zip(shards.iter_mut()) {
         let (start, keys) = (bytes.len(), shard.dbs[request.db].len());
         if !total.failed && merge::is_needed(command, request.args, id, keys) {
             let outcome = shard.execute(Request { ..request }, &mut bytes);

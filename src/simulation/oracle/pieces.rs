@@ -11,7 +11,7 @@ use kvshard::command::ArgsBuf;
 use kvshard::exec::ShardCommand;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{ClientId, KeyHasher};
-use kvshard::{Args, Flags, Reply, Route};
+use kvshard::{Args, Flags, Reply, Route, ShardId};
 use std::collections::BTreeMap;
 
 /// Operation and step.
@@ -24,11 +24,11 @@ pub struct InPieces {
     /// The effect group of its transaction.
     group: usize,
     /// The replies of the pieces that have run, by shard.
-    replies: BTreeMap<usize, Vec<u8>>,
+    replies: BTreeMap<ShardId, Vec<u8>>,
 }
 
 impl InPieces {
-    fn shard_of(&self, key: &[u8]) -> usize {
+    fn shard_of(&self, key: &[u8]) -> ShardId {
         self.hasher.shard_of(SlotId::of_key(key))
     }
 
@@ -47,11 +47,11 @@ impl InPieces {
     }
 
     /// The shard of each key.
-    fn owners(&self, step: usize) -> impl Iterator<Item = usize> {
+    fn owners(&self, step: usize) -> impl Iterator<Item = ShardId> {
         self.args.args().iter().skip(1).step_by(step).map(|key| self.shard_of(key))
     }
 
-    fn piece(&self, shard: usize) -> ArgsBuf {
+    fn piece(&self, shard: ShardId) -> ArgsBuf {
         let (args, Some(step)) = (self.args.args(), self.step()) else { return self.args.clone() };
         let words: Vec<&[u8]> = args.iter().skip(1).collect();
         let own = words.chunks(step).filter(|group| self.shard_of(group[0]) == shard).flatten();
@@ -81,7 +81,7 @@ impl InPieces {
                 reply.integer(self.replies.values().filter_map(|part| speech::number(part)).sum());
             }
             b"KEYS" => {
-                let is_own = |shard: usize, element: &[u8]| {
+                let is_own = |shard: ShardId, element: &[u8]| {
                     self.shard_of(element.split(|&byte| byte == b'\n').nth(1).unwrap_or_default().trim_ascii_end()) == shard
                 };
                 let own = self
@@ -124,7 +124,7 @@ impl Oracle {
         }
     }
 
-    pub(super) fn run_piece(&mut self, id: StepId, shard: usize, now: i64) {
+    pub(super) fn run_piece(&mut self, id: StepId, shard: ShardId, now: i64) {
         let Some(mut whole) = self.in_pieces.remove(&id) else { return };
         let (Session { client, db, resp3, .. }, piece) = (whole.session, whole.piece(shard));
         let (db, command) = (db as usize, command_of(piece.args()));

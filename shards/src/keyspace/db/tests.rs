@@ -2,6 +2,7 @@
 
 use super::super::slot::SLOTS;
 use super::*;
+use crate::ShardId;
 use crate::family::testing::Session;
 use crate::miri;
 
@@ -81,10 +82,10 @@ fn slots_are_counted_and_scanned_in_order() {
     for partition in [Partition::single(1), Partition::single(3), Partition::runs(2)] {
         let mut db = Db::new(KeyHasher::new([1, 2, 3, 4], partition));
         let hasher = db.hasher().clone();
-        let own: Vec<SlotId> = (0..SLOTS).map(SlotId).filter(|slot| hasher.shard_of(*slot) == 0).collect();
+        let own: Vec<SlotId> = (0..SLOTS).map(SlotId).filter(|slot| hasher.shard_of(*slot) == ShardId::FIRST).collect();
         let keys: Vec<Vec<u8>> = (0..miri::size(30_000, 30))
             .map(|i| if i % 3 == 0 { format!("{{big}}{i}").into_bytes() } else { name(i) })
-            .filter(|key| hasher.shard_of(SlotId::of_key(key)) == 0)
+            .filter(|key| hasher.shard_of(SlotId::of_key(key)) == ShardId::FIRST)
             .collect();
         keys.iter().for_each(|key| assert!(db.set(&hasher.key(key), NewValue::Integer(1), Expiry::Clear, 0).is_none()));
         let counted = |slots: &[SlotId]| {
