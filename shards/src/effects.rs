@@ -16,10 +16,9 @@
 
 use crate::command::{Args, Spec};
 use crate::reply::Reply;
-use std::sync::Arc;
 
 /// A long effect in RESP.
-pub type Shared = Arc<Vec<u8>>;
+pub type Shared = bytes::Bytes;
 
 /// The effects of one shard since they were last taken, in order.
 #[derive(Default)]
@@ -165,6 +164,12 @@ impl Effects {
             None => self.bytes.extend_from_slice(effect.resp),
         }
         self.mark(effect.db, effect.spec);
+    }
+
+    /// Like [`Effects::push`], for a long command that is encoded already.
+    pub fn push_shared(&mut self, db: usize, spec: Option<&'static Spec>, resp: Shared) {
+        self.shared.push(resp);
+        self.mark(db, spec);
     }
 
     /// Like [`Effects::push`], for an effect of about `bytes`. Other buffers and ropes get it by reference.
@@ -369,6 +374,24 @@ pub fn write_command<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = 
     args.for_each(|arg| writer.bulk(arg));
 }
 
+/// The part of `buffer` that is the RESP encoding of `args`, if these lie in it in that form, and are most of it.
+pub fn encoding_in<'a>(buffer: &Shared, args: impl ExactSizeIterator<Item = &'a [u8]>) -> Option<Shared> {
+    let (mut between, mut range) = (format!("*{}", args.len()), None);
+    for arg in args {
+        between += &format!("\r\n${}\r\n", arg.len());
+        let at = arg.as_ptr().addr().checked_sub(buffer.as_ptr().addr())?;
+        let from = at.checked_sub(between.len())?;
+        let range = range.get_or_insert(from..from);
+        if range.end != from || buffer.get(from..at)? != between.as_bytes() {
+            return None;
+        }
+        range.end = at + arg.len();
+        between.clear();
+    }
+    let range = range.filter(|range| range.len() >= buffer.len() / 2 && buffer.get(range.end..range.end + 2) == Some(b"\r\n"))?;
+    Some(buffer.slice(range.start..range.end + 2))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -396,6 +419,21 @@ mod tests {
             rest = more;
         }
         lines
+    }
+
+    #[test]
+    fn a_request_is_its_own_effect_only_in_the_usual_encoding() {
+        let found = |request: &'static str, words: &[&str]| {
+            let buffer = Shared::from(request);
+            let args = words.iter().map(|word| &buffer[request.find(word).expect("it is there")..][..word.len()]);
+            encoding_in(&buffer, args)
+        };
+        let set = "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue\r\n";
+        assert_eq!(found(set, &["SET", "k", "value"]), Some(set.into()));
+        assert_eq!(found(set, &["SET", "value"]), None);
+        assert_eq!(found(set, &["SET", "k", "val"]), None);
+        assert_eq!(found("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$5\r\nvalue..", &["SET", "k", "value"]), None);
+        assert_eq!(found("SET k value\r\n", &["SET", "k", "value"]), None);
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod report;
 
 use crate::codec::rdb::STRING_BYTES_MAX;
 use crate::command::{Args, ArgsBuf, Command, Flags, SHARED_SLACK, Spec};
+use crate::effects::encoding_in;
 use crate::error::{CommandResult, Error};
 use crate::keyspace::db::EntryMut;
 use crate::keyspace::entry::Entry;
@@ -26,6 +27,10 @@ use crate::value::fitting::Schemas;
 use crate::value::timed::is_past;
 use crate::value::{Fields, Hash, List, Object, Set, SortedSet, Stream};
 use bytes::Bytes;
+
+/// Bytes from which an effect gets an allocation of its own, and what RESP adds to an argument at most.
+const LONG_EFFECT: usize = 8 << 10;
+const ARGUMENT_OVERHEAD: usize = 15;
 
 /// A shard command's handler. `args[0]` is the command's name (for a subcommand, `args[1]` the subcommand's).
 pub type ShardHandler = fn(&mut Exec<'_>, Args<'_>, &mut Reply<'_>) -> CommandResult;
@@ -203,11 +208,14 @@ impl<'s> Exec<'s> {
         }
     }
 
+    /// Records an effect. A long one is passed on by reference, and is not copied at all if it is the request itself.
     #[inline]
-    fn push_effect<'a>(&mut self, spec: Option<&'static Spec>, args: impl ExactSizeIterator<Item = &'a [u8]>) {
-        match self.owner {
-            Some(owner) => self.shard.effects.push_long(self.db, spec, args, owner.len()),
-            None => self.shard.effects.push(self.db, spec, args),
+    fn push_effect<'a>(&mut self, spec: Option<&'static Spec>, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
+        let (effects, bytes) = (&mut self.shard.effects, args.clone().map(|arg| arg.len() + ARGUMENT_OVERHEAD).sum());
+        match self.owner.and_then(|owner| encoding_in(owner, args.clone())) {
+            Some(request) => effects.push_shared(self.db, spec, request),
+            None if bytes >= LONG_EFFECT => effects.push_long(self.db, spec, args, bytes),
+            None => effects.push(self.db, spec, args),
         }
     }
 

@@ -8,6 +8,7 @@ pub struct Rope {
     own: Vec<u8>,
     /// In order.
     shared: Vec<Insert>,
+    shared_bytes: usize,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,7 +34,7 @@ impl<'a, T: AsRef<[u8]> + ?Sized> From<&'a T> for Piece<'a> {
 
 impl From<Vec<u8>> for Rope {
     fn from(own: Vec<u8>) -> Rope {
-        Rope { own, shared: Vec::new() }
+        Rope { own, ..Rope::default() }
     }
 }
 
@@ -46,7 +47,10 @@ impl Sink for Rope {
     #[inline]
     fn effect(&mut self, effect: Effect<'_>) {
         match effect.shared {
-            Some(bytes) => self.shared.push(Insert { at: self.own.len(), bytes: bytes.clone() }),
+            Some(bytes) => {
+                self.shared.push(Insert { at: self.own.len(), bytes: bytes.clone() });
+                self.shared_bytes += bytes.len();
+            }
             None => self.own.extend_from_slice(effect.resp),
         }
     }
@@ -55,7 +59,7 @@ impl Sink for Rope {
 impl Rope {
     /// Bytes of all pieces.
     pub fn len(&self) -> usize {
-        self.own.len() + self.shared.iter().map(|insert| insert.bytes.len()).sum::<usize>()
+        self.own.len() + self.shared_bytes
     }
 
     pub fn is_empty(&self) -> bool {
@@ -65,11 +69,23 @@ impl Rope {
     pub fn clear(&mut self) {
         self.own.clear();
         self.shared.clear();
+        self.shared_bytes = 0;
+    }
+
+    /// Bytes allocated for its own pieces.
+    pub fn capacity(&self) -> usize {
+        self.own.capacity()
+    }
+
+    /// All bytes in one buffer.
+    pub fn into_vec(self) -> Vec<u8> {
+        if self.shared.is_empty() { self.own } else { self.pieces().map(|piece| piece.bytes).collect::<Vec<_>>().concat() }
     }
 
     pub fn append(&mut self, other: &Rope) {
         self.shared.extend(other.shared.iter().map(|insert| Insert { at: self.own.len() + insert.at, ..insert.clone() }));
         self.own.extend_from_slice(&other.own);
+        self.shared_bytes += other.shared_bytes;
     }
 
     /// The pieces in order; none is empty.

@@ -29,6 +29,8 @@ use crate::exchange::durability::{Mark, Segment};
 use crate::persistence::segment::{Line, SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{Operation, SegmentSeq};
 use kvshard::Effects;
+use kvshard::effects::Sink;
+use kvshard::rope::Rope;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
@@ -78,13 +80,13 @@ pub struct Log {
     before_always: u64,
     /// Number of slow syncs that delayed writes, since startup.
     pub delayed_syncs: u64,
-    spare: Vec<u8>,
+    spare: Rope,
 }
 
 struct Chunk {
     segment: Rc<Segment>,
     number: u64,
-    bytes: Vec<u8>,
+    bytes: Rope,
 }
 
 /// The write in flight. `through`: it completes only when the bytes are on disk.
@@ -106,7 +108,7 @@ struct Syncing {
 /// An I/O operation that the log needs performed.
 #[derive(Debug)]
 pub enum LogOperation {
-    Write { segment: Rc<Segment>, bytes: Vec<u8>, offset: u64, how: How },
+    Write { segment: Rc<Segment>, bytes: Rope, offset: u64, how: How },
     Sync { segment: Rc<Segment> },
 }
 
@@ -147,7 +149,7 @@ impl Log {
         self.settles_at = None;
         if let Some((before, bytes)) = before.filter(|_| self.is_on() && !self.is_synced()) {
             self.settles_at = Some(self.last);
-            self.encode(|_, out| out.extend_from_slice(&Line::after(before, bytes)));
+            self.encode(|_, out| out.tail().extend_from_slice(&Line::after(before, bytes)));
         }
     }
 
@@ -193,7 +195,7 @@ impl Log {
         self.encode(|encoder, out| encoder.operation(now, operation, own, out));
     }
 
-    fn encode(&mut self, write: impl FnOnce(&mut SegmentEncoder, &mut Vec<u8>)) {
+    fn encode(&mut self, write: impl FnOnce(&mut SegmentEncoder, &mut Rope)) {
         let Some(segment) = &self.segment else { return };
         // Start a new chunk after a failed write or a policy change, so that new data can be told apart from earlier data.
         let closed = self.refused_at.unwrap_or(0).max(self.before_always);
@@ -341,7 +343,7 @@ impl Log {
     }
 
     /// Completes the write in flight. `bytes`: its buffer, handed back.
-    pub fn written(&mut self, now_ms: i64, result: Result<usize, i32>, bytes: Vec<u8>) -> Completed {
+    pub fn written(&mut self, now_ms: i64, result: Result<usize, i32>, bytes: Rope) -> Completed {
         let Writing { mut chunk, len, through } = self.writing.take().expect("a write that was begun");
         chunk.bytes = bytes;
         if result != Ok(len) {
@@ -387,7 +389,7 @@ impl Log {
     /// Appends `SETTLED` to the current segment once all earlier segments are on disk.
     fn settle(&mut self) {
         if self.settles_at.take_if(|last| *last <= self.synced).is_some() {
-            self.encode(|_, out| out.extend_from_slice(SETTLED));
+            self.encode(|_, out| out.tail().extend_from_slice(SETTLED));
         }
     }
 
@@ -456,7 +458,7 @@ mod tests {
     /// Completes a write successfully.
     fn written(log: &mut Log, operation: Option<LogOperation>) -> String {
         let Some(LogOperation::Write { bytes, offset, .. }) = operation else { panic!("{operation:?} is no write") };
-        let text = format!("{offset}: {}", String::from_utf8_lossy(&bytes).replace("\r\n", " "));
+        let text = format!("{offset}: {}", String::from_utf8_lossy(&bytes.clone().into_vec()).replace("\r\n", " "));
         assert_eq!(log.written(0, Ok(bytes.len()), bytes), Completed::Progress);
         text
     }

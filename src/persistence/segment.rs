@@ -18,7 +18,7 @@
 use std::io::Write;
 
 use kvshard::Effects;
-use kvshard::effects::{EXEC, MULTI};
+use kvshard::effects::{EXEC, MULTI, Sink};
 
 use super::recovery::Completion;
 use super::spanning::{Operation, SegmentSeq, annotate};
@@ -81,9 +81,9 @@ impl SegmentEncoder {
     }
 
     /// Appends effects, group by group. `now` is in seconds since 1970.
-    pub fn effects(&mut self, now: i64, effects: &Effects, out: &mut Vec<u8>) {
+    pub fn effects(&mut self, now: i64, effects: &Effects, out: &mut impl Sink) {
         if !effects.is_empty() {
-            self.timestamp(now, out);
+            self.timestamp(now, out.tail());
             effects.write_log(&mut self.selected, out);
         }
     }
@@ -91,13 +91,13 @@ impl SegmentEncoder {
     /// Appends to the segment `own` its part of an operation: its effects as one block, with the effects on all other segments as
     /// an annotation. If the operation has a part in this segment only, the effects are written group by group, without
     /// annotation. If it has none here, nothing is written.
-    pub fn operation(&mut self, now: i64, operation: &Operation<'_>, own: SegmentSeq, out: &mut Vec<u8>) {
+    pub fn operation(&mut self, now: i64, operation: &Operation<'_>, own: SegmentSeq, out: &mut impl Sink) {
         let Some(effects) = operation.effects_of(own) else { return };
         if !operation.spans_segments() {
             return self.effects(now, effects, out);
         }
         self.block(now, out, |encoder, out| {
-            annotate(operation, own, out);
+            annotate(operation, own, out.tail());
             effects.write_block(&mut encoder.selected, out);
         });
     }
@@ -111,11 +111,11 @@ impl SegmentEncoder {
         self.forget_database();
     }
 
-    fn block(&mut self, now: i64, out: &mut Vec<u8>, content: impl FnOnce(&mut Self, &mut Vec<u8>)) {
-        self.timestamp(now, out);
-        out.extend_from_slice(MULTI);
+    fn block<S: Sink>(&mut self, now: i64, out: &mut S, content: impl FnOnce(&mut Self, &mut S)) {
+        self.timestamp(now, out.tail());
+        out.tail().extend_from_slice(MULTI);
         content(self, out);
-        out.extend_from_slice(EXEC);
+        out.tail().extend_from_slice(EXEC);
     }
 
     fn timestamp(&mut self, now: i64, out: &mut Vec<u8>) {

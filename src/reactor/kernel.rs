@@ -6,10 +6,10 @@
 use super::listener;
 use super::ring::{self, Ring};
 use super::{Completion, Output, Received, Token, Wake};
+use kvshard::rope::Rope;
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 pub trait Kernel {
@@ -21,7 +21,7 @@ pub trait Kernel {
     fn send_now(&mut self, fd: RawFd, bytes: &[u8]) -> usize;
     fn send(&mut self, fd: RawFd, bytes: Vec<u8>, done: usize, token: Token);
     /// Writes all of `bytes` before it returns.
-    fn write_now(&mut self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()>;
+    fn write_now(&mut self, file: &File, bytes: &Rope, offset: u64) -> io::Result<()>;
     fn write(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token);
     fn write_through(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token);
     fn sync(&mut self, file: &File, token: Token);
@@ -98,8 +98,9 @@ impl Kernel for Ring {
         self.send(fd, bytes, done, token);
     }
 
-    fn write_now(&mut self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
-        file.write_all_at(bytes, offset)
+    fn write_now(&mut self, file: &File, bytes: &Rope, offset: u64) -> io::Result<()> {
+        let mut pieces: Vec<_> = bytes.pieces().map(|piece| IoSlice::new(piece.bytes)).collect();
+        ring::write_all_at(file.as_raw_fd(), &mut pieces, offset)
     }
 
     fn write(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token) {

@@ -712,6 +712,25 @@ pub fn send_vectored_now(fd: RawFd, pieces: &[io::IoSlice<'_>]) -> usize {
     usize::try_from(sent).unwrap_or(0)
 }
 
+/// Writes all `pieces` to a file, from `offset` on.
+pub fn write_all_at(fd: RawFd, mut pieces: &mut [io::IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+    while !pieces.is_empty() {
+        let count = pieces.len().min(libc::UIO_MAXIOV as usize) as i32;
+        // SAFETY: `IoSlice` has the layout of `iovec`, there are `count` of them, and the pieces are only read.
+        let written = unsafe { libc::pwritev(fd, pieces.as_ptr().cast(), count, offset as libc::off_t) };
+        match usize::try_from(written).map_err(|_| io::Error::last_os_error()) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => {
+                io::IoSlice::advance_slices(&mut pieces, written);
+                offset += written as u64;
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
 /// Receives up to `most` of the available bytes into the unused capacity of `buffer`. An error counts as 0; the next
 /// [`Ring::recv`] then finds the connection ended.
 pub fn append_now(fd: RawFd, buffer: &mut Vec<u8>, most: usize) -> usize {

@@ -204,7 +204,7 @@ impl<K: Kernel> Runtime<K> {
         if completion.token == LOG_SYNC {
             self.engine.log_synced(result);
         } else {
-            self.engine.log_written(result, completion.bytes.unwrap_or_default());
+            self.engine.log_written(result, completion.bytes.unwrap_or_default().into());
         }
     }
 
@@ -690,9 +690,11 @@ fn perform(ring: &mut impl Kernel, engine: &mut Engine, operation: LogOperation)
             engine.log_written(written.map(|()| bytes.len()).map_err(errno), bytes);
         }
         LogOperation::Write { segment, bytes, offset, how: How::Through } => {
-            ring.write_through(&segment.file, bytes, offset, LOG_WRITE)
+            ring.write_through(&segment.file, bytes.into_vec(), offset, LOG_WRITE)
         }
-        LogOperation::Write { segment, bytes, offset, how: How::Beside } => ring.write(&segment.file, bytes, offset, LOG_WRITE),
+        LogOperation::Write { segment, bytes, offset, how: How::Beside } => {
+            ring.write(&segment.file, bytes.into_vec(), offset, LOG_WRITE)
+        }
         LogOperation::Sync { segment } => ring.sync(&segment.file, LOG_SYNC),
     }
 }

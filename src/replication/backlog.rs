@@ -15,11 +15,13 @@
 //! of it. So a slow replica makes the backlog grow, as in Redis 7, until [`primary`](super::primary) disconnects the replica for
 //! exceeding its output limits. The memory of a block is freed when no [`Chunk`] of it is left.
 //!
-//! Appending copies the bytes once; finding an offset is a binary search over the blocks.
+//! Appending copies short commands once; finding an offset is a binary search over the blocks.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::history::{Offset, signed};
 
@@ -35,8 +37,27 @@ const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Bytes to be sent. Cheap to clone: clones, and chunks of the same block of a backlog, share their memory.
 #[derive(Clone, Debug)]
 pub struct Chunk {
-    bytes: Arc<Vec<u8>>,
+    bytes: Memory,
     range: Range<usize>,
+}
+
+#[derive(Clone, Debug)]
+enum Memory {
+    /// Can grow while no chunk of it is lent.
+    Own(Arc<Vec<u8>>),
+    /// A long command, which the keyspace or the log may share.
+    Shared(Bytes),
+}
+
+impl Deref for Memory {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Memory::Own(bytes) => bytes,
+            Memory::Shared(bytes) => bytes,
+        }
+    }
 }
 
 impl Deref for Chunk {
@@ -49,7 +70,7 @@ impl Deref for Chunk {
 
 impl From<Vec<u8>> for Chunk {
     fn from(bytes: Vec<u8>) -> Chunk {
-        Chunk { range: 0..bytes.len(), bytes: Arc::new(bytes) }
+        Chunk { range: 0..bytes.len(), bytes: Memory::Own(Arc::new(bytes)) }
     }
 }
 
@@ -67,7 +88,7 @@ pub struct Backlog {
 #[derive(Debug)]
 struct Block {
     start: Offset,
-    bytes: Arc<Vec<u8>>,
+    bytes: Memory,
 }
 
 impl Block {
@@ -114,7 +135,8 @@ impl Backlog {
     /// Memory in use, bytes.
     #[cfg(any(test, feature = "fuzz"))]
     pub fn heap_bytes(&self) -> usize {
-        self.blocks.iter().map(|block| block.bytes.capacity() + size_of::<Block>()).sum()
+        let capacity = |bytes: &Memory| if let Memory::Own(own) = bytes { own.capacity() } else { bytes.len() };
+        self.blocks.iter().map(|block| capacity(&block.bytes) + size_of::<Block>()).sum()
     }
 
     /// Whether all bytes from this offset on are kept.
@@ -125,7 +147,10 @@ impl Backlog {
     pub fn append(&mut self, mut bytes: &[u8]) {
         let block_bytes = BLOCK_BYTES_MIN.max((self.bytes_wanted / 16).min(1 << 30) as usize);
         while !bytes.is_empty() {
-            let room = self.blocks.back_mut().and_then(|block| growing(&mut block.bytes, block_bytes));
+            let room = self.blocks.back_mut().and_then(|block| match &mut block.bytes {
+                Memory::Own(bytes) => growing(bytes, block_bytes),
+                Memory::Shared(_) => None,
+            });
             let taken = match room {
                 Some(last) => {
                     let taken = bytes.len().min(block_bytes - last.len());
@@ -134,7 +159,7 @@ impl Backlog {
                 }
                 None => {
                     let taken = bytes.len().min(block_bytes);
-                    self.blocks.push_back(Block { start: self.end, bytes: Arc::new(bytes[..taken].to_vec()) });
+                    self.blocks.push_back(Block { start: self.end, bytes: Memory::Own(Arc::new(bytes[..taken].to_vec())) });
                     taken
                 }
             };
@@ -144,8 +169,8 @@ impl Backlog {
     }
 
     /// Appends a long command as a block of its own, without copying it.
-    pub fn append_block(&mut self, bytes: Arc<Vec<u8>>) {
-        let block = Block { start: self.end, bytes };
+    pub fn append_block(&mut self, bytes: Bytes) {
+        let block = Block { start: self.end, bytes: Memory::Shared(bytes) };
         self.end = block.end();
         self.blocks.push_back(block);
     }

@@ -423,11 +423,11 @@ impl Kernel for SimulatedKernel {
         self.world.borrow_mut().sockets[index_of(fd)].send = Some(sending);
     }
 
-    fn write_now(&mut self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    fn write_now(&mut self, file: &File, bytes: &kvshard::rope::Rope, offset: u64) -> io::Result<()> {
         let mut world = self.world.borrow_mut();
         world.writes(self.core, file);
         let World { disk, random, .. } = &mut *world;
-        disk.write(random, file, bytes, offset)
+        disk.write(random, file, &bytes.clone().into_vec(), offset)
     }
 
     fn write(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token) {

@@ -75,7 +75,7 @@ impl Exec<'_> {
     fn give_effect(&mut self, spec: Option<&'static Spec>, args: &[&[u8]]) {
         self.effect = EffectText::Given;
         if self.shard.effects.enabled {
-            self.shard.effects.push(self.db, spec, args.iter().copied());
+            self.push_effect(spec, args.iter().copied());
         }
     }
 

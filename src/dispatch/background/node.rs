@@ -88,7 +88,7 @@ impl Engine {
     }
 
     /// Handles the peers executor's requests for a pause, a role change or a snapshot. The first core calls this every turn.
-    pub(super) fn look_at_replication(&mut self) {
+    pub fn look_at_replication(&mut self) {
         if !self.core.node.replication.has_wishes() {
             return;
         }

@@ -29,6 +29,7 @@ use crate::persistence::spanning::SegmentSeq;
 use crate::replication::encoded::Encoded;
 use crossbeam_channel::Sender;
 use kvshard::keyspace::ClientId;
+use kvshard::rope::Rope;
 use kvshard::{Args, Flags, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -427,7 +428,7 @@ impl Engine {
     }
 
     /// Handles the completion of a log write.
-    pub fn log_written(&mut self, result: Result<usize, i32>, bytes: Vec<u8>) {
+    pub fn log_written(&mut self, result: Result<usize, i32>, bytes: Rope) {
         self.go_on_with_log(|log, now| log.written(now, result, bytes));
     }
 

@@ -342,7 +342,7 @@ pub fn new_waiter(
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
     use crate::commands;
     use crate::config::Mode;

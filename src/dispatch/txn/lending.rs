@@ -22,6 +22,7 @@ use crate::dispatch::request::blocking::new_waiter;
 use crate::dispatch::request::keys;
 use crate::dispatch::request::resume::Standing;
 use crate::exchange::ConnectionId;
+use hashbrown::HashSet;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{Wait, Waiter, Waiters};
@@ -153,9 +154,10 @@ impl Engine {
             spans_databases |= *only_db.get_or_insert(*db) != *db;
             keys.push(key);
         }
+        let mut seen = HashSet::with_capacity_and_hasher(keys.len(), hasher.state().clone());
+        keys.retain(|key| seen.insert(*key));
         let mut keys: Vec<(ShardId, &[u8])> = keys.into_iter().map(|key| (hasher.shard_of(SlotId::of_key(key)), key)).collect();
-        keys.sort_unstable();
-        keys.dedup();
+        keys.sort_unstable_by_key(|(shard, _)| *shard);
         let db = only_db.filter(|_| !spans_databases);
         let scope =
             |own: &[(ShardId, &[u8])]| Scope::Keys { keys: own.iter().map(|(_, key)| KeyName::from_slice(key)).collect(), db };

@@ -30,6 +30,8 @@ pub mod pause;
 pub mod pieces;
 mod run;
 pub mod split;
+#[cfg(test)]
+mod tests;
 mod whole;
 
 use crate::dispatch::mesh::message::OperationId;
@@ -44,7 +46,7 @@ use kvshard::{Shard, ShardId};
 use locks::Ticket;
 use std::sync::Arc;
 
-/// Key names, sorted and without duplicates.
+/// Key names without duplicates.
 pub type Keys = Arc<[KeyName]>;
 
 /// An entry on its way between shards, with its database.
