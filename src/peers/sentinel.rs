@@ -80,7 +80,8 @@ impl<T: Transport> Driver<T> {
     pub fn take(&mut self, now: i64, message: ToPeers) {
         match message {
             ToPeers::AskSentinel { request, args, resp3, asker } => self.answer(now, request, &args, resp3, asker),
-            ToPeers::Publish { core, operation } => {
+            // A Sentinel has no role that could be changing.
+            ToPeers::Publish { core, operation } | ToPeers::Ask { core, operation, .. } => {
                 self.publish(now);
                 self.to_cores.tell(core, ToCore::Published { operation, reply: None });
             }

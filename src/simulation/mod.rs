@@ -307,6 +307,9 @@ impl Simulation {
         if config.maxmemory == 0 || config.min_replicas_to_write > 0 || self.life().needs_a_save() {
             return Ok(());
         }
+        // By then every core's allowance is over.
+        let later = clock::simulated::now() + Duration::from_millis(1);
+        self.wait_for(|_| clock::simulated::now() > later, |_| "time stands still".to_owned())?;
         // These commands are refused when memory is full, and change nothing.
         let lines = ["LPUSHX none1 1", "LPUSHX none2 1", "LPUSHX none3 1", "LMOVE none1 none2 LEFT RIGHT"].map(str::to_owned);
         // After a disk fault the node may refuse writes for a while longer.

@@ -604,17 +604,20 @@ fn together(client: &mut Client, writer: usize, round: u64) -> u64 {
     values[0]
 }
 
-/// The client is on the first core, whose segment has the anchor. A segment's header must not be cut off with its torn first write:
-/// the anchor has seen it.
+/// A segment's header must not be cut off with its torn first write: the anchor has seen it.
 #[test]
 fn a_torn_first_write_is_completed_from_its_anchor_and_goes_with_it() {
-    for (torn, bytes, keys) in [(1, 3, 0), (1, 20, 0), (2, 3, 4), (2, 20, 4)] {
+    for (is_anchor, bytes, keys) in [(true, 3, 0), (true, 20, 0), (false, 3, 4), (false, 20, 4)] {
         let mut server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always"]);
-        assert_eq!(server.client().run("MSETNX a 1 b 1 c 1 d 1").integer(), 1);
+        let mut client = server.client();
+        assert_eq!(client.run("MSETNX a 1 b 1 c 1 d 1").integer(), 1);
+        // This waits until both segments have the write.
+        assert_eq!(client.run("EXISTS a b c d").integer(), 4);
         server.kill();
-        let path = server.dir.path().join(format!("appendonlydir/appendonly.aof.{torn}.incr.aof"));
-        let whole = std::fs::read(&path).expect("a segment");
-        std::fs::write(&path, &whole[.."#KVSEGMENT:1/2\r\n".len() + bytes]).expect("written");
+        let paths = [1, 2].map(|seq| server.dir.path().join(format!("appendonlydir/appendonly.aof.{seq}.incr.aof")));
+        let mut segments = paths.iter().map(|path| (path, std::fs::read_to_string(path).expect("a segment")));
+        let (path, whole) = segments.find(|(_, text)| text.contains(" *2 SELECT 0 ") == is_anchor).expect("there is one anchor");
+        std::fs::write(path, &whole[.."#KVSEGMENT:1/2\r\n".len() + bytes]).expect("written");
         server.start_again();
         assert_eq!(server.client().run("EXISTS a b c d").integer(), keys, "{}", server.log());
     }

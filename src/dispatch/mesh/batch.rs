@@ -187,31 +187,54 @@ impl<T: Reusable> Pool<T> {
     }
 }
 
+/// Short in tests, so that the simulated node has such replies.
+const MOVED_BYTES_MIN: usize = if cfg!(test) { 48 } else { 1 << 20 };
+
 /// Replies for connections of one core.
 #[derive(Default)]
 pub struct Replies {
     pub bytes: Vec<u8>,
     pub items: Vec<ReplyItem>,
+    /// Bytes of the long replies that travel in buffers of their own.
+    moved_bytes: usize,
     /// Invalidations for the receiving core's clients, to be delivered after the replies: see [`invalidate`](crate::dispatch::notify::invalidate).
     pub invalidations: Vec<Invalidation>,
 }
 
 impl Replies {
-    /// Ends a reply that was appended to `bytes`.
+    /// Bytes that the replies take.
+    pub fn len(&self) -> usize {
+        self.bytes.len() + self.moved_bytes
+    }
+
+    /// Ends a reply that was appended to `bytes`. A very long one takes the buffer with it, so that it is never copied.
     #[inline]
-    pub fn end(&mut self, origin: Origin, news: Option<Box<News>>) {
+    pub fn end(&mut self, origin: Origin, mut news: Option<Box<News>>) {
+        let start = self.items.last().map_or(0, |item| item.end);
+        if self.bytes.len() >= MOVED_BYTES_MIN + 8 * start && news.as_ref().is_none_or(|news| news.shared.is_empty()) {
+            let earlier = self.bytes[..start].to_vec();
+            let reply = Bytes::from(std::mem::replace(&mut self.bytes, earlier)).slice(start..);
+            self.moved_bytes += reply.len();
+            news.get_or_insert_default().shared.push((0, reply));
+        }
         self.items.push(ReplyItem { origin, end: self.bytes.len(), news });
     }
 
-    /// Adds the reply of a script or a transaction. An empty `reply` means that it exceeded the client's output limit.
-    pub fn push(&mut self, origin: Origin, reply: &[u8]) {
-        self.bytes.extend_from_slice(reply);
-        self.end(origin, reply.is_empty().then(|| Box::new(News { overflowed: true, ..News::default() })));
+    /// Adds the reply of a script or a transaction, and leaves `reply` empty. An empty one has exceeded the client's output limit.
+    pub fn push(&mut self, origin: Origin, reply: &mut Vec<u8>) {
+        let mut news = reply.is_empty().then(|| Box::new(News { overflowed: true, ..News::default() }));
+        if reply.len() >= MOVED_BYTES_MIN {
+            self.moved_bytes += reply.len();
+            news.get_or_insert_default().shared.push((0, std::mem::take(reply).into()));
+        }
+        self.bytes.append(reply);
+        self.end(origin, news);
     }
 
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.items.clear();
+        self.moved_bytes = 0;
     }
 }
 

@@ -25,7 +25,7 @@ pub struct OperationId {
 impl OperationId {
     /// A placeholder id for work on `core` that no operation waits for.
     pub fn nobody(core: ShardId) -> OperationId {
-        OperationId { core: core, index: u32::MAX, generation: u32::MAX }
+        OperationId { core, index: u32::MAX, generation: u32::MAX }
     }
 
     /// A number that no other operation of the node has at the same time.

@@ -118,7 +118,7 @@ impl Engine {
         }
         self.begin_commands();
         for (item, span) in items.iter() {
-            let (args, start) = (args.args(*span), replies.bytes.len());
+            let (args, start) = (args.args(*span), replies.len());
             if !self.is_ahead_of(from) && !self.has_to_queue(item.session.client, item.command, args) {
                 self.run_item(item, args, replies);
             } else if self.is_refused_as_busy(item.session) {
@@ -126,7 +126,7 @@ impl Engine {
             } else {
                 self.queue_work(Work::Command { item: *item, args: args.to_buf() });
             }
-            self.mesh.produced(from, replies.bytes.len() - start);
+            self.mesh.produced(from, replies.len() - start);
         }
         batch.count_memory();
         self.attach_invalidations(from, &mut batch.replies);
@@ -145,7 +145,7 @@ impl Engine {
         if to == self.core.id {
             return self.take_replies(to, &mut replies);
         }
-        self.mesh.produced(to, replies.bytes.len());
+        self.mesh.produced(to, replies.len());
         self.attach_invalidations(to, &mut replies);
         self.answer_when_durable(to, Answer::Replies(replies));
     }
@@ -169,8 +169,8 @@ impl Engine {
         if item.command.is_script() {
             let caller = Caller::elsewhere(item.origin, item.session);
             let wanted = self.wanted_script(item.command, args);
-            if let Some(reply) = self.run_script(caller, (item.command, args), wanted, item.key) {
-                replies.push(item.origin, &reply);
+            if let Some(mut reply) = self.run_script(caller, (item.command, args), wanted, item.key) {
+                replies.push(item.origin, &mut reply);
                 self.core.scripts.recycle(reply);
             }
             return;
@@ -248,7 +248,7 @@ impl Engine {
 
     /// Delivers the replies from core `from` to this core's clients.
     pub fn take_replies(&mut self, from: ShardId, replies: &mut Replies) {
-        self.mesh.consumed(from, replies.bytes.len());
+        self.mesh.consumed(from, replies.len());
         let mut start = 0;
         for item in replies.items.drain(..) {
             let reply = &replies.bytes[start..item.end];

@@ -126,7 +126,7 @@ impl Block {
 
     /// Bytes of replies that the block's client is about to get.
     pub(super) fn output_len(&self) -> usize {
-        self.out.len() + self.members.as_ref().map_or(0, |members| members.replies.bytes.len() - members.client_began)
+        self.out.len() + self.members.as_ref().map_or(0, |members| members.replies.len() - members.client_began)
     }
 
     /// Moves the keyspace events so far out of the block and its workplace. `own`: the shard of this core.

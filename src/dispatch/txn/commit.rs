@@ -150,10 +150,10 @@ impl Engine {
         served.into_iter().for_each(|(to, answer)| self.send_answer(to, answer));
     }
 
-    pub fn answer_caller(&mut self, caller: Caller, was_blocked: bool, reply: Vec<u8>) {
+    pub fn answer_caller(&mut self, caller: Caller, was_blocked: bool, mut reply: Vec<u8>) {
         if let Some(origin) = caller.origin {
             let mut replies = Box::new(Replies::default());
-            replies.push(origin, &reply);
+            replies.push(origin, &mut reply);
             return self.send_replies(origin.core, replies);
         }
         if !self.is_alive(caller) {

@@ -80,7 +80,7 @@ impl Operations {
 
     /// The id that the next [`Operations::add`] returns.
     pub(super) fn next_id(&self, core: ShardId) -> OperationId {
-        OperationId { core: core, index: self.slots.vacant_key() as u32, generation: self.begun as u32 }
+        OperationId { core, index: self.slots.vacant_key() as u32, generation: self.begun as u32 }
     }
 
     /// A number that is greater for each later operation.

@@ -16,7 +16,7 @@ use crate::core::witness::{Event, tell};
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::batch::{Item, Replies};
 use crate::dispatch::mesh::message::{Answer, Job, OperationId};
-use crate::dispatch::request::keys;
+use crate::dispatch::request::{gate, keys};
 use crate::exchange::phase::Phase;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::{ClientId, Key, KeyName};
@@ -258,7 +258,14 @@ impl Engine {
             }
         }
         self.grant_locks();
-        let due: Vec<_> = self.participant.withdrawn.extract_if(.., |(at, ..)| *at <= now).collect();
+        // A pause has not waited for the commands that had left the queue.
+        let is_paused = |work: &Work| match (work, self.special.paused) {
+            (Work::Command { item, .. }, Some(writes_only)) if !item.session.is_loader => {
+                !writes_only || item.command.flags().any(gate::MAY_WRITE)
+            }
+            _ => false,
+        };
+        let due: Vec<_> = self.participant.withdrawn.extract_if(.., |(at, _, work)| *at <= now && !is_paused(work)).collect();
         due.into_iter().for_each(|(_, attempt, work)| self.queue_attempt(Wanted::Shard, work, attempt));
     }
 
@@ -329,6 +336,8 @@ impl Engine {
 
     fn lend_shard(&mut self) -> Lent {
         let mut shard = self.take_shard();
+        // The borrower may be this core, and may fix a place in the stream before the turn ends.
+        self.core.send_feed();
         // The shard may be requested for a pause, so refresh the pause state: see `pause`.
         self.look_at_node();
         shard.settings.paused = self.core.scratch.settings.paused;

@@ -106,14 +106,13 @@ impl Engine {
             block.events = block.take_events(&mut self.core.shard);
             let (members, is_late) = (block.members.as_mut().expect("looked at above"), self.last_stamp > turn_ends);
             members.served.extend(served);
-            members.replies.push(caller.origin.expect("a member has a place"), &block.out);
-            block.out.clear();
+            members.replies.push(caller.origin.expect("a member has a place"), &mut block.out);
             if members.queue.is_empty() || (is_late && members.kind != GroupKind::Keys) {
                 return Progress::Ended;
             }
             let next = members.queue.pop_front().expect("looked at above");
             if next.caller.session.client != caller.session.client {
-                members.client_began = members.replies.bytes.len();
+                members.client_began = members.replies.len();
             }
             *caller = block.load(next);
             let standing = self.standing_of_member(*caller, block);

@@ -1,6 +1,6 @@
 //! What a shard's own work does about keys and shards that transactions hold.
 
-use super::participant::Work;
+use super::participant::{Work, backoff_nanos};
 use super::{Acquire, Lent, Release, Returned, Scope};
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::{Answer, OperationId};
@@ -10,6 +10,7 @@ use crate::simulation::node::{lone_engine, run_on};
 use kvshard::Shard;
 use kvshard::keyspace::ClientId;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 fn shard(engine: &mut Engine) -> &mut Shard {
     engine.core.shard.as_mut().expect("the shard is in place")
@@ -96,4 +97,26 @@ fn writing_and_deleting_a_lent_key_breaks_a_watch_from_after_its_expiry() {
     ["SET a 2", "DEL a"].into_iter().for_each(|line| run_on(&mut scratch, line));
     scratch.end_recording().iter().for_each(|change| shard.changed_elsewhere(change));
     assert!(shard.watch_is_broken(ClientId(1), 1000));
+}
+
+#[test]
+fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
+    let (mut engine, _to_peers) = lone_engine();
+    engine.core.node.persistence.open();
+    run_on(shard(&mut engine), "SET a 1");
+    let (ticket, (index, _)) = (engine.locks.lock_now(b"a"), engine.inner_client(ClientId(1)));
+    engine.core.connections[index].client.session.is_loader = false;
+    engine.look_at_node();
+    engine.receive(index, b"FLUSHDB\r\n");
+    while !engine.participant.has_work() {
+        engine.tend_locks();
+    }
+    engine.release(Release::new(ticket, Returned::Nothing));
+    for (is_paused, keys) in [(true, 1), (false, 0)] {
+        engine.core.node.replication.pauses_writes.store(is_paused, Ordering::Release);
+        engine.look_at_node();
+        std::thread::sleep(Duration::from_nanos(backoff_nanos(0)));
+        engine.tend_locks();
+        assert_eq!(shard(&mut engine).key_count(), keys);
+    }
 }

@@ -80,14 +80,17 @@ impl InPieces {
             b"DEL" | b"UNLINK" | b"EXISTS" | b"TOUCH" | b"DBSIZE" => {
                 reply.integer(self.replies.values().filter_map(|part| speech::number(part)).sum());
             }
-            b"KEYS" => {
+            name @ (b"KEYS" | b"SCAN") => {
+                // Such a SCAN asks for more keys than there are.
+                let head: &[u8] = if name == b"SCAN" { b"*2\r\n$1\r\n0\r\n" } else { b"" };
                 let is_own = |shard: ShardId, element: &[u8]| {
                     self.shard_of(element.split(|&byte| byte == b'\n').nth(1).unwrap_or_default().trim_ascii_end()) == shard
                 };
                 let own = self
                     .replies
                     .iter()
-                    .flat_map(|(&shard, part)| elements(part).into_iter().filter(move |key| is_own(shard, key)));
+                    .flat_map(|(&shard, part)| elements(&part[head.len()..]).into_iter().filter(move |key| is_own(shard, key)));
+                reply.encoded(head);
                 reply.array(own.clone().count());
                 own.for_each(|key| reply.encoded(key));
             }
