@@ -319,7 +319,7 @@ impl Engine {
             || self.requests.has_jobs_for_next_turn()
             || self.is_turn_due
             || self.mesh.has_outgoing()
-            || !self.groups.is_empty()
+            || self.has_groups_due()
             || !self.operations.yielded.is_empty()
             || !self.operations.own_answers.is_empty()
     }

@@ -104,6 +104,7 @@ impl Groups {
         self.closed[joined.kind as usize] == joined.group
     }
 
+    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.open.iter().all(Option::is_none)
     }
@@ -169,15 +170,28 @@ impl Engine {
         Caller::member(origin, connection.client.session)
     }
 
-    /// Gives all open groups their place in the order. They leave with the next post.
+    /// Gives the open groups their place in the order. They leave with the next post.
     #[inline]
     pub fn close_groups(&mut self) {
-        if !self.groups.is_empty() {
-            GroupKind::ALL.into_iter().for_each(|kind| self.close_group(kind));
+        for kind in GroupKind::ALL {
+            if self.is_due(kind) {
+                self.close_group(kind);
+            }
         }
     }
 
-    fn close_group(&mut self, kind: GroupKind) {
+    pub fn has_groups_due(&self) -> bool {
+        GroupKind::ALL.into_iter().any(|kind| self.is_due(kind))
+    }
+
+    /// A group for all shards costs messages to every core. So it goes on growing while this core's previous one waits for them.
+    #[inline]
+    fn is_due(&self, kind: GroupKind) -> bool {
+        self.groups.open[kind as usize].is_some()
+            && !(matches!(kind, GroupKind::Survey | GroupKind::AllShards) && self.operations.awaits_shards_for(kind))
+    }
+
+    pub(super) fn close_group(&mut self, kind: GroupKind) {
         let Some(open) = self.groups.open[kind as usize].take() else { return };
         self.groups.closed[kind as usize] = self.groups.closed[kind as usize].wrapping_add(1);
         self.core.counters.mesh.groups += 1;

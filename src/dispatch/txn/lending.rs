@@ -95,7 +95,11 @@ impl Lending {
         })
     }
 
-    fn kind(&self) -> Option<GroupKind> {
+    pub(super) fn awaits_answers(&self) -> bool {
+        self.due > 0
+    }
+
+    pub(super) fn kind(&self) -> Option<GroupKind> {
         self.block.members.as_ref().map(|members| members.kind)
     }
 

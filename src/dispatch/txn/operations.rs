@@ -3,6 +3,7 @@
 use super::commit::Committing;
 use super::lending::Lending;
 use super::split::Split;
+use crate::core::connection::GroupKind;
 use crate::core::session::Session;
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::batch::Origin;
@@ -107,6 +108,15 @@ impl Operations {
             Some(Operation::Lending(lending)) => Some(lending),
             _ => None,
         }
+    }
+
+    /// Whether a group of a kind that needs all shards has been posted, and some shard has yet to answer.
+    pub fn awaits_shards_for(&self, kind: GroupKind) -> bool {
+        self.slots.iter().any(|(_, (_, operation))| match operation {
+            Operation::Split(split) => kind == GroupKind::Survey && split.is_survey(),
+            Operation::Lending(lending) => lending.kind() == Some(kind) && lending.awaits_answers(),
+            _ => false,
+        })
     }
 
     /// Whether any operation is waiting to retry its lock requests.

@@ -14,6 +14,7 @@
 use super::block::Block;
 use super::operations::Caller;
 use crate::core::Core;
+use crate::core::connection::GroupKind;
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::{Answer, Request};
 use hashbrown::HashMap;
@@ -76,7 +77,7 @@ impl Engine {
     /// Closes this core's gate to the commands that a new pause covers, and notifies the other cores.
     pub fn close_gate(&mut self, pause: PauseId) {
         self.look_at_node();
-        self.close_groups();
+        GroupKind::ALL.into_iter().for_each(|kind| self.close_group(kind));
         let others = ShardId::all(self.core.node.cores).filter(|&core| core != self.core.id);
         others.for_each(|core| self.mesh.request(core, Request::GateClosed(pause)));
     }

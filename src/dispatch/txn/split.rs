@@ -77,7 +77,11 @@ impl Split {
         self.members.len()
     }
 
-    /// Adds a transaction. `writes`: one of its commands does. `own`: the shard for commands without keys.
+    pub fn is_survey(&self) -> bool {
+        self.terms.is_barrier
+    }
+
+    /// Adds a transaction. `writes`: one of its commands does.
     pub fn add<'a>(
         &mut self,
         (origin, session): (Origin, Session),
