@@ -176,6 +176,18 @@ fn a_cursor_survives_being_a_number_in_lua() {
     }
 }
 
+#[test]
+fn commands_on_different_routes_keep_their_order() {
+    let server = Server::kvcore(4, &[]);
+    let mut client = server.client();
+    client.run("SADD source member");
+    for round in 1..=20 {
+        let (copy, other) = (format!("SUNIONSTORE copy:{round} source"), format!("MSET one:{round} 1 two:{round} 2"));
+        let replies = client.pipeline(&[&copy, "DBSIZE", &other, "DBSIZE"].map(words));
+        assert_eq!([replies[1].integer(), replies[3].integer()], [3 * round - 1, 3 * round + 1]);
+    }
+}
+
 /// The commands of a pipeline travel together, and reads run where their keys are.
 #[test]
 fn a_pipeline_needs_fewer_messages_than_it_has_commands() {

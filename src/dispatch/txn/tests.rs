@@ -1,14 +1,20 @@
 //! What a shard's own work does about keys and shards that transactions hold.
 
+use super::commit::Ending;
+use super::effects::BlockLog;
 use super::participant::{Work, backoff_nanos};
 use super::{Acquire, Lent, Release, Returned, Scope};
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::{Answer, OperationId};
 use crate::dispatch::request::blocking::tests::blpop;
+use crate::exchange::durability::Segment;
+use crate::exchange::peers::ToPeers;
 use crate::exchange::replication::Mode;
+use crate::persistence::segment::testing::groups;
+use crate::persistence::spanning::SegmentSeq;
 use crate::simulation::node::{lone_engine, run_on};
-use kvshard::Shard;
 use kvshard::keyspace::ClientId;
+use kvshard::{Shard, ShardId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -119,4 +125,30 @@ fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
         engine.tend_locks();
         assert_eq!(shard(&mut engine).key_count(), keys);
     }
+}
+
+/// The borrower may make a cut for replicas, which would get these effects both in the snapshot and in the stream.
+#[test]
+fn a_shard_s_effects_are_in_the_stream_before_it_is_lent_whole() {
+    let (mut engine, to_peers) = lone_engine();
+    engine.core.node.replication.feeding.store(true, Ordering::Release);
+    shard(&mut engine).effects = groups(&[&[(0, "INCR a")]]);
+    let from = OperationId::nobody(engine.core.id);
+    let acquire = Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0 };
+    engine.queue_work(Work::Acquire(Box::new(acquire)));
+    assert!(engine.core.shard.is_none() && to_peers.try_iter().any(|message| matches!(message, ToPeers::Feed { .. })));
+}
+
+#[test]
+fn another_shard_is_released_only_once_the_anchor_is_written() {
+    let (mut engine, _to_peers) = lone_engine();
+    let file = tempfile::tempfile().expect("a temporary file");
+    engine.core.log.switch(Some(Segment { file, seq: SegmentSeq(1), bytes: Default::default() }), false);
+    engine.core.node.persistence.logging.store(true, Ordering::Release);
+    engine.core.node.persistence.set_segments([SegmentSeq(1), SegmentSeq(2)].into());
+    let mut log = BlockLog::with_whole(None);
+    log.add_part(ShardId(1), 70, groups(&[&[(0, "SET a 1")]]));
+    let releases = vec![(ShardId(1), Release::new(engine.locks.lock_now(b"a"), Returned::Nothing))];
+    engine.commit(Ending { log: Some(log), releases, ..Ending::default() });
+    assert!(engine.core.log.waiting_bytes() > 0 && engine.durability.holding.has_releases());
 }
