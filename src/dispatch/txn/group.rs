@@ -1,7 +1,8 @@
 //! Groups: the transactions that a core's connections begin in one turn take their place in the order together.
 //!
 //! A core has one open group of each [`GroupKind`]. A transaction joins it, and reserves the place of its reply; its connection
-//! does not wait. The groups are closed and posted after the turn's input has been read.
+//! does not wait. The groups are closed and posted after the turn's input has been read. One that needs all shards stays open
+//! while the previous one waits for them.
 //!
 //! A connection's commands keep their order. While one of its transactions is unanswered, its later commands join a group too, or
 //! wait: see [`route`](crate::dispatch::request::route).
