@@ -1,4 +1,4 @@
-//! Compiles mimalloc with size classes that are 8 bytes apart.
+//! Compiles mimalloc with size classes that are 8 bytes apart, and `src/peers/membarrier.c`.
 //!
 //! By default mimalloc rounds small blocks to 16 bytes. Keys and members need an alignment of 8, so half of them would waste 8 bytes: 67
 //! instead of 59 bytes for a small key. The setting exists only at compile time, and `libmimalloc-sys` has no feature for it. A CFLAGS in
@@ -24,5 +24,10 @@ fn main() {
         .flag("-fno-semantic-interposition")
         .warnings(false)
         .compile("kvcore_mimalloc");
+    for object in cc::Build::new().file("src/peers/membarrier.c").compile_intermediates() {
+        println!("cargo::rustc-link-arg={}", object.display());
+    }
+    println!("cargo::rustc-link-arg=-Wl,--wrap=syscall");
+    println!("cargo::rerun-if-changed=src/peers/membarrier.c");
     println!("cargo::rerun-if-changed=build.rs");
 }

@@ -3,6 +3,8 @@
 //!
 //! The executor, its rings and its descriptors are obtained when the node starts. In a node with data it runs from the first message
 //! on, so a node without replication spends no time on it.
+//!
+//! No other thread may call a waker of this executor: see `membarrier.c`.
 
 use super::Peers;
 use super::cluster::Member;
@@ -182,5 +184,22 @@ async fn serve(
             bell.heard().await.map_err(|error| format!("the bell of the queue: {error}"))?;
         }
         mailbox.awake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The kernel refuses the barrier to a process that has not registered for it.
+    #[test]
+    fn the_executor_sleeps_without_a_barrier_on_all_cpus() {
+        let executor = LocalExecutorBuilder::new(Placement::Unbound).io_memory(IO_BYTES).make().expect("an executor");
+        executor.run(timer::sleep(Duration::from_millis(10)));
+        unsafe extern "C" {
+            fn __real_syscall(number: libc::c_long, ...) -> libc::c_long;
+        }
+        // SAFETY: the call takes no pointers.
+        assert_eq!(unsafe { __real_syscall(libc::SYS_membarrier, libc::MEMBARRIER_CMD_PRIVATE_EXPEDITED, 0, 0) }, -1);
     }
 }

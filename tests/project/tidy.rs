@@ -83,6 +83,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/observe/log.rs",
     "src/observe/memory.rs",
     "src/observe/mimalloc.rs",
+    "src/peers/executor.rs",
     "src/peers/sockets.rs",
     "src/reactor/buffers.rs",
     "src/reactor/enter.rs",

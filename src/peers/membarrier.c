@@ -1,0 +1,31 @@
+/*
+ * Keeps glommio from interrupting the cores.
+ *
+ * Each time before its executor sleeps, glommio calls membarrier(2), which sends an interrupt to every CPU that runs a thread of
+ * the process. The barrier spares a fence to other threads that use the executor's wakers or shared channels. No thread of kvcore
+ * does that: they write to a socket (`Bell`). glommio has no setting for it, so build.rs has the linker pass calls of syscall(2)
+ * through this function, which answers the two commands of that barrier itself.
+ */
+
+#include <linux/membarrier.h>
+#include <stdarg.h>
+#include <sys/syscall.h>
+
+long __real_syscall(long number, ...);
+
+long __wrap_syscall(long number, ...) {
+    long words[6];
+    va_list arguments;
+    va_start(arguments, number);
+    for (int at = 0; at < 6; at++) {
+        words[at] = va_arg(arguments, long);
+    }
+    va_end(arguments);
+
+    int command = (int)words[0];
+    if (number == SYS_membarrier && (command == MEMBARRIER_CMD_PRIVATE_EXPEDITED || command == MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED)) {
+        __atomic_thread_fence(__ATOMIC_SEQ_CST);
+        return 0;
+    }
+    return __real_syscall(number, words[0], words[1], words[2], words[3], words[4], words[5]);
+}
