@@ -107,6 +107,13 @@ impl Event {
     }
 }
 
+impl Socket {
+    /// Whether a core waits for its input, or it is closed.
+    pub fn is_read(&self) -> bool {
+        self.receive.is_some() || self.is_closed
+    }
+}
+
 struct Operation {
     core: usize,
     token: Token,

@@ -35,6 +35,7 @@ mod session;
 mod speech;
 mod state;
 mod threads;
+mod traffic;
 mod watch;
 
 use crate::config::Config;

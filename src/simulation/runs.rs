@@ -343,7 +343,7 @@ fn a_seed_repeats_everything() {
 }
 
 /// Runs `history` for the first `seeds` seeds, without replicas or random disk faults. `history` must start the node itself.
-fn scripted(seeds: u64, clients: usize, pipeline: usize, history: impl Fn(&mut Simulation) -> Result<(), String>) {
+pub(super) fn scripted(seeds: u64, clients: usize, pipeline: usize, history: impl Fn(&mut Simulation) -> Result<(), String>) {
     for seed in 1..=seeds {
         let mut simulation = Simulation::new(Plan {
             clients,
