@@ -14,17 +14,10 @@ use crate::config::load::{Declaration, LoadError};
 use crate::config::structures::os_reason;
 use crate::config::{Config, Mode};
 use crate::coordinator::Coordinator;
-use crate::core::counters::Counters;
-use crate::core::durability::{AwaitedElsewhere, LaterMessages};
-use crate::core::feed::Feed;
-use crate::core::log::Log;
-use crate::core::pubsub::{EventOrder, PubSub};
+use crate::core::Core;
 use crate::core::registry::{Registry, RenameError};
-use crate::core::scripts::{ScriptCache, Scripts};
-use crate::core::shared::{Evictions, Node, Pause, PerCore, Relisten, Shutdown, log_level, log_role, shard_settings};
-use crate::core::slot_use::SlotUses;
-use crate::core::spare::SpareBuffers;
-use crate::core::{Core, KeyspaceFacts};
+use crate::core::scripts::ScriptCache;
+use crate::core::shared::{Evictions, Node, Pause, PerCore, Relisten, Shutdown, log_level, log_role};
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::{Mailbox, Mesh};
 use crate::exchange::coordinator::{Order, ToCore, ToCores};
@@ -35,8 +28,6 @@ use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
 use crate::exchange::worker::Worker;
 use crate::observe::clock::Moment;
-use crate::observe::latency::LatencyMonitor;
-use crate::observe::rates::Rates;
 use crate::observe::{clock, crash, greeting, log, memory};
 use crate::peers;
 use crate::peers::cluster::Member;
@@ -54,9 +45,9 @@ use core_affinity::CoreId;
 use cpus::Cpus;
 use crossbeam_channel::{Receiver, Sender};
 use embedded::Embedded;
+use kvshard::ShardId;
 use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::slot::Partition;
-use kvshard::{Shard, ShardId};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -388,7 +379,7 @@ impl CoreThread {
         let ring = Ring::new(&features).map_err(|error| error.to_string())?;
         ready.tell(ring.wake_handle());
         let Ok(Assignment { mesh, idle, entrances }) = assigned.recv() else { return Ok(()) };
-        let engine = Engine::new(new_core(id, &node, hasher, seed, inbox), mesh);
+        let engine = Engine::new(Core::new(id, &node, hasher, seed, inbox), mesh);
         let ran = Runtime::new(ring, engine, idle, entrances).run();
         node.shutdown.request();
         ran.map_err(|error| format!("core {id}: {error}"))
@@ -518,66 +509,4 @@ fn start_coordinator(
         // No client is served during the initial load. After it, the coordinator must not delay the cores.
         begin.recv().map_or(Ok(()), |()| coordinator.run(&mut disk, barrier, scheduling::yield_to_others))
     })
-}
-
-pub fn new_core(id: ShardId, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox: Receiver<ToCore>) -> Core {
-    let config = node.current_config();
-    let settings = shard_settings(&config);
-    let databases = config.database_count() as usize;
-    let new_shard = |salt: u64| Box::new(Shard::new(hasher.clone(), databases, settings.clone(), seed.wrapping_add(salt)));
-    let mut core = Core {
-        id,
-        node: node.clone(),
-        config: config.clone(),
-        users: node.current_users(),
-        connections: Default::default(),
-        by_client: hashbrown::HashMap::new(),
-        shard: Some(new_shard(2 * u64::from(id.0))),
-        scratch: new_shard(2 * u64::from(id.0) + 1),
-        pubsub: PubSub::default(),
-        scripts: Scripts::default(),
-        events: EventOrder::default(),
-        caches: Default::default(),
-        monitors: Vec::new(),
-        counters: Counters::new(node.registry.all().len()),
-        logs: Default::default(),
-        noted_bytes: u64::MAX,
-        hot_keys: None,
-        noted_nanos: 0,
-        slot_uses: SlotUses::default(),
-        latency: LatencyMonitor::default(),
-        now: clock::wall_ms(),
-        spare_output: SpareBuffers::default(),
-        to_flush: Vec::new(),
-        to_close: Vec::new(),
-        to_receive: Vec::new(),
-        to_hush: Vec::new(),
-        to_move: Vec::new(),
-        to_resume: Vec::new(),
-        to_unblock: Vec::new(),
-        released: Vec::new(),
-        lent_facts: KeyspaceFacts::default(),
-        lends_keys: false,
-        shard_was_busy: false,
-        reset_on_return: false,
-        rates: Rates::new(clock::wall_ms()),
-        log: Log::default(),
-        flush_sleep: Duration::ZERO,
-        is_cron_paused: false,
-        flush_due_ms: None,
-        feed: Feed::default(),
-        awaited_elsewhere: AwaitedElsewhere::default(),
-        later_messages: LaterMessages::default(),
-        block_until: None,
-        inbox,
-        slots_are_new: false,
-        closed_slots: Vec::new(),
-        to_save: Vec::new(),
-        to_rewrite: false,
-        loading: false,
-        is_replica: false,
-        slots: node.slots.as_ref().map(NewestSlots::map),
-    };
-    core.apply_config(config);
-    core
 }

@@ -61,7 +61,7 @@ pub static CAT: NodeCommand = Command {
 };
 
 fn cat(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let commands = c.core.users.commands();
+    let commands = c.core.users().commands();
     let names: Vec<&str> = match c.args.get(2) {
         None => commands.categories.iter().map(|category| category.name).collect(),
         Some(_) if c.args.len() > 3 => return Err(wrong_form(c.args)),
@@ -154,7 +154,7 @@ pub static GETUSER: NodeCommand = Command {
 };
 
 fn get_user(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let users = &c.core.users;
+    let users = c.core.users();
     let Some(user) = users.get(c.args.at(2)) else {
         r.null();
         return Ok(Action::Done);
@@ -200,7 +200,7 @@ pub static LIST: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        let lines = c.core.users.lines();
+        let lines = c.core.users().lines();
         r.array(lines.len());
         lines.for_each(|line| r.bulk(&[b"user ", &*line].concat()));
         Ok(Action::Done)
@@ -217,7 +217,7 @@ pub static USERS: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        let users = c.core.users.iter();
+        let users = c.core.users().iter();
         r.array(users.len());
         users.for_each(|user| r.bulk(&user.name));
         Ok(Action::Done)
@@ -339,7 +339,7 @@ pub static DRYRUN: NodeCommand = Command {
 
 fn dry_run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let (name, line) = (c.args.at(2), c.args.from(3));
-    let user = c.core.users.get(name).ok_or_else(|| Error::repeating("ERR User '", name, "' not found"))?;
+    let user = c.core.users().get(name).ok_or_else(|| Error::repeating("ERR User '", name, "' not found"))?;
     let command = c.core.node.registry.find(line).filter(|command| line.len() == 1 || command.subcommands.is_empty());
     let command = command.ok_or_else(|| Error::repeating("ERR Command '", line.at(0), "' not found"))?;
     if !command.spec.arity_matches(line.len()) {
@@ -407,7 +407,7 @@ pub static SAVE: NodeCommand = Command {
 
 fn save(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     has_file(&c.core.config)?;
-    let text: Vec<u8> = c.core.users.lines().flat_map(|line| [b"user ", &*line, b"\n"].concat()).collect();
+    let text: Vec<u8> = c.core.users().lines().flat_map(|line| [b"user ", &*line, b"\n"].concat()).collect();
     if let Err(error) = replace_file(c.core.config.aclfile.path(), &text, true, |_| Ok(())) {
         log::warning(&format!("Writing ACL file for ACL SAVE: {}", os_reason(&error)));
         return Err(Error::Text(

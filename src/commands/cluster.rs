@@ -67,7 +67,7 @@ const DISABLED: Error = Error::Text("ERR This instance has cluster support disab
 pub(super) const SPEC: Spec = Spec { group: Group::Cluster, since: "3.0.0", route: Route::Node, ..Spec::DEFAULT };
 
 pub(super) fn of_cluster(c: &Call<'_>) -> Result<(), Error> {
-    if c.core.slots.is_some() { Ok(()) } else { Err(DISABLED) }
+    if c.core.slots().is_some() { Ok(()) } else { Err(DISABLED) }
 }
 
 // ---- connection state ----
@@ -173,7 +173,7 @@ pub(super) fn tell(c: &mut Call<'_>, request: Request) -> Result<Action, Error> 
 fn ask_with_keys(c: &mut Call<'_>, request: Request, slot: Option<SlotId>) -> Result<Action, Error> {
     let asking = count_and_ask(question(c, request)?, slot);
     // An importing slot is not this node's to give up.
-    if slot.zip(c.core.slots.as_ref()).is_some_and(|(slot, map)| map.is_importing(slot)) {
+    if slot.zip(c.core.slots()).is_some_and(|(slot, map)| map.is_importing(slot)) {
         return Ok(Action::Gather(asking));
     }
     let closed = slot.map_or(Closed::All, Closed::Slot);

@@ -127,7 +127,7 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let (db, count) = (c.client().db(), options.count.min(COUNT_MAX).div_ceil(cores.len()));
     let scan = move |core: &mut Core| {
         // Use this core's current view of the node's consecutive slots: it may have removed the keys of other slots.
-        let is_here = |slot: u16| core.slots.as_ref().is_some_and(|map| map.has_channels(SlotId(slot)));
+        let is_here = |slot: u16| core.slots().is_some_and(|map| map.has_channels(SlotId(slot)));
         let last = if only.is_some() { at.0 + 1 } else { SLOTS };
         let end = (at.0..last).find(|slot| !is_here(*slot)).unwrap_or(last);
         let options = ScanOptions::parse(others.args(), 2, Scanned::Keys).expect("they were parsed before");

@@ -99,7 +99,7 @@ fn set(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let job = |core: &mut Core| core.apply_config(core.node.current_config());
     let gather = Gather::all_ok(job);
     // The cluster's state machine must also have the new configuration before the client continues.
-    Ok(Action::Gather(if c.core.slots.is_some() { gather.asking_peers() } else { gather }))
+    Ok(Action::Gather(if c.core.slots().is_some() { gather.asking_peers() } else { gather }))
 }
 
 /// Changes the node's configuration and applies what concerns the whole process rather than one core.

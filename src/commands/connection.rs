@@ -91,7 +91,7 @@ fn select(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(Error::Text("ERR value is out of range, value must between -2147483648 and 2147483647"));
     }
     let databases = c.core.config.database_count() as usize;
-    if c.core.slots.is_some() && databases == 1 && number != 0 {
+    if c.core.slots().is_some() && databases == 1 && number != 0 {
         return Err(Error::Text("ERR SELECT is not allowed in cluster mode"));
     }
     let db = usize::try_from(number).ok().filter(|&db| db < databases).ok_or(Error::Text("ERR DB index is out of range"))?;
@@ -152,7 +152,7 @@ pub static AUTH: NodeCommand = Command {
 
 fn auth(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     match c.args.len() {
-        2 if c.core.users.default_user().needs_no_password => Err(Error::Text(
+        2 if c.core.users().default_user().needs_no_password => Err(Error::Text(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
         )),
         2 => authenticate(c, b"default", c.args.at(1)),
@@ -165,7 +165,7 @@ fn auth(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
 
 /// Logs the client in as the user `name`.
 fn authenticate(c: &mut Call<'_>, name: &[u8], password: &[u8]) -> Result<(), Error> {
-    let user = c.core.users.get(name).filter(|user| user.admits(password)).cloned();
+    let user = c.core.users().get(name).filter(|user| user.admits(password)).cloned();
     if let Some(user) = user {
         c.client().log_in(&user);
         return Ok(());
@@ -290,7 +290,7 @@ fn reset(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     c.core.set_monitor(index, false);
     c.core.unsubscribe_all(index);
-    let users = c.core.users.clone();
+    let users = c.core.users().clone();
     c.core.end_tracking(index);
     let client = c.client();
     client.log_out(&users);

@@ -102,7 +102,7 @@ fn parse(core: &Core, args: Args<'_>) -> Result<Wanted, Error> {
         } else if args.is(at, "sample") {
             wanted.sample = number(value, 1..=i32::MAX.into(), "ERR SAMPLE ratio must be positive")? as u32;
         } else if args.is(at, "slots") {
-            if core.slots.is_none() {
+            if core.slots().is_none() {
                 return Err(Error::Text("ERR SLOTS parameter cannot be used in non-cluster mode"));
             }
             if wanted.slots.is_some() {
@@ -138,7 +138,7 @@ fn slots(core: &Core, words: Args<'_>, count: usize) -> Result<Vec<u16>, Error> 
 
 /// Whether the node has the slot; without a cluster it has all.
 fn is_here(core: &Core, slot: SlotId) -> bool {
-    core.slots.as_ref().is_none_or(|map| map.has_channels(slot))
+    core.slots().is_none_or(|map| map.has_channels(slot))
 }
 
 fn start(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {

@@ -227,7 +227,7 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
         let own_address = c.connection().link.local.clone();
         c.core.tell_peers(ToPeers::Hello { message: message.into(), own_address });
     }
-    if c.core.slots.is_some() {
+    if c.core.slots().is_some() {
         // Replicas receive the message over the cluster bus, like the other nodes.
         c.core.tell_peers(ToPeers::Broadcast { is_shard: shard, channel: channel.into(), message: message.into() });
     } else {

@@ -181,7 +181,7 @@ fn replicaof(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.client().special.has(Special::LOADER) {
         return Err(IN_STREAM);
     }
-    if c.core.slots.is_some() {
+    if c.core.slots().is_some() {
         return Err(Error::Text("ERR REPLICAOF not allowed in cluster mode."));
     }
     let args = c.args;
@@ -228,7 +228,7 @@ fn failover(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.client().special.has(Special::LOADER) {
         return Err(IN_STREAM);
     }
-    if c.core.slots.is_some() {
+    if c.core.slots().is_some() {
         return Err(Error::Text("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."));
     }
     let args: Vec<&[u8]> = c.args.iter().skip(1).collect();

@@ -126,7 +126,7 @@ fn slot_stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
             }
         }
         let figures = sums.into_iter().map(|(keys, used)| [keys as u64, used.nanos / 1000, used.bytes_in, used.bytes_out]);
-        let is_here = |slot: u16| core.slots.as_ref().is_some_and(|map| map.has_channels(SlotId(slot)));
+        let is_here = |slot: u16| core.slots().is_some_and(|map| map.has_channels(SlotId(slot)));
         let mut slots: Vec<(u16, Figures)> = (first..).zip(figures).filter(|(slot, _)| is_here(*slot)).collect();
         if let Some(metric) = wanted.order_by {
             slots.sort_by(|(_, one), (_, other)| match wanted.is_ascending {

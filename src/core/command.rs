@@ -71,7 +71,7 @@ pub enum Action {
     /// The reply is complete, but other threads have yet to complete the command's effect. The client gets the reply, or that of
     /// its transaction or script, once the effect is in force.
     Deferred,
-    /// Try the command again when the connection's earlier commands have been answered.
+    /// Try the command again when the connection's earlier commands have been answered, or when it has moved to another core.
     NotYet,
     /// Block the client until `claimed` is set or `timeout_ms` has passed (0: no limit). With a `mark`, every core notes it at
     /// the current end of its log.

@@ -38,8 +38,8 @@ pub struct Link {
     pub is_unix: bool,
     /// The client connected to this core's own port, so the connection never moves to another core.
     pub is_direct: bool,
-    /// The connection has been sent to another core for its first subscription, which is tried only once.
-    pub has_moved_to_subscribe: bool,
+    /// The connection has been sent to another core for its [`Affinity`](super::affinity::Affinity), which is tried only once.
+    pub has_chosen_core: bool,
 
     pub parser: Parser,
     /// Input not yet consumed: a partial request, or requests that wait while the connection is stalled. Begins at `query_at`.
@@ -113,7 +113,7 @@ impl Link {
             local: local.into(),
             is_unix,
             is_direct: false,
-            has_moved_to_subscribe: false,
+            has_chosen_core: false,
             parser: Parser::new(),
             query: Vec::new(),
             query_at: 0,

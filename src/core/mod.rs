@@ -3,6 +3,7 @@
 //! Node-level commands act on this state, the dispatcher advances it, and the reactor feeds it bytes. It does not depend on the
 //! ring, on other cores' state, or on how a command was routed here.
 
+pub mod affinity;
 pub mod client;
 pub mod command;
 pub mod connection;
@@ -33,7 +34,8 @@ use crate::exchange::coordinator::ToCore;
 use crate::exchange::durability::{Mark, Until};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
-use crate::observe::clock::thread_cpu_nanos;
+use crate::exchange::slots::NewestSlots;
+use crate::observe::clock::{thread_cpu_nanos, wall_ms};
 use crate::observe::latency::LatencyMonitor;
 use crate::observe::memory;
 use crate::observe::rates::Rates;
@@ -48,7 +50,7 @@ use hot_keys::HotKeys;
 use kvshard::keyspace::evict::NOT_LOOKED;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::Waiter;
-use kvshard::keyspace::{ClientId, Db};
+use kvshard::keyspace::{ClientId, Db, KeyHasher};
 use kvshard::settings::{NotifyFlags, Replica};
 use kvshard::shard::Stats;
 use kvshard::{Error, Settings, Shard, ShardId};
@@ -65,10 +67,9 @@ pub struct Core {
     pub id: ShardId,
     pub node: Arc<Node>,
     pub config: Arc<Config>,
-    /// This core's copy of the node's ACL users. Replaced only by [`Core::follow_users`].
-    pub users: Arc<Users>,
+    users: Arc<Users>,
     pub connections: Connections,
-    pub by_client: HashMap<ClientId, ConnectionId>,
+    by_client: HashMap<ClientId, ConnectionId>,
     /// `None` while another core works on the whole keyspace.
     pub shard: Option<Box<Shard>>,
     /// An empty shard: the template for operations' scratch shards, and where `whole::run_on_all` gathers one command's keys.
@@ -84,9 +85,9 @@ pub struct Core {
     pub logs: [SlowLog; REASONS],
     /// Commands that take at least this many nanoseconds are inspected when they end, for the slow log and the latency monitor. 0
     /// while slot or key statistics are collected. Set by [`Core::choose_notable`].
-    pub noted_nanos: u64,
+    noted_nanos: u64,
     /// The corresponding threshold for the size of a request or reply, bytes.
-    pub noted_bytes: u64,
+    noted_bytes: u64,
     /// HOTKEYS state. `None`: no collection is running, and there are no results.
     pub hot_keys: Option<Box<HotKeys>>,
     pub slot_uses: slot_use::SlotUses,
@@ -117,7 +118,7 @@ pub struct Core {
     /// When this turn began, a script of any core held this core's shard and had exceeded `busy-reply-threshold`.
     pub shard_was_busy: bool,
     /// Statistics were reset while the shard was lent.
-    pub reset_on_return: bool,
+    reset_on_return: bool,
     /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.
     pub rates: Rates<5>,
     /// This core's part of the append-only file.
@@ -134,23 +135,20 @@ pub struct Core {
     /// Log positions that must be durable before messages already sent by this core may be delivered.
     pub awaited_elsewhere: durability::AwaitedElsewhere,
     /// Messages for this core's subscribers and monitors that wait for durability.
-    pub later_messages: durability::LaterMessages,
+    later_messages: durability::LaterMessages,
     /// Set while a node command runs inside a multi-shard block: until when messages about the block are held back.
     pub block_until: Option<Until>,
     /// Messages from the coordinator.
     pub inbox: Receiver<ToCore>,
-    /// Entries are being loaded into this core's databases: nothing expires and no keyspace event is published. This is a part of the time in which the
-    /// node is in [`Phase::Loading`](crate::exchange::phase::Phase::Loading). Changed only by [`Core::set_loading`].
-    pub loading: bool,
+    loading: bool,
     /// A copy of [`Replication::is_replica`](crate::exchange::replication::Replication::is_replica), by which this core sees that the role has changed.
     /// Refreshed only by `Engine::follow_role`.
     pub is_replica: bool,
-    /// Maps slots to nodes. `None`: the node is not in a cluster. Replaced only by [`Core::adopt_slots`].
-    pub slots: Option<Arc<SlotMap>>,
+    slots: Option<Arc<SlotMap>>,
     /// The map has changed since blocked and subscribed clients were checked against it.
     pub slots_are_new: bool,
     /// One item for each command under way that has closed slots. They stay closed in newer maps.
-    pub closed_slots: Vec<Closed>,
+    closed_slots: Vec<Closed>,
     /// Saves that were requested on this core and wait for their cut.
     pub to_save: Vec<Saving>,
     /// A rewrite of the append-only file was requested on this core.
@@ -224,6 +222,105 @@ impl KeyspaceFacts {
 }
 
 impl Core {
+    pub fn new(id: ShardId, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox: Receiver<ToCore>) -> Core {
+        let config = node.current_config();
+        let settings = shared::shard_settings(&config);
+        let databases = config.database_count() as usize;
+        let new_shard = |salt: u64| Box::new(Shard::new(hasher.clone(), databases, settings.clone(), seed.wrapping_add(salt)));
+        let mut core = Core {
+            id,
+            node: node.clone(),
+            config: config.clone(),
+            users: node.current_users(),
+            connections: Default::default(),
+            by_client: HashMap::new(),
+            shard: Some(new_shard(2 * u64::from(id.0))),
+            scratch: new_shard(2 * u64::from(id.0) + 1),
+            pubsub: PubSub::default(),
+            scripts: Default::default(),
+            events: EventOrder::default(),
+            caches: Default::default(),
+            monitors: Vec::new(),
+            counters: Counters::new(node.registry.all().len()),
+            logs: Default::default(),
+            noted_bytes: u64::MAX,
+            hot_keys: None,
+            noted_nanos: 0,
+            slot_uses: Default::default(),
+            latency: LatencyMonitor::default(),
+            now: wall_ms(),
+            spare_output: SpareBuffers::default(),
+            to_flush: Vec::new(),
+            to_close: Vec::new(),
+            to_receive: Vec::new(),
+            to_hush: Vec::new(),
+            to_move: Vec::new(),
+            to_resume: Vec::new(),
+            to_unblock: Vec::new(),
+            released: Vec::new(),
+            lent_facts: KeyspaceFacts::default(),
+            lends_keys: false,
+            shard_was_busy: false,
+            reset_on_return: false,
+            rates: Rates::new(wall_ms()),
+            log: Log::default(),
+            flush_sleep: Duration::ZERO,
+            is_cron_paused: false,
+            flush_due_ms: None,
+            feed: Default::default(),
+            awaited_elsewhere: Default::default(),
+            later_messages: Default::default(),
+            block_until: None,
+            inbox,
+            slots_are_new: false,
+            closed_slots: Vec::new(),
+            to_save: Vec::new(),
+            to_rewrite: false,
+            loading: false,
+            is_replica: false,
+            slots: node.slots.as_ref().map(NewestSlots::map),
+        };
+        core.apply_config(config);
+        core
+    }
+
+    /// This core's copy of the node's ACL users.
+    #[inline]
+    pub fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
+    /// Whether entries are being loaded into this core's databases: nothing expires and no keyspace event is published. This is a
+    /// part of the time in which the node is in [`Phase::Loading`](crate::exchange::phase::Phase::Loading).
+    #[inline]
+    pub fn is_loading(&self) -> bool {
+        self.loading
+    }
+
+    /// Maps slots to nodes. `None`: the node is not in a cluster.
+    #[inline]
+    pub fn slots(&self) -> Option<&Arc<SlotMap>> {
+        self.slots.as_ref()
+    }
+
+    #[cfg(test)]
+    pub fn set_slots(&mut self, map: Arc<SlotMap>) {
+        self.slots = Some(map);
+    }
+
+    pub fn add_connection(&mut self, connection: Connection) -> ConnectionId {
+        let client = connection.client.id();
+        let index = self.connections.insert(connection);
+        self.by_client.insert(client, index);
+        index
+    }
+
+    pub fn remove_connection(&mut self, index: ConnectionId) -> Connection {
+        let connection = self.connections.remove(index);
+        self.by_client.remove(&connection.client.id());
+        connection
+    }
+
     /// Adds to this core's count of changes since startup. Only this core writes the counter; other cores read it.
     #[inline]
     pub fn count_dirty(&self, changes: u64) {

@@ -96,6 +96,7 @@ pub struct PerCore {
     /// Percent of its time that the core has worked lately.
     pub load_percent: AtomicU64,
     pub subscriptions: AtomicUsize,
+    pub tracking_clients: AtomicUsize,
     /// Batches of keyspace events sent to the core so far; see [`EventOrder`](super::pubsub::EventOrder).
     pub events_sent: AtomicU64,
     /// Changes since the start.

@@ -158,7 +158,10 @@ impl Core {
         match before {
             // Messages may have been held back during this very command.
             Some(before) => new.held = before.held,
-            None => _ = self.node.tracking_clients.fetch_add(1, Ordering::SeqCst),
+            None => {
+                self.node.tracking_clients.fetch_add(1, Ordering::SeqCst);
+                self.node.per_core[self.id].tracking_clients.fetch_add(1, Ordering::Relaxed);
+            }
         }
         client.note_caching(self.id);
         if is_broadcast && !self.caches.hearers.contains(&index) {
@@ -172,6 +175,7 @@ impl Core {
         let Some(tracking) = client.tracking.take() else { return };
         client.note_caching(self.id);
         self.node.tracking_clients.fetch_sub(1, Ordering::SeqCst);
+        self.node.per_core[self.id].tracking_clients.fetch_sub(1, Ordering::Relaxed);
         if tracking.mode == Mode::Broadcast {
             self.caches.hearers.retain(|hearer| *hearer != index);
             self.caches.is_changed = true;

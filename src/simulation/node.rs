@@ -8,6 +8,7 @@ use super::threads::{self, Thread, Wait, pause};
 use crate::commands;
 use crate::config::{Config, Mode};
 use crate::coordinator::Coordinator;
+use crate::core::Core;
 use crate::core::registry::Registry;
 use crate::core::session::Session;
 use crate::core::shared::Node;
@@ -17,7 +18,7 @@ use crate::dispatch::mesh::{Mailbox, Mesh};
 use crate::exchange::coordinator::{Order, ToCores};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::replication::Replication;
-use crate::node::{new_core, new_node};
+use crate::node::new_node;
 use crate::observe::clock;
 use crate::observe::clock::simulated::{WORKED, now};
 use crate::observe::story;
@@ -104,7 +105,7 @@ impl Life {
             let (passed, mesh, idle) = (passed.clone(), Mesh::new(id, mailboxes.clone()), idle.clone());
             threads.push(Thread::new(move || {
                 let _dropped = crate::wait::receive(&passed);
-                let engine = Engine::new(new_core(id, &node, hasher, seeds[0], inbox), mesh);
+                let engine = Engine::new(Core::new(id, &node, hasher, seeds[0], inbox), mesh);
                 let ran = Runtime::new(SimulatedKernel::new(id.index(), world), engine, idle, entrances).run();
                 ran.expect("the simulated kernel refuses nothing");
                 node.shutdown.request();
@@ -252,7 +253,7 @@ pub fn lone_engine() -> (Engine, Receiver<ToPeers>) {
     let node = Arc::new(new_node(mode, config, None, 1, registry, crossbeam_channel::unbounded().0, replication));
     let mesh = Mesh::new(ShardId::FIRST, Arc::new([Mailbox::new(Wake::simulated())]));
     let hasher = KeyHasher::new([1, 2, 3, 4], node.partition);
-    (Engine::new(new_core(ShardId::FIRST, &node, hasher, 1, crossbeam_channel::unbounded().1), mesh), to_peers)
+    (Engine::new(Core::new(ShardId::FIRST, &node, hasher, 1, crossbeam_channel::unbounded().1), mesh), to_peers)
 }
 
 impl Drop for Life {

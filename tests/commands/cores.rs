@@ -74,6 +74,22 @@ fn subscribers_spread_over_the_cores() {
 }
 
 #[test]
+fn tracking_clients_spread_over_the_cores() {
+    let server = Server::kvcore(4, &[]);
+    let mut clients: Vec<Client> = (0..16).map(|_| server.client()).collect();
+    for (number, client) in clients.iter_mut().enumerate() {
+        let mode = if number % 2 == 0 { vec!["CLIENT", "TRACKING", "ON"] } else { vec!["CLIENT", "TRACKING", "ON", "BCAST"] };
+        assert_eq!(client.pipeline(&[vec!["HELLO", "3"], mode, vec!["GET", "k"]])[1], Value::ok());
+    }
+    let mut writer = server.client();
+    assert_eq!(cores_with_connections(&mut writer, 4), 4);
+    ok(&mut writer, "SET k v");
+    for client in &mut clients {
+        assert_eq!(client.message().items()[1].items(), [Value::bulk("k")]);
+    }
+}
+
+#[test]
 fn clients_of_a_restricted_user_leave_a_full_core() {
     let server = Server::kvcore(2, &[]);
     let mut admin = server.client();

@@ -80,7 +80,7 @@ fn kill(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let old_form = c.args.len() == 3;
     let filter = match old_form {
         true => Filter::of_address(c.args.at(2)),
-        false => Filter::parse(c.args, &c.core.users, c.core.config.database_count(), client_id)?,
+        false => Filter::parse(c.args, c.core.users(), c.core.config.database_count(), client_id)?,
     };
     let (caller, now) = (c.client().id(), c.core.now);
     let kills_caller = filter.spares_caller == Some(false) && filter.fits(Subject::Client(c.connection()), now);

@@ -128,7 +128,7 @@ fn client_id(word: &[u8]) -> Result<u64, Error> {
 type Lines = Vec<(u64, Vec<u8>)>;
 
 fn list(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    let filter = Filter::parse(c.args, &c.core.users, c.core.config.database_count(), client_id)?;
+    let filter = Filter::parse(c.args, c.core.users(), c.core.config.database_count(), client_id)?;
     let (caller, args) = (c.client().id(), args_bytes(c.args));
     let order = filter.ids().map(<[u64]>::to_vec);
     let of_peers = filter.clone();

@@ -2,6 +2,7 @@
 
 use super::{OWN, SPEC};
 use crate::core::Core;
+use crate::core::affinity::Affinity;
 use crate::core::command::{Action, AsksPeers, Call, Gather, Needs, NodeCommand, On, OwnPart, Part};
 use crate::core::tracking::{Mode, Redirect, Tracking};
 use crate::exchange::ConnectionId;
@@ -160,6 +161,9 @@ fn check_overlaps(new: &[Box<[u8]>], known: &BTreeSet<Box<[u8]>>) -> Result<(), 
 
 fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let (options, result) = Options::parse(c.args);
+    if options.is_on && !c.in_exec && c.core.moves_before(Affinity::Tracking, c.connection) {
+        return Ok(Action::NotYet);
+    }
     let Some(id) = options.redirect else {
         result?;
         return Ok(switch(c.core, c.connection, options, None, r)?.map_or(Action::Done, Action::Gather));

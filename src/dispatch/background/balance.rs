@@ -23,9 +23,6 @@ const MEASURED_NANOS: u64 = 50_000_000;
 /// Maximum number of connections given away at once.
 const GIVEN_MAX: usize = 256;
 
-/// Up to this difference subscribers stay on one core, where a message reaches them without passing through another.
-const SUBSCRIPTIONS_APART: usize = if cfg!(test) { 1 } else { 64 };
-
 /// A core's load measurements since `began`.
 #[derive(Default)]
 pub struct Load {
@@ -83,21 +80,6 @@ impl Engine {
         }
     }
 
-    /// Sends a connection that is about to subscribe to the core with the fewest subscriptions, if this one has many more. A
-    /// subscriber cannot move later, as it might miss a message. True: it is to run its command there.
-    pub fn moves_to_subscribe(&mut self, index: ConnectionId) -> bool {
-        let (cores, connection) = (&self.core.node.per_core, &mut self.core.connections[index]);
-        let of = |core: ShardId| cores[core].subscriptions.load(Ordering::Relaxed);
-        let may_move =
-            of(self.core.id) >= SUBSCRIPTIONS_APART && connection.may_move() && !connection.link.has_moved_to_subscribe;
-        let fewest = may_move.then(|| ShardId::all(cores.len()).min_by_key(|core| of(*core))).flatten();
-        let Some(to) = fewest.filter(|to| of(*to) + SUBSCRIPTIONS_APART <= of(self.core.id)) else { return false };
-        (connection.stall, connection.link.has_moved_to_subscribe) = (Stall::Moving(to), true);
-        self.core.to_hush.push(index);
-        self.core.to_move.push(index);
-        true
-    }
-
     /// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.
     #[cold]
     pub fn move_connections(&mut self) {
@@ -131,8 +113,7 @@ impl Engine {
             self.stay(index);
             return self.mesh.request(to, Request::Arrive(None));
         }
-        let connection = self.core.connections.remove(index);
-        self.core.by_client.remove(&connection.client.id());
+        let connection = self.core.remove_connection(index);
         self.stalled.forget(index);
         node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
         node.per_core[self.core.id].connections.fetch_sub(1, Ordering::Relaxed);
@@ -144,9 +125,7 @@ impl Engine {
         if let Some(mut connection) = connection {
             self.next_generation = self.next_generation.wrapping_add(1);
             (connection.generation, connection.link.active_in) = (self.next_generation, 0);
-            let id = connection.client.id();
-            let index = self.core.connections.insert(*connection);
-            self.core.by_client.insert(id, index);
+            let index = self.core.add_connection(*connection);
             self.stay(index);
         }
         if self.core.node.per_core[self.core.id].arriving.fetch_sub(1, Ordering::SeqCst) == 1 {

@@ -63,13 +63,12 @@ impl Engine {
         let Adopted { id, fd, peer, local, is_unix, is_direct } = adopted;
         let mut connection = Connection::new(id, fd, self.next_generation, peer, local, is_unix, core.now);
         connection.link.is_direct = is_direct;
-        connection.client.log_out(&core.users);
-        let index = core.connections.insert(connection);
-        core.by_client.insert(id, index);
+        connection.client.log_out(core.users());
+        let index = core.add_connection(connection);
         core.counters.connections_received += 1;
         core.to_receive.push(index);
         let connection = &core.connections[index];
-        let denied = core.config.protected_mode && core.users.default_user().needs_no_password && !connection.link.is_local();
+        let denied = core.config.protected_mode && core.users().default_user().needs_no_password && !connection.link.is_local();
         if denied {
             core.counters.rejected_connections += 1;
             core.push_to(index, |out| out.extend_from_slice(DENIED.as_bytes()));
@@ -124,8 +123,7 @@ impl Engine {
         self.core.end_tracking(index);
         self.core.set_monitor(index, false);
         self.stalled.forget(index);
-        self.core.by_client.remove(&id);
-        self.core.connections.remove(index);
+        self.core.remove_connection(index);
         if !is_loader {
             self.core.node.per_core[self.core.id].connections.fetch_sub(1, Ordering::Relaxed);
         }

@@ -115,7 +115,7 @@ impl Engine {
     /// Whether a command needs the full cluster check: its slot is not served here unconditionally, or it may have several keys.
     #[inline]
     pub fn may_be_elsewhere(&self, command: &'static Registered, key: Option<KeyHint>) -> bool {
-        match (&self.core.slots, key) {
+        match (self.core.slots(), key) {
             (None, _) => false,
             (Some(map), Some(key)) => !map.is_plain(key.slot),
             (Some(_), None) => !command.spec.keys.is_empty() || command.flags().has(Flags::RUNS_QUEUE),
@@ -125,7 +125,7 @@ impl Engine {
     /// Whether a client's command runs as if there were no cluster.
     #[inline]
     pub fn is_plainly_here(&self, index: ConnectionId, key: Option<KeyHint>) -> bool {
-        let Some(map) = &self.core.slots else { return true };
+        let Some(map) = self.core.slots() else { return true };
         key.is_some_and(|key| map.is_plain(key.slot)) && !self.core.connections[index].client.special.has(Special::ASKS)
     }
 
@@ -165,7 +165,7 @@ impl Engine {
 
     /// Whether a command on one key implies ASKING, and is served. A node that imports a slot gets one for each key.
     fn is_import(&self, command: &Registered, key: Option<KeyHint>) -> bool {
-        let Some((map, key)) = self.core.slots.as_ref().zip(key) else { return false };
+        let Some((map, key)) = self.core.slots().zip(key) else { return false };
         let wanted = Wanted { asks: true, writes: true, ..Wanted::default() };
         command.flags().has(Flags::ASKING) && map.verdict(key.slot, wanted) == Verdict::Serve
     }
@@ -175,7 +175,7 @@ impl Engine {
     fn redirection(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> Option<Error> {
         let reads_replica = self.core.connections[index].client.session.reads_replica;
         let script_writes = reads_replica && command.is_script() && self.script_declares_writes(command, args);
-        let (client, map) = (&self.core.connections[index].client, self.core.slots.clone()?);
+        let (client, map) = (&self.core.connections[index].client, self.core.slots().cloned()?);
         let is_stranger = client.special.has(Special::UNAUTHENTICATED) && !command.flags().has(Flags::NO_AUTH);
         let is_denied = client.special.has(Special::RESTRICTED) && command.is_allowed(&client.user, args).is_err();
         // The gate refuses the latter two.
@@ -205,7 +205,7 @@ impl Engine {
     /// The cluster error, if any, for a command from any core that is about to run on this core's shard.
     #[cold]
     pub fn refusal_of_slot(&mut self, session: Session, command: &'static Registered, args: Args<'_>) -> Option<Error> {
-        let (map, shard) = (self.core.slots.as_deref()?, self.core.shard.as_deref()?);
+        let (map, shard) = (self.core.slots()?, self.core.shard.as_deref()?);
         if session.is_loader {
             return None;
         }
@@ -224,7 +224,7 @@ impl Engine {
         commands: impl Iterator<Item = (&'static Registered, Args<'a>)>,
         exists: impl Fn(usize, &[u8]) -> bool,
     ) -> Option<Error> {
-        let map = self.core.slots.as_deref().filter(|_| !session.is_loader)?;
+        let map = self.core.slots().filter(|_| !session.is_loader)?;
         Needed::of(&self.core.config, session, commands).refusal(map, exists)
     }
 
@@ -249,7 +249,7 @@ impl Engine {
     /// Switches to the newest slot map.
     #[inline]
     pub fn follow_slots(&mut self) {
-        if let (Some(newest), Some(own)) = (&self.core.node.slots, &self.core.slots)
+        if let (Some(newest), Some(own)) = (&self.core.node.slots, self.core.slots())
             && newest.version() != own.version
         {
             self.core.adopt_slots();
@@ -263,7 +263,7 @@ impl Engine {
             return;
         }
         self.core.slots_are_new = false;
-        let (Some(map), Some(shard)) = (self.core.slots.clone(), &mut self.core.shard) else { return };
+        let (Some(map), Some(shard)) = (self.core.slots().cloned(), &mut self.core.shard) else { return };
         let refusal = |waiter: &Waiter| {
             let key = kvshard::keyspace::waiters::awaited_keys(waiter.spec, waiter.args.args()).first().copied()?;
             map.refusal_to_wait(SlotId::of_key(waiter.args.args().at(key)), Wanted { writes: true, ..Wanted::default() })
@@ -314,7 +314,7 @@ impl Engine {
     #[cold]
     pub fn note_import(&mut self, command: &'static Registered, args: Args<'_>) {
         // A whole value comes in a command that implies ASKING.
-        let Some(map) = self.core.slots.as_ref().filter(|_| !command.flags().has(Flags::ASKING)) else { return };
+        let Some(map) = self.core.slots().filter(|_| !command.flags().has(Flags::ASKING)) else { return };
         let keys = keys::keys(command, args).into_iter().filter(|key| map.is_importing(SlotId::of_key(key)));
         self.cluster.arriving_keys.extend(keys.map(Box::from));
     }
@@ -323,7 +323,7 @@ impl Engine {
     #[cold]
     pub fn fail_imports(&mut self, why: &'static str) {
         self.cluster.arriving_keys.clear();
-        if self.core.slots.is_some() {
+        if self.core.slots().is_some() {
             self.core.node.replication.tell(ToPeers::FailImports(why));
         }
     }
@@ -334,11 +334,11 @@ impl Engine {
         if self.cluster.slots_to_drop.is_empty() || !self.locks.is_quiet() {
             return;
         }
+        let (mut left, map) = (DROPPED_A_TURN, self.core.slots().cloned());
         let Some(shard) = &mut self.core.shard else { return };
-        let (mut left, map) = (DROPPED_A_TURN, self.core.slots.as_deref());
         while let Some(slot) = self.cluster.slots_to_drop.last().copied().filter(|_| left > 0) {
             // The node may have regained the slot.
-            let stays = map.is_some_and(|map| map.has_keys(slot));
+            let stays = map.as_ref().is_some_and(|map| map.has_keys(slot));
             let dropped = if stays { 0 } else { shard.drop_slot(slot, left) };
             left -= dropped;
             if left > 0 {

@@ -256,7 +256,7 @@ impl Engine {
     /// the switch.
     #[inline]
     pub fn is_logging(&self) -> bool {
-        self.core.node.persistence.logging.load(Ordering::Acquire) && !self.core.loading
+        self.core.node.persistence.logging.load(Ordering::Acquire) && !self.core.is_loading()
     }
 
     /// Whether effects are kept: for the log, or for the replication stream.

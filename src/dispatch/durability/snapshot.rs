@@ -213,7 +213,7 @@ impl Engine {
     /// Called after a command on this core has flushed the whole data set.
     #[cold]
     pub fn flushed_all(&mut self) {
-        if self.core.loading {
+        if self.core.is_loading() {
             return;
         }
         self.core.node.persistence.flushed_all(!self.core.config.save.is_empty());

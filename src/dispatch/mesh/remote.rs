@@ -309,7 +309,7 @@ mod tests {
         engine.core.connections[index].client.session.is_loader = false;
         let args = ArgsBuf::from_line("EVAL_RO return(7) 1 a");
         let command = REGISTRY.find(args.args()).expect("a command");
-        engine.core.slots = Some(cluster.new_map().closing(&[Closed::All]));
+        engine.core.set_slots(cluster.new_map().closing(&[Closed::All]));
         let origin = engine.reserve_reply(index);
         engine.send_item(
             ShardId::FIRST,
@@ -321,7 +321,7 @@ mod tests {
             engine.core.connections[index].link.reorder.is_empty()
         };
         assert!(!is_answered(&mut engine));
-        engine.core.slots = Some(cluster.new_map());
+        engine.core.set_slots(cluster.new_map());
         assert!(is_answered(&mut engine) && engine.core.counters.commands[command.index].rejected == 0);
     }
 }

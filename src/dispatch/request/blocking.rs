@@ -419,8 +419,7 @@ pub mod tests {
         let (mut engine, _to_peers) = lone_engine();
         let mut connection = connection(9, Stall::None);
         connection.stall = Stall::AwaitingBlock(connection.link.reorder.await_reply());
-        let index = engine.core.connections.insert(connection);
-        engine.core.by_client.insert(ClientId(9), index);
+        let index = engine.core.add_connection(connection);
         engine.core.shard.as_mut().expect("nothing is lent").waiters.add(blpop(9, 0).0, [&b"key"[..]].into_iter());
         engine.ready(&blpop(9, 0).0);
         engine.served(ClientId(9), b"reply", None);
@@ -436,8 +435,7 @@ pub mod tests {
             let (mut engine, _to_peers) = lone_engine();
             let (node, (waiter, blocked)) = (engine.core.node.clone(), blpop(9, 0));
             waiter.remote.store(is_remote, Ordering::Relaxed);
-            let index = engine.core.connections.insert(connection(9, Stall::None));
-            engine.core.by_client.insert(ClientId(9), index);
+            let index = engine.core.add_connection(connection(9, Stall::None));
             engine.blocked.begin(index, &mut engine.core.connections[index], Blocked { shards: vec![ShardId::FIRST], ..blocked });
             let shard = engine.core.shard.as_mut().expect("nothing is lent");
             shard.waiters.add(waiter.clone(), [&b"key"[..]].into_iter());

@@ -169,7 +169,7 @@ impl Engine {
         let core = &mut self.core;
         let mut slow = None;
         // Commands replayed from files during loading are not counted.
-        if !core.loading {
+        if !core.is_loading() {
             match counted {
                 Counted::Call => core.counters.called(command.index, nanos, Ending::of(outcome)),
                 Counted::Retry => core.counters.took(command.index, nanos, Ending::of(outcome)),
@@ -217,7 +217,7 @@ impl Engine {
             let slot = SlotId::of_key(keys.first()?);
             keys.iter().all(|key| SlotId::of_key(key) == slot).then_some(slot)
         });
-        if let Some(slot) = slot.filter(|_| self.core.slots.is_some()) {
+        if let Some(slot) = slot.filter(|_| self.core.slots().is_some()) {
             self.core.slot_uses.add(slot, used);
         }
     }

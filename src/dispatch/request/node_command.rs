@@ -5,6 +5,7 @@ use super::keys;
 use super::route;
 use super::stalled::WaitsFor;
 use crate::core::KeyspaceFacts;
+use crate::core::affinity::Affinity;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather};
 use crate::core::connection::Stall;
@@ -26,7 +27,7 @@ impl Engine {
     /// Runs a node command for a connection. False: it must be retried later.
     pub(super) fn run_node_command(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> bool {
         let subscribes = command.flags().has(Flags::SUBSCRIBED) && command.spec.channels != Channels::None;
-        if subscribes && self.moves_to_subscribe(index) {
+        if subscribes && self.core.moves_before(Affinity::Subscription, index) {
             return false;
         }
         let mut bytes = std::mem::take(&mut self.requests.reply);
@@ -39,7 +40,10 @@ impl Engine {
         let overflowed = reply.is_dropped() && is_shown;
         let nanos = self.lap();
         if matches!(action, Action::NotYet) {
-            self.stalled.add(index, &mut self.core.connections[index], WaitsFor::Room);
+            let connection = &mut self.core.connections[index];
+            if !matches!(connection.stall, Stall::Moving(_)) {
+                self.stalled.add(index, connection, WaitsFor::Room);
+            }
             self.requests.reply = bytes;
             return false;
         }

@@ -66,7 +66,7 @@ impl Engine {
             return Standing::Paused;
         }
         let commands = &lending.block.commands;
-        if self.core.slots.is_some() && lending.blocked_claim.is_none() {
+        if self.core.slots().is_some() && lending.blocked_claim.is_none() {
             let commands = commands.iter().map(|(command, args)| (*command, args.args()));
             match self.refusal_of_slots(lending.caller.session, commands, |db, key| lending.has_entry(db, key)) {
                 Some(NOT_YET) => return Standing::Paused,

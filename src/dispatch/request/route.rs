@@ -205,7 +205,7 @@ impl Engine {
         let (node, kind) = (&self.core.node, shape.kind?);
         let is_solo = node.cores == 1
             // Slots may move while it waits.
-            || (self.core.slots.is_some() && kind != GroupKind::Survey)
+            || (self.core.slots().is_some() && kind != GroupKind::Survey)
             // It has to get BUSY without failing or delaying others.
             || node.long_scripts.load(Ordering::Relaxed) > 0
             // Its reply has to wait for its client's own invalidations.

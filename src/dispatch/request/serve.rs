@@ -27,7 +27,7 @@ impl Engine {
     /// Serving changes data, so keys stay ready until a pause is over. The same goes for a load, from the moment that the node is
     /// closed for it: the load would undo the change, and later commands in a file may empty the keys.
     pub fn may_serve(&self) -> bool {
-        self.special.paused.is_none() && self.special.phase != Phase::Loading && !self.core.loading
+        self.special.paused.is_none() && self.special.phase != Phase::Loading && !self.core.is_loading()
     }
 
     /// Serves the clients whose keys were filled on this core's shard.

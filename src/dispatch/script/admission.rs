@@ -131,7 +131,7 @@ impl Engine {
         command: &'static Registered,
         args: Args<'_>,
     ) -> Result<(), Error> {
-        if self.core.slots.is_none() || rules.session.is_loader {
+        if self.core.slots().is_none() || rules.session.is_loader {
             return Ok(());
         }
         let (mut keys, db, now) = (keys::keys(command, args), rules.session.db as usize, block.now.unwrap_or(self.core.now));

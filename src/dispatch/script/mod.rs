@@ -224,7 +224,7 @@ impl Engine {
             session: Session { resp3: false, caches: None, ..caller.session },
             restricted: is_restricted.then(|| self.core.connections[caller.index].client.user.clone()),
             flags: program.flags(),
-            slot: (keys > 0 && self.core.slots.is_some()).then(|| SlotId::of_key(args.at(KEYS_AT))),
+            slot: (keys > 0 && self.core.slots().is_some()).then(|| SlotId::of_key(args.at(KEYS_AT))),
             is_read_only: is_read_only || program.flags().has(ScriptFlags::NO_WRITES),
             shard: self.core.id,
             has_written: false,

@@ -29,7 +29,9 @@ impl Engine {
     pub(super) fn runs_aside(&mut self, caller: Caller, block: &mut Block, id: OperationId) -> bool {
         let (command, args) = &mut block.commands[block.next - 1];
         let Run::Shard(definition) = command.run else { return false };
-        if !keys::has_long_value(command.spec, args.args()) || self.core.loading || !matches!(block.place, Workplace::Scratch(_))
+        if !keys::has_long_value(command.spec, args.args())
+            || self.core.is_loading()
+            || !matches!(block.place, Workplace::Scratch(_))
         {
             return false;
         }

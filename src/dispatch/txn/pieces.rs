@@ -202,7 +202,7 @@ impl Engine {
         }
         let shard = self.core.shard.as_deref().expect("an unclaimed shard is in place");
         let is_read_only = shard.settings.replica != Replica::No && pieces.terms.replica_read_only;
-        pieces.refusal = self.core.loading.then_some(LOADING).or(is_read_only.then_some(READ_ONLY));
+        pieces.refusal = self.core.is_loading().then_some(LOADING).or(is_read_only.then_some(READ_ONLY));
         let keyed = || pieces.list.iter().filter_map(|piece| Some((piece.session.db as usize, piece.key?.without_name())));
         keyed().for_each(|(db, key)| shard.dbs[db].prefetch(&key));
         keyed().for_each(|(db, key)| shard.dbs[db].prefetch_entry(&key));
@@ -228,7 +228,7 @@ impl Engine {
     /// Runs the pieces of one transaction. `client_began`: where the replies to its client begin.
     fn run_member(&mut self, pieces: &mut Pieces, range: std::ops::Range<usize>, client_began: usize) {
         let Piece { session, writes, .. } = pieces.list[range.start];
-        if pieces.refusal.is_some() && !session.is_loader && (writes || self.core.loading) {
+        if pieces.refusal.is_some() && !session.is_loader && (writes || self.core.is_loading()) {
             let done = Done { reply_end: pieces.replies.len(), is_refused: true, ..Done::default() };
             return pieces.list[range].iter_mut().for_each(|piece| piece.done = done);
         }

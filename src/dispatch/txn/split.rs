@@ -378,7 +378,7 @@ impl Engine {
                 if refusal.is_none() && !news.overflowed {
                     merger.write_reply(step, &mut self.core.scratch, &mut Reply::new(&mut replies.bytes, member.session.resp3));
                 }
-                if refusal.is_none() && !self.core.loading {
+                if refusal.is_none() && !self.core.is_loading() {
                     let shared_bytes = merger.shared[shared..].iter().map(|(_, part)| part.len()).sum();
                     self.count_step(&merger, step, member, &replies.bytes[begins..], shared_bytes);
                 }

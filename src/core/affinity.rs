@@ -1,0 +1,52 @@
+//! Chooses the core of a connection that is about to be tied to one.
+//!
+//! A subscriber or a tracking client cannot move to another core, as it might miss a message. So it goes to the core that has the
+//! fewest of its kind before its first subscription, or before tracking begins.
+
+use super::Core;
+use super::connection::Stall;
+use super::shared::PerCore;
+use crate::exchange::ConnectionId;
+use kvshard::ShardId;
+use std::sync::atomic::Ordering;
+
+/// What ties a connection to its core.
+#[derive(Clone, Copy)]
+pub enum Affinity {
+    Subscription,
+    Tracking,
+}
+
+impl Affinity {
+    fn count(self, core: &PerCore) -> usize {
+        match self {
+            Affinity::Subscription => core.subscriptions.load(Ordering::Relaxed),
+            Affinity::Tracking => core.tracking_clients.load(Ordering::Relaxed),
+        }
+    }
+
+    /// How many more than another a core may have. Subscribers mostly wait, and on one core a message reaches them without passing
+    /// through another. Tracking clients do ordinary work.
+    fn imbalance_max(self) -> usize {
+        match self {
+            _ if cfg!(test) => 1,
+            Affinity::Subscription => 64,
+            Affinity::Tracking => 2,
+        }
+    }
+}
+
+impl Core {
+    /// Sends a connection to a core that has fewer of its kind. True: it is to run its command there.
+    pub fn moves_before(&mut self, affinity: Affinity, index: ConnectionId) -> bool {
+        let (cores, connection) = (&self.node.per_core, &mut self.connections[index]);
+        let of = |core: ShardId| affinity.count(&cores[core]);
+        let may_move = of(self.id) >= affinity.imbalance_max() && connection.may_move() && !connection.link.has_chosen_core;
+        let fewest = may_move.then(|| ShardId::all(cores.len()).min_by_key(|core| of(*core))).flatten();
+        let Some(to) = fewest.filter(|to| of(*to) + affinity.imbalance_max() <= of(self.id)) else { return false };
+        (connection.stall, connection.link.has_chosen_core) = (Stall::Moving(to), true);
+        self.to_hush.push(index);
+        self.to_move.push(index);
+        true
+    }
+}
