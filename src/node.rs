@@ -133,7 +133,6 @@ fn named_commands(mode: Mode, renamed: &[Declaration]) -> Result<Registry, LoadE
 fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Result<(), String> {
     let Launch { mode, config, config_file, cores, coordinator_cpu, notices, declared, .. } = launch;
     greeting::begin(cores);
-    kvscript::tell_version(&config.told_version());
     notices.iter().for_each(|notice| log::warning(notice));
     users::tell_disabled(&users);
     let users = users::or_of_file(users, &config, &declared.users)?;

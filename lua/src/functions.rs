@@ -1,10 +1,10 @@
 //! Libraries of functions: code that registers functions when it is loaded, for FCALL.
 //!
-//! While a library loads, it sees little more than `redis.register_function`; when called, its functions see the same globals as
-//! scripts. Both use one proxy table of globals, whose underlying table is swapped.
+//! While a library loads, it sees little more than `redis.register_function`; when called, its functions see Lua's libraries and
+//! the server's API. Both use one empty table as their environment, whose `__index` is swapped.
 
 use crate::host::{Host, begin_slices, end_slices};
-use crate::sandbox::{missing_global, seal};
+use crate::sandbox::{finish_globals, lua_setreadonly, refuse_missing};
 use crate::shebang::ScriptFlags;
 use crate::stack::{bytes, raise_error, set_function};
 use crate::{redis, stack};
@@ -29,47 +29,35 @@ pub fn is_name(name: &[u8]) -> bool {
 pub(crate) const BAD_NAME: &str =
     "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
-/// Makes the table of globals for libraries.
+/// Makes the environment of libraries.
 ///
 /// # Safety
-/// `lua` is a live state whose sandbox is ready, and `host` is its host. `shown` is the index of the table that `getmetatable`
-/// returns for sealed tables.
-pub(crate) unsafe fn open(lua: *mut lua_State, host: *mut Host, shown: c_int) {
+/// `lua` is a live state whose sandbox is ready, and `host` is its host.
+pub(crate) unsafe fn open(lua: *mut lua_State, host: *mut Host) {
     // SAFETY: the caller's promise. The stack is as before afterwards.
     unsafe {
-        lua_createtable(lua, 0, 1);
+        lua_createtable(lua, 0, 2);
         lua_createtable(lua, 0, 16);
         set_function(lua, c"register_function", register_function);
         redis::set_common(lua);
         refuse_missing(lua);
-        seal(lua, host, Some(shown));
-        lua_setfield(lua, -2, c"redis".as_ptr());
+        (*host).library_api = finish_globals(lua);
+        lua_createtable(lua, 0, 0);
         refuse_missing(lua);
-        lua_pushvalue(lua, -1);
-        (*host).library_api = luaL_ref(lua, LUA_REGISTRYINDEX);
-        seal(lua, host, Some(shown));
         (*host).library_globals = luaL_ref(lua, LUA_REGISTRYINDEX);
-    }
-}
-
-/// Makes reading a missing key of the table on top of the stack an error.
-unsafe fn refuse_missing(lua: *mut lua_State) {
-    // SAFETY: as for `open`.
-    unsafe {
-        lua_createtable(lua, 0, 1);
-        set_function(lua, c"__index", missing_global);
-        lua_setmetatable(lua, -2);
     }
 }
 
 /// Points the libraries' globals at the table with registry reference `reference`.
 unsafe fn show(lua: *mut lua_State, host: *mut Host, reference: c_int) {
-    // SAFETY: as for `open`. The metatable is the one that `seal` has made.
+    // SAFETY: as for `open`. The metatable is the one that `refuse_missing` has made, and has the key already.
     unsafe {
         lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).library_globals);
         lua_getmetatable(lua, -1);
+        lua_setreadonly(lua, -1, 0);
         lua_rawgeti_(lua, LUA_REGISTRYINDEX, reference);
         lua_setfield(lua, -2, c"__index".as_ptr());
+        lua_setreadonly(lua, -1, 1);
         lua_pop(lua, 2);
     }
 }
@@ -104,7 +92,7 @@ pub(crate) unsafe fn load(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
                 (*host).out.extend_from_slice(bytes(lua, -1).unwrap_or(b"unknown error"));
             }
         }
-        show(lua, host, (*host).globals);
+        show(lua, host, (*host).function_globals);
     }
 }
 
@@ -136,7 +124,7 @@ unsafe extern "C-unwind" fn register_function(lua: *mut lua_State) -> c_int {
         if !is_name(name) {
             stack::raise_coded(lua, BAD_NAME);
         }
-        if (*host).functions.iter().any(|function| function.name.as_bytes() == name) {
+        if !(*host).function_names.insert(name.to_vec()) {
             raise_error(lua, b"ERR Function already exists in the library");
         }
         lua_pushvalue(lua, 2);

@@ -7,8 +7,8 @@ use crate::functions::Function;
 use crate::libraries::json::JsonSettings;
 use crate::stack;
 use corosensei::Yielder;
-use kvshard::Args;
 use kvshard::command::ArgsBuf;
+use kvshard::{Args, Version};
 use mlua_sys::*;
 use std::alloc::{Layout, alloc, dealloc, realloc};
 use std::ffi::{c_int, c_void};
@@ -73,7 +73,19 @@ pub enum Log {
 
 pub(crate) type Way = Yielder<Turn, Step>;
 
+/// The configuration of an interpreter.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Bytes that all scripts of the interpreter may have together.
+    pub memory_max: usize,
+    /// `redis-version`.
+    pub version: Version,
+    /// `lua-enable-deprecated-api`.
+    pub has_deprecated_api: bool,
+}
+
 pub(crate) struct Host {
+    pub options: Options,
     /// Bytes that Lua has allocated, and the limit.
     pub memory_used: usize,
     pub memory_max: usize,
@@ -118,20 +130,19 @@ pub(crate) struct Host {
     pub random: u64,
     /// What `redis.set_repl` has set: 1 for files, 2 for replicas.
     pub replicates: u8,
-    /// Tables that scripts may not change.
-    pub sealed: Vec<*const c_void>,
     /// Registry references of the interpreter's own functions: the loop over its tasks, and the error handler.
     pub serve: c_int,
     pub describe_error: c_int,
-    /// The table of the real globals, and the one that scripts see.
+    /// The globals of scripts, and those of functions.
     pub globals: c_int,
-    pub seen_globals: c_int,
-    /// The globals that function libraries see, and the table behind them while a library loads.
+    pub function_globals: c_int,
+    /// The environment of libraries, and the globals behind it while a library loads.
     pub library_globals: c_int,
     pub library_api: c_int,
     /// Whether a library is being loaded, and the functions that it has registered so far.
     pub registers: bool,
     pub functions: Vec<Function>,
+    pub function_names: ahash::HashSet<Vec<u8>>,
     /// The error with which a killed script or library ends.
     pub end: &'static [u8],
 }
@@ -141,8 +152,9 @@ pub(crate) const KILLED: &[u8] = b"ERR Script killed by user with SCRIPT KILL...
 pub(crate) const LOADS_TOO_LONG: &[u8] = b"ERR FUNCTION LOAD timeout";
 
 impl Host {
-    pub fn new(memory_max: usize, seed: u64, stack_limit: usize) -> Host {
+    pub fn new(options: Options, memory_max: usize, seed: u64, stack_limit: usize) -> Host {
         Host {
+            options,
             memory_used: 0,
             memory_max,
             json: std::ptr::null_mut(),
@@ -167,15 +179,15 @@ impl Host {
             works: 0,
             random: seed,
             replicates: 3,
-            sealed: Vec::new(),
             serve: LUA_REFNIL,
             describe_error: LUA_REFNIL,
             globals: LUA_REFNIL,
-            seen_globals: LUA_REFNIL,
+            function_globals: LUA_REFNIL,
             library_globals: LUA_REFNIL,
             library_api: LUA_REFNIL,
             registers: false,
             functions: Vec::new(),
+            function_names: Default::default(),
             end: KILLED,
         }
     }

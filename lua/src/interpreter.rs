@@ -2,7 +2,7 @@
 
 use crate::functions::Function;
 use crate::host::{
-    Callable, CallableKind, Host, KILLED, LOADS_TOO_LONG, Step, Turn, Way, allocate, begin_slices, end_slices, suspend,
+    Callable, CallableKind, Host, KILLED, LOADS_TOO_LONG, Options, Step, Turn, Way, allocate, begin_slices, end_slices, suspend,
 };
 use crate::libraries::json::JsonSettings;
 use crate::{convert, functions, sandbox, stack};
@@ -63,11 +63,10 @@ pub struct Interpreter {
 }
 
 impl Interpreter {
-    /// `memory_max`: bytes that all scripts of this interpreter may have together. `seed`: for `math.random`.
-    /// `None`: there is no memory for it.
-    pub fn new(memory_max: usize, seed: u64) -> Option<Interpreter> {
+    /// `seed`: for `math.random`. `None`: there is no memory for it.
+    pub fn new(options: Options, seed: u64) -> Option<Interpreter> {
         let fiber_stack = DefaultStack::new(STACK_BYTES).ok()?;
-        let host = Box::into_raw(Box::new(Host::new(NO_LIMIT, seed, fiber_stack.limit().get())));
+        let host = Box::into_raw(Box::new(Host::new(options, NO_LIMIT, seed, fiber_stack.limit().get())));
         // SAFETY: the host lives until `drop` has closed the state.
         let lua = unsafe { lua_newstate(allocate, host.cast::<c_void>()) };
         if lua.is_null() {
@@ -95,7 +94,7 @@ impl Interpreter {
             libraries: HashMap::default(),
         };
         interpreter.resume(Turn::GoOn);
-        interpreter.host().memory_max = memory_max;
+        interpreter.host().memory_max = options.memory_max;
         Some(interpreter)
     }
 
@@ -114,7 +113,7 @@ impl Interpreter {
 
     /// The settings of the global `cjson`, which scripts can change. `None`: there was no memory for that library.
     pub fn json_settings(&mut self) -> Option<&mut JsonSettings> {
-        // SAFETY: the sealed library keeps its settings alive, and Lua's objects do not move. The interpreter is suspended.
+        // SAFETY: the read-only library keeps its settings alive, and Lua's objects do not move. The interpreter is suspended.
         unsafe { self.host().json.as_mut() }
     }
 
@@ -152,7 +151,7 @@ impl Interpreter {
                 step = self.go_on();
             }
             let host = self.host();
-            host.end = KILLED;
+            (host.end, host.function_names) = (KILLED, Default::default());
             let functions = std::mem::take(&mut host.functions);
             let error = match host.out.is_empty() {
                 true if functions.is_empty() => Some("No functions registered".to_owned()),
@@ -168,11 +167,10 @@ impl Interpreter {
         Ok(&self.libraries[digest])
     }
 
-    /// Unloads the libraries for which `stays` returns false.
-    pub fn keep_libraries(&mut self, stays: impl Fn(&Digest) -> bool) {
-        let gone: Vec<Function> =
-            self.libraries.extract_if(|digest, _| !stays(digest)).flat_map(|(_, functions)| functions).collect();
-        gone.iter().for_each(|function| _ = self.resume(Turn::Forget { function: function.reference }));
+    /// Unloads a library, if it is loaded.
+    pub fn forget_library(&mut self, digest: &Digest) {
+        let functions = self.libraries.remove(digest).unwrap_or_default();
+        functions.iter().for_each(|function| _ = self.resume(Turn::Forget { function: function.reference }));
     }
 
     /// Forgets a script that nobody will run any more.
@@ -182,9 +180,12 @@ impl Interpreter {
         }
     }
 
-    /// A function of a library. `None`: the library is not [loaded](Interpreter::load), or has no function of this name.
-    pub fn function(&self, library: &Digest, name: &str) -> Option<Callable> {
-        let function = self.libraries.get(library)?.iter().find(|function| function.name.eq_ignore_ascii_case(name))?;
+    /// A function of a library, which is expected at position `at`. `None`: the library is not [loaded](Interpreter::load), or has
+    /// no function of this name.
+    pub fn function(&self, library: &Digest, at: usize, name: &str) -> Option<Callable> {
+        let functions = self.libraries.get(library)?;
+        let function =
+            functions.get(at).into_iter().chain(functions).find(|function| function.name.eq_ignore_ascii_case(name))?;
         Some(Callable { reference: function.reference, kind: CallableKind::Function })
     }
 
@@ -281,9 +282,8 @@ impl Drop for Interpreter {
 
 /// Upvalues of [`serve`]: what every script's start needs, without a lookup.
 const GLOBALS: c_int = lua_upvalueindex(1);
-const SEEN_GLOBALS: c_int = lua_upvalueindex(2);
-const KEYS_NAME: c_int = lua_upvalueindex(3);
-const ARGV_NAME: c_int = lua_upvalueindex(4);
+const KEYS_NAME: c_int = lua_upvalueindex(2);
+const ARGV_NAME: c_int = lua_upvalueindex(3);
 
 /// Fills a new state.
 unsafe extern "C-unwind" fn open(lua: *mut lua_State) -> c_int {
@@ -293,10 +293,9 @@ unsafe extern "C-unwind" fn open(lua: *mut lua_State) -> c_int {
         lua_settop(lua, 0);
         sandbox::open(lua, host);
         lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).globals);
-        lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*host).seen_globals);
         stack::push(lua, b"KEYS");
         stack::push(lua, b"ARGV");
-        lua_pushcclosure(lua, serve, 4);
+        lua_pushcclosure(lua, serve, 3);
         (*host).serve = luaL_ref(lua, LUA_REGISTRYINDEX);
         lua_pushcclosure(lua, describe_error, 0);
         (*host).describe_error = luaL_ref(lua, LUA_REGISTRYINDEX);
@@ -410,6 +409,7 @@ unsafe fn run(lua: *mut lua_State, host: *mut Host, callable: Callable, args: &A
         lua_call(lua, passed, 1);
         (*host).is_in_script = false;
         let mut reply = Reply::bounded(&mut (*host).out, (*host).out_resp3, (*host).out_max);
+        reply.version = (*host).options.version;
         convert::write_reply(lua, host, &mut reply);
         if reply.is_dropped() {
             (*host).out.clear();
@@ -419,17 +419,20 @@ unsafe fn run(lua: *mut lua_State, host: *mut Host, callable: Callable, args: &A
 
 /// Sets the globals of the script on top of the stack.
 unsafe fn prepare_globals(lua: *mut lua_State, args: &Args<'_>, keys: usize) {
-    // SAFETY: as for `serve`, whose upvalues are used here.
+    // SAFETY: as for `serve`, whose upvalues are used here. If memory runs out while the globals are writable, no script runs until
+    // this function has succeeded, and functions have other globals.
     unsafe {
+        sandbox::lua_setreadonly(lua, GLOBALS, 0);
         for (name, words) in [(KEYS_NAME, args.slice(0, keys)), (ARGV_NAME, args.from(keys))] {
             lua_pushvalue(lua, name);
             stack::push_words(lua, words);
             lua_rawset(lua, GLOBALS);
         }
-        // An earlier run may have changed what the script sees as its globals.
-        lua_pushvalue(lua, SEEN_GLOBALS);
+        sandbox::lua_setreadonly(lua, GLOBALS, 1);
+        // A function, or an earlier run with `setfenv`, has changed what the script sees as its globals.
+        lua_pushvalue(lua, GLOBALS);
         lua_replace(lua, LUA_GLOBALSINDEX);
-        lua_pushvalue(lua, SEEN_GLOBALS);
+        lua_pushvalue(lua, GLOBALS);
         lua_setfenv(lua, -2);
     }
 }
@@ -460,7 +463,7 @@ unsafe fn error_text(lua: *mut lua_State, host: *mut Host) -> Vec<u8> {
             lua_insert(lua, -2);
         }
         let field = |index| stack::bytes(lua, index).unwrap_or_default();
-        let (text, source, line) = (field(-4), field(-3), field(-2));
+        let (text, source, line) = (stack::bytes(lua, -4).unwrap_or(b"ERR unknown error"), field(-3), field(-2));
         if source.is_empty() || line.is_empty() {
             return text.to_vec();
         }

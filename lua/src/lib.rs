@@ -30,10 +30,9 @@ mod shebang;
 mod stack;
 
 pub use functions::{Function, is_name};
-pub use host::{Callable, Log, Step};
+pub use host::{Callable, Log, Options, Step};
 pub use interpreter::{Digest, Interpreter, Start, digest_of_hex};
 pub use libraries::json::JsonSettings;
-pub use redis::tell_version;
 pub use shebang::{ScriptFlags, Shebang};
 
 /// How many times larger stack frames may be than in an ordinary build. AddressSanitizer puts a guard around each local variable.

@@ -1,12 +1,14 @@
-//! The table `redis`: commands, replies, and what else a script can ask of its server.
+//! The table `redis`, or `server`: commands, replies, and what else a script can ask of its server.
 
 use crate::convert::push_reply;
 use crate::host::{Host, Log, Step, end_if_killed, stop};
 use crate::stack::{bytes, push, push_error, raise_error, set_function, set_number, set_text};
+use kvshard::number::write_double;
+use kvshard::{Change, Version};
 use mlua_sys::*;
 use sha1::{Digest as _, Sha1};
-use std::ffi::{CStr, CString, c_int};
-use std::sync::OnceLock;
+use std::ffi::{CStr, c_int};
+use std::io::Write;
 
 const LEVELS: [(&CStr, Log); 4] =
     [(c"LOG_DEBUG", Log::Debug), (c"LOG_VERBOSE", Log::Verbose), (c"LOG_NOTICE", Log::Notice), (c"LOG_WARNING", Log::Warning)];
@@ -16,27 +18,12 @@ const LOGGED_BYTES_MAX: usize = 64 << 10;
 const REPLICATION: [(&CStr, u8); 5] =
     [(c"REPL_NONE", 0), (c"REPL_AOF", 1), (c"REPL_SLAVE", 2), (c"REPL_REPLICA", 2), (c"REPL_ALL", 3)];
 
-/// `REDIS_VERSION` as scripts see it. Process-wide, and set before the first script runs.
-static VERSION: OnceLock<CString> = OnceLock::new();
-
-/// Sets the version that scripts see, as `major.minor.patch`. Only the first call has an effect, and none if a script has run
-/// already.
-pub fn tell_version(version: &str) {
-    let _told_before = CString::new(version).map(|version| VERSION.set(version));
-}
-
-/// A version as one number: a byte for each of its parts.
-fn version_number(version: &CStr) -> u32 {
-    let parts = version.to_str().unwrap_or_default().split('.');
-    parts.fold(0, |number, part| (number << 8) + u32::from(part.parse::<u8>().unwrap_or(0)))
-}
-
-/// Pushes the table.
+/// Pushes the table. Functions lack what only scripts of EVAL have.
 ///
 /// # Safety
 /// `lua` is a live state, in protected mode.
-pub(crate) unsafe fn push_table(lua: *mut lua_State) {
-    let functions: [(&CStr, lua_CFunction); 11] = [
+pub(crate) unsafe fn push_table(lua: *mut lua_State, is_for_eval: bool) {
+    let functions: [(&CStr, lua_CFunction); 8] = [
         (c"call", call),
         (c"pcall", pcall),
         (c"sha1hex", sha1hex),
@@ -44,15 +31,15 @@ pub(crate) unsafe fn push_table(lua: *mut lua_State) {
         (c"status_reply", status_reply),
         (c"setresp", setresp),
         (c"set_repl", set_repl),
-        (c"replicate_commands", replicate_commands),
         (c"acl_check_cmd", acl_check_cmd),
-        (c"breakpoint", breakpoint),
-        (c"debug", debug),
     ];
+    let of_eval: [(&CStr, lua_CFunction); 3] =
+        [(c"replicate_commands", replicate_commands), (c"breakpoint", breakpoint), (c"debug", debug)];
+    let functions = functions.into_iter().chain(of_eval.into_iter().filter(|_| is_for_eval));
     // SAFETY: the caller's promise.
     unsafe {
         lua_createtable(lua, 0, 32);
-        functions.into_iter().for_each(|(name, function)| set_function(lua, name, function));
+        functions.for_each(|(name, function)| set_function(lua, name, function));
         set_common(lua);
         REPLICATION.into_iter().for_each(|(name, flags)| set_number(lua, name, f64::from(flags)));
     }
@@ -67,9 +54,10 @@ pub(crate) unsafe fn set_common(lua: *mut lua_State) {
     unsafe {
         set_function(lua, c"log", log);
         LEVELS.into_iter().enumerate().for_each(|(level, (name, _))| set_number(lua, name, level as f64));
-        let version = VERSION.get_or_init(|| c"7.0.15".into());
-        set_number(lua, c"REDIS_VERSION_NUM", version_number(version).into());
-        set_text(lua, c"REDIS_VERSION", version);
+        let (version, mut text) = ((*Host::of(lua)).options.version, [0; 16]);
+        write!(&mut text[..], "{version}").expect("three bytes have nine digits");
+        set_number(lua, c"REDIS_VERSION_NUM", version.number().into());
+        set_text(lua, c"REDIS_VERSION", CStr::from_bytes_until_nul(&text).expect("the text is shorter"));
     }
 }
 
@@ -96,7 +84,7 @@ unsafe fn take_words(lua: *mut lua_State, host: *mut Host) -> bool {
         let mut total = 0;
         for index in 1..=count {
             if lua_type(lua, index) == LUA_TNUMBER {
-                push_number(&mut (*host).call, lua_tonumber(lua, index));
+                push_number(&mut (*host).call, lua_tonumber(lua, index), (*host).options.version);
                 continue;
             }
             let Some(word) = bytes(lua, index) else {
@@ -117,16 +105,23 @@ unsafe fn take_words(lua: *mut lua_State, host: *mut Host) -> bool {
     true
 }
 
-/// A number with 17 digits, as Redis passes it: Lua's own text has 14.
-fn push_number(call: &mut kvshard::command::ArgsBuf, number: f64) {
+/// A number as Redis passes it, with all its digits: Lua's own text has 14.
+fn push_number(call: &mut kvshard::command::ArgsBuf, number: f64, version: Version) {
     let whole = number as i64;
-    if (whole as f64).to_bits() == number.to_bits() && whole.unsigned_abs() < 10u64.pow(17) {
+    let is_exact = (whole as f64).to_bits() == number.to_bits() || (number == 0.0 && version.has(Change::ShortestDoubles));
+    if is_exact && whole.unsigned_abs() < 10u64.pow(17) {
         return call.push(itoa::Buffer::new().format(whole).as_bytes());
     }
-    let mut text = [0u8; 40];
-    // SAFETY: the text has room for any double with 17 digits, and its end.
-    let len = unsafe { libc::snprintf(text.as_mut_ptr().cast(), text.len(), c"%.17g".as_ptr(), number) };
-    call.push(&text[..len as usize]);
+    let mut text = Vec::with_capacity(24);
+    text.extend((number.is_nan() && number.is_sign_negative()).then_some(b'-'));
+    write_double(&mut text, number, version);
+    call.push(&text);
+}
+
+/// The earlier or the later text of an error.
+unsafe fn text_by_version(lua: *mut lua_State, earlier: &'static [u8], later: &'static [u8]) -> &'static [u8] {
+    // SAFETY: called by Lua.
+    if unsafe { (*Host::of(lua)).options.version.has(Change::LuaErrorTexts) } { later } else { earlier }
 }
 
 unsafe fn command(lua: *mut lua_State, raises: bool) -> c_int {
@@ -168,8 +163,8 @@ unsafe extern "C-unwind" fn acl_check_cmd(lua: *mut lua_State) -> c_int {
         }
         (*host).reply.clear();
         stop(host, Step::MayRun);
-        match (*host).reply.first() {
-            Some(b'-') => raise_error(lua, b"ERR Invalid command passed to redis.acl_check_cmd()"),
+        match (*host).reply.as_slice() {
+            [b'-', text @ .., b'\r', b'\n'] => raise_error(lua, text),
             _ => lua_pushboolean(lua, c_int::from((*host).reply.starts_with(b":1"))),
         }
     }
@@ -237,7 +232,7 @@ unsafe extern "C-unwind" fn log(lua: *mut lua_State) -> c_int {
         }
         let level = lua_tonumber(lua, 1);
         if !(0.0..LEVELS.len() as f64).contains(&level) {
-            raise_error(lua, b"ERR Invalid debug level.");
+            raise_error(lua, text_by_version(lua, b"ERR Invalid debug level.", b"ERR Invalid log level."));
         }
         let host = Host::of(lua);
         (*host).reply.clear();
@@ -281,7 +276,8 @@ unsafe extern "C-unwind" fn set_repl(lua: *mut lua_State) -> c_int {
             raise_error(lua, b"ERR redis.set_repl can only be called inside a script invocation");
         }
         if lua_gettop(lua) != 1 {
-            raise_error(lua, b"ERR redis.set_repl() requires two arguments.");
+            let texts = (b"ERR redis.set_repl() requires two arguments.", b"ERR redis.set_repl() requires one argument.");
+            raise_error(lua, text_by_version(lua, texts.0, texts.1));
         }
         let flags = lua_tonumber(lua, 1) as i64;
         if !(0..=3).contains(&flags) {

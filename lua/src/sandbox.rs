@@ -1,11 +1,7 @@
 //! What scripts see: Lua's libraries without those that reach the system, Redis's own, and no way to change any of it.
 //!
-//! Redis patches its Lua to support read-only tables. Here a script instead sees an empty proxy for each real table, whose
-//! metatable forwards reads and refuses writes. Functions that bypass metatables check whether their argument is such a *sealed*
-//! table.
-//!
-//! Code without an assignment to a global has the real globals as its environment, which saves two lookups for each that it reads.
-//! It cannot get hold of that table: `_G` and `getfenv` give the proxy, which is also the environment of code that it loads.
+//! Scripts and functions have separate tables of globals. These, the libraries and the metatable of strings are read-only tables,
+//! which `build.rs` adds to Lua.
 
 use crate::host::{Host, check_depth, count_steps, end_if_killed};
 use crate::libraries::{LIBRARIES, patterns, tables};
@@ -14,12 +10,17 @@ use crate::{functions, redis, stack};
 use mlua_sys::*;
 use std::ffi::{CStr, c_int};
 
+unsafe extern "C-unwind" {
+    /// Makes the table at `index` read-only, or writable again.
+    pub(crate) fn lua_setreadonly(lua: *mut lua_State, index: c_int, is_readonly: c_int);
+}
+
 const OPENERS: [(&CStr, lua_CFunction); 5] =
     [(c"", luaopen_base), (c"table", luaopen_table), (c"string", luaopen_string), (c"math", luaopen_math), (c"os", luaopen_os)];
 /// Globals of Lua that scripts do not get. `newproxy` could run code when the interpreter collects its garbage.
-const REMOVED: [&CStr; 4] = [c"dofile", c"loadfile", c"print", c"newproxy"];
-/// Tables that scripts can read but not change.
-const SEALED: [&CStr; 6] = [c"table", c"string", c"math", c"os", c"coroutine", c"redis"];
+const REMOVED: &[&CStr] = &[c"dofile", c"loadfile", c"print", c"newproxy"];
+/// Globals that scripts get only with `lua-enable-deprecated-api`.
+const DEPRECATED: &[&CStr] = &[c"getfenv", c"setfenv"];
 
 /// Fills a new state.
 ///
@@ -34,44 +35,70 @@ pub(crate) unsafe fn open(lua: *mut lua_State, host: *mut Host) {
             lua_call(lua, 1, 0);
         }
         lua_pushvalue(lua, LUA_GLOBALSINDEX);
-        REMOVED.into_iter().for_each(|name| {
+        for name in REMOVED.iter().chain(DEPRECATED.iter().filter(|_| !(*host).options.has_deprecated_api)) {
             lua_pushnil(lua);
             lua_setfield(lua, -2, name.as_ptr());
-        });
+        }
         replace_functions(lua);
-        redis::push_table(lua);
-        lua_setfield(lua, -2, c"redis".as_ptr());
         for (name, push_table) in LIBRARIES {
             push_table(lua);
             lua_setfield(lua, -2, name.as_ptr());
         }
-        // What `getmetatable` shows of sealed tables, and of strings.
-        lua_createtable(lua, 0, 0);
-        seal(lua, host, None);
         lua_pushstring_(lua, c"".as_ptr());
         lua_getmetatable(lua, -1);
-        lua_pushvalue(lua, -3);
-        lua_setfield(lua, -2, c"__metatable".as_ptr());
-        lua_settop(lua, 2);
-        for name in SEALED.into_iter().chain(LIBRARIES.iter().map(|(name, _)| *name)) {
-            lua_getfield_(lua, 1, name.as_ptr());
-            seal(lua, host, Some(2));
-            lua_setfield(lua, 1, name.as_ptr());
+        lua_setreadonly(lua, -1, 1);
+        lua_settop(lua, 1);
+        // The globals of functions begin as a copy.
+        lua_createtable(lua, 0, 64);
+        lua_pushnil(lua);
+        while lua_next(lua, 1) != 0 {
+            if lua_type(lua, -1) == LUA_TTABLE && lua_rawequal(lua, -1, 1) == 0 {
+                lua_setreadonly(lua, -1, 1);
+            }
+            lua_pushvalue(lua, -2);
+            lua_insert(lua, -2);
+            lua_rawset(lua, 2);
         }
-        // Reading a global that is not there is an error.
+        lua_pushvalue(lua, 2);
+        lua_setfield(lua, 2, c"_G".as_ptr());
+        redis::push_table(lua, false);
+        (*host).function_globals = finish_globals(lua);
+        redis::push_table(lua, true);
+        (*host).globals = finish_globals(lua);
+        functions::open(lua, host);
+    }
+}
+
+/// Pops the server's API and, below it, a table of globals. Names the first in the second, and protects both. Returns a reference
+/// to the globals.
+///
+/// # Safety
+/// As for [`open`], with two tables on top of the stack.
+pub(crate) unsafe fn finish_globals(lua: *mut lua_State) -> c_int {
+    // SAFETY: the caller's promise.
+    unsafe {
+        lua_setreadonly(lua, -1, 1);
+        lua_pushvalue(lua, -1);
+        lua_setfield(lua, -3, c"redis".as_ptr());
+        // Valkey's name for it.
+        lua_setfield(lua, -2, c"server".as_ptr());
+        refuse_missing(lua);
+        luaL_ref(lua, LUA_REGISTRYINDEX)
+    }
+}
+
+/// Makes the table on top of the stack read-only, and reading a key that it lacks an error.
+///
+/// # Safety
+/// As for [`open`], with a writable table on top of the stack.
+pub(crate) unsafe fn refuse_missing(lua: *mut lua_State) {
+    // SAFETY: the caller's promise.
+    unsafe {
         lua_createtable(lua, 0, 1);
         set_function(lua, c"__index", missing_global);
-        lua_setmetatable(lua, 1);
-        lua_pushvalue(lua, 1);
-        (*host).globals = luaL_ref(lua, LUA_REGISTRYINDEX);
-        lua_pushvalue(lua, 1);
-        seal(lua, host, Some(2));
-        lua_pushvalue(lua, -1);
-        lua_setfield(lua, 1, c"_G".as_ptr());
-        lua_pushvalue(lua, -1);
-        (*host).seen_globals = luaL_ref(lua, LUA_REGISTRYINDEX);
-        functions::open(lua, host, 2);
-        lua_replace(lua, LUA_GLOBALSINDEX);
+        lua_setreadonly(lua, -1, 1);
+        lua_setmetatable(lua, -2);
+        lua_setreadonly(lua, -1, 1);
     }
 }
 
@@ -84,18 +111,11 @@ unsafe fn replace_functions(lua: *mut lua_State) {
         set_function(lua, c"unpack", tables::unpack);
         wrap(lua, c"loadstring", load_text);
         wrap(lua, c"xpcall", xpcall);
-        wrap(lua, c"getfenv", getfenv);
-        wrap(lua, c"rawset", unsealed);
-        wrap(lua, c"setmetatable", unsealed);
-        wrap(lua, c"next", next);
-        lua_getfield_(lua, -1, c"next".as_ptr());
-        lua_pushcclosure(lua, pairs, 1);
-        lua_setfield(lua, -2, c"pairs".as_ptr());
         lua_getfield_(lua, -1, c"table".as_ptr());
         set_function(lua, c"insert", tables::insert);
         set_function(lua, c"remove", tables::remove);
         lua_pop(lua, 1);
-        in_table(lua, c"table", &[(c"insert", unsealed), (c"remove", unsealed), (c"sort", sort), (c"setn", unsealed)]);
+        in_table(lua, c"table", &[(c"sort", sort)]);
         in_table(lua, c"coroutine", &[(c"resume", resume), (c"wrap", wrap_coroutine)]);
         lua_getfield_(lua, -1, c"string".as_ptr());
         set_function(lua, c"rep", rep);
@@ -142,64 +162,22 @@ unsafe fn call_wrapped(lua: *mut lua_State) -> c_int {
     }
 }
 
-/// Replaces the table on top of the stack with a read-only proxy. `shown`: stack index of the table that `getmetatable` returns;
-/// `None`: the proxy itself.
-///
-/// # Safety
-/// As for [`open`], with a table on top of the stack.
-pub(crate) unsafe fn seal(lua: *mut lua_State, host: *mut Host, shown: Option<c_int>) {
-    // SAFETY: as for `open`.
-    unsafe {
-        lua_createtable(lua, 0, 0);
-        (*host).sealed.push(lua_topointer(lua, -1));
-        lua_createtable(lua, 0, 3);
-        lua_pushvalue(lua, -3);
-        lua_setfield(lua, -2, c"__index".as_ptr());
-        set_function(lua, c"__newindex", refuse);
-        lua_pushvalue(lua, shown.unwrap_or(-2));
-        lua_setfield(lua, -2, c"__metatable".as_ptr());
-        lua_setmetatable(lua, -2);
-        lua_replace(lua, -2);
-    }
-}
-
-unsafe fn is_sealed(lua: *mut lua_State, index: c_int) -> bool {
-    // SAFETY: called by Lua.
-    unsafe { (*Host::of(lua)).sealed.contains(&lua_topointer(lua, index)) }
-}
-
-unsafe extern "C-unwind" fn refuse(lua: *mut lua_State) -> c_int {
-    // SAFETY: called by Lua.
-    unsafe { raise(lua, c"Attempt to modify a readonly table") }
-}
-
 /// Refuses to read what is not there.
-///
-/// # Safety
-/// Called by Lua as `__index`.
-pub(crate) unsafe extern "C-unwind" fn missing_global(lua: *mut lua_State) -> c_int {
+unsafe extern "C-unwind" fn missing_global(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua with the table and the name.
     unsafe {
+        if lua_gettop(lua) != 2 {
+            raise(lua, c"Wrong number of arguments to luaProtectedTableError");
+        }
+        if lua_isstring(lua, 2) == 0 {
+            raise(lua, c"Second argument to luaProtectedTableError must be a string or number");
+        }
         luaL_where(lua, 1);
         lua_pushstring_(lua, c"Script attempted to access nonexistent global variable '".as_ptr());
-        match bytes(lua, 2) {
-            Some(_) => lua_pushvalue(lua, 2),
-            None => lua_pushstring_(lua, c"?".as_ptr()),
-        }
+        lua_pushvalue(lua, 2);
         lua_pushstring_(lua, c"'".as_ptr());
         lua_concat(lua, 4);
         lua_error(lua)
-    }
-}
-
-/// For functions that change the table that is their first argument.
-unsafe extern "C-unwind" fn unsealed(lua: *mut lua_State) -> c_int {
-    // SAFETY: called by Lua.
-    unsafe {
-        if is_sealed(lua, 1) {
-            refuse(lua);
-        }
-        call_wrapped(lua)
     }
 }
 
@@ -207,66 +185,8 @@ unsafe extern "C-unwind" fn sort(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua.
     unsafe {
         tables::sort_in_steps(lua);
-        unsealed(lua)
-    }
-}
-
-/// Puts a copy of the real table in the place of the sealed one at index 1.
-unsafe fn copy_sealed(lua: *mut lua_State) {
-    // SAFETY: called by Lua with a sealed table.
-    unsafe {
-        lua_getmetatable(lua, 1);
-        lua_getfield_(lua, -1, c"__index".as_ptr());
-        lua_createtable(lua, 0, 0);
-        lua_pushnil(lua);
-        while lua_next(lua, -3) != 0 {
-            lua_pushvalue(lua, -2);
-            lua_insert(lua, -2);
-            lua_rawset(lua, -4);
-        }
-        lua_replace(lua, 1);
-        lua_pop(lua, 2);
-    }
-}
-
-unsafe extern "C-unwind" fn pairs(lua: *mut lua_State) -> c_int {
-    // SAFETY: called by Lua; the upvalue is `next`.
-    unsafe {
-        luaL_checktype(lua, 1, LUA_TTABLE);
-        if is_sealed(lua, 1) {
-            copy_sealed(lua);
-        }
-        lua_settop(lua, 1);
-        lua_pushvalue(lua, lua_upvalueindex(1));
-        lua_insert(lua, 1);
-        lua_pushnil(lua);
-    }
-    3
-}
-
-unsafe extern "C-unwind" fn next(lua: *mut lua_State) -> c_int {
-    // SAFETY: called by Lua.
-    unsafe {
-        if is_sealed(lua, 1) {
-            copy_sealed(lua);
-        }
         call_wrapped(lua)
     }
-}
-
-/// `getfenv`, which never gives the real table of globals.
-unsafe extern "C-unwind" fn getfenv(lua: *mut lua_State) -> c_int {
-    // SAFETY: called by Lua; the wrapped function leaves one value.
-    unsafe {
-        call_wrapped(lua);
-        lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*Host::of(lua)).globals);
-        if lua_rawequal(lua, -1, -2) != 0 {
-            lua_rawgeti_(lua, LUA_REGISTRYINDEX, (*Host::of(lua)).seen_globals);
-            return 1;
-        }
-        lua_pop(lua, 1);
-    }
-    1
 }
 
 /// As Lua's `pcall`, but returns an error reply as its text, as scripts expected before errors became tables.

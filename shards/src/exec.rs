@@ -26,6 +26,7 @@ use crate::shard::{Shard, Stats};
 use crate::value::fitting::Schemas;
 use crate::value::timed::is_past;
 use crate::value::{Fields, Hash, List, Object, Set, SortedSet, Stream};
+use crate::version::Change;
 use bytes::Bytes;
 
 /// Bytes from which an effect gets an allocation of its own, and what RESP adds to an argument at most.
@@ -229,6 +230,7 @@ impl<'s> Exec<'s> {
     #[inline]
     pub(crate) fn run(mut self, handler: ShardHandler, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         self.routed = RoutedKeys::of(self.spec, args);
+        reply.version = self.shard.settings.version;
         if !self.shard.journals.is_empty() && Journals::can_follow(self.spec) {
             self.run_with_journals(handler, args, reply);
         } else if self.shard.effects.enabled {
@@ -287,6 +289,12 @@ impl<'s> Exec<'s> {
 
     pub fn settings(&self) -> &Settings {
         &self.shard.settings
+    }
+
+    /// Whether the reported version has this change.
+    #[inline]
+    pub fn has(&self, change: Change) -> bool {
+        self.shard.settings.version.has(change)
     }
 
     // ---- keys ----

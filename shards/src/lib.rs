@@ -31,6 +31,7 @@ pub mod split;
 pub mod table;
 pub mod undo;
 pub mod value;
+pub mod version;
 pub mod words;
 
 pub use command::{Args, Command, Flags, Group, KeySpec, Route, Spec};
@@ -42,3 +43,4 @@ pub use reply::Reply;
 pub use request::Request;
 pub use settings::Settings;
 pub use shard::Shard;
+pub use version::{Change, Version};

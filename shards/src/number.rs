@@ -2,7 +2,9 @@
 
 mod long_double;
 mod natural;
+mod shortest;
 
+use crate::{Change, Version};
 pub use long_double::LongDouble;
 use long_double::{Format, Ratio};
 
@@ -99,14 +101,25 @@ fn double(mantissa: u64, exponent: i32) -> f64 {
     f64::from_bits(biased << FRACTION_BITS | (mantissa & ((1 << FRACTION_BITS) - 1)))
 }
 
-/// A double as replies and scores show it: `%.17g`, `inf`, `-inf`, `nan`.
+/// A double as files have it.
 pub fn write_f64(out: &mut Vec<u8>, value: f64) {
+    write_double(out, value, Version::BASE);
+}
+
+/// A double as a version of Redis shows it: the shortest form or `%.17g`, `inf`, `-inf`, `nan`.
+pub fn write_double(out: &mut Vec<u8>, value: f64, version: Version) {
+    const EXACT_MAX: f64 = (1u64 << 52) as f64;
+    const INTEGER_MAX: f64 = (1u64 << 62) as f64;
+    let is_shortest = version.has(Change::ShortestDoubles);
+    let is_small = value.abs() < EXACT_MAX || (is_shortest && value.abs() <= INTEGER_MAX);
     if value.is_nan() {
         out.extend_from_slice(b"nan");
     } else if value.is_infinite() {
         out.extend_from_slice(if value > 0.0 { b"inf" } else { b"-inf" });
-    } else if value.fract() == 0.0 && value.abs() < 4_503_599_627_370_496.0 && (value != 0.0 || value.is_sign_positive()) {
+    } else if value.fract() == 0.0 && is_small && (value != 0.0 || value.is_sign_positive()) {
         out.extend_from_slice(itoa::Buffer::new().format(value as i64).as_bytes());
+    } else if is_shortest && value != 0.0 {
+        shortest::write(out, value);
     } else {
         write_g17(out, value);
     }

@@ -7,6 +7,7 @@
 //! what it writes is ignored, and the caller closes the connection. The limit is checked for every element except status replies
 //! and errors, of which a reply never has many.
 
+use crate::Version;
 use crate::error::Error;
 use crate::number;
 
@@ -14,6 +15,8 @@ use crate::number;
 pub struct Reply<'a> {
     pub out: &'a mut Vec<u8>,
     pub resp3: bool,
+    /// Decides the form of doubles.
+    pub version: Version,
     /// Position in `out` at which the reply begins.
     start: usize,
     /// The length of `out` at which the reply exceeds its limit. 0: the reply has exceeded it and is discarded.
@@ -42,7 +45,7 @@ impl<'a> Reply<'a> {
     #[inline]
     pub fn bounded(out: &'a mut Vec<u8>, resp3: bool, most: usize) -> Self {
         let start = out.len();
-        Reply { out, resp3, start, ceiling: start.saturating_add(most).saturating_add(1) }
+        Reply { out, resp3, version: Version::BASE, start, ceiling: start.saturating_add(most).saturating_add(1) }
     }
 
     /// Whether the reply has a limit.
@@ -182,13 +185,18 @@ impl<'a> Reply<'a> {
     /// A double: `,` in RESP3, a bulk string in RESP2.
     pub fn double(&mut self, value: f64) {
         let mut text = Vec::with_capacity(24);
-        number::write_f64(&mut text, value);
+        number::write_double(&mut text, value, self.version);
+        self.double_text(&text);
+    }
+
+    /// A double that is formatted already.
+    pub fn double_text(&mut self, text: &[u8]) {
         if self.resp3 && self.admits(text.len()) {
             self.out.push(b',');
-            self.out.extend_from_slice(&text);
+            self.out.extend_from_slice(text);
             self.out.extend_from_slice(b"\r\n");
         } else if !self.resp3 {
-            self.bulk(&text);
+            self.bulk(text);
         }
     }
 

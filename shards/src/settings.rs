@@ -1,11 +1,17 @@
 //! The part of the configuration that a shard needs, as plain values; the node keeps it up to date.
 
+use crate::Version;
+use crate::codec::rdb::Dialect;
+
 /// Encoding thresholds, eviction and expiry settings. Field names are Redis's directives.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub hash_max_listpack_entries: usize,
     pub hash_max_listpack_value: usize,
     pub set_max_intset_entries: usize,
+    /// These two only decide what OBJECT ENCODING says.
+    pub set_max_listpack_entries: usize,
+    pub set_max_listpack_value: usize,
     pub zset_max_listpack_entries: usize,
     pub zset_max_listpack_value: usize,
     /// Negative: size classes -1..-5 (4 to 64 KiB); positive: elements per chunk.
@@ -15,8 +21,10 @@ pub struct Settings {
     pub stream_node_max_entries: usize,
     pub stream_idmp_duration: u32,
     pub stream_idmp_maxsize: u32,
-    /// The first two numbers of `redis-version`. Where versions of Redis answer the same command differently, this one is followed.
-    pub version: (u8, u8),
+    /// `redis-version`.
+    pub version: Version,
+    /// The format of DUMP payloads.
+    pub dialect: Dialect,
     /// A tool copies another server's data set here: keys that have expired are kept until the tool deletes them (Valkey 8.1).
     pub import_mode: bool,
     /// Longest string value and longest bulk argument, bytes.
@@ -44,7 +52,7 @@ pub struct Settings {
     pub lazyfree_lazy_expire: bool,
     pub lazyfree_lazy_eviction: bool,
     pub lazyfree_lazy_user_del: bool,
-    /// Cluster mode is on: SORT refuses patterns of keys in BY and GET.
+    /// Cluster mode is on: SORT refuses patterns in BY and GET that may name keys of other slots.
     pub cluster_enabled: bool,
     /// Test hook, called with the database index for each key that a shard removes by itself.
     pub removed: fn(Removal, usize, &[u8]),
@@ -70,6 +78,8 @@ impl Default for Settings {
             hash_max_listpack_entries: 512,
             hash_max_listpack_value: 64,
             set_max_intset_entries: 512,
+            set_max_listpack_entries: 128,
+            set_max_listpack_value: 64,
             zset_max_listpack_entries: 128,
             zset_max_listpack_value: 64,
             list_max_listpack_size: -2,
@@ -78,7 +88,8 @@ impl Default for Settings {
             stream_node_max_entries: 100,
             stream_idmp_duration: 100,
             stream_idmp_maxsize: 100,
-            version: (7, 0),
+            version: Version::BASE,
+            dialect: Dialect::Redis,
             import_mode: false,
             proto_max_bulk_len: 512 << 20,
             maxmemory_policy: EvictionPolicy::NoEviction,

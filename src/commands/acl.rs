@@ -295,12 +295,12 @@ fn show_log(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let count = number_or(c.args, LOG_ENTRIES_DEFAULT)?;
     let entries = c.core.node.acl_log().newest(usize::try_from(count).unwrap_or(0));
     r.array(entries.len());
-    entries.iter().for_each(|entry| show_entry(r, entry, c.core.now, c.core.config.version()));
+    entries.iter().for_each(|entry| show_entry(r, entry, c.core.now, c.core.config.redis_version));
     Ok(Action::Done)
 }
 
-fn show_entry(r: &mut Reply<'_>, entry: &Entry, now: i64, version: (u8, u8)) {
-    let has_id = version >= (7, 2);
+fn show_entry(r: &mut Reply<'_>, entry: &Entry, now: i64, version: kvshard::Version) {
+    let has_id = version.has(kvshard::Change::AclLogIds);
     r.map(if has_id { 10 } else { 7 });
     r.integer_entry("count", entry.count as i64);
     r.text_entry("reason", entry.reason.name());

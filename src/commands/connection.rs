@@ -235,7 +235,7 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         ));
     }
     let node = &c.core.node;
-    let (mode, version_told) = (node.mode, c.core.config.told_version().into_owned());
+    let (mode, version_told) = (node.mode, c.core.config.redis_version.to_string());
     let zone = Some(c.core.config.availability_zone.to_vec()).filter(|zone| !zone.is_empty());
     let role = mode.has_data().then(|| if node.replication.is_replica() { "replica" } else { "master" });
     let client = c.client();

@@ -70,7 +70,7 @@ fn lolwut(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         let cores = c.core.node.cores;
         drawing = hills(cores, columns.clamp(1, DRAWING_COLUMNS_MAX) as usize, rows.clamp(1, DRAWING_ROWS_MAX) as usize);
     }
-    drawing.push_str(&format!("Redis ver. {}\n", c.core.config.told_version()));
+    drawing.push_str(&format!("Redis ver. {}\n", c.core.config.redis_version));
     r.verbatim("txt", drawing.as_bytes());
     Ok(Action::Done)
 }

@@ -104,7 +104,7 @@ impl Wanted {
 
 fn slot_stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     of_cluster(c)?;
-    let shown = if c.core.config.cluster_slot_stats_enabled { METRICS.len() } else { 1 };
+    let shown = if c.core.config.cluster_slot_stats_enabled.are_on() { METRICS.len() } else { 1 };
     let wanted = Wanted::parse(c.args, shown)?;
     let range = slots::all().skip(wanted.first.into()).take(usize::from(wanted.last - wanted.first) + 1);
     let range: Vec<SlotId> = range.collect();

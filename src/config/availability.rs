@@ -5,7 +5,8 @@
 
 use super::directive::Effect;
 use super::load::Loaded;
-use super::table::{Config, DIRECTIVES};
+use super::structures::KeyspaceEvents;
+use super::table::{Config, DIRECTIVES, Directive};
 
 /// A missing feature, and whether a configuration asks for it.
 struct Missing {
@@ -19,6 +20,7 @@ beside the data, or start one of its own with 'kvcore --sentinel FILE'.";
 /// Missing features that the operator relies on: the node does not start.
 const REFUSED: &[Missing] = &[
     Missing { part: "TLS (tls-port)", asked_for_by: |l| l.config.tls_port > 0 },
+    Missing { part: "RDMA (rdma-port)", asked_for_by: |l| l.config.rdma_port > 0 },
     Missing { part: "Loading modules (loadmodule)", asked_for_by: |l| !l.declared.modules.is_empty() },
 ];
 
@@ -38,20 +40,26 @@ pub fn notices(loaded: &Loaded) -> Vec<String> {
     let has_sentinel = !loaded.mode.has_data() || loaded.config.embeds_sentinel();
     let is_ignored = !has_sentinel && !loaded.declared.sentinel.is_empty();
     let mut notices: Vec<String> = is_ignored.then(|| NO_SENTINEL.to_owned()).into_iter().collect();
-    notices.extend(without_effect(loaded));
+    let mentioned = DIRECTIVES.iter().filter(|directive| loaded.mentioned.contains(directive.name));
+    notices.extend(without_effect(&loaded.config, mentioned));
     notices
 }
 
 /// A warning for each directive without effect whose value is not the default. Defaults need none: Redis's own sample file spells
 /// out many of them.
-fn without_effect(loaded: &Loaded) -> impl Iterator<Item = String> {
+pub fn without_effect<'a>(config: &Config, set: impl Iterator<Item = &'a Directive>) -> Vec<String> {
     let defaults = Config::default();
-    let set = DIRECTIVES.iter().filter(|directive| loaded.mentioned.contains(directive.name));
-    let changed = set.filter(move |directive| directive.text(&loaded.config) != directive.text(&defaults));
-    changed.filter_map(|directive| match directive.spec.effect {
-        Effect::Honoured => None,
+    let changed = set.filter(|directive| directive.text(config) != directive.text(&defaults));
+    let warning = |directive: &Directive| match directive.spec.effect {
         Effect::Accepted(why) => Some(format!("'{}' is accepted but has no effect: {why}.", directive.name)),
-    })
+        Effect::Honoured
+            if directive.name == "notify-keyspace-events" && config.notify_keyspace_events.any(KeyspaceEvents::SUBKEYS) =>
+        {
+            Some("The classes S, T, I and V of 'notify-keyspace-events' have no effect: events do not name fields.".to_owned())
+        }
+        Effect::Honoured => None,
+    };
+    changed.filter_map(warning).collect()
 }
 
 #[cfg(test)]

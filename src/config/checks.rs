@@ -50,22 +50,9 @@ pub fn human_name(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// Checks a Redis version: three numbers that each fit in a byte, as scripts also see them packed into one number.
-pub fn version(value: &[u8]) -> Result<(), &'static str> {
-    let is_number = |part: &[u8]| std::str::from_utf8(part).is_ok_and(|part| part.parse::<u8>().is_ok());
-    match value.split(|byte| *byte == b'.').map(is_number).collect::<Vec<_>>()[..] {
-        [true, true, true] => Ok(()),
-        _ => Err("argument must be a version such as 7.4.0"),
-    }
-}
-
-/// Redis can defragment only with a patched jemalloc. kvcore has none, nor has the Redis of a distribution.
-pub fn active_defrag(value: &[u8]) -> Result<(), &'static str> {
-    if value == b"yes" {
-        return Err("Active defragmentation cannot be enabled: it requires a Redis server compiled with a modified \
-                    Jemalloc like the one shipped by default with the Redis source distribution");
-    }
-    Ok(())
+/// A link that is meant to be encrypted must not be made in plain text.
+pub fn without_tls(value: &[u8]) -> Result<(), &'static str> {
+    if value == b"yes" { Err("TLS is not available in this version of kvcore") } else { Ok(()) }
 }
 
 /// `{name}` stands for a variable, `{{` for a brace; the result must not be empty.

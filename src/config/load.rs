@@ -19,7 +19,7 @@ use kvshard::glob;
 
 use super::structures::os_reason;
 use super::table::{Config, DIRECTIVES, Directive};
-use super::{Mode, REDIS_VERSION, words};
+use super::{Mode, REDIS_VERSION, without_bom, words};
 
 /// The cluster bus port is the client port plus this offset, unless `cluster-port` is set.
 pub const BUS_PORT_DISTANCE: u16 = 10_000;
@@ -153,7 +153,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, LoadError> {
         Some(path) => read_files(&config.dir.0, path)?,
         None => Vec::new(),
     };
-    text.extend_from_slice(sources.input.unwrap_or_default());
+    text.extend_from_slice(without_bom(sources.input.unwrap_or_default()));
     if let Some(overrides) = sources.overrides {
         text.push(b'\n');
         text.extend_from_slice(overrides);
@@ -217,7 +217,8 @@ fn read_files(dir: &Path, path: &Path) -> Result<Vec<u8>, LoadError> {
     let mut text = Vec::new();
     for file in paths {
         let named = if has_wildcard { file.clone() } else { path.to_owned() };
-        text.extend(fs::read(&file).map_err(|error| LoadError::Unreadable { path: named, error })?);
+        text.extend(text.last().is_some_and(|last| *last != b'\n').then_some(b'\n'));
+        text.extend(without_bom(&fs::read(&file).map_err(|error| LoadError::Unreadable { path: named, error })?));
     }
     Ok(text)
 }
@@ -376,7 +377,7 @@ fn nearest(name: &str) -> Option<&'static str> {
     if name.len() > NAME_BYTES_MAX {
         return None;
     }
-    let known = DIRECTIVES.iter().filter(|directive| !directive.spec.hidden).flat_map(Directive::names);
+    let known = DIRECTIVES.iter().filter(|directive| !directive.spec.hidden).flat_map(Directive::all_names);
     let known = known.chain(DECLARATIONS.iter().copied());
     let (distance, best) = known.map(|known| (edits(name.as_bytes(), known.as_bytes()), known)).min()?;
     (distance <= (name.len() / 3).max(1)).then_some(best)

@@ -25,10 +25,11 @@ pub mod structures;
 mod table;
 pub mod values;
 
-use std::borrow::Cow;
+use kvshard::Change;
+use kvshard::codec::rdb::Dialect;
 use values::MemoryOrPercent;
 
-pub use availability::not_available;
+pub use availability::{not_available, without_effect};
 pub use change::{SetContext, SetError};
 pub use kvshard::words;
 pub use table::{CORES_MAX, Config, DIRECTIVES, Directive};
@@ -111,15 +112,19 @@ impl Config {
         config
     }
 
-    /// The Redis version reported to clients; some choose their commands by it.
-    pub fn told_version(&self) -> Cow<'_, str> {
-        String::from_utf8_lossy(&self.redis_version)
+    /// Whether the reported version has this change.
+    #[inline]
+    pub fn has(&self, change: Change) -> bool {
+        self.redis_version.has(change)
     }
 
-    /// The first two numbers of [`Config::told_version`].
-    pub fn version(&self) -> (u8, u8) {
-        let number = |at| self.told_version().split('.').nth(at).and_then(|number| number.parse().ok()).unwrap_or(0);
-        (number(0), number(1))
+    pub fn dialect(&self) -> Dialect {
+        if self.rdb_dialect == values::RdbDialect::Valkey { Dialect::Valkey } else { Dialect::Redis }
+    }
+
+    /// The options of an interpreter that may use so many bytes.
+    pub fn script_options(&self, memory_max: usize) -> kvscript::Options {
+        kvscript::Options { memory_max, version: self.redis_version, has_deprecated_api: self.lua_enable_deprecated_api }
     }
 
     /// How many databases the node has.
@@ -141,6 +146,11 @@ impl Config {
         };
         (most > 0).then_some(most.max(CLIENT_BYTES_MIN))
     }
+}
+
+/// A file's text without the byte order mark that some editors put first.
+pub fn without_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }
 
 impl Directive {

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use super::ABOUT_DATA;
+use super::directive::{RunTime, Spec};
 use super::load::DECLARATIONS;
 use super::table::{Config, DIRECTIVES, Directive};
 use super::words;
@@ -63,8 +64,12 @@ pub fn rewritten(config: &Config, old: &[u8], extent: Extent) -> Vec<u8> {
     // A cluster node's primary is stored in nodes.conf.
     let without_primary = config.cluster_enabled.then(|| Config { replicaof: None, ..config.clone() });
     let config = without_primary.as_ref().unwrap_or(config);
-    let is_kept = |name: &str| extent.sentinel.is_some() && ABOUT_DATA.contains(&name);
-    for directive in DIRECTIVES.iter().filter(|directive| !is_kept(directive.name)) {
+    // Such a value is in the file already, or came from the command line. There it does not keep redis-server from starting.
+    let is_fixed_own = |spec: &Spec| spec.is_own && spec.run_time == RunTime::Immutable && !extent.defaults;
+    let is_kept = |directive: &Directive| {
+        is_fixed_own(&directive.spec) || (extent.sentinel.is_some() && ABOUT_DATA.contains(&directive.name))
+    };
+    for directive in DIRECTIVES.iter().filter(|directive| !is_kept(directive)) {
         file.forget_on_success(directive.name);
         for line in (directive.read)(config).file_lines(&directive.spec, (directive.read)(&defaults)) {
             file.put(directive.name, &line.value, line.required || extent.defaults);
@@ -148,6 +153,7 @@ struct OldFile {
 
 impl OldFile {
     fn read(text: &[u8]) -> OldFile {
+        let text = super::without_bom(text);
         let mut file = OldFile { lines: Vec::new(), lines_of: HashMap::new(), processed: BTreeSet::new(), signed: false };
         let lines = text.strip_suffix(b"\n").unwrap_or(text).split(|byte| *byte == b'\n');
         for line in lines.filter(|_| !text.is_empty()) {

@@ -164,32 +164,35 @@ impl Setting for OutputLimits {
 
 /// The classes of keyspace events that are published, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyspaceEvents(pub u16);
+pub struct KeyspaceEvents(pub u32);
 
 impl KeyspaceEvents {
-    pub const GENERIC: u16 = 1 << 0;
-    pub const STRING: u16 = 1 << 1;
-    pub const LIST: u16 = 1 << 2;
-    pub const SET: u16 = 1 << 3;
-    pub const HASH: u16 = 1 << 4;
-    pub const SORTED_SET: u16 = 1 << 5;
-    pub const EXPIRED: u16 = 1 << 6;
-    pub const EVICTED: u16 = 1 << 7;
-    pub const STREAM: u16 = 1 << 8;
-    pub const MODULE: u16 = 1 << 9;
+    pub const GENERIC: u32 = 1 << 0;
+    pub const STRING: u32 = 1 << 1;
+    pub const LIST: u32 = 1 << 2;
+    pub const SET: u32 = 1 << 3;
+    pub const HASH: u32 = 1 << 4;
+    pub const SORTED_SET: u32 = 1 << 5;
+    pub const EXPIRED: u32 = 1 << 6;
+    pub const EVICTED: u32 = 1 << 7;
+    pub const STREAM: u32 = 1 << 8;
+    pub const MODULE: u32 = 1 << 9;
     /// Published on `__keyspace@…__`.
-    pub const KEYSPACE: u16 = 1 << 10;
+    pub const KEYSPACE: u32 = 1 << 10;
     /// Published on `__keyevent@…__`.
-    pub const KEYEVENT: u16 = 1 << 11;
-    pub const KEY_MISS: u16 = 1 << 12;
-    pub const NEW_KEY: u16 = 1 << 13;
-    pub const OVERWRITTEN: u16 = 1 << 14;
-    pub const TYPE_CHANGED: u16 = 1 << 15;
+    pub const KEYEVENT: u32 = 1 << 11;
+    pub const KEY_MISS: u32 = 1 << 12;
+    pub const NEW_KEY: u32 = 1 << 13;
+    pub const OVERWRITTEN: u32 = 1 << 14;
+    pub const TYPE_CHANGED: u32 = 1 << 15;
+    /// Classes of Redis 8.8 that have no events here: arrays, and the four channels that name fields.
+    const ARRAY: u32 = 1 << 16;
+    pub const SUBKEYS: u32 = 0b1111 << 17;
     /// What the letter A stands for.
-    pub const ALL: u16 = Self::KEYSPACE - 1;
+    pub const ALL: u32 = Self::KEYSPACE - 1;
 
     /// Letters and bits in the order they are printed; those from `K` on are printed beside an `A` too.
-    const LETTERS: &[(u8, u16)] = &[
+    const LETTERS: &[(u8, u32)] = &[
         (b'g', Self::GENERIC),
         (b'$', Self::STRING),
         (b'l', Self::LIST),
@@ -200,16 +203,21 @@ impl KeyspaceEvents {
         (b'e', Self::EVICTED),
         (b't', Self::STREAM),
         (b'd', Self::MODULE),
+        (b'a', Self::ARRAY),
         (b'n', Self::NEW_KEY),
         (b'o', Self::OVERWRITTEN),
         (b'c', Self::TYPE_CHANGED),
         (b'K', Self::KEYSPACE),
         (b'E', Self::KEYEVENT),
         (b'm', Self::KEY_MISS),
+        (b'S', 1 << 17),
+        (b'T', 1 << 18),
+        (b'I', 1 << 19),
+        (b'V', 1 << 20),
     ];
 
     /// Whether any class in `classes` is switched on.
-    pub fn any(self, classes: u16) -> bool {
+    pub fn any(self, classes: u32) -> bool {
         self.0 & classes != 0
     }
 }
@@ -218,7 +226,7 @@ impl Setting for KeyspaceEvents {
     fn text(&self, _: &Spec) -> Vec<u8> {
         let all = self.0 & Self::ALL == Self::ALL;
         // Redis shows neither the classes nor `n` beside an A. It hides `o` and `c` too, and so loses them in CONFIG REWRITE: here they are shown.
-        let covered = if all { Self::ALL | Self::NEW_KEY } else { 0 };
+        let covered = if all { Self::ALL | Self::NEW_KEY | Self::ARRAY } else { 0 };
         let letters = Self::LETTERS.iter().filter(|(_, bit)| self.0 & !covered & bit != 0).map(|(letter, _)| *letter);
         all.then_some(b'A').into_iter().chain(letters).collect()
     }
@@ -279,6 +287,35 @@ impl Setting for ShutdownBySignal {
             return Err("shutdown options SAVE and NOSAVE can't be used simultaneously".into());
         }
         *self = chosen;
+        Ok(())
+    }
+}
+
+/// Which figures CLUSTER SLOT-STATS collects beyond the number of keys. Redis 8.4 lets users name single ones; here any of them
+/// switches on all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SlotStats(Vec<&'static str>);
+
+impl SlotStats {
+    #[inline]
+    pub fn are_on(&self) -> bool {
+        !self.0.is_empty()
+    }
+}
+
+impl Setting for SlotStats {
+    fn text(&self, _: &Spec) -> Vec<u8> {
+        if self.are_on() { joined(&self.0) } else { b"no".to_vec() }
+    }
+
+    fn assign(&mut self, words: &[Vec<u8>], _: &Spec) -> Result<(), Refusal> {
+        let names = ["no", "yes", "cpu", "net", "mem"].into_iter();
+        let is_given = |name: &str| words.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+        let is_known = |word: &Vec<u8>| names.clone().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+        if words.is_empty() || !words.iter().all(is_known) {
+            return Err(not_among(names));
+        }
+        self.0 = names.skip(1).filter(|name| is_given(name)).collect();
         Ok(())
     }
 }

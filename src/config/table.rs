@@ -1,4 +1,4 @@
-//! The table of directives: every one redis-server 7.0.15 knows, and kvcore's own. A directive exists here and nowhere
+//! The table of directives: every one that Redis up to 8.8 or Valkey up to 9.1 knows, and kvcore's own. A directive exists here and nowhere
 //! else; `directive.rs` explains a row. The order is that of the families below. An honoured directive also needs a line in
 //! `meanings.txt`, from which `reference.rs` makes the manual's page.
 
@@ -6,6 +6,7 @@ use super::checks;
 use super::directive::{Refusal, Setting, Spec, Unit, directives, memory, number, optional_text, value, words};
 use super::structures::*;
 use super::values::*;
+use kvshard::Version;
 use std::fmt;
 
 const I32_MAX: i128 = i32::MAX as i128;
@@ -32,6 +33,11 @@ const GOES_ON: &str = "a replica logs the error and continues";
 const ONE_LINK: &str = "a replica has one connection to its primary";
 const PREFETCHES: &str = "the keys of up to 64 commands are always prefetched";
 const LOG_OF_REDIS: &str = "the log has the format of redis-server";
+const NO_ARRAYS: &str = "there are no arrays";
+const NO_RDMA: &str = "there is no RDMA";
+const PLAIN_TCP: &str = "connections use plain TCP";
+const SHARES_LONG: &str = "long values are always sent without a copy";
+const OWN_MIGRATION: &str = "slots move in small parts, without a buffer of writes";
 const PIN_BY_CORES: &str = "threads are pinned to the CPUs of the process's affinity mask, see cores and coordinator-cpu";
 
 directives! {
@@ -41,7 +47,7 @@ directives! {
     spread_connections: bool = false, "spread-connections", value().own().immutable();
     io_uring_features: SwitchedOff = SwitchedOff::default(), "io-uring-features", words().own().immutable();
     sentinel_port: u16 = 0, "sentinel-port", number(0, 65535).own().immutable();
-    redis_version: Text = Text::new("7.4.0"), "redis-version", value().check(checks::version).own().immutable();
+    redis_version: Version = Version(7, 4, 0), "redis-version", value().own().immutable();
     daemonize: bool = false, "daemonize", value().immutable();
     supervised: Supervision = Supervision::No, "supervised", value().immutable();
     pidfile: Text = Text::default(), "pidfile", optional_text().immutable();
@@ -53,7 +59,7 @@ directives! {
     proc_title_template: Text = Text::new("{title} {listen-addr} {server-mode}"), "proc-title-template",
         value().check(checks::title_template).accepted("the process keeps its own title");
     always_show_logo: bool = false, "always-show-logo", value().immutable();
-    io_threads: u32 = 1, "io-threads", number(1, 128).immutable().accepted(CORES_INSTEAD);
+    io_threads: u32 = 1, "io-threads", number(1, 256).immutable().accepted(CORES_INSTEAD);
     io_threads_do_reads: bool = false, "io-threads-do-reads", value().immutable().accepted(CORES_INSTEAD);
     server_cpulist: Text = Text::default(), "server_cpulist", optional_text().later_name("server-cpulist").immutable().accepted(PIN_BY_CORES);
     bio_cpulist: Text = Text::default(), "bio_cpulist", optional_text().later_name("bio-cpulist").immutable().accepted(PIN_BY_CORES);
@@ -80,6 +86,9 @@ directives! {
         number(-1, I64_MAX).alias("commandlog-execution-slower-than");
     slowlog_max_len: u64 = 128, "slowlog-max-len",
         number(0, I64_MAX).alias("commandlog-slow-execution-max-len");
+    slowlog_entry_max_argc: u32 = 32, "slowlog-entry-max-argc", number(2, I32_MAX).own();
+    slowlog_entry_max_string_len: u64 = 128, "slowlog-entry-max-string-len", number(1, I64_MAX).own();
+    hide_user_data_from_log: bool = false, "hide-user-data-from-log", value().own();
     // From Valkey 8.1.
     commandlog_request_larger_than: i64 = 1 << 20, "commandlog-request-larger-than", number(-1, I64_MAX).own();
     commandlog_large_request_max_len: u64 = 128, "commandlog-large-request-max-len", number(0, I64_MAX).own();
@@ -96,6 +105,7 @@ directives! {
     port: u16 = 6379, "port", number(0, 65535);
     unixsocket: Text = Text::default(), "unixsocket", optional_text().immutable();
     unixsocketperm: u32 = 0, "unixsocketperm", number(0, 0o777).unit(Unit::Octal).immutable();
+    unixsocketgroup: Text = Text::default(), "unixsocketgroup", optional_text().own().immutable();
     tcp_backlog: u32 = 511, "tcp-backlog", number(0, I32_MAX).immutable();
     tcp_keepalive: u32 = 300, "tcp-keepalive", number(0, I32_MAX);
     socket_mark_id: u32 = 0, "socket-mark-id", number(0, U32_MAX).immutable();
@@ -157,7 +167,7 @@ directives! {
     set_max_listpack_value: usize = 64, "set-max-listpack-value", memory(0, I64_MAX).own().accepted(PACKED_SETS);
     locale_collate: Text = Text::default(), "locale-collate", value().own().accepted("texts are compared byte by byte");
     activerehashing: bool = true, "activerehashing", value().accepted(NO_REHASH);
-    activedefrag: bool = false, "activedefrag", value().check(checks::active_defrag).accepted(NO_JEMALLOC);
+    activedefrag: bool = false, "activedefrag", value().accepted(NO_JEMALLOC);
     active_defrag_ignore_bytes: u64 = 100 << 20, "active-defrag-ignore-bytes", memory(1, I64_MAX).accepted(NO_JEMALLOC);
     active_defrag_threshold_lower: u32 = 10, "active-defrag-threshold-lower", number(0, 1000).accepted(NO_JEMALLOC);
     active_defrag_threshold_upper: u32 = 100, "active-defrag-threshold-upper", number(0, 1000).accepted(NO_JEMALLOC);
@@ -168,6 +178,7 @@ directives! {
 
     // Scripts and propagation.
     busy_reply_threshold: u64 = 5000, "busy-reply-threshold", number(0, I64_MAX).alias("lua-time-limit");
+    lua_enable_deprecated_api: bool = false, "lua-enable-deprecated-api", value().later_name("lua-enable-insecure-api").own().hidden().immutable();
     propagation_error_behavior: PropagationErrorBehavior = PropagationErrorBehavior::Ignore,
         "propagation-error-behavior", value().accepted(GOES_ON);
 
@@ -179,6 +190,7 @@ directives! {
     ], "save", words();
     dbfilename: Text = Text::new("dump.rdb"), "dbfilename", value().protected().check(checks::db_filename);
     rdbcompression: bool = true, "rdbcompression", value();
+    rdb_dialect: RdbDialect = RdbDialect::Redis, "rdb-dialect", value().own();
     rdbchecksum: bool = true, "rdbchecksum", value().immutable();
     rdb_del_sync_files: bool = false, "rdb-del-sync-files", value();
     rdb_save_incremental_fsync: bool = true, "rdb-save-incremental-fsync", value().accepted(STEADY_SYNC);
@@ -236,7 +248,7 @@ directives! {
     cluster_enabled: bool = false, "cluster-enabled", value().immutable();
     cluster_single_node: bool = false, "cluster-single-node", value().own().immutable();
     cluster_databases: u32 = 1, "cluster-databases", number(1, I32_MAX).own().immutable();
-    cluster_slot_stats_enabled: bool = false, "cluster-slot-stats-enabled", value().own();
+    cluster_slot_stats_enabled: SlotStats = SlotStats::default(), "cluster-slot-stats-enabled", words().own();
     core_ports: bool = false, "core-ports", value().own().immutable();
     core_port_base: u16 = 0, "core-port-base", number(0, 65535).own().immutable();
     cluster_config_file: Text = Text::new("nodes.conf"), "cluster-config-file", value().immutable();
@@ -277,8 +289,8 @@ directives! {
     tls_ca_cert_file: Text = Text::default(), "tls-ca-cert-file", optional_text().accepted(NO_TLS);
     tls_ca_cert_dir: Text = Text::default(), "tls-ca-cert-dir", optional_text().accepted(NO_TLS);
     tls_auth_clients: TlsAuthClients = TlsAuthClients::Yes, "tls-auth-clients", value().accepted(NO_TLS);
-    tls_replication: bool = false, "tls-replication", value().accepted(NO_TLS);
-    tls_cluster: bool = false, "tls-cluster", value().accepted(NO_TLS);
+    tls_replication: bool = false, "tls-replication", value().check(checks::without_tls).accepted(NO_TLS);
+    tls_cluster: bool = false, "tls-cluster", value().check(checks::without_tls).accepted(NO_TLS);
     tls_protocols: Text = Text::default(), "tls-protocols", optional_text().accepted(NO_TLS);
     tls_ciphers: Text = Text::default(), "tls-ciphers", optional_text().accepted(NO_TLS);
     tls_ciphersuites: Text = Text::default(), "tls-ciphersuites", optional_text().accepted(NO_TLS);
@@ -286,17 +298,50 @@ directives! {
     tls_session_caching: bool = true, "tls-session-caching", value().accepted(NO_TLS);
     tls_session_cache_size: u32 = 20_480, "tls-session-cache-size", number(0, I32_MAX).accepted(NO_TLS);
     tls_session_cache_timeout: u32 = 300, "tls-session-cache-timeout", number(0, I32_MAX).accepted(NO_TLS);
+    tls_auth_clients_user: Text = Text::new("off"), "tls-auth-clients-user", value().own().accepted(NO_TLS);
+    tls_auto_reload_interval: u32 = 0, "tls-auto-reload-interval", number(0, I32_MAX).own().accepted(NO_TLS);
 
-    // Other directives common in the files of Redis 7.4 to 8.6 and Valkey.
-    hide_user_data_from_log: bool = false, "hide-user-data-from-log", value().own().accepted("the log has no values, but a few warnings name a key or a client");
+    // Other directives of later servers.
     dual_channel_replication_enabled: bool = false, "dual-channel-replication-enabled", value().own().accepted(ONE_LINK);
     replica_full_sync_buffer_limit: u64 = 0, "replica-full-sync-buffer-limit", memory(0, I64_MAX).own().accepted(ONE_LINK);
     extended_redis_compatibility: bool = false, "extended-redis-compatibility", value().own().accepted("kvcore always answers as Redis");
     lookahead: u32 = 16, "lookahead", number(1, I32_MAX).own().accepted(PREFETCHES);
     prefetch_batch_max_size: u32 = 16, "prefetch-batch-max-size", number(0, 128).own().accepted(PREFETCHES);
-    rdb_version_check: Text = Text::new("strict"), "rdb-version-check", value().own().accepted("files of unknown versions are always refused");
-    log_format: Text = Text::new("legacy"), "log-format", value().own().accepted(LOG_OF_REDIS);
-    log_timestamp_format: Text = Text::new("legacy"), "log-timestamp-format", value().own().accepted(LOG_OF_REDIS);
+    rdb_version_check: VersionCheck = VersionCheck::Strict, "rdb-version-check", value().own().accepted("a file of any version is read if it holds only known types");
+    log_format: LogFormat = LogFormat::Legacy, "log-format", value().own().accepted(LOG_OF_REDIS);
+    log_timestamp_format: TimestampFormat = TimestampFormat::Legacy, "log-timestamp-format", value().own().accepted(LOG_OF_REDIS);
+    active_defrag_cycle_us: u32 = 500, "active-defrag-cycle-us", number(0, 100_000).own().accepted(NO_JEMALLOC);
+    aof_load_corrupt_tail_max_size: u64 = 0, "aof-load-corrupt-tail-max-size", memory(0, I64_MAX).own().accepted("only --check-aof --fix cuts off a damaged end");
+    array_slice_size: u32 = 4096, "array-slice-size", number(256, 65_536).own().accepted(NO_ARRAYS);
+    array_sparse_kmax: u32 = 10, "array-sparse-kmax", number(0, 256).own().accepted(NO_ARRAYS);
+    array_sparse_kmin: u32 = 5, "array-sparse-kmin", number(0, 256).own().accepted(NO_ARRAYS);
+    vset_force_single_threaded_execution: bool = false, "vset-force-single-threaded-execution", value().own().accepted("there are no vector sets");
+    key_memory_histograms: bool = false, "key-memory-histograms", value().own().accepted("INFO keysizes counts elements, not bytes");
+    hash_seed: Text = Text::default(), "hash-seed", optional_text().own().immutable().accepted("each process has a random seed");
+    mptcp: bool = false, "mptcp", value().own().immutable().accepted(PLAIN_TCP);
+    repl_mptcp: bool = false, "repl-mptcp", value().own().immutable().accepted(PLAIN_TCP);
+    rdma_port: u16 = 0, "rdma-port", number(0, 65535).own().immutable().accepted(NO_RDMA);
+    rdma_bind: Addresses = Addresses(Vec::new()), "rdma-bind", words().own().accepted(NO_RDMA);
+    rdma_rx_size: u32 = 1 << 20, "rdma-rx-size", number(64 << 10, 16 << 20).own().immutable().accepted(NO_RDMA);
+    rdma_completion_vector: i32 = -1, "rdma-completion-vector", number(-1, 1024).own().immutable().accepted(NO_RDMA);
+    repl_rdb_channel: bool = true, "repl-rdb-channel", value().own().hidden().accepted(ONE_LINK);
+    lazyexpire_nested_arbitrary_keys: bool = true, "lazyexpire-nested-arbitrary-keys", value().own().hidden().accepted("commands remove the expired keys that they meet");
+    events_per_io_thread: u32 = 2, "events-per-io-thread", number(0, I32_MAX).own().hidden().accepted(CORES_INSTEAD);
+    io_threads_always_active: bool = false, "io-threads-always-active", value().own().hidden().accepted(CORES_INSTEAD);
+    min_io_threads_avoid_copy_reply: u32 = 7, "min-io-threads-avoid-copy-reply", number(0, I32_MAX).own().hidden().accepted(SHARES_LONG);
+    min_string_size_avoid_copy_reply: u32 = 16_384, "min-string-size-avoid-copy-reply", number(0, I32_MAX).own().hidden().accepted(SHARES_LONG);
+    min_string_size_avoid_copy_reply_threaded: u32 = 65_536, "min-string-size-avoid-copy-reply-threaded", number(0, I32_MAX).own().hidden().accepted(SHARES_LONG);
+    debug_context: Text = Text::default(), "debug-context", value().own().hidden().accepted(FOR_TESTS);
+    enable_debug_assert: bool = false, "enable-debug-assert", value().own().hidden().immutable().accepted(FOR_TESTS);
+    cluster_ping_interval: u64 = 0, "cluster-ping-interval", number(0, I64_MAX).own().hidden().accepted(FOR_TESTS);
+    cluster_message_gossip_perc: u32 = 10, "cluster-message-gossip-perc", number(1, 100).own().hidden().accepted("a message tells of a tenth of the nodes");
+    cluster_compatibility_sample_ratio: u32 = 0, "cluster-compatibility-sample-ratio", number(0, 100).own().accepted("commands are not sampled");
+    cluster_slot_migration_handoff_max_lag_bytes: u64 = 1 << 20, "cluster-slot-migration-handoff-max-lag-bytes", memory(0, I64_MAX).own().accepted(OWN_MIGRATION);
+    cluster_slot_migration_write_pause_timeout: u64 = 10_000, "cluster-slot-migration-write-pause-timeout", number(0, I64_MAX).own().accepted(OWN_MIGRATION);
+    cluster_slot_migration_sync_buffer_drain_timeout: u64 = 60_000, "cluster-slot-migration-sync-buffer-drain-timeout", number(0, I64_MAX).own().hidden().accepted(OWN_MIGRATION);
+    slot_migration_max_failover_repl_bytes: i64 = 0, "slot-migration-max-failover-repl-bytes", number(-1, I64_MAX).own().accepted(OWN_MIGRATION);
+    cluster_slot_migration_max_archived_tasks: u32 = 32, "cluster-slot-migration-max-archived-tasks", number(1, I32_MAX).own().hidden().accepted("a fixed number of ended migrations is kept");
+    cluster_slot_migration_log_max_len: u64 = 1000, "cluster-slot-migration-log-max-len", number(0, I64_MAX).own().accepted("a fixed number of ended migrations is kept");
 }
 
 /// One row of the table.
@@ -316,7 +361,12 @@ impl fmt::Debug for Directive {
 impl Directive {
     /// Whether `name` is this directive's name or its alias, in any case.
     pub fn is_called(&self, name: &[u8]) -> bool {
-        self.names().chain(self.spec.later_name).any(|own| own.as_bytes().eq_ignore_ascii_case(name))
+        self.all_names().any(|own| own.as_bytes().eq_ignore_ascii_case(name))
+    }
+
+    /// The name, the alias and the name in later servers.
+    pub fn all_names(&self) -> impl Iterator<Item = &'static str> {
+        self.names().chain(self.spec.later_name)
     }
 
     /// The name and, where there is one, the alias.

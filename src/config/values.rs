@@ -10,6 +10,7 @@ use std::path::Path;
 
 use super::directive::{FileLine, Refusal, Setting, Spec, Unit};
 use super::words;
+use kvshard::Version;
 
 /// The one word of a directive that takes one; several are the caller's mistake and are refused.
 pub fn only_word(words: &[Vec<u8>]) -> Result<&[u8], Refusal> {
@@ -157,6 +158,17 @@ impl Setting for Text {
     }
 }
 
+impl Setting for Version {
+    fn text(&self, _: &Spec) -> Vec<u8> {
+        self.to_string().into_bytes()
+    }
+
+    fn assign(&mut self, words: &[Vec<u8>], _: &Spec) -> Result<(), Refusal> {
+        *self = Version::parse(only_word(words)?).ok_or("argument must be a version such as 7.4.0")?;
+        Ok(())
+    }
+}
+
 /// Enumerations with the names a file uses. The first name of a variant is the one that is printed.
 macro_rules! choices {
     ($( $(#[$doc:meta])* $choice:ident { $( $variant:ident = $($name:literal)|+ ),* $(,)? } )*) => { $(
@@ -214,7 +226,7 @@ choices! {
         NoEviction = "noeviction",
     }
     /// The least important log line that is still written.
-    LogLevel { Debug = "debug", Verbose = "verbose", Notice = "notice", Warning = "warning" }
+    LogLevel { Debug = "debug", Verbose = "verbose", Notice = "notice", Warning = "warning", Nothing = "nothing" }
     /// The syslog facility for the node's log.
     SyslogFacility {
         User = "user",
@@ -232,7 +244,15 @@ choices! {
     /// When the append-only file is synced to disk.
     AppendFsync { EverySec = "everysec", Always = "always", No = "no" }
     /// Whether a replica loads a full sync straight from the socket.
-    DisklessLoad { Disabled = "disabled", OnEmptyDb = "on-empty-db", Swapdb = "swapdb" }
+    DisklessLoad { Disabled = "disabled", OnEmptyDb = "on-empty-db", Swapdb = "swapdb", Flushdb = "flushdb", FlushBeforeLoad = "flush-before-load" }
+    /// Whose format files and DUMP payloads have where Redis and Valkey differ.
+    RdbDialect { Redis = "redis", Valkey = "valkey" }
+    /// Whether Valkey reads files of versions that it does not know.
+    VersionCheck { Strict = "strict", Relaxed = "relaxed" }
+    /// The form of Valkey's log lines.
+    LogFormat { Legacy = "legacy", Logfmt = "logfmt", Json = "json" }
+    /// The form of the times in Valkey's log.
+    TimestampFormat { Legacy = "legacy", Iso8601 = "iso8601", Milliseconds = "milliseconds" }
     /// Whether TLS clients have to show a certificate.
     TlsAuthClients { No = "no", Yes = "yes", Optional = "optional" }
     /// Whether the node sets its `oom_score_adj`, by which the kernel chooses what to kill when memory runs out.

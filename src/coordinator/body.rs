@@ -9,7 +9,7 @@ use ahash::RandomState;
 use kvshard::Settings;
 use kvshard::codec::commands::{write_expiry, write_value};
 use kvshard::codec::rdb::file::{Checksum, Event, FileError, FileReader, FileWriter, Preamble, Replication, begin_record};
-use kvshard::codec::rdb::{Compression, RDB_VERSION, ValueLimits, encode_stream, value_type};
+use kvshard::codec::rdb::{Compression, Dialect, RDB_VERSION, ValueLimits, encode_stream, value_type};
 use kvshard::codec::stream::{StreamPart, write_stream_part};
 use kvshard::effects::{select, write_command};
 use kvshard::keyspace::Value;
@@ -105,7 +105,7 @@ impl Body {
                     send(out)
                 };
                 let mut part = Vec::new();
-                begin_record(key, value_type(Value::Stream(stream)), expiry_ms, access, compression, &mut part);
+                begin_record(key, value_type(Value::Stream(stream), Dialect::Redis), expiry_ms, access, compression, &mut part);
                 encode_stream(stream, compression, &mut part, &mut drain)?;
                 drain(&mut part)
             }

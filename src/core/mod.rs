@@ -237,7 +237,7 @@ impl Core {
             shard: Some(new_shard(2 * u64::from(id.0))),
             scratch: new_shard(2 * u64::from(id.0) + 1),
             pubsub: PubSub::default(),
-            scripts: Default::default(),
+            scripts: scripts::Scripts::new(&config),
             events: EventOrder::default(),
             caches: Default::default(),
             monitors: Vec::new(),
@@ -388,7 +388,7 @@ impl Core {
     /// Delivers a published message to this core's subscribers; returns their number.
     pub fn deliver(&mut self, shard: bool, channel: &[u8], message: &[u8]) -> usize {
         let receivers = self.pubsub.receivers(shard, channel);
-        if shard && self.config.cluster_slot_stats_enabled && self.config.cluster_enabled {
+        if shard && self.config.cluster_slot_stats_enabled.are_on() && self.config.cluster_enabled {
             let mut sent = Vec::new();
             pubsub::write_message(&mut sent, false, shard, None, channel, message);
             let used = SlotUse { bytes_out: (sent.len() * receivers.len()) as u64, ..SlotUse::default() };
@@ -602,7 +602,7 @@ impl Core {
 
     /// Recomputes `noted_nanos` and `noted_bytes`. Call it when the settings behind them change.
     pub fn choose_notable(&mut self) {
-        let counts_slots = self.config.cluster_enabled && self.config.cluster_slot_stats_enabled;
+        let counts_slots = self.config.cluster_enabled && self.config.cluster_slot_stats_enabled.are_on();
         let counts_keys = self.hot_keys.as_ref().is_some_and(|keys| keys.is_counting());
         let least = |reason: Reason| self.logs[reason as usize].least();
         let least_nanos = least(Reason::Slow).saturating_mul(1000).min(self.latency.least_nanos());

@@ -4,11 +4,12 @@
 //! script that one core has loaded exists on all when the reply leaves.
 
 use super::Core;
+use crate::config::Config;
 use crate::exchange::functions::{Functions, Library, NewestFunctions, Reach};
 use crate::observe::clock::Moment;
 use crate::observe::log;
 use hashbrown::HashMap;
-use kvscript::{Callable, Digest, Interpreter, JsonSettings, ScriptFlags, Shebang};
+use kvscript::{Callable, Digest, Interpreter, JsonSettings, Options, ScriptFlags, Shebang};
 use kvshard::Error;
 use sha1::{Digest as _, Sha1};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -194,8 +195,8 @@ impl ScriptCache {
 }
 
 /// One core's cached scripts and functions, and its interpreters.
-#[derive(Default)]
 pub struct Scripts {
+    options: Options,
     known: HashMap<Digest, Arc<Script>>,
     flushes: u64,
     /// Interpreters that run no script. There is more than one only if a script had to wait while others ran.
@@ -214,15 +215,21 @@ fn compile(script: &Script, interpreter: &mut Interpreter) -> Result<Callable, E
 }
 
 /// Finds a function in an interpreter, which loads the library at its first use.
-fn load_function(library: &Library, name: &str, interpreter: &mut Interpreter) -> Result<Callable, Error> {
-    if let Some(callable) = interpreter.function(&library.digest, name) {
+fn load_function(library: &Library, at: usize, interpreter: &mut Interpreter) -> Result<Callable, Error> {
+    let name = &library.functions[at].name;
+    if let Some(callable) = interpreter.function(&library.digest, at, name) {
         return Ok(callable);
     }
     interpreter.load(&library.digest, library.source(), &mut || true).map_err(|error| Error::Owned(format!("ERR {error}")))?;
-    interpreter.function(&library.digest, name).ok_or(NO_FUNCTION)
+    interpreter.function(&library.digest, at, name).ok_or(NO_FUNCTION)
 }
 
 impl Scripts {
+    pub fn new(config: &Config) -> Scripts {
+        let (known, idle, functions, json) = Default::default();
+        Scripts { options: config.script_options(MEMORY_MAX), known, flushes: 0, idle, functions, functions_version: 0, json }
+    }
+
     fn look_at_flushes(&mut self, cache: &ScriptCache) {
         let flushes = cache.flushes.load(Ordering::Acquire);
         if flushes != self.flushes {
@@ -278,7 +285,7 @@ impl Scripts {
 
     fn interpreter(&mut self, seed: u64) -> Result<Box<Interpreter>, Error> {
         let new =
-            || Interpreter::new(MEMORY_MAX, seed).map(Box::new).ok_or(Error::Text("ERR not enough memory for an interpreter"));
+            || Interpreter::new(self.options, seed).map(Box::new).ok_or(Error::Text("ERR not enough memory for an interpreter"));
         self.idle.pop().map_or_else(new, Ok)
     }
 
@@ -291,7 +298,7 @@ impl Scripts {
         let mut interpreter = self.interpreter(seed)?;
         let ready = match program {
             Program::Script(script) => compile(script, &mut interpreter),
-            Program::Function { library, .. } => load_function(library, program.name(), &mut interpreter),
+            Program::Function { library, at } => load_function(library, *at, &mut interpreter),
         };
         match ready {
             Ok(callable) => Ok((interpreter, callable)),
@@ -326,8 +333,9 @@ impl Scripts {
             let old = std::mem::replace(&mut self.functions, Arc::new(newest.get().own_copy()));
             self.functions_version = version;
             // The same code may have been deleted and loaded again since; its variables then start anew.
-            let stays = |digest: &Digest| self.functions.shares_with(&old, digest);
-            self.idle.iter_mut().for_each(|interpreter| interpreter.keep_libraries(stays));
+            for gone in old.libraries().filter(|library| !self.functions.shares_with(&old, &library.digest)) {
+                self.idle.iter_mut().for_each(|interpreter| interpreter.forget_library(&gone.digest));
+            }
         }
         &self.functions
     }
@@ -383,7 +391,8 @@ mod tests {
 
     #[test]
     fn scripts_are_the_nodes() {
-        let (cache, mut one, mut other) = (ScriptCache::default(), Scripts::default(), Scripts::default());
+        let (cache, mut one, mut other) =
+            (ScriptCache::default(), Scripts::new(&Config::default()), Scripts::new(&Config::default()));
         let script = one.of_text(&cache, b"return 1", true, 1).expect("it compiles");
         assert_eq!(script.name, "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert!(other.find(&cache, &script.digest).is_some());
@@ -401,7 +410,8 @@ mod tests {
     /// Regression: a core kept its copy of an evicted script, so EVAL did not add it again, and other cores answered NOSCRIPT.
     #[test]
     fn the_least_recently_used_script_is_evicted_on_all_cores() {
-        let (cache, mut one, mut other) = (ScriptCache::default(), Scripts::default(), Scripts::default());
+        let (cache, mut one, mut other) =
+            (ScriptCache::default(), Scripts::new(&Config::default()), Scripts::new(&Config::default()));
         let eval = |core: &mut Scripts, text: &str| core.of_text(&cache, text.as_bytes(), false, 1).expect("it compiles").digest;
         let (hot, cold) = (eval(&mut one, "return 'hot'"), eval(&mut one, "return 'cold'"));
         for number in 0..2 * EVALS_MAX {

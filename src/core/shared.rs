@@ -609,6 +609,7 @@ pub fn log_level(config: &Config) -> log::Level {
         LogLevel::Verbose => log::Level::Verbose,
         LogLevel::Notice => log::Level::Notice,
         LogLevel::Warning => log::Level::Warning,
+        LogLevel::Nothing => log::Level::Nothing,
     }
 }
 
@@ -635,7 +636,10 @@ pub fn shard_settings(config: &Config) -> Settings {
         stream_node_max_entries: config.stream_node_max_entries,
         stream_idmp_duration: config.stream_idmp_duration,
         stream_idmp_maxsize: config.stream_idmp_maxsize,
-        version: config.version(),
+        version: config.redis_version,
+        dialect: config.dialect(),
+        set_max_listpack_entries: config.set_max_listpack_entries,
+        set_max_listpack_value: config.set_max_listpack_value,
         import_mode: config.import_mode,
         proto_max_bulk_len: config.proto_max_bulk_len.min(STRING_BYTES_MAX),
         maxmemory_policy: eviction_policy(config.maxmemory_policy),
@@ -680,7 +684,7 @@ fn eviction_policy(policy: MaxmemoryPolicy) -> EvictionPolicy {
 }
 
 fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
-    const PAIRS: [(u16, NotifyFlags); 16] = [
+    const PAIRS: [(u32, NotifyFlags); 16] = [
         (KeyspaceEvents::GENERIC, NotifyFlags::GENERIC),
         (KeyspaceEvents::STRING, NotifyFlags::STRING),
         (KeyspaceEvents::LIST, NotifyFlags::LIST),

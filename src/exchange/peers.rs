@@ -15,6 +15,7 @@ use crate::replication::primary::request::{About, Request};
 use crate::sentinel;
 use crossbeam_channel::{Receiver, Sender};
 use kvshard::ShardId;
+use kvshard::codec::rdb::Dialect;
 use kvshard::command::ArgsBuf;
 use kvshard::effects::write_command;
 use kvshard::family::generic::dump_into;
@@ -188,6 +189,7 @@ pub struct Transfer {
     pub commands: Option<Chunk>,
     /// The command's name: RESTORE, or RESTORE-ASKING.
     pub restore: &'static [u8],
+    pub dialect: Dialect,
     /// The command has the option REPLACE.
     pub replaces: bool,
     /// How long an answer may take, milliseconds.
@@ -202,7 +204,7 @@ impl Transfer {
         let mut commands = Vec::with_capacity(self.entries.len() * SHORT_COMMAND_BYTES);
         let (mut digits, mut payload) = (itoa::Buffer::new(), Vec::with_capacity(SHORT_COMMAND_BYTES));
         for entry in &self.entries {
-            dump_into(entry.value(), &mut payload);
+            dump_into(entry.value(), self.dialect, &mut payload);
             let left_ms = digits.format(entry.expiry().map_or(0, |at_ms| (at_ms - now).max(1)));
             let words = [self.restore, entry.key(), left_ms.as_bytes(), &payload, b"REPLACE"];
             write_command(&mut commands, words[..words.len() - usize::from(!self.replaces)].iter().copied());

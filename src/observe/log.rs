@@ -19,6 +19,8 @@ pub enum Level {
     Verbose = 1,
     Notice = 2,
     Warning = 3,
+    /// Only as the least level that is written.
+    Nothing = 4,
 }
 
 /// The process's role, by the letter that its log lines show.
@@ -61,7 +63,7 @@ fn tell_system(level: Level, message: &str) {
         Level::Debug => libc::LOG_DEBUG,
         Level::Verbose => libc::LOG_INFO,
         Level::Notice => libc::LOG_NOTICE,
-        Level::Warning => libc::LOG_WARNING,
+        Level::Warning | Level::Nothing => libc::LOG_WARNING,
     };
     if let Ok(message) = CString::new(message) {
         // SAFETY: both strings are NUL-terminated, and the first asks for one string.
@@ -148,7 +150,7 @@ pub fn format_line(pid: u32, role: char, at: std::time::SystemTime, level: Level
         Level::Debug => '.',
         Level::Verbose => '-',
         Level::Notice => '*',
-        Level::Warning => '#',
+        Level::Warning | Level::Nothing => '#',
     };
     format!("{pid}:{role} {}.{:03} {mark} {message}\n", local_time(since.as_secs() as i64), since.subsec_millis())
 }

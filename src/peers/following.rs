@@ -410,6 +410,7 @@ pub(super) fn directives(node: &Node) -> link::Config {
             // Only loading from a file reveals an empty data set before the old data is dropped.
             _ if config.replica_refuse_empty_master => link::LoadTo::Disk,
             DisklessLoad::OnEmptyDb if node.keys() == 0 => link::LoadTo::Memory,
+            DisklessLoad::Flushdb | DisklessLoad::FlushBeforeLoad => link::LoadTo::Memory,
             DisklessLoad::Disabled | DisklessLoad::OnEmptyDb => link::LoadTo::Disk,
             DisklessLoad::Swapdb => link::LoadTo::Beside,
         },

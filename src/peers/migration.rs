@@ -198,7 +198,21 @@ mod tests {
         let to = Address { host: "h".to_owned(), port: 1 };
         let entries = (0..keys).map(|_| OwnedEntry::new(b"k", NewValue::Integer(1), None)).collect();
         let (auth, commands) = (vec![b"pw".to_vec()], None);
-        (Transfer { to, db, auth, entries, commands, restore: b"RESTORE", replaces: false, timeout_ms: 50, outcome }, heard)
+        (
+            Transfer {
+                to,
+                db,
+                auth,
+                entries,
+                commands,
+                restore: b"RESTORE",
+                dialect: Default::default(),
+                replaces: false,
+                timeout_ms: 50,
+                outcome,
+            },
+            heard,
+        )
     }
 
     fn moved(heard: &Receiver<Moved>) -> (Vec<bool>, Option<String>) {

@@ -329,6 +329,7 @@ pub(super) fn directives(config: &Config) -> primary::Config {
         hard_bytes: limit.hard_bytes,
         soft_bytes: limit.soft_bytes,
         soft_s: limit.soft_seconds,
+        dialect: config.dialect(),
         has_save_points: !config.save.is_empty(),
     }
 }

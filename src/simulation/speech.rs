@@ -436,10 +436,13 @@ impl Grammar {
             "at" => (clock::wall_ms() - 5 + random.below(30) as i64).to_string().into_bytes(),
             "id" if random.chance(50) => random.below(30).to_string().into_bytes(),
             "id" => (clock::wall_ms() - random.below(5) as i64).to_string().into_bytes(),
-            "dump" => dump_payload(match random.below(30) {
-                15.. if self.extras.is_some() => Value::Short(b"so long that another thread has to run RESTORE for it"),
-                number => Value::Integer(number as i64),
-            }),
+            "dump" => dump_payload(
+                match random.below(30) {
+                    15.. if self.extras.is_some() => Value::Short(b"so long that another thread has to run RESTORE for it"),
+                    number => Value::Integer(number as i64),
+                },
+                Default::default(),
+            ),
             "n" => random.below(9).to_string().into_bytes(),
             "v" => random.below(30).to_string().into_bytes(),
             "d" => random.below(DATABASES).to_string().into_bytes(),

@@ -43,7 +43,8 @@ impl State {
     /// Builds the state from a DUMP payload.
     pub fn of_dump(dump: &[u8], expiry: Option<i64>) -> State {
         let limits = ValueLimits::new(&Settings::default(), &ahash::RandomState::with_seed(1));
-        let decoded = decode_value(dump[0], &mut Reader::new(&dump[1..]), &limits).expect("DUMP gives a value");
+        let decoded =
+            decode_value(dump[0], Default::default(), &mut Reader::new(&dump[1..]), &limits).expect("DUMP gives a value");
         State::of(decoded.into_entry(b"", None).value(), expiry)
     }
 
@@ -66,7 +67,7 @@ fn is_hyperloglog(bytes: &[u8]) -> bool {
 /// The last ids of a stream and its groups, and the consumer of each pending entry.
 fn positions(stream: &Stream) -> impl Hash {
     let groups = stream.groups.iter().map(|(name, group)| {
-        let pending = group.pending().iter().map(|entry| (entry.id.to_bytes(), &group.consumer(entry.consumer).name));
+        let pending = group.pending().iter().map(|entry| (entry.id.to_bytes(), group.owner(entry)));
         (name, group.last_id.to_bytes(), pending.collect::<Vec<_>>())
     });
     (stream.log.last_id.to_bytes(), groups.collect::<Vec<_>>())

@@ -29,7 +29,7 @@ pub use exceptions::Exceptions;
 pub use ports::{free_port, free_ports};
 pub use proxy::Proxy;
 pub use random::Random;
-pub use server::{Program, Server, copied, kvcore_path, make_directory, names};
+pub use server::{Later, Program, Server, copied, kvcore_path, make_directory, names};
 pub use small_disk::SmallDisk;
 pub use value::Value;
 

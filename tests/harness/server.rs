@@ -11,8 +11,37 @@ use std::time::{Duration, Instant};
 /// Which program a server is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Program {
-    Kvcore { cores: usize },
+    Kvcore {
+        cores: usize,
+    },
+    /// The redis-server on the PATH, which is 7.0.
     Redis,
+    /// A test that starts one must stand in `tests/needs`.
+    Later(Later),
+}
+
+/// The servers that people run today.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Later {
+    Redis74,
+    Redis88,
+    Valkey91,
+}
+
+impl Later {
+    pub const ALL: [Later; 3] = [Later::Redis74, Later::Redis88, Later::Valkey91];
+
+    /// The folder in which it is installed.
+    pub fn prefix(self) -> PathBuf {
+        let name = ["redis-7.4", "redis-8.8", "valkey-9.1"][self as usize];
+        let prefix = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/later").join(name);
+        assert!(prefix.exists(), "this test needs {}; tests/run installs it, or skips the test", prefix.display());
+        prefix
+    }
+
+    pub fn path(self) -> PathBuf {
+        self.prefix().join("bin/redis-server")
+    }
 }
 
 /// A running server. It is killed when this is dropped.
@@ -87,11 +116,9 @@ impl Server {
         Server::start(Program::Redis, extra)
     }
 
-    /// redis-server 8.6 likewise. The test must stand in `tests/needs`.
+    /// Redis 8.8 likewise.
     pub fn later_redis(extra: &[&str]) -> Server {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/target/later/bin");
-        assert!(Path::new(folder).exists(), "this test needs Redis 8.6 in {folder}; tests/run installs it, or skips the test");
-        Server::with_environment(Program::Redis, extra, &[("PATH", folder)])
+        Server::start(Program::Later(Later::Redis88), extra)
     }
 
     /// kvcore on files that take a while to load: it answers, with -LOADING.
@@ -124,6 +151,7 @@ impl Server {
             let mut own: Vec<&str> = Vec::new();
             let mut command = match program {
                 Program::Redis => Command::new("redis-server"),
+                Program::Later(later) => Command::new(later.path()),
                 Program::Kvcore { cores } => {
                     let mut path = kvcore_path();
                     if start.user.is_some() {

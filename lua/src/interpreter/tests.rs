@@ -7,7 +7,8 @@ const MEMORY_MAX: usize = 64 << 20;
 const SLICES_MAX: usize = 10_000;
 
 fn interpreter() -> Interpreter {
-    Interpreter::new(MEMORY_MAX, 1).expect("there is memory")
+    Interpreter::new(crate::Options { memory_max: MEMORY_MAX, version: kvshard::Version::BASE, has_deprecated_api: true }, 1)
+        .expect("there is memory")
 }
 
 /// Runs a script whose commands are answered by `answer`; gives its reply.
@@ -159,7 +160,7 @@ fn errors_say_where_they_come_from() {
 fn run_as_function(body: &str) -> String {
     let (mut interpreter, source) = (interpreter(), format!("redis.register_function('f', function() {body} end)"));
     interpreter.load(&[1; 20], source.as_bytes(), &mut || true).expect("it loads");
-    let callable = interpreter.function(&[1; 20], "f").expect("it was registered");
+    let callable = interpreter.function(&[1; 20], 0, "f").expect("it was registered");
     let start = Start { name: b"f", args: Args::default(), keys: 0, resp3: false, reply_max: usize::MAX };
     assert_eq!(interpreter.start(callable, &start), Step::Ended);
     String::from_utf8_lossy(interpreter.output()).into_owned()
@@ -238,7 +239,7 @@ fn libraries_register_functions() {
     let mut call = |name: &str, words: &[&[u8]], keys| {
         let args = ArgsBuf::from_slices(words);
         let start = Start { name: name.as_bytes(), args: args.args(), keys, resp3: false, reply_max: usize::MAX };
-        let callable = interpreter.function(&[1; 20], name).expect("it was registered");
+        let callable = interpreter.function(&[1; 20], 0, name).expect("it was registered");
         assert_eq!(interpreter.start(callable, &start), Step::Ended);
         String::from_utf8_lossy(interpreter.output()).into_owned()
     };

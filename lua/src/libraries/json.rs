@@ -12,12 +12,15 @@ use mlua_sys::*;
 pub use settings::JsonSettings;
 use std::ffi::{CStr, c_int};
 
+/// The field of a metatable that marks its tables as arrays, even if they are empty.
+const IS_ARRAY: &CStr = c"__is_cjson_array";
+
 /// Pushes the library's table.
 ///
 /// # Safety
 /// `lua` is a live state, in protected mode.
 pub(super) unsafe fn open(lua: *mut lua_State) {
-    let functions: [(&CStr, lua_CFunction); 10] = [
+    let functions: [(&CStr, lua_CFunction); 11] = [
         (c"encode", encode::encode),
         (c"decode", decode::decode),
         (c"encode_sparse_array", settings::encode_sparse_array),
@@ -27,6 +30,7 @@ pub(super) unsafe fn open(lua: *mut lua_State) {
         (c"encode_keep_buffer", settings::encode_keep_buffer),
         (c"encode_invalid_numbers", settings::encode_invalid_numbers),
         (c"decode_invalid_numbers", settings::decode_invalid_numbers),
+        (c"decode_array_with_array_mt", settings::decode_array_with_array_mt),
         (c"new", new),
     ];
     // SAFETY: the caller's promise. Lua aligns its memory for pointers.

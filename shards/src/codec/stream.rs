@@ -1,12 +1,12 @@
 //! Writes a stream as the commands that create it, one at a time. As in redis-server 7.0's rewrite: XADD for each entry, XSETID,
-//! then XGROUP for the groups and XCLAIM for each pending entry. The producers' state follows as in Redis 8.6: XCFGSET and
+//! then XGROUP for the groups and XCLAIM, or XNACK, for each pending entry. The producers' state follows as in Redis 8.6: XCFGSET and
 //! XIDMPRECORD.
 //!
 //! An entry can be pending although it was removed, and XCLAIM ignores such an id. So a stand-in is added for it, and removed when the groups are complete.
 
 use crate::effects::write_command;
 use crate::value::Stream;
-use crate::value::stream::{Entry, Group, StreamId};
+use crate::value::stream::{Entry, Group, Pending, StreamId};
 
 /// The next command for a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,6 +20,8 @@ pub enum StreamPart {
     Consumer(usize, usize),
     /// For the group's first pending entry that is not before this id.
     Pending(usize, StreamId),
+    /// For the group's released entries.
+    Released(usize),
     /// Removes the stand-ins before the first entry.
     Trimmed,
     /// Removes the first stand-in that is not before this id.
@@ -36,7 +38,7 @@ impl StreamPart {
     pub const START: StreamPart = StreamPart::Entry(StreamId::MIN);
 }
 
-/// Appends the command for `part`, or for the first later part that needs one. Returns the next part; `None` at the end.
+/// Appends the commands for `part`, or for the first later part that needs one. Returns the next part; `None` at the end.
 pub fn write_stream_part(key: &[u8], stream: &Stream, part: StreamPart, out: &mut Vec<u8>) -> Option<StreamPart> {
     let mut part = part;
     loop {
@@ -78,7 +80,12 @@ pub fn write_stream_part(key: &[u8], stream: &Stream, part: StreamPart, out: &mu
             StreamPart::Pending(number, id) => {
                 let (name, group) = stream.groups.iter().nth(number)?;
                 let next = write_pending(key, name, group, id, out).and_then(StreamId::next);
-                next.map_or(StreamPart::Group(number + 1), |next| StreamPart::Pending(number, next))
+                next.map_or(StreamPart::Released(number), |next| StreamPart::Pending(number, next))
+            }
+            StreamPart::Released(number) => {
+                let (name, group) = stream.groups.iter().nth(number)?;
+                group.released().iter().for_each(|pending| write_release(key, name, pending, out));
+                StreamPart::Group(number + 1)
             }
             StreamPart::Window => {
                 let window = stream.producers.as_ref()?.window();
@@ -165,12 +172,17 @@ fn write_deletion(key: &[u8], stream: &Stream, from: StreamId, out: &mut Vec<u8>
 
 /// Returns the entry's id; `None`: there is none.
 fn write_pending(key: &[u8], name: &[u8], group: &Group, from: StreamId, out: &mut Vec<u8>) -> Option<StreamId> {
-    let pending = group.pending_from(from, None).next()?;
+    let pending = group.pending_from(from, None).find(|pending| !pending.is_released())?;
     let (consumer, id) = (&group.consumer(pending.consumer).name, pending.id.text());
-    let (time, count) = (pending.delivered_ms.to_string(), pending.deliveries.to_string());
+    let (time, count) = (pending.delivered_ms.to_string(), pending.delivery_count().to_string());
     let (time, count) = (time.as_bytes(), count.as_bytes());
     write(out, &[b"XCLAIM", key, name, consumer, b"0", &id, b"TIME", time, b"RETRYCOUNT", count, b"JUSTID", b"FORCE"]);
     Some(pending.id)
+}
+
+fn write_release(key: &[u8], group: &[u8], pending: &Pending, out: &mut Vec<u8>) {
+    let count = decimal(pending.delivery_count() as u64);
+    write(out, &[b"XNACK", key, group, b"FAIL", b"IDS", b"1", &pending.id.text(), b"RETRYCOUNT", &count, b"FORCE"]);
 }
 
 fn write(out: &mut Vec<u8>, words: &[&[u8]]) {

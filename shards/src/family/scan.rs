@@ -18,9 +18,10 @@ pub enum Scanned {
     Keys,
     Fields,
     Members,
+    ScoredMembers,
 }
 
-/// `MATCH`, `COUNT`, for SCAN `TYPE`, and for HSCAN `NOVALUES`.
+/// `MATCH`, `COUNT`, for SCAN `TYPE`, for HSCAN `NOVALUES`, and for ZSCAN `NOSCORES`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanOptions<'a> {
     /// `None`: everything matches.
@@ -36,8 +37,8 @@ impl<'a> ScanOptions<'a> {
     pub fn parse(a: Args<'a>, mut at: usize, scanned: Scanned) -> Result<Self, Error> {
         let mut options = ScanOptions { pattern: None, count: COUNT_DEFAULT, type_name: None, no_values: false };
         while at < a.len() {
-            if a.is(at, "novalues") {
-                if scanned != Scanned::Fields {
+            if a.is(at, "novalues") || (scanned == Scanned::ScoredMembers && a.is(at, "noscores")) {
+                if scanned != Scanned::Fields && a.is(at, "novalues") {
                     return Err(Error::Text("ERR NOVALUES option can only be used in HSCAN"));
                 }
                 options.no_values = true;

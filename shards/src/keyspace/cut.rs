@@ -100,14 +100,18 @@ impl Shard {
 mod tests {
     use super::*;
     use crate::codec::rdb::file::{Checksum, Event, FileReader};
-    use crate::codec::rdb::{Compression, ValueLimits};
+    use crate::codec::rdb::{Compression, Dialect, Encoding, ValueLimits};
     use crate::keyspace::{Expiry, KeyHasher, NewValue, Value};
     use crate::random::Random;
     use crate::settings::{EvictionPolicy, Settings};
     use std::collections::BTreeMap;
 
-    const FORM: CutForm =
-        CutForm { compression: Compression::None, policy: EvictionPolicy::NoEviction, now: 0, slice_weight: 100 };
+    const FORM: CutForm = CutForm {
+        encoding: Encoding { compression: Compression::None, dialect: Dialect::Redis },
+        policy: EvictionPolicy::NoEviction,
+        now: 0,
+        slice_weight: 100,
+    };
 
     fn shard() -> Shard {
         Shard::new(KeyHasher::new([1, 2, 3, 4], 1), 3, Settings::default(), 7)

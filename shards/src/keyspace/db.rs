@@ -8,7 +8,7 @@ use super::entry::{Entry, NewValue, OwnedEntry, VOLATILE, Value, ValueMut};
 use super::owed::{Cut, CutForm, CutState, CutStep};
 use super::slot::{Partition, SlotId};
 use crate::ShardId;
-use crate::codec::rdb::{PRODUCERS_VERSION, TIMED_VERSION};
+use crate::codec::rdb::{PRODUCERS_VERSION, RELEASED_VERSION, TIMED_VERSION};
 use crate::random::Random;
 use crate::table::{Cursor, Place, PointerTable, Table, prefetch_target};
 use crate::value::Hash;
@@ -120,6 +120,7 @@ pub(crate) type Listed = (i64, Place);
 pub enum NewerForm {
     TimedHash,
     ProducedStream,
+    ReleasedEntries,
 }
 
 impl NewerForm {
@@ -128,14 +129,16 @@ impl NewerForm {
         match self {
             NewerForm::TimedHash => TIMED_VERSION,
             NewerForm::ProducedStream => PRODUCERS_VERSION,
+            NewerForm::ReleasedEntries => RELEASED_VERSION,
         }
     }
 
     /// Log text that names the key, its form, and the Redis version needed to read it.
     pub fn describe(self, db: usize, key: &[u8]) -> String {
         let what = match self {
-            NewerForm::TimedHash => "a hash with fields that expire, which needs Redis 7.4 (HSETEX: 8.0)",
+            NewerForm::TimedHash => "a hash with fields that expire, which needs Redis 7.4 (HSETEX: 8.0) or Valkey 9",
             NewerForm::ProducedStream => "a stream with idempotent producers, which needs Redis 8.6",
+            NewerForm::ReleasedEntries => "a stream with entries that XNACK has released, which needs Redis 8.8",
         };
         format!("key '{}' of DB {db} is {what}", key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii())
     }
@@ -153,6 +156,8 @@ pub struct Db {
     timed_hashes: BTreeSet<Listed>,
     /// The keys of streams that have producers.
     produced: BTreeSet<Box<[u8]>>,
+    /// The streams that may have released entries.
+    released: BTreeSet<Box<[u8]>>,
     /// A key that took a form Redis 7.0 cannot read since the node last took this field to log it.
     pub first_newer: Option<(NewerForm, Box<[u8]>)>,
     /// Where the next step of the active expiry cycle begins.
@@ -199,6 +204,7 @@ impl Db {
             volatile: 0,
             timed_hashes: BTreeSet::new(),
             produced: BTreeSet::new(),
+            released: BTreeSet::new(),
             first_newer: None,
             expire_cursor: Cursor::START,
             stale_share: 0.0,
@@ -342,6 +348,7 @@ impl Db {
         new.entry().set_mark(self.cut.mark);
         self.volatile += usize::from(new.entry().has_expiry());
         let (listed_ms, has_producers) = (new.list_fields(), new.entry().has_producers());
+        let may_have_released = new.entry().may_have_released();
         let old = match self.table.replace(key.place, |entry| entry.key() == key.bytes, new) {
             Ok(old) => {
                 self.has_left(key, old.entry());
@@ -356,6 +363,9 @@ impl Db {
         listed_ms.into_iter().for_each(|at_ms| self.list_hash(at_ms, key));
         if has_producers {
             self.list_producers(key);
+        }
+        if may_have_released {
+            self.list_released(key);
         }
         old
     }
@@ -376,6 +386,9 @@ impl Db {
         if old.has_producers() {
             self.produced.remove(key.bytes);
         }
+        if old.may_have_released() {
+            self.released.remove(key.bytes);
+        }
     }
 
     fn list_hash(&mut self, at_ms: i64, key: &Key<'_>) {
@@ -390,6 +403,13 @@ impl Db {
         self.note_form(NewerForm::ProducedStream, key);
     }
 
+    /// To be called when a stream has got its first released entry.
+    #[cold]
+    pub fn list_released(&mut self, key: &Key<'_>) {
+        self.released.insert(key.bytes.into());
+        self.note_form(NewerForm::ReleasedEntries, key);
+    }
+
     fn note_form(&mut self, form: NewerForm, key: &Key<'_>) {
         if self.first_newer.as_ref().is_none_or(|(known, _)| *known < form) {
             self.first_newer = Some((form, key.bytes.into()));
@@ -399,7 +419,11 @@ impl Db {
     /// The newest form among the current values, with an example key. `None`: Redis 7.0 can read all values.
     pub fn newest_form(&self) -> Option<(NewerForm, &[u8])> {
         let timed = || self.next_overdue(None, i64::MAX).map(|(_, key)| (NewerForm::TimedHash, key));
-        self.produced.first().map(|key| (NewerForm::ProducedStream, &**key)).or_else(timed)
+        let produced = || self.produced.first().map(|key| (NewerForm::ProducedStream, &**key));
+        let has_released =
+            |key: &&[u8]| matches!(self.value(&self.hasher.key(key)), Some(Value::Stream(stream)) if stream.has_released());
+        let released = self.released.iter().map(|key| &**key).find(has_released);
+        released.map(|key| (NewerForm::ReleasedEntries, key)).or_else(produced).or_else(timed)
     }
 
     /// Re-indexes a hash under its earliest field expiry. Call it after changing a hash whose fields may expire.
@@ -634,6 +658,7 @@ impl Db {
         self.volatile = 0;
         self.timed_hashes.clear();
         self.produced.clear();
+        self.released.clear();
         self.table.drain_some(budget, take)
     }
 

@@ -360,6 +360,12 @@ impl<'a> Entry<'a> {
         self.kind() == Kind::Stream && matches!(self.value(), Value::Stream(stream) if stream.producers.is_some())
     }
 
+    /// Whether the value is a stream that may have released entries.
+    #[inline]
+    pub(super) fn may_have_released(self) -> bool {
+        self.kind() == Kind::Stream && matches!(self.value(), Value::Stream(stream) if stream.may_have_released)
+    }
+
     /// As [`Entry::value`], to be changed.
     ///
     /// # Safety

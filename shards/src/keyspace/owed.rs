@@ -4,7 +4,7 @@
 use super::access;
 use super::entry::{Entry, Value};
 use crate::codec::rdb::file::{Access, begin_record, encode_record, select_db};
-use crate::codec::rdb::{Compression, Sliced, value_type};
+use crate::codec::rdb::{Encoding, Sliced, value_type};
 use crate::settings::EvictionPolicy;
 use crate::table::Cursor;
 use crate::value::Stream;
@@ -12,7 +12,7 @@ use crate::value::Stream;
 /// How a cut writes its records.
 #[derive(Clone, Copy, Debug)]
 pub struct CutForm {
-    pub compression: Compression,
+    pub encoding: Encoding,
     /// The eviction policy. It decides whether the idle time, the frequency or neither is written.
     pub policy: EvictionPolicy,
     /// The instant of the cut, in milliseconds since 1970. Idle times are counted up to it.
@@ -140,7 +140,7 @@ impl Cut {
     /// The encoding of a large value, begun now or earlier.
     pub(super) fn begin(&mut self, entry: Entry<'_>) -> &mut Sliced {
         let at = self.place_of(entry).unwrap_or_else(|| {
-            self.begun.push((entry.key().into(), Sliced::new(entry.value(), self.form.compression, self.form.slice_weight)));
+            self.begun.push((entry.key().into(), Sliced::new(entry.value(), self.form.encoding, self.form.slice_weight)));
             self.begun.len() - 1
         });
         &mut self.begun[at].1
@@ -175,7 +175,7 @@ impl Cut {
         if self.records.is_empty() {
             select_db(self.number as u64, &mut self.records);
         }
-        encode_record(entry.key(), value, entry.expiry(), access, self.form.compression, &mut self.records);
+        encode_record(entry.key(), value, entry.expiry(), access, self.form.encoding, &mut self.records);
     }
 
     /// Completes the encoding `begun[at]`, which is that of `entry`.
@@ -186,7 +186,8 @@ impl Cut {
             return;
         }
         select_db(self.number as u64, &mut head);
-        begin_record(&key, value_type(entry.value()), entry.expiry(), self.access(entry), self.form.compression, &mut head);
+        let Encoding { compression, dialect } = self.form.encoding;
+        begin_record(&key, value_type(entry.value(), dialect), entry.expiry(), self.access(entry), compression, &mut head);
         let slices = sliced.finish(entry.value(), &mut head);
         let record = LongRecord([head].into_iter().chain(slices).collect());
         self.keys += 1;

@@ -66,6 +66,26 @@ impl LongDouble {
         Some(LongDouble { negative, magnitude })
     }
 
+    /// The greatest finite number.
+    pub const MAX: LongDouble = LongDouble {
+        negative: false,
+        magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: EXTENDED.exponent_max as i32 },
+    };
+
+    pub fn is_less(self, other: LongDouble) -> bool {
+        let rank = |value: LongDouble| {
+            let size = match value.magnitude {
+                Magnitude::Finite { mantissa: 0, .. } => 0,
+                Magnitude::Finite { mantissa, exponent } => {
+                    (i128::from(exponent) - i128::from(EXTENDED.exponent_min)) << 64 | i128::from(mantissa)
+                }
+                Magnitude::Infinite => i128::MAX,
+            };
+            if value.negative { -size } else { size }
+        };
+        rank(self) < rank(other)
+    }
+
     pub fn is_infinite(self) -> bool {
         self.magnitude == Magnitude::Infinite
     }
@@ -123,6 +143,14 @@ impl LongDouble {
         if out[start..] == *b"-0" {
             out.remove(start);
         }
+    }
+}
+
+impl std::ops::Neg for LongDouble {
+    type Output = LongDouble;
+
+    fn neg(self) -> LongDouble {
+        LongDouble { negative: !self.negative, ..self }
     }
 }
 

@@ -45,7 +45,7 @@ pub fn object(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Ac
 pub fn print_packed(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let look: Look<_> = |shard, db, name, _| {
         let value = shard.dbs[db].value(&shard.hasher.key(name))?;
-        Some(encoding(value).starts_with("listpack").then(|| serialized(value, Compression::None)))
+        Some(encoding(value, &shard.settings).starts_with("listpack").then(|| serialized(value, Compression::None)))
     };
     about_key(c, args.at(0), look, |bytes, r| {
         let bytes = bytes.ok_or(Error::Text("ERR Not a listpack encoded object."))?;
@@ -71,7 +71,7 @@ fn describe(shard: &mut Shard, db: usize, name: &[u8], now: i64) -> Option<Strin
     let idle = if shard.policy().is_lfu() { 0 } else { lru_idle_seconds(access, now) };
     let mut text = format!(
         "Value at:{address:#x} refcount:1 encoding:{} serializedlength:{} lru:{access} lru_seconds_idle:{idle}",
-        encoding(value),
+        encoding(value, &shard.settings),
         serialized(value, Compression::Lzf).len()
     );
     if let Value::List(list) = value {
@@ -133,7 +133,7 @@ pub fn value_table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -
             Value::SortedSet(zset) => zset.len(),
             _ => 0,
         };
-        let has_table = matches!(encoding(value), "hashtable" | "skiplist");
+        let has_table = matches!(encoding(value, &shard.settings), "hashtable" | "skiplist");
         Some(has_table.then(|| format!("Hash table 0 stats (main hash table):\n number of elements: {elements}\n")))
     };
     about_key(c, args.at(0), look, |stats, r| {

@@ -28,7 +28,7 @@ pub fn server(f: &Figures, text: &mut String) {
     let config_file = f.node.config_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
     text.push_str("# Server\r\n");
     lines!(text,
-        "redis_version" => config.told_version(),
+        "redis_version" => config.redis_version,
         "redis_git_sha1" => "00000000",
         "redis_git_dirty" => 0,
         "redis_build_id" => "0000000000000000",

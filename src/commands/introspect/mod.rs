@@ -249,7 +249,8 @@ fn keys_of_line(c: &Call<'_>) -> Result<Vec<KeyUse>, Error> {
     }
     let mut keys = Vec::new();
     // Before 7.2 the empty word in MIGRATE with KEYS counts as a key.
-    let is_exact = c.core.config.version() >= (7, 2) && spec.keys.iter().any(|key| key.access.has(KeyAccess::INCOMPLETE));
+    let is_exact =
+        c.core.config.has(kvshard::Change::ExactGetKeys) && spec.keys.iter().any(|key| key.access.has(KeyAccess::INCOMPLETE));
     let found = if is_exact { key_uses(spec, line, &mut keys) } else { listed_keys(spec, line, &mut keys) };
     // A count of 0 keys is invalid here, even if the command has other keys.
     let counts_none = spec.keys.iter().any(|key| match (key.begin, key.find) {

@@ -125,7 +125,8 @@ impl Session<'_> {
     /// Loads a function library. When loading beside the current data set, libraries take effect only at the swap.
     fn take_library(&mut self, code: &[u8]) -> Result<(), LoadError> {
         let failed = |why: &str| fatal(&format!("a library of functions can't be loaded: {why}"));
-        let mut interpreter = Interpreter::new(usize::MAX / 2, 1).ok_or_else(|| failed("not enough memory"))?;
+        let mut interpreter = Interpreter::new(self.node.current_config().script_options(usize::MAX / 2), 1)
+            .ok_or_else(|| failed("not enough memory"))?;
         let loaded = Library::load(code, &mut interpreter, &mut || true);
         let added = loaded.and_then(|library| self.functions.add(Arc::new(library), self.replaces));
         added.map_err(|error| failed(&error.text()))?;

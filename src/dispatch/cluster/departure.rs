@@ -16,6 +16,7 @@ use crate::dispatch::txn::{Release, Returned, ReturnedEntries};
 use crate::exchange::peers::ToPeers;
 use kvshard::Shard;
 use kvshard::codec::commands::{PartStart, write_expiry, write_part};
+use kvshard::codec::rdb::Dialect;
 use kvshard::effects::{select, write_command};
 use kvshard::family::generic::{copy_of, dump_payload};
 use kvshard::keyspace::departing::Departing;
@@ -99,7 +100,7 @@ impl Batch {
 
     fn restore(&mut self, (db, key): &DbKey, value: Value<'_>, expiry: Option<i64>) {
         self.select(*db);
-        let (at_ms, payload) = (expiry.unwrap_or(0).to_string(), dump_payload(value));
+        let (at_ms, payload) = (expiry.unwrap_or(0).to_string(), dump_payload(value, Dialect::Redis));
         write_command(
             &mut self.commands,
             [b"RESTORE-ASKING", &**key, at_ms.as_bytes(), &payload, b"REPLACE", b"ABSTTL"].into_iter(),

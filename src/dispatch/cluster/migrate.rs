@@ -63,7 +63,8 @@ impl Engine {
         let (told, outcome) = bounded(1);
         let MovedKeys { to, db, auth, timeout_ms, copies, replaces, .. } = wanted;
         let restore: &[u8] = if self.core.slots().is_some() { b"RESTORE-ASKING" } else { b"RESTORE" };
-        let transfer = Transfer { to, db, auth, entries, commands: None, restore, replaces, timeout_ms, outcome: told };
+        let dialect = self.core.config.dialect();
+        let transfer = Transfer { to, db, auth, entries, commands: None, restore, dialect, replaces, timeout_ms, outcome: told };
         block.moving = Some(OnTheirWay { copies, session, hidden, outcome });
         Action::Gather(Gather::of_transfer(transfer))
     }

@@ -19,6 +19,7 @@ use crate::observe::{log, memory};
 use crossbeam_channel::{bounded, unbounded};
 use kvshard::Shard;
 use kvshard::codec::rdb::{Compression, RDB_VERSION};
+use kvshard::codec::rdb::{Dialect, Encoding};
 use kvshard::keyspace::cut::CutForm;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -224,13 +225,24 @@ impl Engine {
 pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
     let persistence = &core.node.persistence;
     let compression = if core.config.rdbcompression { Compression::Lzf } else { Compression::None };
-    let form = CutForm { compression, policy: shards[0].settings.maxmemory_policy, now: core.now, slice_weight: SLICE_WEIGHT };
+    let dialect = match saving {
+        Saving::Replicas { contents, .. } => contents.dialect,
+        // The coordinator turns these records into commands.
+        Saving::Rewrite { .. } if !core.config.aof_use_rdb_preamble => Dialect::Redis,
+        _ => core.config.dialect(),
+    };
+    let form = CutForm {
+        encoding: Encoding { compression, dialect },
+        policy: shards[0].settings.maxmemory_policy,
+        now: core.now,
+        slice_weight: SLICE_WEIGHT,
+    };
     #[cfg(test)]
     let form = CutForm { slice_weight: SIMULATED_SLICE_WEIGHT.get().unwrap_or(SLICE_WEIGHT), ..form };
     let mut databases = vec![(0, 0); shards[0].dbs.len()];
     let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
     let cores = if without_data { 0 } else { shards.len() };
-    let format = file_version(&shards[..cores]);
+    let format = dialect.version(file_version(&shards[..cores]));
     for shard in &mut shards[..cores] {
         for (sum, db) in databases.iter_mut().zip(&shard.dbs) {
             *sum = (sum.0 + db.len() as u64, sum.1 + db.volatile() as u64);

@@ -209,7 +209,7 @@ impl Engine {
         if let Some(hot_keys) = self.core.hot_keys.as_mut().filter(|keys| keys.is_counting()) {
             hot_keys.count(&keys::keys(command, args), used);
         }
-        if !self.core.config.cluster_slot_stats_enabled {
+        if !self.core.config.cluster_slot_stats_enabled.are_on() {
             return;
         }
         let slot = slot.or_else(|| {

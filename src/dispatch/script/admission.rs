@@ -186,7 +186,7 @@ impl Engine {
         let (args, out) = running.interpreter.exchange();
         let mut reply = Reply::new(out, false);
         match self.core.node.registry.find(args) {
-            None => reply.error(&UNKNOWN),
+            None => reply.error(&Error::Text("ERR Invalid command passed to redis.acl_check_cmd()")),
             Some(command) => {
                 let is_allowed = running.rules.restricted.as_ref().is_none_or(|user| command.is_allowed(user, args).is_ok());
                 reply.integer(i64::from(is_allowed));

@@ -5,6 +5,7 @@ use super::request::{About, Contents, Request};
 use crate::observe::log::Level;
 use crate::replication::backlog::Chunk;
 use crate::replication::history::Offset;
+use kvshard::codec::rdb::Dialect;
 
 /// The directives that the primary's side needs, under their configuration names.
 #[derive(Clone, Debug)]
@@ -22,6 +23,8 @@ pub struct Config {
     pub soft_s: u64,
     /// There are save points (`save`): a snapshot on disk is finished even if no replica waits for it any more.
     pub has_save_points: bool,
+    /// `rdb-dialect`.
+    pub dialect: Dialect,
 }
 
 impl Default for Config {
@@ -38,6 +41,7 @@ impl Default for Config {
             soft_bytes: 64 << 20,
             soft_s: 60,
             has_save_points: false,
+            dialect: Dialect::Redis,
         }
     }
 }

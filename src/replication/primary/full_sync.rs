@@ -38,7 +38,12 @@ impl Snapshot {
 impl Primary {
     /// Requests a snapshot for a new replica, or lets the replica join the running one or wait for the next.
     pub(super) fn wait_for_snapshot(&mut self, now: i64, id: ReplicaId, out: &mut Vec<Output>) {
-        let Some(about) = self.find(id).map(|replica| replica.about.clone()) else { return };
+        let own_dialect = self.config.dialect;
+        let Some(about) = self.find(id).map(|replica| &mut replica.about) else { return };
+        if about.reads_any_dialect {
+            about.contents.dialect = own_dialect;
+        }
+        let about = about.clone();
         let notice = |out: &mut Vec<Output>, message: &str| log(out, Level::Notice, message.to_owned());
         let delayed = self.config.repl_diskless_sync && about.eof && self.config.repl_diskless_sync_delay_s > 0;
         match (self.snapshot, self.other_save) {
@@ -71,7 +76,9 @@ impl Primary {
     }
 
     fn order(&mut self, contents: Contents, all_know_eof: bool, out: &mut Vec<Output>) {
-        let streamed = (self.config.repl_diskless_sync || contents.is_filtered()) && all_know_eof;
+        // The node's own file is complete, and in its own dialect.
+        let is_unlike_file = contents.is_filtered() || contents.dialect != self.config.dialect;
+        let streamed = (self.config.repl_diskless_sync || is_unlike_file) && all_know_eof;
         let target = if streamed { Target::Sockets } else { Target::Disk };
         let name = if streamed { "replicas sockets" } else { "disk" };
         log(out, Level::Notice, format!("Starting BGSAVE for SYNC with target: {name}"));

@@ -1,5 +1,8 @@
 //! The commands by which a client becomes a replica: REPLCONF with facts about itself, then PSYNC or SYNC. Error texts are redis-server's.
 
+use kvshard::Version;
+use kvshard::codec::rdb::Dialect;
+
 /// What a replica has told about itself by REPLCONF.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct About {
@@ -13,16 +16,20 @@ pub struct About {
     pub eof: bool,
     /// `capa psync2`: it understands `+CONTINUE <id>`.
     pub psync2: bool,
+    /// See [`ANY_DIALECT`].
+    pub reads_any_dialect: bool,
     /// It wants the snapshot, and not the stream after it.
     pub rdb_only: bool,
     pub contents: Contents,
 }
 
-/// What a snapshot leaves out (`rdb-filter-only`). One that leaves out anything is streamed, and never written to disk.
+/// What a replica wants its snapshot to hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
+    /// What it leaves out (`rdb-filter-only`).
     pub without_data: bool,
     pub without_functions: bool,
+    pub dialect: Dialect,
 }
 
 impl Contents {
@@ -30,6 +37,9 @@ impl Contents {
         self.without_data || self.without_functions
     }
 }
+
+/// The `capa` by which kvcore tells that it reads both dialects.
+pub const ANY_DIALECT: &str = "any-dialect";
 
 /// Longest `ip-address`.
 const ADDRESS_BYTES_MAX: usize = 255;
@@ -86,8 +96,15 @@ impl About {
                 b"capa" => {
                     self.eof |= value.eq_ignore_ascii_case(b"eof");
                     self.psync2 |= value.eq_ignore_ascii_case(b"psync2");
+                    self.reads_any_dialect |= value.eq_ignore_ascii_case(ANY_DIALECT.as_bytes());
                     None
                 }
+                // Only Valkey tells its version, and kvcore.
+                b"version" if Version::parse(value).is_some() => {
+                    self.contents.dialect = Dialect::Valkey;
+                    None
+                }
+                b"version" => Some([b"Unrecognized version format: ", value].concat()),
                 b"rdb-only" => match integer(value) {
                     Some(only @ (0 | 1)) => {
                         self.rdb_only = only == 1;
@@ -110,7 +127,7 @@ impl About {
         if value.contains(&b'"') || value.contains(&b'\'') {
             return Some(b"Missing rdb-filter-only values".to_vec());
         }
-        self.contents = Contents { without_data: true, without_functions: true };
+        self.contents = Contents { without_data: true, without_functions: true, ..self.contents };
         for word in value.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()) {
             if !word.eq_ignore_ascii_case(b"functions") {
                 return Some([b"Unsupported rdb-filter-only option: ", word].concat());
@@ -173,7 +190,7 @@ mod tests {
         assert_eq!(replconf(&mut about, "ip-address ::5 rdb-filter-only functions"), Answer::Ok);
         assert_eq!(
             (about.name(), about.contents),
-            ("[::5]:7001".to_owned(), Contents { without_data: true, without_functions: false })
+            ("[::5]:7001".to_owned(), Contents { without_data: true, without_functions: false, ..Contents::default() })
         );
     }
 

@@ -254,7 +254,7 @@ fn one_that_wants_only_the_snapshot_gets_no_more() {
     let leaves = "RDB transfer completed, rdb only replica (10.0.0.9:7001) should be disconnected asap";
     let wanted = ["1 < $5\\r\\n", "1 < file of 5", leaves, "close 1 Now", "Connection with replica 10.0.0.9:7001 lost."];
     assert_eq!(done, wanted);
-    let filtered = Contents { without_data: true, without_functions: true };
+    let filtered = Contents { without_data: true, without_functions: true, ..Contents::default() };
     let reply = "refuse 2 -ERR Filtered replica requires EOF capability\\r\\n";
     assert_eq!(script.sync(2, About { contents: filtered, eof: false, ..about(0) }, psync("?", -1)).said(), [reply]);
     script.primary.set_upstream(Upstream::Down);

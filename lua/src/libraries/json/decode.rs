@@ -252,7 +252,14 @@ impl Decoder<'_> {
     unsafe fn array(&mut self) {
         // SAFETY: called by Lua.
         unsafe {
-            self.descend(2);
+            self.descend(3);
+            if (*self.settings).decode_array_with_array_mt != 0 {
+                lua_createtable(self.lua, 0, 1);
+                lua_pushboolean(self.lua, 1);
+                lua_setfield(self.lua, -2, super::IS_ARRAY.as_ptr());
+                crate::sandbox::lua_setreadonly(self.lua, -1, 1);
+                lua_setmetatable(self.lua, -2);
+            }
             let mut token = self.token();
             if !matches!(token, Token::ArrayEnds) {
                 for index in 1.. {

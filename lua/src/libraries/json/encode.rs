@@ -62,8 +62,11 @@ impl Encoder {
                 luaL_error(lua, c"Cannot serialise, excessive nesting (%d)".as_ptr(), depth);
             }
             self.output.count_steps(STEPS_FOR_TABLE);
-            let len = self.array_len();
-            if len <= 0 {
+            let has_mark = luaL_getmetafield(lua, -1, super::IS_ARRAY.as_ptr()) != LUA_TNIL;
+            let is_marked = has_mark && lua_toboolean(lua, -1) != 0;
+            lua_pop(lua, c_int::from(has_mark));
+            let len = if is_marked { lua_objlen(lua, -1) as c_int } else { self.array_len() };
+            if len <= 0 && !is_marked {
                 return self.object(depth);
             }
             self.output.add(b"[");

@@ -23,6 +23,8 @@ pub struct JsonSettings {
     /// Whether infinite and hexadecimal numbers and such are accepted.
     pub(super) decode_invalid_numbers: c_int,
     pub(super) decode_max_depth: c_int,
+    /// Whether decoded arrays get a metatable that marks them as such.
+    pub(super) decode_array_with_array_mt: c_int,
 }
 
 impl Default for JsonSettings {
@@ -37,6 +39,7 @@ impl Default for JsonSettings {
             encode_keep_buffer: 1,
             decode_invalid_numbers: 1,
             decode_max_depth: 1000,
+            decode_array_with_array_mt: 0,
         }
     }
 }
@@ -135,5 +138,11 @@ pub(super) unsafe extern "C-unwind" fn encode_invalid_numbers(lua: *mut lua_Stat
 pub(super) unsafe extern "C-unwind" fn decode_invalid_numbers(lua: *mut lua_State) -> c_int {
     // SAFETY: called by Lua.
     unsafe { set_switch(lua, 1, &raw mut (*settings_for(lua, 1)).decode_invalid_numbers, OFF_ON) };
+    1
+}
+
+pub(super) unsafe extern "C-unwind" fn decode_array_with_array_mt(lua: *mut lua_State) -> c_int {
+    // SAFETY: called by Lua.
+    unsafe { set_switch(lua, 1, &raw mut (*settings_for(lua, 1)).decode_array_with_array_mt, OFF_ON) };
     1
 }

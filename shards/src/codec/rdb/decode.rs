@@ -3,7 +3,7 @@
 use super::super::listpack::{self, Damaged};
 use super::super::{signed, ziplist};
 use super::stream::decode_stream;
-use super::{CodecError, NODE_PACKED, NODE_PLAIN, Reader, Text, kind};
+use super::{CodecError, Dialect, NODE_PACKED, NODE_PLAIN, Reader, Text, kind};
 use crate::keyspace::{NewValue, OwnedEntry};
 use crate::number::{parse_f64, parse_i64};
 use crate::settings::Settings;
@@ -76,14 +76,19 @@ impl From<Damaged> for CodecError {
 }
 
 /// Reads a value of type number `kind`. Afterwards the reader is at the end of the value.
-pub fn decode_value<'a>(kind: u8, reader: &mut Reader<'a>, limits: &ValueLimits) -> Result<Decoded<'a>, CodecError> {
+pub fn decode_value<'a>(
+    kind: u8,
+    dialect: Dialect,
+    reader: &mut Reader<'a>,
+    limits: &ValueLimits,
+) -> Result<Decoded<'a>, CodecError> {
     let object = match kind {
         kind::STRING => return string(reader),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
             Object::List(Box::new(list(kind, reader, limits)?))
         }
         // A stream may be without entries.
-        kind::STREAM_LISTPACKS | kind::STREAM_LISTPACKS_2 | kind::STREAM_LISTPACKS_3 | kind::STREAM_LISTPACKS_4 => {
+        _ if kind::is_stream(kind) => {
             return Ok(Decoded::Object(Object::Stream(Box::new(decode_stream(kind, Vec::new(), reader, &limits.stream)?))));
         }
         kind::SET => Object::Set(set(reader, limits)?),
@@ -100,8 +105,8 @@ pub fn decode_value<'a>(kind: u8, reader: &mut Reader<'a>, limits: &ValueLimits)
         kind::HASH_ZIPMAP => Object::Hash(zipmap(&blob(reader)?, limits)?),
         kind::HASH_ZIPLIST => Object::Hash(packed_hash(Elements::ziplist(&blob(reader)?)?, limits)?),
         kind::HASH_LISTPACK => Object::Hash(packed_hash(Elements::listpack(&blob(reader)?)?, limits)?),
-        kind::HASH_TIMED | kind::HASH_TIMED_VALKEY => Object::Hash(timed_hash(kind, reader, limits)?),
-        kind::HASH_LISTPACK_TIMED => Object::Hash(packed_timed_hash(reader, limits)?),
+        kind::HASH_TIMED | kind::HASH_TIMED_EARLY => Object::Hash(timed_hash(kind, dialect, reader, limits)?),
+        kind::HASH_LISTPACK_TIMED | kind::HASH_LISTPACK_TIMED_EARLY => Object::Hash(packed_timed_hash(kind, reader, limits)?),
         kind::ZSET | kind::ZSET_2 => Object::SortedSet(sorted_set(kind, reader, limits)?),
         kind::ZSET_ZIPLIST => Object::SortedSet(packed_sorted_set(Elements::ziplist(&blob(reader)?)?, limits)?),
         kind::ZSET_LISTPACK => Object::SortedSet(packed_sorted_set(Elements::listpack(&blob(reader)?)?, limits)?),
@@ -236,10 +241,14 @@ fn field_time(at_ms: u64) -> Result<Option<i64>, CodecError> {
     }
 }
 
-/// Redis's form starts with the earliest expiry, and field times are relative to it (0: none). In Valkey's form each field's time
-/// follows its value (-1: none).
-fn timed_hash(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Hash, CodecError> {
-    let first_ms = if kind == kind::HASH_TIMED { Some(u64::from_le_bytes(reader.array()?)) } else { None };
+/// Redis's form starts with the earliest expiry, and field times are relative to it (0: none); its early form has them absolute.
+/// In Valkey's form each field's time follows its value (-1: none).
+fn timed_hash(kind: u8, dialect: Dialect, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Hash, CodecError> {
+    let first_ms = match (kind, dialect) {
+        (kind::HASH_TIMED, _) => Some(u64::from_le_bytes(reader.array()?)),
+        (_, Dialect::Redis) => Some(1),
+        (_, Dialect::Valkey) => None,
+    };
     let (mut hash, fields) = (Hash::new(), reader.length()?);
     if fields > limits.hash.entries as u64 {
         hash.convert(&limits.hash);
@@ -261,8 +270,8 @@ fn timed_hash(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result
     Ok(hash)
 }
 
-fn packed_timed_hash(reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Hash, CodecError> {
-    let _first_ms = reader.array::<8>()?;
+fn packed_timed_hash(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Hash, CodecError> {
+    let _first_ms = reader.bytes(if kind == kind::HASH_LISTPACK_TIMED { 8 } else { 0 })?;
     let (mut hash, blob) = (Hash::new(), blob(reader)?);
     let mut elements = Elements::listpack(&blob)?;
     while let Some((field, value)) = elements.next_pair()? {

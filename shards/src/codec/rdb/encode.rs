@@ -3,15 +3,15 @@
 use super::super::listpack::Writer;
 use super::super::lzf;
 use super::{
-    LENGTH_32, LENGTH_64, NODE_PACKED, NODE_PLAIN, PRODUCERS_VERSION, RDB_VERSION, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES,
-    STRING_INT8, STRING_INT16, STRING_INT32, STRING_LZF, TIMED_VERSION, kind,
+    Dialect, LENGTH_32, LENGTH_64, NODE_PACKED, NODE_PLAIN, PRODUCERS_VERSION, RDB_VERSION, RELEASED_VERSION,
+    STREAM_READ_UNKNOWN, STREAM_SAME_NAMES, STRING_INT8, STRING_INT16, STRING_INT32, STRING_LZF, TIMED_VERSION, kind,
 };
 use crate::keyspace::Value;
 use crate::number::{parse_i64, write_f64};
 use crate::value::item::Item;
 use crate::value::sorted_set::Direction;
 use crate::value::stream::block::Block;
-use crate::value::stream::{Group, Producers, StreamId};
+use crate::value::stream::{Group, Producers, StreamId, Window};
 use crate::value::timed::{Field, Timed};
 use crate::value::{Hash, List, Set, SortedSet, Stream};
 use std::convert::Infallible;
@@ -22,6 +22,19 @@ use std::ops::Range;
 pub enum Compression {
     Lzf,
     None,
+}
+
+/// How values are written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Encoding {
+    pub compression: Compression,
+    pub dialect: Dialect,
+}
+
+impl From<Compression> for Encoding {
+    fn from(compression: Compression) -> Encoding {
+        Encoding { compression, dialect: Dialect::Redis }
+    }
 }
 
 /// Bytes of a listpack in a list; a larger element has a listpack of its own.
@@ -36,12 +49,14 @@ const COMPRESS_MIN: usize = 21;
 const COMPRESS_GAIN_MIN: usize = 4;
 
 /// The type number of what [`encode_value`] writes.
-pub fn value_type(value: Value<'_>) -> u8 {
+pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
     match value {
         Value::Integer(_) | Value::Short(_) | Value::Long(_) => kind::STRING,
         Value::List(_) => kind::LIST_QUICKLIST_2,
         Value::Hash(Hash::Timed(timed)) if timed.next().is_some() => {
-            if timed.is_small() {
+            if dialect == Dialect::Valkey {
+                kind::HASH_TIMED_EARLY
+            } else if timed.is_small() {
                 kind::HASH_LISTPACK_TIMED
             } else {
                 kind::HASH_TIMED
@@ -58,28 +73,35 @@ pub fn value_type(value: Value<'_>) -> u8 {
         Value::Set(Set::Packed(_) | Set::Table(_)) => kind::SET,
         Value::SortedSet(zset) if zset.encoding() == "listpack" => kind::ZSET_LISTPACK,
         Value::SortedSet(_) => kind::ZSET_2,
+        Value::Stream(stream) if stream.has_released() => kind::STREAM_LISTPACKS_5,
         Value::Stream(stream) if stream.producers.is_some() => kind::STREAM_LISTPACKS_4,
         Value::Stream(_) => kind::STREAM_LISTPACKS_2,
     }
 }
 
-/// The first version of the format that has this value type.
+/// The first version of Redis's format that has this value type.
 pub fn version_of(value_type: u8) -> u16 {
     match value_type {
-        kind::STREAM_LISTPACKS_4.. => PRODUCERS_VERSION,
-        kind::HASH_TIMED.. => TIMED_VERSION,
+        kind::STREAM_LISTPACKS_5.. => RELEASED_VERSION,
+        kind::STREAM_LISTPACKS_4 => PRODUCERS_VERSION,
+        kind::HASH_TIMED_EARLY.. => TIMED_VERSION,
         _ => RDB_VERSION,
     }
 }
 
 /// Appends a value, without its type.
-pub fn encode_value(value: Value<'_>, compression: Compression, out: &mut Vec<u8>) {
+pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut Vec<u8>) {
+    let Encoding { compression, dialect } = encoding.into();
     let mut encoder = Encoder::new(out, compression);
     match value {
         Value::Integer(number) => encoder.item(Item::Int(number)),
         Value::Short(bytes) => encoder.string(bytes),
         Value::Long(bytes) => encoder.string(bytes),
         Value::List(list) => encoder.list(list),
+        Value::Hash(Hash::Timed(timed)) if value_type(value, dialect) == kind::HASH_TIMED_EARLY => {
+            encoder.length(timed.len());
+            timed.iter().for_each(|field| encoder.valkey_field(field));
+        }
         Value::Hash(hash) => encoder.hash(hash),
         Value::Set(set) => encoder.set(set),
         Value::SortedSet(zset) => encoder.sorted_set(zset),
@@ -274,6 +296,11 @@ impl<'a> Encoder<'a> {
         self.pair(field, value);
     }
 
+    pub fn valkey_field(&mut self, (field, value, at_ms): Field<'_>) {
+        self.pair(field, value);
+        self.out.extend_from_slice(&at_ms.unwrap_or(-1).to_le_bytes());
+    }
+
     fn set(&mut self, set: &Set) {
         if let Set::Ints(ints) = set {
             let width = ints.iter().map(width_of).max().unwrap_or(2);
@@ -311,16 +338,18 @@ impl<'a> Encoder<'a> {
     }
 
     fn behind_entries(&mut self, stream: &Stream) {
-        let log = &stream.log;
+        let (log, kind) = (&stream.log, value_type(Value::Stream(stream), Dialect::Redis));
         self.length(log.len());
         [log.last_id, log.first(), log.max_deleted_id].into_iter().for_each(|id| self.id(id));
         write_length(log.added, self.out);
         self.length(stream.groups.len());
         for (name, group) in &stream.groups {
             self.string(name);
-            self.group(group, value_type(Value::Stream(stream)));
+            self.group(group, kind);
         }
-        stream.producers.iter().for_each(|producers| self.producers(producers));
+        if kind >= kind::STREAM_LISTPACKS_4 {
+            self.producers(stream.producers.as_deref().unwrap_or(&Producers::new(Window::DEFAULT)));
+        }
     }
 
     fn producers(&mut self, producers: &Producers) {
@@ -351,18 +380,22 @@ impl<'a> Encoder<'a> {
         self.length(group.pending().len());
         for pending in group.pending().iter() {
             self.out.extend_from_slice(&pending.id.to_bytes());
-            self.out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
-            write_length(pending.deliveries.into(), self.out);
+            self.out.extend_from_slice(&pending.delivery_time().to_le_bytes());
+            write_length(pending.delivery_count() as u64, self.out);
         }
         self.length(group.consumers().len());
         for (id, consumer) in group.consumers() {
             self.string(&consumer.name);
             self.out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
-            if value_type == kind::STREAM_LISTPACKS_4 {
+            if value_type >= kind::STREAM_LISTPACKS_4 {
                 self.out.extend_from_slice(&consumer.active_ms.unwrap_or(-1).to_le_bytes());
             }
             self.length(consumer.pending());
             group.pending_from(StreamId::MIN, Some(id)).for_each(|pending| self.out.extend_from_slice(&pending.id.to_bytes()));
+        }
+        if value_type == kind::STREAM_LISTPACKS_5 {
+            self.length(group.released_count());
+            group.released().iter().for_each(|pending| self.out.extend_from_slice(&pending.id.to_bytes()));
         }
     }
 }

@@ -6,7 +6,7 @@
 //! ```
 
 use super::file::opcode;
-use super::{CodecError, Compression, RDB_VERSION, Reader, is_known_version, write_string};
+use super::{CodecError, Compression, RDB_VERSION, Reader, write_string};
 use crate::codec::crc64::crc64;
 
 const FOOTER_BYTES: usize = 10;
@@ -30,7 +30,7 @@ pub fn libraries_payload<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 /// Why a payload is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PayloadError {
-    /// The version or the checksum is wrong.
+    /// The checksum is wrong.
     Footer,
     /// The payload contains something other than a library.
     NoFunction,
@@ -42,8 +42,7 @@ pub enum PayloadError {
 pub fn read_payload(payload: &[u8]) -> Result<Vec<Vec<u8>>, PayloadError> {
     let split = payload.len().checked_sub(FOOTER_BYTES).ok_or(PayloadError::Footer)?;
     let (body, footer) = payload.split_at(split);
-    let version = u16::from_le_bytes([footer[0], footer[1]]);
-    if !is_known_version(version) || footer[2..] != crc64(0, &payload[..split + 2]).to_le_bytes() {
+    if footer[2..] != crc64(0, &payload[..split + 2]).to_le_bytes() {
         return Err(PayloadError::Footer);
     }
     let (mut codes, mut rest) = (Vec::new(), body);

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Only values: [`file`] handles the rest of an RDB file, and the DUMP command its footer. Writes the format of redis-server 7.0,
-//! except for hashes with expiring fields (7.4) and streams with producers (8.6). Reads the formats of any Redis up to 8.6 and of
-//! Valkey 9.0, except module values, which kvcore does not support.
+//! except for hashes with expiring fields (7.4, or Valkey 9), streams with producers (8.6) and streams with released entries (8.8).
+//! Reads the formats of any Redis up to 8.8 and of Valkey 9, except arrays and the values of modules.
 
 mod decode;
 mod encode;
@@ -19,7 +19,7 @@ mod sliced;
 mod stream;
 
 pub use decode::{Decoded, ValueLimits, decode_value};
-pub use encode::{Compression, encode_stream, encode_value, value_type, version_of, write_length, write_string};
+pub use encode::{Compression, Encoding, encode_stream, encode_value, value_type, version_of, write_length, write_string};
 pub use functions::{PayloadError, libraries_payload, read_payload, write_library};
 pub use sliced::Sliced;
 pub use stream::StreamNodes;
@@ -33,14 +33,46 @@ pub const RDB_VERSION: u16 = 10;
 pub const TIMED_VERSION: u16 = 12;
 /// The version that is written where a stream remembers messages of producers: that of Redis 8.6.
 pub const PRODUCERS_VERSION: u16 = 13;
-/// The version that Valkey 9 writes. Valkey's and Redis's version numbers diverge from 11 on.
+/// The version that is written where a stream has released entries: that of Redis 8.8.
+pub const RELEASED_VERSION: u16 = 14;
+/// The first version of Valkey's own, which Valkey 9 writes.
 pub const VALKEY_VERSION: u16 = 80;
-/// The versions of Redis that are read. 7.2 writes 11, 7.4 to 8.2 write 12, 8.6 writes 13.
-pub const VERSIONS_READ: std::ops::RangeInclusive<u16> = 1..=13;
 
-/// Whether values in the form of this version are understood.
-pub fn is_known_version(version: u16) -> bool {
-    version <= *VERSIONS_READ.end() || version == VALKEY_VERSION
+/// Redis and Valkey share the format up to version 11. From there on they give the same numbers to different things.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Dialect {
+    #[default]
+    Redis,
+    Valkey,
+}
+
+impl Dialect {
+    /// The dialect of a DUMP payload. No version is refused: what is unknown is found by its type.
+    pub fn of_version(version: u16) -> Dialect {
+        if version >= VALKEY_VERSION { Dialect::Valkey } else { Dialect::Redis }
+    }
+
+    /// The version to write for data that needs version `needed` of Redis's format.
+    pub fn version(self, needed: u16) -> u16 {
+        if self == Dialect::Valkey && needed > RDB_VERSION { VALKEY_VERSION } else { needed }
+    }
+}
+
+/// What a value is that kvcore cannot hold; `None` for all others. `value`: its beginning.
+pub fn unsupported(value_type: u8, value: &[u8]) -> Option<String> {
+    match value_type {
+        kind::MODULE_BEFORE_RELEASE | kind::MODULE => {
+            Some(format!("a value of the module type '{}'", module_name(Reader::new(value).length().ok()?)))
+        }
+        kind::ARRAY => Some("an array".to_owned()),
+        _ => None,
+    }
+}
+
+/// The name of a module's type from its id: nine characters of six bits each, followed by ten bits of version.
+fn module_name(id: u64) -> String {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    (0..9).rev().map(|at| char::from(LETTERS[(id >> (10 + 6 * at) & 63) as usize])).collect()
 }
 
 /// The value types that RDB files number.
@@ -51,6 +83,8 @@ mod kind {
     pub const ZSET: u8 = 3;
     pub const HASH: u8 = 4;
     pub const ZSET_2: u8 = 5;
+    pub const MODULE_BEFORE_RELEASE: u8 = 6;
+    pub const MODULE: u8 = 7;
     pub const HASH_ZIPMAP: u8 = 9;
     pub const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTSET: u8 = 11;
@@ -65,13 +99,21 @@ mod kind {
     /// Since Redis 7.2; only read, as the next two.
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM_LISTPACKS_3: u8 = 21;
-    /// A hash with fields that expire, since Valkey 9.
-    pub const HASH_TIMED_VALKEY: u8 = 22;
+    /// A hash with fields that expire: in Valkey 9 and, in another form, in the release candidates of Redis 7.4.
+    pub const HASH_TIMED_EARLY: u8 = 22;
+    pub const HASH_LISTPACK_TIMED_EARLY: u8 = 23;
     /// The same since Redis 7.4.
     pub const HASH_TIMED: u8 = 24;
     pub const HASH_LISTPACK_TIMED: u8 = 25;
     /// Since Redis 8.6.
     pub const STREAM_LISTPACKS_4: u8 = 26;
+    /// Since Redis 8.8.
+    pub const STREAM_LISTPACKS_5: u8 = 27;
+    pub const ARRAY: u8 = 28;
+
+    pub const fn is_stream(kind: u8) -> bool {
+        matches!(kind, STREAM_LISTPACKS | STREAM_LISTPACKS_2 | STREAM_LISTPACKS_3 | STREAM_LISTPACKS_4 | STREAM_LISTPACKS_5)
+    }
 }
 
 /// The kinds of nodes of a quicklist: a single element, or a listpack of elements.

@@ -1,8 +1,8 @@
 //! Writing a large value a slice at a time, so that its core can serve clients in between.
 
 use super::super::lzf;
-use super::encode::{Compression, Encoder, encode_value, value_type, write_length};
-use super::{STRING_LZF, kind};
+use super::encode::{Compression, Encoder, Encoding, encode_value, value_type, write_length};
+use super::{Dialect, STRING_LZF, kind};
 use crate::keyspace::Value;
 use crate::table::Cursor;
 use crate::value::Hash;
@@ -10,6 +10,7 @@ use crate::value::Hash;
 /// An encoding in progress, equivalent to that of [`encode_value`]. Every call must be given the same, unchanged value.
 pub struct Sliced {
     compression: Compression,
+    dialect: Dialect,
     /// Elements, or bytes of a string, in the value and in one slice.
     len: usize,
     slice_len: usize,
@@ -22,10 +23,11 @@ pub struct Sliced {
 
 impl Sliced {
     /// A slice has about `slice_weight` of the value's [`Value::encoding_weight`], and at least one element.
-    pub fn new(value: Value<'_>, compression: Compression, slice_weight: usize) -> Sliced {
+    pub fn new(value: Value<'_>, encoding: impl Into<Encoding>, slice_weight: usize) -> Sliced {
+        let Encoding { compression, dialect } = encoding.into();
         let len = if let Value::Long(bytes) = value { bytes.len() } else { value.weight() };
         let slice_len = (len * slice_weight / value.encoding_weight().max(1)).max(1);
-        Sliced { compression, len, slice_len, next: Some(Cursor::START), slices: Vec::new(), nodes: 0 }
+        Sliced { compression, dialect, len, slice_len, next: Some(Cursor::START), slices: Vec::new(), nodes: 0 }
     }
 
     /// Encodes the next slice; true if more follow.
@@ -34,7 +36,7 @@ impl Sliced {
         let (want, start, mut encoder) = (self.slice_len, from.position as usize, Encoder::new(&mut slice, self.compression));
         let end = self.len.min(start.saturating_add(want));
         self.next = (end < self.len).then_some(Cursor { position: end as u64, order: 0 });
-        match (value, value_type(value)) {
+        match (value, value_type(value, self.dialect)) {
             // Pieces of LZF data may be joined: a match only refers to the bytes just before it.
             (Value::Long(bytes), _) if self.compression == Compression::Lzf => {
                 lzf::compress(&bytes[start..end], usize::MAX, &mut slice);
@@ -47,6 +49,9 @@ impl Sliced {
             (Value::Hash(Hash::Timed(timed)), kind::HASH_TIMED) => {
                 let first_ms = timed.next().unwrap_or_default();
                 self.next = timed.scan(from, want, &mut |field| encoder.timed_field(field, first_ms));
+            }
+            (Value::Hash(Hash::Timed(timed)), kind::HASH_TIMED_EARLY) => {
+                self.next = timed.scan(from, want, &mut |field| encoder.valkey_field(field));
             }
             // The other forms are left to `finish`.
             _ => self.next = None,
@@ -63,7 +68,7 @@ impl Sliced {
     /// Encodes what is left. Appends the encoding's first bytes to `head`, and returns the others.
     pub fn finish(mut self, value: Value<'_>, head: &mut Vec<u8>) -> Vec<Vec<u8>> {
         while self.advance(value) {}
-        match (value, value_type(value)) {
+        match (value, value_type(value, self.dialect)) {
             (Value::Long(_), _) if self.compression == Compression::Lzf => {
                 head.push(STRING_LZF);
                 [self.bytes(), self.len].into_iter().for_each(|len| write_length(len as u64, head));
@@ -73,7 +78,9 @@ impl Sliced {
                 head.extend_from_slice(&timed.next().unwrap_or_default().to_le_bytes());
                 write_length(self.len as u64, head);
             }
-            (Value::Long(_), _) | (_, kind::ZSET_2 | kind::SET | kind::HASH) => write_length(self.len as u64, head),
+            (Value::Long(_), _) | (_, kind::ZSET_2 | kind::SET | kind::HASH | kind::HASH_TIMED_EARLY) => {
+                write_length(self.len as u64, head)
+            }
             _ => encode_value(value, self.compression, head),
         }
         self.slices
@@ -96,7 +103,7 @@ mod tests {
         let (limits, mut out) = (ValueLimits::new(&s.shard.settings, s.shard.hasher.state()), Vec::new());
         let with_end = [bytes, b"!"].concat();
         let mut reader = Reader::new(&with_end);
-        let entry = decode_value(kind, &mut reader, &limits).expect("a value").into_entry(b"k", None);
+        let entry = decode_value(kind, Dialect::Redis, &mut reader, &limits).expect("a value").into_entry(b"k", None);
         assert_eq!(reader.byte().ok(), Some(b'!'));
         let mut elements = Vec::new();
         match entry.value() {
@@ -121,7 +128,7 @@ mod tests {
             }
             let value = s.shard.dbs[0].value(&s.shard.hasher.key(b"k")).expect("it was made");
             for (compression, slice_weight) in [(Compression::Lzf, 1), (Compression::Lzf, 70), (Compression::None, 70)] {
-                let (mut whole, mut bytes, kind) = (Vec::new(), Vec::new(), value_type(value));
+                let (mut whole, mut bytes, kind) = (Vec::new(), Vec::new(), value_type(value, Dialect::Redis));
                 encode_value(value, compression, &mut whole);
                 let slices = Sliced::new(value, compression, slice_weight).finish(value, &mut bytes);
                 assert!(slices.len() > 5 || count == 3 || more[1..].contains(line), "{line}");

@@ -8,6 +8,7 @@
 //! group     name, last id;  entries read                                               since 7.0
 //!           number of pending entries: id (16 bytes), time (8), deliveries
 //!           number of consumers: name, seen (8);  active (8), since 7.2 (type 21);  number of pending entries: id (16)
+//!           number of released entries: id (16)                                        since 8.8 (type 27)
 //! producers duration, greatest number of messages                                      since 8.6 (type 26)
 //!           number of producers: name, number of messages: name, id
 //!           messages, repetitions
@@ -17,7 +18,7 @@
 //! ```
 //!
 //! [`encode`](super::encode) writes type 19, which 7.0 and all later versions read: when a consumer was last active is not in it. A stream with producers
-//! (XADD IDMP) needs type 26.
+//! (XADD IDMP) needs type 26, one with released entries (XNACK) type 27.
 
 use super::super::listpack::Elements;
 use super::encode::write_length;
@@ -41,10 +42,8 @@ impl StreamNodes {
     /// Removes the complete nodes from the start of a record (type, key, value). `None`: there are none, or the record is not a
     /// stream.
     pub(super) fn take(record: &mut Vec<u8>) -> Option<StreamNodes> {
-        const STREAMS: [u8; 4] =
-            [kind::STREAM_LISTPACKS, kind::STREAM_LISTPACKS_2, kind::STREAM_LISTPACKS_3, kind::STREAM_LISTPACKS_4];
         let mut reader = Reader::new(record);
-        reader.byte().ok().filter(|kind| STREAMS.contains(kind))?;
+        reader.byte().ok().filter(|kind| kind::is_stream(*kind))?;
         reader.skip_string().ok()?;
         let (key_end, all, start) = (reader.position(), reader.length().ok()?, reader.position());
         let ends = (1..=all).map_while(|count| {
@@ -101,11 +100,12 @@ pub fn decode_stream(kind: u8, earlier: Vec<Log>, reader: &mut Reader<'_>, limit
     for _ in 0..reader.length()? {
         let name = reader.string()?.into_bytes();
         let group = read_group(kind, reader, &stream)?;
+        stream.may_have_released |= group.released_count() > 0;
         if stream.groups.insert(name.as_ref().into(), group).is_some() {
             return Err(CodecError::Damaged("a stream has a group twice"));
         }
     }
-    if kind == kind::STREAM_LISTPACKS_4 {
+    if kind >= kind::STREAM_LISTPACKS_4 {
         stream.producers = read_producers(reader)?;
     }
     Ok(stream)
@@ -191,7 +191,7 @@ fn number(elements: &mut Elements<'_>) -> Result<i64, CodecError> {
 fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &Stream) -> Result<Group, CodecError> {
     let last_id = read_id(reader)?;
     let entries_read = match kind {
-        kind::STREAM_LISTPACKS => stream.log.added_up_to(last_id),
+        kind::STREAM_LISTPACKS => stream.log.added_up_to(last_id, crate::Version::BASE),
         _ => Some(reader.length()?).filter(|read| *read != STREAM_READ_UNKNOWN),
     };
     let mut group = Group::new(last_id, entries_read);
@@ -207,7 +207,7 @@ fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &Stream) -> Result<Grou
         let name = reader.string()?.into_bytes();
         let seen_ms = i64::from_le_bytes(reader.array()?);
         let consumer = group.add_consumer(&name, seen_ms).ok_or(CodecError::Damaged("a stream's group has a consumer twice"))?;
-        let has_active = matches!(kind, kind::STREAM_LISTPACKS_3 | kind::STREAM_LISTPACKS_4);
+        let has_active = kind >= kind::STREAM_LISTPACKS_3;
         let active_ms = if has_active { i64::from_le_bytes(reader.array()?) } else { seen_ms };
         group.consumer_mut(consumer).active_ms = Some(active_ms).filter(|at| *at >= 0);
         for _ in 0..reader.length()? {
@@ -218,7 +218,16 @@ fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &Stream) -> Result<Grou
             }
         }
     }
+    for _ in 0..if kind == kind::STREAM_LISTPACKS_5 { reader.length()? } else { 0 } {
+        let id = StreamId::from_bytes(reader.array()?);
+        let found = unowned.binary_search_by_key(&id, |(id, ..)| *id).map(|at| unowned[at]);
+        let Ok((_, _, deliveries, None)) = found else { return Err(DAMAGED) };
+        group.release(id, deliveries);
+    }
     for (id, delivered_ms, deliveries, consumer) in unowned {
+        if consumer.is_none() && group.pending().get(id).is_some() {
+            continue;
+        }
         group.set_pending(Pending { id, delivered_ms, deliveries, consumer: consumer.ok_or(DAMAGED)? });
     }
     Ok(group)

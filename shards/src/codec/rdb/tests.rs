@@ -59,7 +59,7 @@ pub(super) fn contents(value: Value<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 fn encoded(value: Value<'_>, compression: Compression) -> Vec<u8> {
-    let mut bytes = vec![value_type(value)];
+    let mut bytes = vec![value_type(value, Dialect::Redis)];
     encode_value(value, compression, &mut bytes);
     bytes
 }
@@ -67,7 +67,7 @@ fn encoded(value: Value<'_>, compression: Compression) -> Vec<u8> {
 fn decoded(bytes: &[u8]) -> Result<OwnedEntry, CodecError> {
     let mut reader = Reader::new(bytes);
     let kind = reader.byte()?;
-    decode_value(kind, &mut reader, &limits()).map(|decoded| decoded.into_entry(b"k", None))
+    decode_value(kind, Dialect::Valkey, &mut reader, &limits()).map(|decoded| decoded.into_entry(b"k", None))
 }
 
 /// `n` elements of mixed kinds: words, numbers, binary, long ones.
@@ -158,7 +158,7 @@ fn every_value_comes_back_in_its_encoding() {
             let bytes = encoded(entry.value(), compression);
             let back = decoded(&bytes).unwrap();
             assert_eq!(contents(back.value()), contents(entry.value()));
-            assert_eq!(value_type(back.value()), bytes[0], "the same encoding");
+            assert_eq!(value_type(back.value(), Dialect::Redis), bytes[0], "the same encoding");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! BITCOUNT and BITPOS: counting and finding bits, eight bytes at a time.
 
+use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -45,6 +46,10 @@ pub static BITCOUNT: ShardCommand = Command {
 };
 
 fn bitcount(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    if x.has(Change::BitArgumentsFirst) {
+        count_range(a, 0)?;
+        Unit::parse(a, 4)?;
+    }
     let mut digits = itoa::Buffer::new();
     let bytes = match x.get(&x.key(a.at(1))) {
         None => {
@@ -127,6 +132,9 @@ fn bitpos(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         1 => true,
         _ => return Err(Error::Text("ERR The bit argument must be 1 or 0.")),
     };
+    if x.has(Change::BitArgumentsFirst) {
+        position_range(a)?;
+    }
     let mut digits = itoa::Buffer::new();
     let bytes = match x.get(&x.key(a.at(1))) {
         None => {

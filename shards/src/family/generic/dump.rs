@@ -5,7 +5,8 @@
 //! ```
 
 use crate::codec::crc64::crc64;
-use crate::codec::rdb::{is_known_version, version_of};
+use crate::codec::rdb::version_of;
+use crate::codec::rdb::{Dialect, Encoding, unsupported};
 use crate::codec::{Compression, Decoded, Reader, SKIPS_CHECKSUMS, ValueLimits, decode_value, encode_value, value_type};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
@@ -35,8 +36,9 @@ pub static DUMP: ShardCommand = Command {
 };
 
 fn dump(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let dialect = x.settings().dialect;
     match x.get(&x.key(a.at(1))) {
-        Some(value) => r.bulk(&dump_payload(value)),
+        Some(value) => r.bulk(&dump_payload(value, dialect)),
         None => r.null(),
     }
     Ok(())
@@ -47,28 +49,28 @@ const FOOTER: usize = 10;
 const SHORT_PAYLOAD_BYTES: usize = 128;
 
 /// A value in the form that DUMP returns and RESTORE accepts. MIGRATE sends the same.
-pub fn dump_payload(value: Value<'_>) -> Vec<u8> {
+pub fn dump_payload(value: Value<'_>, dialect: Dialect) -> Vec<u8> {
     let mut payload = Vec::with_capacity(SHORT_PAYLOAD_BYTES);
-    dump_into(value, &mut payload);
+    dump_into(value, dialect, &mut payload);
     payload
 }
 
 /// Replaces the contents of `payload` with the value's [`dump_payload`].
-pub fn dump_into(value: Value<'_>, payload: &mut Vec<u8>) {
+pub fn dump_into(value: Value<'_>, dialect: Dialect, payload: &mut Vec<u8>) {
     payload.clear();
-    payload.push(value_type(value));
-    encode_value(value, Compression::Lzf, payload);
-    payload.extend_from_slice(&version_of(payload[0]).to_le_bytes());
+    payload.push(value_type(value, dialect));
+    encode_value(value, Encoding { compression: Compression::Lzf, dialect }, payload);
+    payload.extend_from_slice(&dialect.version(version_of(payload[0])).to_le_bytes());
     let crc = crc64(0, payload);
     payload.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// The type and value in a payload; `None` if its version or checksum is wrong.
-fn checked_body(payload: &[u8]) -> Option<&[u8]> {
+/// The type and value in a payload, and their dialect; `None` if its checksum is wrong.
+fn checked_body(payload: &[u8]) -> Option<(&[u8], Dialect)> {
     let (body, footer) = payload.split_at_checked(payload.len().checked_sub(FOOTER)?)?;
     let (version, crc) = footer.split_first_chunk()?;
     let is_right = || crc == crc64(0, &payload[..payload.len() - 8]).to_le_bytes() || SKIPS_CHECKSUMS.load(Ordering::Relaxed);
-    (is_known_version(u16::from_le_bytes(*version)) && is_right()).then_some(body)
+    is_right().then_some((body, Dialect::of_version(u16::from_le_bytes(*version))))
 }
 
 /// What RESTORE and its form for the migration of slots have in common.
@@ -209,9 +211,12 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 
 /// Decodes the value. Bytes after it are ignored, as in redis-server.
 fn decode<'a>(payload: &'a [u8], limits: &ValueLimits) -> Result<Decoded<'a>, Error> {
-    let body = checked_body(payload).ok_or(Error::Text("ERR DUMP payload version or checksum are wrong"))?;
+    let (body, dialect) = checked_body(payload).ok_or(Error::Text("ERR DUMP payload version or checksum are wrong"))?;
+    if let Some(what) = body.split_first().and_then(|(kind, value)| unsupported(*kind, value)) {
+        return Err(Error::Owned(format!("ERR Bad data format: kvcore cannot hold {what}. Keep this key on another server.")));
+    }
     let mut reader = Reader::new(body);
-    let value = reader.byte().and_then(|kind| decode_value(kind, &mut reader, limits));
+    let value = reader.byte().and_then(|kind| decode_value(kind, dialect, &mut reader, limits));
     value.map_err(|_| Error::Text("ERR Bad data format"))
 }
 
@@ -225,7 +230,7 @@ mod tests {
 
     fn payload(s: &mut Session, name: &[u8]) -> Vec<u8> {
         let key = s.shard.hasher.key(name);
-        dump_payload(s.shard.dbs[s.db].value(&key).unwrap())
+        dump_payload(s.shard.dbs[s.db].value(&key).unwrap(), Dialect::Redis)
     }
 
     fn restore(s: &mut Session, key: &str, ttl: &str, payload: &[u8], options: &[&str]) -> String {

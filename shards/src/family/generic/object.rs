@@ -9,6 +9,8 @@ use crate::keyspace::{Db, Key, Value};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::EvictionPolicy;
+use crate::value::Set;
+use crate::{Change, Settings};
 
 pub static OBJECT: ShardCommand = Command {
     spec: Spec {
@@ -59,10 +61,11 @@ pub static OBJECT_ENCODING: ShardCommand = Command {
 };
 
 fn object_encoding(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let settings = x.settings().clone();
     let key = x.key(a.at(2));
     look(x, &key);
     match x.peek(&key) {
-        Some(value) => r.bulk(encoding(value).as_bytes()),
+        Some(value) => r.bulk(encoding(value, &settings).as_bytes()),
         None => r.null(),
     }
     Ok(())
@@ -72,8 +75,18 @@ fn object_encoding(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandR
 const EMBSTR_MAX: usize = 44;
 
 /// The encoding by Redis's name.
-pub fn encoding(value: Value<'_>) -> &'static str {
+pub fn encoding(value: Value<'_>, settings: &Settings) -> &'static str {
+    let is_small = |set: &Set| {
+        let mut fits = !matches!(set, Set::Ints(_)) && set.len() <= settings.set_max_listpack_entries;
+        if fits {
+            set.for_each(&mut |member| fits &= member.len() <= settings.set_max_listpack_value);
+        }
+        fits
+    };
+    let has_listpacks = settings.version.has(Change::ListpackEncodings);
     match value {
+        Value::List(list) if has_listpacks && list.chunks() <= 1 => "listpack",
+        Value::Set(set) if has_listpacks && is_small(set) => "listpack",
         Value::Integer(_) => "int",
         Value::Short(bytes) if bytes.len() <= EMBSTR_MAX => "embstr",
         Value::Short(_) | Value::Long(_) => "raw",

@@ -3,12 +3,14 @@
 //! A pattern names other keys: its first `*` is replaced by the element, and `->field` after it means a field of a hash. If these
 //! keys are on other shards, the node has them lent to this shard before the command runs (see [`DynamicKeys`]).
 
+use crate::Change;
 use crate::command::InvalidKeys;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, DynamicKeys, Flags, Group, KeyAccess, KeySpec, KeyUse, Spec,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
+use crate::keyspace::slot::SlotId;
 use crate::keyspace::{Expiry, Key, NewValue, Value};
 use crate::number::{parse_f64, parse_i64};
 use crate::partial_sort::partial_sort;
@@ -89,11 +91,24 @@ struct Plan<'a> {
     store: Option<&'a [u8]>,
 }
 
+/// The error for a pattern that may name keys of another slot than that of `key`.
+fn refusal_in_cluster(settings: &Settings, option: &str, key: &[u8], pattern: &[u8]) -> Option<Error> {
+    let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default();
+    let tag = literal.splitn(2, |byte| *byte == b'{').nth(1).and_then(|rest| Some(&rest[..memchr::memchr(b'}', rest)?]));
+    let is_same_slot =
+        pattern == b"#" || tag.is_some_and(|tag| !tag.is_empty() && SlotId::of_key(literal) == SlotId::of_key(key));
+    let why = match settings.version.has(Change::SortPatternsInCluster) {
+        true if is_same_slot => return None,
+        true => " when keys formed by the pattern may be in different slots",
+        false => "",
+    };
+    settings.cluster_enabled.then(|| Error::Owned(format!("ERR {option} option of SORT denied in Cluster mode{why}.")))
+}
+
 impl<'a> Plan<'a> {
     /// `reads_all_keys`: the client may use keys that patterns name.
     fn parse(spec: &Spec, settings: &Settings, reads_all_keys: bool, a: Args<'a>) -> Result<Self, Error> {
         let may_store = spec.flags.has(Flags::WRITE);
-        let cluster = settings.cluster_enabled;
         let mut plan = Plan {
             descending: false,
             alpha: false,
@@ -124,16 +139,16 @@ impl<'a> Plan<'a> {
                 let pattern = Pattern::parse(a.at(at + 1));
                 if matches!(pattern, Pattern::Nothing | Pattern::Element) {
                     plan.unsorted = true;
-                } else if cluster {
-                    return Err(Error::Text("ERR BY option of SORT denied in Cluster mode."));
+                } else if let Some(error) = refusal_in_cluster(settings, "BY", a.at(1), a.at(at + 1)) {
+                    return Err(error);
                 } else if !reads_all_keys {
                     return Err(Error::Text("ERR BY option of SORT denied due to insufficient ACL permissions."));
                 }
                 plan.by = Some(pattern);
                 at += 1;
             } else if a.is(at, "get") && left >= 1 {
-                if cluster {
-                    return Err(Error::Text("ERR GET option of SORT denied in Cluster mode."));
+                if let Some(error) = refusal_in_cluster(settings, "GET", a.at(1), a.at(at + 1)) {
+                    return Err(error);
                 }
                 if !reads_all_keys {
                     return Err(Error::Text("ERR GET option of SORT denied due to insufficient ACL permissions."));

@@ -3,6 +3,7 @@
 //! Replicas and the append-only file get HPEXPIREAT for the fields whose expiry was set, and HDEL for those that were removed.
 
 use super::READ;
+use crate::command::ArgsBuf;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -123,6 +124,8 @@ fn hpexpireat(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
 fn set_times(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, unit: Unit, base_ms: i64) -> CommandResult {
     let key = x.key(a.at(1));
     x.hash_mut(&key)?;
+    let reordered = options_first(a, 3, 1, &["nx", "xx", "gt", "lt"]);
+    let a = reordered.as_ref().map_or(a, ArgsBuf::args);
     let at_ms = parse_time(x, a.at(2), unit, base_ms)?;
     let options = usize::from(["nx", "xx", "gt", "lt"].iter().any(|option| a.is(3, option)));
     let condition = Condition::parse(a.slice(3, 3 + options))?;
@@ -197,6 +200,17 @@ pub(super) fn parse_time(x: &Exec<'_>, text: &[u8], unit: Unit, base_ms: i64) ->
     let in_ms = if unit == Unit::Seconds { number.checked_mul(1000) } else { Some(number) };
     let at_ms = in_ms.and_then(|ms| ms.checked_add(base_ms)).filter(|at_ms| *at_ms <= LATEST_MS);
     at_ms.ok_or(Error::InvalidExpire(x.spec.name))
+}
+
+/// If one of `options` follows the fields: the same command with the fields at its end. `from`: where options may begin. `width`:
+/// arguments for each field.
+pub(super) fn options_first(a: Args<'_>, from: usize, width: usize, options: &[&str]) -> Option<ArgsBuf> {
+    let start = (from..a.len()).find(|at| a.is(*at, "fields"))?;
+    let count = usize::try_from(parse_i64(a.get(start + 1)?)?).ok()?;
+    let end = count.checked_mul(width)?.checked_add(start + 2).filter(|end| *end < a.len())?;
+    let parts = [a.slice(0, start), a.from(end), a.slice(start, end)];
+    let words = || parts.iter().flat_map(|part| part.iter()).collect::<Vec<_>>();
+    options.iter().any(|option| a.is(end, option)).then(|| ArgsBuf::from_slices(&words()))
 }
 
 /// Parses the trailing arguments `FIELDS numfields field…`, which begin at position `at`, and returns the fields. `no_number` is

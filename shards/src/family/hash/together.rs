@@ -1,8 +1,10 @@
 //! Commands that do two things with fields of a hash: read them and set their times (HGETEX), set their values and times (HSETEX), read and remove
 //! them (HGETDEL).
 
+use super::times::options_first;
 use super::times::{FIELDS, NO_NUMBER, named_fields, parse_time, settle, tell_removed, tell_times};
 use super::write::edit;
+use crate::command::ArgsBuf;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -61,6 +63,8 @@ pub static HGETEX: ShardCommand = Command {
 fn hgetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));
     x.hash_mut(&key)?;
+    let reordered = options_first(a, 2, 1, &["ex", "px", "exat", "pxat", "persist"]);
+    let a = reordered.as_ref().map_or(a, ArgsBuf::args);
     let (at_ms, persists) = (time_option(x, a, 2)?, a.is(2, "persist"));
     let options = if at_ms.is_some() { 2 } else { usize::from(persists) };
     let fields = named_fields(a, 2 + options, NO_NUMBER)?;
@@ -256,7 +260,8 @@ impl<'a> SetOptions<'a> {
 }
 
 fn hsetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let options = SetOptions::parse(x, a)?;
+    let reordered = options_first(a, 2, 2, &["ex", "px", "exat", "pxat", "keepttl", "fnx", "fxx", "nx", "xx"]);
+    let options = SetOptions::parse(x, reordered.as_ref().map_or(a, ArgsBuf::args))?;
     let (key, pairs) = (x.key(a.at(1)), options.pairs);
     x.hash_mut(&key)?;
     x.expire_fields(&key, pairs.iter().step_by(2));
@@ -270,6 +275,9 @@ fn hsetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     let fields: Vec<&[u8]> = pairs.iter().step_by(2).collect();
     if options.at_ms.is_some_and(|at_ms| x.is_past(at_ms)) {
+        if !x.exists(&key) {
+            x.event(NotifyFlags::NEW, "new", &key);
+        }
         x.event(NotifyFlags::HASH, "hset", &key);
         x.hash_mut(&key)?.into_iter().for_each(|(hash, _)| fields.iter().for_each(|field| _ = hash.remove(field)));
         tell_removed(x, &key, &fields);

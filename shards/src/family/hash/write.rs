@@ -272,7 +272,7 @@ fn hincrbyfloat(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResu
     }
     let key = x.key(a.at(1));
     let mut text = Vec::new();
-    let is_timed = edit(x, &key, a.from(2), |hash, limits| {
+    let at_ms = edit(x, &key, a.from(2), |hash, limits| {
         hash.update(a.at(2), limits, |old| {
             let old = match old {
                 None => LongDouble::ZERO,
@@ -282,14 +282,14 @@ fn hincrbyfloat(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResu
             old.checked_add(increment).ok_or(Error::NanOrInfinity)?.write(&mut text);
             Ok(((), &text[..]))
         })?;
-        Ok(hash.is_timed())
+        Ok(hash.time_of(a.at(2)).flatten())
     })?;
     x.changed(&key);
     x.event(NotifyFlags::HASH, "hincrbyfloat", &key);
-    if is_timed {
-        x.effect(&[b"HSETEX", key.bytes, b"KEEPTTL", b"FIELDS", b"1", a.at(2), &text]);
-    } else {
-        x.effect(&[b"HSET", key.bytes, a.at(2), &text]);
+    x.effect(&[b"HSET", key.bytes, a.at(2), &text]);
+    // HSET has cleared the expiry. Redis 7.4 has no HSETEX, which would keep it.
+    if let Some(at_ms) = at_ms {
+        x.effect(&[b"HPEXPIREAT", key.bytes, itoa::Buffer::new().format(at_ms).as_bytes(), b"FIELDS", b"1", a.at(2)]);
     }
     r.bulk(&text);
     Ok(())

@@ -22,13 +22,19 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights.
+    Count,
 }
 
 impl Aggregate {
+    fn weigh(self, score: f64, weight: f64) -> f64 {
+        if matches!(self, Aggregate::Count) { weight } else { score * weight }
+    }
+
     fn join(self, old: f64, new: f64) -> f64 {
         match self {
             // Opposite infinities make 0.
-            Aggregate::Sum => number(old + new),
+            Aggregate::Sum | Aggregate::Count => number(old + new),
             Aggregate::Min => {
                 if new < old {
                     new
@@ -103,6 +109,8 @@ impl<'a> Request<'a> {
                     Aggregate::Min
                 } else if a.is(at, "max") {
                     Aggregate::Max
+                } else if a.is(at, "count") {
+                    Aggregate::Count
                 } else {
                     return Err(Error::Syntax);
                 };
@@ -155,7 +163,7 @@ impl<'a> Request<'a> {
         let mut scores: HashMap<Vec<u8>, f64, RandomState> = HashMap::with_capacity_and_hasher(largest, hasher);
         for (source, weight) in sources {
             source.for_each(|member, score| {
-                let score = number(weight * score);
+                let score = number(self.aggregate.weigh(score, *weight));
                 member.with_bytes(|member| match scores.get_mut(member) {
                     Some(old) => *old = self.aggregate.join(*old, score),
                     None => {
@@ -173,8 +181,8 @@ impl<'a> Request<'a> {
         let Some(((smallest, first_weight), others)) = sources.split_first() else { return };
         smallest.for_each(|member, score| {
             let joined = member.with_bytes(|bytes| {
-                others.iter().try_fold(number(first_weight * score), |joined, (source, weight)| {
-                    Some(self.aggregate.join(joined, source.score(bytes)? * weight))
+                others.iter().try_fold(number(self.aggregate.weigh(score, *first_weight)), |joined, (source, weight)| {
+                    Some(self.aggregate.join(joined, self.aggregate.weigh(source.score(bytes)?, *weight)))
                 })
             });
             joined.is_none_or(|score| visit(member, score))

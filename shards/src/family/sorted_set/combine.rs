@@ -21,6 +21,7 @@ const AGGREGATE: Arg = Arg::new(
         Arg::new("sum", ArgKind::PureToken).token("SUM"),
         Arg::new("min", ArgKind::PureToken).token("MIN"),
         Arg::new("max", ArgKind::PureToken).token("MAX"),
+        Arg::new("count", ArgKind::PureToken).token("COUNT").since("8.8.0"),
     ]),
 )
 .token("AGGREGATE")

@@ -5,7 +5,7 @@ use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, 
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::scan::{ScanOptions, ScanReply, Scanned, parse_cursor};
-use crate::number::write_f64;
+use crate::number::write_double;
 use crate::reply::Reply;
 use crate::table::Cursor;
 
@@ -235,6 +235,7 @@ pub static ZSCAN: ShardCommand = Command {
             Arg::new("cursor", ArgKind::Integer),
             Arg::new("pattern", ArgKind::Pattern).token("MATCH").flags(ArgFlags::OPTIONAL),
             Arg::new("count", ArgKind::Integer).token("COUNT").flags(ArgFlags::OPTIONAL),
+            Arg::new("noscores", ArgKind::PureToken).token("NOSCORES").flags(ArgFlags::OPTIONAL).since("8.0.0"),
         ],
         ..Spec::DEFAULT
     },
@@ -247,16 +248,16 @@ fn zscan(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         ScanReply::empty(r);
         return Ok(());
     };
-    let options = ScanOptions::parse(a, 3, Scanned::Members)?;
+    let options = ScanOptions::parse(a, 3, Scanned::ScoredMembers)?;
     let mut reply = ScanReply::new(options, r);
-    let mut text = Vec::new();
+    let (mut text, version) = (Vec::new(), r.version);
     let packed = set.encoding() == "listpack";
     let next = set.scan(cursor, options.count, &mut |member, score| {
         text.clear();
         if packed && is_packed_integer(score) {
             text.extend_from_slice(itoa::Buffer::new().format(score as i64).as_bytes());
         } else {
-            write_f64(&mut text, score);
+            write_double(&mut text, score, version);
         }
         reply.offer_pair(member, &text);
     });

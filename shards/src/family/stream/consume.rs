@@ -5,7 +5,7 @@
 
 use super::group::{XGROUP_CREATECONSUMER, XGROUP_SETID};
 use super::read::{READ, Reading, STREAMS, find_keys, write_key};
-use super::{count, integer, is_7_2, no_group, parse_end, parse_id, parse_start, write_content, write_entry, write_id};
+use super::{count, integer, no_group, parse_end, parse_id, parse_start, write_content, write_entry, write_id};
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group as CommandGroup, KeyAccess, KeySpec, Spec,
 };
@@ -15,6 +15,7 @@ use crate::keyspace::{Key, Value};
 use crate::reply::{Aggregate, Reply};
 use crate::settings::NotifyFlags;
 use crate::value::stream::{ConsumerId, Entry, Group, Log, Pending, StreamId};
+use crate::{Change, Version};
 
 const OF_CONSUMERS: Spec = Spec { group: CommandGroup::Stream, since: "5.0.0", acl: AclCategory::STREAM, ..Spec::DEFAULT };
 
@@ -24,7 +25,7 @@ fn group_mut<'x>(x: &'x mut Exec<'_>, key: &Key<'_>, name: &[u8]) -> Result<Opti
     Ok(x.stream_mut(key)?.and_then(|stream| Some((&stream.log, stream.groups.get_mut(name)?))))
 }
 
-fn no_key_or_group(key: &[u8], group: &[u8]) -> Error {
+pub(super) fn no_key_or_group(key: &[u8], group: &[u8]) -> Error {
     no_group("NOGROUP No such key '", key, "' or consumer group '", group, "'")
 }
 
@@ -49,7 +50,10 @@ impl Done {
             x.changed_quietly(key, 1);
             // A replayed XCLAIM creates the consumer too. As in redis-server 7.0, a consumer created by reading its history is
             // propagated only with NOACK.
-            if self.no_ack || self.read.is_some() || (is_7_2(x) && self.claims.is_empty()) {
+            if self.no_ack
+                || (self.read.is_some() && !x.has(Change::StreamLag))
+                || (x.has(Change::ConsumerAtFirstRead) && self.claims.is_empty())
+            {
                 x.effect_of(&XGROUP_CREATECONSUMER.spec, &[b"XGROUP", b"CREATECONSUMER", key.bytes, group, consumer]);
             }
         }
@@ -59,8 +63,8 @@ impl Done {
         for (pending, last_id) in &self.claims {
             let (id, last_id) = (pending.id.text(), last_id.text());
             let (mut time, mut deliveries) = (itoa::Buffer::new(), itoa::Buffer::new());
-            let time = time.format(pending.delivered_ms).as_bytes();
-            let deliveries = deliveries.format(pending.deliveries).as_bytes();
+            let time = time.format(pending.delivery_time()).as_bytes();
+            let deliveries = deliveries.format(pending.delivery_count()).as_bytes();
             x.effect(&[
                 b"XCLAIM",
                 key.bytes,
@@ -152,13 +156,13 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
         }));
     }
     let (at, most, now, mut streams) = (r.deferred(), reading.most(x), x.now, 0);
-    let is_7_2 = is_7_2(x);
+    let (version, is_eager) = (x.settings().version, x.has(Change::ConsumerAtFirstRead));
     for (key, after) in wanted {
         x.count_reading(&key);
         let Some((log, of)) = group_mut(x, &key, group)? else { continue };
         let has_idle = reading.claim_idle_ms.is_some_and(|idle_ms| after.is_none() && of.has_idle(log, now, idle_ms));
         if after.is_none() && log.newest() <= of.last_id && !has_idle {
-            if is_7_2 || of.find(consumer).is_some() {
+            if is_eager || of.find(consumer).is_some() {
                 Done { has_consumer: consumer_of(of, consumer, now).1, ..Done::default() }.tell(x, &key, group, consumer);
             }
             continue;
@@ -168,11 +172,10 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
         let (id, is_new) = consumer_of(of, consumer, now);
         let done = match after {
             Some(after) => write_history(r, log, of, id, after, most, now),
-            None => {
-                Delivery { consumer: id, most, now, no_ack: reading.no_ack, claim_idle_ms: reading.claim_idle_ms }.run(r, log, of)
-            }
+            None => Delivery { consumer: id, most, now, no_ack: reading.no_ack, claim_idle_ms: reading.claim_idle_ms, version }
+                .run(r, log, of),
         };
-        x.changed_quietly(&key, u64::from(after.is_none() || !is_7_2));
+        x.changed_quietly(&key, u64::from(after.is_none() || !is_eager));
         Done { has_consumer: is_new, no_ack: reading.no_ack, ..done }.tell(x, &key, group, consumer);
     }
     reading.finish(x, r, at, streams);
@@ -181,7 +184,7 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
 
 /// Fails if the key has no such group. For a client that was blocked, the error says what has changed.
 fn check_group(x: &mut Exec<'_>, key: &Key<'_>, group: &[u8]) -> CommandResult {
-    let is_served = x.is_served() && !is_7_2(x);
+    let is_served = x.is_served() && !x.has(Change::BlockedRunsAgain);
     x.count_reading(key);
     match x.peek(key) {
         Some(Value::Stream(stream)) if stream.groups.contains_key(group) => Ok(()),
@@ -203,14 +206,15 @@ struct Delivery {
     now: i64,
     no_ack: bool,
     claim_idle_ms: Option<i64>,
+    version: Version,
 }
 
 impl Delivery {
     fn run(&self, r: &mut Reply<'_>, log: &Log, group: &mut Group) -> Done {
-        let (at, mut done) = (r.deferred(), Done::default());
+        let (at, before, mut done) = (r.deferred(), group.last_id, Done::default());
         let mut written = self.claim_idle_ms.map_or(0, |idle_ms| self.claim(r, log, group, idle_ms, &mut done));
         for entry in log.range(group.last_id.next().unwrap_or(StreamId::MAX), StreamId::MAX).take(self.most - written) {
-            group.reads(entry.id, log);
+            group.reads(entry.id, log, self.version);
             match self.claim_idle_ms {
                 None => write_entry(r, &entry),
                 Some(_) => write_delivered(r, &entry, 0, 0),
@@ -223,7 +227,9 @@ impl Delivery {
             }
         }
         group.consumer_mut(self.consumer).active_ms = Some(self.now);
-        done.read = self.no_ack.then_some((group.last_id, group.entries_read));
+        // A redis-server does not count the entries of a replayed claim as read.
+        let is_told = self.no_ack || (group.last_id != before && self.version.has(Change::StreamLag));
+        done.read = is_told.then_some((group.last_id, group.entries_read));
         r.finish(at, Aggregate::Array, written);
         done
     }
@@ -233,7 +239,7 @@ impl Delivery {
         let ids = group.take_idle(log, self.now, idle_ms, self.most);
         for id in &ids {
             let (Some(entry), Some(before)) = (log.get(*id), group.pending().get(*id).copied()) else { continue };
-            write_delivered(r, &entry, self.now.wrapping_sub(before.delivered_ms), before.deliveries);
+            write_delivered(r, &entry, self.now.wrapping_sub(before.delivery_time()), before.delivery_count());
             let deliveries = before.deliveries.saturating_add(1);
             let pending = Pending { delivered_ms: self.now, deliveries, consumer: self.consumer, ..before };
             group.set_pending(pending);
@@ -244,11 +250,11 @@ impl Delivery {
 }
 
 /// Writes an entry with its idle time (milliseconds) and delivery count.
-fn write_delivered(r: &mut Reply<'_>, entry: &Entry<'_>, idle_ms: i64, deliveries: u32) {
+fn write_delivered(r: &mut Reply<'_>, entry: &Entry<'_>, idle_ms: i64, deliveries: i64) {
     r.array(4);
     write_content(r, entry);
     r.integer(idle_ms);
-    r.integer(deliveries.into());
+    r.integer(deliveries);
 }
 
 /// Redelivers a consumer's own pending entries after `after`. As in redis-server, this is not propagated to replicas or files.
@@ -375,12 +381,12 @@ fn xpending(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     let (at, mut written) = (r.deferred(), 0);
     let all = group.pending_from(start, consumer).take_while(|pending| pending.id <= end);
-    for pending in all.filter(|pending| idle_min == 0 || now.wrapping_sub(pending.delivered_ms) >= idle_min).take(most) {
+    for pending in all.filter(|pending| idle_min == 0 || pending.is_idle(now, idle_min)).take(most) {
         r.array(4);
         write_id(r, pending.id);
-        r.bulk(&group.consumer(pending.consumer).name);
-        r.integer(now.wrapping_sub(pending.delivered_ms).max(0));
-        r.integer(pending.deliveries.into());
+        r.bulk(group.owner(pending));
+        r.integer(if pending.is_released() { -1 } else { now.wrapping_sub(pending.delivered_ms).max(0) });
+        r.integer(pending.delivery_count());
         written += 1;
     }
     r.finish(at, Aggregate::Array, written);
@@ -497,7 +503,7 @@ impl<'a> Claim<'a> {
             done.claims.extend(group.acknowledge(id).map(|pending| (pending, group.last_id)));
             return false;
         };
-        let is_busy = |pending: Pending| self.idle_min > 0 && self.now.wrapping_sub(pending.delivered_ms) < self.idle_min;
+        let is_busy = |pending: Pending| self.idle_min > 0 && !pending.is_idle(self.now, self.idle_min);
         if pending.map_or(!self.forced, is_busy) {
             return false;
         }
@@ -519,7 +525,7 @@ impl<'a> Claim<'a> {
 }
 
 fn xclaim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let (key, now, is_replayed) = (x.key(a.at(1)), x.now, x.is_replayed());
+    let (key, now, is_replayed, version) = (x.key(a.at(1)), x.now, x.is_replayed(), x.settings().version);
     x.count_reading(&key);
     let (log, group) = group_mut(x, &key, a.at(2))?.ok_or_else(|| no_key_or_group(key.bytes, a.at(2)))?;
     let idle_min = integer(a.at(4)).map_err(|_| Error::Text("ERR Invalid min-idle-time argument for XCLAIM"))?;
@@ -533,7 +539,7 @@ fn xclaim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let has_read = claim.last_id > group.last_id;
     if has_read && is_replayed {
         // The origin delivered this entry, so the group has read one more.
-        group.reads(claim.last_id, log);
+        group.reads(claim.last_id, log, version);
     } else if has_read {
         group.last_id = claim.last_id;
     }
@@ -551,7 +557,7 @@ fn xclaim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 /// Ends XCLAIM and XAUTOCLAIM.
 fn claimed(x: &mut Exec<'_>, key: &Key<'_>, a: Args<'_>, mut done: Done) {
     let now = x.now;
-    if is_7_2(x)
+    if x.has(Change::ConsumerAtFirstRead)
         && let Ok(Some((_, group))) = group_mut(x, key, a.at(2))
     {
         done.has_consumer |= consumer_of(group, a.at(3), now).1;

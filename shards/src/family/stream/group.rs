@@ -1,6 +1,7 @@
 //! XGROUP: making, changing and removing consumer groups.
 
 use super::{container, integer, no_group, parse_id, parse_id_or_end};
+use crate::Change;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group as CommandGroup, KeyAccess, KeySpec, Spec,
 };
@@ -63,7 +64,8 @@ pub static XGROUP_CREATE: ShardCommand = Command {
 fn create(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (makes_stream, entries_read) = options(a, true)?;
     let key = x.key(a.at(2));
-    let last_id = x.stream_mut(&key)?.map(|stream| stream.log.last_id);
+    let (last_id, added) = x.stream_mut(&key)?.map(|stream| (stream.log.last_id, stream.log.added)).unzip();
+    let entries_read = entries_read.map(|read| if x.has(Change::StreamLag) { read.min(added.unwrap_or(0)) } else { read });
     if last_id.is_none() && !makes_stream {
         return Err(NO_KEY);
     }
@@ -151,8 +153,9 @@ pub static XGROUP_SETID: ShardCommand = Command {
 
 fn set_id(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (_, entries_read) = options(a, false)?;
-    let key = x.key(a.at(2));
+    let (key, is_bounded) = (x.key(a.at(2)), x.has(Change::StreamLag));
     let (stream, last_id) = find(x, &key, a.at(3))?;
+    let entries_read = entries_read.map(|read| if is_bounded { read.min(stream.log.added) } else { read });
     check_repeats(a, 7)?;
     let id = if a.at(4) == b"$" { last_id } else { parse_id_or_end(a.at(4), 0)? };
     if let Some(group) = stream.groups.get_mut(a.at(3)) {

@@ -3,6 +3,7 @@
 use super::produce::default_window;
 use super::read::READ;
 use super::{at_most, container, integer, no_group, write_entry, write_id};
+use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group as CommandGroup, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -58,7 +59,7 @@ const SHOWN: usize = 10;
 
 fn of_stream(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(2));
-    let (now, none_yet) = (x.now, (x.settings().version >= (8, 6)).then(|| Producers::new(default_window(x.settings()))));
+    let (now, none_yet) = (x.now, x.has(Change::StreamProducerFields).then(|| Producers::new(default_window(x.settings()))));
     let stream = x.stream(&key)?.ok_or(Error::NoSuchKey)?;
     let producers = stream.producers.as_deref().or(none_yet.as_ref());
     let is_full = a.len() > 3;
@@ -126,17 +127,21 @@ fn write_full(r: &mut Reply<'_>, stream: &Stream, most: usize) {
     r.bulk(b"groups");
     r.array(stream.groups.len());
     for (name, group) in &stream.groups {
-        r.map(7);
+        let shows_released = r.version.has(Change::StreamNackedCount) || group.released_count() > 0;
+        r.map(7 + usize::from(shows_released));
         r.bulk(b"name");
         r.bulk(name);
         write_progress(r, group, &stream.log);
         r.integer_entry("pel-count", group.pending().len() as i64);
+        if shows_released {
+            r.integer_entry("nacked-count", group.released_count() as i64);
+        }
         r.bulk(b"pending");
         r.array(most.min(group.pending().len()));
         for pending in group.pending().iter().take(most) {
             r.array(4);
             write_id(r, pending.id);
-            r.bulk(&group.consumer(pending.consumer).name);
+            r.bulk(group.owner(pending));
             write_delivery(r, pending);
         }
         r.bulk(b"consumers");
@@ -149,12 +154,12 @@ fn write_full(r: &mut Reply<'_>, stream: &Stream, most: usize) {
 fn write_progress(r: &mut Reply<'_>, group: &Group, log: &Log) {
     id_entry(r, "last-delivered-id", group.last_id);
     known_entry(r, "entries-read", group.entries_read.map(|read| read as i64));
-    known_entry(r, "lag", group.lag(log));
+    known_entry(r, "lag", group.lag(log, r.version));
 }
 
 fn write_delivery(r: &mut Reply<'_>, pending: &Pending) {
-    r.integer(pending.delivered_ms);
-    r.integer(pending.deliveries.into());
+    r.integer(pending.delivery_time());
+    r.integer(pending.delivery_count());
 }
 
 fn write_consumer(r: &mut Reply<'_>, group: &Group, id: ConsumerId, consumer: &Consumer, most: usize) {

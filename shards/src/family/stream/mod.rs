@@ -1,15 +1,14 @@
 //! The commands on streams.
 //!
 //! `write` has those that add and remove entries, `remove` those that remove them with regard to groups, `read` those that read them without a group (also waiting), `consume` those of a group's consumers, `group`
-//! XGROUP, `produce` what adds a message at most once, and `info` XINFO. [`value::stream`](crate::value::stream) stores streams.
-//!
-//! Where redis-server 7.2 and 7.0 differ in more than added fields, `redis-version` decides: see [`is_7_2`].
+//! XGROUP, `release` XNACK, `produce` what adds a message at most once, and `info` XINFO. [`value::stream`](crate::value::stream) stores streams.
 
 mod consume;
 mod group;
 mod info;
 mod produce;
 mod read;
+mod release;
 mod remove;
 #[cfg(test)]
 mod tests;
@@ -47,6 +46,7 @@ pub static COMMANDS: &[&ShardCommand] = &[
     &group::XGROUP_HELP,
     &consume::XREADGROUP,
     &consume::XACK,
+    &release::XNACK,
     &consume::XPENDING,
     &consume::XCLAIM,
     &consume::XAUTOCLAIM,
@@ -118,12 +118,6 @@ fn count(text: &[u8]) -> Result<usize, Error> {
 /// How many entries a count stands for; 0: all.
 fn at_most(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
-}
-
-/// Whether streams behave as in Redis 7.2 and later: a consumer is created by its first read, not by its first delivery; and a
-/// blocked client is answered as if its command had just arrived.
-fn is_7_2(x: &Exec<'_>) -> bool {
-    x.settings().version >= (7, 2)
 }
 
 /// An error that quotes two of the client's arguments.

@@ -3,7 +3,8 @@
 //! Reading does not consume entries, so all blocked clients can be served. A blocked client is served if [`has_news`] is true for
 //! the changed key. A group's consumer is also answered if the group or the stream is deleted.
 
-use super::{at_most, count, is_7_2, parse_end, parse_id, parse_start, write_entry};
+use super::{at_most, count, parse_end, parse_id, parse_start, write_entry};
+use crate::Change;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, ArgsBuf, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Spec,
 };
@@ -139,11 +140,11 @@ impl<'a> Reading<'a> {
     /// Reads the arguments of a client's command.
     pub fn of(x: &Exec<'_>, a: Args<'a>, of_group: bool) -> Result<Self, Error> {
         Reading::parse(a, of_group).map_err(|error| {
-            let ids = match x.settings().version {
-                _ if error != UNBALANCED || !is_7_2(x) => return error,
-                _ if of_group => " or '>'",
-                (8.., _) => ", '+', or '$'",
-                _ => " or '$'",
+            let ids = match of_group {
+                _ if error != UNBALANCED || !x.has(Change::UnbalancedNamesCommand) => return error,
+                true => " or '>'",
+                false if x.has(Change::UnbalancedNamesPlus) => ", '+', or '$'",
+                false => " or '$'",
             };
             Error::Owned(format!(
                 "ERR Unbalanced '{}' list of streams: for each stream key an ID{ids} must be specified.",
@@ -203,7 +204,7 @@ impl<'a> Reading<'a> {
 
     /// How many entries of a stream the client gets.
     pub fn most(&self, x: &Exec<'_>) -> usize {
-        if self.count == 0 && x.is_served() && !is_7_2(x) { SERVED_MAX } else { at_most(self.count) }
+        if self.count == 0 && x.is_served() && !x.has(Change::BlockedRunsAgain) { SERVED_MAX } else { at_most(self.count) }
     }
 
     /// Finishes a reply of `streams` streams. If there are none, blocks the client or, without BLOCK, replies null.

@@ -2,7 +2,8 @@
 
 use super::produce::{self, IDMP, Message};
 use super::remove::{REFERENCES, Removed, parse_references};
-use super::{INVALID_ID, integer, is_7_2, parse_id, parse_part};
+use super::{INVALID_ID, integer, parse_id, parse_part};
+use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -446,7 +447,7 @@ fn xsetid(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             return Err(Error::Syntax);
         }
     }
-    let (key, minds_deleted) = (x.key(a.at(1)), is_7_2(x) && !x.is_replayed());
+    let (key, minds_deleted) = (x.key(a.at(1)), x.has(Change::SetIdMindsDeleted) && !x.is_replayed());
     let log = &mut x.stream_mut(&key)?.ok_or(Error::NoSuchKey)?.log;
     if minds_deleted && id < log.max_deleted_id {
         return Err(Error::Text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));

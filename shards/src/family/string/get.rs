@@ -107,6 +107,18 @@ fn delete_read(x: &mut Exec<'_>, key: &Key<'_>, lazy: bool) {
     x.event(NotifyFlags::GENERIC, "del", key);
 }
 
+pub(super) const EXPIRATION: Arg = Arg::new(
+    "expiration",
+    ArgKind::OneOf(&[
+        Arg::new("seconds", ArgKind::Integer).token("EX"),
+        Arg::new("milliseconds", ArgKind::Integer).token("PX"),
+        Arg::new("unix-time-seconds", ArgKind::UnixTime).token("EXAT"),
+        Arg::new("unix-time-milliseconds", ArgKind::UnixTime).token("PXAT"),
+        Arg::new("persist", ArgKind::PureToken).token("PERSIST"),
+    ]),
+)
+.flags(ArgFlags::OPTIONAL);
+
 pub static GETEX: ShardCommand = Command {
     spec: Spec {
         name: "getex",
@@ -118,20 +130,7 @@ pub static GETEX: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))
             .noted("RW and UPDATE because it changes the TTL")],
-        args: &[
-            Arg::new("key", ArgKind::Key(0)),
-            Arg::new(
-                "expiration",
-                ArgKind::OneOf(&[
-                    Arg::new("seconds", ArgKind::Integer).token("EX"),
-                    Arg::new("milliseconds", ArgKind::Integer).token("PX"),
-                    Arg::new("unix-time-seconds", ArgKind::UnixTime).token("EXAT"),
-                    Arg::new("unix-time-milliseconds", ArgKind::UnixTime).token("PXAT"),
-                    Arg::new("persist", ArgKind::PureToken).token("PERSIST"),
-                ]),
-            )
-            .flags(ArgFlags::OPTIONAL),
-        ],
+        args: &[Arg::new("key", ArgKind::Key(0)), EXPIRATION],
         ..Spec::DEFAULT
     },
     run: getex,

@@ -3,6 +3,7 @@
 //! This file has what the commands share: reading a string value as bytes, storing it, preparing it for a change in place, and
 //! reading the arguments for an expiry.
 
+mod bounded;
 mod change;
 mod condition;
 mod get;
@@ -41,6 +42,7 @@ pub static COMMANDS: &[&ShardCommand] = &[
     &change::INCRBY,
     &change::DECRBY,
     &change::INCRBYFLOAT,
+    &bounded::INCREX,
     &change::APPEND,
     &change::SETRANGE,
     &lcs::LCS,

@@ -6,17 +6,41 @@
 use super::id::StreamId;
 use super::log::Log;
 use super::sorted::{HasId, Sorted};
+use crate::{Change, Version};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// An entry that was delivered to a consumer and not acknowledged.
+/// An entry that was delivered and not acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pending {
     pub id: StreamId,
-    /// When it was last delivered, in milliseconds since 1970.
+    /// When it was last delivered, in milliseconds since 1970. For a released entry: its rank among those, counted from `i64::MIN`.
     pub delivered_ms: i64,
+    /// `u32::MAX` stands for any greater number, and for an entry that must not be tried again.
     pub deliveries: u32,
     pub consumer: ConsumerId,
+}
+
+impl Pending {
+    /// Whether XNACK has taken it from its consumer, so that any other may claim it at once.
+    pub fn is_released(&self) -> bool {
+        self.consumer == ConsumerId::NONE
+    }
+
+    /// The time of its last delivery as clients and files have it; 0 if it is released.
+    pub fn delivery_time(&self) -> i64 {
+        if self.is_released() { 0 } else { self.delivered_ms }
+    }
+
+    /// The number of its deliveries as clients and files have it.
+    pub fn delivery_count(&self) -> i64 {
+        if self.deliveries == u32::MAX { i64::MAX } else { self.deliveries.into() }
+    }
+
+    /// Whether it is released, or was delivered at least `idle_ms` before `now`.
+    pub fn is_idle(&self, now: i64, idle_ms: i64) -> bool {
+        self.is_released() || now.wrapping_sub(self.delivered_ms) >= idle_ms
+    }
 }
 
 impl HasId for Pending {
@@ -28,6 +52,11 @@ impl HasId for Pending {
 /// A consumer's number in its group. May be reused after the consumer is removed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ConsumerId(u32);
+
+impl ConsumerId {
+    /// The owner of released entries.
+    const NONE: ConsumerId = ConsumerId(u32::MAX);
+}
 
 #[derive(Clone)]
 pub struct Consumer {
@@ -56,6 +85,9 @@ pub struct Group {
     /// Indexed by consumer number; `None`: the number is free.
     consumers: Vec<Option<Consumer>>,
     by_name: BTreeMap<Box<[u8]>, ConsumerId>,
+    /// How many pending entries are released, and how many have ever been.
+    released: usize,
+    releases: u64,
 }
 
 impl Group {
@@ -66,25 +98,30 @@ impl Group {
     // ---- what was read ----
 
     /// Records the delivery of entry `id`. If the entry is new to the group, advances the group's read position to it.
-    pub fn reads(&mut self, id: StreamId, log: &Log) {
+    pub fn reads(&mut self, id: StreamId, log: &Log, version: Version) {
         if id <= self.last_id {
             return;
         }
+        let is_next = match version.has(Change::StreamLag) {
+            true => self.last_id >= log.first() && !log.may_lack_after(self.last_id, version),
+            false => !log.may_lack_after(id, version),
+        };
         self.entries_read = match self.entries_read {
-            Some(read) if !log.may_lack_after(id) => Some(read.wrapping_add(1)),
+            Some(read) if is_next => Some(read.wrapping_add(1)),
             read if log.added == 0 => read,
-            _ => log.added_up_to(id),
+            _ => log.added_up_to(id, version),
         };
         self.last_id = id;
     }
 
     /// Number of entries that the group has yet to read; `None`: unknown.
-    pub fn lag(&self, log: &Log) -> Option<i64> {
-        if log.added == 0 {
-            return Some(0);
+    pub fn lag(&self, log: &Log, version: Version) -> Option<i64> {
+        let has_all_ahead = log.is_empty() || self.last_id.max(log.max_deleted_id) < log.first();
+        if log.added == 0 || (has_all_ahead && version.has(Change::StreamLag)) {
+            return Some(log.len() as i64);
         }
-        let read = self.entries_read.filter(|_| !log.may_lack_after(self.last_id)).or_else(|| log.added_up_to(self.last_id))?;
-        Some((log.added as i64).wrapping_sub(read as i64))
+        let counted = self.entries_read.filter(|_| !log.may_lack_after(self.last_id, version));
+        Some((log.added as i64).wrapping_sub(counted.or_else(|| log.added_up_to(self.last_id, version))? as i64))
     }
 
     // ---- consumers ----
@@ -99,6 +136,11 @@ impl Group {
 
     pub fn consumer_mut(&mut self, id: ConsumerId) -> &mut Consumer {
         self.consumers[id.0 as usize].as_mut().expect("a number is used as long as its consumer lives")
+    }
+
+    /// The name of a pending entry's consumer; empty if it is released.
+    pub fn owner(&self, pending: &Pending) -> &[u8] {
+        if pending.is_released() { &[] } else { &self.consumer(pending.consumer).name }
     }
 
     /// In the order of their names.
@@ -150,7 +192,7 @@ impl Group {
 
     /// The pending entries that were delivered at least `idle_ms` before `now`. Looks at all pending ones.
     fn idle(&self, now: i64, idle_ms: i64) -> impl Iterator<Item = &Pending> {
-        self.pending.iter().filter(move |pending| now.wrapping_sub(pending.delivered_ms) >= idle_ms)
+        self.pending.iter().filter(move |pending| pending.is_idle(now, idle_ms))
     }
 
     /// Whether any [idle](Group::idle) entry still exists in the stream.
@@ -176,17 +218,46 @@ impl Group {
                 if before == consumer {
                     return;
                 }
-                self.consumer_mut(before).pending.remove(id);
+                self.disown(before, id);
             }
             None => _ = self.pending.insert(pending),
         }
-        self.consumer_mut(consumer).pending.insert(id);
+        match consumer {
+            ConsumerId::NONE => self.released += 1,
+            _ => _ = self.consumer_mut(consumer).pending.insert(id),
+        }
+    }
+
+    fn disown(&mut self, consumer: ConsumerId, id: StreamId) {
+        match consumer {
+            ConsumerId::NONE => self.released -= 1,
+            _ => _ = self.consumer_mut(consumer).pending.remove(id),
+        }
+    }
+
+    /// Makes an entry pending without a consumer, behind those that were released before.
+    pub fn release(&mut self, id: StreamId, deliveries: u32) {
+        let delivered_ms = i64::MIN.saturating_add_unsigned(self.releases);
+        self.releases += 1;
+        self.set_pending(Pending { id, delivered_ms, deliveries, consumer: ConsumerId::NONE });
+    }
+
+    pub fn released_count(&self) -> usize {
+        self.released
+    }
+
+    /// The released entries, in the order of their release.
+    pub fn released(&self) -> Vec<Pending> {
+        let mut released: Vec<_> =
+            self.pending.iter().filter(|pending| pending.is_released()).take(self.released).copied().collect();
+        released.sort_unstable_by_key(|pending| pending.delivered_ms);
+        released
     }
 
     /// Removes and returns a pending entry; `None` if it was not pending.
     pub fn acknowledge(&mut self, id: StreamId) -> Option<Pending> {
         let pending = self.pending.remove(id)?;
-        self.consumer_mut(pending.consumer).pending.remove(id);
+        self.disown(pending.consumer, id);
         Some(pending)
     }
 
@@ -206,7 +277,8 @@ impl Group {
     #[cfg(test)]
     pub fn check_invariants(&self) {
         self.pending.check_invariants();
-        assert_eq!(self.consumers().map(|(_, consumer)| consumer.pending()).sum::<usize>(), self.pending.len());
+        assert_eq!(self.consumers().map(|(_, consumer)| consumer.pending()).sum::<usize>() + self.released, self.pending.len());
+        assert_eq!(self.pending.iter().filter(|pending| pending.is_released()).count(), self.released);
         for (id, consumer) in self.consumers() {
             consumer.pending.check_invariants();
             assert!(self.find(&consumer.name) == Some(id));

@@ -4,6 +4,7 @@ use super::block::{Block, BlockLimits, Entry};
 use super::id::StreamId;
 use super::sorted::{HasId, Sorted};
 use crate::value::item::Item;
+use crate::{Change, Version};
 
 /// Maximum number of bytes preallocated for a new block.
 const RESERVED_BYTES_MAX: usize = 4096;
@@ -182,17 +183,20 @@ impl Log {
     }
 
     /// Whether an entry from `id` on may have been deleted individually, so that the number of entries after `id` is unknown.
-    pub(super) fn may_lack_after(&self, id: StreamId) -> bool {
+    pub(super) fn may_lack_after(&self, id: StreamId, version: Version) -> bool {
         let deleted = self.max_deleted_id;
-        self.len > 0 && deleted != StreamId::MIN && self.first() <= deleted && id <= deleted
+        self.len > 0 && deleted != StreamId::MIN && id <= deleted && (self.first() <= deleted || version.has(Change::StreamLag))
     }
 
     /// How many entries had been added when `id` was the newest; `None` if that cannot be told.
-    pub fn added_up_to(&self, id: StreamId) -> Option<u64> {
+    pub fn added_up_to(&self, id: StreamId, version: Version) -> Option<u64> {
         if self.added == 0 {
             return Some(0);
         }
         if id > self.last_id {
+            return None;
+        }
+        if self.len > 0 && id != StreamId::MIN && id < self.max_deleted_id && version.has(Change::StreamLag) {
             return None;
         }
         if self.len == 0 || id == self.last_id {

@@ -24,6 +24,8 @@ pub struct Stream {
     pub groups: BTreeMap<Box<[u8]>, Group>,
     /// `None`: no producer has used at-most-once adding. Only Redis 8.6 and later can read a stream with producers.
     pub producers: Option<Box<Producers>>,
+    /// Some group may have released entries (XNACK). Only Redis 8.8 and later can read a stream that has any.
+    pub may_have_released: bool,
 }
 
 /// What becomes of an entry's references (groups that have it pending) when the entry is to be deleted.
@@ -39,6 +41,10 @@ pub enum References {
 }
 
 impl Stream {
+    pub fn has_released(&self) -> bool {
+        self.may_have_released && self.groups.values().any(|group| group.released_count() > 0)
+    }
+
     /// Whether a group has still to read the entry, or has it pending.
     fn is_referenced(&self, id: StreamId) -> bool {
         self.groups.values().any(|group| group.last_id < id || group.pending().get(id).is_some())

@@ -6,6 +6,7 @@
 //! fe db    fb keys expiring           the database of what follows, and how large it is
 //! [fc ms:8 | fd s:4] [f8 idle | f9 frequency:1] type key value
 //! f5 code    f7 module's data    f4 slot keys expiring
+//! f3 …                                Redis: modules' data about the next key; Valkey: slots that are being imported
 //! ff crc:8                            the end; since version 5 the CRC of everything before it (0: not computed)
 //! ```
 //!
@@ -31,6 +32,10 @@ const HEADER_BYTES: usize = 9;
 const CHECKSUM_BYTES: usize = 8;
 
 pub(super) mod opcode {
+    /// Since Redis 8.6.
+    pub const KEY_METADATA: u8 = 0xF3;
+    /// The same number since Valkey 9.
+    pub const SLOT_IMPORT: u8 = 0xF3;
     /// Only in files of clusters, since version 12.
     pub const SLOT_INFO: u8 = 0xF4;
     pub const FUNCTION: u8 = 0xF5;
@@ -97,8 +102,8 @@ pub enum Cause {
     Value(CodecError),
     /// The file has a function in the form of a release candidate of Redis 7.0 (opcode f6).
     FunctionBeforeRelease,
-    /// The file is valid, but has something that kvcore does not support yet, such as "module keys".
-    Unsupported(&'static str),
+    /// The file is valid, but the key is something that kvcore cannot hold, such as "an array".
+    Unsupported(String),
 }
 
 impl std::fmt::Display for Cause {
@@ -110,10 +115,14 @@ impl std::fmt::Display for Cause {
             Cause::Value(CodecError::UnknownType(kind)) => write!(f, "Invalid object type: {kind}"),
             Cause::Value(error) => write!(f, "{error}"),
             Cause::FunctionBeforeRelease => f.write_str("Pre-release function format not supported"),
-            Cause::Unsupported(what) => write!(f, "{what} are not supported yet"),
+            Cause::Unsupported(what) => write!(f, "kvcore cannot hold {what}"),
         }
     }
 }
+
+/// What to do about keys that kvcore cannot hold.
+pub const REMEDY: &str =
+    "Delete such keys on the server that has them, or keep them on another; `kvcore --check-rdb FILE` lists them all";
 
 /// Where and why reading a file failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -140,7 +149,12 @@ impl std::fmt::Display for FileError {
         if let Some(key) = &self.key {
             write!(f, ": key '{}'", key.escape_ascii())?;
         }
-        write!(f, " (offset {}, while reading {})", self.offset, self.reading.words())
+        write!(f, " (offset {}, while reading {})", self.offset, self.reading.words())?;
+        match self.cause {
+            Cause::Unsupported(_) => write!(f, ". {REMEDY}"),
+            Cause::Value(CodecError::UnknownType(_)) => f.write_str(". The data is damaged, or has a type of a later server"),
+            _ => Ok(()),
+        }
     }
 }
 

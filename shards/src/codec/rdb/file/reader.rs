@@ -5,7 +5,7 @@
 //! length that the file claims. The [`Skipper`] remembers its position in such a token.
 
 use super::super::stream::{StreamNodes, decode_stream};
-use super::super::{CodecError, Decoded, Reader, VALKEY_VERSION, VERSIONS_READ, ValueLimits, decode_value};
+use super::super::{CodecError, Decoded, Dialect, Reader, VALKEY_VERSION, ValueLimits, decode_value, module_name, unsupported};
 use super::skip::{Skipper, Step, form, short_record};
 use super::writer::{Access, attributes};
 use super::{CHECKSUM_BYTES, CHECKSUM_SINCE, Cause, Checksum, FileError, HEADER_BYTES, MAGIC, Reading, VALKEY_MAGIC, opcode};
@@ -23,7 +23,6 @@ const GATHER_MIN: usize = 4096;
 /// A buffer larger than this is freed after its token.
 const GATHERED_KEPT_MAX: usize = 1 << 20;
 
-const MODULE_TYPES: [u8; 2] = [6, 7];
 /// The opcode in front of the number that says when a module's data is loaded.
 const MODULE_WHEN: u64 = 2;
 
@@ -74,6 +73,9 @@ pub struct Record<'a> {
     pub expiry_ms: Option<i64>,
     pub access: Option<Access>,
     pub value_type: u8,
+    dialect: Dialect,
+    /// Modules have attached data to the key.
+    has_metadata: bool,
     /// The encoded value, without its type.
     pub value: &'a [u8],
     /// Where the value begins in the file.
@@ -96,7 +98,7 @@ impl Record<'_> {
         }
         let mut reader = Reader::new(self.value);
         let decoded = match earlier.is_empty() {
-            true => decode_value(self.value_type, &mut reader, limits),
+            true => decode_value(self.value_type, self.dialect, &mut reader, limits),
             false => decode_stream(self.value_type, earlier, &mut reader, &limits.stream)
                 .map(|stream| Decoded::Object(Object::Stream(Box::new(stream)))),
         };
@@ -108,14 +110,17 @@ impl Record<'_> {
         }
     }
 
-    /// The name of the record's kind if kvcore does not support it ("module keys"); otherwise `None`.
-    pub fn unsupported(&self) -> Option<&'static str> {
-        MODULE_TYPES.contains(&self.value_type).then_some("module keys")
+    /// What the key is, if kvcore cannot hold it.
+    #[inline]
+    pub fn unsupported(&self) -> Option<String> {
+        unsupported(self.value_type, self.value)
+            .or_else(|| self.has_metadata.then(|| "a key with a module's metadata".to_owned()))
     }
 
     /// Appends the record to a batch for [`Records`].
     pub fn append_to(&self, batch: &mut Vec<u8>) {
         batch.extend_from_slice(&self.offset.to_le_bytes());
+        batch.push(u8::from(self.dialect == Dialect::Valkey));
         attributes(self.expiry_ms, self.access, batch);
         batch.extend_from_slice(self.raw);
     }
@@ -148,7 +153,8 @@ impl<'a> Records<'a> {
     fn record(&mut self) -> Result<Record<'a>, FileError> {
         const DAMAGED: CodecError = CodecError::Damaged("damaged batch of records");
         let error = |cause| FileError::new(0, Reading::Type, cause);
-        let (head, mut rest) = self.batch.split_first_chunk::<8>().ok_or(error(Cause::Incomplete))?;
+        let (&[head @ .., is_valkey], mut rest) = self.batch.split_first_chunk::<9>().ok_or(error(Cause::Incomplete))?;
+        self.cutter.dialect = if is_valkey == 0 { Dialect::Redis } else { Dialect::Valkey };
         loop {
             let Step::Done(len) = self.cutter.cut(rest, 0).map_err(|fault| *fault)? else { return Err(error(Cause::Incomplete)) };
             let (token, after) = rest.split_at(len);
@@ -158,7 +164,7 @@ impl<'a> Records<'a> {
             }
             self.batch = rest;
             return match self.cutter.event(token, 0)? {
-                Some(Event::Key(record)) => Ok(Record { offset: u64::from_le_bytes(*head), ..record }),
+                Some(Event::Key(record)) => Ok(Record { offset: u64::from_le_bytes(head), ..record }),
                 _ => Err(error(Cause::Value(DAMAGED))),
             };
         }
@@ -185,6 +191,8 @@ impl<'a> Iterator for Records<'a> {
 #[derive(Default)]
 struct Cutter {
     skipper: Skipper,
+    dialect: Dialect,
+    has_metadata: bool,
     /// The first byte of a token whose end was not found yet; `None` between tokens.
     inside: Option<u8>,
     expiry_ms: Option<i64>,
@@ -204,10 +212,10 @@ impl Cutter {
                 self.value_type = Some(first);
                 return Ok(Step::Done(len));
             }
-            let Some(form) = form(first) else { return Err(self.no_form(first, offset)) };
+            let Some(form) = form(first, self.dialect) else { return Err(self.no_form(first, offset)) };
             self.skipper.begin(form);
             self.inside = Some(first);
-            if first < opcode::SLOT_INFO {
+            if first < opcode::KEY_METADATA {
                 self.value_type = Some(first);
             }
         }
@@ -259,6 +267,7 @@ impl Cutter {
             opcode::IDLE => self.idle_s = Reader::new(rest).length().ok(),
             opcode::FREQUENCY => self.frequency = rest.first().copied(),
             opcode::SLOT_INFO => {}
+            opcode::KEY_METADATA => self.has_metadata = self.dialect == Dialect::Redis,
             _ => return false,
         }
         true
@@ -310,7 +319,8 @@ impl Cutter {
                 let access = self.idle_s.take().map(Access::IdleSeconds).or(frequency);
                 let offset = offset + reader.position() as u64;
                 self.value_type = None;
-                Event::Key(Record { key, expiry_ms, access, value_type, value, offset, raw: token })
+                let (dialect, has_metadata) = (self.dialect, std::mem::take(&mut self.has_metadata));
+                Event::Key(Record { key, expiry_ms, access, value_type, dialect, has_metadata, value, offset, raw: token })
             }
         }))
     }
@@ -324,16 +334,10 @@ fn reading(first: u8, has_key: bool) -> Reading {
         opcode::AUX => Reading::Aux,
         opcode::MODULE_AUX => Reading::ModuleAux,
         opcode::FUNCTION => Reading::Function,
-        opcode::IDLE | opcode::FREQUENCY | opcode::END => Reading::Type,
+        opcode::IDLE | opcode::FREQUENCY | opcode::KEY_METADATA | opcode::END => Reading::Type,
         _ if has_key => Reading::Value,
         _ => Reading::Key,
     }
-}
-
-/// The name of a module from its id: nine characters of six bits each, followed by ten bits of version.
-fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    (0..9).rev().map(|at| char::from(LETTERS[(id >> (10 + 6 * at) & 63) as usize])).collect()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -464,6 +468,7 @@ impl FileReader {
         match self.state {
             State::Header => {
                 self.version = version(token)?;
+                self.cutter.dialect = Dialect::of_version(self.version);
                 self.state = State::Body;
             }
             State::Body if token == [opcode::END] => {
@@ -585,12 +590,12 @@ fn bytes_at<'a>(place: Place, chunk: &'a [u8], gathered: &'a [u8]) -> &'a [u8] {
     }
 }
 
-/// The version in a header, read as C's atoi would.
+/// The version in a header, read as C's atoi would. Later versions are read as long as they hold only known types.
 fn version(header: &[u8]) -> Result<u16, Fault> {
     let error = |cause| Box::new(FileError::new(HEADER_BYTES as u64, Reading::Header, cause));
     let (text, read) = match header.strip_prefix(VALKEY_MAGIC) {
-        Some(text) => (text, VALKEY_VERSION..=VALKEY_VERSION),
-        None => (header.strip_prefix(MAGIC).ok_or_else(|| error(Cause::Signature))?, VERSIONS_READ),
+        Some(text) => (text, VALKEY_VERSION..u16::MAX),
+        None => (header.strip_prefix(MAGIC).ok_or_else(|| error(Cause::Signature))?, 1..VALKEY_VERSION),
     };
     let text = text.trim_ascii_start();
     let (is_negative, digits) = match text {

@@ -4,7 +4,9 @@
 //! place, so that a token in a thousand pieces is read only once. Nothing is allocated. A part costs a few nanoseconds, the bytes
 //! inside strings nothing.
 
-use super::super::{LENGTH_32, LENGTH_64, STRING_BYTES_MAX, STRING_INT8, STRING_INT16, STRING_INT32, STRING_LZF, TOO_LONG};
+use super::super::{
+    Dialect, LENGTH_32, LENGTH_64, STRING_BYTES_MAX, STRING_INT8, STRING_INT16, STRING_INT32, STRING_LZF, TOO_LONG,
+};
 use super::opcode;
 
 /// How deeply repetitions are nested. The deepest form is that of streams: groups, their consumers, the pending entries of each.
@@ -22,20 +24,27 @@ enum Part {
     Score,
     /// A number, followed by that many repetitions of the parts.
     Times(&'static [Part]),
+    /// A number for a later [`Part::Counted`].
+    Count,
+    /// As many repetitions of the parts as the last [`Part::Count`] has said.
+    Counted(&'static [Part]),
+    /// An array's element: a tag, then a string or eight bytes.
+    Element,
     /// A module's values: an opcode before each, 0 at the end.
     Module,
 }
 
-use Part::{Bytes, Key, Length, Module, Score, String as Text, Times};
+use Part::{Bytes, Count, Counted, Element, Key, Length, Module, Score, String as Text, Times};
 
 /// The parts of a token after its first byte.
 pub struct Form(&'static [Part]);
 
 const PENDING: Part = Times(&[Bytes(16), Bytes(8), Length]);
+const PRODUCERS: Part = Times(&[Text, Times(&[Text, Length, Length])]);
 const NODES: Part = Times(&[Text, Text]);
 
 /// The form of the token that begins with `first`; `None` if there is none.
-pub fn form(first: u8) -> Option<Form> {
+pub fn form(first: u8, dialect: Dialect) -> Option<Form> {
     Some(Form(match first {
         // Strings, and all that is packed into one.
         0 | 9..=13 | 16 | 17 | 20 => &[Key, Text],
@@ -63,19 +72,33 @@ pub fn form(first: u8) -> Option<Form> {
             &[Key, NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS]
         }
         // Hashes with fields that expire.
-        22 => &[Key, Times(&[Text, Text, Bytes(8)])],
+        22 if dialect == Dialect::Valkey => &[Key, Times(&[Text, Text, Bytes(8)])],
+        22 => &[Key, Times(&[Length, Text, Text])],
+        23 => &[Key, Text],
         24 => &[Key, Bytes(8), Times(&[Length, Text, Text])],
         25 => &[Key, Bytes(8), Text],
         // What producers have sent.
         26 => {
             const CONSUMERS: Part = Times(&[Text, Bytes(8), Bytes(8), Times(&[Bytes(16)])]);
             const GROUPS: Part = Times(&[Text, Length, Length, Length, PENDING, CONSUMERS]);
-            const PRODUCERS: Part = Times(&[Text, Times(&[Text, Length, Length])]);
             &[
                 Key, NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS, Length, Length, PRODUCERS,
                 Length, Length,
             ]
         }
+        // A group's released entries.
+        27 => {
+            const CONSUMERS: Part = Times(&[Text, Bytes(8), Bytes(8), Times(&[Bytes(16)])]);
+            const GROUPS: Part = Times(&[Text, Length, Length, Length, PENDING, CONSUMERS, Times(&[Bytes(16)])]);
+            &[
+                Key, NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS, Length, Length, PRODUCERS,
+                Length, Length,
+            ]
+        }
+        // Arrays: the number of elements, the position for insertions if there is one, each element with its index.
+        28 => &[Key, Count, Times(&[Length]), Counted(&[Length, Element])],
+        opcode::SLOT_IMPORT if dialect == Dialect::Valkey => &[Text, Times(&[Length, Length])],
+        opcode::KEY_METADATA => &[Times(&[Bytes(4), Module])],
         opcode::SLOT_INFO => &[Length, Length, Length],
         opcode::FUNCTION => &[Text],
         opcode::MODULE_AUX => &[Length, Length, Length, Module],
@@ -139,13 +162,21 @@ pub struct Skipper {
     /// Where the last read began that failed or lacked bytes.
     stopped_at: usize,
     key_end: usize,
+    count: u64,
     depth: usize,
     frames: [Frame; DEPTH_MAX],
 }
 
 impl Default for Skipper {
     fn default() -> Self {
-        Skipper { at: 0, stopped_at: 0, key_end: 0, depth: 0, frames: [Frame { parts: &[], next: 0, rounds: 0 }; DEPTH_MAX] }
+        Skipper {
+            at: 0,
+            stopped_at: 0,
+            key_end: 0,
+            count: 0,
+            depth: 0,
+            frames: [Frame { parts: &[], next: 0, rounds: 0 }; DEPTH_MAX],
+        }
     }
 }
 
@@ -205,6 +236,13 @@ impl Skipper {
                 Part::Times(parts) => match cursor.length()? {
                     0 => {}
                     rounds => inner = Some(Frame { parts, next: 0, rounds }),
+                },
+                Part::Count => self.count = cursor.length()?,
+                Part::Counted(parts) => inner = (self.count > 0).then_some(Frame { parts, next: 0, rounds: self.count }),
+                Part::Element => match cursor.length()? {
+                    0 | 3 => cursor.string()?,
+                    1 | 2 => cursor.skip(8)?,
+                    _ => return Err(Stop::Damaged("unknown kind of array element")),
                 },
                 Part::Module => {
                     if cursor.module_value()? {
@@ -328,7 +366,7 @@ mod tests {
     /// Feeds the token byte by byte to find its end. Checks that the skipper never asks for bytes that it already has.
     fn end_of(token: &[u8]) -> Result<Step, &'static str> {
         let mut skipper = Skipper::default();
-        skipper.begin(form(token[0]).ok_or("no such token")?);
+        skipper.begin(form(token[0], Dialect::Valkey).ok_or("no such token")?);
         let mut step = Step::Need(1);
         for len in 1..=token.len() {
             step = skipper.advance(&token[..len])?;
@@ -379,6 +417,8 @@ mod tests {
                 b"\x05\x06\x01\x02me\x01\x01a\x07\x08\x01\x00",
             ]
             .concat(),
+            b"\x1c\x01k\x02\x01\x05\x00\x03\x01a\x07\x0212345678".to_vec(),
+            b"\xf3\x01j\x01\x05\x06".to_vec(),
             b"\xf4\x01\x02\x40\x05".to_vec(),
             b"\xf5\x02ab".to_vec(),
             b"\xf7\x01\x02\x02\x00".to_vec(),
@@ -397,7 +437,7 @@ mod tests {
             (0..token.len()).for_each(|len| assert_eq!(short_record(&token[..len]), None));
             let more = [token, &b"more"[..]].concat();
             let mut skipper = Skipper::default();
-            skipper.begin(form(token[0]).unwrap());
+            skipper.begin(form(token[0], Dialect::Valkey).unwrap());
             assert_eq!(skipper.advance(&more), Ok(Step::Done(token.len())), "{}", token.escape_ascii());
         }
     }
@@ -413,15 +453,15 @@ mod tests {
         assert_eq!(end_of(b"\x00\x01k\x80\xff\xff\xff\xff"), Ok(Step::Need(8 + 0xFFFF_FFFF)));
         assert_eq!(end_of(b"\x02\x01k\x81\xff\xff\xff\xff\xff\xff\xff\xff"), Ok(Step::Need(13)));
         assert_eq!(end_of(b"\x07\x01k\x01\x06"), Err("unknown kind of module value"));
-        for first in [8, 23, 27, 30, 0x80, 0xF3, opcode::FUNCTION_BEFORE_RELEASE] {
-            assert!(form(first).is_none(), "{first}");
+        for first in [8, 29, 30, 0x80, 0xF2, opcode::FUNCTION_BEFORE_RELEASE] {
+            assert!(form(first, Dialect::Valkey).is_none(), "{first}");
         }
     }
 
     #[test]
     fn the_key_s_end_is_known_as_soon_as_it_has_come() {
         let mut skipper = Skipper::default();
-        skipper.begin(form(0).unwrap());
+        skipper.begin(form(0, Dialect::Valkey).unwrap());
         assert_eq!(skipper.advance(b"\x00\x03ke"), Ok(Step::Need(5)));
         assert_eq!((skipper.key_end(), skipper.stopped_at()), (0, 2));
         assert_eq!(skipper.advance(b"\x00\x03key\x09"), Ok(Step::Need(15)));

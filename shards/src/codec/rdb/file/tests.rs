@@ -2,7 +2,7 @@ mod smoke;
 mod verdict;
 
 use super::super::tests::{contents, limits, samples};
-use super::super::{Compression, RDB_VERSION, VERSIONS_READ, write_length};
+use super::super::{Compression, RDB_VERSION, write_length};
 use super::*;
 use crate::codec::crc64::crc64;
 use crate::keyspace::OwnedEntry;
@@ -234,7 +234,7 @@ fn versions_and_signatures() {
     assert!(valkey("080").starts_with("Invalid object type: 127"), "{}", valkey("080"));
     assert!(valkey("012").starts_with("Can't handle RDB format version 12"), "{}", valkey("012"));
     assert_eq!(error(b"REDIS 12"), "Unexpected EOF reading RDB file (offset 0, while reading the header)");
-    for version in VERSIONS_READ {
+    for version in 1..super::super::VALKEY_VERSION {
         let mut file = format!("REDIS{version:04}\0\u{1}k\u{1}v").into_bytes();
         file.push(opcode::END);
         let verdict = judge(&file, [], &limits());

@@ -1,7 +1,7 @@
 //! Writing an RDB file into a buffer, which the caller may empty at any time.
 
-use super::super::{Compression, encode_value, value_type, write_length, write_library, write_string};
-use super::{Checksum, MAGIC, opcode};
+use super::super::{Compression, Dialect, Encoding, encode_value, value_type, write_length, write_library, write_string};
+use super::{Checksum, MAGIC, VALKEY_MAGIC, opcode};
 use crate::codec::crc64::crc64;
 use crate::keyspace::Value;
 
@@ -43,11 +43,12 @@ pub fn encode_record(
     value: Value<'_>,
     expiry_ms: Option<i64>,
     access: Option<Access>,
-    compression: Compression,
+    encoding: impl Into<Encoding>,
     out: &mut Vec<u8>,
 ) {
-    begin_record(key, value_type(value), expiry_ms, access, compression, out);
-    encode_value(value, compression, out);
+    let encoding = encoding.into();
+    begin_record(key, value_type(value, encoding.dialect), expiry_ms, access, encoding.compression, out);
+    encode_value(value, encoding, out);
 }
 
 /// Appends all of a record but its value.
@@ -107,8 +108,10 @@ impl FileWriter {
     /// Magic, version and auxiliary fields, in Redis's order.
     pub fn header(&mut self, about: &Preamble<'_>, out: &mut Vec<u8>) {
         self.append(out, |out, compression| {
-            out.extend_from_slice(MAGIC);
-            out.extend_from_slice(format!("{:04}", about.format).as_bytes());
+            match Dialect::of_version(about.format) {
+                Dialect::Redis => out.extend([&MAGIC[..], format!("{:04}", about.format).as_bytes()].concat()),
+                Dialect::Valkey => out.extend([&VALKEY_MAGIC[..], format!("{:03}", about.format).as_bytes()].concat()),
+            }
             let mut aux = |name: &str, value: &str| {
                 out.push(opcode::AUX);
                 write_string(name.as_bytes(), compression, out);

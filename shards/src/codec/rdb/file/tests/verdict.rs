@@ -69,7 +69,7 @@ fn shown(record: &Record<'_>, limits: &ValueLimits) -> String {
     let value = match record.entry(limits) {
         Ok(entry) => {
             assert_eq!((entry.key(), entry.expiry()), (&record.key[..], record.expiry_ms));
-            let mut bytes = vec![value_type(entry.value())];
+            let mut bytes = vec![value_type(entry.value(), Default::default())];
             encode_value(entry.value(), Compression::None, &mut bytes);
             bytes.escape_ascii().to_string()
         }

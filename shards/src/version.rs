@@ -1,0 +1,135 @@
+//! The version of Redis that a node reports (`redis-version`), and every reply that depends on it.
+//!
+//! Commands and options of later versions exist whatever the version is, and so do corrections of results that were plainly wrong.
+//! [`Change`] lists the cases in which versions give different valid answers to the same request.
+
+use std::fmt;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Version(pub u8, pub u8, pub u8);
+
+impl Version {
+    /// The version whose files, tools and log lines kvcore matches.
+    pub const BASE: Version = Version(7, 0, 15);
+
+    /// Reads `major.minor.patch`.
+    pub fn parse(text: &[u8]) -> Option<Version> {
+        let mut parts = std::str::from_utf8(text).ok()?.split('.').map(|part| part.parse().ok());
+        let version = Version(parts.next()??, parts.next()??, parts.next()??);
+        parts.next().is_none().then_some(version)
+    }
+
+    /// The version as scripts see it: a byte for each part.
+    pub fn number(self) -> u32 {
+        u32::from_be_bytes([0, self.0, self.1, self.2])
+    }
+
+    #[inline]
+    pub fn has(self, change: Change) -> bool {
+        (self.0, self.1) >= change.since()
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.0, self.1, self.2)
+    }
+}
+
+macro_rules! changes {
+    ($( $since:expr => { $( $(#[$doc:meta])* $change:ident, )* } )*) => {
+        /// A change in the behaviour of Redis.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Change {
+            $( $( $(#[$doc])* $change, )* )*
+        }
+
+        impl Change {
+            #[inline]
+            const fn since(self) -> (u8, u8) {
+                match self {
+                    $( $( Change::$change )|* => $since, )*
+                }
+            }
+        }
+    };
+}
+
+changes! {
+    (7, 2) => {
+        /// Doubles have their shortest form instead of 17 digits, in replies and in the commands of scripts.
+        ShortestDoubles,
+        /// CLIENT TRACKING follows the keys that a script reads, instead of those that it declares.
+        TracksScriptReads,
+        /// Scripts may call blocking commands, which answer at once.
+        BlockingInScripts,
+        /// A blocked command runs again when its key is filled: it is checked and counted then.
+        BlockedRunsAgain,
+        /// A RESP3 client gets the reply to its PUBLISH before its own message.
+        ReplyBeforeOwnMessage,
+        /// A group's consumer is created by its first read or claim, not by its first delivery.
+        ConsumerAtFirstRead,
+        /// XSETID refuses an id below the greatest deleted one.
+        SetIdMindsDeleted,
+        /// The error for an odd number of XREAD's arguments names the command.
+        UnbalancedNamesCommand,
+        /// ACL rules for commands are shown as they were given, and new users have `sanitize-payload`.
+        AclRulesAsGiven,
+        /// Refusals by ACL have the same texts for clients, scripts and ACL DRYRUN.
+        UnifiedAclErrors,
+        /// Entries of ACL LOG have ids and times.
+        AclLogIds,
+        /// COMMAND GETKEYS ignores incomplete key specifications.
+        ExactGetKeys,
+        /// OBJECT ENCODING calls small lists and sets `listpack`.
+        ListpackEncodings,
+        /// CLIENT LIST shows `lib-name` and `lib-ver` even if they are empty.
+        ClientLibraryFields,
+        /// The errors of `redis.log` and `redis.set_repl` have their later texts.
+        LuaErrorTexts,
+    }
+    (7, 4) => {
+        /// ACL LOAD keeps the connections of users that still exist.
+        AclLoadKeepsClients,
+        /// BITCOUNT and BITPOS check their arguments before they look for the key.
+        BitArgumentsFirst,
+        /// CLIENT LIST shows `watch`.
+        ClientWatchField,
+        /// Without memory, MULTI still queues commands that need none.
+        QueuesReadsWithoutMemory,
+        /// In a cluster, SORT takes patterns that map to the slot of its key.
+        SortPatternsInCluster,
+        /// A script that is refused in a cluster learns the cause.
+        ClusterScriptErrors,
+        /// A group's `lag` and `entries-read` allow for trimmed and deleted entries.
+        StreamLag,
+    }
+    (8, 0) => {
+        /// The error for an odd number of XREAD's arguments names `+`.
+        UnbalancedNamesPlus,
+        /// `redis.acl_check_cmd` refuses a wrong number of arguments.
+        AclCheckMindsArity,
+    }
+    (8, 6) => {
+        /// XINFO STREAM always shows the fields about producers.
+        StreamProducerFields,
+    }
+    (8, 8) => {
+        /// XINFO STREAM FULL shows `nacked-count`.
+        StreamNackedCount,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_three_bytes() {
+        assert_eq!(Version::parse(b"7.0.15"), Some(Version::BASE));
+        assert_eq!((Version::BASE.to_string(), Version::BASE.number()), ("7.0.15".to_owned(), 0x7000f));
+        for text in ["", "7", "7.4", "7.4.0.1", "7.256.0", "7.x.0"] {
+            assert_eq!(Version::parse(text.as_bytes()), None, "{text}");
+        }
+    }
+}
