@@ -101,6 +101,7 @@ fn prepare(launch: &mut Launch) -> Result<Prepared, String> {
     let sentinel = of_sentinel.map(|own| peers::sentinel::configured(clock::wall_ms(), &own, &launch.declared.sentinel));
     let sentinel = sentinel.transpose().map_err(|error| error.to_string())?;
     log::set_least(log_level(config));
+    log::hide_user_data(config.hide_user_data_from_log);
     log::open(config.logfile.path()).map_err(|error| format!("Can't open the log file: {}", os_reason(&error)))?;
     log::report_panics();
     crash::set_enabled(config.crash_log_enabled);
@@ -248,6 +249,12 @@ struct Entrances {
 impl Entrances {
     fn open(config: &Config, core_ports: Option<CorePorts>) -> Result<Entrances, String> {
         let common = listen(&listen_options(config)).map_err(|error| error.to_string())?;
+        if !config.unixsocket.is_empty() && !config.unixsocketgroup.is_empty() {
+            let given = listener::give_to_group(config.unixsocket.path(), &config.unixsocketgroup);
+            given.map_err(|error| {
+                format!("Failed to give the Unix socket to its group (unixsocketgroup): {}", os_reason(&error))
+            })?;
+        }
         let ports = core_ports.into_iter().flat_map(CorePorts::all);
         let direct = ports.map(|port| {
             let options = ListenOptions { port, unix_socket: None, ..listen_options(config) };

@@ -150,6 +150,8 @@ fn take_effect(node: &Node, current: &Config, next: &Config, changed: &[&Directi
         oom_score::adjust(next).map_err(refused)?;
     }
     log::set_least(log_level(next));
+    log::hide_user_data(next.hide_user_data_from_log);
+    crate::config::without_effect(next, changed.iter().copied()).iter().for_each(|line| log::notice(line));
     crash::set_enabled(next.crash_log_enabled);
     Ok(())
 }

@@ -12,6 +12,8 @@ pub struct Counters {
     pub net_input_bytes: u64,
     pub net_output_bytes: u64,
     pub error_replies: u64,
+    /// Commands of the primary or of an append-only file that have failed.
+    pub unexpected_error_replies: u64,
     pub query_buffer_limit_disconnections: u64,
     pub output_buffer_limit_disconnections: u64,
     pub evicted_clients: u64,
@@ -221,6 +223,7 @@ impl Counters {
             net_input_bytes: self.net_input_bytes,
             net_output_bytes: self.net_output_bytes,
             error_replies: self.error_replies,
+            unexpected_error_replies: self.unexpected_error_replies,
             query_buffer_limit_disconnections: self.query_buffer_limit_disconnections,
             output_buffer_limit_disconnections: self.output_buffer_limit_disconnections,
             evicted_clients: self.evicted_clients,
@@ -250,6 +253,7 @@ impl Counters {
         self.net_input_bytes += other.net_input_bytes;
         self.net_output_bytes += other.net_output_bytes;
         self.error_replies += other.error_replies;
+        self.unexpected_error_replies += other.unexpected_error_replies;
         self.query_buffer_limit_disconnections += other.query_buffer_limit_disconnections;
         self.output_buffer_limit_disconnections += other.output_buffer_limit_disconnections;
         self.evicted_clients += other.evicted_clients;

@@ -10,6 +10,7 @@ use crate::persistence::spanning::SegmentSeq;
 use crate::replication::primary::request::Contents;
 use crossbeam_channel::Sender;
 use crossbeam_utils::CachePadded;
+use kvshard::keyspace::NewerForm;
 use kvshard::keyspace::cut::{CutStep, LongRecord};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -50,9 +51,9 @@ pub struct Persistence {
     pub waiting_bytes_max: AtomicUsize,
     /// Number of shards over `waiting_bytes_max`.
     pub full_shards: AtomicUsize,
-    /// Indexed by [`NewerForm`](kvshard::keyspace::NewerForm): whether the server log has warned that older servers cannot read
+    /// Indexed by [`NewerForm`]: whether the server log has warned that older servers cannot read
     /// such values.
-    pub told_forms: [AtomicBool; 2],
+    pub told_forms: [AtomicBool; NewerForm::COUNT],
     pub load: LoadProgress,
     rdb: Mutex<RdbStatus>,
     aof: Mutex<AofStatus>,

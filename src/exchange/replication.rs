@@ -107,6 +107,8 @@ pub struct Upstream {
     pub applied_offset: u64,
     /// `master_link_down_since_seconds`, -1 if the link never was up; `None` while it is up.
     pub down_since_s: Option<i64>,
+    /// Why the primary's last data set was not loaded.
+    pub sync_error: Option<String>,
 }
 
 impl Upstream {
@@ -123,6 +125,7 @@ impl Upstream {
             read_offset: 0,
             applied_offset: 0,
             down_since_s: Some(-1),
+            sync_error: None,
         }
     }
 
@@ -140,6 +143,7 @@ impl Upstream {
             read_offset,
             applied_offset,
             down_since_s: link.down_since_s(now),
+            sync_error: link.sync_error().map(str::to_owned),
         })
     }
 }

@@ -95,6 +95,18 @@ pub fn is_printed() -> bool {
     FILE.get().is_none()
 }
 
+/// `hide-user-data-from-log`.
+static HIDES_USER_DATA: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
+
+pub fn hide_user_data(hides: bool) {
+    HIDES_USER_DATA.store(hides, Ordering::Relaxed);
+}
+
+/// A text that has keys, arguments or names of clients in it, as the log may show it.
+pub fn user_data(text: &str) -> &str {
+    if HIDES_USER_DATA.load(Ordering::Relaxed) { "*redacted*" } else { text }
+}
+
 pub fn set_least(level: Level) {
     LEAST.store(level as u8, Ordering::Relaxed);
 }

@@ -3,10 +3,6 @@
 use kvshard::Args;
 use std::collections::VecDeque;
 
-/// Arguments kept of a logged command, and bytes kept of an argument. As in Redis, a note says how much is missing.
-const ARGS_MAX: usize = 32;
-const ARG_BYTES_MAX: usize = 128;
-
 /// Why a command is logged. There is a log for each reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
@@ -79,17 +75,17 @@ impl SlowLog {
 }
 
 /// A command's arguments, shortened as the slow log keeps them.
-pub fn shortened(args: Args<'_>) -> Vec<Vec<u8>> {
-    let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
+pub fn shortened(args: Args<'_>, args_max: usize, arg_bytes_max: usize) -> Vec<Vec<u8>> {
+    let kept = if args.len() > args_max { args_max - 1 } else { args.len() };
     let mut out: Vec<Vec<u8>> = args
         .iter()
         .take(kept)
         .map(|arg| {
-            if arg.len() <= ARG_BYTES_MAX {
+            if arg.len() <= arg_bytes_max {
                 return arg.to_vec();
             }
-            let more = format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX);
-            [&arg[..ARG_BYTES_MAX], more.as_bytes()].concat()
+            let more = format!("... ({} more bytes)", arg.len() - arg_bytes_max);
+            [&arg[..arg_bytes_max], more.as_bytes()].concat()
         })
         .collect();
     if kept < args.len() {

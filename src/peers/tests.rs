@@ -166,7 +166,7 @@ fn a_follower_hands_the_stream_to_the_first_core() {
     assert_eq!((&*address.host, address.port), ("10.0.0.1", 6379));
     script.peers.connected(0, connection, Ok(Ends::default()));
     assert_eq!(script.posted(connection.0), "PING");
-    script.peers.received(0, connection, b"+PONG\r\n+OK\r\n+OK\r\n");
+    script.peers.received(0, connection, b"+PONG\r\n+OK\r\n+OK\r\n+OK\r\n");
     assert!(script.posted(connection.0).contains("PSYNC"));
     let stream = "*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n";
     script.peers.received(0, connection, format!("+CONTINUE\r\n{stream}").as_bytes());

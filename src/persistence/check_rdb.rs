@@ -1,8 +1,8 @@
 //! `kvcore --check-rdb FILE`, also under the name redis-check-rdb: reads a file to its end and says what is wrong with it.
 //!
 //! Prints what redis-check-rdb 7.0.15 prints, for good files, for files that end early and for files that are no RDB. Errors
-//! inside values have kvcore's own messages, as Redis's messages cite its source lines. Of streams, functions and modules only
-//! the structure is read. Memory is needed for the largest key only.
+//! inside values have kvcore's own messages, as Redis's messages cite its source lines. Keys that kvcore cannot hold are
+//! listed, and make the check fail. Memory is needed for the largest key only.
 
 use crate::observe::clock::wall_ms;
 use ahash::RandomState;
@@ -45,7 +45,7 @@ const TYPE_NAMES: [&str; 19] = [
 /// Checks the file at `path` and reports to `out`; `Ok(true)` if all of it is good. Keys that expire before `now_ms` are counted
 /// as expired.
 pub fn check_rdb(path: &OsStr, now_ms: i64, out: &mut impl Write) -> io::Result<bool> {
-    let mut check = Check { out, now_ms, keys: 0, expires: 0, expired: 0, end: 0 };
+    let mut check = Check { out, now_ms, keys: 0, expires: 0, expired: 0, end: 0, db: 0, unsupported: 0 };
     check.line(0, &[b"Checking RDB file ", path.as_bytes()])?;
     let is_good = match File::open(path) {
         Ok(file) => check.run(file)?,
@@ -57,7 +57,7 @@ pub fn check_rdb(path: &OsStr, now_ms: i64, out: &mut impl Write) -> io::Result<
 
 /// Checks the RDB that the append-only file `name` begins with, in the same words. Returns where it ends if it is good.
 pub fn check_preamble(name: &str, file: &mut File, mut out: &mut dyn Write) -> Option<u64> {
-    let mut check = Check { out: &mut out, now_ms: wall_ms(), keys: 0, expires: 0, expired: 0, end: 0 };
+    let mut check = Check { out: &mut out, now_ms: wall_ms(), keys: 0, expires: 0, expired: 0, end: 0, db: 0, unsupported: 0 };
     let is_good = check.line(0, &[b"Checking RDB file ", name.as_bytes()]).and_then(|()| check.run(file));
     is_good.unwrap_or(false).then_some(check.end)
 }
@@ -71,6 +71,9 @@ struct Check<'a, W: Write> {
     expired: u64,
     /// Offset of the RDB's end, once it is reached.
     end: u64,
+    db: u64,
+    /// Keys and data of modules that kvcore cannot hold.
+    unsupported: u64,
 }
 
 impl<W: Write> Check<'_, W> {
@@ -107,11 +110,17 @@ impl<W: Write> Check<'_, W> {
             // A copy: the event borrows the reader, whose offset is needed below.
             let told = match event {
                 Event::Aux { name, value } => Told::Line(joined(&[b"AUX FIELD ", text(&name), b" = '", text(&value), b"'"])),
-                Event::SelectDb(db) => Told::Line(format!("Selecting DB ID {db}").into_bytes()),
-                Event::ModuleAux { module } => Told::Line(format!("MODULE AUX for: {module}").into_bytes()),
+                Event::SelectDb(db) => {
+                    self.db = db;
+                    Told::Line(format!("Selecting DB ID {db}").into_bytes())
+                }
+                Event::ModuleAux { module } => {
+                    self.unsupported += 1;
+                    Told::Line(format!("MODULE AUX for: {module}").into_bytes())
+                }
                 Event::ResizeDb { .. } | Event::Function(_) => Told::Nothing,
                 Event::Key(record) => match self.key(&record, limits) {
-                    Ok(()) => Told::Nothing,
+                    Ok(told) => told,
                     Err(error) => return self.failed(&error).map(Some),
                 },
                 Event::End(end) => Told::End(end),
@@ -124,16 +133,20 @@ impl<W: Write> Check<'_, W> {
         }
     }
 
-    fn key(&mut self, record: &Record<'_>, limits: &ValueLimits) -> Result<(), FileError> {
-        if record.unsupported().is_none() {
-            record.entry(limits)?;
-        }
+    fn key(&mut self, record: &Record<'_>, limits: &ValueLimits) -> Result<Told, FileError> {
+        let told = match record.unsupported() {
+            Some(what) => {
+                self.unsupported += 1;
+                Told::Line(format!("UNSUPPORTED: {what}: key '{}' of DB {}", record.key.escape_ascii(), self.db).into_bytes())
+            }
+            None => record.entry(limits).map(|_| Told::Nothing)?,
+        };
         self.keys += 1;
         if let Some(at_ms) = record.expiry_ms {
             self.expires += 1;
             self.expired += u64::from(at_ms < self.now_ms);
         }
-        Ok(())
+        Ok(told)
     }
 
     fn ended(&mut self, end: End, offset: u64) -> io::Result<bool> {
@@ -150,9 +163,15 @@ impl<W: Write> Check<'_, W> {
                 return Ok(false);
             }
         }
-        self.line(offset, &[b"\\o/ RDB looks OK! \\o/"])?;
+        let verdict = match self.unsupported {
+            0 => "\\o/ RDB looks OK! \\o/".to_owned(),
+            count => format!(
+                "The file is whole, but kvcore cannot hold {count} of its items. Remove them on the server that wrote it."
+            ),
+        };
+        self.line(offset, &[verdict.as_bytes()])?;
         self.counts()?;
-        Ok(true)
+        Ok(self.unsupported == 0)
     }
 
     fn failed(&mut self, error: &FileError) -> io::Result<bool> {

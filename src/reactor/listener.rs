@@ -123,6 +123,14 @@ pub fn listen(options: &ListenOptions, warn: &mut dyn FnMut(&str)) -> Result<Vec
     if listeners.is_empty() { Err(ListenError::Nowhere) } else { Ok(listeners) }
 }
 
+/// Makes the group of this name the owner of a Unix socket. Only for the start of the process, before it has other threads.
+pub fn give_to_group(socket: &Path, name: &[u8]) -> io::Result<()> {
+    let name = std::ffi::CString::new(name)?;
+    // SAFETY: the result is null or the C library's own entry, which no other thread replaces meanwhile.
+    let group = unsafe { libc::getgrnam(name.as_ptr()).as_ref() }.ok_or(io::Error::other("there is no such group"))?;
+    std::os::unix::fs::chown(socket, None, Some(group.gr_gid))
+}
+
 /// The line Redis logs if the kernel caps the backlog.
 pub fn backlog_warning(backlog: u32) -> Option<String> {
     let text = std::fs::read_to_string("/proc/sys/net/core/somaxconn").ok()?;

@@ -332,7 +332,7 @@ mod tests {
         let stored = Standing { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };
         node.start_as_replica(0, address(), Some(stored), out);
         node.step_link(0, link::Input::Connected, out);
-        receive(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n", out);
+        receive(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n", out);
         node
     }
 
@@ -351,7 +351,7 @@ mod tests {
         node.step_link(0, link::Input::Closed("reset".to_owned()), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
         assert_eq!(node.primary().replica_count(), 1, "perhaps it can go on");
-        receive(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+CONTINUE {}\r\n", "5a".repeat(20)), &mut out);
+        receive(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE {}\r\n", "5a".repeat(20)), &mut out);
         assert_eq!(
             (node.primary().replica_count(), node.primary().history().second_repl_offset()),
             (0, 101 + stream.len() as i64)
@@ -368,7 +368,7 @@ mod tests {
         attach(&mut node, 1, 101, &mut out);
         node.step_link(0, link::Input::Closed("reset".to_owned()), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
-        let full = format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 50\r\n$1\r\n", "5a".repeat(20));
+        let full = format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 50\r\n$1\r\n", "5a".repeat(20));
         receive(&mut node, &full, &mut out);
         assert_eq!(node.primary().replica_count(), 1, "nothing is replaced yet");
         receive(&mut node, "R", &mut out);
@@ -393,7 +393,7 @@ mod tests {
         node.replica_of(0, address(), &mut out);
         assert!(out.iter().any(|output| matches!(output, Output::Merge(false))));
         node.step_link(0, link::Input::Connected, &mut out);
-        let full = format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 50\r\n$1\r\nR", "5a".repeat(20));
+        let full = format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 50\r\n$1\r\nR", "5a".repeat(20));
         receive(&mut node, &full, &mut out);
         assert_eq!(node.discarded_bytes, 14);
         assert!(lines(&out).iter().any(|line| line.starts_with("Discarding 14 bytes of this node's own replication history")));

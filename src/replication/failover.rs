@@ -296,7 +296,7 @@ mod tests {
         assert!(lines(&out).contains(&"Failover target 10.0.0.9:7001 is synced, failing over."));
         node.step_link(0, link::Input::Connected, &mut out);
         out.clear();
-        let replies = format!("+PONG\r\n+OK\r\n+OK\r\n{}", info(node.offset().0));
+        let replies = format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n{}", info(node.offset().0));
         receive(&mut node, &replies, &mut out);
         assert!(out.iter().any(asks_to_take_over));
         out.clear();
@@ -328,7 +328,7 @@ mod tests {
             ack(&mut node, &mut out);
             node.tick(20, &mut out);
             node.step_link(20, link::Input::Connected, &mut out);
-            receive(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n{reply}"), &mut out);
+            receive(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n{reply}"), &mut out);
             assert_eq!((out.iter().any(asks_to_take_over), node.is_replica()), (is_asked, is_asked), "{reply}");
         }
     }
@@ -358,7 +358,7 @@ mod tests {
         assert!(matches!(&out[0], Output::Replicas(primary::Output::Refuse { reply, .. }) if reply == refused));
         node.step_link(160, link::Input::Connected, &mut out);
         out.clear();
-        receive(&mut node, "+PONG\r\n+OK\r\n+OK\r\n-ERR no\r\n", &mut out);
+        receive(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n-ERR no\r\n", &mut out);
         assert_eq!((node.failover_state(), node.is_replica()), ("no-failover", false));
         assert!(lines(&out).contains(&"FAILOVER to 10.0.0.9:7001 aborted: Failover target rejected psync request"));
     }

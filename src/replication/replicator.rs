@@ -567,7 +567,7 @@ mod tests {
         node.start_as_replica(0, address(), Some(stored), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
         let begun = "*1\r\n$5\r\nMULTI\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n";
-        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n{begun}"), &mut out);
+        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n{begun}"), &mut out);
         node.step_link(0, link::Input::Closed("reset".to_owned()), &mut out);
         assert_eq!(parts(out), [begun, "*1\r\n$7\r\nDISCARD\r\n"]);
     }
@@ -580,7 +580,7 @@ mod tests {
         node.start_as_replica(0, address(), Some(stored), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
         let delete = "*2\r\n$3\r\nDEL\r\n$1\r\na\r\n";
-        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n{delete}"), &mut out);
+        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n{delete}"), &mut out);
         assert_eq!(parts(out), [format!("*2\r\n$6\r\nSELECT\r\n$1\r\n3\r\n{delete}")]);
     }
 
@@ -594,7 +594,7 @@ mod tests {
         node.step_link(0, link::Input::Closed("reset".to_owned()), &mut out);
         node.tick(2000, &mut out);
         node.step_link(2000, link::Input::Connected, &mut out);
-        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n", "7".repeat(40)), &mut out);
+        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n", "7".repeat(40)), &mut out);
         node.replica_of(2000, Some(address()), &mut out).expect("accepted");
         received(&mut node, "$3\r\nrdb", &mut out);
         let ends = |out: &[Output]| out.iter().any(|output| matches!(output, Output::Link(link::Output::LoadEnds)));
@@ -614,7 +614,11 @@ mod tests {
             node.order(mode, &mut out);
             node.replica_of(0, next, &mut out).expect("accepted");
             node.step_link(0, link::Input::Connected, &mut out);
-            received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$3\r\nrdb", "7".repeat(40)), &mut out);
+            received(
+                &mut node,
+                &format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$3\r\nrdb", "7".repeat(40)),
+                &mut out,
+            );
             assert!(out.iter().any(|output| matches!(output, Output::Link(link::Output::LoadEnds))), "{out:?}");
             node.loaded(0, Ok(None), &mut out);
             node.switched(0, mode, &mut out);
@@ -628,7 +632,7 @@ mod tests {
     #[test]
     fn a_data_set_is_taken_after_one_that_was_given_up_and_could_not_be_written() {
         let (mut node, mut out) = (Replicator::new(node()), Vec::new());
-        let full_sync = format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$3\r\nrdb", "7".repeat(40));
+        let full_sync = format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 0\r\n$3\r\nrdb", "7".repeat(40));
         node.start_as_replica(0, address(), None, &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
         received(&mut node, &full_sync, &mut out);
@@ -645,7 +649,7 @@ mod tests {
         let (mut node, id) = (Replicator::new(node()), ReplId::from_random([9; 20]));
         node.start_as_replica(0, address(), Some(Standing { id, offset: Offset(100), db: 0 }), out);
         node.step_link(0, link::Input::Connected, out);
-        received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n", out);
+        received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n", out);
         (node, id)
     }
 
@@ -685,7 +689,7 @@ mod tests {
         node.endpoint_mut().link_mut().config.load_to = LoadTo::Beside;
         node.start_as_replica(0, address(), None, &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
-        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 500\r\n$3\r\nrdb", "7".repeat(40)), &mut out);
+        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 500\r\n$3\r\nrdb", "7".repeat(40)), &mut out);
         node.replica_of(0, None, &mut out).expect("accepted");
         node.loaded(0, Ok(None), &mut out);
         assert_eq!((node.endpoint().is_replica(), node.endpoint().offset()), (false, Offset(500)));
@@ -697,7 +701,7 @@ mod tests {
         let stored = Standing { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };
         node.start_as_replica(0, address(), Some(stored), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
-        received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+CONTINUE\r\n", &mut out);
+        received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n", &mut out);
         let request = Request::Psync { id: stored.id.to_string().into_bytes(), offset: 101, failover: true };
         node.step_replicas(0, primary::Input::Sync { replica: ReplicaId(1), about: about(7001), request }, &mut out);
         let answers = |out: &[Output]| out.iter().any(|output| matches!(output, Output::Replicas(primary::Output::Send { .. })));
@@ -724,7 +728,7 @@ mod tests {
         node.step_link(10, link::Input::Connected, &mut out);
         let id = node.endpoint().primary().history().id();
         let info = format!("master_repl_offset:{}\r\n", node.endpoint().offset());
-        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n${}\r\n{info}\r\n+CONTINUE {id}\r\n", info.len()), &mut out);
+        received(&mut node, &format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n${}\r\n{info}\r\n+CONTINUE {id}\r\n", info.len()), &mut out);
         assert_eq!(node.endpoint().failover_state(), "no-failover");
         let goes_on = |out: &[Output]| out.iter().any(|output| matches!(output, Output::PauseWrites(false)));
         assert!(!goes_on(&out), "a shard may take itself for a primary's");

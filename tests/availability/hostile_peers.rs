@@ -207,8 +207,8 @@ fn answer_psync(socket: &mut TcpStream, says: &[u8]) -> std::io::Result<()> {
     socket.set_read_timeout(Some(PATIENCE))?;
     hear(socket, &mut heard, b"PING\r\n")?;
     socket.write_all(b"+PONG\r\n")?;
-    hear(socket, &mut heard, b"psync2\r\n")?;
-    socket.write_all(b"+OK\r\n+OK\r\n")?;
+    hear(socket, &mut heard, b"version\r\n")?;
+    socket.write_all(b"+OK\r\n+OK\r\n+OK\r\n")?;
     hear(socket, &mut heard, b"PSYNC\r\n")?;
     socket.write_all(says)
 }

@@ -124,6 +124,8 @@ pub enum NewerForm {
 }
 
 impl NewerForm {
+    pub const COUNT: usize = NewerForm::ReleasedEntries as usize + 1;
+
     /// The first RDB version that supports this form.
     pub fn file_version(self) -> u16 {
         match self {
@@ -136,7 +138,7 @@ impl NewerForm {
     /// Log text that names the key, its form, and the Redis version needed to read it.
     pub fn describe(self, db: usize, key: &[u8]) -> String {
         let what = match self {
-            NewerForm::TimedHash => "a hash with fields that expire, which needs Redis 7.4 (HSETEX: 8.0) or Valkey 9",
+            NewerForm::TimedHash => "a hash with fields that expire, which needs Redis 7.4 or Valkey 9",
             NewerForm::ProducedStream => "a stream with idempotent producers, which needs Redis 8.6",
             NewerForm::ReleasedEntries => "a stream with entries that XNACK has released, which needs Redis 8.8",
         };

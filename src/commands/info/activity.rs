@@ -63,7 +63,7 @@ pub fn stats(f: &Figures, text: &mut String) {
         "tracking_total_keys" => f.cores.iter().map(|core| core.keyspace.tracked.0).sum::<usize>(),
         "tracking_total_items" => f.cores.iter().map(|core| core.keyspace.tracked.1).sum::<usize>(),
         "tracking_total_prefixes" => f.tracked_prefixes,
-        "unexpected_error_replies" => 0,
+        "unexpected_error_replies" => counters.unexpected_error_replies,
         "total_error_replies" => counters.error_replies,
         "dump_payload_sanitizations" => 0,
         "total_reads_processed" => counters.reads_processed,

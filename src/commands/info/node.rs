@@ -365,6 +365,9 @@ fn following(f: &Figures, upstream: &Upstream, text: &mut String) {
     if let Some(seconds) = upstream.down_since_s {
         lines!(text, "master_link_down_since_seconds" => seconds,);
     }
+    if let Some(error) = &upstream.sync_error {
+        lines!(text, "kvcore_master_sync_error" => error.replace(char::is_control, " "),);
+    }
     lines!(text,
         "slave_priority" => f.config.replica_priority,
         "slave_read_only" => u8::from(f.config.replica_read_only),

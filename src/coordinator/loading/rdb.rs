@@ -76,6 +76,11 @@ impl Session<'_> {
             }
             let mut rest = None;
             while let Some(event) = reader.next(chunk).map_err(|error| unreadable(&path, &error))? {
+                if let Event::Key(record) = &event
+                    && let Some(what) = record.unsupported()
+                {
+                    return Err(unreadable(&path, &record.error(0, Cause::Unsupported(what))));
+                }
                 match event {
                     Event::Key(record) if !batches.stream.is_empty() => self.end_stream(&mut batches, &record, &path)?,
                     Event::Key(record) => {
@@ -96,7 +101,9 @@ impl Session<'_> {
                     Event::Function(code) => self.take_library(&code)?,
                     Event::ModuleAux { module } => {
                         let text = "The RDB file contains AUX module data I can't load: no matching module";
-                        return Err(LoadError::Fatal(format!("{text} '{module}'")));
+                        return Err(LoadError::Fatal(format!(
+                            "{text} '{module}'. kvcore has no modules: save the data on a server without this one"
+                        )));
                     }
                     Event::End(end) => {
                         check_end(end)?;
@@ -263,6 +270,7 @@ fn unreadable(path: &Path, error: &FileError) -> LoadError {
             log::warning(&error.cause.to_string());
             return fatal(&format!("{} is no RDB file that this version reads", path.display()));
         }
+        Cause::Unsupported(_) => {}
         _ => log::warning("Short read or OOM loading DB. Unrecoverable error, aborting now."),
     }
     fatal(&format!("{}: {error}; kvcore --check-rdb tells more", path.display()))

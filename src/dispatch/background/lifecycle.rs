@@ -532,7 +532,7 @@ impl Engine {
     }
 
     fn evict_client(&mut self, index: ConnectionId) {
-        log::notice(&format!("Evicting client: {}", self.shown(index)));
+        log::notice(&format!("Evicting client: {}", log::user_data(&self.shown(index))));
         self.core.counters.evicted_clients += 1;
         self.core.close(index, false);
     }
@@ -566,7 +566,7 @@ impl Engine {
         if connection.link.owes_writes && self.core.node.is_lease_over(0) {
             log::warning(&format!(
                 "Client {} is closed: its writes came too late for their answers to be true.",
-                self.shown(index)
+                log::user_data(&self.shown(index))
             ));
             self.core.close(index, false);
             return true;
@@ -595,6 +595,7 @@ impl Engine {
             return;
         }
         let shown = self.shown(index);
+        let shown = log::user_data(&shown);
         log::warning(&format!("Client {shown} scheduled to be closed ASAP for overcoming of output buffer limits."));
         self.core.counters.output_buffer_limit_disconnections += 1;
         self.core.close(index, false);

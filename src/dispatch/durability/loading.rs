@@ -7,6 +7,7 @@
 //! ones. The core reports the first record or command that cannot be loaded, and ignores all that follow it.
 
 use crate::core::connection::{Connection, Stall};
+use crate::core::counters::Counters;
 use crate::core::registry::Registered;
 use crate::dispatch::Engine;
 use crate::exchange::ConnectionId;
@@ -170,7 +171,10 @@ impl Engine {
                 let taken = shard.load(db, &record, std::mem::take(&mut earlier), &begun.limits, begun.rules, self.core.now)?;
                 counts[taken as usize] += 1;
                 if taken == Taken::Empty && progress.empty_skipped.fetch_add(1, Ordering::Relaxed) < EMPTY_KEYS_NAMED {
-                    log::notice(&format!("rdbLoadObject skipping empty key: {}", String::from_utf8_lossy(&record.key)));
+                    log::notice(&format!(
+                        "rdbLoadObject skipping empty key: {}",
+                        log::user_data(&String::from_utf8_lossy(&record.key))
+                    ));
                 }
                 Ok(())
             });
@@ -252,9 +256,11 @@ impl Engine {
 
     /// Fails the load if connection `index` runs its file. An error in the primary's stream, which can still be applied while a
     /// data set is loaded beside the present one, says nothing about that data set.
-    pub fn node_command_failed(&mut self, index: ConnectionId, command: &Registered) {
+    pub fn node_command_failed(&mut self, index: ConnectionId, command: &Registered, reply: &[u8]) {
         if self.loading_client() == Some(index) {
             self.refuse_load(format!("'{}' can't be run", command.spec.name));
+        } else {
+            tell_error(&mut self.core.counters, ClientId::PRIMARY, command.spec.name, reply);
         }
     }
 
@@ -267,11 +273,12 @@ impl Engine {
     }
 }
 
-/// Logs an error reply to a command from an append-only file or the primary, as Redis does; no client receives it.
+/// Logs and counts an error reply to a command from an append-only file or the primary, as Redis does; no client receives it.
 #[cold]
-pub fn tell_error(client: ClientId, name: &str, reply: &[u8]) {
+pub fn tell_error(counters: &mut Counters, client: ClientId, name: &str, reply: &[u8]) {
+    counters.unexpected_error_replies += 1;
     let text = String::from_utf8_lossy(&reply[..reply.len().min(LOGGED_ERROR_MAX)]);
-    let text = text.trim_start_matches('-').trim_end();
+    let text = log::user_data(text.trim_start_matches('-').trim_end());
     let (this, to) = if client == ClientId::PRIMARY { ("replica", "master") } else { ("server", "AOF-loading-client") };
     log::warning(&format!(
         "== CRITICAL == This {this} is sending an error to its {to}: '{text}' after processing the command '{name}'"

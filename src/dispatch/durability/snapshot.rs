@@ -206,7 +206,10 @@ impl Engine {
                 && !self.core.node.persistence.told_forms[form as usize].swap(true, Ordering::Relaxed)
             {
                 let why = form.describe(number, &key);
-                log::warning(&format!("Older servers cannot follow this node, or load its append-only file: {why}."));
+                log::warning(&format!(
+                    "Older servers cannot follow this node, or load its append-only file: {}.",
+                    log::user_data(&why)
+                ));
             }
         }
     }
@@ -294,6 +297,6 @@ fn file_version(shards: &[Box<Shard>]) -> u16 {
     let Some(((form, key), db)) = dbs.filter_map(|(number, db)| Some((db.newest_form()?, number))).max() else {
         return RDB_VERSION;
     };
-    log::notice(&format!("Older servers cannot load this snapshot: {}.", form.describe(db, key)));
+    log::notice(&format!("Older servers cannot load this snapshot: {}.", log::user_data(&form.describe(db, key))));
     form.file_version()
 }

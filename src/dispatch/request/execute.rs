@@ -80,7 +80,7 @@ impl<'a> Execution<'a> {
                 counters.error_reply(&out[start..]);
             }
             if self.session.is_loader {
-                loading::tell_error(self.session.client, self.command.spec.name, &out[start..]);
+                loading::tell_error(counters, self.session.client, self.command.spec.name, &out[start..]);
             }
         }
         outcome
@@ -270,7 +270,11 @@ impl Engine {
                     id: core.node.next_log_ids[reason as usize].fetch_add(1, Ordering::Relaxed),
                     at,
                     amount,
-                    args: shortened(command.redacted(args).as_ref().map_or(args, ArgsBuf::args)),
+                    args: shortened(
+                        command.redacted(args).as_ref().map_or(args, ArgsBuf::args),
+                        core.config.slowlog_entry_max_argc as usize,
+                        core.config.slowlog_entry_max_string_len as usize,
+                    ),
                     address: String::new(),
                     client_name: Vec::new(),
                     also: also.map(Box::new),

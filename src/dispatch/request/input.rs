@@ -146,7 +146,10 @@ impl Engine {
         let pending = connection.link.pending_input();
         if pending as u64 > self.core.config.client_query_buffer_limit {
             let shown = self.shown(index);
-            crate::observe::log::warning(&format!("Closing client that reached max query buffer length: {shown}"));
+            crate::observe::log::warning(&format!(
+                "Closing client that reached max query buffer length: {}",
+                crate::observe::log::user_data(&shown)
+            ));
             self.core.counters.query_buffer_limit_disconnections += 1;
             self.core.close(index, false);
         } else if !connection.wants_input() {
@@ -529,6 +532,7 @@ impl Engine {
         let session = self.core.connections[index].client.session;
         if session.is_loader {
             loading::tell_error(
+                &mut self.core.counters,
                 session.client,
                 command.map_or("<unknown>", |command| command.spec.name),
                 error.text().as_bytes(),

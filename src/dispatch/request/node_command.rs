@@ -139,7 +139,7 @@ impl Engine {
         if let Some(index) = index.filter(|_| client.is_some_and(|client| client.session.is_loader)) {
             if ending == Ending::Failed {
                 // For example a failed SELECT: the commands that follow would go to the wrong database.
-                self.node_command_failed(index, command);
+                self.node_command_failed(index, command, reply);
             }
             return;
         }

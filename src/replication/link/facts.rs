@@ -82,6 +82,11 @@ impl Link {
         (!self.is_up()).then(|| self.down_since_ms.map_or(-1, |since| now.saturating_sub(since).max(0) / 1000))
     }
 
+    /// Why the primary's last data set was not loaded; `None` once one was.
+    pub fn sync_error(&self) -> Option<&str> {
+        self.refused.as_ref().map(|refused| refused.reason.as_str())
+    }
+
     /// Whether more bytes may be received. False while a fully received data set is being loaded.
     pub fn wants_bytes(&self) -> bool {
         !matches!(self.state, State::Loading(_))

@@ -3,10 +3,14 @@
 use super::transfer::Transfer;
 use super::{HandOver, HistoryChange, Link, Output, State, notice, warning};
 use crate::replication::history::{Offset, ReplId};
+use crate::replication::primary::request::ANY_DIALECT;
 use kvshard::effects::write_command;
 
 /// Longest line that the primary may send before the stream or a data set begins.
 pub(super) const LINE_BYTES_MAX: usize = 1024;
+
+/// The newest Valkey whose data is read. A Valkey primary takes a replica that names no version for one of 7.2.
+const VALKEY_READ: &[u8] = b"9.1.0";
 
 /// The command whose reply is waited for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,6 +20,7 @@ pub(super) enum Step {
     Port,
     Ip,
     Capa,
+    Version,
     /// `INFO replication`, sent to the target of a FAILOVER.
     Info,
     Psync,
@@ -72,8 +77,9 @@ impl Link {
             Step::Auth => Step::Port,
             Step::Port if self.config.replica_announce_ip.is_some() => Step::Ip,
             Step::Port | Step::Ip => Step::Capa,
-            Step::Capa if self.hand_over == Some(HandOver::IfCaughtUp) => Step::Info,
-            Step::Capa => Step::Psync,
+            Step::Capa => Step::Version,
+            Step::Version if self.hand_over == Some(HandOver::IfCaughtUp) => Step::Info,
+            Step::Version => Step::Psync,
             Step::Info => return self.info_line(&text, out),
             Step::Psync => return self.psync_answer(now, &text, out),
         };
@@ -82,7 +88,8 @@ impl Link {
             Step::Ip => "ip-address",
             _ => "capa",
         };
-        if text.starts_with('-') {
+        // Only Valkey knows `version`.
+        if text.starts_with('-') && step != Step::Version {
             notice(out, &format!("(Non critical) Master does not understand REPLCONF {option}: {text}"));
         }
         match next {
@@ -135,7 +142,8 @@ impl Link {
         if let Some(ip) = &config.replica_announce_ip {
             bytes.extend(command(&[b"REPLCONF", b"ip-address", ip.as_bytes()]));
         }
-        bytes.extend(command(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]));
+        bytes.extend(command(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", ANY_DIALECT.as_bytes()]));
+        bytes.extend(command(&[b"REPLCONF", b"version", VALKEY_READ]));
         out.push(Output::Send(bytes));
         true
     }
@@ -227,7 +235,7 @@ impl Link {
     /// Enters the connected state: the bytes that follow are the replication stream.
     pub(super) fn stream_begins(&mut self, out: &mut Vec<Output>) {
         self.state = State::Connected;
-        self.down_since_ms = None;
+        (self.down_since_ms, self.refused) = (None, None);
         out.push(Output::History(HistoryChange::LinkUp));
     }
 }

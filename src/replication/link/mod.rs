@@ -13,7 +13,7 @@
 //! The node's place in its primary's history is its [`Standing`]. It is kept when a connection is lost and when the node gets another primary. It is
 //! given up only when the node's data is about to be replaced, or when the stream turns out to be corrupt.
 //!
-//! Log lines and bytes on the wire are those of redis-server 7.0.15. Time is in milliseconds of any clock that does not go back.
+//! Log lines are those of redis-server 7.0.15. Time is in milliseconds of any clock that does not go back.
 
 mod contract;
 pub mod facts;
@@ -34,6 +34,8 @@ use transfer::Transfer;
 
 /// Minimum interval between two [`Input::Tick`]s that have an effect.
 const CRON_MS: i64 = 1000;
+/// Longest pause before the next full synchronization, after data sets could not be loaded.
+const BACKOFF_MAX_MS: i64 = 30_000;
 
 /// Where another node listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,6 +74,15 @@ enum State {
     Connected,
 }
 
+/// The primary's data sets that could not be loaded, since the last that could.
+struct Refused {
+    /// Why the last one failed.
+    reason: String,
+    /// The pause after the last one, and its end.
+    pause_ms: i64,
+    until_ms: i64,
+}
+
 pub struct Link {
     pub config: Config,
     /// `None`: the node is a primary itself.
@@ -99,6 +110,7 @@ pub struct Link {
     last_io_ms: i64,
     /// When the stream was lost; `None`: it is up, or never was.
     down_since_ms: Option<i64>,
+    refused: Option<Refused>,
     next_cron_ms: i64,
     /// When the last newline was sent, which shows the primary that this node is alive while it loads.
     newline_ms: i64,
@@ -121,6 +133,7 @@ impl Link {
             corruption: None,
             last_io_ms: 0,
             down_since_ms: None,
+            refused: None,
             next_cron_ms: i64::MIN,
             newline_ms: i64::MIN,
         }
@@ -157,7 +170,7 @@ impl Link {
                 );
             }
         }
-        self.primary = Some(primary);
+        (self.primary, self.refused) = (Some(primary), None);
         self.connect(now, "Connecting to MASTER", "", out);
     }
 
@@ -254,6 +267,18 @@ impl Link {
         self.connect(now, "Reconnecting to MASTER", " after failure", out);
     }
 
+    /// A data set could not be loaded. The next one will most likely fail too, and each costs the primary a snapshot, so the pauses
+    /// between them double.
+    fn back_off(&mut self, now: i64, reason: &str, out: &mut Vec<Output>) {
+        let pause_ms = self.refused.as_ref().map_or(0, |refused| (2 * refused.pause_ms).clamp(CRON_MS, BACKOFF_MAX_MS));
+        self.refused = Some(Refused { reason: reason.to_owned(), pause_ms, until_ms: now + pause_ms });
+        if pause_ms == 0 {
+            return self.retry(now, out);
+        }
+        self.hang_up(out);
+        notice(out, &format!("The next full synchronization is tried in {} seconds.", pause_ms / 1000));
+    }
+
     /// Reconnects to resume the stream after the connection was lost.
     fn lost(&mut self, now: i64, out: &mut Vec<Output>) {
         self.hang_up(out);
@@ -317,6 +342,7 @@ impl Link {
                 warning(out, "MASTER timeout: no data nor PING received...".to_owned());
                 self.lost(now, out);
             }
+            State::Connect if self.refused.as_ref().is_some_and(|refused| now < refused.until_ms) => {}
             State::Connect => self.connect(now, "Connecting to MASTER", "", out),
             State::Connected => self.ack(out),
             // No ACKs are sent while loading, so newlines show the primary that the node is alive.

@@ -40,7 +40,7 @@ impl Script {
 
     /// Runs the handshake until PSYNC is sent.
     fn shake_hands(&mut self, standing: Option<Standing>) -> &mut Self {
-        self.follow(standing).step(Input::Connected).receive("+PONG\r\n").receive("+OK\r\n+OK\r\n")
+        self.follow(standing).step(Input::Connected).receive("+PONG\r\n").receive("+OK\r\n+OK\r\n+OK\r\n")
     }
 
     fn seconds(&mut self, seconds: i64) -> &mut Self {
@@ -95,12 +95,14 @@ fn a_first_synchronization_in_redis_words() {
     let wanted = ["Non blocking connect for SYNC fired the event.", "> *1\\r\\n$4\\r\\nPING\\r\\n"];
     assert_eq!(script.step(Input::Connected).said(), wanted);
     let conf = "*3\\r\\n$8\\r\\nREPLCONF\\r\\n$14\\r\\nlistening-port\\r\\n$4\\r\\n7001\\r\\n";
-    let capa = "*5\\r\\n$8\\r\\nREPLCONF\\r\\n$4\\r\\ncapa\\r\\n$3\\r\\neof\\r\\n$4\\r\\ncapa\\r\\n$6\\r\\npsync2\\r\\n";
-    let wanted = ["Master replied to PING, replication can continue...", &format!("> {conf}{capa}")];
+    let capa = "*7\\r\\n$8\\r\\nREPLCONF\\r\\n$4\\r\\ncapa\\r\\n$3\\r\\neof\\r\\n$4\\r\\ncapa\\r\\n$6\\r\\npsync2\\r\\n\
+        $4\\r\\ncapa\\r\\n$11\\r\\nany-dialect\\r\\n";
+    let version = "*3\\r\\n$8\\r\\nREPLCONF\\r\\n$7\\r\\nversion\\r\\n$5\\r\\n9.1.0\\r\\n";
+    let wanted = ["Master replied to PING, replication can continue...", &format!("> {conf}{capa}{version}")];
     assert_eq!(script.receive("+PO").receive("NG\r\n").said(), wanted);
     let psync = "> *3\\r\\n$5\\r\\nPSYNC\\r\\n$1\\r\\n?\\r\\n$2\\r\\n-1\\r\\n";
     let wanted = ["Partial resynchronization not possible (no cached master)", psync];
-    assert_eq!(script.receive("+OK\r\n+OK\r\n").said(), wanted);
+    assert_eq!(script.receive("+OK\r\n+OK\r\n+OK\r\n").said(), wanted);
     assert_eq!((script.link.state_name(), script.link.is_up(), script.link.role_offset()), ("handshake", false, -1));
     let wanted = [
         &format!("Full resync from master: {}:70", id(5)),
@@ -158,9 +160,10 @@ fn it_says_who_it_is() {
     let said = script.receive("-NOAUTH Authentication required.\r\n").said();
     assert!(said[1].starts_with("> *3\\r\\n$4\\r\\nAUTH\\r\\n$2\\r\\nme\\r\\n$6\\r\\nsecret\\r\\n*3"), "{said:?}");
     assert!(said[1].contains("$10\\r\\nip-address\\r\\n$7\\r\\n1.2.3.4\\r\\n"));
-    let said = script.receive("+OK\r\n-ERR a\r\n-ERR b\r\n-ERR c\r\n").said();
+    let said = script.receive("+OK\r\n-ERR a\r\n-ERR b\r\n-ERR c\r\n-ERR d\r\n").said();
     let does_not = |option, why| format!("(Non critical) Master does not understand REPLCONF {option}: -ERR {why}");
     assert_eq!(said[..3], [does_not("listening-port", "a"), does_not("ip-address", "b"), does_not("capa", "c")]);
+    assert!(said[3].starts_with("Partial resynchronization not possible"), "only Valkey knows the version: {said:?}");
     let mut script = Script::new(Config { masterauth: Some(b"wrong".to_vec()), ..Config::default() });
     script.follow(None).step(Input::Connected).receive("+PONG\r\n").said();
     assert_eq!(script.receive("-WRONGPASS no\r\n").said(), ["Unable to AUTH to MASTER: -WRONGPASS no", "Close"]);
@@ -199,7 +202,7 @@ fn what_it_has_is_continued_over_connections_and_primaries() {
     let other = Address { host: "other".to_owned(), port: 1 };
     let said = script.step(Input::ReplicaOf { primary: other, standing: standing(9, 9) }).step(Input::Connected).done();
     assert_eq!(said[..2], ["Close", "connect other:1"]);
-    let said = script.receive("+PONG\r\n+OK\r\n+OK\r\n").said();
+    let said = script.receive("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n").said();
     assert!(said.contains(&format!("Trying a partial resynchronization (request {}:115).", id(2))), "{said:?}");
     assert_eq!(script.step(Input::NoOne).said(), ["Close", "Discarding previously cached master state.", "History(Promote)"]);
     assert_eq!((script.link.state_name(), script.seconds(5).said().len()), ("none", 0));
@@ -262,6 +265,28 @@ fn a_transfer_that_goes_wrong_is_tried_again_at_once() {
     assert_eq!(script.step(Input::ConnectFailed("refused".to_owned())).said(), ["Error condition on socket for SYNC: refused"]);
     script.seconds(1).said();
     assert_eq!(script.seconds(61).said()[0], "Timeout connecting to the MASTER...");
+}
+
+#[test]
+fn the_pauses_between_data_sets_that_do_not_load_grow() {
+    let mut script = Script::new(Config::default());
+    script.follow(None);
+    let mut synchronize = |result: Input<'_>| {
+        script
+            .step(Input::Connected)
+            .receive(format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {} 1\r\n$5\r\nREDIS", id(2)))
+            .said();
+        script.step(result);
+        let error = script.link.sync_error().map(str::to_owned);
+        let is_connecting =
+            |script: &mut Script| script.link.is_up() || script.done().iter().any(|done| done.starts_with("connect"));
+        let pause = (0..100).find(|&waited| is_connecting(script.seconds(waited.min(1))));
+        (pause.unwrap(), error)
+    };
+    for pause in [0, 1, 2, 4, 8, 16, 30, 30] {
+        assert_eq!(synchronize(Input::LoadFailed("bad".to_owned())), (pause, Some("bad".to_owned())));
+    }
+    assert_eq!(synchronize(Input::LoadFinished { db: None }), (0, None));
 }
 
 #[test]
@@ -331,7 +356,7 @@ fn a_broken_block_has_selected_nothing() {
     let place = 100 + select(2).len() as u64;
     script.step(Input::Closed("reset".to_owned()));
     assert_eq!(script.link.standing().map(|standing| (standing.offset.0, standing.db)), Some((place, 2)));
-    script.step(Input::Connected).receive("+PONG\r\n").receive("+OK\r\n+OK\r\n").receive("+CONTINUE\r\n");
+    script.step(Input::Connected).receive("+PONG\r\n").receive("+OK\r\n+OK\r\n+OK\r\n").receive("+CONTINUE\r\n");
     script.receive(multi.to_owned() + set + &select(5) + exec + set);
     let dbs: Vec<u32> = script.fetch().0.iter().map(|(_, db, _)| *db).collect();
     assert_eq!(dbs, [2, 2, 5, 5, 5]);

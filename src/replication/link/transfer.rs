@@ -208,6 +208,6 @@ impl Link {
         if to == LoadTo::Beside {
             notice(out, "MASTER <-> REPLICA sync: Discarding temporary DB in background");
         }
-        self.retry(now, out);
+        self.back_off(now, reason, out);
     }
 }

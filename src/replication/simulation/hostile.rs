@@ -55,7 +55,7 @@ fn talks(good: &[Vec<u8>], from_peer: impl Fn(&[u8], usize) -> Verdict, wanted: 
 #[test]
 fn a_hostile_primary() {
     let (connected, load_finished) = (other(0), other(4));
-    let hands_shaken = said(b"+PONG\r\n+OK\r\n+OK\r\n");
+    let hands_shaken = said(b"+PONG\r\n+OK\r\n+OK\r\n+OK\r\n");
     let full = said(format!("+FULLRESYNC {} 100\r\n", "5a".repeat(20)).as_bytes());
     let marked = said(format!("$EOF:{}\r\nREDIS{}", "5a".repeat(20), "5a".repeat(20)).as_bytes());
     let good = [
