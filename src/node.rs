@@ -252,7 +252,11 @@ impl Entrances {
         if !config.unixsocket.is_empty() && !config.unixsocketgroup.is_empty() {
             let given = listener::give_to_group(config.unixsocket.path(), &config.unixsocketgroup);
             given.map_err(|error| {
-                format!("Failed to give the Unix socket to its group (unixsocketgroup): {}", os_reason(&error))
+                format!(
+                    "Failed to give the Unix socket to the group '{}': {}",
+                    config.unixsocketgroup.escape_ascii(),
+                    os_reason(&error)
+                )
             })?;
         }
         let ports = core_ports.into_iter().flat_map(CorePorts::all);

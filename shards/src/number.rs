@@ -125,6 +125,15 @@ pub fn write_double(out: &mut Vec<u8>, value: f64, version: Version) {
     }
 }
 
+/// A score as DEBUG DIGEST takes it. Unlike in replies, a round integer may have an exponent.
+pub fn write_digested(out: &mut Vec<u8>, value: f64, version: Version) {
+    if version.has(Change::ShortestDoubles) && value.is_finite() && value != 0.0 {
+        shortest::write(out, value);
+    } else {
+        write_f64(out, value);
+    }
+}
+
 /// printf's `%.17g` of a finite number: 17 significant digits without trailing zeros; with an exponent below 10^-4 and from
 /// 10^17 on.
 pub fn write_g17(out: &mut Vec<u8>, value: f64) {

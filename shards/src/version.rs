@@ -65,6 +65,10 @@ changes! {
         BlockingInScripts,
         /// A blocked command runs again when its key is filled: it is checked and counted then.
         BlockedRunsAgain,
+        /// A timeout that ends beyond the range of the clock is refused.
+        TimeoutsInRange,
+        /// LPOS refuses the one RANK that has no positive counterpart.
+        RankInRange,
         /// A RESP3 client gets the reply to its PUBLISH before its own message.
         ReplyBeforeOwnMessage,
         /// A group's consumer is created by its first read or claim, not by its first delivery.
@@ -105,6 +109,8 @@ changes! {
         StreamLag,
     }
     (8, 0) => {
+        /// Coordinates have the form of other doubles instead of 17 decimals.
+        ShortestCoordinates,
         /// The error for an odd number of XREAD's arguments names `+`.
         UnbalancedNamesPlus,
         /// `redis.acl_check_cmd` refuses a wrong number of arguments.
@@ -115,6 +121,8 @@ changes! {
         StreamProducerFields,
     }
     (8, 8) => {
+        /// SET with a time in the past deletes the key, instead of leaving it to expire.
+        PastSetDeletes,
         /// XINFO STREAM FULL shows `nacked-count`.
         StreamNackedCount,
     }

@@ -12,6 +12,7 @@ use crate::replication::failover::{Ask, NO_FAILOVER};
 use crate::replication::history::signed;
 use crate::replication::primary::request::{About, Answer, Request};
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
+use kvshard::family::blocking::integer_timeout_ms;
 use kvshard::number::parse_i64;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::sync::Arc;
@@ -262,20 +263,12 @@ fn wait(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         ));
     }
     let replicas = parse_i64(c.args.at(1)).ok_or(Error::NotInteger)?;
-    let timeout_ms = timeout_ms(c.args.at(2))?;
+    let timeout_ms = integer_timeout_ms(c.args.at(2), c.core.now, c.core.config.redis_version)?;
     if c.in_exec {
         // A transaction cannot wait: the reply is the number of replicas that are up to date now.
         return Ok(Action::Gather(once_published(|core, reply| reply.integer(core.node.replication.caught_up() as i64))));
     }
     Ok(block(c, replicas.max(0) as u64, timeout_ms, None))
-}
-
-fn timeout_ms(word: &[u8]) -> Result<i64, Error> {
-    match parse_i64(word) {
-        None => Err(Error::Text("ERR timeout is not an integer or out of range")),
-        Some(..0) => Err(Error::Text("ERR timeout is negative")),
-        Some(timeout_ms) => Ok(timeout_ms),
-    }
 }
 
 /// Blocks the client until `replicas` replicas, and the `disks` asked for, have its writes. Its earlier commands on other cores
@@ -319,7 +312,7 @@ fn waitaof(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     let replicas = parse_i64(c.args.at(2)).and_then(|number| u64::try_from(number).ok());
     let replicas = replicas.ok_or(Error::Text("ERR value is out of range, must be positive"))?;
-    let timeout_ms = timeout_ms(c.args.at(3))?;
+    let timeout_ms = integer_timeout_ms(c.args.at(3), c.core.now, c.core.config.redis_version)?;
     if c.core.node.replication.is_replica() {
         return Err(Error::Text(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not \

@@ -26,7 +26,6 @@ const ALWAYS_LAZY: &str = "large values are always freed in slices";
 const FOR_TESTS: &str = "it serves the test-suite of redis-server";
 const NO_REHASH: &str = "tables grow a page at a time and are never rehashed as a whole";
 const STEADY_SYNC: &str = "files are always written and synced in small steps";
-const PACKED_SETS: &str = "small sets are always packed";
 const ALL_ACCEPTED: &str = "the kernel accepts connections as they come";
 const NO_TLS: &str = "TLS is not available in this version";
 const GOES_ON: &str = "a replica logs the error and continues";
@@ -163,8 +162,8 @@ directives! {
     availability_zone: Text = Text::default(), "availability-zone", value().own();
     max_new_connections_per_cycle: u32 = 10, "max-new-connections-per-cycle", number(1, 1000).own().accepted(ALL_ACCEPTED);
     max_new_tls_connections_per_cycle: u32 = 1, "max-new-tls-connections-per-cycle", number(1, 1000).own().accepted(NO_TLS);
-    set_max_listpack_entries: usize = 128, "set-max-listpack-entries", number(0, I64_MAX).own().accepted(PACKED_SETS);
-    set_max_listpack_value: usize = 64, "set-max-listpack-value", memory(0, I64_MAX).own().accepted(PACKED_SETS);
+    set_max_listpack_entries: usize = 128, "set-max-listpack-entries", number(0, I64_MAX).own();
+    set_max_listpack_value: usize = 64, "set-max-listpack-value", memory(0, I64_MAX).own();
     locale_collate: Text = Text::default(), "locale-collate", value().own().accepted("texts are compared byte by byte");
     activerehashing: bool = true, "activerehashing", value().accepted(NO_REHASH);
     activedefrag: bool = false, "activedefrag", value().accepted(NO_JEMALLOC);
@@ -320,7 +319,7 @@ directives! {
     hash_seed: Text = Text::default(), "hash-seed", optional_text().own().immutable().accepted("each process has a random seed");
     mptcp: bool = false, "mptcp", value().own().immutable().accepted(PLAIN_TCP);
     repl_mptcp: bool = false, "repl-mptcp", value().own().immutable().accepted(PLAIN_TCP);
-    rdma_port: u16 = 0, "rdma-port", number(0, 65535).own().immutable().accepted(NO_RDMA);
+    rdma_port: u16 = 0, "rdma-port", number(0, 65535).own().immutable();
     rdma_bind: Addresses = Addresses(Vec::new()), "rdma-bind", words().own().accepted(NO_RDMA);
     rdma_rx_size: u32 = 1 << 20, "rdma-rx-size", number(64 << 10, 16 << 20).own().immutable().accepted(NO_RDMA);
     rdma_completion_vector: i32 = -1, "rdma-completion-vector", number(-1, 1024).own().immutable().accepted(NO_RDMA);

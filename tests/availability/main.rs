@@ -11,6 +11,7 @@ mod diskless;
 mod haproxy;
 mod hostile_peers;
 mod in_force;
+mod later_data;
 mod partition;
 mod replication;
 mod resharding;

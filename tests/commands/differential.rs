@@ -1,4 +1,4 @@
-//! Generated commands, run against redis-server 7.0.15 (8.6 for what that lacks) and kvcore side by side: the same replies, the same contents.
+//! Generated commands, run against Redis 7.0, 7.4 or 8.8 and a kvcore that reports the same version: the same replies, the same contents.
 //!
 //! A failure prints its seed; `KVCORE_SEED=… KVCORE_STEPS=… cargo nextest run --test commands differential::<name>` repeats it.
 
@@ -7,7 +7,7 @@ mod statistics;
 
 use crate::generated::{self, Group, collections, extreme, generic, later, scripts, sorted_sets, streams, strings};
 use crate::harness::{Random, Server, seed};
-use run::{Plan, run, run_later};
+use run::{Plan, run, run_default, run_later};
 
 /// Steps of a run of one group. All runs of this file together take about 20 seconds on two CPUs.
 const STEPS: u64 = 2500;
@@ -85,6 +85,24 @@ mod scripted {
     }
 }
 
+/// Every command, with scripts and with events, where the reported version changes the replies.
+macro_rules! beside {
+    ($name:ident, $run:ident) => {
+        mod $name {
+            use super::*;
+            const GROUPS: &[(usize, Group)] = &[(10, scripts::script), (10, extreme::keys_by_words), (80, generated::any)];
+            settings!(@one replies_resp2, 2, false, $run, GROUPS, STEPS_OF_ALL, false);
+            settings!(@one replies_resp3, 1, true, $run, GROUPS, STEPS_OF_ALL, false);
+            settings!(@one edges, 1, false, $run, at_the_edges::GROUPS, STEPS_OF_ALL, false);
+            settings!(@one events, 2, true, $run, ALL, STEPS, true);
+            settings!(@one streams, 1, false, $run, &[(1, streams::stream)], STEPS, true);
+        }
+    };
+}
+
+beside!(beside_7_4, run_default);
+beside!(beside_8_8, run_later);
+
 mod later_hash {
     use super::*;
     settings!(run_later, &[(2, later::timed_fields), (1, collections::hash)], STEPS, true);
@@ -103,7 +121,7 @@ mod later_stream {
 mod at_the_edges {
     use super::*;
     /// The generators of ordinary commands fill the keys.
-    const GROUPS: &[(usize, Group)] = &[(40, extreme::extreme), (10, extreme::keys_by_words), (30, generated::any)];
+    pub const GROUPS: &[(usize, Group)] = &[(40, extreme::extreme), (10, extreme::keys_by_words), (30, generated::any)];
     settings!(GROUPS, STEPS_OF_ALL, false);
 }
 

@@ -272,8 +272,8 @@ impl Gen {
             return;
         }
         step.args = args;
-        // A spoilt command may answer something else than its rule was made for.
-        if step.check == Check::Shape {
+        // A spoilt command may answer something else than its rule was made for. XPENDING still has idle times.
+        if step.check == Check::Shape && step.name() != "XPENDING" {
             step.check = Check::Exact;
         }
     }

@@ -1,4 +1,4 @@
-//! Generators: what Redis 7.4 to 8.6 have added. Only a later redis-server can say what is right.
+//! Generators: what Redis 7.4 to 8.8 have added. Only a later redis-server can say what is right.
 
 use super::generate::{Gen, Kind, command, join};
 use super::step::{Check, Step};
@@ -57,7 +57,8 @@ pub fn conditions(g: &mut Gen) -> Step {
     let digest = g.one_of(&["e6c632b61e964e1f", "0123456789abcdef"]);
     let condition =
         if g.chance(60) { command![g.one_of(&["IFEQ", "IFNE"]), other] } else { command![g.one_of(&["IFDEQ", "IFDNE"]), digest] };
-    Step::exact(join(match g.below(8) {
+    Step::exact(join(match g.below(12) {
+        8.. => bounded_increment(g, key),
         0..=3 => vec![command!["SET", key, value], condition, perhaps(g, &["GET"]), expiry(g, "KEEPTTL")],
         4 => vec![command!["DELEX", key], condition],
         5 => vec![command!["DIGEST", key]],
@@ -65,15 +66,29 @@ pub fn conditions(g: &mut Gen) -> Step {
     }))
 }
 
-/// Streams, also with entries that are deleted with regard to groups. Not XINFO GROUPS: Redis 8 estimates a group's lag in another way than 7.2.
+fn bounded_increment(g: &mut Gen, key: Vec<u8>) -> Vec<Vec<Vec<u8>>> {
+    let number = |g: &mut Gen, name: &'static str| {
+        if g.chance(50) { command![name, g.one_of(&["1", "-3", "10", "0", "2.5", "9223372036854775807"])] } else { command![] }
+    };
+    let by = g.one_of(&["BYINT", "BYFLOAT"]);
+    let amounts = [by, "LBOUND", "UBOUND"].map(|name| number(g, name)).concat();
+    vec![command!["INCREX", key], amounts, perhaps(g, &["SATURATE"]), expiry(g, "PERSIST"), perhaps(g, &["ENX"])]
+}
+
+/// Streams, also with entries that are released, or deleted with regard to groups.
 pub fn stream(g: &mut Gen) -> Step {
     let older = streams::stream(g);
-    if g.chance(85) && older.name() != "XINFO" {
+    if g.chance(85) {
         return older;
     }
     let (key, ids, references) = (g.key(Kind::Stream), streams::ids(g, 3), perhaps(g, &["KEEPREF", "DELREF", "ACKED"]));
     let count = command!["IDS", ids.len() as i64];
-    Step::exact(match g.below(6) {
+    Step::exact(match g.below(9) {
+        6.. => {
+            let head = command!["XNACK", key, streams::group(g), g.one_of(&["SILENT", "FAIL", "FATAL"])];
+            let retries = if g.chance(30) { command!["RETRYCOUNT", g.below(5) as i64] } else { command![] };
+            join(vec![head, count, ids, retries, perhaps(g, &["FORCE"])])
+        }
         0 | 1 => join(vec![command!["XDELEX", key], references, count, ids]),
         2 | 3 => join(vec![command!["XACKDEL", key, streams::group(g)], references, count, ids]),
         4 => command!["XCFGSET", key, g.one_of(&["IDMP-DURATION", "IDMP-MAXSIZE"]), g.count()],

@@ -3,6 +3,7 @@
 //! [`SHOWN`] names a test for each directive of the table that is honoured; the test fails if one is missing, and if an entry is
 //! no longer needed. `directives/` has the tests that are about directives only.
 
+mod later;
 mod process;
 mod service;
 
@@ -12,6 +13,7 @@ use std::path::Path;
 
 const PROCESS: &str = "tests/project/directives/process.rs";
 const SERVICE: &str = "tests/project/directives/service.rs";
+const LATER: &str = "tests/project/directives/later.rs";
 const SAVING: &str = "tests/durability/saving.rs";
 const FAULTS: &str = "tests/durability/saving_faults.rs";
 const LOADING: &str = "tests/durability/loading.rs";
@@ -42,7 +44,10 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["shutdown-on-sigint", "shutdown-on-sigterm"], SAVING, "ends_are_redis_s_ends"),
     (&["hz", "loglevel"], SERVICE, "values_are_seen_in_replies"),
     (&["syslog-enabled", "syslog-ident", "syslog-facility"], PROCESS, "the_system_s_log_has_the_lines_too"),
+    (&["unixsocketgroup"], LATER, "the_socket_belongs_to_its_group"),
+    (&["hide-user-data-from-log"], LATER, "user_data_can_be_kept_out_of_the_log"),
     // Observation.
+    (&["slowlog-entry-max-argc", "slowlog-entry-max-string-len"], LATER, "the_slow_log_cuts_commands_where_it_is_told"),
     (&["slowlog-log-slower-than"], "tests/commands/observation.rs", "slow_log_names_the_clients_of_all_commands"),
     (&["slowlog-max-len", "latency-tracking", "latency-tracking-info-percentiles"], SERVICE, "values_are_seen_in_replies"),
     (&["redis-version"], NEWER, "clients_are_told_the_version_that_was_chosen"),
@@ -76,6 +81,8 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["aclfile"], "tests/commands/acl.rs", "a_file_has_the_users"),
     (&["acllog-max-len", "acl-pubsub-default"], "tests/scripts/acl.script", "*"),
     (&["tls-port"], SERVICE, "what_is_not_there_and_matters_ends_the_start"),
+    (&["rdma-port"], LATER, "a_setting_without_effect_is_logged_and_a_typing_error_is_refused"),
+    (&["lua-enable-deprecated-api"], LATER, "the_old_functions_of_lua_need_their_directive"),
     // Keys and values.
     (&["databases"], LOADING, "a_file_that_is_not_as_it_should_be_ends_the_start"),
     (&["maxmemory", "replica-ignore-maxmemory"], SERVICE, "memory_is_limited_but_on_replicas"),
@@ -91,6 +98,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["hash-max-listpack-entries", "hash-max-listpack-value"], SERVICE, "encodings_change_at_their_limits"),
     (&["list-max-listpack-size", "set-max-intset-entries"], SERVICE, "encodings_change_at_their_limits"),
     (&["zset-max-listpack-entries", "zset-max-listpack-value"], SERVICE, "encodings_change_at_their_limits"),
+    (&["set-max-listpack-entries", "set-max-listpack-value"], LATER, "sets_are_called_listpack_up_to_their_limits"),
     (&["hll-sparse-max-bytes"], SERVICE, "encodings_change_at_their_limits"),
     (&["stream-node-max-entries", "stream-node-max-bytes"], SERVICE, "encodings_change_at_their_limits"),
     (&["stream-idmp-duration", "stream-idmp-maxsize"], NEWER, "a_message_is_added_once_on_replicas_and_after_restarts"),
@@ -114,6 +122,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["cluster-replica-no-failover", "cluster-replica-validity-factor"], "src/cluster/tests/mod.rs", "*"),
     (&["cluster-link-sendbuf-limit"], "src/cluster/tests/mod.rs", "*"),
     // Snapshots.
+    (&["rdb-dialect"], "tests/availability/later_data.rs", "*"),
     (&["save"], SAVING, "save_points_save_and_say_so"),
     (&["dbfilename", "rdbcompression"], SAVING, "every_type_and_encoding_reaches_redis"),
     (&["rdbchecksum"], SAVING, "without_rdbchecksum_the_last_eight_bytes_are_zero"),
@@ -259,8 +268,8 @@ fn directives_with_an_effect_are_read_and_others_are_not() {
 /// A value other than a directive's default; `None` if it takes no other.
 fn other_value(name: &str, default: &str) -> Option<String> {
     let chosen = match name {
-        // Refused by a Redis without its own jemalloc too.
-        "activedefrag" => return None,
+        // Refused: the traffic would not be encrypted.
+        "tls-replication" | "tls-cluster" => return None,
         "acl-pubsub-default" => "allchannels",
         "cluster-preferred-endpoint-type" => "hostname",
         "propagation-error-behavior" => "panic",

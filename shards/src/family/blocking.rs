@@ -1,13 +1,35 @@
 //! Reading the timeout of blocking commands.
 
 use crate::error::Error;
-use crate::number::LongDouble;
+use crate::exec::Exec;
+use crate::number::{LongDouble, parse_i64};
+use crate::{Change, Version};
 
-/// Converts a timeout argument, in seconds with fractions, to milliseconds; 0: no timeout. A value beyond an i64 is refused as
-/// negative, as in redis-server.
-pub fn timeout_ms(text: &[u8]) -> Result<i64, Error> {
+const NEGATIVE: Error = Error::Text("ERR timeout is negative");
+const OUT_OF_RANGE: Error = Error::Text("ERR timeout is out of range");
+
+/// Converts a timeout argument, in seconds with fractions, to milliseconds; 0: no timeout.
+pub fn timeout_ms(x: &Exec<'_>, text: &[u8]) -> Result<i64, Error> {
+    of_seconds(text, x.now, x.settings().version)
+}
+
+fn of_seconds(text: &[u8], now: i64, version: Version) -> Result<i64, Error> {
     let seconds = LongDouble::parse(text).ok_or(Error::Text("ERR timeout is not a float or out of range"))?;
-    seconds.to_milliseconds().filter(|&ms| ms >= 0).ok_or(Error::Text("ERR timeout is negative"))
+    let is_too_long = version.has(Change::TimeoutsInRange) && LongDouble::ZERO.is_less(seconds);
+    in_range(seconds.to_milliseconds().ok_or(if is_too_long { OUT_OF_RANGE } else { NEGATIVE })?, now, version)
+}
+
+/// Reads a timeout argument in milliseconds.
+pub fn integer_timeout_ms(text: &[u8], now: i64, version: Version) -> Result<i64, Error> {
+    in_range(parse_i64(text).ok_or(Error::Text("ERR timeout is not an integer or out of range"))?, now, version)
+}
+
+fn in_range(ms: i64, now: i64, version: Version) -> Result<i64, Error> {
+    match ms {
+        ..0 => Err(NEGATIVE),
+        _ if now.checked_add(ms).is_none() && version.has(Change::TimeoutsInRange) => Err(OUT_OF_RANGE),
+        _ => Ok(ms),
+    }
 }
 
 #[cfg(test)]
@@ -16,7 +38,7 @@ mod tests {
 
     #[test]
     fn timeouts_are_seconds_with_fractions() {
-        let read = |text: &str| timeout_ms(text.as_bytes()).map_err(|e| e.text().into_owned());
+        let read = |text: &str| of_seconds(text.as_bytes(), 1000, Version::BASE).map_err(|e| e.text().into_owned());
         for (text, ms) in [
             ("0", 0),
             ("0.0001", 1),

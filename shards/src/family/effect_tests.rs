@@ -54,6 +54,12 @@ const CASES: &[(&str, &str, &str)] = &[
     ("", "DECRBY k 5", "DECRBY k 5"),
     ("SET k v", "INCR k", ""),
     ("SET k 1.5", "INCRBYFLOAT k 1.5", "SET k 3 KEEPTTL"),
+    ("SET k 1", "INCREX k BYINT 9 UBOUND 5 SATURATE PX 9", "SET k 5 PXAT 1700000000009"),
+    (
+        "XADD k 1-1 a b;XGROUP CREATE k g 0;XREADGROUP GROUP g c STREAMS k >",
+        "XNACK k g FAIL IDS 1 1-1",
+        "XNACK k g FAIL IDS 1 1-1",
+    ),
     ("", "APPEND k \"\"", "APPEND k "),
     ("", "SETRANGE k 0 \"\"", ""),
     ("SET k 1", "SETRANGE k 0 1", "SETRANGE k 0 1"),
@@ -198,7 +204,7 @@ const CASES: &[(&str, &str, &str)] = &[
     ("HSET k f 1", "HSETEX k KEEPTTL FXX FIELDS 1 f 1", "HSETEX k FXX KEEPTTL FIELDS 1 f 1"),
     ("HSET k f 1", "HSETEX k FNX FIELDS 1 f 1", ""),
     ("", "HSETEX k PX 0 FIELDS 2 f 1 g 1", "MULTI;HDEL k f;HDEL k g;EXEC"),
-    ("HSETEX k PX 9 FIELDS 1 f 1", "HINCRBYFLOAT k f 0.5", "HSETEX k KEEPTTL FIELDS 1 f 1.5"),
+    ("HSETEX k PX 9 FIELDS 1 f 1", "HINCRBYFLOAT k f 0.5", "MULTI;HSET k f 1.5;HPEXPIREAT k 1700000000009 FIELDS 1 f;EXEC"),
     // Sets.
     ("", "SADD k a b", "SADD k a b"),
     ("SADD k a", "SADD k a", ""),

@@ -3,7 +3,7 @@
 //! Adding a command: one static item in its family's file, and one line in that family's list.
 
 mod bitmap;
-mod blocking;
+pub mod blocking;
 mod elements;
 pub mod generic;
 mod geo;

@@ -131,7 +131,8 @@ mod tests {
 
     /// A batch with one key `k`.
     fn batch(value: Value<'_>, expiry: Option<i64>, access: Option<Access>) -> Vec<u8> {
-        let mut batch = 0u64.to_le_bytes().to_vec();
+        // An offset and a dialect.
+        let mut batch = vec![0; 9];
         encode_record(b"k", value, expiry, access, Compression::None, &mut batch);
         batch
     }

@@ -112,6 +112,12 @@ impl LongDouble {
         Some(LongDouble { negative, magnitude: Magnitude::Finite { mantissa, exponent } })
     }
 
+    /// The magnitude as `mantissa · 2^exponent`; `None` for infinity.
+    pub(super) fn parts(self) -> Option<(u64, i32)> {
+        let Magnitude::Finite { mantissa, exponent } = self.magnitude else { return None };
+        Some((mantissa, exponent))
+    }
+
     /// Converts seconds to milliseconds: multiplied, then rounded up. `None` if the result does not fit an i64.
     pub fn to_milliseconds(self) -> Option<i64> {
         let Magnitude::Finite { mantissa, exponent } = self.magnitude else { return None };

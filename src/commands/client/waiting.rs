@@ -7,6 +7,7 @@ use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::counters::Ending;
 use crate::exchange::ConnectionId;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
+use kvshard::family::blocking::integer_timeout_ms;
 use kvshard::keyspace::ClientId;
 use kvshard::{Error, Reply, Spec};
 use std::sync::atomic::Ordering;
@@ -102,12 +103,9 @@ fn pause(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         4 => return Err(Error::Text("ERR CLIENT PAUSE mode must be WRITE or ALL")),
         _ => return Err(help::wrong_form(c.args)),
     };
-    let timeout = kvshard::number::parse_i64(c.args.at(2)).ok_or(Error::Text("ERR timeout is not an integer or out of range"))?;
-    if timeout < 0 {
-        return Err(Error::Text("ERR timeout is negative"));
-    }
     let now = c.core.now;
-    // As in redis-server, a deadline that overflows 64 bits wraps into the past.
+    let timeout = integer_timeout_ms(c.args.at(2), now, c.core.config.redis_version)?;
+    // As in Redis 7.0, a deadline that overflows 64 bits wraps into the past.
     let until_ms = if timeout == 0 { 0 } else { now.wrapping_add(timeout) };
     let pause = &c.core.node.pause;
     let stricter = pause.active(now) == Some(false);

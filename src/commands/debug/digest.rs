@@ -9,7 +9,7 @@
 //! value           mix(type number), then
 //!                 string: mix(bytes)       list: mix of each element
 //!                 stream: mix of each entry's id (1.2), names and values
-//!                 set: xor of each member  hash, sorted set: xor of a digest mixed from field and value (score as %.17g)
+//!                 set: xor of each member  hash, sorted set: xor of a digest mixed from field and value (score as text)
 //!                                          and, if a hash's field expires, xor("!!hexpire!!")
 //!                 xor("!!expire!!") if the key expires
 //! key             mix(key), then its value's steps
@@ -19,8 +19,9 @@
 use super::on_shards;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather};
+use kvshard::Version;
 use kvshard::keyspace::Value;
-use kvshard::number::write_f64;
+use kvshard::number::write_digested;
 use kvshard::value::item::Item;
 use kvshard::value::stream::StreamId;
 use kvshard::{Args, Error, Reply, Shard};
@@ -64,7 +65,7 @@ const SORTED_SET: u32 = 3;
 const HASH: u32 = 4;
 const STREAM: u32 = 6;
 
-fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool) {
+fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Version) {
     let kind = match value {
         Value::Integer(_) | Value::Short(_) | Value::Long(_) => STRING,
         Value::List(_) => LIST,
@@ -84,7 +85,7 @@ fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool) {
             let mut pair = Digest::default();
             pair.mix_item(member);
             let mut digits = Vec::new();
-            write_f64(&mut digits, score);
+            write_digested(&mut digits, score, version);
             pair.mix(&digits);
             digest.xor(&pair.0);
         }),
@@ -114,7 +115,7 @@ fn of_shard(shard: &Shard) -> Vec<(bool, Digest)> {
         db.for_each(|key, value, expiry| {
             let mut digest = Digest::default();
             digest.mix(key);
-            add_value(&mut digest, value, expiry.is_some());
+            add_value(&mut digest, value, expiry.is_some(), shard.settings.version);
             all.xor(&digest.0);
         });
         (!db.is_empty(), all)
@@ -130,7 +131,7 @@ fn of_core(core: &mut Core) -> Vec<(bool, Digest)> {
 fn of_key(shard: &Shard, db: usize, key: &[u8]) -> Digest {
     let (key, mut digest) = (shard.hasher.key(key), Digest::default());
     if let Some(value) = shard.dbs[db].value(&key) {
-        add_value(&mut digest, value, shard.dbs[db].expiry(&key).flatten().is_some());
+        add_value(&mut digest, value, shard.dbs[db].expiry(&key).flatten().is_some(), shard.settings.version);
     }
     digest
 }
@@ -139,7 +140,7 @@ fn of_key(shard: &Shard, db: usize, key: &[u8]) -> Digest {
 #[cfg(test)]
 pub fn of_value(value: Value<'_>) -> [u8; BYTES] {
     let mut digest = Digest::default();
-    add_value(&mut digest, value, false);
+    add_value(&mut digest, value, false, Version::BASE);
     digest.0
 }
 
@@ -196,7 +197,7 @@ mod tests {
     fn strings_have_redis_s_digest() {
         // Asked of redis-server 7.0.15: SET a hello; DEBUG DIGEST-VALUE a.
         let mut digest = Digest::default();
-        add_value(&mut digest, Value::Short(b"hello"), false);
+        add_value(&mut digest, Value::Short(b"hello"), false, Version::BASE);
         assert_eq!(digest.hex(), "36b23a1456b2dce2c3ed252c456761301dba8060");
     }
 

@@ -4,7 +4,7 @@
 //! faults. It fails at its end with all of them.
 
 use crate::generated::{Check, Gen, Group, Step, command, extreme, leaves, shape, show, weighted};
-use crate::harness::{Client, Server, Value, seed, setting};
+use crate::harness::{Client, Later, Program, Server, Value, seed, setting};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -73,8 +73,9 @@ struct Pair {
     /// Commands that kvcore does not know; they are reported once and then left out.
     missing: BTreeSet<String>,
     healed: bool,
-    /// The reference is Redis 8.6. Its errors for malformed commands are not those of 7.0 or 8.0, and are not asked for.
+    /// The reference is Redis 8.8. Its errors for malformed commands are not those of 7.0 or 7.4, and are not asked for.
     is_later: bool,
+    is_7_4: bool,
 }
 
 /// A run beside redis-server 7.0.
@@ -82,7 +83,12 @@ pub fn run(name: &str, plan: Plan) {
     run_beside(name, plan, Server::redis);
 }
 
-/// A run beside redis-server 8.6.
+/// A run beside Redis 7.4, the version that kvcore reports by default.
+pub fn run_default(name: &str, plan: Plan) {
+    run_beside(name, plan, |options| Server::start(Program::Later(Later::Redis74), options));
+}
+
+/// A run beside Redis 8.8.
 pub fn run_later(name: &str, plan: Plan) {
     run_beside(name, plan, Server::later_redis);
 }
@@ -111,6 +117,7 @@ fn run_beside(name: &str, plan: Plan, start: fn(&[&str]) -> Server) {
         missing: BTreeSet::new(),
         healed: false,
         is_later: !version.starts_with("7."),
+        is_7_4: version.starts_with("7.4."),
     };
     let steps = setting("KVCORE_STEPS", plan.steps) as usize;
     let (mut done, mut states) = (0, 0);
@@ -197,7 +204,14 @@ impl Pair {
         if g.chance(4) && !self.is_later {
             g.spoil(&mut step);
         }
-        if self.missing.contains(&step.name()) { Step::exact(command!["PING"]) } else { step }
+        if (self.is_later || self.is_7_4) && step.name() == "OBJECT" {
+            step.check = Check::Shape;
+        }
+        // Redis 7.4 takes an ENTRIESREAD beyond a stream's entries, and then shows a negative lag. It has narrowed the range of
+        // maxmemory-samples, whose greater values kvcore goes on taking.
+        let has = |word: &str| step.args.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+        let is_left_out = (self.is_7_4 && has("entriesread")) || ((self.is_7_4 || self.is_later) && has("maxmemory-samples"));
+        if self.missing.contains(&step.name()) || is_left_out { Step::exact(command!["PING"]) } else { step }
     }
 
     fn note(&mut self, step: &Step) {
@@ -411,8 +425,8 @@ impl Pair {
             let restore = command!["RESTORE", "restored", "0", payload.to_vec(), "REPLACE"];
             let (a, b) = self.both(&restore);
             let (here, there) = (
-                contents(&mut self.reference.client, b"restored", self.is_later),
-                contents(&mut self.tested.client, b"restored", self.is_later),
+                contents(&mut self.reference.client, b"restored", self.is_later, self.is_7_4),
+                contents(&mut self.tested.client, b"restored", self.is_later, self.is_7_4),
             );
             let same = held(&mut self.tested.client, b"restored", self.is_later) == original;
             let _ = self.both(&command!["DEL", "restored"]);
@@ -463,8 +477,8 @@ impl Pair {
             for key in reference.items() {
                 let key = key.bytes();
                 let (a, b) = (
-                    contents(&mut self.reference.client, key, self.is_later),
-                    contents(&mut self.tested.client, key, self.is_later),
+                    contents(&mut self.reference.client, key, self.is_later, self.is_7_4),
+                    contents(&mut self.tested.client, key, self.is_later, self.is_7_4),
                 );
                 let (ttl_a, ttl_b) = self.both(&command!["PTTL", key.to_vec()]);
                 if a != b || ttl_a.integer().abs_diff(ttl_b.integer()) > PTTL_TOLERANCE_MS {
@@ -512,10 +526,10 @@ fn scan_all(client: &mut Client, args: &[Vec<u8>], cursor: usize, pairs: bool) -
     Err("the cursor does not come to an end".into())
 }
 
-/// A key's type, encoding and contents, as one line.
-fn contents(client: &mut Client, key: &[u8], is_later: bool) -> String {
-    // Redis 8 changes a hash's encoding also for commands that then set nothing.
-    let encoding = if is_later { Value::Null } else { client.command(&command!["OBJECT", "ENCODING", key.to_vec()]) };
+/// A key's type, encoding and contents, as one line. From 7.2 on the encoding is left out: it depends on how large a list or set
+/// has been, and Redis 8 changes that of a hash also for commands that then set nothing.
+fn contents(client: &mut Client, key: &[u8], is_later: bool, is_7_4: bool) -> String {
+    let encoding = if is_later || is_7_4 { Value::Null } else { client.command(&command!["OBJECT", "ENCODING", key.to_vec()]) };
     format!("{encoding} {}", held(client, key, is_later))
 }
 
@@ -536,11 +550,7 @@ fn held(client: &mut Client, key: &[u8], is_later: bool) -> String {
         "stream" => {
             let entries = client.command(&command!["XRANGE", key.to_vec(), "-", "+"]);
             let groups = client.command(&command!["XINFO", "GROUPS", key.to_vec()]);
-            let without_lag = |group: &Value| Value::Array(group.items()[..8].to_vec());
-            Value::Array(vec![
-                entries,
-                if is_later { Value::Array(groups.items().iter().map(without_lag).collect()) } else { groups },
-            ])
+            Value::Array(vec![entries, groups])
         }
         _ => Value::Null,
     };

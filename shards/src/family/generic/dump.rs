@@ -325,7 +325,7 @@ mod tests {
             bytes.extend_from_slice(&crc.to_le_bytes());
             bytes
         };
-        assert_eq!(restore(&mut s, "b", "0", &sealed(b"\x00\x01a", 14), &[]), CHECKSUM);
+        assert_eq!(restore(&mut s, "later", "0", &sealed(b"\x00\x01a", 20), &[]), "+OK");
         for body in [&b""[..], b"\x00", b"\x00\x05a", b"\x02\x00", b"\x07\x01", b"\xff"] {
             assert_eq!(restore(&mut s, "b", "0", &sealed(body, 10), &[]), "-ERR Bad data format", "{body:?}");
         }

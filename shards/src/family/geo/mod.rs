@@ -8,6 +8,7 @@ mod query;
 mod search;
 
 use super::sorted_set::add_members;
+use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, ArgsBuf, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -243,6 +244,10 @@ fn write_distance(r: &mut Reply<'_>, distance: f64) {
 fn write_position(r: &mut Reply<'_>, position: Position) {
     r.array(2);
     for degrees in [position.longitude, position.latitude] {
+        if r.version.has(Change::ShortestCoordinates) {
+            r.double(degrees);
+            continue;
+        }
         let text = format!("{degrees:.17}");
         let text = text.trim_end_matches('0').trim_end_matches('.');
         let text = if text == "-0" { "0" } else { text };

@@ -1,6 +1,7 @@
 //! Reading and editing a list by index and by value: LLEN, LINDEX, LRANGE, LPOS, LSET, LINSERT, LREM, LTRIM.
 
 use super::{check_elements, integer, limit, number_from, write_item};
+use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -124,7 +125,7 @@ struct Search {
 }
 
 fn lpos(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let search = search_options(a)?;
+    let search = search_options(x, a)?;
     let sought = parse_i64(a.at(2)).map_or(Item::Bytes(a.at(2)), Item::Int);
     let Some(list) = x.list(&x.key(a.at(1)))? else {
         if search.count.is_some() {
@@ -162,13 +163,18 @@ fn lpos(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-fn search_options(a: Args<'_>) -> Result<Search, Error> {
+fn search_options(x: &Exec<'_>, a: Args<'_>) -> Result<Search, Error> {
     let mut search = Search { backwards: false, skipped: 0, count: None, len_max: 0 };
     let mut at = 3;
     while at < a.len() {
         let Some(value) = a.get(at + 1) else { return Err(Error::Syntax) };
         if a.is(at, "rank") {
             let rank = integer(value)?;
+            if rank == i64::MIN && x.has(Change::RankInRange) {
+                return Err(Error::Text(
+                    "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
+                ));
+            }
             if rank == 0 {
                 return Err(Error::Text(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... \

@@ -187,7 +187,7 @@ pub static BRPOP: ShardCommand = Command {
 
 fn blocking_pop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, end: End) -> CommandResult {
     let last = a.len() - 1;
-    let timeout_ms = timeout_ms(a.at(last))?;
+    let timeout_ms = timeout_ms(x, a.at(last))?;
     pop_or_wait(x, a.slice(1, last), end, None, timeout_ms, r)
 }
 
@@ -230,6 +230,6 @@ pub static BLMPOP: ShardCommand = Command {
 
 fn blmpop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (keys, end, count) = mpop_options(a, 2)?;
-    let timeout_ms = timeout_ms(a.at(1))?;
+    let timeout_ms = timeout_ms(x, a.at(1))?;
     pop_or_wait(x, keys, end, Some(count), timeout_ms, r)
 }

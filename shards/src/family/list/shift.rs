@@ -104,7 +104,7 @@ pub static BLMOVE: ShardCommand = Command {
 
 fn blmove(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (from, to) = (end_of(a, 3)?, end_of(a, 4)?);
-    let timeout_ms = timeout_ms(a.at(5))?;
+    let timeout_ms = timeout_ms(x, a.at(5))?;
     if shift(x, a, from, to, r)? {
         // When Redis serves a blocked client it writes the ends in lower case, whatever the client sent.
         let word = |end: End| if end == End::Front { &b"left"[..] } else { b"right" };
@@ -135,7 +135,7 @@ pub static BRPOPLPUSH: ShardCommand = Command {
 };
 
 fn brpoplpush(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let timeout_ms = timeout_ms(a.at(3))?;
+    let timeout_ms = timeout_ms(x, a.at(3))?;
     if shift(x, a, End::Back, End::Front, r)? {
         x.effect_of(&RPOPLPUSH.spec, &[b"RPOPLPUSH", a.at(1), a.at(2)]);
     } else {

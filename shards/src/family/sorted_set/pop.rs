@@ -175,7 +175,7 @@ fn bzpopmax(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 fn blocking_pop(x: &mut Exec<'_>, a: Args<'_>, end: End, r: &mut Reply<'_>) -> CommandResult {
-    let timeout_ms = timeout_ms(a.at(a.len() - 1))?;
+    let timeout_ms = timeout_ms(x, a.at(a.len() - 1))?;
     if !pop_first_of(x, a.slice(1, a.len() - 1), end, None, Form::KeyFlat, r)? {
         wait(x, timeout_ms, r);
     }
@@ -213,7 +213,7 @@ pub static BZMPOP: ShardCommand = Command {
 
 fn bzmpop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let request = MultiPop::parse(a, 2)?;
-    let timeout_ms = timeout_ms(a.at(1))?;
+    let timeout_ms = timeout_ms(x, a.at(1))?;
     if !pop_first_of(x, request.keys, request.end, Some(request.count), Form::KeyPairs, r)? {
         wait(x, timeout_ms, r);
     }

@@ -5,11 +5,13 @@
 
 use super::{at_most, count, parse_end, parse_id, parse_start, write_entry};
 use crate::Change;
+use crate::Version;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, ArgsBuf, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Spec,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
+use crate::family::blocking::integer_timeout_ms;
 use crate::keyspace::Value;
 use crate::keyspace::waiters::{Awaited, TimeoutReply, Wait};
 use crate::number::parse_i64;
@@ -139,7 +141,7 @@ const UNBALANCED: Error =
 impl<'a> Reading<'a> {
     /// Reads the arguments of a client's command.
     pub fn of(x: &Exec<'_>, a: Args<'a>, of_group: bool) -> Result<Self, Error> {
-        Reading::parse(a, of_group).map_err(|error| {
+        Reading::parse(a, of_group, x.now, x.settings().version).map_err(|error| {
             let ids = match of_group {
                 _ if error != UNBALANCED || !x.has(Change::UnbalancedNamesCommand) => return error,
                 true => " or '>'",
@@ -153,7 +155,7 @@ impl<'a> Reading<'a> {
         })
     }
 
-    fn parse(a: Args<'a>, of_group: bool) -> Result<Self, Error> {
+    fn parse(a: Args<'a>, of_group: bool, now: i64, version: Version) -> Result<Self, Error> {
         let nothing = a.from(a.len());
         let mut reading =
             Reading { group: None, count: 0, block_ms: None, no_ack: false, claim_idle_ms: None, keys: nothing, ids: nothing };
@@ -165,7 +167,7 @@ impl<'a> Reading<'a> {
         while at < a.len() {
             let more = a.len() - at - 1;
             if more > 0 && a.is(at, "block") {
-                reading.block_ms = Some(timeout(a.at(at + 1))?);
+                reading.block_ms = Some(integer_timeout_ms(a.at(at + 1), now, version)?);
                 at += 1;
             } else if more > 0 && a.is(at, "count") {
                 reading.count = count(a.at(at + 1))?;
@@ -220,14 +222,6 @@ impl<'a> Reading<'a> {
     }
 }
 
-fn timeout(text: &[u8]) -> Result<i64, Error> {
-    match parse_i64(text) {
-        None => Err(Error::Text("ERR timeout is not an integer or out of range")),
-        Some(..0) => Err(Error::Text("ERR timeout is negative")),
-        Some(ms) => Ok(ms),
-    }
-}
-
 /// Begins the part of a reply that is about one stream; its entries follow.
 pub(super) fn write_key(r: &mut Reply<'_>, key: &[u8]) {
     if !r.resp3 {
@@ -271,7 +265,8 @@ pub fn is_to_block(a: Args<'_>) -> bool {
 
 /// Whether a client that waits with these arguments of XREAD or XREADGROUP is to be served for the key `name`, whose value is `value`.
 pub fn has_news(a: Args<'_>, name: &[u8], value: Option<Value<'_>>, now: i64) -> bool {
-    let Ok(reading) = Reading::parse(a, true).or_else(|_| Reading::parse(a, false)) else { return false };
+    let parse = |of_group| Reading::parse(a, of_group, now, Version::BASE);
+    let Ok(reading) = parse(true).or_else(|_| parse(false)) else { return false };
     let stream = if let Some(Value::Stream(stream)) = value { Some(stream) } else { None };
     if let Some((group, _)) = reading.group {
         // If the group or the stream is gone, the client is served with an error.

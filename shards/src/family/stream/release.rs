@@ -131,7 +131,7 @@ mod tests {
             ("XNACK x g SILENT IDS 1 1", ":1"),
             ("XNACK x g FAIL RETRYCOUNT 7 FORCE IDS 2 3 4", ":1"),
             ("XPENDING x g", "*4 :3 $3 1-0 $3 3-0 *0"),
-            ("XPENDING x g IDLE 999 - + 2", "*2 *4 $3 1-0 $0 :-1 :0 *4 $3 2-0 $0 :-1 :9223372036854775807"),
+            ("XPENDING x g IDLE 999 - + 2", "*2 *4 $3 1-0 $0  :-1 :0 *4 $3 2-0 $0  :-1 :9223372036854775807"),
             (
                 "XREADGROUP GROUP g d COUNT 1 CLAIM 999 STREAMS x >",
                 "*1 *2 $1 x *1 *4 $3 2-0 *2 $1 a $1 b :1700000000000 :9223372036854775807",

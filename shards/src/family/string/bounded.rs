@@ -1,6 +1,6 @@
 //! INCREX: an increment within bounds that also sets the key's expiry.
 
-use super::GivenExpiry;
+use super::{GivenExpiry, delete_as_past};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -8,7 +8,6 @@ use crate::keyspace::{Expiry, Key, NewValue, ValueMut};
 use crate::number::{LongDouble, parse_i64};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
-use crate::shard::deletion;
 
 pub static INCREX: ShardCommand = Command {
     spec: Spec {
@@ -64,6 +63,7 @@ impl<'a> Options<'a> {
             let set = |flag: &mut bool| (!std::mem::replace(flag, true)).then_some(1);
             let taken = if a.is(at, "byint") || a.is(at, "byfloat") {
                 options.is_float = a.is(at, "byfloat");
+                value.map_or(Ok(()), if options.is_float { check_increment::<LongDouble> } else { check_increment::<i64> })?;
                 take(&mut options.increment)
             } else if a.is(at, "lbound") {
                 take(&mut options.lower)
@@ -162,23 +162,28 @@ impl Number for LongDouble {
     }
 }
 
+fn parse<N: Number>(name: &str, text: &[u8]) -> Result<N, Error> {
+    N::parse(text).ok_or_else(|| Error::Owned(format!("ERR {name} is not {}", N::KIND)))
+}
+
+fn check_increment<N: Number>(text: &[u8]) -> CommandResult {
+    if parse::<N>("Increment", text)?.is_finite() { Ok(()) } else { Err(Error::Text("ERR BYFLOAT increment cannot be Infinity")) }
+}
+
 fn increx(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(a)?;
     if options.is_float { increment::<LongDouble>(x, a, &options, r) } else { increment::<i64>(x, a, &options, r) }
 }
 
 fn increment<N: Number>(x: &mut Exec<'_>, a: Args<'_>, options: &Options<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let parse = |name: &str, text: &[u8]| N::parse(text).ok_or_else(|| Error::Owned(format!("ERR {name} is not {}", N::KIND)));
+    let parse = parse::<N>;
     let by = options.increment.map_or(Ok(N::from(1)), |text| parse("Increment", text))?;
-    if !by.is_finite() {
-        return Err(Error::Text("ERR BYFLOAT increment cannot be Infinity"));
-    }
-    let at_ms = options.expiry.map(|expiry| expiry.at_ms(x)).transpose()?;
     let lower = options.lower.map_or(Ok(N::RANGE().0), |text| parse("LBOUND", text))?;
     let upper = options.upper.map_or(Ok(N::RANGE().1), |text| parse("UBOUND", text))?;
     if upper.is_less(lower) {
         return Err(Error::Text("ERR LBOUND can't be greater than UBOUND"));
     }
+    let at_ms = options.expiry.map(|expiry| expiry.at_ms(x)).transpose()?;
     if options.keeps_expiry && at_ms.is_none() {
         return Err(Error::Text("ERR ENX flag requires an expiration"));
     }
@@ -209,12 +214,7 @@ fn store<N: Number>(x: &mut Exec<'_>, key: &Key<'_>, number: N, at_ms: Option<i6
     let (text, has_expiry) = (number.text(), x.expiry(key).flatten().is_some());
     let at_ms = at_ms.filter(|_| !(options.keeps_expiry && has_expiry));
     if at_ms.is_some_and(|at_ms| x.is_past(at_ms)) {
-        if x.delete(key) {
-            x.changed(key);
-            x.effect(&[deletion(x.settings().lazyfree_lazy_expire), key.bytes]);
-            x.event(NotifyFlags::GENERIC, "del", key);
-        }
-        return;
+        return delete_as_past(x, key);
     }
     let value = parse_i64(&text).filter(|_| !options.is_float).map_or(NewValue::Bytes(&text), NewValue::Integer);
     x.store(key, value, at_ms.map_or(if options.persists { Expiry::Clear } else { Expiry::Keep }, Expiry::At));

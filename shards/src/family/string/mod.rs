@@ -103,6 +103,15 @@ pub(super) fn clip_to(start: i64, end: i64, len: usize) -> Option<(usize, usize)
 
 // ---- storing and changing ----
 
+/// Takes the place of storing a string whose expiry has passed already.
+fn delete_as_past(x: &mut Exec<'_>, key: &Key<'_>) {
+    if x.delete(key) {
+        x.changed(key);
+        x.effect(&[crate::shard::deletion(x.settings().lazyfree_lazy_expire), key.bytes]);
+        x.event(crate::settings::NotifyFlags::GENERIC, "del", key);
+    }
+}
+
 /// Stores a string in its shortest form and reports the change of the key.
 #[inline]
 fn store_string(x: &mut Exec<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {

@@ -1,7 +1,8 @@
 //! Commands that set strings: SET, SETNX, SETEX, GETSET, MSET and their variants.
 
 use super::condition::{Condition, names_condition};
-use super::{ExpiryForm, GivenExpiry, PREFETCHED, prefetched, store_string, write_or_null};
+use super::{ExpiryForm, GivenExpiry, PREFETCHED, delete_as_past, prefetched, store_string, write_or_null};
+use crate::Change;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Merge, PerKey,
     Spec, Split, SplitKeys,
@@ -153,7 +154,10 @@ fn set(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         }
         return Ok(());
     }
-    set_to(x, &key, a.at(2), expiry);
+    match expiry {
+        Expiry::At(at_ms) if x.is_past(at_ms) && x.has(Change::PastSetDeletes) => delete_as_past(x, &key),
+        _ => set_to(x, &key, a.at(2), expiry),
+    }
     if options.expiry.is_none() && x.wants_effects() {
         if options.condition.is_some() {
             effect_of_set(x, &key, a.at(2), expiry);

@@ -58,7 +58,7 @@ pub(super) fn all_tokens() -> Vec<u8> {
             &with_listpack(b"\x11\x02zl"),
             &with_listpack(b"\x12\x02q2\x02\x01\x05large\x02"),
             &with_listpack(b"\x14\x02sl"),
-            b"\x16\x02ht\x01\x01a\x01v\xff\xff\xff\xff\xff\xff\xff\xff\x18\x02Ht\x07\x00\x00\x00\x00\x00\x00\x00\x02\x00\x01a\x01v\x01\x01b\x01w",
+            b"\x16\x02ht\x01\x00\x01a\x01v\x18\x02Ht\x07\x00\x00\x00\x00\x00\x00\x00\x02\x00\x01a\x01v\x01\x01b\x01w",
             &with_timed(b"\x19\x02HT\x07\x00\x00\x00\x00\x00\x00\x00"),
             b"\xf4\x01\x02\x03\xf5\x11#!lua name=mylib\n\xf7\x81\x10\x20\x30\x40\x50\x60\x70\x84\x02\x02\x05\x02ab\x00",
             b"\x07\x02mo\x81\x10\x20\x30\x40\x50\x60\x70\x84\x01\x05\x03abcd\x0412345678\x05\x02ab\x00",
@@ -226,7 +226,7 @@ fn no_flipped_byte_does_harm() {
 fn versions_and_signatures() {
     let error = |file: &[u8]| errors_of(file);
     assert_eq!(error(b"REDIX0010\xff"), "Wrong signature trying to load DB from file (offset 9, while reading the header)");
-    for (version, number) in [("0000", 0), ("0014", 14), ("9999", 9999), ("x010", 0), ("-001", -1)] {
+    for (version, number) in [("0000", 0), ("9999", 9999), ("x010", 0), ("-001", -1)] {
         let want = format!("Can't handle RDB format version {number} (offset 9, while reading the header)");
         assert_eq!(error(format!("REDIS{version}\u{7f}").as_bytes()), want);
     }
@@ -310,7 +310,10 @@ fn old_encodings() {
 #[test]
 fn errors_say_where_and_what() {
     for (body, want) in [
-        (&b"\x08"[..], "Invalid object type: 8 (offset 10, while reading a type)"),
+        (
+            &b"\x08"[..],
+            "Invalid object type: 8 (offset 10, while reading a type). The data is damaged, or has a type of a later server",
+        ),
         (b"\xf6\x01a", "Pre-release function format not supported (offset 10, while reading a type)"),
         (b"\x00\xc4", "unknown length encoding (offset 11, while reading a key)"),
         (b"\x02\x03key\x02\x01a\xc9", "unknown length encoding: key 'key' (offset 18, while reading a value)"),

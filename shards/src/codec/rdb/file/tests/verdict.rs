@@ -51,6 +51,7 @@ pub fn judge(file: &[u8], cuts: impl IntoIterator<Item = usize>, limits: &ValueL
 
 fn line(event: &Event<'_>, limits: &ValueLimits) -> String {
     match event {
+        Event::Key(record) if record.unsupported().is_some() => shown(record, limits),
         Event::Key(record) => {
             let mut batch = Vec::new();
             record.append_to(&mut batch);

@@ -1,0 +1,154 @@
+//! The configuration of Redis 7.4, Redis 8.8 and Valkey 9.1, and the directives that only they have.
+
+use crate::harness::following::TWO;
+use crate::harness::{Client, Later, Program, Server, Value, ok};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+fn file_with(dir: &Path, text: impl AsRef<[u8]>) -> PathBuf {
+    let path = dir.join("node.conf");
+    std::fs::write(&path, text).unwrap();
+    path
+}
+
+fn on_file(program: Program, file: &Path, extra: &[&str]) -> Server {
+    Server::start(program, &[&[file.to_str().unwrap()], extra].concat())
+}
+
+fn setting(client: &mut Client, name: &str) -> Option<String> {
+    client.command(&["CONFIG", "GET", name]).pairs().first().map(|(_, value)| value.text())
+}
+
+#[test]
+fn every_setting_of_later_servers_is_taken() {
+    for later in Later::ALL {
+        let peer = Server::start(Program::Later(later), &[]);
+        let settings = peer.client().run("CONFIG GET *").pairs();
+        assert!(settings.len() > 190, "{later:?}");
+        let settings: Vec<(String, String)> = settings.iter().map(|(name, value)| (name.text(), value.text())).collect();
+        // An empty value of these is shown, and has no line.
+        let has_line =
+            |(name, value): &&(String, String)| !(value.is_empty() && ["replicaof", "slaveof"].contains(&name.as_str()));
+        let line = |(name, value): &(String, String)| match name.as_str() {
+            "proc-title-template" => format!("{name} \"{value}\"\n"),
+            _ => format!("{name} {}\n", if value.is_empty() { "\"\"" } else { value }),
+        };
+        let file = file_with(peer.dir.path(), settings.iter().filter(has_line).map(line).collect::<String>());
+        let node = on_file(TWO, &file, &[]);
+        let mut client = node.client();
+        for (name, value) in settings.iter().filter(|(name, _)| name != "port") {
+            assert_eq!(setting(&mut client, name).as_ref(), Some(value), "{name} of {later:?}");
+        }
+        // What they can change while they run, kvcore can too.
+        let mut theirs = peer.client();
+        for (name, value) in settings.iter().filter(|(name, _)| name != "port") {
+            if theirs.command(&["CONFIG", "SET", name, value]) == Value::ok() {
+                assert_eq!(client.command(&["CONFIG", "SET", name, value]), Value::ok(), "{name} of {later:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn stock_files_start_a_node_also_with_a_bom_and_crlf() {
+    for later in [Later::Redis74, Later::Redis88] {
+        let stock = std::fs::read_to_string(later.prefix().join("etc/redis.conf")).unwrap();
+        // The package's own directory need not exist.
+        let stock = stock.replace("\ndir ", "\n# dir ") + "\nmaxclients 123\n";
+        for text in [stock.clone(), format!("\u{feff}{}", stock.replace('\n', "\r\n"))] {
+            let dir = tempfile::tempdir().unwrap();
+            let node = on_file(TWO, &file_with(dir.path(), text), &["--pidfile", "", "--dir", "."]);
+            assert_eq!(setting(&mut node.client(), "maxclients").unwrap(), "123");
+        }
+    }
+}
+
+#[test]
+fn rewritten_files_go_both_ways() {
+    for later in Later::ALL {
+        let dir = tempfile::tempdir().unwrap();
+        let file = file_with(dir.path(), "maxclients 123\n");
+        let mut policy = "noeviction";
+        for (program, next) in
+            [(Program::Later(later), "allkeys-lru"), (TWO, "volatile-ttl"), (Program::Later(later), "noeviction")]
+        {
+            let server = on_file(program, &file, &["--dir", dir.path().to_str().unwrap()]);
+            let mut client = server.client();
+            assert_eq!(setting(&mut client, "maxmemory-policy").unwrap(), policy);
+            assert_eq!(client.run("AUTH reader secret").is_error(), policy == "noeviction", "{later:?}");
+            let mut client = server.client();
+            ok(&mut client, "ACL SETUSER reader on >secret ~cache:* +@read");
+            ok(&mut client, &format!("CONFIG SET maxmemory-policy {next}"));
+            ok(&mut client, "CONFIG REWRITE");
+            policy = next;
+        }
+    }
+}
+
+#[test]
+fn a_setting_without_effect_is_logged_and_a_typing_error_is_refused() {
+    let node = Server::kvcore(2, &["--dual-channel-replication-enabled", "yes"]);
+    node.logs("'dual-channel-replication-enabled' is accepted but has no effect");
+    ok(&mut node.client(), "CONFIG SET activedefrag yes");
+    node.logs("'activedefrag' is accepted but has no effect");
+    for options in [["--primaryauht", "x"], ["--tls-replication", "yes"], ["--tls-cluster", "yes"], ["--rdma-port", "6380"]] {
+        let (code, log) = Server::kvcore_to_its_end(node.dir.path(), 2, &options);
+        assert_eq!(code, Some(1), "{options:?}: {log}");
+    }
+}
+
+#[test]
+fn the_slow_log_cuts_commands_where_it_is_told() {
+    let options = ["--slowlog-log-slower-than", "0", "--slowlog-entry-max-argc", "3", "--slowlog-entry-max-string-len", "6"];
+    let node = Server::kvcore(2, &options);
+    let mut client = node.client();
+    client.run("RPUSH a-long-key a b c");
+    let shown = ["RPUSH", "a-long... (4 more bytes)", "... (3 more arguments)"].map(Value::bulk);
+    assert_eq!(client.run("SLOWLOG GET 1").items()[0].items()[3].items(), shown);
+}
+
+#[test]
+fn user_data_can_be_kept_out_of_the_log() {
+    for (hides, shown) in [("no", "name=private"), ("yes", "*redacted*")] {
+        let node = Server::kvcore(2, &["--hide-user-data-from-log", hides, "--client-output-buffer-limit", "normal 1kb 0 0"]);
+        let mut client = node.client();
+        ok(&mut client, "CLIENT SETNAME private");
+        client.run("SETRANGE key 50000000 x");
+        client.send(&["GET", "key"]);
+        node.logs("output buffer limits");
+        assert!(node.log().contains(shown) && node.log().contains("private") == (hides == "no"), "{}", node.log());
+    }
+}
+
+#[test]
+fn the_socket_belongs_to_its_group() {
+    // Only root may give a file to a group that is not its own.
+    let process = std::fs::metadata("/proc/self").unwrap();
+    let wanted = if process.uid() == 0 { 65534 } else { process.gid() };
+    let groups = std::fs::read_to_string("/etc/group").unwrap();
+    let group = groups.lines().find(|line| line.split(':').nth(2) == Some(&wanted.to_string())).unwrap();
+    let node = Server::kvcore(2, &["--unixsocket", "node.sock", "--unixsocketgroup", group.split(':').next().unwrap()]);
+    assert_eq!(node.dir.path().join("node.sock").metadata().unwrap().gid(), wanted);
+    let (code, log) = Server::kvcore_to_its_end(node.dir.path(), 2, &["--unixsocketgroup", "no-such-group"]);
+    assert!(code == Some(1) && log.contains("no-such-group"), "{log}");
+}
+
+#[test]
+fn the_old_functions_of_lua_need_their_directive() {
+    for (enabled, answer) in [("no", Value::Null), ("yes", Value::Integer(1))] {
+        let node = Server::kvcore(2, &["--lua-enable-deprecated-api", enabled]);
+        assert_eq!(node.client().command(&["EVAL", "return rawget(_G, 'getfenv') ~= nil", "0"]), answer);
+    }
+}
+
+#[test]
+fn sets_are_called_listpack_up_to_their_limits() {
+    let node =
+        Server::kvcore(2, &["--redis-version", "7.4.0", "--set-max-listpack-entries", "2", "--set-max-listpack-value", "3"]);
+    let mut client = node.client();
+    for (members, encoding) in [("a abc", "listpack"), ("a b c", "hashtable"), ("abcd", "hashtable"), ("1 2 3", "intset")] {
+        client.run("DEL set");
+        client.run(&format!("SADD set {members}"));
+        assert_eq!(client.run("OBJECT ENCODING set").text(), encoding, "{members}");
+    }
+}
