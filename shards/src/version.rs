@@ -91,6 +91,8 @@ changes! {
         ClientLibraryFields,
         /// The errors of `redis.log` and `redis.set_repl` have their later texts.
         LuaErrorTexts,
+        /// Patterns of SENTINEL CONFIG GET match `loglevel`, and the error for a wrong form names several parameters.
+        SentinelConfigForms,
     }
     (7, 4) => {
         /// ACL LOAD keeps the connections of users that still exist.

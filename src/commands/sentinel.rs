@@ -21,14 +21,18 @@ pub static COMMANDS: &[&NodeCommand] = &[
     &FAILOVER,
     &FLUSHCONFIG,
     &GET_MASTER_ADDR_BY_NAME,
+    &GET_PRIMARY_ADDR_BY_NAME,
     &HELP,
     &INFO_CACHE,
     &IS_MASTER_DOWN_BY_ADDR,
+    &IS_PRIMARY_DOWN_BY_ADDR,
     &MASTER,
     &MASTERS,
     &MONITOR,
     &MYID,
     &PENDING_SCRIPTS,
+    &PRIMARIES,
+    &PRIMARY,
     &REMOVE,
     &REPLICAS,
     &RESET,
@@ -155,6 +159,17 @@ static IS_MASTER_DOWN_BY_ADDR: NodeCommand = subcommand(
     |c, _| ask(c, Sentinel::is_primary_down),
 );
 
+// ---- Valkey's names ----
+
+const fn renamed(command: &NodeCommand, name: &'static str) -> NodeCommand {
+    Command { spec: Spec { name, since: "8.0.0", ..command.spec }, run: command.run }
+}
+
+static PRIMARIES: NodeCommand = renamed(&MASTERS, "sentinel|primaries");
+static PRIMARY: NodeCommand = renamed(&MASTER, "sentinel|primary");
+static GET_PRIMARY_ADDR_BY_NAME: NodeCommand = renamed(&GET_MASTER_ADDR_BY_NAME, "sentinel|get-primary-addr-by-name");
+static IS_PRIMARY_DOWN_BY_ADDR: NodeCommand = renamed(&IS_MASTER_DOWN_BY_ADDR, "sentinel|is-primary-down-by-addr");
+
 // ---- orders ----
 
 static MONITOR: NodeCommand =
@@ -168,7 +183,7 @@ static RESET: NodeCommand = subcommand("sentinel|reset", "2.8.4", 3, "Forgets wh
 });
 
 static FAILOVER: NodeCommand =
-    subcommand("sentinel|failover", "2.8.4", 3, "Replaces a primary without asking other Sentinels.", |c, _| {
+    subcommand("sentinel|failover", "2.8.4", -3, "Replaces a primary, by force or with its help.", |c, _| {
         ask(c, Sentinel::force_failover)
     });
 
@@ -207,14 +222,14 @@ fn help(_c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     const LINES: &[&str] = &[
         "CKQUORUM <master-name>",
         "    Check whether enough Sentinels can be reached to agree on a failure and to elect a leader.",
-        "CONFIG GET <pattern>",
+        "CONFIG GET <pattern> [<pattern> ...]",
         "    Show directives that concern all primaries.",
-        "CONFIG SET <directive> <value>",
-        "    Change one of them.",
+        "CONFIG SET <directive> <value> [<directive> <value> ...]",
+        "    Change them; either all of them change or none.",
         "DEBUG [<name> <milliseconds> ...]",
         "    Show or change periods and limits.",
-        "FAILOVER <master-name>",
-        "    Replace a primary without asking other Sentinels.",
+        "FAILOVER <master-name> [COORDINATED]",
+        "    Replace a primary without asking other Sentinels. COORDINATED: after an election, and without losing a write.",
         "FLUSHCONFIG",
         "    Write the configuration file anew, with the present state.",
         "GET-MASTER-ADDR-BY-NAME <master-name>",
@@ -233,6 +248,8 @@ fn help(_c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         "    Tell this Sentinel's run id.",
         "PENDING-SCRIPTS",
         "    Show scripts that run or wait.",
+        "PRIMARY, PRIMARIES, GET-PRIMARY-ADDR-BY-NAME, IS-PRIMARY-DOWN-BY-ADDR",
+        "    Other names of the subcommands with MASTER.",
         "REMOVE <master-name>",
         "    Stop monitoring a primary.",
         "REPLICAS <master-name>",

@@ -111,6 +111,11 @@ pub fn set_least(level: Level) {
     LEAST.store(level as u8, Ordering::Relaxed);
 }
 
+/// The level of [`set_least`].
+pub fn least() -> Level {
+    [Level::Debug, Level::Verbose, Level::Notice, Level::Warning, Level::Nothing][usize::from(LEAST.load(Ordering::Relaxed))]
+}
+
 pub fn set_role(role: Role) {
     ROLE.store(role as u8, Ordering::Relaxed);
 }

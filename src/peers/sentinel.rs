@@ -3,11 +3,11 @@
 //! [`Sentinel`] decides; [`Driver`] carries out its outputs. It is called as [`Peers`](super::Peers) is in a node with data.
 
 use super::transport::{Ends, Owner, Post, Transport, ip_of};
-use crate::config::Config;
 use crate::config::load::{Declaration, LoadError};
 use crate::config::rewrite::{self, Extent};
 use crate::config::structures::os_reason;
-use crate::core::shared::Node;
+use crate::config::{Config, SetContext};
+use crate::core::shared::{Node, log_level};
 use crate::exchange::Asker;
 use crate::exchange::coordinator::{ToCore, ToCores};
 use crate::exchange::peers::ToPeers;
@@ -16,7 +16,7 @@ use crate::replication::backlog::Chunk;
 use crate::resolver;
 use crate::sentinel::context::Outside;
 use crate::sentinel::scripts::Ending;
-use crate::sentinel::{Action, Answer, Output, Request, Sentinel};
+use crate::sentinel::{Action, Answer, Output, Process, Request, Sentinel};
 use crate::system::process;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
@@ -107,6 +107,8 @@ impl<T: Transport> Driver<T> {
     }
 
     fn answer(&mut self, now: i64, request: Request, args: &ArgsBuf, resp3: bool, to: Asker) {
+        let version = self.node.current_config().redis_version;
+        self.machine.process = Process { version, log_level: log::least(), is_embedded: self.node.is_embedded() };
         let mut bytes = Vec::new();
         let answer = self.machine.request(now, request, args.args(), &mut Reply::new(&mut bytes, resp3));
         // A vote must be on disk before the reply reveals it.
@@ -135,6 +137,7 @@ impl<T: Transport> Driver<T> {
                 }
                 // One save is enough: it writes the state that results from all of these outputs.
                 Output::Save => drop(saved.get_or_insert_with(|| self.save())),
+                Output::SetLogLevel(level) => self.set_log_level(level),
                 Output::Run { job, words } => self.run_script(job, &words),
                 Output::Kill { job } => {
                     let _ended_already = self.scripts.get_mut(&job).map(Child::kill);
@@ -154,6 +157,14 @@ impl<T: Transport> Driver<T> {
             let (channel, message) = (name.as_bytes().into(), text.into_bytes().into());
             self.to_cores.tell(ShardId::FIRST, ToCore::Publish { is_shard: false, channel, message });
         }
+    }
+
+    fn set_log_level(&self, level: &str) {
+        let mut current = self.node.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let config = Arc::make_mut(&mut current);
+        let context = SetContext { local_client: false, loading: false };
+        config.set(&[(b"loglevel", level.as_bytes())], context).expect("the Sentinel names only levels that exist");
+        log::set_least(log_level(config));
     }
 
     fn save(&self) -> bool {

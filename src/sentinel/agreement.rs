@@ -39,7 +39,8 @@ impl Group {
                 (sentinel.says_down, sentinel.vote) = (false, None);
             }
         }
-        if !self.primary.down.is_down {
+        let needs_votes = self.failover.is_coordinated && self.failover.state == State::WaitStart;
+        if !self.primary.down.is_down && !needs_votes {
             return;
         }
         let is_settling = !self.down.is_down && now - self.primary.down.since_ms < period_ms * VALID_PERIODS;

@@ -48,7 +48,7 @@ impl Sentinel {
     }
 
     fn read(&mut self, words: &[String]) -> Result<(), &'static str> {
-        let name = words[0].to_ascii_lowercase();
+        let name = canonical(&words[0]);
         let arguments: Vec<&str> = words[1..].iter().map(String::as_str).collect();
         match (&*name, &arguments[..]) {
             ("monitor", [name, host, port, quorum]) => {
@@ -100,6 +100,14 @@ const OF_A_PRIMARY: &[(&str, usize)] = &[
     ("known-sentinel", 3),
     ("rename-command", 2),
 ];
+
+/// A directive's name in lower case, and in Redis's spelling if Valkey has another.
+pub(super) fn canonical(name: &str) -> String {
+    match name.to_ascii_lowercase() {
+        name if name == "primary-reboot-down-after-period" => "master-reboot-down-after-period".to_owned(),
+        name => name,
+    }
+}
 
 pub(super) fn yes_or_no(value: &str, refusal: &'static str) -> Result<bool, &'static str> {
     match value.to_ascii_lowercase().as_str() {

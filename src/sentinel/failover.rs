@@ -81,6 +81,10 @@ pub struct Failover {
     pub promoted: Option<Name>,
     /// Requested by SENTINEL FAILOVER: needs no votes, and the primary may be up.
     pub is_forced: bool,
+    /// Requested by SENTINEL FAILOVER … COORDINATED: needs votes, and the primary hands over by itself.
+    pub is_coordinated: bool,
+    /// The nodes of a coordinated failover that have changed their roles, but have not confirmed that their clients are gone.
+    pub unreleased: Vec<Member>,
 }
 
 impl Failover {
@@ -168,6 +172,7 @@ impl Group {
             State::WaitStart => self.wait_for_election(context),
             State::SelectReplica => self.select_replica(context),
             State::SendReplicaOfNoOne => self.promote(context),
+            State::WaitPromotion if self.failover.is_coordinated => self.watch_handover(context),
             State::WaitPromotion => self.abort_if_late(context),
             State::ReconfigureReplicas => self.reconfigure_replicas(context),
             State::UpdateConfig => self.switch_to_promoted(context),
@@ -223,7 +228,11 @@ impl Group {
 
     fn promote(&mut self, context: &mut Context) {
         let Some(member) = self.promoted_member() else { return };
-        if !self.send_replica_of(&member, None, context) {
+        let is_sent = match self.failover.is_coordinated {
+            true => self.order_handover(context),
+            false => self.send_replica_of(&member, None, context),
+        };
+        if !is_sent {
             return self.abort_if_late(context);
         }
         self.event(Level::Notice, "+failover-state-wait-promotion", &member, "", context);
@@ -237,10 +246,10 @@ impl Group {
     }
 
     /// Aborts the failover. Not allowed once the replica's promotion has been confirmed.
-    fn abort(&mut self, event: &'static str, context: &mut Context) {
+    pub fn abort(&mut self, event: &'static str, context: &mut Context) {
         self.event(Level::Warning, event, &Member::Primary, "", context);
         self.failover.enter(State::None, context.now);
-        (self.failover.promoted, self.failover.is_forced) = (None, false);
+        (self.failover.promoted, self.failover.is_forced, self.failover.is_coordinated) = (None, false, false);
     }
 
     /// INFO shows that the promoted replica is a primary.
@@ -259,6 +268,9 @@ impl Group {
         self.event(Level::Warning, "+failover-state-reconf-slaves", &Member::Primary, "", context);
         if let Some(new) = self.promoted().map(|new| new.address.clone()) {
             self.call_reconfiguration_script("leader", &self.primary.address.clone(), &new, context);
+        }
+        if self.failover.is_coordinated {
+            self.failover.unreleased = vec![Member::Primary, member.clone()];
         }
         self.greet_all(context);
     }
@@ -279,6 +291,7 @@ impl Group {
 
     fn reconfigure_replicas(&mut self, context: &mut Context) {
         let Some(new) = self.promoted().map(|new| new.address.clone()) else { return };
+        self.release_clients(context);
         let is_moving = |replica: &&Replica| matches!(replica.step, Step::Sent(_) | Step::InProgress);
         let mut moving = self.replicas.values().filter(is_moving).count() as i64;
         for name in self.replicas.keys().cloned().collect::<Vec<_>>() {
@@ -346,7 +359,7 @@ impl Group {
         };
         let left: Vec<Name> = self.replicas.iter().filter(is_left).map(|(name, _)| name.clone()).collect();
         let is_late = context.now - self.failover.since_ms > self.options.failover_timeout_ms;
-        if !left.is_empty() && !is_late {
+        if !(left.is_empty() && self.failover.unreleased.is_empty()) && !is_late {
             return;
         }
         if is_late {
@@ -380,25 +393,31 @@ impl Group {
     /// Tells an instance to follow `primary` (`None`: to become a primary), rewrite its configuration, and disconnect its clients
     /// so that they look up the primary again. Returns false if the instance is disconnected.
     pub fn send_replica_of(&mut self, member: &Member, primary: Option<&Address>, context: &mut Context) -> bool {
-        let Some(link) = self.instance(member).map(|instance| instance.link) else { return false };
-        if context.links.of(link).is_disconnected {
-            return false;
-        }
         let by_name = context.options.announce_hostnames;
         let (host, port) = match primary {
             Some(address) => (address.shown(by_name).to_owned(), address.port.to_string()),
             None => ("NO".to_owned(), "ONE".to_owned()),
         };
-        let commands: [&[&[u8]]; 6] = [
-            &[b"MULTI"],
+        if self.instance(member).is_some_and(|instance| instance.report.is_failing_over == Some(true)) {
+            // A node refuses REPLICAOF during a FAILOVER, which never ends if its target has become unreachable.
+            self.ask(member, &[b"FAILOVER", b"ABORT"], Question::Order, context);
+        }
+        let commands: [&[&[u8]]; 4] = [
             &[b"SLAVEOF", host.as_bytes(), port.as_bytes()],
             &[b"CONFIG", b"REWRITE"],
             &[b"CLIENT", b"KILL", b"TYPE", b"normal"],
             &[b"CLIENT", b"KILL", b"TYPE", b"pubsub"],
-            &[b"EXEC"],
         ];
-        let is_sent = commands.iter().all(|words| self.ask(member, words, Question::Order, context));
+        let is_sent = self.transact(member, &commands, Question::Order, context);
         // Request INFO to see the effect immediately.
         is_sent && self.ask(member, &[b"INFO"], Question::Info, context)
+    }
+
+    /// Sends commands in MULTI and EXEC; `question` stands for the reply to EXEC. Returns false if the instance is disconnected.
+    pub fn transact(&self, member: &Member, commands: &[&[&[u8]]], question: Question, context: &mut Context) -> bool {
+        self.instance(member).is_some_and(|instance| !context.links.of(instance.link).is_disconnected)
+            && self.ask(member, &[b"MULTI"], Question::Order, context)
+            && commands.iter().all(|words| self.ask(member, words, Question::Order, context))
+            && self.ask(member, &[b"EXEC"], question, context)
     }
 }

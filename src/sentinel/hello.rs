@@ -54,7 +54,7 @@ impl<'a> Hello<'a> {
 impl Group {
     /// Sends a hello message to an instance, if this Sentinel knows its own address.
     pub fn greet(&self, member: &Member, context: &mut Context) {
-        let Some(instance) = self.instance(member) else { return };
+        let Some(instance) = self.instance(member).filter(|_| !self.has_paused(member)) else { return };
         let options = &context.options;
         let connected_from = context.links.of(instance.link).commands.as_ref().and_then(|commands| commands.own_ip.as_deref());
         let own_ip = Some(&*options.announce_ip).filter(|ip| !ip.is_empty()).or(connected_from);

@@ -107,6 +107,8 @@ pub struct Report {
     pub is_announced: bool,
     /// The instance has no keys and is not loading.
     pub is_empty: bool,
+    /// Whether a FAILOVER is under way on the instance; `None`: it does not have that command.
+    pub is_failing_over: Option<bool>,
 }
 
 /// The parts of an INFO reply that the caller must act on.
@@ -134,6 +136,7 @@ impl Report {
             offset: 0,
             is_announced: true,
             is_empty: true,
+            is_failing_over: None,
         }
     }
 
@@ -141,7 +144,7 @@ impl Report {
     pub fn take(&mut self, now: i64, text: &[u8]) -> News {
         let (mut news, mut role) = (News::default(), None);
         self.link_down_ms = 0;
-        self.is_empty = true;
+        (self.is_empty, self.is_failing_over) = (true, None);
         for line in text.split(|byte| *byte == b'\n') {
             let line = line.strip_suffix(b"\r").unwrap_or(line);
             let Some(colon) = memchr::memchr(b':', line) else { continue };
@@ -151,6 +154,7 @@ impl Report {
                 b"role" if value == b"master" => role = Some(Role::Primary),
                 b"role" if value == b"slave" => role = Some(Role::Replica),
                 b"master_link_down_since_seconds" => self.link_down_ms = parse_i64(value).unwrap_or(0).saturating_mul(1000),
+                b"master_failover_state" => self.is_failing_over = Some(value != b"no-failover"),
                 b"loading" if value == b"1" => self.is_empty = false,
                 _ if is_numbered(name, b"db") => self.is_empty = false,
                 _ if is_numbered(name, b"slave") => news.replicas.extend(replica_address(value)),

@@ -50,6 +50,10 @@ pub enum Question {
         /// Start of the primary's outage that the request is about.
         down_since_ms: i64,
     },
+    /// The EXEC that starts a coordinated failover on the primary.
+    Handover,
+    /// The EXEC that disconnects a node's clients after a coordinated failover.
+    Release,
     /// The reply does not matter: the effect is seen later in INFO.
     Order,
 }

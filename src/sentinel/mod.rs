@@ -6,9 +6,9 @@
 //!
 //! - [`context`]: state shared by all groups; [`group`]: a monitored primary, its replicas and the other Sentinels; [`instance`],
 //!   [`link`], [`address`]
-//! - [`monitor`]: PING, INFO, subjectively down; [`agreement`]: objectively down; [`election`]; [`failover`] with [`choice`]; [`hello`]
+//! - [`monitor`]: PING, INFO, subjectively down; [`agreement`]: objectively down; [`election`]; [`failover`] with [`choice`] and [`handover`]; [`hello`]
 //! - [`lease`]: the primary's side of fencing, which asks the Sentinels whether it is still the primary
-//! - [`directives`]: the lines of the configuration file, which also keep the state; [`requests`] and [`show`]: the SENTINEL command; [`scripts`]
+//! - [`directives`]: the lines of the configuration file, which also keep the state; [`requests`], [`settings`] and [`show`]: the SENTINEL command; [`scripts`]
 
 pub mod address;
 mod agreement;
@@ -18,6 +18,7 @@ mod directives;
 mod election;
 mod failover;
 mod group;
+mod handover;
 pub mod hello;
 mod instance;
 pub mod lease;
@@ -25,6 +26,7 @@ mod link;
 mod monitor;
 mod requests;
 pub mod scripts;
+mod settings;
 mod show;
 #[cfg(test)]
 mod tests;
@@ -33,6 +35,7 @@ pub mod wire;
 
 pub use link::Action;
 pub use requests::{Answer, Request};
+pub use settings::Process;
 pub use timing::LONGEST_MS;
 
 use crate::observe::log::Level;
@@ -71,6 +74,8 @@ pub enum Output {
     },
     /// Write [`Sentinel::lines`] to the configuration file before the next output is carried out.
     Save,
+    /// Set the directive `loglevel` to this value.
+    SetLogLevel(&'static str),
     /// Start a script; then [`Sentinel::script_started`] and [`Sentinel::script_ended`] are called.
     Run {
         job: u64,
@@ -89,6 +94,7 @@ pub struct Sentinel {
     groups: BTreeMap<Name, Group>,
     /// The last tick, milliseconds since 1970.
     ticked_ms: i64,
+    pub process: Process,
 }
 
 impl Sentinel {
@@ -110,7 +116,7 @@ impl Sentinel {
             scripts: Scripts::default(),
             out: Vec::new(),
         };
-        Sentinel { context, groups: BTreeMap::new(), ticked_ms: now }
+        Sentinel { context, groups: BTreeMap::new(), ticked_ms: now, process: Process::default() }
     }
 
     /// Called after the configuration is read. `new_id` becomes the run id if there is none yet.
@@ -232,6 +238,8 @@ impl Sentinel {
             (Question::IsPrimaryDown { epoch, down_since_ms, .. }, _) => {
                 group.take_opinion(&member, epoch, down_since_ms, reply, context);
             }
+            (Question::Handover, _) => group.take_handover_reply(reply, context),
+            (Question::Release, _) => group.take_release_reply(&member, reply, context),
             (Question::Info | Question::Order, _) => return,
         }
         // The reply may let a failover advance.

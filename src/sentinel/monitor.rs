@@ -139,6 +139,10 @@ impl Group {
     /// not reach it for long.
     fn info_period(&self, member: &Member, context: &Context) -> i64 {
         let Member::Replica(name) = member else { return context.timing.info_period };
+        if self.is_handing_over() && self.failover.promoted.as_ref() == Some(name) {
+            // Writers wait until this Sentinel has seen the promotion, so ask at every tick.
+            return 0;
+        }
         let report = self.replicas.get(name).map(|replica| &replica.instance.report);
         let is_astray = report.is_some_and(|report| report.link_down_ms != 0 || report.role == Role::Primary);
         let is_failing = self.down.is_down || self.failover.state != State::None;

@@ -2,7 +2,7 @@
 //! functions.
 
 use super::context::Context;
-use super::directives::yes_or_no;
+use super::directives::{canonical, yes_or_no};
 use super::failover::State;
 use super::group::Group;
 use super::hello::HELLO_CHANNEL;
@@ -12,7 +12,6 @@ use super::timing;
 use super::{Name, Sentinel};
 use crate::observe::log::Level;
 use kvshard::number::parse_i64;
-use kvshard::reply::Aggregate;
 use kvshard::{Args, Error, Reply, glob};
 
 /// How the caller completes the reply after a request was handled.
@@ -24,14 +23,14 @@ pub enum Answer {
     OnceSaved,
 }
 
-type Outcome = Result<Answer, Error>;
+pub(super) type Outcome = Result<Answer, Error>;
 
 /// A request handler. The arguments start with the command and subcommand names.
 pub type Request = fn(&mut Sentinel, Args<'_>, &mut Reply<'_>) -> Outcome;
 
 const NO_SUCH_PRIMARY: Error = Error::Text("ERR No such master with that name");
 
-fn text(word: &[u8]) -> String {
+pub(super) fn text(word: &[u8]) -> String {
     String::from_utf8_lossy(word).into_owned()
 }
 
@@ -234,6 +233,18 @@ impl Sentinel {
 
     pub fn force_failover(&mut self, args: Args<'_>, r: &mut Reply<'_>) -> Outcome {
         let (group, context) = (self.groups.get_mut(&*text(args.at(2))).ok_or(NO_SUCH_PRIMARY)?, &mut self.context);
+        let is_coordinated = match args.len() {
+            3 => false,
+            4 if args.is(3, "coordinated") => true,
+            4 => return Err(Error::Text("ERR Unknown failover option specified")),
+            _ => return Err(Error::Text("ERR wrong number of arguments for 'sentinel|failover' command")),
+        };
+        if is_coordinated && group.primary.report.is_failing_over.is_none() {
+            return Err(Error::Text("NOGOODPRIMARY Primary does not support FAILOVER command"));
+        }
+        if is_coordinated && group.primary.down.is_down {
+            return Err(Error::Text("NOGOODPRIMARY Primary is down and can't hand over"));
+        }
         if group.failover.state != State::None {
             return Err(Error::Text("INPROG Failover already in progress"));
         }
@@ -241,8 +252,8 @@ impl Sentinel {
             return Err(Error::Text("NOGOODSLAVE No suitable replica to promote"));
         }
         context.log(Level::Warning, format!("Executing user requested FAILOVER of '{}'", group.name));
+        (group.failover.is_forced, group.failover.is_coordinated) = (!is_coordinated, is_coordinated);
         group.begin_failover(context);
-        group.failover.is_forced = true;
         r.ok();
         Ok(Answer::Whole)
     }
@@ -302,60 +313,6 @@ impl Sentinel {
         Ok(Answer::Whole)
     }
 
-    /// SENTINEL CONFIG GET.
-    fn get_config(&self, pattern: &[u8], r: &mut Reply<'_>) {
-        let options = &self.context.options;
-        let yes_or_no = |is_on: bool| if is_on { "yes" } else { "no" }.to_owned();
-        let all = [
-            ("resolve-hostnames", yes_or_no(options.resolve_hostnames)),
-            ("announce-hostnames", yes_or_no(options.announce_hostnames)),
-            ("announce-ip", options.announce_ip.clone()),
-            ("announce-port", options.announce_port.to_string()),
-            ("sentinel-user", options.user.clone()),
-            ("sentinel-pass", options.password.clone()),
-        ];
-        let (at, mut count) = (r.deferred(), 0);
-        for (name, value) in all.into_iter().filter(|(name, _)| glob::matches(pattern, name.as_bytes(), true)) {
-            r.bulk(name.as_bytes());
-            r.bulk(value.as_bytes());
-            count += 1;
-        }
-        r.finish(at, Aggregate::Map, count);
-    }
-
-    pub fn config(&mut self, args: Args<'_>, r: &mut Reply<'_>) -> Outcome {
-        if args.is(2, "get") && args.len() == 4 {
-            self.get_config(args.at(3), r);
-            return Ok(Answer::Whole);
-        }
-        if !args.is(2, "set") || args.len() != 5 {
-            return Err(Error::Text("ERR Only SENTINEL CONFIG GET <option> / SET <option> <value> are supported."));
-        }
-        let (name, value) = (text(args.at(3)).to_ascii_lowercase(), text(args.at(4)));
-        let is_known =
-            ["resolve-hostnames", "announce-hostnames", "announce-ip", "announce-port", "sentinel-user", "sentinel-pass"];
-        if !is_known.contains(&&*name) {
-            return Err(Error::repeating("ERR Invalid argument '", args.at(3), "' to SENTINEL CONFIG SET"));
-        }
-        if self.context.set(&name, &value).is_err() {
-            let before = format!("ERR Invalid value '{value}' to SENTINEL CONFIG SET '");
-            return Err(Error::repeating(&before, args.at(3), "'"));
-        }
-        if name.starts_with("sentinel-") {
-            self.reconnect_sentinels();
-        }
-        self.context.save();
-        Ok(Answer::OnceSaved)
-    }
-
-    /// Closes the connections to other Sentinels, so that they reconnect with the new password.
-    fn reconnect_sentinels(&mut self) {
-        let links = self.groups.values().flat_map(|group| group.sentinels.values().map(|sentinel| sentinel.instance.link));
-        for link in links.collect::<Vec<_>>() {
-            self.context.disconnect(link, super::link::Purpose::Commands);
-        }
-    }
-
     /// SENTINEL SET. Options before a bad one stay set, as in redis-sentinel.
     pub fn set(&mut self, args: Args<'_>, _r: &mut Reply<'_>) -> Outcome {
         let (group, context) = (self.groups.get_mut(&*text(args.at(2))).ok_or(NO_SUCH_PRIMARY)?, &mut self.context);
@@ -390,7 +347,7 @@ impl Group {
     /// Sets the first option in `words`. Returns the number of arguments consumed.
     fn set(&mut self, words: Args<'_>, context: &mut Context) -> Result<usize, Error> {
         let (option, value) = (text(words.at(0)), words.at(1));
-        let name = option.to_ascii_lowercase();
+        let name = canonical(&option);
         let unknown = || Error::repeating("ERR Unknown option or number of arguments for SENTINEL SET '", words.at(0), "'");
         let taken = if name == "rename-command" { 3 } else { 2 };
         if words.len() < taken {

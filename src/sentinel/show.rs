@@ -100,6 +100,7 @@ impl Group {
             ("reconf_inprog", step == Some(Step::InProgress)),
             ("reconf_done", step == Some(Step::Done)),
             ("force_failover", is_primary && self.failover.is_forced),
+            ("coordinated_failover", is_primary && self.failover.is_coordinated),
             ("script_kill_sent", instance.script_kill_sent),
         ];
         let set: Vec<&str> = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).collect();

@@ -16,8 +16,14 @@ const BOTH: [Program; 2] = [Program::Redis, Program::Kvcore { cores: 1 }];
 /// Commands of redis-sentinel that kvcore does not have yet. Every other one must exist.
 const NOT_YET: &[&str] = &[];
 
-/// Commands that only kvcore has, as they are of Redis 7.2.
-const LATER: &[&str] = &["client|setinfo"];
+/// Commands that only kvcore has, as they are of Redis 7.2 or Valkey.
+const LATER: &[&str] = &[
+    "client|setinfo",
+    "sentinel|get-primary-addr-by-name",
+    "sentinel|is-primary-down-by-addr",
+    "sentinel|primaries",
+    "sentinel|primary",
+];
 
 /// A Sentinel with this configuration file, which must outlive it.
 fn start(program: Program, file: &Path, text: &str) -> Server {
@@ -181,10 +187,14 @@ fn commands_are_those_of_redis_sentinel() {
     assert_eq!(kvcore.run("COMMAND COUNT").integer(), commands as i64);
     for name in found.intersection(&expected) {
         // Without the last element: subcommands are compared under their own names.
-        let [expected, found] = [&mut redis, &mut kvcore].map(|client| {
+        let [mut expected, found] = [&mut redis, &mut kvcore].map(|client| {
             let info = client.run(&format!("COMMAND INFO {name}")).items().remove(0).items();
             info[..9].iter().map(|field| field.clone().sorted()).collect::<Vec<_>>()
         });
+        if name == "sentinel|failover" {
+            // Valkey's COORDINATED changes the arity.
+            expected[1] = Value::Integer(-3);
+        }
         assert_eq!(found, expected, "{name}");
     }
 }

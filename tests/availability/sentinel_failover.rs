@@ -2,8 +2,8 @@
 //! one follows it when it returns.
 
 use crate::harness::following::{ONE, REDIS, TWO, caught_up};
-use crate::harness::sentinels::{NAME, Watched, follows, primary_port};
-use crate::harness::{Program, Value, wait_until};
+use crate::harness::sentinels::{NAME, Watched, follows, hand_over, primary_port};
+use crate::harness::{Program, Server, Value, ok, wait_until};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -90,6 +90,35 @@ fn a_failover_can_be_ordered() {
         wait_until("all follow the new primary", || follows(&watched.nodes[node], watched.nodes[new].port));
     }
     assert_eq!(primary_port(&mut client), watched.nodes[new].port);
+}
+
+#[test]
+fn a_coordinated_failover_loses_no_write() {
+    for nodes in [&[TWO, ONE, REDIS][..], &[REDIS, TWO]] {
+        let watched = Watched::start(nodes, &[ONE, REDIS, ONE], 2);
+        let new = hand_over(&watched, 0, 0);
+        // PUBLISH waits on a node that is still paused.
+        assert_eq!(watched.nodes[0].client().run("PUBLISH channel message"), Value::Integer(0));
+        watched.settle_around(new);
+        hand_over(&watched, 0, new);
+    }
+}
+
+#[test]
+fn a_refused_handover_resumes_writes() {
+    let nodes = [TWO, ONE].map(|program| Server::following(program, &[]));
+    nodes[1].follow(nodes[0].port);
+    nodes[1].linked();
+    let watched = Watched::over(nodes.into(), &[ONE], 1, &format!("sentinel failover-timeout {NAME} 600000\n"));
+    // The Sentinel still lists the replica, but the primary has none.
+    watched.nodes[1].follow(crate::harness::free_port());
+    wait_until("the replica has left", || watched.nodes[0].info("connected_slaves") == "0");
+    let mut sentinel = watched.sentinels[0].client();
+    ok(&mut sentinel, &format!("SENTINEL FAILOVER {NAME} COORDINATED"));
+    watched.sentinels[0].logs("-failover-abort-master-timeout");
+    watched.sentinels[0].logs("refuses to hand over: ERR FAILOVER requires connected replicas.");
+    ok(&mut watched.nodes[0].client(), "SET a 1");
+    assert_eq!(primary_port(&mut sentinel), watched.nodes[0].port);
 }
 
 /// redis-py asks the Sentinels for the primary, and goes on writing after a failover without being told.

@@ -57,7 +57,12 @@ impl Watched {
 
     /// Waits until every Sentinel knows all others, and all replicas.
     pub fn settle(&self) {
-        let replicas = with_password(&self.nodes[0]).info("replication", "connected_slaves");
+        self.settle_around(0);
+    }
+
+    /// The same when the node with this index is the primary.
+    pub fn settle_around(&self, primary: usize) {
+        let replicas = with_password(&self.nodes[primary]).info("replication", "connected_slaves");
         for sentinel in &self.sentinels {
             let (mut client, others) = (with_password(sentinel), self.sentinels.len() - 1);
             wait_until(&format!("{:?} finds the others; its log:\n{}", sentinel.program, sentinel.log()), || {
@@ -131,4 +136,31 @@ pub fn master(client: &mut Client) -> Value {
 pub fn primary_port(client: &mut Client) -> u16 {
     let address = client.run(&format!("SENTINEL GET-MASTER-ADDR-BY-NAME {NAME}")).items();
     address[1].text().parse().expect("a port")
+}
+
+/// Has a Sentinel run a coordinated failover while a client writes. Checks that every acknowledged write survives, that the
+/// writer is disconnected instead of refused, and that all nodes follow the new primary, whose index is returned.
+pub fn hand_over(watched: &Watched, sentinel: usize, old: usize) -> usize {
+    let (mut writer, mut orderer) = (watched.nodes[old].client(), watched.sentinels[sentinel].client());
+    let mut written = writer.run("INCR written").integer();
+    // Valkey asks for votes only once, and only those to which it is connected.
+    wait_until("the Sentinel reaches the others", || {
+        let others = orderer.run(&format!("SENTINEL SENTINELS {NAME}")).items();
+        others.iter().all(|other| other.field("flags") == Some(Value::bulk("sentinel")))
+    });
+    wait_until("the Sentinel is ready", || orderer.run(&format!("SENTINEL FAILOVER {NAME} COORDINATED")) == Value::ok());
+    wait_until("the writer is disconnected", || {
+        let reply = writer.try_send_raw(b"INCR written\r\n").and_then(|()| writer.try_message());
+        reply.map(|reply| written = reply.integer()).is_err()
+    });
+    let new = watched.new_primary(old);
+    for node in (0..watched.nodes.len()).filter(|node| *node != new) {
+        wait_until("all follow the new primary", || follows(&watched.nodes[node], watched.nodes[new].port));
+    }
+    wait_until("the failover ends", || {
+        let fields = master(&mut orderer);
+        fields.field("port") == Some(Value::bulk(watched.nodes[new].port.to_string()))
+    });
+    assert_eq!(watched.nodes[new].client().run("INCR written").integer(), written + 1);
+    new
 }
