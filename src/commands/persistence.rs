@@ -58,8 +58,15 @@ pub static BGSAVE: NodeCommand = Command {
         complexity: "O(1)",
         arity: -1,
         flags: FLAGS,
-        history: &[("3.2.2", "Option `SCHEDULE`.")],
-        args: &[Arg::new("schedule", ArgKind::PureToken).token("SCHEDULE").flags(ArgFlags::OPTIONAL).since("3.2.2")],
+        history: &[("3.2.2", "Option `SCHEDULE`."), ("8.1.0", "Option `CANCEL`.")],
+        args: &[Arg::new(
+            "operation",
+            ArgKind::OneOf(&[
+                Arg::new("schedule", ArgKind::PureToken).token("SCHEDULE").since("3.2.2"),
+                Arg::new("cancel", ArgKind::PureToken).token("CANCEL").since("8.1.0"),
+            ]),
+        )
+        .flags(ArgFlags::OPTIONAL)],
         route: Route::Node,
         ..Spec::DEFAULT
     },
@@ -67,6 +74,9 @@ pub static BGSAVE: NodeCommand = Command {
 };
 
 fn bgsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
+    if c.args.len() == 2 && c.args.is(1, "cancel") {
+        return cancel_bgsave(c, r);
+    }
     if c.args.len() > 2 || (c.args.len() == 2 && !c.args.is(1, "schedule")) {
         return Err(Error::Syntax);
     }
@@ -86,6 +96,23 @@ fn bgsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         log::notice(&format!("Background saving started by pid {}", std::process::id()));
         c.core.to_save.push(Saving::Background);
         r.simple("Background saving started");
+    }
+    Ok(Action::Done)
+}
+
+/// Stops the running background save, also one for replicas; or else unschedules the next one.
+fn cancel_bgsave(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
+    let persistence = &c.core.node.persistence;
+    // While the lock is held no other save can begin, which the flag would then stop.
+    let mut rdb = persistence.rdb();
+    if rdb.running.is_some_and(|running| matches!(running.saving, Saving::Background | Saving::Replicas { .. })) {
+        log::notice("Background saving is cancelled (user request).");
+        persistence.give_up.store(true, Ordering::Relaxed);
+        r.simple("Background saving cancelled");
+    } else if std::mem::take(&mut rdb.scheduled) {
+        r.simple("Scheduled background saving cancelled");
+    } else {
+        return Err(Error::Text("ERR Background saving is currently not in progress or scheduled"));
     }
     Ok(Action::Done)
 }

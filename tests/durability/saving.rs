@@ -338,6 +338,32 @@ fn replies_and_info_move_as_in_redis() {
 }
 
 #[test]
+fn a_background_save_can_be_cancelled() {
+    let server = Server::kvcore(2, &["--rdb-key-save-delay", "100000000"]);
+    let mut client = server.client();
+    let idle = "ERR Background saving is currently not in progress or scheduled";
+    for (line, reply) in [
+        ("BGSAVE CANCEL", idle),
+        ("SET a 1", "OK"),
+        ("BGSAVE", "Background saving started"),
+        ("BGSAVE CANCEL", "Background saving cancelled"),
+    ] {
+        assert_eq!(client.run(line).text(), reply, "{line}");
+    }
+    crate::harness::wait_for_bgsave(&mut client);
+    assert_eq!(client.info("persistence", "rdb_last_bgsave_status"), "ok");
+    assert_eq!(crate::harness::names(server.dir.path()), ["out.log"]);
+    for (line, reply) in [
+        ("BGREWRITEAOF", "Background append only file rewriting started"),
+        ("BGSAVE SCHEDULE", "Background saving scheduled"),
+        ("BGSAVE CANCEL", "Scheduled background saving cancelled"),
+        ("BGSAVE CANCEL", idle),
+    ] {
+        assert_eq!(client.run(line).text(), reply, "{line}");
+    }
+}
+
+#[test]
 fn info_persistence_has_redis_s_fields_in_its_order() {
     let fields = |program| {
         let server = Server::start(program, &OPTIONS);
