@@ -2,10 +2,10 @@
 
 use super::node::{Flags, Node, NodeId, Place};
 use super::packet::{Body, Extensions, Gossip, Head, Kind};
-use super::requests::BAN_MS;
 use super::topology::NodeKey;
 use super::{Cluster, Output, random_id};
 use crate::observe::log::Level;
+use crate::sentinel::LONGEST_MS;
 use kvshard::keyspace::ClientId;
 
 /// Minimum number of gossip entries per packet; otherwise a packet covers a tenth of the nodes.
@@ -30,6 +30,9 @@ impl Cluster {
             let left_s = |until: i64| u64::try_from((until - self.now) / 1000).unwrap_or_default();
             let banned = self.banned.iter().map(|(id, until)| (*id, left_s(*until)));
             extensions.forgotten = banned.filter(|(_, left_s)| *left_s > 0).collect();
+        }
+        if to.is_some_and(|to| to.knows_client_addresses) {
+            extensions.for_clients = own.for_clients;
         }
         if let Some(to) = to.filter(|to| to.is_kvcore) {
             extensions.core_ports = own.core_ports;
@@ -139,8 +142,15 @@ impl Cluster {
         (node.is_kvcore, node.takes_extensions) = (head.is_of_kvcore, head.is_of_kvcore || is_later);
         node.shard_id = said.shard_id.or(node.shard_id);
         node.human_name = said.human_name;
-        if node.hostname != said.hostname || node.core_ports != said.core_ports {
-            (node.hostname, node.core_ports) = (said.hostname, said.core_ports);
+        node.knows_client_addresses = head.is_of_kvcore || head.flags.any(Flags::OF_VALKEY);
+        let for_clients = match node.knows_client_addresses {
+            // Without the shard id, the sender does not know yet that this node takes extensions.
+            true if said.shard_id.is_none() => node.for_clients,
+            true => said.for_clients,
+            false => Default::default(),
+        };
+        if node.hostname != said.hostname || node.core_ports != said.core_ports || node.for_clients != for_clients {
+            (node.hostname, node.core_ports, node.for_clients) = (said.hostname, said.core_ports, for_clients);
             self.changed();
         }
         self.join_shard();
@@ -162,10 +172,11 @@ impl Cluster {
 
     /// Applies a CLUSTER FORGET gossiped by another node, unless the forgotten node has rejoined since.
     fn forget_as_told(&mut self, id: NodeId, left_s: u64) {
-        let until = self.now + i64::try_from(left_s).map_or(BAN_MS, |left_s| left_s.saturating_mul(1000).min(BAN_MS));
+        let ban_ms = self.ban_ms();
+        let until = self.now + i64::try_from(left_s).map_or(ban_ms, |left_s| left_s.saturating_mul(1000).min(ban_ms));
         let Some(key) = self.topology.find(id) else { return };
         let must_stay = key == self.topology.own_key() || self.topology.own().primary == Some(key);
-        if !must_stay && self.topology.get(key).known_since_ms < until - BAN_MS {
+        if !must_stay && self.topology.get(key).known_since_ms < until - ban_ms {
             self.banned.insert(id, until);
             self.forget(key);
         }
@@ -281,6 +292,11 @@ impl Cluster {
         let flags = entry.flags.only(Flags::OF_OTHERS);
         self.topology.add(Node { place: entry.place.clone(), ..Node::new(self.now, entry.node, flags) });
         self.changed();
+    }
+
+    /// How long gossip may not re-add a node after CLUSTER FORGET.
+    pub(super) fn ban_ms(&self) -> i64 {
+        self.config.cluster_blacklist_ttl.saturating_mul(1000).min(LONGEST_MS as u64) as i64
     }
 
     pub(super) fn is_banned(&mut self, node: NodeId) -> bool {

@@ -170,6 +170,7 @@ impl Cluster {
         self.topology.give_up_slots(self.topology.own_key());
         self.topology.migrating.clear();
         self.topology.importing.clear();
+        self.inherited.clear();
         self.topology.follow(self.topology.own_key(), primary);
         self.join_shard();
         self.out.push(Output::Follow(Some(self.address_of(primary))));

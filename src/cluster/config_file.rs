@@ -10,7 +10,7 @@
 //!
 //! The shard id follows the host name as `,shard-id=<name>`, as in Redis 7.2, but only in this node's own line. redis-server 7.0
 //! reads it as part of the host name; it corrects its own line at once, but other lines only when it hears from those nodes.
-//! Other nodes resend their shard ids anyway.
+//! Other nodes resend their shard ids anyway. Their lines have the addresses that they announce for clients, as in Valkey.
 
 use super::node::{Flags, Node, NodeId, Place};
 use super::slots::{self, SlotSet};
@@ -32,27 +32,22 @@ pub struct Stored {
 /// The subject of a line: a whole node, or one of its cores.
 pub(super) struct Shown<'a> {
     pub id: NodeId,
+    pub ip: &'a str,
     pub port: u16,
     pub flags: Flags,
     /// Slot ranges as (first, last).
     pub ranges: &'a [(u16, u16)],
-    /// `None`: omit the shard id. Only nodes.conf includes it.
-    pub shard_id: Option<NodeId>,
-}
-
-/// Formats a node's line, without the newline. `ranges`: the node's slots.
-pub(super) fn line(topology: &Topology, key: NodeKey, ranges: &[(u16, u16)]) -> String {
-    let node = topology.get(key);
-    line_of(topology, key, &Shown { id: node.id, port: node.place.port, flags: node.flags, ranges, shard_id: None })
+    /// The `,name=value` fields after the host name. Only nodes.conf has any.
+    pub fields: &'a str,
 }
 
 /// Formats the line of a node or of one of its cores, without the newline.
 pub(super) fn line_of(topology: &Topology, key: NodeKey, shown: &Shown<'_>) -> String {
     let node = topology.get(key);
-    let Shown { id, port, flags, ranges, shard_id } = shown;
-    let Place { ip, bus_port, .. } = &node.place;
-    let mut hostname = if node.hostname.is_empty() && shard_id.is_none() { String::new() } else { format!(",{}", node.hostname) };
-    hostname.extend(shard_id.map(|id| format!(",shard-id={id}")));
+    let Shown { id, ip, port, flags, ranges, fields } = shown;
+    let bus_port = node.place.bus_port;
+    let hostname =
+        if node.hostname.is_empty() && fields.is_empty() { String::new() } else { format!(",{}{fields}", node.hostname) };
     let primary = node.primary.map(|primary| topology.get(primary));
     let primary_id = primary.map_or_else(|| "-".to_owned(), |primary| primary.id.to_string());
     let epoch = primary.map_or(node.config_epoch, |primary| primary.config_epoch);
@@ -77,9 +72,16 @@ pub(super) fn line_of(topology: &Topology, key: NodeKey, shown: &Shown<'_>) -> S
 
 pub(super) fn write(topology: &Topology, current_epoch: u64, last_vote_epoch: u64, in_transit: &SlotSet) -> String {
     let nodes = topology.iter().filter(|(_, node)| !node.is_in_handshake());
-    let lines = nodes.map(|(key, Node { id, place, flags, slots, shard_id, .. })| {
-        let shard_id = shard_id.filter(|_| key == topology.own_key());
-        line_of(topology, key, &Shown { id: *id, port: place.port, flags: *flags, ranges: &slots.ranges(), shard_id }) + "\n"
+    let lines = nodes.map(|(key, Node { id, place, flags, slots, shard_id, for_clients, .. })| {
+        let fields = &match key == topology.own_key() {
+            true => shard_id.map(|id| format!(",shard-id={id}")).unwrap_or_default(),
+            false => for_clients.fields(),
+        };
+        line_of(
+            topology,
+            key,
+            &Shown { id: *id, ip: &place.ip, port: place.port, flags: *flags, ranges: &slots.ranges(), fields },
+        ) + "\n"
     });
     let mut text = lines.collect::<String>() + &format!("vars currentEpoch {current_epoch} lastVoteEpoch {last_vote_epoch}");
     if !in_transit.is_empty() {
@@ -177,7 +179,12 @@ fn read_node(now: i64, words: &[&str]) -> Result<Line, String> {
     let mut parts = place.split(',');
     node.place = read_place(parts.next().unwrap_or_default())?;
     node.hostname = parts.next().filter(|name| !name.contains('=')).unwrap_or_default().to_owned();
-    node.shard_id = parts.find_map(|field| NodeId::parse(field.strip_prefix("shard-id=")?.as_bytes()));
+    for (name, value) in parts.filter_map(|field| field.split_once('=')) {
+        match name {
+            "shard-id" => node.shard_id = NodeId::parse(value.as_bytes()),
+            _ => node.for_clients.take_field(name, value),
+        }
+    }
     for name in flags.split(',').filter(|name| *name != "noflags") {
         let flag = Flags::NAMES.iter().find(|(_, known)| known.eq_ignore_ascii_case(name));
         node.flags.set(flag.ok_or_else(|| format!("unknown flag '{name}'"))?.0, true);
@@ -264,6 +271,16 @@ mod tests {
             assert_eq!(read(0, &text).err().as_deref(), Some(why));
         }
         assert!(matches!(read(0, "\n"), Ok(None)));
+    }
+
+    #[test]
+    fn addresses_for_clients_are_kept() {
+        let line = |fields: &str| format!("{} 10.0.0.2:1@2,{fields} master - 0 0 1 disconnected\n", "a".repeat(40));
+        let of_valkey = ",availability-zone=a,client-tls-port=4,client-tcp-port=3,client-ipv6=::5,client-ipv4=1.2.3.4,tls-port=0";
+        let text = format!("{OWN} 10.0.0.1:1@2 myself,master - 0 0 3 connected\n{}", line(of_valkey));
+        let stored = read(0, &text).expect("a good file").expect("with nodes");
+        let written = write(&stored.topology, 3, 0, &stored.in_transit);
+        assert!(written.contains(&line(",client-ipv4=1.2.3.4,client-ipv6=::5,client-tcp-port=3,client-tls-port=4")), "{written}");
     }
 
     #[test]

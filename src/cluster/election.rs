@@ -9,10 +9,11 @@
 //! A primary votes once per epoch, and waits two node timeouts before voting for a different replica of the same primary.
 
 use super::node::NodeId;
-use super::packet::{Body, Head, Kind};
+use super::packet::{Body, Head, Kind, Packet};
 use super::topology::NodeKey;
 use super::{Cluster, Output};
 use crate::observe::log::Level;
+use kvshard::keyspace::ClientId;
 use std::collections::BTreeSet;
 
 /// The delay before a replica with siblings requests votes: a fixed part, a random part, and a part per sibling with a higher
@@ -194,6 +195,16 @@ impl Cluster {
         self.changed();
     }
 
+    /// Repeats the request of a manual failover on a new link. A replica that has just started gets the order to take over before
+    /// it is connected to the voters, and the next election would come after the manual failover has timed out.
+    pub(super) fn ask_late_voter(&mut self, connection: ClientId) {
+        if self.manual.can_start && self.election.epoch == Some(self.current_epoch) {
+            let request =
+                Packet { kind: Some(Kind::VoteRequest), head: Head { is_forced: true, ..self.head() }, body: Body::Nothing };
+            self.send_bytes(connection, Kind::VoteRequest, request.write());
+        }
+    }
+
     pub(super) fn take_vote(&mut self, sender: NodeKey, head: &Head) {
         let voter = self.topology.get(sender);
         if voter.is_voter() && self.election.epoch.is_some_and(|epoch| head.current_epoch >= epoch) {
@@ -264,6 +275,7 @@ impl Cluster {
         self.out.push(Output::Follow(None));
         let slots: Vec<_> = self.topology.get(old).slots.iter().collect();
         slots.into_iter().for_each(|slot| self.topology.assign(slot, Some(own)));
+        self.inherit_transits();
         self.changed();
         self.update_health();
         self.broadcast_pong(false);

@@ -10,8 +10,6 @@ use super::topology::NodeKey;
 use super::{Cluster, Output};
 use crate::observe::log::Level;
 
-/// After this time both sides abort the manual failover and resume normal operation.
-const TIMEOUT_MS: i64 = 5000;
 /// The replica may have won at the last moment, or while the primary's process stood still. So the primary keeps its pause for this
 /// long after it has noticed the timeout, to hear of that.
 const GRACE_MS: i64 = 1000;
@@ -73,7 +71,7 @@ impl Cluster {
     /// Starts a manual failover on the replica. `is_forced`: do not coordinate with the primary.
     pub(super) fn begin_manually(&mut self, primary: NodeKey, is_forced: bool) {
         self.manual.reset(&mut self.out);
-        (self.manual.ends_ms, self.manual.can_start) = (self.now + TIMEOUT_MS, is_forced);
+        (self.manual.ends_ms, self.manual.can_start) = (self.manual_deadline_ms(), is_forced);
         if is_forced {
             self.log(Level::Warning, "Forced failover user request accepted.".to_owned());
         } else {
@@ -82,6 +80,11 @@ impl Cluster {
                 self.send(link, Kind::ManualStart, Body::Nothing);
             }
         }
+    }
+
+    /// When both sides abort a manual failover that begins now, and resume normal operation.
+    fn manual_deadline_ms(&self) -> i64 {
+        self.now + i64::from(self.config.cluster_manual_failover_timeout)
     }
 
     /// Whether a replica is taking over from this node by a manual failover.
@@ -99,7 +102,7 @@ impl Cluster {
         if !self.is_handing_over() {
             self.out.push(Output::PauseWrites(true));
         }
-        (self.manual.ends_ms, self.manual.replica) = (self.now + TIMEOUT_MS, Some(replica));
+        (self.manual.ends_ms, self.manual.replica) = (self.manual_deadline_ms(), Some(replica));
         self.manual.is_in_grace = false;
         let id = self.topology.get(replica).label();
         self.log(Level::Warning, format!("Manual failover requested by replica {id}."));

@@ -5,18 +5,20 @@
 //! replayed from a seed (`tests`). Packets, files, log lines and replies match redis-server 7.0.15, so its nodes can be in the
 //! same cluster.
 //!
-//! - [`node`], [`slots`], [`topology`]: this node's view of the cluster; [`packet`]: the wire format; [`config_file`]: nodes.conf
+//! - [`node`], [`slots`], [`topology`]: this node's view of the cluster; [`client_address`]; [`packet`]: the wire format; [`config_file`]: nodes.conf
 //! - `beat`: PING, PONG, gossip; `failure`: failure detection; `claims`: conflicting claims to a slot; `health`: whether the
 //!   cluster is up
 //! - `epochs`: new config epochs without an election
 //! - `election`: automatic failover; `manual`: manual failover; `placement`: replica migration to orphaned primaries
 //! - [`departure`], `arrival`, `migration`: atomic slot migration
+//! - `upstream`: the commands that a replica gets from a Valkey primary
 //! - [`requests`], `show`: the CLUSTER command; [`slot_map`]: the routing table that the cores use
 
 mod answers;
 mod arrival;
 mod beat;
 mod claims;
+pub mod client_address;
 pub mod config_file;
 pub mod departure;
 mod election;
@@ -35,12 +37,14 @@ pub mod slots;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod upstream;
 
 use crate::config::Config;
 use crate::config::load::BUS_PORT_DISTANCE;
 use crate::observe::log::Level;
 use crate::replication::link::Address;
 use crate::sentinel::{Action, LONGEST_MS};
+use client_address::ClientAddress;
 use config_file::Stored;
 use departure::{Departures, Export, Job};
 use election::Election;
@@ -150,6 +154,8 @@ pub struct Cluster {
     election: Election,
     manual: Manual,
     departures: Departures,
+    /// On a replica: the slots that its primary has reported as moving.
+    inherited: BTreeMap<SlotId, upstream::Transit>,
     /// Incoming atomic slot migrations, both running and finished.
     arrivals: Vec<Job>,
     /// Slots that were being imported when the process stopped, or that were migrated away atomically. Their keys are deleted
@@ -164,7 +170,7 @@ pub struct Cluster {
     progress: Progress,
     counts: Counts,
     ticks: u64,
-    /// The data set is loaded. Until then the node does not talk to other nodes.
+    /// The data set is loaded. Until then the node sends nothing, and holds back the packets that it receives.
     is_open: bool,
     /// Packets of this kind are ignored (DEBUG DROP-CLUSTER-PACKET-FILTER).
     pub dropped_kind: Option<u16>,
@@ -207,6 +213,7 @@ impl Cluster {
             election: Election::default(),
             manual: Manual::default(),
             departures: Departures::default(),
+            inherited: BTreeMap::new(),
             arrivals: Vec::new(),
             abandoned: in_transit,
             dropped: SlotSet::default(),
@@ -282,6 +289,15 @@ impl Cluster {
         self.topology.own().is_replica()
     }
 
+    pub fn own_id(&self) -> NodeId {
+        self.topology.own().id
+    }
+
+    /// The last [`Output::Save`] has failed. It is repeated within a second.
+    pub fn save_failed(&mut self) {
+        self.is_unsynced = true;
+    }
+
     /// Connections of the bus, for INFO.
     pub fn connections(&self) -> usize {
         self.links.values().filter(|link| link.is_established).count()
@@ -300,6 +316,7 @@ impl Cluster {
         let place = Place { ip, ..place };
         let hostname = String::from_utf8_lossy(&config.cluster_announce_hostname).into_owned();
         own.human_name = String::from_utf8_lossy(&config.cluster_announce_human_nodename).into_owned();
+        own.for_clients = ClientAddress::configured(&config);
         let flags = own.flags;
         own.flags.set(Flags::NO_FAILOVER, config.cluster_replica_no_failover);
         let is_same = own.place == place && own.hostname == hostname && own.flags == flags;
@@ -332,11 +349,16 @@ impl Cluster {
         if !self.is_replica() {
             with_keys.iter().filter(|slot| !abandoned.contains(**slot)).for_each(|slot| self.answer_for(*slot));
         }
+        self.links.keys().copied().collect::<Vec<_>>().into_iter().for_each(|connection| self.received(now, connection, &[]));
         self.settle();
     }
 
     /// Updates the replication progress. Call this before delivering other events.
     pub fn progressed(&mut self, progress: Progress) {
+        if progress.offset < self.progress.offset {
+            // A full synchronization skips a part of the primary's stream.
+            self.inherited.clear();
+        }
         self.progress = progress;
     }
 
@@ -354,6 +376,7 @@ impl Cluster {
         }
         self.watch();
         self.go_on_departing();
+        self.forget_ended_transits();
         if is_new_second {
             self.move_to_orphan();
             self.watch_arrivals();
@@ -392,16 +415,13 @@ impl Cluster {
         if waits_since != 0 {
             self.topology.get_mut(key).ping_sent_ms = waits_since;
         }
+        self.ask_late_voter(connection);
         self.settle();
     }
 
     /// Another node has connected to the bus.
     pub fn accepted(&mut self, now: i64, connection: ClientId, peer_ip: String, own_ip: String) {
         self.now = now;
-        if !self.is_open {
-            // Other nodes' slot claims could delete keys that are still being loaded.
-            return self.out.push(Output::Connection(Action::Close(connection)));
-        }
         let link = Link { is_inbound: true, is_established: true, peer_ip, own_ip, ..Link::new(now, None) };
         self.links.insert(connection, link);
     }
@@ -432,6 +452,14 @@ impl Cluster {
             return self.settle();
         }
         let Some(link) = self.links.get_mut(&connection) else { return };
+        if !self.is_open {
+            // Other nodes' slot claims could delete keys that are still being loaded, and redis-server sends MEET only once.
+            link.received.extend_from_slice(bytes);
+            if link.received.len() > STRANGERS_BYTES_MAX {
+                self.drop_link(connection);
+            }
+            return;
+        }
         let mut received = std::mem::take(&mut link.received);
         received.extend_from_slice(bytes);
         let mut at = 0;

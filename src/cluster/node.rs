@@ -1,5 +1,6 @@
 //! A node of the cluster, as this node knows it.
 
+use super::client_address::{ClientAddress, Family};
 use super::slots::SlotSet;
 use super::topology::NodeKey;
 use crate::config::{CORES_MAX, Config};
@@ -72,6 +73,8 @@ impl Flags {
     pub const MIGRATE_TO: Flags = Flags(256);
     /// `cluster-replica-no-failover`.
     pub const NO_FAILOVER: Flags = Flags(512);
+    /// In a packet's header: the sender reads short PUBLISH packets. Only Valkey does, since 8.0.
+    pub const OF_VALKEY: Flags = Flags(2048);
 
     /// The flags that are accepted from gossip about a third node.
     pub const OF_OTHERS: Flags =
@@ -178,6 +181,7 @@ pub struct Node {
     pub known_since_ms: i64,
     pub flags: Flags,
     pub place: Place,
+    pub for_clients: ClientAddress,
     /// `cluster-announce-hostname`; empty: none.
     pub hostname: String,
     /// `cluster-announce-human-nodename`, for the log; empty: none.
@@ -189,6 +193,8 @@ pub struct Node {
     pub takes_extensions: bool,
     /// The node runs kvcore, so packets in both directions may carry kvcore's own extensions.
     pub is_kvcore: bool,
+    /// The node runs Valkey or kvcore, so packets in both directions may carry a [`ClientAddress`].
+    pub knows_client_addresses: bool,
     /// Primaries only: the epoch of the node's slot claim.
     pub config_epoch: u64,
     /// The current epoch in the node's last packet.
@@ -224,12 +230,14 @@ impl Node {
             known_since_ms: now,
             flags,
             place: Place::default(),
+            for_clients: ClientAddress::default(),
             hostname: String::new(),
             human_name: String::new(),
             shard_id: None,
             core_ports: None,
             takes_extensions: false,
             is_kvcore: false,
+            knows_client_addresses: false,
             config_epoch: 0,
             current_epoch: 0,
             slots: SlotSet::default(),
@@ -256,7 +264,13 @@ impl Node {
     /// The client port of a core. Falls back to the node's shared port if `core` is `None` or has no port of its own.
     pub fn port_at(&self, core: Option<usize>) -> u16 {
         let ports = self.core_ports.zip(core).filter(|(ports, core)| *core < usize::from(ports.cores));
-        ports.map_or(self.place.port, |(ports, core)| ports.first + core as u16)
+        let shared = if self.for_clients.port == 0 { self.place.port } else { self.for_clients.port };
+        ports.map_or(shared, |(ports, core)| ports.first + core as u16)
+    }
+
+    /// The IP address that clients of this family are given.
+    pub fn ip_for(&self, family: Family) -> String {
+        self.for_clients.ip(family).unwrap_or_else(|| self.place.ip.clone())
     }
 
     pub fn is_primary(&self) -> bool {

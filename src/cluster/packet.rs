@@ -14,7 +14,7 @@
 //!
 //! redis-server 7.0 knows only the host name extension and logs a warning for any other. The Redis 7.2 extensions are sent only
 //! to nodes that support them: the human-readable node name, the shard id (40 bytes), and forgotten nodes (id: 40 bytes,
-//! remaining ban in seconds: u64).
+//! remaining ban in seconds: u64). Valkey's are in [`ClientAddress`].
 //!
 //! kvcore sets a bit in byte 2255, which redis-server leaves 0, and sends its own extensions only to nodes that also set it:
 //! - The sender's core ports. Offset 0: the first port (u16); 2: the number of ports (u16); 4: unused.
@@ -22,6 +22,7 @@
 //!
 //! For any input, parsing fails only with [`Malformed`] and never allocates more than the input's length.
 
+use super::client_address::ClientAddress;
 use super::node::{CorePorts, Flags, ID_BYTES, NodeId, Place};
 use super::slots::{SET_BYTES, SlotSet};
 
@@ -118,6 +119,8 @@ pub struct Extensions {
     /// Empty: there is none.
     pub human_name: String,
     pub shard_id: Option<NodeId>,
+    /// Meaningless if the sender is Redis.
+    pub for_clients: ClientAddress,
     pub core_ports: Option<CorePorts>,
     /// Nodes removed by CLUSTER FORGET, each with the seconds left of its ban.
     pub forgotten: Vec<(NodeId, u64)>,
@@ -336,7 +339,7 @@ impl Extensions {
         let shard = self.shard_id.map(|id| (SHARD_ID, id.as_bytes().to_vec()));
         let ports = self.core_ports.map(|ports| (CORE_PORTS, [ports.first, ports.cores].map(u16::to_be_bytes).concat()));
         let wanted = self.wanted.iter().map(|(id, slots)| (WANTED, [&id.as_bytes()[..], slots.as_bytes()].concat()));
-        names.chain(forgotten).chain(shard).chain(ports).chain(wanted).collect()
+        names.chain(forgotten).chain(shard).chain(self.for_clients.extensions()).chain(ports).chain(wanted).collect()
     }
 
     /// Parses one extension into `self`. Unknown types, e.g. from later versions, are ignored.
@@ -357,7 +360,7 @@ impl Extensions {
                 self.core_ports = Some(ports).filter(|ports| ports.are_possible());
             }
             WANTED if data.len() >= ID_BYTES + SET_BYTES => self.wanted = id_at(data, 0).map(|id| (id, slots_at(data, ID_BYTES))),
-            _ => {}
+            _ => self.for_clients.take_extension(kind, data),
         }
     }
 }
@@ -473,6 +476,7 @@ mod tests {
             hostname: "seven77".to_owned(),
             human_name: "the 7th node".to_owned(),
             shard_id: id,
+            for_clients: ClientAddress { ipv4: "10.0.0.7".parse().ok(), ipv6: "::7".parse().ok(), port: 77, tls_port: 777 },
             core_ports: Some(CorePorts { first: 7100, cores: 4 }),
             forgotten: vec![(entry.node, 60), (entry.node, u64::MAX)],
             wanted: id.map(|id| (id, head.slots.clone())),

@@ -1,6 +1,7 @@
 //! The CLUSTER subcommands that change state. The read-only ones are in `show`.
 
 use super::Cluster;
+use super::client_address::Family;
 use super::node::{Flags, NodeId, Place};
 use super::topology::NodeKey;
 use super::{Output, random_id};
@@ -12,8 +13,6 @@ use kvshard::{Args, Error, Reply};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// How long gossip may not re-add a node after CLUSTER FORGET.
-pub(super) const BAN_MS: i64 = 60_000;
 pub(super) const KEYS_ARE_BEING_REMOVED: &str = "TRYAGAIN Keys of an earlier migration are being removed";
 
 /// A client's CLUSTER command, with the context needed to answer it.
@@ -33,6 +32,7 @@ pub struct Known {
     pub asked_core: Option<usize>,
     /// This node's IP address as the client sees it; empty for a Unix socket.
     pub own_ip: String,
+    pub family: Family,
 }
 
 /// Handles one subcommand.
@@ -71,6 +71,19 @@ pub fn ranges_named(args: Args<'_>, from: usize) -> Result<Vec<SlotId>, Error> {
         slots.extend((first..=last).map(SlotId));
     }
     Ok(slots)
+}
+
+/// Checks and removes the `TIMEOUT <ms>` at the end of SETSLOT. It limits Valkey's wait for replicas; kvcore does not wait.
+fn without_timeout(args: Args<'_>) -> Result<Args<'_>, Error> {
+    let at = if args.is(3, "stable") { 4 } else { 5 };
+    if !(at + 1..=at + 2).contains(&args.len()) || !args.is(at, "timeout") {
+        return Ok(args);
+    }
+    match parse_i64(args.get(at + 1).ok_or(Error::Text("ERR Missing timeout value"))?) {
+        None => Err(Error::Text("ERR timeout is not an integer or out of range")),
+        Some(..0) => Err(Error::Text("ERR timeout is negative")),
+        Some(_) => Ok(args.slice(0, at)),
+    }
 }
 
 impl Cluster {
@@ -150,7 +163,7 @@ impl Cluster {
         if self.topology.own().primary == Some(key) {
             return Err(Error::Text("ERR Can't forget my master!"));
         }
-        self.banned.insert(self.topology.get(key).id, self.now + BAN_MS);
+        self.banned.insert(self.topology.get(key).id, self.now + self.ban_ms());
         self.forget(key);
         r.ok();
         Ok(())
@@ -212,6 +225,22 @@ impl Cluster {
             return Err(Error::Text("ERR To set a master the node must be empty and without assigned slots."));
         }
         self.follow(primary);
+        // Primaries refuse their votes to a node that they still take for a primary.
+        self.broadcast_pong(false);
+        r.ok();
+        Ok(())
+    }
+
+    /// REPLICATE NO ONE: a replica becomes an empty primary in a shard of its own.
+    pub fn stop_replicating(&mut self, _: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
+        if self.topology.promote(self.topology.own_key()) {
+            self.log(Level::Notice, "Leaving the shard to become an empty master (user request).".to_owned());
+            self.out.extend([Output::Follow(None), Output::DropAllKeys]);
+            self.manual.reset(&mut self.out);
+            self.topology.own_mut().shard_id = Some(random_id(&mut self.random));
+            self.changed();
+            self.broadcast_pong(false);
+        }
         r.ok();
         Ok(())
     }
@@ -298,11 +327,11 @@ impl Cluster {
     }
 
     pub fn set_slot(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
-        let args = question.args;
         if self.is_replica() {
             return Err(Error::Text("ERR Please use SETSLOT only with masters."));
         }
-        let slot = slot(args.at(2))?;
+        let slot = slot(question.args.at(2))?;
+        let args = without_timeout(question.args)?;
         let own = self.topology.own_key();
         let is_own = self.topology.owner(slot) == Some(own);
         match (args.at(3).to_ascii_lowercase().as_slice(), args.len()) {

@@ -1,5 +1,6 @@
 //! What CLUSTER shows: NODES, SLOTS, SHARDS, LINKS, INFO.
 
+use super::client_address::Family;
 use super::config_file::{self, Shown};
 use super::node::{Flags, Node};
 use super::packet::Kind;
@@ -22,27 +23,36 @@ struct Part {
 
 impl Cluster {
     pub fn nodes(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
+        let family = question.known.family;
         let lines = match question.known.asked_core {
             // On the shared port, list whole nodes: cluster management tools identify nodes by this reply.
             None => {
                 let nodes = self.topology.iter();
-                nodes.map(|(key, node)| config_file::line(&self.topology, key, &node.slots.ranges()) + "\n").collect::<String>()
+                nodes.map(|(key, node)| self.line(key, &node.slots.ranges(), family) + "\n").collect::<String>()
             }
-            Some(asked) => self.topology.iter().flat_map(|(key, _)| self.lines_by_core(key, asked)).collect(),
+            Some(asked) => self.topology.iter().flat_map(|(key, _)| self.lines_by_core(key, asked, family)).collect(),
         };
         r.verbatim("txt", lines.as_bytes());
         Ok(())
     }
 
+    /// A whole node's line, without the newline.
+    fn line(&self, key: NodeKey, ranges: &[(u16, u16)], family: Family) -> String {
+        let node = self.topology.get(key);
+        let shown =
+            Shown { id: node.id, ip: &node.ip_for(family), port: node.port_at(None), flags: node.flags, ranges, fields: "" };
+        config_file::line_of(&self.topology, key, &shown)
+    }
+
     /// A node's lines, one per core that has its own port. `asked`: the local core that the client connected to.
-    fn lines_by_core(&self, key: NodeKey, asked: usize) -> Vec<String> {
+    fn lines_by_core(&self, key: NodeKey, asked: usize, family: Family) -> Vec<String> {
         let (node, is_own) = (self.topology.get(key), key == self.topology.own_key());
         let parts = self.parts(key);
         let lines = parts.into_iter().map(|Part { core, slots }| {
             let mut flags = node.flags;
             flags.set(Flags::MYSELF, is_own && core.is_none_or(|core| core == asked));
-            let shown =
-                Shown { id: node.id.of_core(core.unwrap_or(0)), port: node.port_at(core), flags, ranges: &slots, shard_id: None };
+            let (id, ip) = (node.id.of_core(core.unwrap_or(0)), &node.ip_for(family));
+            let shown = Shown { id, ip, port: node.port_at(core), flags, ranges: &slots, fields: "" };
             config_file::line_of(&self.topology, key, &shown) + "\n"
         });
         lines.collect()
@@ -66,14 +76,13 @@ impl Cluster {
         if self.topology.get(key).is_replica() {
             return Err(Error::Text("ERR The specified node is not a master"));
         }
-        let lines: Vec<String> =
-            self.topology.replicas(key).map(|(key, _)| config_file::line(&self.topology, key, &[])).collect();
+        let lines: Vec<String> = self.topology.replicas(key).map(|(key, _)| self.line(key, &[], question.known.family)).collect();
         r.array(lines.len());
         lines.iter().for_each(|line| r.bulk(line.as_bytes()));
         Ok(())
     }
 
-    pub fn slots(&mut self, _: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
+    pub fn slots(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let core_of = |node: NodeKey, slot| self.topology.get(node).core_ports.map(|ports| ports.core_of(slot));
         let owners = slots::all().filter_map(|slot| Some((slot, self.topology.owner(slot)?)));
         let ranges = slots::runs(owners.map(|(slot, owner)| (slot, (owner, core_of(owner, slot)))));
@@ -84,23 +93,24 @@ impl Cluster {
             r.array(2 + nodes.len());
             r.integer(first.into());
             r.integer(last.into());
-            nodes.into_iter().for_each(|node| self.write_endpoint(node, SlotId(first), r));
+            nodes.into_iter().for_each(|node| self.write_endpoint(node, SlotId(first), question.known.family, r));
         }
         Ok(())
     }
 
     /// Writes the CLUSTER SLOTS entry of a node, or of its core that has `slot`: host, port, id and host metadata.
-    fn write_endpoint(&self, node: &Node, slot: SlotId, r: &mut Reply<'_>) {
+    fn write_endpoint(&self, node: &Node, slot: SlotId, family: Family, r: &mut Reply<'_>) {
         let core = node.core_ports.map(|ports| ports.core_of(slot));
         let kind = self.config.cluster_preferred_endpoint_type;
         r.array(4);
         match kind {
             EndpointType::Unknown => r.null(),
-            _ => r.bulk(host(node, kind).as_bytes()),
+            _ => r.bulk(host(node, kind, family).as_bytes()),
         }
         r.integer(node.port_at(core).into());
         r.bulk(node.id.of_core(core.unwrap_or(0)).as_bytes());
-        let ip = Some(("ip", &node.place.ip)).filter(|_| kind != EndpointType::Ip);
+        let ip = node.ip_for(family);
+        let ip = Some(("ip", &ip)).filter(|_| kind != EndpointType::Ip);
         let hostname = Some(("hostname", &node.hostname)).filter(|(_, name)| kind != EndpointType::Hostname && !name.is_empty());
         r.map(usize::from(ip.is_some()) + usize::from(hostname.is_some()));
         for (name, value) in ip.into_iter().chain(hostname) {
@@ -113,7 +123,7 @@ impl Cluster {
         if key == self.topology.own_key() { self.progress.offset } else { self.topology.get(key).offset }
     }
 
-    pub fn shards(&mut self, _: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
+    pub fn shards(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let primaries = self.topology.iter().filter(|(_, node)| node.is_primary());
         let shards: Vec<(NodeKey, Part)> =
             primaries.flat_map(|(key, _)| self.parts(key).into_iter().map(move |part| (key, part))).collect();
@@ -126,13 +136,13 @@ impl Cluster {
             r.bulk(b"nodes");
             let nodes: Vec<NodeKey> = [key].into_iter().chain(self.topology.replicas(key).map(|(key, _)| key)).collect();
             r.array(nodes.len());
-            nodes.into_iter().for_each(|key| self.write_member(key, core, r));
+            nodes.into_iter().for_each(|key| self.write_member(key, core, question.known.family, r));
         }
         Ok(())
     }
 
     /// A node in CLUSTER SHARDS, or a core of it.
-    fn write_member(&self, key: NodeKey, core: Option<usize>, r: &mut Reply<'_>) {
+    fn write_member(&self, key: NodeKey, core: Option<usize>, family: Family, r: &mut Reply<'_>) {
         let (node, offset) = (self.topology.get(key), self.offset_of(key));
         let health = match node.has_failed() {
             true => "fail",
@@ -143,8 +153,8 @@ impl Cluster {
         r.map(7 + usize::from(has_name));
         r.text_entry("id", &node.id.of_core(core.unwrap_or(0)).to_string());
         r.integer_entry("port", node.port_at(core).into());
-        r.text_entry("ip", &node.place.ip);
-        r.text_entry("endpoint", host(node, self.config.cluster_preferred_endpoint_type));
+        r.text_entry("ip", &node.ip_for(family));
+        r.text_entry("endpoint", &host(node, self.config.cluster_preferred_endpoint_type, family));
         if has_name {
             r.text_entry("hostname", &node.hostname);
         }

@@ -4,6 +4,7 @@
 //! which makes the final decision for each command on them, so commands on a slot never run under conflicting maps.
 
 use super::Cluster;
+use super::client_address::Family;
 use super::node::{CorePorts, Node};
 use super::slots::SlotSet;
 use super::topology::NodeKey;
@@ -51,7 +52,8 @@ pub enum Closed {
 /// Where clients find a node.
 #[derive(Clone, Debug)]
 struct Endpoint {
-    host: String,
+    /// Indexed by [`Family`].
+    hosts: [String; 2],
     port: u16,
     core_ports: Option<CorePorts>,
 }
@@ -72,6 +74,7 @@ pub struct Wanted {
     pub moves_keys: bool,
     /// The command moves or copies a key to another database.
     pub spans_databases: bool,
+    pub family: Family,
 }
 
 #[derive(Debug, PartialEq)]
@@ -181,6 +184,11 @@ impl SlotMap {
         self.own == self.shard
     }
 
+    /// Whether this node is a primary with slots, and so votes in elections.
+    pub fn is_voter(&self) -> bool {
+        self.owners.contains(&self.own)
+    }
+
     /// Whether this node stores keys of the slot: as its owner, as the owner's replica, or by importing it.
     pub fn has_keys(&self, slot: SlotId) -> bool {
         self.has_channels(slot) || self.is_importing(slot)
@@ -220,7 +228,7 @@ impl SlotMap {
             return Verdict::Serve;
         }
         if let Some(to) = leaves_to.filter(|_| !wanted.is_channel) {
-            return Verdict::ByKeys(ByKeys::Leaving(self.elsewhere("ASK", slot, *to)));
+            return Verdict::ByKeys(ByKeys::Leaving(self.elsewhere("ASK", slot, *to, wanted.family)));
         }
         if arrives && wanted.asks {
             return if wanted.has_several { Verdict::ByKeys(ByKeys::Arriving) } else { Verdict::Serve };
@@ -233,7 +241,7 @@ impl SlotMap {
         if owner == self.own || (may_read && owner == self.shard) {
             return Verdict::Serve;
         }
-        Verdict::Refuse(Error::Owned(self.elsewhere("MOVED", slot, owner)))
+        Verdict::Refuse(Error::Owned(self.elsewhere("MOVED", slot, owner, wanted.family)))
     }
 
     fn refusal_when_down(&self, wanted: Wanted) -> Option<Error> {
@@ -254,30 +262,31 @@ impl SlotMap {
             _ if !self.is_up => Some(DOWN),
             _ if owner == self.own || may_read || self.importing.contains(slot) => None,
             NOBODY => Some(Error::Text("CLUSTERDOWN Hash slot not served")),
-            owner => Some(Error::Owned(self.elsewhere("MOVED", slot, owner))),
+            owner => Some(Error::Owned(self.elsewhere("MOVED", slot, owner, wanted.family))),
         }
     }
 
-    fn elsewhere(&self, word: &str, slot: SlotId, node: Index) -> String {
-        let Endpoint { host, port, core_ports } = &self.endpoints[usize::from(node)];
+    fn elsewhere(&self, word: &str, slot: SlotId, node: Index, family: Family) -> String {
+        let Endpoint { hosts, port, core_ports } = &self.endpoints[usize::from(node)];
         let port = core_ports.map_or(*port, |ports| ports.port_of(slot));
-        format!("{word} {} {host}:{port}", slot.0)
+        format!("{word} {} {}:{port}", slot.0, hosts[family as usize])
     }
 }
 
 /// The host advertised to clients for a node, according to `cluster-preferred-endpoint-type`.
-pub(super) fn host(node: &Node, kind: EndpointType) -> &str {
+pub(super) fn host(node: &Node, kind: EndpointType, family: Family) -> String {
     match kind {
-        EndpointType::Ip => &node.place.ip,
-        EndpointType::Hostname if node.hostname.is_empty() => "?",
-        EndpointType::Hostname => &node.hostname,
-        EndpointType::Unknown => "",
+        EndpointType::Ip => node.ip_for(family),
+        EndpointType::Hostname if node.hostname.is_empty() => "?".to_owned(),
+        EndpointType::Hostname => node.hostname.clone(),
+        EndpointType::Unknown => String::new(),
     }
 }
 
 impl Endpoint {
     fn of(node: &Node, kind: EndpointType) -> Endpoint {
-        Endpoint { host: host(node, kind).to_owned(), port: node.place.port, core_ports: node.core_ports }
+        let hosts = [Family::V4, Family::V6].map(|family| host(node, kind, family));
+        Endpoint { hosts, port: node.port_at(None), core_ports: node.core_ports }
     }
 }
 

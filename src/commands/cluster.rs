@@ -14,8 +14,8 @@ use crate::exchange::ConnectionId;
 use crate::exchange::peers::{ClusterQuestion, Question};
 use crate::peers::transport::ip_of;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
-use kvshard::keyspace::KeyName;
 use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::{ClientId, KeyName};
 use kvshard::number::parse_i64;
 use kvshard::{Error, Flags, Group, Reply, Route, ShardId, Spec};
 
@@ -157,14 +157,24 @@ const ABOUT_NODE: Spec = Spec { arity: 3, flags: Flags::ADMIN.with(Flags::STALE)
 fn question(c: &mut Call<'_>, request: Request) -> Result<ClusterQuestion, Error> {
     of_cluster(c)?;
     let asked_core = Some(c.core.id).filter(|_| c.connection().link.is_direct);
-    let known =
-        Known { asked_core: asked_core.map(ShardId::index), own_ip: ip_of(&c.connection().link.local), ..Known::default() };
+    let (own_ip, family) = (ip_of(&c.connection().link.local), c.client().session.family);
+    let known = Known { asked_core: asked_core.map(ShardId::index), own_ip, family, ..Known::default() };
     Ok(ClusterQuestion { request, args: c.args.to_buf(), resp3: c.client().session.resp3, known })
 }
 
 /// Passes a command that does not depend on keys to the state machine.
 pub(super) fn tell(c: &mut Call<'_>, request: Request) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::of_peers(Question::Cluster(question(c, request)?))))
+}
+
+/// Handles a command that is not a client's. From the primary's stream it goes to the state machine; in an append-only file it
+/// is out of date.
+fn tell_if_of_primary(c: &mut Call<'_>, request: Request, r: &mut Reply<'_>) -> Result<Action, Error> {
+    if c.client().id() == ClientId::PRIMARY && c.core.slots().is_some() {
+        return tell(c, request);
+    }
+    r.ok();
+    Ok(Action::Done)
 }
 
 /// Like `tell`, for a command that is refused if there are keys in `slot` or, without one, in the node. Slots of this node are
@@ -406,10 +416,14 @@ static SETSLOT: NodeCommand = Command {
                     Arg::new("stable", ArgKind::PureToken).token("STABLE"),
                 ]),
             ),
+            Arg::new("timeout", ArgKind::Integer).token("TIMEOUT").flags(ArgFlags::OPTIONAL).since("8.0.0"),
         ],
         ..SPEC
     },
-    run: |c, _| {
+    run: |c, r| {
+        if c.client().session.is_loader {
+            return tell_if_of_primary(c, Cluster::note_set_slot, r);
+        }
         of_cluster(c)?;
         if c.args.is(3, "node") || c.args.is(3, "importing") {
             ask_with_keys(c, Cluster::set_slot, slot(c.args.at(2)).ok())
@@ -517,13 +531,14 @@ static SYNCSLOTS: NodeCommand = Command {
 };
 
 fn sync_slots(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
+    if c.client().session.is_loader {
+        return tell_if_of_primary(c, Cluster::note_sync_slots, r);
+    }
+    if c.args.is(2, "establish") || c.args.is(2, "conf") {
+        return Err(Error::Text("ERR kvcore takes whole slots only from kvcore. Move them key by key, with --cluster reshard"));
+    }
     if c.args.len() < 5 {
         return Err(Error::Syntax);
-    }
-    if c.args.is(2, "conf") {
-        // A Redis 8.4 primary reports the progress of its own migrations to its replicas.
-        r.ok();
-        return Ok(Action::Done);
     }
     if !c.args.is(2, "begin") {
         return tell(c, Cluster::sync_slots);
@@ -569,16 +584,25 @@ static FORGET: NodeCommand = Command {
     run: |c, _| tell(c, Cluster::forget_node),
 };
 
+const NO_ONE: &[Arg] = &[Arg::new("no", ArgKind::PureToken).token("NO"), Arg::new("one", ArgKind::PureToken).token("ONE")];
+
 static REPLICATE: NodeCommand = Command {
     spec: Spec {
         name: "cluster|replicate",
-        summary: "Makes this node a replica of another one.",
-        arity: 3,
+        summary: "Makes this node a replica of another one, or an empty primary.",
+        arity: -3,
         flags: CHANGING,
-        args: NODE,
+        args: &[Arg::new(
+            "primary",
+            ArgKind::OneOf(&[Arg::new("node-id", ArgKind::String), Arg::new("no-one", ArgKind::Block(NO_ONE)).since("9.0.0")]),
+        )],
         ..SPEC
     },
-    run: |c, _| ask_with_keys(c, Cluster::replicate, None).map(Action::deferred),
+    run: |c, _| match c.args.len() {
+        3 => ask_with_keys(c, Cluster::replicate, None).map(Action::deferred),
+        4 if c.args.is(2, "no") && c.args.is(3, "one") => tell(c, Cluster::stop_replicating).map(Action::deferred),
+        _ => Err(Error::Text("ERR wrong number of arguments for 'cluster|replicate' command")),
+    },
 };
 
 static FAILOVER: NodeCommand = Command {
@@ -597,7 +621,12 @@ static FAILOVER: NodeCommand = Command {
         .flags(ArgFlags::OPTIONAL)],
         ..SPEC
     },
-    run: |c, _| if c.args.len() > 3 { Err(wrong_form(c.args)) } else { tell(c, Cluster::fail_over).map(Action::deferred) },
+    run: |c, r| match c.args.len() {
+        // Not deferred: the role changes only after the stream has been applied, including this command.
+        _ if c.client().session.is_loader => tell_if_of_primary(c, Cluster::succeed_if_named, r),
+        ..=3 => tell(c, Cluster::fail_over).map(Action::deferred),
+        _ => Err(wrong_form(c.args)),
+    },
 };
 
 static RESET: NodeCommand = Command {
@@ -705,15 +734,15 @@ const HELP_LINES: &[&str] = &[
     "    The nodes, a line each: <id> <ip:port> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...",
     "REPLICAS <node-id>",
     "    The replicas of a node.",
-    "REPLICATE <node-id>",
-    "    Make this node a replica of another one.",
+    "REPLICATE (<node-id>|NO ONE)",
+    "    Make this node a replica of another one, or an empty primary.",
     "RESET [HARD|SOFT]",
     "    Make this node a cluster of its own; HARD: with a new name.",
     "SAVECONFIG",
     "    Write nodes.conf anew.",
     "SET-CONFIG-EPOCH <epoch>",
     "    Set the epoch of a new node.",
-    "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>)",
+    "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>) [TIMEOUT <milliseconds>]",
     "    Move a slot, in several steps.",
     "SHARDS",
     "    Which nodes have the same slots.",

@@ -119,9 +119,11 @@ pub static SHUTDOWN: NodeCommand = Command {
             .flags(ArgFlags::OPTIONAL),
             Arg::new("now", ArgKind::PureToken).token("NOW").flags(ArgFlags::OPTIONAL).since("7.0.0"),
             Arg::new("force", ArgKind::PureToken).token("FORCE").flags(ArgFlags::OPTIONAL).since("7.0.0"),
+            Arg::new("safe", ArgKind::PureToken).token("SAFE").flags(ArgFlags::OPTIONAL).since("9.0.0"),
+            Arg::new("failover", ArgKind::PureToken).token("FAILOVER").flags(ArgFlags::OPTIONAL).since("9.0.0"),
             Arg::new("abort", ArgKind::PureToken).token("ABORT").flags(ArgFlags::OPTIONAL).since("7.0.0"),
         ],
-        history: &[("7.0.0", "NOW, FORCE and ABORT.")],
+        history: &[("7.0.0", "NOW, FORCE and ABORT."), ("9.0.0", "SAFE and FAILOVER.")],
         route: Route::Node,
         ..Spec::DEFAULT
     },
@@ -143,6 +145,8 @@ impl ShutdownRequest {
                 () if words.is(index, "save") => &mut options.save,
                 () if words.is(index, "now") => &mut options.now,
                 () if words.is(index, "force") => &mut options.force,
+                () if words.is(index, "safe") => &mut options.safe,
+                () if words.is(index, "failover") => &mut options.failover,
                 () if words.is(index, "abort") => &mut abort,
                 () => return Err(Error::Syntax),
             };
@@ -174,6 +178,9 @@ fn shutdown(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         // Too late: this connection closes with all others.
         ShutdownRequest::Abort if shutdown.is_requested() => Ok(Action::Await),
         ShutdownRequest::Abort => Err(Error::Text("ERR No shutdown in progress.")),
+        ShutdownRequest::Begin(options) if options.failover && c.core.slots().is_none() => {
+            Err(Error::Text("ERR SHUTDOWN FAILOVER is only supported in cluster mode."))
+        }
         ShutdownRequest::Begin(options) => {
             shutdown.want(options, Some(c.asker()));
             Ok(Action::Await)
@@ -197,8 +204,9 @@ mod tests {
         assert_eq!(parse(""), begin(ShutdownOptions::default()));
         assert_eq!(parse("nosave NOW"), begin(ShutdownOptions { no_save: true, now: true, ..ShutdownOptions::default() }));
         assert_eq!(parse("SAVE force"), begin(ShutdownOptions { save: true, force: true, ..ShutdownOptions::default() }));
+        assert_eq!(parse("safe FAILOVER"), begin(ShutdownOptions { safe: true, failover: true, ..ShutdownOptions::default() }));
         assert_eq!(parse("abort"), Ok(ShutdownRequest::Abort));
-        for wrong in ["save nosave", "abort now", "abort save", "later"] {
+        for wrong in ["save nosave", "abort now", "abort save", "abort safe", "later"] {
             assert_eq!(parse(wrong), Err(Error::Syntax), "{wrong}");
         }
     }

@@ -200,7 +200,7 @@ mod tests {
             ("oom-score-adj", "relative", Ok("yes")),
             ("shutdown-on-sigterm", "force nosave", Ok("nosave force")),
             ("shutdown-on-sigterm", "nosave save", Err("shutdown options SAVE and NOSAVE can't be used simultaneously")),
-            ("shutdown-on-sigterm", "x", Err("one of the following: default, save, nosave, now, force")),
+            ("shutdown-on-sigterm", "x", Err("one of the following: default, save, nosave, now, force, safe, failover")),
             ("notify-keyspace-events", "KEA", Ok("AKE")),
             ("notify-keyspace-events", "nmKg", Ok("gnKm")),
             ("notify-keyspace-events", "Q", Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")),

@@ -38,6 +38,18 @@ pub fn host_name(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
+fn is_empty_or<T: std::str::FromStr>(value: &[u8]) -> bool {
+    value.is_empty() || std::str::from_utf8(value).is_ok_and(|text| text.parse::<T>().is_ok())
+}
+
+pub fn ipv4(value: &[u8]) -> Result<(), &'static str> {
+    if is_empty_or::<std::net::Ipv4Addr>(value) { Ok(()) } else { Err("Invalid IPv4 address") }
+}
+
+pub fn ipv6(value: &[u8]) -> Result<(), &'static str> {
+    if is_empty_or::<std::net::Ipv6Addr>(value) { Ok(()) } else { Err("Invalid IPv6 address") }
+}
+
 /// Checks a human-readable node name. Redis 7.2 does not limit its length, and accepts characters that corrupt its nodes.conf;
 /// Redis nodes receive this name too.
 pub fn human_name(value: &[u8]) -> Result<(), &'static str> {

@@ -258,17 +258,23 @@ pub struct ShutdownBySignal {
     pub now: bool,
     /// Exit even if saving failed.
     pub force: bool,
+    /// In a cluster, refuse if the node has slots.
+    pub safe: bool,
+    /// In a cluster, have a replica take over.
+    pub failover: bool,
 }
 
 impl Setting for ShutdownBySignal {
     fn text(&self, _: &Spec) -> Vec<u8> {
-        let switches = [("save", self.save), ("nosave", self.nosave), ("now", self.now), ("force", self.force)];
+        let ShutdownBySignal { save, nosave, now, force, safe, failover } = *self;
+        let switches =
+            [("save", save), ("nosave", nosave), ("now", now), ("force", force), ("safe", safe), ("failover", failover)];
         let on: Vec<&str> = switches.iter().filter(|(_, on)| *on).map(|(name, _)| *name).collect();
         if on.is_empty() { b"default".to_vec() } else { joined(&on) }
     }
 
     fn assign(&mut self, words: &[Vec<u8>], _: &Spec) -> Result<(), Refusal> {
-        let names = || ["default", "save", "nosave", "now", "force"].into_iter();
+        let names = || ["default", "save", "nosave", "now", "force", "safe", "failover"].into_iter();
         let mut chosen = ShutdownBySignal::default();
         if words.is_empty() {
             return Err(not_among(names()));
@@ -280,6 +286,8 @@ impl Setting for ShutdownBySignal {
                 b"nosave" => chosen.nosave = true,
                 b"now" => chosen.now = true,
                 b"force" => chosen.force = true,
+                b"safe" => chosen.safe = true,
+                b"failover" => chosen.failover = true,
                 _ => return Err(not_among(names())),
             }
         }

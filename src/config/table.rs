@@ -262,6 +262,13 @@ directives! {
     cluster_announce_port: u16 = 0, "cluster-announce-port", number(0, 65535);
     cluster_announce_tls_port: u16 = 0, "cluster-announce-tls-port", number(0, 65535).accepted(NO_TLS);
     cluster_announce_bus_port: u16 = 0, "cluster-announce-bus-port", number(0, 65535);
+    cluster_announce_client_ipv4: Text = Text::default(), "cluster-announce-client-ipv4", optional_text().check(checks::ipv4).own();
+    cluster_announce_client_ipv6: Text = Text::default(), "cluster-announce-client-ipv6", optional_text().check(checks::ipv6).own();
+    cluster_announce_client_port: u16 = 0, "cluster-announce-client-port", number(0, 65535).own();
+    cluster_announce_client_tls_port: u16 = 0, "cluster-announce-client-tls-port", number(0, 65535).own();
+    cluster_blacklist_ttl: u64 = 60, "cluster-blacklist-ttl", number(0, I64_MAX).own();
+    cluster_manual_failover_timeout: u32 = 5000, "cluster-manual-failover-timeout", number(1, I32_MAX).own();
+    cluster_config_save_behavior: ClusterSaving = ClusterSaving::Sync, "cluster-config-save-behavior", value().own();
     cluster_preferred_endpoint_type: EndpointType = EndpointType::Ip, "cluster-preferred-endpoint-type",
         value();
     cluster_allow_cross_slot: bool = false, "cluster-allow-cross-slot", value().own();

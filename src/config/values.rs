@@ -263,6 +263,8 @@ choices! {
     SanitizeDumpPayload { No = "no", Yes = "yes", Clients = "clients" }
     /// Who may use a dangerous feature.
     ProtectedAction { No = "no", Yes = "yes", Local = "local" }
+    /// Whether a node exits or goes on if it cannot write nodes.conf.
+    ClusterSaving { Sync = "sync", BestEffort = "best-effort" }
     /// What a cluster redirect names.
     EndpointType { Ip = "ip", Hostname = "hostname", Unknown = "unknown-endpoint" }
     /// What to do when a propagated command fails on the receiving side.

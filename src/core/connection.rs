@@ -6,6 +6,7 @@ use super::client::{Client, Special};
 use super::link::Link;
 use super::registry::{Registered, Run};
 use super::reorder::Place;
+use crate::cluster::client_address::Family;
 use crate::replication::primary::request::About;
 use kvshard::keyspace::ClientId;
 use kvshard::{Flags, ShardId};
@@ -90,8 +91,10 @@ pub enum Stall {
 
 impl Connection {
     pub fn new(id: ClientId, fd: RawFd, generation: u32, peer: String, local: String, is_unix: bool, now: i64) -> Self {
+        let mut client = Client::new(id);
+        client.session.family = Family::of(&local);
         let link = Link::new(fd, peer, local, is_unix, now);
-        Connection { generation, stall: Stall::None, joined: None, link, client: Client::new(id) }
+        Connection { generation, stall: Stall::None, joined: None, link, client }
     }
 
     /// Whether the connection can receive more input now. A client that may wait indefinitely always can, up to its query buffer

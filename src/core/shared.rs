@@ -308,8 +308,12 @@ pub struct ShutdownOptions {
     pub no_save: bool,
     pub save: bool,
     pub now: bool,
-    /// Shut down even if the last save fails.
+    /// Shut down even if the last save fails, or if `safe` forbids it.
     pub force: bool,
+    /// In a cluster, refuse if the node is a primary with slots.
+    pub safe: bool,
+    /// In a cluster, have a replica take over as the node ends.
+    pub failover: bool,
 }
 
 impl Shutdown {

@@ -13,6 +13,7 @@ use crate::cluster::{Cluster, Output, Progress, config_file};
 use crate::config::Config;
 use crate::config::rewrite::replace_file;
 use crate::config::structures::{PrimaryAddress, os_reason};
+use crate::config::values::ClusterSaving;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::ClusterQuestion;
 use crate::exchange::phase::Phase;
@@ -60,6 +61,8 @@ struct StateFile {
     lock: File,
     /// Earlier versions, which are unlinked but still open.
     replaced: Vec<File>,
+    /// Why the last save has failed; `None`: it has not.
+    failure: Option<String>,
 }
 
 impl StateFile {
@@ -69,7 +72,7 @@ impl StateFile {
         let file = File::options().write(true).create(true).truncate(false).open(path);
         let lock = file.map_err(|error| format!("Can't open {shown} in order to acquire a lock: {}", os_reason(&error)))?;
         match process::lock_file(&lock) {
-            Ok(true) => Ok(StateFile { path: path.to_owned(), lock, replaced: Vec::new() }),
+            Ok(true) => Ok(StateFile { path: path.to_owned(), lock, replaced: Vec::new(), failure: None }),
             Ok(false) => Err(format!(
                 "Sorry, the cluster configuration file {shown} is already used by a different Redis Cluster node. Please make sure that \
                  different nodes use different cluster configuration files."
@@ -113,6 +116,10 @@ impl Member {
     /// Whether the cores are still dropping the keys that the node had as a replica.
     pub fn is_changing(&self) -> bool {
         self.is_dropping_all
+    }
+
+    pub fn id(&self) -> String {
+        self.machine.own_id().to_string()
     }
 
     pub fn map(&mut self) -> Arc<SlotMap> {
@@ -187,6 +194,10 @@ impl<T: Transport> Peers<T> {
                 reply.error(&error);
             }
         });
+        let failure = self.cluster.as_ref().and_then(|member| member.file.failure.as_ref());
+        if let Some(why) = failure.filter(|_| question.args.is(1, "saveconfig")) {
+            bytes = format!("-ERR error saving the cluster node config: {why}\r\n").into_bytes();
+        }
         self.reply(asking, bytes);
     }
 
@@ -231,6 +242,31 @@ impl<T: Transport> Peers<T> {
         self.step_cluster(|machine, _| machine.give_up_arrivals(why));
     }
 
+    /// For SHUTDOWN FAILOVER, once the cores have ended: tells a replica to take over. False: there is nothing to wait for.
+    pub(super) fn name_successor(&mut self, now: i64) -> bool {
+        if !self.node.shutdown.wanted().is_some_and(|options| options.failover) || !self.leads_shard() {
+            return false;
+        }
+        self.now = now;
+        self.stream_on();
+        let successor = self.machine.endpoint().primary().successor(self.machine.written()).map(str::to_owned);
+        match &successor {
+            Ok(id) => {
+                log::notice(&format!("Asking replica {id} to take over before exiting."));
+                let order: [&[u8]; 5] = [b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", id.as_bytes()];
+                self.machine.order_replicas(now, &order, &mut self.outputs);
+                self.perform();
+            }
+            Err(why) => log::warning(&format!("Exiting without a failover: {why}.")),
+        }
+        successor.is_ok()
+    }
+
+    /// Whether the node is a primary in a cluster.
+    pub(super) fn leads_shard(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|member| !member.machine.is_replica())
+    }
+
     // ---- outputs ----
 
     fn perform_for_cluster(&mut self, output: Output) {
@@ -238,6 +274,8 @@ impl<T: Transport> Peers<T> {
             Output::Save { syncs } => self.save_cluster(syncs),
             Output::Map(map) => self.publish_map(map),
             Output::Connection(action) => act(&mut self.transport, action),
+            // The node only waits for its successor's election, and has no shards any more.
+            Output::Follow(_) if self.node.shutdown.is_requested() => {}
             Output::Follow(to) => self.replica_of(to.map(|to| PrimaryAddress { host: to.host, port: to.port }), None),
             Output::PauseWrites(pauses) => {
                 // A PING would move the end of the stream away from the replica that has to catch up with it.
@@ -270,12 +308,24 @@ impl<T: Transport> Peers<T> {
     }
 
     /// Saves nodes.conf. On failure the process exits, like Redis: without the file the node could vote twice, or claim slots
-    /// that it has given away.
+    /// that it has given away. `cluster-config-save-behavior best-effort` accepts that risk.
     fn save_cluster(&mut self, syncs: bool) {
         let Some(member) = &mut self.cluster else { return };
+        let had_failed = member.file.failure.take().is_some();
         match member.file.replace(&member.machine.stored(), syncs) {
+            Ok(()) if had_failed => log::notice("The cluster config file is up to date again."),
             Ok(()) if member.file.replaced.len() < REPLACED_MAX => {}
             Ok(()) => self.close_replaced_files(),
+            Err(error) if self.config.cluster_config_save_behavior == ClusterSaving::BestEffort => {
+                let (shown, why) = (member.file.path.display(), os_reason(&error));
+                if !had_failed {
+                    log::warning(&format!(
+                        "Can't update cluster config file {shown}: {why}. Going on, and trying again each second."
+                    ));
+                }
+                member.file.failure = Some(why);
+                member.machine.save_failed();
+            }
             Err(error) => {
                 let (shown, why) = (member.file.path.display(), os_reason(&error));
                 log::warning(&format!("Fatal: can't update cluster config file {shown}: {why}"));

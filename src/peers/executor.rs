@@ -37,6 +37,10 @@ const SENTINEL_TICK_MS: u64 = 100;
 /// After a turn with at least so many messages the executor expects more: it sleeps for [`GATHER`] instead of being woken for each.
 const BUSY_MESSAGES: usize = 8;
 const GATHER: Duration = Duration::from_micros(500);
+/// How long the node stays on the bus after SHUTDOWN FAILOVER, to vote for its successor and to store the result; and how often
+/// it checks whether that is done.
+const SUCCESSION: Duration = Duration::from_secs(2);
+const SUCCESSION_LOOK: Duration = Duration::from_millis(2);
 /// Memory that the executor's rings may lock, bytes.
 const IO_BYTES: usize = 64 << 10;
 
@@ -119,7 +123,13 @@ pub fn run(
         };
         glommio::spawn_local(tick).detach();
         let take = |message| peers.borrow_mut().take(clock::wall_ms(), message);
-        serve(&node, bell, first, &messages, take, || peers.borrow_mut().stream_on()).await
+        serve(&node, bell, first, &messages, take, || peers.borrow_mut().stream_on()).await?;
+        let began = clock::Moment::now();
+        let has_successor = peers.borrow_mut().name_successor(clock::wall_ms());
+        while has_successor && peers.borrow().leads_shard() && began.elapsed() < SUCCESSION {
+            timer::sleep(SUCCESSION_LOOK).await;
+        }
+        Ok(())
     })
 }
 

@@ -2,6 +2,7 @@
 //! coordinator, and pending REPLICAOF commands. [`Replicator`](crate::replication::replicator::Replicator) decides; this module
 //! carries out its outputs.
 
+use super::cluster::Member;
 use super::transport::{Ends, Post, Transport};
 use super::{Asking, Peers};
 use crate::acl::User;
@@ -256,7 +257,7 @@ impl<T: Transport> Peers<T> {
                     created_ms: self.now,
                 };
                 self.connections.insert(connection, Arc::new(about));
-                self.machine.endpoint_mut().link_mut().config = directives(&self.node);
+                self.machine.endpoint_mut().link_mut().config = directives(&self.node, self.cluster.as_ref());
                 self.step_link(Input::Connected);
             }
             Err(why) => {
@@ -396,7 +397,7 @@ fn address(PrimaryAddress { host, port }: PrimaryAddress) -> Address {
 }
 
 /// The directives for the link to the primary. What `repl-diskless-load` means depends on whether the node has keys now.
-pub(super) fn directives(node: &Node) -> link::Config {
+pub(super) fn directives(node: &Node, member: Option<&Member>) -> link::Config {
     let config = node.current_config();
     let text = |text: &[u8]| (!text.is_empty()).then(|| text.to_vec());
     let port = if config.replica_announce_port > 0 { config.replica_announce_port } else { config.port };
@@ -405,6 +406,7 @@ pub(super) fn directives(node: &Node) -> link::Config {
         masteruser: text(&config.masteruser),
         port,
         replica_announce_ip: text(&config.replica_announce_ip).map(|ip| String::from_utf8_lossy(&ip).into_owned()),
+        cluster_node_id: member.map(Member::id),
         repl_timeout_s: config.repl_timeout,
         load_to: match config.repl_diskless_load {
             // Only loading from a file reveals an empty data set before the old data is dropped.

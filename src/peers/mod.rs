@@ -103,7 +103,7 @@ impl<T: Transport> Peers<T> {
         let mut first = Some(node.replication.facts().id);
         let ids = Box::new(move || first.take().unwrap_or_else(&mut new_id));
         let primary = Primary::new(replicas::directives(&config), ids, now);
-        let link = Link::new(following::directives(&node));
+        let link = Link::new(following::directives(&node, cluster.as_ref()));
         let following = Following::new(node.replication.is_replica());
         let holder = Holder::new(node.run_id.clone());
         Peers {
@@ -334,7 +334,7 @@ impl<T: Transport> Peers<T> {
         let config = self.node.current_config();
         if !Arc::ptr_eq(&config, &self.config) {
             self.machine.endpoint_mut().primary_mut().configure(replicas::directives(&config));
-            self.machine.endpoint_mut().link_mut().config = following::directives(&self.node);
+            self.machine.endpoint_mut().link_mut().config = following::directives(&self.node, self.cluster.as_ref());
             self.config = config;
             self.configure_cluster();
         }

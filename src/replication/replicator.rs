@@ -242,6 +242,13 @@ impl Replicator {
         self.act(now, out, |endpoint, said| endpoint.tick(now, said));
     }
 
+    /// Appends a command of the node itself, which needs no database, to the stream.
+    pub fn order_replicas(&mut self, now: i64, words: &[&[u8]], out: &mut Vec<Output>) {
+        let mut bytes = Vec::new();
+        kvshard::effects::write_command(&mut bytes, words.iter().copied());
+        self.act(now, out, |endpoint, said| endpoint.append(now, &bytes, said));
+    }
+
     /// Handles FAILOVER. An error is the reply's text without its code.
     pub fn fail_over(&mut self, now: i64, ask: Ask, out: &mut Vec<Output>) -> Result<(), &'static str> {
         self.act(now, out, |endpoint, said| endpoint.fail_over(now, ask, said))

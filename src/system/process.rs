@@ -167,8 +167,8 @@ pub fn watch_signals(node: &Node, wake_cores: impl Fn()) -> Result<(), String> {
             _ => ("SIGTERM", config.shutdown_on_sigterm),
         };
         log::warning(&format!("Received {name} scheduling shutdown..."));
-        let ShutdownBySignal { save, nosave: no_save, now, force } = how;
-        node.shutdown.want(ShutdownOptions { no_save, save, now, force }, None);
+        let ShutdownBySignal { save, nosave: no_save, now, force, safe, failover } = how;
+        node.shutdown.want(ShutdownOptions { no_save, save, now, force, safe, failover }, None);
         wake_cores();
     }
 }

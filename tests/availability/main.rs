@@ -7,6 +7,7 @@ mod harness;
 
 mod cluster;
 mod cluster_extras;
+mod cluster_operations;
 mod diskless;
 mod haproxy;
 mod hostile_peers;

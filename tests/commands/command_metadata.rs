@@ -37,7 +37,7 @@ impl Pair {
 }
 
 /// Differences of COMMAND INFO and COMMAND DOCS that are meant: what later versions added to a command of Redis 7.0.
-const MEANT_IN_INFO: &[&str] = &["zrank: arity*", "zrevrank: arity*"];
+const MEANT_IN_INFO: &[&str] = &["zrank: arity*", "zrevrank: arity*", "cluster|replicate: arity*"];
 const MEANT_IN_DOCS: &[&str] = &[
     "zrank: arguments*",
     "zrevrank: arguments*",
@@ -60,6 +60,13 @@ const MEANT_IN_DOCS: &[&str] = &[
     "client|kill: history*",
     "client|list: arguments*",
     "client|list: history*",
+    // Options of Valkey.
+    "bgsave: arguments*",
+    "bgsave: history*",
+    "shutdown: arguments*",
+    "shutdown: history*",
+    "cluster|replicate: arguments*",
+    "cluster|setslot: arguments*",
 ];
 
 #[track_caller]

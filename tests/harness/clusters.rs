@@ -1,6 +1,6 @@
 //! Clusters of servers: starting them with redis-cli, and waiting until all agree.
 
-use super::{Client, Program, Server, free_port, wait_until};
+use super::{Client, Program, Server, free_port, ok, wait_until};
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
@@ -84,9 +84,19 @@ pub fn field(text: &str, name: &str) -> String {
     line.unwrap_or_else(|| panic!("no {name} in {text}")).trim_end().to_owned()
 }
 
+/// The reply to a command, once the node is not loading a data set.
+fn when_loaded(node: &Server, line: &str) -> String {
+    let mut text = String::new();
+    wait_until("the node has loaded its data", || {
+        text = node.client().run(line).text();
+        !text.starts_with("LOADING")
+    });
+    text
+}
+
 /// The name of a node.
 pub fn id(node: &Server) -> String {
-    node.client().run("CLUSTER MYID").text()
+    when_loaded(node, "CLUSTER MYID")
 }
 
 /// A client that goes where nodes send it.
@@ -132,4 +142,58 @@ impl Redirected<'_> {
         }
         self.clients[self.current].get_or_insert_with(|| nodes[self.current].client())
     }
+}
+
+/// `CLUSTER NODES` of `viewer`: the fields of the line about the node with this id; empty if there is none.
+pub fn line_about(viewer: &Server, id: &str) -> Vec<String> {
+    let nodes = when_loaded(viewer, "CLUSTER NODES");
+    nodes.lines().filter(|line| line.starts_with(id)).flat_map(|line| line.split(' ').map(str::to_owned)).collect()
+}
+
+/// Gives the first node all slots, has the nodes meet, and waits until all know each other and the cluster works.
+pub fn gather(nodes: &[&Server]) {
+    ok(&mut nodes[0].client(), "CLUSTER ADDSLOTSRANGE 0 16383");
+    for (at, node) in nodes.iter().enumerate() {
+        let bus_port = node.client().run("CONFIG GET cluster-port").items()[1].text();
+        for earlier in &nodes[..at] {
+            ok(&mut earlier.client(), &format!("CLUSTER MEET 127.0.0.1 {} {bus_port}", node.port));
+        }
+    }
+    let ids: Vec<String> = nodes.iter().map(|node| id(node)).collect();
+    for node in nodes {
+        wait_until("all know each other", || ids.iter().all(|id| !line_about(node, id).is_empty()) && state(node) == "ok");
+    }
+    // Nodes that begin with the same epoch raise it, which would disturb an election or a migration.
+    wait_until("all agree on different epochs", || {
+        let epochs = |node: &Server| ids.iter().map(|id| line_about(node, id)[6].clone()).collect::<Vec<_>>();
+        let first = epochs(nodes[0]);
+        first.iter().collect::<BTreeSet<_>>().len() == nodes.len() && nodes.iter().all(|node| epochs(node) == first)
+    });
+}
+
+/// Waits until `replica` has all data of `primary`, and both know of their roles.
+#[track_caller]
+pub fn wait_for_replica(replica: &Server, primary: &Server) {
+    let (replica_id, primary_id) = (id(replica), id(primary));
+    wait_until("both know the roles", || [replica, primary].iter().all(|node| line_about(node, &replica_id)[3] == primary_id));
+    wait_until("the link is up", || super::sentinels::follows(replica, primary.port));
+    super::following::caught_up(primary, &[replica]);
+    wait_until("the replica is online", || {
+        primary.client().run("INFO replication").text().contains(&format!("port={},state=online", replica.port))
+    });
+}
+
+/// CLUSTER REPLICATE, and waits until it is done.
+#[track_caller]
+pub fn replicate(replica: &Server, primary: &Server) {
+    ok(&mut replica.client(), &format!("CLUSTER REPLICATE {}", id(primary)));
+    wait_for_replica(replica, primary);
+}
+
+/// Waits until a node is a primary that serves its slots.
+#[track_caller]
+pub fn wait_for_primary(node: &Server) {
+    wait_until("it has taken over", || {
+        node.info("role") == "master" && line_about(node, &id(node)).len() > 8 && state(node) == "ok"
+    });
 }

@@ -20,6 +20,7 @@ const LOADING: &str = "tests/durability/loading.rs";
 const ROLES: &str = "tests/availability/roles.rs";
 const CLUSTER: &str = "tests/availability/cluster.rs";
 const CLUSTER_EXTRAS: &str = "tests/availability/cluster_extras.rs";
+const OPERATIONS: &str = "tests/availability/cluster_operations.rs";
 const BAD_INPUT: &str = "tests/commands/bad_input.rs";
 const NEWER: &str = "tests/commands/newer.rs";
 
@@ -111,6 +112,15 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["cluster-announce-ip", "cluster-announce-port"], CLUSTER, "others_hear_what_a_node_announces"),
     (&["cluster-announce-hostname", "cluster-announce-bus-port"], CLUSTER, "others_hear_what_a_node_announces"),
     (&["cluster-announce-human-nodename"], "src/cluster/tests/mod.rs", "*"),
+    (&["cluster-announce-client-ipv4", "cluster-announce-client-ipv6"], OPERATIONS, "clients_get_the_address_of_their_protocol"),
+    (&["cluster-announce-client-port"], OPERATIONS, "clients_get_the_address_of_their_protocol"),
+    (
+        &["cluster-announce-client-tls-port"],
+        "tests/availability/later_cluster.rs",
+        "addresses_for_clients_are_exchanged_with_valkey_only",
+    ),
+    (&["cluster-blacklist-ttl", "cluster-manual-failover-timeout"], "src/cluster/tests/valkey.rs", "*"),
+    (&["cluster-config-save-behavior"], OPERATIONS, "a_node_may_outlive_a_failed_save_of_its_file"),
     (&["cluster-preferred-endpoint-type"], CLUSTER, "others_hear_what_a_node_announces"),
     (&["cluster-require-full-coverage", "cluster-allow-reads-when-down"], CLUSTER, "what_is_served_while_the_cluster_is_down"),
     (&["cluster-allow-pubsubshard-when-down"], CLUSTER, "what_is_served_while_the_cluster_is_down"),

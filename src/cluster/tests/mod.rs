@@ -1,6 +1,7 @@
 //! Simulated clusters: checks the guarantees that clients and administrators rely on, under all kinds of failures.
 
 mod data;
+mod valkey;
 mod world;
 
 use super::Cluster;

@@ -122,6 +122,16 @@ impl Engine {
         }
     }
 
+    /// Cancels a SHUTDOWN SAFE if the cluster needs this node. True if it does.
+    fn refuses_unsafe_shutdown(&self, options: ShutdownOptions) -> bool {
+        let is_refused = options.safe && !options.force && self.core.slots().is_some_and(|map| map.is_voter());
+        if is_refused && self.core.node.shutdown.abort() {
+            tell_end_failed("This master has slots, and the cluster may go down without it. Can't exit.");
+            self.core.node.replication.tell(ToPeers::CallOffShutdown);
+        }
+        is_refused
+    }
+
     /// Whether the shutdown must wait for replicas to catch up. SHUTDOWN NOW cuts short a wait that an earlier SHUTDOWN began.
     fn waits_for_replicas(&mut self, options: ShutdownOptions) -> bool {
         let (node, now) = (self.core.node.clone(), self.core.now);
@@ -184,7 +194,10 @@ impl Engine {
         if node.shutdown.is_requested() || node.shutdown.is_aborted() || (phase.is_last_save() && !ends_script) {
             return;
         }
-        if self.waits_for_replicas(options) || (!ends_script && self.waits_for_save(options)) {
+        if self.refuses_unsafe_shutdown(options)
+            || self.waits_for_replicas(options)
+            || (!ends_script && self.waits_for_save(options))
+        {
             return;
         }
         let is_wanted = options.save || !(options.no_save || self.core.config.save.is_empty());

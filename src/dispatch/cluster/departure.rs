@@ -77,6 +77,8 @@ struct Batch {
     commands: Vec<u8>,
     replies: usize,
     selected: Option<usize>,
+    /// The form of payloads. The target reads both, but passes them on to its replicas.
+    dialect: Dialect,
 }
 
 impl Batch {
@@ -100,7 +102,7 @@ impl Batch {
 
     fn restore(&mut self, (db, key): &DbKey, value: Value<'_>, expiry: Option<i64>) {
         self.select(*db);
-        let (at_ms, payload) = (expiry.unwrap_or(0).to_string(), dump_payload(value, Dialect::Redis));
+        let (at_ms, payload) = (expiry.unwrap_or(0).to_string(), dump_payload(value, self.dialect));
         write_command(
             &mut self.commands,
             [b"RESTORE-ASKING", &**key, at_ms.as_bytes(), &payload, b"REPLACE", b"ABSTTL"].into_iter(),
@@ -254,7 +256,8 @@ impl Engine {
             exporting.clear(shard);
             shard.departing = Some(Box::new(Departing::new(exporting.slots.iter().copied(), shard.dbs.len())));
         }
-        let (mut batch, is_flushed) = (Batch::default(), shard.departing.as_ref().is_some_and(|departing| departing.is_flushed));
+        let mut batch = Batch { dialect: self.core.config.dialect(), ..Batch::default() };
+        let is_flushed = shard.departing.as_ref().is_some_and(|departing| departing.is_flushed);
         if !is_flushed && let Some(key) = exporting.fill(shard, self.core.now, &mut batch) {
             debug_assert_eq!(batch.replies, 0, "values change between batches");
             self.begin_snapshot_of(key);

@@ -12,6 +12,8 @@ pub struct Config {
     /// `replica-announce-port`, or else the port that this node listens on. The primary shows it in INFO.
     pub port: u16,
     pub replica_announce_ip: Option<String>,
+    /// The node's id in its cluster, by which the primary can name it as its successor.
+    pub cluster_node_id: Option<String>,
     pub repl_timeout_s: u32,
     pub load_to: LoadTo,
 }

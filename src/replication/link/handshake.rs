@@ -17,6 +17,7 @@ const VALKEY_READ: &[u8] = b"9.1.0";
 pub(super) enum Step {
     Ping,
     Auth,
+    NodeId,
     Port,
     Ip,
     Capa,
@@ -73,6 +74,12 @@ impl Link {
                 warning(out, format!("Unable to AUTH to MASTER: {text}"));
                 self.hang_up(out);
                 return false;
+            }
+            Step::Auth if self.config.cluster_node_id.is_some() => Step::NodeId,
+            // Redis does not know the option, so an error is not worth a log line.
+            Step::NodeId => {
+                self.state = State::Handshake(Step::Port);
+                return true;
             }
             Step::Auth => Step::Port,
             Step::Port if self.config.replica_announce_ip.is_some() => Step::Ip,
@@ -137,7 +144,11 @@ impl Link {
             (None, Some(password)) => command(&[b"AUTH", password]),
             (_, None) => Vec::new(),
         };
-        self.state = State::Handshake(if config.masterauth.is_some() { Step::Auth } else { Step::Port });
+        let after_auth = if config.cluster_node_id.is_some() { Step::NodeId } else { Step::Port };
+        self.state = State::Handshake(if config.masterauth.is_some() { Step::Auth } else { after_auth });
+        if let Some(id) = &config.cluster_node_id {
+            bytes.extend(command(&[b"REPLCONF", b"set-cluster-node-id", id.as_bytes()]));
+        }
         bytes.extend(command(&[b"REPLCONF", b"listening-port", config.port.to_string().as_bytes()]));
         if let Some(ip) = &config.replica_announce_ip {
             bytes.extend(command(&[b"REPLCONF", b"ip-address", ip.as_bytes()]));

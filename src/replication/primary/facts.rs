@@ -42,6 +42,16 @@ impl Primary {
         })
     }
 
+    /// The cluster id of a replica that has acknowledged this offset, for SHUTDOWN FAILOVER. An error says why there is none.
+    pub fn successor(&self, place: Offset) -> Result<&str, &'static str> {
+        // Such a replica would get the order too, and fail on it.
+        if self.online().any(|replica| replica.about.cluster_node_id.is_none()) {
+            return Err("a replica is neither kvcore nor Valkey 9");
+        }
+        let ready = self.online().find(|replica| replica.acked >= place);
+        ready.and_then(|replica| replica.about.cluster_node_id.as_deref()).ok_or("no replica has all writes")
+    }
+
     /// How many replicas have acknowledged this offset, for WAIT.
     pub fn acked_by(&self, place: Offset) -> usize {
         self.online().filter(|replica| replica.acked >= place).count()

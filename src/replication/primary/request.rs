@@ -10,6 +10,8 @@ pub struct About {
     pub port: u16,
     /// The address to be shown instead of `peer_ip`.
     pub announced_ip: Option<String>,
+    /// The replica's id in its cluster; `None`: not reported.
+    pub cluster_node_id: Option<String>,
     /// The address that the connection comes from.
     pub peer_ip: String,
     /// `capa eof`: it can receive a snapshot that ends with a mark, as its length is not known in advance.
@@ -37,6 +39,9 @@ impl Contents {
         self.without_data || self.without_functions
     }
 }
+
+/// Length of a node's id in a cluster.
+const NODE_ID_BYTES: usize = 40;
 
 /// The `capa` by which kvcore tells that it reads both dialects.
 pub const ANY_DIALECT: &str = "any-dialect";
@@ -91,6 +96,11 @@ impl About {
                 }
                 b"ip-address" => {
                     self.announced_ip = Some(printable(value));
+                    None
+                }
+                b"set-cluster-node-id" if value.len() != NODE_ID_BYTES => Some([b"Unknown node ", value].concat()),
+                b"set-cluster-node-id" => {
+                    self.cluster_node_id = Some(printable(value));
                     None
                 }
                 b"capa" => {
