@@ -196,7 +196,7 @@ mod tests {
             ("maxmemory-clients", "101%", Err("percentage argument must be less or equal to 100")),
             ("maxmemory-clients", "-5", Err("argument must be a memory or percent value")),
             ("appendonly", "maybe", Err("argument must be 'yes' or 'no'")),
-            ("loglevel", "nothing", Err("argument(s) must be one of the following: debug, verbose, notice, warning")),
+            ("loglevel", "none", Err("argument(s) must be one of the following: debug, verbose, notice, warning, nothing")),
             ("oom-score-adj", "relative", Ok("yes")),
             ("shutdown-on-sigterm", "force nosave", Ok("nosave force")),
             ("shutdown-on-sigterm", "nosave save", Err("shutdown options SAVE and NOSAVE can't be used simultaneously")),

@@ -41,8 +41,14 @@ const MEANT_IN_INFO: &[&str] = &["zrank: arity*", "zrevrank: arity*", "cluster|r
 const MEANT_IN_DOCS: &[&str] = &[
     "zrank: arguments*",
     "zrevrank: arguments*",
-    // NOVALUES.
+    // NOVALUES and NOSCORES.
     "hscan: arguments*",
+    "zscan: arguments*",
+    // AGGREGATE COUNT.
+    "zinter: arguments*",
+    "zinterstore: arguments*",
+    "zunion: arguments*",
+    "zunionstore: arguments*",
     "zrank: history*",
     "zrevrank: history*",
     // Conditions on the value.

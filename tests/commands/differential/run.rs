@@ -211,6 +211,8 @@ impl Pair {
         // maxmemory-samples, whose greater values kvcore goes on taking.
         let has = |word: &str| step.args.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         let is_left_out = (self.is_7_4 && has("entriesread")) || ((self.is_7_4 || self.is_later) && has("maxmemory-samples"));
+        // Its LSET overflows on an index of -2^62, and then finds an element.
+        let is_left_out = is_left_out || (self.is_7_4 && has("lset") && has("-4611686018427387904"));
         if self.missing.contains(&step.name()) || is_left_out { Step::exact(command!["PING"]) } else { step }
     }
 
@@ -470,11 +472,7 @@ impl Pair {
         for db in 0..DATABASES {
             let _ = self.both(&command!["SELECT", db as i64]);
             let (reference, tested) = self.both(&command!["KEYS", "*"]);
-            let (reference, tested) = (reference.sorted(), tested.sorted());
-            if reference != tested {
-                return self.differs("keys", format!("KEYS * in database {db}\n  redis  {reference}\n  kvcore {tested}\n"));
-            }
-            for key in reference.items() {
+            for key in [reference.items(), tested.items()].concat().into_iter().collect::<BTreeSet<_>>() {
                 let key = key.bytes();
                 let (a, b) = (
                     contents(&mut self.reference.client, key, self.is_later, self.is_7_4),
@@ -517,7 +515,13 @@ fn scan_all(client: &mut Client, args: &[Vec<u8>], cursor: usize, pairs: bool) -
         let reply = client.command(&args);
         let Value::Array(parts) = &reply else { return Err(reply.to_string()) };
         let size = if pairs { 2 } else { 1 };
-        seen.extend(parts[1].items().chunks(size).map(<[Value]>::to_vec));
+        // Later servers give the scores of a large set with 17 digits, and those of a small one in their shortest form.
+        let score = |text: &Value| text.text().parse::<f64>().ok().filter(|_| args[0].eq_ignore_ascii_case(b"zscan"));
+        let element = |items: &[Value]| match items.get(1).and_then(score) {
+            Some(score) => vec![items[0].clone(), Value::bulk(score.to_string())],
+            None => items.to_vec(),
+        };
+        seen.extend(parts[1].items().chunks(size).map(element));
         if parts[0] == Value::bulk("0") {
             return Ok(seen);
         }

@@ -326,9 +326,10 @@ mod tests {
             bytes
         };
         assert_eq!(restore(&mut s, "later", "0", &sealed(b"\x00\x01a", 20), &[]), "+OK");
-        for body in [&b""[..], b"\x00", b"\x00\x05a", b"\x02\x00", b"\x07\x01", b"\xff"] {
+        for body in [&b""[..], b"\x00", b"\x00\x05a", b"\x02\x00", b"\xff"] {
             assert_eq!(restore(&mut s, "b", "0", &sealed(body, 10), &[]), "-ERR Bad data format", "{body:?}");
         }
+        assert!(restore(&mut s, "b", "0", &sealed(b"\x07\x01", 10), &[]).contains("cannot hold a value of the module type"));
         assert_eq!(restore(&mut s, "b", "0", &sealed(b"\x00\x01a", 6), &[]), "+OK");
         s.check(&[("GET b", "$1 a")]);
     }

@@ -172,12 +172,12 @@ fn every_token_is_told() {
     assert_eq!(lines[5], "7 Some(1976943448883713) None at 65: \\x00\\xc1\\x00\\x10");
     assert!(lines[6].starts_with("lzf Some(67305985000) Some(IdleSeconds(255)) "), "{}", lines[6]);
     assert!(lines[7].starts_with("l None Some(Frequency(5)) "), "{}", lines[7]);
-    let what = lines.iter().filter(|line| line.contains("not supported yet")).count();
+    let what = lines.iter().filter(|line| line.contains("kvcore cannot hold")).count();
     assert_eq!(what, 1);
     assert!(lines.iter().any(|line| line.starts_with("Function(\"#!lua") || line.starts_with("Function([35,")));
     assert!(lines.contains(&"ModuleAux { module: \"ECAwQFBgc\" }"));
     assert!(lines.iter().any(|line| line.starts_with("st None None at ")), "{lines:?}");
-    assert!(lines.iter().any(|line| line.contains("module keys are not supported yet: key 'mo'")));
+    assert!(lines.iter().any(|line| line.contains("kvcore cannot hold a value of the module type 'ECAwQFBgc': key 'mo'")));
 }
 
 #[test]
