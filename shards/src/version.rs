@@ -123,6 +123,8 @@ changes! {
         StreamProducerFields,
     }
     (8, 8) => {
+        /// SORT takes no score that is empty or begins with a space.
+        SortRefusesBlanks,
         /// SET with a time in the past deletes the key, instead of leaving it to expire.
         PastSetDeletes,
         /// XINFO STREAM FULL shows `nacked-count`.

@@ -15,6 +15,7 @@ use crate::keyspace::{Expiry, Key, NewValue, Value};
 use crate::number::{parse_f64, parse_i64};
 use crate::partial_sort::partial_sort;
 use crate::reply::Reply;
+use crate::settings::Replica;
 use crate::settings::{NotifyFlags, Settings};
 use crate::value::list::ListLimit;
 use crate::value::sorted_set::Direction;
@@ -364,6 +365,12 @@ fn load(value: Value<'_>, backwards: bool) -> Result<Texts, Error> {
 }
 
 fn weigh(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts) -> Result<Weights, Error> {
+    // What a file or a primary of an earlier version has sorted must be sorted here too.
+    let refuses_blanks = x.has(Change::SortRefusesBlanks) && !x.settings().loading && x.settings().replica == Replica::No;
+    let parse_weight = |text: &[u8]| match text.first() {
+        first if refuses_blanks && first.is_none_or(u8::is_ascii_whitespace) => Err(NO_SCORE),
+        _ => parse_weight(text),
+    };
     let Some(by) = plan.by else {
         if plan.alpha {
             return Ok(Weights::Elements);
@@ -385,6 +392,8 @@ fn weigh(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts) -> Result<Weights,
     (0..elements.len()).map(number).collect::<Result<_, _>>().map(Weights::Numbers)
 }
 
+const NO_SCORE: Error = Error::Text("ERR One or more scores can't be converted into double");
+
 /// A number as C's strtod reads it: it ends with the first NUL, spaces before it are allowed, and nothing at all is 0.
 fn parse_weight(text: &[u8]) -> Result<f64, Error> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
@@ -393,7 +402,7 @@ fn parse_weight(text: &[u8]) -> Result<f64, Error> {
     }
     let number = parse_f64(text.trim_ascii_start());
     let out_of_range = |number: &f64| number.is_subnormal() || number.is_infinite() && text.iter().any(u8::is_ascii_digit);
-    number.filter(|number| !out_of_range(number)).ok_or(Error::Text("ERR One or more scores can't be converted into double"))
+    number.filter(|number| !out_of_range(number)).ok_or(NO_SCORE)
 }
 
 fn answer(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], r: &mut Reply<'_>) {
