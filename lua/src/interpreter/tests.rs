@@ -204,6 +204,40 @@ fn scripts_cannot_change_what_others_see() {
 }
 
 #[test]
+fn the_sandbox_has_real_tables() {
+    check(&[
+        ("return type(rawget(_G, 'redis')) .. type(rawget(_G, 'missing')) .. type(rawget(string, 'rep'))", "tablenilfunction"),
+        ("return tostring(getmetatable(redis)) .. tostring(getmetatable(string))", "nilnil"),
+        ("return getmetatable('').__index == string and next(math) ~= nil", ":1\r\n"),
+        ("local t = setmetatable({}, {__index = string}) rawset(t, 'x', 'y') return t.rep(t.x, 2)", "yy"),
+        ("return server == redis", ":1\r\n"),
+    ]);
+}
+
+#[test]
+fn a_function_has_neither_the_arguments_of_scripts_nor_their_debugger() {
+    let seen = "return type(rawget(_G, 'KEYS')) .. type(redis.breakpoint) .. type(redis.register_function) .. type(server.call)";
+    assert_eq!(run_as_function(seen), "$17\r\nnilnilnilfunction\r\n");
+    assert_eq!(run(seen), "$24\r\ntablefunctionnilfunction\r\n");
+}
+
+#[test]
+fn environments_are_hidden_by_default() {
+    let options = crate::Options { memory_max: MEMORY_MAX, version: kvshard::Version::BASE, has_deprecated_api: false };
+    let mut interpreter = Interpreter::new(options, 1).expect("there is memory");
+    for name in ["getfenv", "setfenv", "newproxy"] {
+        let reply = run_with(&mut interpreter, &format!("return {name}"), &[], 0, |_| String::new());
+        assert!(reply.contains(&format!("nonexistent global variable '{name}'")), "{reply}");
+    }
+}
+
+#[test]
+fn decoded_arrays_can_stay_arrays_when_empty() {
+    let again = "return cjson.encode(cjson.decode('[[],{}]'))";
+    check(&[(again, "[{},{}]"), (&format!("cjson.decode_array_with_array_mt(true) {again}"), "[[],{}]")]);
+}
+
+#[test]
 fn nothing_breaks_the_interpreter() {
     let mut interpreter = interpreter();
     let mut run = |script| run_with(&mut interpreter, script, &[], 0, |_| String::new());

@@ -27,7 +27,7 @@ fn lua_keeps_its_checks_for_overflow() {
     // SAFETY: the state is live from its creation until it is closed, and the message is copied while it is on the stack.
     let (status, message) = unsafe {
         let lua = luaL_newstate();
-        luaL_openlibs(lua);
+        lua_cpcall(lua, luaopen_base, std::ptr::null_mut());
         assert_eq!(luaL_loadstring(lua, c"return unpack({}, 0, 2^31 - 1)".as_ptr()), LUA_OK);
         let outcome = (lua_pcall(lua, 0, 1, 0), crate::stack::bytes(lua, -1).map(<[u8]>::to_vec));
         lua_close(lua);
