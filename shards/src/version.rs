@@ -89,6 +89,10 @@ changes! {
         ListpackEncodings,
         /// CLIENT LIST shows `lib-name` and `lib-ver` even if they are empty.
         ClientLibraryFields,
+        /// TIME stands still in a transaction or script.
+        TimeStandsInBlocks,
+        /// HELLO changes nothing unless it succeeds.
+        HelloAllOrNothing,
         /// The errors of `redis.log` and `redis.set_repl` have their later texts.
         LuaErrorTexts,
         /// Patterns of SENTINEL CONFIG GET match `loglevel`, and the error for a wrong form names several parameters.
@@ -97,6 +101,8 @@ changes! {
     (7, 4) => {
         /// ACL LOAD keeps the connections of users that still exist.
         AclLoadKeepsClients,
+        /// The slow log hides the names of users in ACL commands.
+        RedactsUserNames,
         /// BITCOUNT and BITPOS check their arguments before they look for the key.
         BitArgumentsFirst,
         /// CLIENT LIST shows `watch`.
@@ -127,6 +133,8 @@ changes! {
         SortRefusesBlanks,
         /// SET with a time in the past deletes the key, instead of leaving it to expire.
         PastSetDeletes,
+        /// The error for an unknown command without arguments does not mention them.
+        UnknownWithoutArguments,
         /// XINFO STREAM FULL shows `nacked-count`.
         StreamNackedCount,
     }

@@ -15,6 +15,7 @@ pub enum Reason {
     Command,
     Key,
     Channel,
+    Database,
     /// A wrong password, or no such user.
     Auth,
 }
@@ -25,6 +26,7 @@ impl Reason {
             Reason::Command => "command",
             Reason::Key => "key",
             Reason::Channel => "channel",
+            Reason::Database => "database",
             Reason::Auth => "auth",
         }
     }
@@ -34,6 +36,7 @@ impl From<Denied> for Reason {
     fn from(denied: Denied) -> Reason {
         match denied {
             Denied::Command => Reason::Command,
+            Denied::Database(_) => Reason::Database,
             Denied::Key(_) => Reason::Key,
             Denied::Channel(_) => Reason::Channel,
         }
@@ -69,7 +72,7 @@ pub struct Entry {
     pub count: u64,
     pub reason: Reason,
     pub context: Context,
-    /// The command, the key or the channel.
+    /// The command, the key, the channel or the database.
     pub object: Vec<u8>,
     pub user: Vec<u8>,
     /// Times of the first and the latest occurrence, milliseconds since 1970.
@@ -99,7 +102,7 @@ pub struct Log {
     entries: VecDeque<Entry>,
     next_id: u64,
     /// Refusals by [`Reason`] since the start or CONFIG RESETSTAT.
-    pub counts: [u64; 4],
+    pub counts: [u64; 5],
 }
 
 impl Log {

@@ -1,6 +1,6 @@
 //! Users, and what each of them may do.
 //!
-//! Pure: no socket, clock or file. A user has passwords and selectors; a selector allows commands, keys and channels. Rules
+//! Pure: no socket, clock or file. A user has passwords and selectors; a selector allows commands, keys, channels and databases. Rules
 //! (`+get`, `~key:*`) change a user and describe it. All users of a node form one immutable value ([`Users`]): a change creates a
 //! new value, which every core adopts before the requesting client gets its reply.
 //!
@@ -8,6 +8,8 @@
 //! from `key_uses`, as for routing.
 
 mod commands;
+mod databases;
+mod foreign;
 mod log;
 mod rules;
 mod selector;
@@ -15,6 +17,7 @@ mod user;
 mod users;
 
 pub use commands::Commands;
+pub use databases::Selected;
 pub use log::{Context, Entry, Log, Reason};
 pub use selector::{Denied, Keys, Selector};
 pub use user::User;

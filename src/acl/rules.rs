@@ -1,8 +1,11 @@
 //! Rules: what `ACL SETUSER` reads, and what `ACL LIST` and `ACL GETUSER` show, in Redis's words and order.
 
 use super::commands::Commands;
+use super::databases::DatabaseSet;
+use super::foreign;
 use super::selector::{Access, KeyPattern, Selector};
 use kvshard::error::until_nul;
+use kvshard::{Change, Version};
 
 /// Why a rule was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,6 +17,7 @@ pub enum RuleError {
     NoSuchPassword,
     BadHash,
     FirstArgOfSubcommand,
+    DatabaseOutOfRange,
 }
 
 impl RuleError {
@@ -34,6 +38,7 @@ impl RuleError {
                 "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
             }
             RuleError::FirstArgOfSubcommand => "Allowing first-arg of a subcommand is not supported",
+            RuleError::DatabaseOutOfRange => "The provided database ID is out of range",
         }
     }
 }
@@ -48,7 +53,7 @@ pub fn join_selectors<'a>(words: &[&'a [u8]]) -> Result<Vec<Vec<u8>>, &'a [u8]> 
     let mut rules: Vec<Vec<u8>> = Vec::with_capacity(words.len());
     let mut open: Option<(&[u8], Vec<u8>)> = None;
     for &word in words {
-        if word.starts_with(b"(") && !word.ends_with(b")") {
+        if open.is_none() && word.starts_with(b"(") && !word.ends_with(b")") {
             open = Some((word, word.to_vec()));
             continue;
         }
@@ -66,6 +71,14 @@ pub fn join_selectors<'a>(words: &[&'a [u8]]) -> Result<Vec<Vec<u8>>, &'a [u8]> 
     open.map_or(Ok(rules), |(first, _)| Err(first))
 }
 
+/// Whether a name in lower case is that of a category or command which only other servers have.
+fn is_foreign(name: &[u8], commands: &Commands) -> bool {
+    match name {
+        [b'@', category @ ..] => foreign::is_category(category) && commands.category(category).is_none(),
+        _ => foreign::is_command(name) && !has_spaces(name) && commands.find(name).is_none(),
+    }
+}
+
 impl Selector {
     pub fn apply(&mut self, rule: &[u8], commands: &Commands) -> Result<(), RuleError> {
         match (&*until_nul(rule).to_ascii_lowercase(), rule) {
@@ -77,16 +90,34 @@ impl Selector {
             (b"nocommands" | b"-@all", _) => self.begin_with(false, commands),
             (_, [b'~' | b'%', ..]) => self.add_keys(rule)?,
             (_, [b'&', pattern @ ..]) => self.add_channels(pattern)?,
-            ([sign @ (b'+' | b'-'), b'@', name @ ..], _) => {
-                let category = commands.category(name).ok_or(RuleError::UnknownCommand)?;
-                self.commands.set_all(&category.covered, *sign == b'+');
-                self.first_args.retain(|command, _| !category.members.has(*command));
-            }
-            (_, [b'+', name @ ..]) => self.allow(until_nul(name), commands)?,
-            (_, [b'-', name @ ..]) => {
-                self.change(commands.find(until_nul(name)).ok_or(RuleError::UnknownCommand)?, false, commands)
+            (b"alldbs", _) => self.databases = None,
+            (b"resetdbs", _) => self.databases = Some(DatabaseSet::default()),
+            ([b'd', b'b', b'=', list @ ..], _) => self.databases = Some(DatabaseSet::parse(list)?),
+            (lower @ [b'+' | b'-', name @ ..], _) => {
+                match self.apply_to_commands(until_nul(rule), commands) {
+                    Err(RuleError::UnknownCommand) if is_foreign(name, commands) => {}
+                    result => result?,
+                }
+                // A rule about a command supersedes those about its subcommands and first arguments.
+                self.given.retain(|old| !matches!(old[1..].strip_prefix(name), Some([] | [b'|', ..])));
+                self.given.push(lower.into());
             }
             _ => return Err(RuleError::Syntax),
+        }
+        Ok(())
+    }
+
+    /// A rule that begins with `+` or `-`.
+    fn apply_to_commands(&mut self, rule: &[u8], commands: &Commands) -> Result<(), RuleError> {
+        let (allows, name) = (rule[0] == b'+', &rule[1..]);
+        match name {
+            [b'@', name @ ..] => {
+                let category = commands.category(name).ok_or(RuleError::UnknownCommand)?;
+                self.commands.set_all(&category.covered, allows);
+                self.first_args.retain(|command, _| !category.members.has(*command));
+            }
+            _ if allows => self.allow(name, commands)?,
+            _ => self.change(commands.find(name).ok_or(RuleError::UnknownCommand)?, false, commands),
         }
         Ok(())
     }
@@ -95,6 +126,7 @@ impl Selector {
         self.commands = if all { commands.all.clone() } else { commands.none.clone() };
         self.begins_with_all = all;
         self.first_args.clear();
+        self.given.clear();
     }
 
     /// Allows a command with its subcommands, or forbids it.
@@ -116,7 +148,8 @@ impl Selector {
         if before.contains(&b'|') {
             return Err(RuleError::FirstArgOfSubcommand);
         }
-        if first.is_empty() {
+        // A first argument with a space would read as several rules in a file.
+        if first.is_empty() || has_spaces(first) {
             return Err(RuleError::Syntax);
         }
         if !commands.subcommands(parent).is_empty() {
@@ -181,9 +214,12 @@ impl Selector {
     }
 
     /// All rules of the selector, as ACL LIST shows them.
-    pub fn rules(&self, commands: &Commands) -> Vec<u8> {
+    pub fn rules(&self, commands: &Commands, version: Version) -> Vec<u8> {
         let reset = if self.all_channels { Vec::new() } else { b"resetchannels".to_vec() };
-        let parts = [self.key_rules(), reset, self.channel_rules(), self.command_rules(commands)];
+        // Never `alldbs`: it is the default, and Redis can't read it.
+        let databases = self.databases.as_ref().map(|allowed| allowed.rule().unwrap_or_else(|| "resetdbs".to_owned()));
+        let databases = databases.unwrap_or_default().into_bytes();
+        let parts = [self.key_rules(), reset, self.channel_rules(), databases, self.command_rules(commands, version)];
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(&b' ')
     }
 
@@ -209,8 +245,27 @@ impl Selector {
         self.channels.iter().map(|pattern| [b"&", &**pattern].concat()).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The shortest rules that redis-server finds for the allowed commands: all or none, then the categories that fit best, then single commands.
-    pub fn command_rules(&self, commands: &Commands) -> Vec<u8> {
+    /// The field `databases` of ACL GETUSER.
+    pub fn database_rules(&self) -> Vec<u8> {
+        self.databases.as_ref().map_or_else(|| b"alldbs".to_vec(), |allowed| allowed.rule().unwrap_or_default().into_bytes())
+    }
+
+    pub fn command_rules(&self, commands: &Commands, version: Version) -> Vec<u8> {
+        let as_given = version.has(Change::AclRulesAsGiven);
+        let mut rules = match (as_given, self.begins_with_all) {
+            (true, true) => b"+@all".to_vec(),
+            (true, false) => b"-@all".to_vec(),
+            (false, _) => self.shortest_rules(commands),
+        };
+        for rule in self.given.iter().filter(|rule| as_given || is_foreign(&rule[1..], commands)) {
+            rules.push(b' ');
+            rules.extend_from_slice(rule);
+        }
+        rules
+    }
+
+    /// The shortest rules that Redis 7.0 finds for the allowed commands: all or none, then the categories that fit best, then single commands.
+    fn shortest_rules(&self, commands: &Commands) -> Vec<u8> {
         let adds = !self.begins_with_all;
         let mut rules: Vec<u8> = if adds { b"-@all".to_vec() } else { b"+@all".to_vec() };
         // What the rules so far allow.

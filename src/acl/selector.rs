@@ -1,13 +1,16 @@
-//! What one selector of a user allows: commands, keys and channels.
+//! What one selector of a user allows: commands, keys, channels and databases.
 
 use super::commands::{CommandSet, Commands};
+use super::databases::{DatabaseSet, Selected};
 use kvshard::command::{BeginSearch, Channels, FindKeys, KeyAccess, KeyUse, key_uses};
-use kvshard::{Args, Error, Flags, Spec, glob};
+use kvshard::{Args, Change, Error, Flags, Spec, Version, glob};
 use std::collections::BTreeMap;
 
 /// Why a user may not run a command. If selectors give different reasons, the greatest is reported.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Denied {
+    /// The position of the database among the arguments; 0 if none names it.
+    Database(usize),
     Command,
     /// The position of the key, or the channel, among the arguments.
     Key(usize),
@@ -15,30 +18,71 @@ pub enum Denied {
 }
 
 impl Denied {
-    /// The reply to the command.
-    pub fn error(self, spec: &Spec) -> Error {
+    /// What was refused, as ACL LOG names it.
+    pub fn object<'a>(self, spec: &Spec, args: Args<'a>) -> &'a [u8] {
         match self {
-            Denied::Command => Error::Owned(format!("NOPERM this user has no permissions to run the '{}' command", spec.name)),
+            Denied::Command => spec.name.as_bytes(),
+            Denied::Database(at) | Denied::Key(at) | Denied::Channel(at) => args.at(at),
+        }
+    }
+
+    /// The reply to the command of the user with the name `user`.
+    pub fn error(self, spec: &Spec, user: &[u8], version: Version) -> Error {
+        match self {
+            _ if self.has_unified_text(version) => self.unified("NOPERM ", spec, user),
             Denied::Key(_) => Error::Text("NOPERM this user has no permissions to access one of the keys used as arguments"),
             Denied::Channel(_) => {
                 Error::Text("NOPERM this user has no permissions to access one of the channels used as arguments")
             }
+            _ => Error::Owned(format!("NOPERM this user has no permissions to run the '{}' command", spec.name)),
         }
     }
 
-    /// What ACL DRYRUN answers.
-    pub fn explanation(self, spec: &Spec, args: Args<'_>) -> Vec<u8> {
-        let (before, object, after) = match self {
-            Denied::Command => ("run", spec.name.as_bytes(), "command"),
-            Denied::Key(at) => ("access", args.at(at), "key"),
-            Denied::Channel(at) => ("access", args.at(at), "channel"),
+    /// The reply to a script's command.
+    pub fn error_in_script(self, spec: &Spec, user: &[u8], version: Version) -> Error {
+        Error::Text(match self {
+            _ if self.has_unified_text(version) => return self.unified("ERR ACL failure in script: ", spec, user),
+            Denied::Key(_) => {
+                "ERR The user executing the script can't access at least one of the keys mentioned in the command arguments"
+            }
+            Denied::Channel(_) => "ERR The user executing the script can't publish to the channel mentioned in the command",
+            _ => "ERR The user executing the script can't run this command or subcommand",
+        })
+    }
+
+    fn has_unified_text(self, version: Version) -> bool {
+        version.has(Change::UnifiedAclErrors) || matches!(self, Denied::Database(_))
+    }
+
+    fn unified(self, start: &str, spec: &Spec, user: &[u8]) -> Error {
+        let object = match self {
+            Denied::Database(_) => "database",
+            Denied::Key(_) => "a key",
+            Denied::Channel(_) => "a channel",
+            Denied::Command => {
+                let end = format!(" has no permissions to run the '{}' command", spec.name);
+                return Error::Bytes([start.as_bytes(), b"User ", user, end.as_bytes()].concat());
+            }
         };
-        [format!("This user has no permissions to {before} the '").as_bytes(), object, format!("' {after}").as_bytes()].concat()
+        Error::Owned(format!("{start}No permissions to access {object}"))
+    }
+
+    /// What ACL DRYRUN answers.
+    pub fn explanation(self, spec: &Spec, args: Args<'_>, user: &[u8], version: Version) -> Vec<u8> {
+        let (before, after) = match self {
+            Denied::Database(_) => ("access database ", ""),
+            Denied::Command => ("run the '", "' command"),
+            Denied::Key(_) => ("access the '", "' key"),
+            Denied::Channel(_) => ("access the '", "' channel"),
+        };
+        let who = if self.has_unified_text(version) { [b"User ", user].concat() } else { b"This user".to_vec() };
+        [&who[..], b" has no permissions to ", before.as_bytes(), self.object(spec, args), after.as_bytes()].concat()
     }
 
     /// The reply to a command of a transaction that was allowed when it was queued.
     pub fn error_in_exec(self) -> Error {
         let reason = match self {
+            Denied::Database(_) => "no permission",
             Denied::Command => "no permission to execute the command or subcommand",
             Denied::Key(_) => "no permission to touch the specified keys",
             Denied::Channel(_) => "no permission to access one of the channels used as arguments",
@@ -104,6 +148,10 @@ pub struct Selector {
     pub begins_with_all: bool,
     /// For otherwise forbidden commands: the first arguments with which they are allowed.
     pub first_args: BTreeMap<usize, Vec<Box<[u8]>>>,
+    /// The rules about commands since the last `+@all` or `-@all`, in lower case, without those that later ones have superseded.
+    pub given: Vec<Box<[u8]>>,
+    /// `None`: all databases.
+    pub databases: Option<DatabaseSet>,
     pub all_keys: bool,
     pub keys: Vec<KeyPattern>,
     pub all_channels: bool,
@@ -117,6 +165,8 @@ impl Selector {
             commands: commands.none.clone(),
             begins_with_all: false,
             first_args: BTreeMap::new(),
+            given: Vec::new(),
+            databases: None,
             all_keys: false,
             keys: Vec::new(),
             all_channels,
@@ -125,7 +175,7 @@ impl Selector {
     }
 
     pub fn allows_everything(&self, commands: &Commands) -> bool {
-        self.all_keys && self.all_channels && self.commands == commands.all
+        self.all_keys && self.all_channels && self.databases.is_none() && self.commands == commands.all
     }
 
     /// Whether every key may be read.
@@ -134,7 +184,10 @@ impl Selector {
     }
 
     /// `keys` lists the command's keys and how it accesses them.
-    pub fn check(&self, command: usize, spec: &Spec, args: Args<'_>, keys: &Keys) -> Result<(), Denied> {
+    pub fn check(&self, command: usize, spec: &Spec, args: Args<'_>, keys: &Keys, selected: Selected) -> Result<(), Denied> {
+        if let Some(at) = self.databases.as_ref().and_then(|allowed| allowed.refused(spec, args, selected)) {
+            return Err(Denied::Database(at));
+        }
         if !self.commands.has(command) && !spec.flags.has(Flags::NO_AUTH) && !self.allows_by_first_arg(command, args) {
             return Err(Denied::Command);
         }

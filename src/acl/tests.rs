@@ -3,10 +3,13 @@
 use super::*;
 use crate::commands;
 use crate::config::Mode;
+use kvshard::Version;
 use kvshard::command::ArgsBuf;
 
+const LATER: Version = Version(7, 4, 0);
+
 fn users() -> Users {
-    Users::new(commands::registry(Mode::Standalone).for_rules(), b"", Unknown::Refused)
+    Users::new(commands::registry(Mode::Standalone).for_rules(), b"", Unknown::Refused).with_databases(4)
 }
 
 fn set(users: &mut Users, name: &str, rules: &str) -> Result<(), String> {
@@ -15,7 +18,11 @@ fn set(users: &mut Users, name: &str, rules: &str) -> Result<(), String> {
 }
 
 fn shown(users: &Users, name: &str) -> String {
-    let line = users.get(name.as_bytes()).expect("a user").rules(users.commands());
+    shown_in(Version::BASE, users, name)
+}
+
+fn shown_in(version: Version, users: &Users, name: &str) -> String {
+    let line = users.get(name.as_bytes()).expect("a user").rules(users.commands(), version);
     String::from_utf8(line).expect("ASCII")
 }
 
@@ -46,13 +53,100 @@ fn rules_are_shown_in_their_shortest_form() {
 }
 
 #[test]
+fn later_versions_show_rules_as_given() {
+    let table = [
+        ("+@list -@geo", "-@all +@list -@geo"),
+        ("+get -@read +GET +@hash -@hash", "-@all -@read +get -@hash"),
+        ("+config|get +select|A -config +getex +get", "-@all +select|a -config +getex +get"),
+        ("+get allcommands -Set", "+@all -set"),
+    ];
+    for (rules, expected) in table {
+        let mut users = users();
+        set(&mut users, "u", rules).expect("good rules");
+        assert_eq!(shown_in(LATER, &users, "u"), format!("off sanitize-payload resetchannels {expected}"));
+    }
+}
+
+#[test]
+fn rules_about_what_only_other_servers_have_are_kept() {
+    let (mut users, rules) = (users(), "-@all +get +@json -json.get +arget +vadd -@array +ft.config|get");
+    set(&mut users, "u", &rules.replace("vadd", "VADD")).expect("good rules");
+    for version in [Version::BASE, LATER] {
+        assert!(shown_in(version, &users, "u").ends_with(rules), "{version}");
+    }
+    for typo in ["+@jsno", "-json.gte", "+ar", "+json.", "+json.get|", "+@", "+"] {
+        assert!(set(&mut users, "u", typo).is_err(), "{typo}");
+    }
+}
+
+#[test]
+fn only_limits_on_databases_are_shown() {
+    let mut users = users();
+    let table = [("db=3,1,1", "db=1,3 "), ("DB=2", "db=2 "), ("resetdbs", "resetdbs "), ("alldbs", "")];
+    for (rule, expected) in table {
+        set(&mut users, "u", rule).expect("a good rule");
+        assert_eq!(shown(&users, "u"), format!("off resetchannels {expected}-@all"));
+    }
+    for rule in ["db=", "db=1,", "db=a", "db=-1", "db=2147483648"] {
+        assert!(set(&mut users, "u", rule).is_err(), "{rule}");
+    }
+}
+
+#[test]
+fn a_command_needs_every_database_that_it_uses() {
+    let (registry, mut users) = (commands::registry(Mode::Standalone), users());
+    set(&mut users, "u", "~* &* +@all db=1,3 (~s +get db=0)").expect("good rules");
+    let table = [
+        (1, "get k", Ok(())),
+        (0, "get s", Ok(())),
+        (0, "ping", Ok(())),
+        (0, "spublish c m", Ok(())),
+        (0, "swapdb 1 3", Ok(())),
+        (0, "select 9", Ok(())),
+        (1, "copy db 2", Ok(())),
+        (2, "get k", Err(Denied::Database(0))),
+        (2, "dbsize", Err(Denied::Database(0))),
+        (2, "copy a b db 1", Err(Denied::Database(4))),
+        (2, "move a 1", Err(Denied::Database(2))),
+        (1, "flushall", Err(Denied::Database(0))),
+        (1, "select 2", Err(Denied::Database(1))),
+        (1, "move a 2", Err(Denied::Database(2))),
+        (1, "swapdb 1 2", Err(Denied::Database(2))),
+        (1, "copy a b replace db 3 db 2", Err(Denied::Database(7))),
+    ];
+    for (db, line, expected) in table {
+        let (words, user) = (ArgsBuf::from_line(line), users.get(b"u").expect("a user"));
+        assert_eq!(registry.find(words.args()).expect("a command").is_allowed(user, words.args(), db), expected, "{db}: {line}");
+    }
+}
+
+#[test]
+fn sort_does_not_carry_the_keys_of_one_database_into_another() {
+    let mut users = users();
+    set(&mut users, "u", "~* +sort db=1").expect("good rules");
+    assert!(users.get(b"u").expect("a user").reads_all_keys());
+    set(&mut users, "u", "(~list +sort db=2)").expect("good rules");
+    assert!(!users.get(b"u").expect("a user").reads_all_keys());
+}
+
+#[test]
+fn later_versions_keep_the_users_that_a_file_still_has() {
+    let mut before = users();
+    ["stays", "goes"].into_iter().for_each(|name| set(&mut before, name, "on").expect("good rules"));
+    let text = "\u{feff}# ours\r\nuser new on\r\n  # more\r\nuser stays off\r\n";
+    let after = before.loaded(text.as_bytes(), "f", false, LATER).expect("good lines");
+    let same = |name: &[u8]| after.same(before.get(name).expect("a user")).map(|user| user.is_enabled);
+    assert_eq!((same(b"stays"), same(b"goes"), after.iter().len()), (Some(false), None, 3));
+}
+
+#[test]
 fn of_refused_rules_none_is_applied() {
     let mut users = users();
     let error = set(&mut users, "u", "on +nosuch").expect_err("no such command");
     assert_eq!(error, "ERR Error in ACL SETUSER modifier '+nosuch': Unknown command or category name in ACL");
     assert!(users.get(b"u").is_none());
-    // redis-server accepts these two, and crashes when it shows the user.
-    for rule in ["%~x", "%"] {
+    // redis-server accepts the first two, and crashes when it shows the user. Of the third it drops a part.
+    for rule in ["%~x", "%", "(+get (+set )"] {
         assert!(set(&mut users, "u", rule).is_err(), "{rule}");
     }
 }
@@ -63,7 +157,7 @@ fn a_user_may_do_what_a_selector_allows() {
     set(&mut users, "u", "~r* +get (%W~w* +set +incr) (&c* +publish +psubscribe)").expect("good rules");
     let check = |line: &str| {
         let words = ArgsBuf::from_line(line);
-        registry.find(words.args()).expect("a command").is_allowed(users.get(b"u").expect("a user"), words.args())
+        registry.find(words.args()).expect("a command").is_allowed(users.get(b"u").expect("a user"), words.args(), 0)
     };
     for line in ["get r1", "set w1 x", "publish c1 x", "psubscribe c*", "auth x", "hello 3 auth r w"] {
         assert_eq!(check(line), Ok(()), "{line}");
@@ -91,7 +185,7 @@ fn keys_are_allowed_as_their_patterns_match_at_any_length() {
         set(&mut users, "u", &format!("+get ~other ~{pattern}")).expect("good rules");
         for key in (1..=10).map(|len| &b"abcdefghij"[..len]).chain([&b"a\0"[..], b"bb"]) {
             let words = ArgsBuf::from_slices(&[b"get", key]);
-            let allowed = registry.find(words.args()).expect("GET").is_allowed(users.get(b"u").expect("a user"), words.args());
+            let allowed = registry.find(words.args()).expect("GET").is_allowed(users.get(b"u").expect("a user"), words.args(), 0);
             assert_eq!(allowed.is_ok(), kvshard::glob::matches(pattern.as_bytes(), key, false), "{pattern} {key:?}");
         }
     }
@@ -113,17 +207,18 @@ fn passwords_open_enabled_users_only() {
 fn users_that_are_read_again_are_new_ones() {
     let mut before = users();
     set(&mut before, "u", "on nopass").expect("good rules");
-    let text = before.lines().map(|line| format!("user {}\n", String::from_utf8(line).expect("ASCII"))).collect::<String>();
-    let after = before.loaded(text.as_bytes(), "f", false).expect("good lines");
-    assert!(after.lines().eq(before.lines()));
+    let text =
+        before.lines(Version::BASE).map(|line| format!("user {}\n", String::from_utf8(line).expect("ASCII"))).collect::<String>();
+    let after = before.loaded(text.as_bytes(), "f", false, Version::BASE).expect("good lines");
+    assert!(after.lines(Version::BASE).eq(before.lines(Version::BASE)));
     assert!(after.same(before.get(b"u").expect("a user")).is_none());
     assert!(after.same(before.default_user()).is_some());
 }
 
 #[test]
 fn all_faults_of_a_file_are_told() {
-    let text = b"user a on\n# no\n\nuser a off\nuser b +nosuch #pw !pw\nuser c (x\n";
-    let Err(errors) = users().loaded(text, "f.acl", false) else { panic!("a bad file") };
+    let text = b"user a on\nno\n\nuser a off\nuser b +nosuch #pw !pw\nuser c (x\n";
+    let Err(errors) = users().loaded(text, "f.acl", false, Version::BASE) else { panic!("a bad file") };
     assert_eq!(
         errors,
         "f.acl:2 should start with user keyword followed by the username. WARNING: Duplicate user 'a' found on line 4. f.acl:5: Error in \

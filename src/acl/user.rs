@@ -1,12 +1,14 @@
 //! One user: whether it is enabled, its passwords, and its selectors.
 
 use super::commands::Commands;
+use super::databases::Selected;
 use super::rules::RuleError;
 use super::selector::{Denied, Keys, Selector, allows_channel};
 use crate::config::words;
 use kvshard::error::until_nul;
-use kvshard::{Args, Spec};
+use kvshard::{Args, Change, Spec, Version};
 use sha2::{Digest, Sha256};
+use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
 
 /// Passwords are kept as their SHA-256.
@@ -29,6 +31,8 @@ pub struct User {
     is_free: bool,
     /// Whether SORT may use whatever keys its patterns name.
     reads_all_keys: bool,
+    /// How many databases the node has.
+    databases: u32,
 }
 
 impl User {
@@ -44,6 +48,7 @@ impl User {
             selectors: vec![selector],
             is_free: false,
             reads_all_keys: false,
+            databases: 0,
         }
     }
 
@@ -70,15 +75,15 @@ impl User {
         self.reads_all_keys
     }
 
-    /// Whether the user may run a command; `command` is the number of the command that `spec` describes.
-    pub fn check(&self, command: usize, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
+    /// Whether the user may run a command in database `db`; `command` is the number of the command that `spec` describes.
+    pub fn check(&self, command: usize, spec: &Spec, args: Args<'_>, db: u32) -> Result<(), Denied> {
         if self.is_free {
             return Ok(());
         }
-        let keys = Keys::of(spec, args);
-        let mut reason = Denied::Command;
+        let (keys, selected) = (Keys::of(spec, args), Selected { db, count: self.databases });
+        let mut reason = Denied::Database(0);
         for selector in &self.selectors {
-            match selector.check(command, spec, args, &keys) {
+            match selector.check(command, spec, args, &keys, selected) {
                 Ok(()) => return Ok(()),
                 Err(denied) => reason = reason.max(denied),
             }
@@ -95,9 +100,9 @@ impl User {
 
     /// Whether this user still allows every subscription that `before`, its earlier version, allowed.
     pub fn keeps_channels_of(&self, before: &User) -> bool {
-        let allowed: Vec<&[u8]> = self.channels().map(|pattern| &**pattern).collect();
+        let allowed: HashSet<&[u8]> = self.channels().map(|pattern| &**pattern).collect();
         let has_all = |user: &User| user.selectors.iter().any(|selector| selector.all_channels);
-        has_all(self) || (!has_all(before) && before.channels().all(|pattern| allowed.contains(&&**pattern)))
+        has_all(self) || (!has_all(before) && before.channels().all(|pattern| allowed.contains(&**pattern)))
     }
 
     /// Whether a subscription to a channel, or to a pattern of channels, may stay.
@@ -140,10 +145,14 @@ impl User {
     }
 
     /// Recomputes the cached flags. Call after applying rules.
-    pub(super) fn settle(&mut self, commands: &Commands) {
+    pub(super) fn settle(&mut self, commands: &Commands, databases: u32) {
         let sorts = |selector: &Selector| selector.commands.shared(&commands.with_dynamic_keys) > 0;
         self.is_free = self.selectors.iter().any(|selector| selector.allows_everything(commands));
-        self.reads_all_keys = self.selectors.iter().any(|selector| selector.reads_all_keys() && sorts(selector));
+        // The flag holds in every database, so a selector that is limited to some must not lend it to another one.
+        let reads = |selector: &Selector| selector.reads_all_keys() && sorts(selector);
+        self.reads_all_keys = self.selectors.iter().any(|selector| reads(selector) && selector.databases.is_none())
+            || (self.selectors.iter().any(reads) && self.selectors.iter().all(|selector| reads(selector) || !sorts(selector)));
+        self.databases = databases;
     }
 
     fn add_password(&mut self, password: Hash) {
@@ -160,8 +169,9 @@ impl User {
     }
 
     /// The flags as ACL GETUSER lists them.
-    pub fn flags(&self) -> Vec<&'static str> {
-        let sanitizes = self.sanitizes.map(|on| if on { "sanitize-payload" } else { "skip-sanitize-payload" });
+    pub fn flags(&self, version: Version) -> Vec<&'static str> {
+        let sanitizes = self.sanitizes.or(version.has(Change::AclRulesAsGiven).then_some(true));
+        let sanitizes = sanitizes.map(|on| if on { "sanitize-payload" } else { "skip-sanitize-payload" });
         let enabled = if self.is_enabled { "on" } else { "off" };
         [Some(enabled), self.needs_no_password.then_some("nopass"), sanitizes].into_iter().flatten().collect()
     }
@@ -176,12 +186,12 @@ impl User {
     }
 
     /// The rules that turn a new user into this one.
-    pub fn rules(&self, commands: &Commands) -> Vec<u8> {
-        let flags = self.flags().into_iter().map(|flag| flag.as_bytes().to_vec());
+    pub fn rules(&self, commands: &Commands, version: Version) -> Vec<u8> {
+        let flags = self.flags(version).into_iter().map(|flag| flag.as_bytes().to_vec());
         let passwords = self.passwords().map(|digits| format!("#{digits}").into_bytes());
         let selector = |(at, selector): (usize, &Selector)| match at {
-            0 => selector.rules(commands),
-            _ => [b"(", &*selector.rules(commands), b")"].concat(),
+            0 => selector.rules(commands, version),
+            _ => [b"(", &*selector.rules(commands, version), b")"].concat(),
         };
         flags.chain(passwords).chain(self.selectors.iter().enumerate().map(selector)).collect::<Vec<_>>().join(&b' ')
     }

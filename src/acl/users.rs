@@ -4,9 +4,10 @@ use super::commands::Commands;
 use super::rules::{RuleError, has_spaces, join_selectors};
 use super::selector::Selector;
 use super::user::User;
-use kvshard::Error;
+use crate::config::without_bom;
 use kvshard::error::until_nul;
-use std::collections::BTreeMap;
+use kvshard::{Change, Error, Version};
+use rpds::RedBlackTreeMapSync;
 use std::sync::Arc;
 
 const DEFAULT: &[u8] = b"default";
@@ -19,23 +20,30 @@ pub enum Unknown {
     LeftOut,
 }
 
-/// Copied on every change; the copies share the individual users.
+/// Copied on every change; the copies share all that has not changed, so a change costs O(log N).
 #[derive(Clone)]
 pub struct Users {
     commands: Arc<Commands>,
-    by_name: BTreeMap<Box<[u8]>, Arc<User>>,
+    by_name: RedBlackTreeMapSync<Box<[u8]>, Arc<User>>,
     /// The id of the next new user.
     next_id: u64,
     unknown: Unknown,
+    /// How many databases the node has.
+    databases: u32,
 }
 
 impl Users {
     /// Creates a set with only the default user, who may do everything. `password` is `requirepass`; empty means none.
     pub fn new(commands: Arc<Commands>, password: &[u8], unknown: Unknown) -> Users {
-        let mut users = Users { commands, by_name: BTreeMap::new(), next_id: 1, unknown };
+        let mut users = Users { commands, by_name: Default::default(), next_id: 1, unknown, databases: 1 };
         users.add_default();
         users.set_default_password(password);
         users
+    }
+
+    /// Sets the number of the node's databases, for the users that are added or changed from now on.
+    pub fn with_databases(self, databases: u32) -> Users {
+        Users { databases, ..self }
     }
 
     fn add_default(&mut self) {
@@ -73,8 +81,8 @@ impl Users {
     }
 
     /// The users as lines of a configuration file, without the word `user`.
-    pub fn lines(&self) -> impl ExactSizeIterator<Item = Vec<u8>> {
-        self.iter().map(|user| [&*user.name, b" ", &user.rules(&self.commands)].concat())
+    pub fn lines(&self, version: Version) -> impl ExactSizeIterator<Item = Vec<u8>> {
+        self.iter().map(move |user| [&*user.name, b" ", &user.rules(&self.commands, version)].concat())
     }
 
     /// ACL SETUSER: applies all of the rules or none, creating the user if needed. `all_channels` is `acl-pubsub-default`.
@@ -106,14 +114,14 @@ impl Users {
     }
 
     fn put(&mut self, mut user: User) {
-        user.settle(&self.commands);
+        user.settle(&self.commands, self.databases);
         self.next_id = self.next_id.max(user.id + 1);
-        self.by_name.insert(user.name.clone(), Arc::new(user));
+        self.by_name.insert_mut(user.name.clone(), Arc::new(user));
     }
 
     /// False: there is no such user.
     pub fn remove(&mut self, name: &[u8]) -> bool {
-        name != DEFAULT && self.by_name.remove(name).is_some()
+        name != DEFAULT && self.by_name.remove_mut(name)
     }
 
     /// Applies a `user` line of the configuration. The default user is reset first; every other user may have only one line.
@@ -127,12 +135,12 @@ impl Users {
         self.set(name, &rules, all_channels).map_err(|error| error.text().trim_start_matches("ERR ").to_owned())
     }
 
-    /// ACL LOAD: builds the replacement users from the text of an ACL file. All but the default user count as new users, even if
-    /// the name existed before. `Err` describes the invalid lines.
-    pub fn loaded(&self, text: &[u8], file: &str, all_channels: bool) -> Result<Users, String> {
-        let mut users = Users { by_name: BTreeMap::new(), ..self.clone() };
+    /// ACL LOAD: builds the replacement users from the text of an ACL file. Before [`Change::AclLoadKeepsClients`], all but
+    /// the default user count as new users, even if the name existed before. `Err` describes the invalid lines.
+    pub fn loaded(&self, text: &[u8], file: &str, all_channels: bool, version: Version) -> Result<Users, String> {
+        let mut users = Users { by_name: Default::default(), ..self.clone() };
         let mut errors = String::new();
-        for (number, line) in text.split(|&byte| byte == b'\n').enumerate() {
+        for (number, line) in without_bom(text).split(|&byte| byte == b'\n').enumerate() {
             if let Err(error) = users.load_line(line.trim_ascii(), &format!("{file}:{}", number + 1), all_channels) {
                 errors.push_str(&error);
             }
@@ -144,15 +152,19 @@ impl Users {
         if users.get(DEFAULT).is_none() {
             users.add_default();
         }
-        let mut default = User::clone(users.default_user());
-        default.id = self.default_user().id;
-        users.put(default);
+        for old in self.iter().filter(|old| version.has(Change::AclLoadKeepsClients) || *old.name == *DEFAULT) {
+            if let Some(new) = users.get(&old.name) {
+                let mut same = User::clone(new);
+                same.id = old.id;
+                users.put(same);
+            }
+        }
         Ok(users)
     }
 
     /// `place` is the file name and line number.
     fn load_line(&mut self, line: &[u8], place: &str, all_channels: bool) -> Result<(), String> {
-        if line.is_empty() {
+        if line.is_empty() || line.starts_with(b"#") {
             return Ok(());
         }
         let words: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();

@@ -86,6 +86,7 @@ pub static SETUSER: NodeCommand = Command {
         args: &[USERNAME, Arg::new("rule", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE))],
         history: &[("6.2.0", "Patterns of channels."), ("7.0.0", "Selectors, and separate permissions to read and write keys.")],
         is_secret: Some(|_, index| index > 1),
+        names_users: true,
         ..SPEC
     },
     run: set_user,
@@ -125,6 +126,7 @@ pub static DELUSER: NodeCommand = Command {
         arity: -3,
         flags: ADMIN,
         args: &[USERNAME.flags(ArgFlags::MULTIPLE)],
+        names_users: true,
         ..SPEC
     },
     run: delete_users,
@@ -148,6 +150,7 @@ pub static GETUSER: NodeCommand = Command {
         flags: ADMIN,
         args: &[USERNAME],
         history: &[("6.2.0", "Patterns of channels."), ("7.0.0", "Selectors; keys and channels are shown as rules.")],
+        names_users: true,
         ..SPEC
     },
     run: get_user,
@@ -159,35 +162,38 @@ fn get_user(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         r.null();
         return Ok(Action::Done);
     };
-    let (flags, passwords) = (user.flags(), user.passwords());
+    let version = c.core.config.redis_version;
+    let (flags, passwords) = (user.flags(version), user.passwords());
+    // Clients of Redis do not expect `databases`.
+    let fields = 3 + usize::from(user.selectors().iter().any(|selector| selector.databases.is_some()));
+    let show_selector = |r: &mut Reply<'_>, selector: &Selector| {
+        let rules = [
+            ("commands", selector.command_rules(users.commands(), version)),
+            ("keys", selector.key_rules()),
+            ("channels", selector.channel_rules()),
+            ("databases", selector.database_rules()),
+        ];
+        for (name, rules) in &rules[..fields] {
+            r.bulk(name.as_bytes());
+            r.bulk(rules);
+        }
+    };
     let [first, others @ ..] = user.selectors() else { unreachable!("a user has a selector from the beginning") };
-    r.map(6);
+    r.map(3 + fields);
     r.bulk(b"flags");
     r.set(flags.len());
     flags.iter().for_each(|flag| r.bulk(flag.as_bytes()));
     r.bulk(b"passwords");
     r.array(passwords.len());
     passwords.for_each(|password| r.bulk(password.as_bytes()));
-    show_selector(r, first, users);
+    show_selector(r, first);
     r.bulk(b"selectors");
     r.array(others.len());
     for selector in others {
-        r.map(3);
-        show_selector(r, selector, users);
+        r.map(fields);
+        show_selector(r, selector);
     }
     Ok(Action::Done)
-}
-
-fn show_selector(r: &mut Reply<'_>, selector: &Selector, users: &Users) {
-    let rules = [
-        ("commands", selector.command_rules(users.commands())),
-        ("keys", selector.key_rules()),
-        ("channels", selector.channel_rules()),
-    ];
-    for (name, rules) in rules {
-        r.bulk(name.as_bytes());
-        r.bulk(&rules);
-    }
 }
 
 pub static LIST: NodeCommand = Command {
@@ -200,7 +206,7 @@ pub static LIST: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        let lines = c.core.users().lines();
+        let lines = c.core.users().lines(c.core.config.redis_version);
         r.array(lines.len());
         lines.for_each(|line| r.bulk(&[b"user ", &*line].concat()));
         Ok(Action::Done)
@@ -345,9 +351,9 @@ fn dry_run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if !command.spec.arity_matches(line.len()) {
         return Err(Error::Owned(format!("ERR wrong number of arguments for '{}' command", command.spec.name)));
     }
-    match command.is_allowed(user, line) {
+    match command.is_allowed(user, line, c.core.connections[c.connection].client.session.db) {
         Ok(()) => r.ok(),
-        Err(denied) => r.bulk(&denied.explanation(command.spec, line)),
+        Err(denied) => r.bulk(&denied.explanation(command.spec, line, name, c.core.config.redis_version)),
     }
     Ok(Action::Done)
 }
@@ -390,7 +396,7 @@ pub fn from_file(users: &Users, config: &Config) -> Result<Users, String> {
     let path = config.aclfile.path();
     let text = fs::read(path)
         .map_err(|error| format!("Error loading ACLs, opening file '{}': {}", path.display(), os_reason(&error)))?;
-    users.loaded(&text, &path.to_string_lossy(), allows_all_channels(config))
+    users.loaded(&text, &path.to_string_lossy(), allows_all_channels(config), config.redis_version)
 }
 
 pub static SAVE: NodeCommand = Command {
@@ -407,7 +413,8 @@ pub static SAVE: NodeCommand = Command {
 
 fn save(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     has_file(&c.core.config)?;
-    let text: Vec<u8> = c.core.users().lines().flat_map(|line| [b"user ", &*line, b"\n"].concat()).collect();
+    let text: Vec<u8> =
+        c.core.users().lines(c.core.config.redis_version).flat_map(|line| [b"user ", &*line, b"\n"].concat()).collect();
     if let Err(error) = replace_file(c.core.config.aclfile.path(), &text, true, |_| Ok(())) {
         log::warning(&format!("Writing ACL file for ACL SAVE: {}", os_reason(&error)));
         return Err(Error::Text(

@@ -456,6 +456,7 @@ static MIGRATESLOTS: NodeCommand = Command {
             ]),
         )
         .flags(ArgFlags::MULTIPLE)],
+        databases: kvshard::command::Databases::All,
         ..SPEC
     },
     run: |c, _| tell(c, Cluster::migrate_slots),
@@ -512,6 +513,7 @@ static CANCELSLOTMIGRATIONS: NodeCommand = Command {
         complexity: "O(N) where N is the number of migrations",
         arity: 2,
         flags: CHANGING,
+        databases: kvshard::command::Databases::All,
         ..SPEC
     },
     run: |c, _| tell(c, Cluster::cancel_migrations),

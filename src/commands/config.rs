@@ -261,7 +261,7 @@ mod tests {
         let line = ArgsBuf::from_slices(&[b"config", b"set", b"port", b"1", b"RequirePass", b"x", b"masterauth", b"y"]);
         let registry = commands::registry(Mode::Standalone);
         let command = registry.find(line.args()).expect("there");
-        let shown = command.redacted(line.args()).expect("may hold some");
+        let shown = command.redacted(line.args(), kvshard::Version::BASE).expect("may hold some");
         let shown: Vec<_> = shown.args().iter().map(String::from_utf8_lossy).collect();
         assert_eq!(shown.join(" "), "config set port 1 RequirePass (redacted) masterauth (redacted)");
     }

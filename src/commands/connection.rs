@@ -5,8 +5,8 @@ use super::client::settings::name_from;
 use crate::acl::{Context, Entry, Reason};
 use crate::core::client::{ReplyMode, Special};
 use crate::core::command::{Action, Call, NodeCommand};
-use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
-use kvshard::{Error, Flags, Group, Reply, Route, Spec};
+use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Databases};
+use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec};
 
 pub static COMMANDS: &[&NodeCommand] = &[&PING, &ECHO, &SELECT, &QUIT, &AUTH, &HELLO, &RESET];
 
@@ -80,6 +80,7 @@ pub static SELECT: NodeCommand = Command {
         args: &[Arg::new("index", ArgKind::Integer)],
         route: Route::Node,
         spans_databases: true,
+        databases: Databases::Selects,
         ..Spec::DEFAULT
     },
     run: select,
@@ -170,8 +171,8 @@ fn authenticate(c: &mut Call<'_>, name: &[u8], password: &[u8]) -> Result<(), Er
         c.client().log_in(&user);
         return Ok(());
     }
-    let now = c.core.now;
-    let entry = Entry::new(Reason::Auth, Context::of(c.in_exec), c.args.at(0), name, now, line(c.connection(), now, 0));
+    let (now, version) = (c.core.now, c.core.config.redis_version);
+    let entry = Entry::new(Reason::Auth, Context::of(c.in_exec), c.args.at(0), name, now, line(c.connection(), now, 0, version));
     c.core.node.acl_log().add(entry, c.core.config.acllog_max_len as usize);
     Err(WRONG_PASSWORD)
 }
@@ -216,24 +217,7 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
             None => return Err(Error::Text("ERR Protocol version is not an integer or out of range")),
         },
     };
-    let mut at = 2;
-    while let Some(option) = c.args.get(at) {
-        if c.args.is(at, "auth") && at + 2 < c.args.len() {
-            authenticate(c, c.args.at(at + 1), c.args.at(at + 2))?;
-            at += 3;
-        } else if c.args.is(at, "setname") && at + 1 < c.args.len() {
-            c.client().name = name_from(c.args.at(at + 1))?;
-            at += 2;
-        } else {
-            return Err(Error::repeating("ERR Syntax error in HELLO option '", option, "'"));
-        }
-    }
-    if c.client().special.has(Special::UNAUTHENTICATED) {
-        return Err(Error::Text(
-            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> <pass> option can be used to \
-             authenticate the client and select the RESP protocol version at the same time",
-        ));
-    }
+    follow_options(c)?;
     let node = &c.core.node;
     let (mode, version_told) = (node.mode, c.core.config.redis_version.to_string());
     let zone = Some(c.core.config.availability_zone.to_vec()).filter(|zone| !zone.is_empty());
@@ -265,6 +249,37 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         reply.bulk(&zone);
     }
     Ok(Action::Done)
+}
+
+/// Carries out HELLO's options AUTH and SETNAME. Fails if the client is not authenticated afterwards.
+fn follow_options(c: &mut Call<'_>) -> Result<(), Error> {
+    let is_atomic = c.core.config.has(Change::HelloAllOrNothing);
+    let (mut at, mut login, mut name) = (2, None, None);
+    while let Some(option) = c.args.get(at) {
+        if c.args.is(at, "auth") && at + 2 < c.args.len() {
+            login = Some((c.args.at(at + 1), c.args.at(at + 2)));
+            at += 3;
+        } else if c.args.is(at, "setname") && at + 1 < c.args.len() {
+            name = Some(name_from(c.args.at(at + 1))?);
+            at += 2;
+        } else {
+            return Err(Error::repeating("ERR Syntax error in HELLO option '", option, "'"));
+        }
+        if !is_atomic {
+            login.take().map_or(Ok(()), |(user, password)| authenticate(c, user, password))?;
+            name.take().into_iter().for_each(|name| c.client().name = name);
+        }
+    }
+    login.map_or(Ok(()), |(user, password)| authenticate(c, user, password))?;
+    if c.client().special.has(Special::UNAUTHENTICATED) {
+        let protocol = if is_atomic { " <proto>" } else { "" };
+        return Err(Error::Owned(format!(
+            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO{protocol} AUTH <user> <pass> option \
+             can be used to authenticate the client and select the RESP protocol version at the same time"
+        )));
+    }
+    name.into_iter().for_each(|name| c.client().name = name);
+    Ok(())
 }
 
 pub static RESET: NodeCommand = Command {

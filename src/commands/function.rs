@@ -50,8 +50,7 @@ pub static FCALL_RO: ScriptCommand = Command {
 };
 
 fn wanted(core: &mut Core, args: Args<'_>, is_read_only: bool) -> Result<Wanted, Error> {
-    let found = core.scripts.functions(&core.node.functions).find(args.at(1));
-    let (library, at) = found.cloned().ok_or(NO_FUNCTION)?;
+    let (library, at) = core.scripts.function(&core.node.functions, args.at(1)).ok_or(NO_FUNCTION)?;
     let keys = parse_i64(args.at(KEYS_AT - 1)).ok_or(Error::Text("ERR Bad number of keys provided"))?;
     Ok(Wanted { program: Program::Function { library, at }, keys: check_key_count(args, keys)?, is_read_only })
 }
@@ -85,7 +84,7 @@ fn change(c: &mut Call<'_>, change: impl FnOnce(&mut Functions) -> Result<(), Er
 fn load_library(c: &mut Call<'_>, code: &[u8]) -> Result<Arc<Library>, Error> {
     let most_ms = if c.client().session.is_loader { u128::MAX } else { LOAD_MS_MAX };
     let seed = c.core.scratch.random.next();
-    c.core.scripts.load_library(code, seed, most_ms).map(Arc::new)
+    c.core.scripts.load_library(&c.core.node.functions, code, seed, most_ms).map(Arc::new)
 }
 
 pub static FUNCTION_LOAD: NodeCommand = Command {

@@ -10,7 +10,7 @@ use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
 use crate::sentinel::hello::HELLO_CHANNEL;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, KeyAccess};
-use kvshard::{Error, Flags, Group, KeySpec, Reply, Route, Spec};
+use kvshard::{Change, Error, Flags, Group, KeySpec, Reply, Route, Spec};
 
 pub static COMMANDS: &[&NodeCommand] = &[
     &SUBSCRIBE,
@@ -216,7 +216,6 @@ pub static SPUBLISH: NodeCommand = Command {
     run: |c, r| publish(c, r, true),
 };
 
-/// As in Redis, a publisher that is subscribed to the channel gets the message before its reply.
 fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, Error> {
     if !c.in_exec && !c.connection().link.reorder.is_empty() && !c.client().special.has(Special::LOADER) {
         // Subscribers may rely on the client's earlier writes on other cores: those must have run and, with `always`, be on disk.
@@ -236,7 +235,9 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
     }
     let cores = c.core.subscribing_cores();
     let until = c.core.until_shown();
-    if cores.iter().all(|&core| core == c.core.id) {
+    // While its connection waits for a job, the publisher's own message is held back: see `Core::push_message`.
+    let holds_own = !c.in_exec && c.client().is_subscribed() && c.core.config.has(Change::ReplyBeforeOwnMessage);
+    if !holds_own && cores.iter().all(|&core| core == c.core.id) {
         r.integer(c.core.publish(&until, shard, channel, message) as i64);
         return Ok(Action::Done);
     }

@@ -250,6 +250,7 @@ pub static WAIT: NodeCommand = Command {
         tips: &["request_policy:all_shards", "response_policy:agg_min"],
         args: &[Arg::new("numreplicas", ArgKind::Integer), Arg::new("timeout", ArgKind::Integer)],
         route: Route::Node,
+        blocks_unflagged: true,
         ..Spec::DEFAULT
     },
     run: wait,
@@ -279,8 +280,9 @@ fn block(c: &mut Call<'_>, replicas: u64, timeout_ms: i64, disks: Option<Disks>)
     }
     let (asker, claimed) = (c.asker(), Arc::new(AtomicBool::new(false)));
     let mark = disks.as_ref().and_then(|disks| disks.mark.clone());
+    let needs_log = disks.as_ref().is_some_and(|disks| disks.needs_own);
     c.core.tell_peers(ToPeers::Wait(Wait { asker, claimed: claimed.clone(), replicas, disks }));
-    Action::Block { timeout_ms, claimed, mark }
+    Action::Block { timeout_ms, claimed, mark, needs_log }
 }
 
 pub static WAITAOF: NodeCommand = Command {
@@ -321,7 +323,7 @@ fn waitaof(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     let appends = c.core.config.appendonly;
     if needs_own && !appends {
-        return Err(Error::Text("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
+        return Err(Error::Text(crate::core::client::NO_LOG_TO_WAIT_FOR));
     }
     if c.in_exec {
         return Ok(Action::Gather(how_far_on_disk()));

@@ -26,8 +26,11 @@ pub static TIME: NodeCommand = Command {
     run: time,
 };
 
-fn time(_c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    let micros = clock::wall_micros();
+fn time(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
+    let micros = match c.core.config.has(kvshard::Change::TimeStandsInBlocks) {
+        true => *c.core.block_micros.get_or_insert_with(clock::wall_micros),
+        false => clock::wall_micros(),
+    };
     r.array(2);
     r.bulk_integer(micros / 1_000_000);
     r.bulk_integer(micros % 1_000_000);

@@ -6,13 +6,13 @@ use super::pubsub::Subscriptions;
 use super::reorder::Place;
 use super::session::Session;
 use super::tracking::Tracking;
-use crate::acl::{User, Users};
+use crate::acl::{Denied, User, Users};
 use crate::core::registry::Registered;
 use crate::replication::primary::request::About;
-use kvshard::ShardId;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
-use kvshard::keyspace::waiters::TimeoutReply;
+use kvshard::keyspace::waiters::{TimeoutReply, Waiter};
+use kvshard::{Args, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -39,6 +39,9 @@ pub struct Client {
     /// The client's next command ends subscriptions, and waits until the core has shown this many held messages in all; see
     /// [`Core::owes_messages`](super::Core::owes_messages).
     pub(super) owed_messages: Option<u64>,
+    /// Published messages that wait for the reply of the client's running command. `None`: there are none.
+    #[expect(clippy::box_collection, reason = "few clients ever have any")]
+    pub(super) held_messages: Option<Box<Vec<u8>>>,
     pub blocked: Option<Box<Blocked>>,
     /// CLIENT TRACKING. `None`: it is off.
     pub tracking: Option<Box<Tracking>>,
@@ -105,9 +108,13 @@ pub struct Transaction {
     pub failed: bool,
     pub queue: Vec<(&'static Registered, ArgsBuf)>,
     pub queue_bytes: usize,
+    /// The database that the last queued SELECT will choose. `None`: none is queued.
+    pub db: Option<u32>,
     /// Watched keys with their databases.
     pub watched: Vec<(usize, Box<[u8]>)>,
 }
+
+pub const NO_LOG_TO_WAIT_FOR: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 
 /// A client in a blocking command.
 pub struct Blocked {
@@ -122,6 +129,10 @@ pub struct Blocked {
     /// The shards on which the client is registered as a waiter.
     pub shards: Vec<ShardId>,
     pub command: &'static Registered,
+    /// The client as the shards know it. `None`: it waits for other nodes.
+    pub waiter: Option<Arc<Waiter>>,
+    /// The client waits for this node's append-only file, and gets [`NO_LOG_TO_WAIT_FOR`] when that is turned off.
+    pub needs_log: bool,
     /// A key was filled, and an operation that runs the command again is under way.
     pub tries_again: bool,
 }
@@ -155,6 +166,7 @@ impl Client {
             in_block: false,
             subscriptions: None,
             owed_messages: None,
+            held_messages: None,
             blocked: None,
             tracking: None,
             hears_for_others: false,
@@ -172,6 +184,28 @@ impl Client {
     #[inline]
     pub fn db(&self) -> usize {
         self.session.db as usize
+    }
+
+    /// Checks whether the client's user may run a command that the client sends now: in MULTI, after the queued ones.
+    #[inline]
+    pub fn may_send(&self, command: &Registered, args: Args<'_>) -> Result<(), Denied> {
+        let queued = self.transaction.as_ref().and_then(|transaction| transaction.db);
+        command.is_allowed(&self.user, args, queued.unwrap_or(self.session.db))
+    }
+
+    /// Why the client may no longer run the command in which it waits for keys, with its waiter. `None`: it may, or is in none.
+    pub fn denied_wait(&self) -> Option<(Denied, &Arc<Waiter>)> {
+        let blocked = self.blocked.as_ref()?;
+        let waiter = blocked.waiter.as_ref()?;
+        Some((blocked.command.is_allowed(&self.user, waiter.args.args(), waiter.db as u32).err()?, waiter))
+    }
+
+    /// If the blocked client has lost its permission, keeps the shards from serving it. They report a filled key to the client's
+    /// core instead, which checks the permission again.
+    pub fn guard_wait(&self) {
+        if let Some((_, waiter)) = self.denied_wait() {
+            waiter.remote.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Switches to the default user, as on connect or RESET. The client has to authenticate if that user has a password.
@@ -201,7 +235,8 @@ impl Client {
         self.become_user(user);
         self.special.set(Special::UNAUTHENTICATED, !self.is_authenticated && !users.default_user().admits_strangers());
         let may_stay = |subscriptions: &Subscriptions| subscriptions.all(|name, is_pattern| user.may_hear(name, is_pattern));
-        user.keeps_channels_of(&before) || self.subscriptions.as_deref().is_none_or(may_stay)
+        let keeps_all = || Arc::ptr_eq(user, &before) || user.keeps_channels_of(&before);
+        self.subscriptions.as_deref().is_none_or(|subscriptions| keeps_all() || may_stay(subscriptions))
     }
 
     /// Makes this a socketless client that runs the commands of an append-only file or of the primary, and gets no replies.
@@ -259,6 +294,8 @@ impl Client {
             transaction.queue_bytes + watched.sum::<usize>()
         };
         let queued = self.transaction.as_deref().map_or(0, of_transaction);
-        queued + self.subscriptions.as_deref().map_or(0, Subscriptions::memory)
+        queued
+            + self.held_messages.as_ref().map_or(0, |held| held.capacity())
+            + self.subscriptions.as_deref().map_or(0, Subscriptions::memory)
     }
 }

@@ -74,8 +74,8 @@ pub enum Action {
     /// Try the command again when the connection's earlier commands have been answered, or when it has moved to another core.
     NotYet,
     /// Block the client until `claimed` is set or `timeout_ms` has passed (0: no limit). With a `mark`, every core notes it at
-    /// the current end of its log.
-    Block { timeout_ms: i64, claimed: Arc<AtomicBool>, mark: Option<Arc<Mark>> },
+    /// the current end of its log. For `needs_log` see [`Blocked::needs_log`](super::client::Blocked::needs_log).
+    Block { timeout_ms: i64, claimed: Arc<AtomicBool>, mark: Option<Arc<Mark>>, needs_log: bool },
     /// Forget the connection's watched keys on all shards; the reply is complete.
     Unwatch,
     /// The reply is complete; close when it is sent.

@@ -33,6 +33,8 @@ pub struct Counters {
     pub errors: HashMap<Box<[u8]>, u64>,
     /// `latency-tracking`.
     pub tracking: bool,
+    /// A blocking call counts when its wait ends, not when it begins.
+    pub counts_ended_waits: bool,
 }
 
 /// What a core's work with other cores has cost.
@@ -84,7 +86,7 @@ pub enum Ending {
     Done,
     /// It replied an error.
     Failed,
-    /// The client is blocked. The call is counted now; its latency is known when the client is served.
+    /// The client is blocked. See [`Counters::resumed`].
     Waits,
 }
 
@@ -147,9 +149,24 @@ impl Counters {
 
     #[inline]
     pub fn called(&mut self, command: usize, nanos: u64, ending: Ending) {
+        if ending == Ending::Waits && self.counts_ended_waits {
+            return;
+        }
         self.commands_processed += 1;
         self.commands[command].calls += 1;
         self.took(command, nanos, ending);
+    }
+
+    /// A call whose client was blocked has run again.
+    pub fn resumed(&mut self, command: usize, nanos: u64, ending: Ending) {
+        if self.counts_ended_waits { self.called(command, nanos, ending) } else { self.took(command, nanos, ending) }
+    }
+
+    /// A blocked client gets `reply`, and its command has not run again.
+    pub fn gave_up(&mut self, command: usize, reply: &[u8]) {
+        if self.counts_ended_waits {
+            self.called(command, 0, Ending::of_reply(reply));
+        }
     }
 
     /// Adds time and an ending to a call that has already been counted.
@@ -237,12 +254,17 @@ impl Counters {
             commands: Vec::new(),
             errors: self.errors.clone(),
             tracking: self.tracking,
+            counts_ended_waits: self.counts_ended_waits,
         }
     }
 
     /// CONFIG RESETSTAT.
     pub fn reset(&mut self) {
-        *self = Counters { tracking: self.tracking, ..Counters::new(self.commands.len()) };
+        *self = Counters {
+            tracking: self.tracking,
+            counts_ended_waits: self.counts_ended_waits,
+            ..Counters::new(self.commands.len())
+        };
     }
 
     /// Adds another core's counters.
@@ -279,11 +301,13 @@ impl Counters {
     }
 }
 
-/// The first word of an error reply.
+/// The first word of an error reply; `ERR` if that is its only word, or too long for a code.
 fn error_code(reply: &[u8]) -> &[u8] {
     let text = reply.strip_prefix(b"-").unwrap_or(reply);
-    &text[..text.iter().position(|&b| b == b' ' || b == b'\r').unwrap_or(text.len())]
+    text.iter().take(ERROR_CODE_BYTES_MAX + 1).position(|&b| b == b' ').map_or(b"ERR", |end| &text[..end])
 }
+
+const ERROR_CODE_BYTES_MAX: usize = 30;
 
 /// Maximum number of distinct error codes counted. A limit is needed because scripts can make up codes.
 const ERROR_KINDS_MAX: usize = 128;

@@ -40,7 +40,7 @@ use crate::observe::latency::LatencyMonitor;
 use crate::observe::memory;
 use crate::observe::rates::Rates;
 use crate::observe::slowlog::{REASONS, Reason, SlowLog};
-use client::Special;
+use client::{Client, NO_LOG_TO_WAIT_FOR, Special};
 use connection::Connection;
 use connections::Connections;
 use counters::Counters;
@@ -53,7 +53,7 @@ use kvshard::keyspace::waiters::Waiter;
 use kvshard::keyspace::{ClientId, Db, KeyHasher};
 use kvshard::settings::{NotifyFlags, Replica};
 use kvshard::shard::Stats;
-use kvshard::{Error, Settings, Shard, ShardId};
+use kvshard::{Change, Error, Settings, Shard, ShardId};
 use log::Log;
 use pubsub::{EventOrder, PubSub};
 use shared::Node;
@@ -138,6 +138,8 @@ pub struct Core {
     later_messages: durability::LaterMessages,
     /// Set while a node command runs inside a multi-shard block: until when messages about the block are held back.
     pub block_until: Option<Until>,
+    /// Set while a node command runs inside a block: what TIME has told in it, microseconds since 1970. `None`: nothing yet.
+    pub block_micros: Option<i64>,
     /// Messages from the coordinator.
     pub inbox: Receiver<ToCore>,
     loading: bool,
@@ -271,6 +273,7 @@ impl Core {
             awaited_elsewhere: Default::default(),
             later_messages: Default::default(),
             block_until: None,
+            block_micros: None,
             inbox,
             slots_are_new: false,
             closed_slots: Vec::new(),
@@ -396,7 +399,7 @@ impl Core {
         }
         for (index, pattern) in &receivers {
             let resp3 = self.connections[*index].client.session.resp3;
-            self.push_to(*index, |out| pubsub::write_message(out, resp3, shard, pattern.as_deref(), channel, message));
+            self.push_message(*index, |out| pubsub::write_message(out, resp3, shard, pattern.as_deref(), channel, message));
         }
         receivers.len()
     }
@@ -481,6 +484,7 @@ impl Core {
     /// CONFIG RESETSTAT.
     pub fn reset_statistics(&mut self) {
         self.counters.reset();
+        self.node.scripts.evicted.store(0, Ordering::Relaxed);
         self.rates = Rates::new(self.now);
         self.slot_uses.reset(|_| true);
         self.scratch.stats = Stats::default();
@@ -583,12 +587,18 @@ impl Core {
         }
         self.latency.threshold_ms = config.latency_monitor_threshold;
         self.counters.tracking = config.latency_tracking;
+        self.counters.counts_ended_waits = config.has(Change::BlockedRunsAgain);
         self.log.set_timestamps(config.aof_timestamp_enabled);
         self.prepare_policy(config.appendfsync);
         if config.maxmemory == 0 {
             // No candidate is published without a limit. A core that learns of a new limit first must ask this core to evict
             // instead of refusing writes.
             self.node.per_core[self.id].publish_candidate(NOT_LOOKED, 0);
+        }
+        if self.config.appendonly && !config.appendonly {
+            let claims = |client: &&Client| client.blocked.as_ref().is_some_and(|blocked| blocked.needs_log && blocked.claim());
+            let claimed = self.connections.iter().map(|(_, connection)| &connection.client).filter(claims);
+            self.to_unblock.extend(claimed.map(|client| (client.id(), Some(NO_LOG_TO_WAIT_FOR))));
         }
         self.config = config;
         self.choose_notable();
@@ -624,6 +634,9 @@ impl Core {
         let outdated = clients.filter_map(|(index, connection)| (!connection.client.follow_users(&users)).then_some(index));
         let outdated: Vec<ConnectionId> = outdated.collect();
         self.users = users;
+        if self.config.has(Change::BlockedRunsAgain) {
+            self.clients().for_each(|(_, connection)| connection.client.guard_wait());
+        }
         let (callers, others): (Vec<ConnectionId>, Vec<ConnectionId>) =
             outdated.into_iter().partition(|&index| Some(self.connections[index].client.id()) == caller);
         others.into_iter().for_each(|index| self.close(index, false));

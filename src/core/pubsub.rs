@@ -7,9 +7,12 @@ use super::Core;
 use super::durability::Message;
 use crate::exchange::ConnectionId;
 use hashbrown::{HashMap, HashSet};
-use kvshard::{Reply, ShardId, glob};
+use kvshard::{Change, Reply, ShardId, glob};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+
+/// Bytes of messages that may wait for a reply. More go ahead of it, into the output, whose limits then apply.
+const HELD_BYTES_MAX: usize = 1 << 20;
 
 /// The three kinds of subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,8 +37,9 @@ impl Kind {
 #[derive(Default)]
 pub struct Subscriptions {
     pub channels: HashSet<Box<[u8]>>,
-    /// In the order of subscription, in which PUNSUBSCRIBE ends them.
-    pub patterns: Vec<Box<[u8]>>,
+    /// Each with its number in the order of subscription, in which PUNSUBSCRIBE ends them.
+    pub patterns: HashMap<Box<[u8]>, u64>,
+    next_pattern: u64,
     pub shard_channels: HashSet<Box<[u8]>>,
     /// Total length of all names, bytes; kept as a running sum, as there may be very many.
     name_bytes: usize,
@@ -53,11 +57,8 @@ impl Subscriptions {
             Kind::Channel => self.channels.insert(name.into()),
             Kind::ShardChannel => self.shard_channels.insert(name.into()),
             Kind::Pattern => {
-                let is_new = !self.patterns.iter().any(|pattern| **pattern == *name);
-                if is_new {
-                    self.patterns.push(name.into());
-                }
-                is_new
+                self.next_pattern += 1;
+                *self.patterns.entry(name.into()).or_insert(self.next_pattern) == self.next_pattern
             }
         };
         self.name_bytes += if is_new { name.len() } else { 0 };
@@ -69,10 +70,7 @@ impl Subscriptions {
         let was_there = match kind {
             Kind::Channel => self.channels.remove(name),
             Kind::ShardChannel => self.shard_channels.remove(name),
-            Kind::Pattern => {
-                let at = self.patterns.iter().position(|pattern| **pattern == *name);
-                at.map(|at| self.patterns.remove(at)).is_some()
-            }
+            Kind::Pattern => self.patterns.remove(name).is_some(),
         };
         self.name_bytes -= if was_there { name.len() } else { 0 };
         was_there
@@ -93,7 +91,7 @@ impl Subscriptions {
     /// Whether a condition holds for all names. It is also told whether a name is a pattern.
     pub fn all(&self, holds: impl Fn(&[u8], bool) -> bool) -> bool {
         let mut channels = self.channels.iter().chain(&self.shard_channels);
-        channels.all(|name| holds(name, false)) && self.patterns.iter().all(|name| holds(name, true))
+        channels.all(|name| holds(name, false)) && self.patterns.keys().all(|name| holds(name, true))
     }
 
     /// The names of one kind: patterns in the order of subscription, channels in byte order.
@@ -101,7 +99,11 @@ impl Subscriptions {
         let set = match kind {
             Kind::Channel => &self.channels,
             Kind::ShardChannel => &self.shard_channels,
-            Kind::Pattern => return self.patterns.clone(),
+            Kind::Pattern => {
+                let mut patterns: Vec<_> = self.patterns.iter().collect();
+                patterns.sort_unstable_by_key(|(_, number)| **number);
+                return patterns.into_iter().map(|(pattern, _)| pattern.clone()).collect();
+            }
         };
         let mut names: Vec<Box<[u8]>> = set.iter().cloned().collect();
         names.sort_unstable();
@@ -165,6 +167,29 @@ impl Core {
         }
     }
 
+    /// Sends a subscriber a published message. Since [`Change::ReplyBeforeOwnMessage`] it follows the reply of a command that
+    /// is running, as that command may have published it.
+    pub(super) fn push_message(&mut self, index: ConnectionId, write: impl FnOnce(&mut Vec<u8>)) {
+        let connection = &mut self.connections[index];
+        let is_held = connection.awaits_values() && self.config.has(Change::ReplyBeforeOwnMessage);
+        if let Some(held) = connection.client.held_messages.take_if(|held| !is_held || held.len() > HELD_BYTES_MAX) {
+            self.push_to(index, |out| out.extend_from_slice(&held));
+        }
+        match is_held {
+            true => write(self.connections[index].client.held_messages.get_or_insert_default()),
+            false => self.push_to(index, write),
+        }
+    }
+
+    /// Sends the messages that [`Core::push_message`] has held back, if the client has its reply.
+    #[inline]
+    pub fn release_messages(&mut self, index: ConnectionId) {
+        let connection = &self.connections[index];
+        if connection.client.held_messages.is_some() && !connection.awaits_values() {
+            self.push_message(index, |_| {});
+        }
+    }
+
     /// The cores with subscribers, according to the shared subscription counts.
     pub fn subscribing_cores(&self) -> Vec<ShardId> {
         let figures = self.node.per_core.iter().map(|core| core.subscriptions.load(Ordering::SeqCst));
@@ -177,8 +202,9 @@ impl Core {
 pub struct PubSub {
     channels: HashMap<Box<[u8]>, Vec<ConnectionId>>,
     shard_channels: HashMap<Box<[u8]>, Vec<ConnectionId>>,
-    /// In the order of first subscription, as Redis walks them.
-    patterns: Vec<(Box<[u8]>, Vec<ConnectionId>)>,
+    /// By their numbers, which rise with each first subscription: Redis walks them in this order.
+    patterns: BTreeMap<u64, (Box<[u8]>, Vec<ConnectionId>)>,
+    pattern_numbers: HashMap<Box<[u8]>, u64>,
 }
 
 impl PubSub {
@@ -186,10 +212,11 @@ impl PubSub {
         match kind {
             Kind::Channel => self.channels.entry(name.into()).or_default().push(connection),
             Kind::ShardChannel => self.shard_channels.entry(name.into()).or_default().push(connection),
-            Kind::Pattern => match self.patterns.iter_mut().find(|(pattern, _)| **pattern == *name) {
-                Some((_, subscribers)) => subscribers.push(connection),
-                None => self.patterns.push((name.into(), vec![connection])),
-            },
+            Kind::Pattern => {
+                let next = self.patterns.last_key_value().map_or(0, |(number, _)| number + 1);
+                let number = *self.pattern_numbers.entry(name.into()).or_insert(next);
+                self.patterns.entry(number).or_insert_with(|| (name.into(), Vec::new())).1.push(connection);
+            }
         }
     }
 
@@ -198,10 +225,13 @@ impl PubSub {
             Kind::Channel => &mut self.channels,
             Kind::ShardChannel => &mut self.shard_channels,
             Kind::Pattern => {
-                for (_, subscribers) in self.patterns.iter_mut().filter(|(pattern, _)| **pattern == *name) {
-                    subscribers.retain(|&c| c != connection);
+                let Some(&number) = self.pattern_numbers.get(name) else { return };
+                let (_, subscribers) = self.patterns.get_mut(&number).expect("each number has its pattern");
+                subscribers.retain(|&c| c != connection);
+                if subscribers.is_empty() {
+                    self.patterns.remove(&number);
+                    self.pattern_numbers.remove(name);
                 }
-                self.patterns.retain(|(_, subscribers)| !subscribers.is_empty());
                 return;
             }
         };
@@ -218,7 +248,7 @@ impl PubSub {
         let map = if shard { &self.shard_channels } else { &self.channels };
         let mut receivers: Vec<_> = map.get(channel).into_iter().flatten().map(|&c| (c, None)).collect();
         if !shard {
-            for (pattern, subscribers) in &self.patterns {
+            for (pattern, subscribers) in self.patterns.values() {
                 if glob::matches(pattern, channel, false) {
                     receivers.extend(subscribers.iter().map(|&c| (c, Some(pattern.clone()))));
                 }
@@ -240,7 +270,7 @@ impl PubSub {
 
     /// Patterns with subscribers on this core.
     pub fn patterns(&self) -> impl Iterator<Item = &[u8]> {
-        self.patterns.iter().map(|(pattern, _)| &**pattern)
+        self.patterns.values().map(|(pattern, _)| &**pattern)
     }
 }
 

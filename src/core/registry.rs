@@ -8,7 +8,7 @@ use crate::acl::{self, Denied, User};
 use crate::config::Mode;
 use kvshard::command::{ArgsBuf, Merge};
 use kvshard::exec::ShardCommand;
-use kvshard::{Args, Flags, Route, Spec};
+use kvshard::{Args, Change, Flags, Route, Spec, Version};
 use std::sync::Arc;
 
 mod by_name;
@@ -167,11 +167,11 @@ impl Registered {
         matches!(self.run, Run::Script(_))
     }
 
-    /// Checks whether a user may run the command with these arguments. Used by the gate, by EXEC, and by code that runs commands
+    /// Checks whether a user may run the command with these arguments in database `db`. Used by the gate, by EXEC, and by code that runs commands
     /// on a client's behalf.
     #[inline]
-    pub fn is_allowed(&self, user: &User, args: Args<'_>) -> Result<(), Denied> {
-        user.check(self.index, self.spec, args)
+    pub fn is_allowed(&self, user: &User, args: Args<'_>, db: u32) -> Result<(), Denied> {
+        user.check(self.index, self.spec, args, db)
     }
 
     pub fn subcommand(&self, word: &[u8]) -> Option<&'static Registered> {
@@ -185,8 +185,11 @@ impl Registered {
     }
 
     /// The arguments with secrets replaced by `(redacted)`; `None` if the command never has secrets.
-    pub fn redacted(&self, args: Args<'_>) -> Option<ArgsBuf> {
-        let is_secret = self.spec.is_secret?;
+    pub fn redacted(&self, args: Args<'_>, version: Version) -> Option<ArgsBuf> {
+        let is_secret = match self.spec.names_users && version.has(Change::RedactsUserNames) {
+            true => |_: Args<'_>, index| index > 1,
+            false => self.spec.is_secret?,
+        };
         let mut shown = ArgsBuf::default();
         for (index, arg) in args.iter().enumerate() {
             shown.push(if is_secret(args, index) { b"(redacted)" } else { arg });

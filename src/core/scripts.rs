@@ -56,6 +56,10 @@ impl Script {
         let (name, reach) = (hex::encode(digest), Reach::of(text));
         Ok(Script { digest, name, text: text.into(), flags: shebang.flags, skipped: shebang.len, reach, usage: Arc::default() })
     }
+
+    fn bytes(&self) -> usize {
+        self.text.len() + size_of::<Script>()
+    }
 }
 
 /// What a client wants to run: a script, or a function of a library.
@@ -133,6 +137,8 @@ struct Cached {
     scripts: HashMap<Digest, Arc<Script>>,
     /// Scripts added only by EVAL, oldest first.
     evals: Vec<Arc<Script>>,
+    /// Bytes of all scripts.
+    bytes: usize,
     json: JsonSettings,
 }
 
@@ -150,9 +156,10 @@ impl ScriptCache {
         let mut cached = self.cached();
         let (digest, is_new) = (script.digest, !cached.scripts.contains_key(&script.digest));
         let script = cached.scripts.entry(digest).or_insert(script).clone();
-        if stays {
+        cached.bytes += if is_new { script.bytes() } else { 0 };
+        if stays && !is_new {
             cached.evals.retain(|other| other.digest != digest);
-        } else if is_new {
+        } else if is_new && !stays {
             if cached.evals.len() == EVALS_MAX {
                 self.evict(&mut cached);
             }
@@ -169,6 +176,7 @@ impl ScriptCache {
         if let Some(script) = oldest.map(|at| cached.evals.remove(at)) {
             script.usage.is_evicted.store(true, Ordering::Relaxed);
             cached.scripts.remove(&script.digest);
+            cached.bytes -= script.bytes();
             self.evicted.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -190,7 +198,7 @@ impl ScriptCache {
     /// How many scripts there are, and their bytes.
     pub fn size(&self) -> (usize, usize) {
         let cached = self.cached();
-        (cached.scripts.len(), cached.scripts.values().map(|script| script.text.len() + size_of::<Script>()).sum())
+        (cached.scripts.len(), cached.bytes)
     }
 }
 
@@ -205,6 +213,12 @@ pub struct Scripts {
     functions: Arc<Functions>,
     /// Version of the node's function table when this core copied it.
     functions_version: u64,
+    /// The libraries that the interpreters may have loaded.
+    libraries: HashMap<Digest, Arc<Library>>,
+    /// Changes of the node's table since `libraries` was pruned.
+    stale_libraries: usize,
+    /// The functions that this core has looked up in this version of the table, by lower-case name.
+    called: HashMap<Vec<u8>, (Arc<Library>, usize)>,
     /// The node's settings of `cjson`, and their version.
     json: (JsonSettings, u64),
 }
@@ -226,8 +240,19 @@ fn load_function(library: &Library, at: usize, interpreter: &mut Interpreter) ->
 
 impl Scripts {
     pub fn new(config: &Config) -> Scripts {
-        let (known, idle, functions, json) = Default::default();
-        Scripts { options: config.script_options(MEMORY_MAX), known, flushes: 0, idle, functions, functions_version: 0, json }
+        let (known, idle, functions, json, libraries, stale_libraries, called) = Default::default();
+        Scripts {
+            options: config.script_options(MEMORY_MAX),
+            known,
+            flushes: 0,
+            idle,
+            functions,
+            functions_version: 0,
+            libraries,
+            stale_libraries,
+            called,
+            json,
+        }
     }
 
     fn look_at_flushes(&mut self, cache: &ScriptCache) {
@@ -326,27 +351,67 @@ impl Scripts {
         }
     }
 
-    /// The libraries of functions.
-    pub fn functions(&mut self, newest: &NewestFunctions) -> &Arc<Functions> {
+    /// The library that defines a function, and the function's index in it.
+    pub fn function(&mut self, newest: &NewestFunctions, name: &[u8]) -> Option<(Arc<Library>, usize)> {
+        self.follow_functions(newest);
+        let called = self.called.get(name).or_else(|| self.called.get(&name.to_ascii_lowercase()));
+        if let Some(found) = called {
+            return Some(found.clone());
+        }
+        let (shared, at) = self.functions.find(name)?.clone();
+        let found = (self.own_library(&shared), at);
+        self.called.insert(name.to_ascii_lowercase(), found.clone());
+        Some(found)
+    }
+
+    /// This core's copy of a library: each call updates the reference count, which cores must not share.
+    fn own_library(&mut self, shared: &Library) -> Arc<Library> {
+        if let Some(own) = self.libraries.get(&shared.digest) {
+            if Arc::ptr_eq(&own.reach, &shared.reach) {
+                return own.clone();
+            }
+            // The same code was loaded again, so its variables start anew.
+            self.idle.iter_mut().for_each(|interpreter| interpreter.forget_library(&shared.digest));
+        }
+        let own = Arc::new(shared.clone());
+        self.libraries.insert(shared.digest, own.clone());
+        own
+    }
+
+    #[inline]
+    fn follow_functions(&mut self, newest: &NewestFunctions) {
         let version = newest.version();
         if version != self.functions_version {
-            let old = std::mem::replace(&mut self.functions, Arc::new(newest.get().own_copy()));
-            self.functions_version = version;
-            // The same code may have been deleted and loaded again since; its variables then start anew.
-            for gone in old.libraries().filter(|library| !self.functions.shares_with(&old, &library.digest)) {
-                self.idle.iter_mut().for_each(|interpreter| interpreter.forget_library(&gone.digest));
-            }
+            self.stale_libraries += (version - self.functions_version) as usize;
+            (self.functions, self.functions_version, self.called) = (newest.get(), version, HashMap::default());
+            self.prune_libraries();
         }
-        &self.functions
+    }
+
+    /// Unloads the libraries that the node no longer has, once they may be a good part of all. The search thus costs a constant
+    /// for each change.
+    fn prune_libraries(&mut self) {
+        let surplus = self.libraries.len().saturating_sub(self.functions.libraries().len());
+        if self.stale_libraries.max(surplus) * 4 < self.libraries.len() {
+            return;
+        }
+        self.stale_libraries = 0;
+        let is_gone = |own: &Library| self.functions.library(&own.name).is_none_or(|known| known.digest != own.digest);
+        for (digest, _) in self.libraries.extract_if(|_, own| is_gone(own)) {
+            self.idle.iter_mut().for_each(|interpreter| interpreter.forget_library(&digest));
+        }
+        self.libraries.shrink_to_fit();
     }
 
     /// Loads the code of a library. `most_ms`: how long that may take.
-    pub fn load_library(&mut self, code: &[u8], seed: u64, most_ms: u128) -> Result<Library, Error> {
+    pub fn load_library(&mut self, newest: &NewestFunctions, code: &[u8], seed: u64, most_ms: u128) -> Result<Library, Error> {
+        self.follow_functions(newest);
         let mut interpreter = self.interpreter(seed)?;
         let began = Moment::now();
         let library = Library::load(code, &mut interpreter, &mut || began.elapsed().as_millis() <= most_ms);
         self.give_back(interpreter);
-        library
+        // The interpreter keeps the library until it is pruned, even if the node refuses it.
+        library.inspect(|library| _ = self.libraries.entry(library.digest).or_insert_with(|| Arc::new(library.clone())))
     }
 
     /// Memory used by idle interpreters, bytes.
@@ -405,6 +470,23 @@ mod tests {
         assert!(other.find(&cache, &script.digest).is_none() && one.find(&cache, &script.digest).is_none());
         let error = one.of_text(&cache, b"return (", false, 1).err().map(|error| error.text().into_owned());
         assert!(error.is_some_and(|error| error.starts_with("ERR Error compiling script (new function): user_script:1:")));
+    }
+
+    #[test]
+    fn a_core_unloads_the_libraries_that_were_replaced() {
+        let (newest, mut core) = (NewestFunctions::default(), Scripts::new(&Config::default()));
+        for round in 0..200 {
+            let code = format!("#!lua name=l{0}\nredis.register_function('f{0}', function() return {round} end)", round % 20);
+            let library = core.load_library(&newest, code.as_bytes(), 1, u128::MAX).expect("it loads");
+            let mut functions = Functions::clone(&newest.get());
+            functions.add(Arc::new(library), true).expect("no other library has the function");
+            newest.set(functions);
+            let (found, _) = core.function(&newest, format!("F{}", round % 20).as_bytes()).expect("it was added");
+            assert_eq!(&*found.code, code.as_bytes());
+            assert!(core.libraries.len() < 30, "{} in round {round}", core.libraries.len());
+        }
+        newest.set(Functions::default());
+        assert!(core.function(&newest, b"f0").is_none() && core.libraries.is_empty());
     }
 
     /// Regression: a core kept its copy of an evicted script, so EVAL did not add it again, and other cores answered NOSCRIPT.

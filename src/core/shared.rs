@@ -586,7 +586,7 @@ impl Node {
 
     /// The `user` lines of the configuration file. Empty if an `aclfile` is used.
     pub fn user_lines(&self, config: &Config) -> Vec<Vec<u8>> {
-        if config.aclfile.is_empty() { self.current_users().lines().collect() } else { Vec::new() }
+        if config.aclfile.is_empty() { self.current_users().lines(config.redis_version).collect() } else { Vec::new() }
     }
 
     pub fn acl_log(&self) -> MutexGuard<'_, acl::Log> {

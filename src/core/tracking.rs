@@ -5,7 +5,7 @@
 //! it invalidates. This module delivers them, on the client's own connection (RESP3) or on that of another client.
 
 use super::Core;
-use super::client::{Client, Special};
+use super::client::{Blocked, Client, Special};
 use super::connection::{Connection, Stall};
 use super::registry::Registered;
 use crate::exchange::ConnectionId;
@@ -99,7 +99,9 @@ pub struct Caches {
     /// Changed keys for BCAST clients, each with the client that changed it last. Sent at the end of the turn.
     broadcast: BTreeMap<Arc<[u8]>, Option<ClientId>>,
     /// The connections in BCAST mode.
-    hearers: Vec<ConnectionId>,
+    hearers: BTreeSet<ConnectionId>,
+    /// Their prefixes.
+    own_prefixes: Prefixes,
     /// How often databases of each shard have changed as a whole, and how often clients were told.
     flushes: Vec<u64>,
     told_flushes: u64,
@@ -140,19 +142,27 @@ impl Client {
 
 impl Connection {
     /// Whether the client waits for a reply that may contain values and that a message would overtake, as the reply has no
-    /// reserved place in the output or messages go before that place.
-    fn awaits_values(&self) -> bool {
-        self.stall == Stall::Operation || self.awaits_script()
+    /// reserved place in the output or messages go before that place. A blocked client does once it is being served.
+    pub(super) fn awaits_values(&self) -> bool {
+        let is_served = |blocked: &Blocked| blocked.tries_again || blocked.claimed.load(Ordering::Acquire);
+        self.stall == Stall::Operation || self.awaits_script() || self.client.blocked.as_deref().is_some_and(is_served)
     }
 }
 
 impl Core {
     // ---- what clients choose ----
 
-    /// CLIENT TRACKING ON.
-    pub fn begin_tracking(&mut self, index: ConnectionId, tracking: Tracking) {
+    /// CLIENT TRACKING ON. The client keeps its earlier prefixes.
+    pub fn begin_tracking(&mut self, index: ConnectionId, mut tracking: Tracking) {
         let client = &mut self.connections[index].client;
-        let before = client.tracking.take();
+        let mut before = client.tracking.take();
+        let known = before.as_mut().map(|before| std::mem::take(&mut before.prefixes)).unwrap_or_default();
+        for prefix in std::mem::replace(&mut tracking.prefixes, known) {
+            if !tracking.prefixes.contains(&prefix) {
+                self.caches.own_prefixes.add(&prefix);
+                tracking.prefixes.insert(prefix);
+            }
+        }
         let is_broadcast = tracking.mode == Mode::Broadcast;
         let new = client.tracking.insert(Box::new(tracking));
         match before {
@@ -164,8 +174,8 @@ impl Core {
             }
         }
         client.note_caching(self.id);
-        if is_broadcast && !self.caches.hearers.contains(&index) {
-            self.caches.hearers.push(index);
+        if is_broadcast {
+            self.caches.hearers.insert(index);
         }
     }
 
@@ -177,7 +187,8 @@ impl Core {
         self.node.tracking_clients.fetch_sub(1, Ordering::SeqCst);
         self.node.per_core[self.id].tracking_clients.fetch_sub(1, Ordering::Relaxed);
         if tracking.mode == Mode::Broadcast {
-            self.caches.hearers.retain(|hearer| *hearer != index);
+            self.caches.hearers.remove(&index);
+            tracking.prefixes.iter().for_each(|prefix| self.caches.own_prefixes.remove(prefix));
             self.caches.is_changed = true;
         }
     }
@@ -201,15 +212,13 @@ impl Core {
         }
     }
 
-    /// Collects the BCAST prefixes of this core's clients under a new version. All cores must pass the result to
+    /// Returns the BCAST prefixes of this core's clients under a new version. All cores must pass the result to
     /// [`Core::want_prefixes`].
     pub fn wanted_prefixes(&mut self) -> (ShardId, u64, Prefixes) {
         self.caches.is_changed = false;
-        let hearers = self.caches.hearers.iter().filter_map(|index| self.connections[*index].client.tracking.as_ref());
-        let prefixes: BTreeSet<Box<[u8]>> = hearers.flat_map(|tracking| tracking.prefixes.iter().cloned()).collect();
         let core = self.id;
         let version = self.caches.wanted.get(&core).map_or(1, |(version, _)| version + 1);
-        let prefixes: Prefixes = prefixes.into_iter().collect();
+        let prefixes = self.caches.own_prefixes.clone();
         self.want_prefixes(core, version, &prefixes);
         (core, version, prefixes)
     }
@@ -321,9 +330,10 @@ impl Core {
         }
     }
 
-    /// Sends the held invalidations, once the client has its reply or no longer waits for values.
+    /// Sends the held messages and invalidations, once the client has its reply or no longer waits for values.
     #[inline]
     pub fn tell_held(&mut self, index: ConnectionId) {
+        self.release_messages(index);
         let tracking = self.connections[index].client.tracking.as_mut();
         let held = tracking.map(|tracking| std::mem::take(&mut tracking.held)).unwrap_or_default();
         held.into_iter().for_each(|message| self.tell_cache(index, message));

@@ -2,11 +2,10 @@
 //!
 //! All cores see the same libraries at any moment: a change creates a new table, which the cores detect by its version number.
 
-use ahash::HashMap;
 use kvscript::{Digest, Function, Interpreter, Shebang};
 use kvshard::Error;
+use rpds::RedBlackTreeMapSync;
 use sha1::{Digest as _, Sha1};
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -57,12 +56,13 @@ impl Library {
     }
 }
 
-/// All libraries as of one moment.
+/// All libraries as of one moment. Copies share all that has not changed, so a change costs O(log N).
 #[derive(Clone, Default)]
 pub struct Functions {
-    libraries: BTreeMap<String, Arc<Library>>,
+    libraries: RedBlackTreeMapSync<String, Arc<Library>>,
     /// Each function's library and index in it, by lower-case name: as in Redis, lookup is case-insensitive.
-    by_name: HashMap<Vec<u8>, (Arc<Library>, usize)>,
+    by_name: RedBlackTreeMapSync<Vec<u8>, (Arc<Library>, usize)>,
+    bytes: usize,
 }
 
 impl Functions {
@@ -71,7 +71,7 @@ impl Functions {
     }
 
     pub fn count(&self) -> usize {
-        self.by_name.len()
+        self.by_name.size()
     }
 
     /// The library that defines a function, and the function's index in it.
@@ -99,22 +99,18 @@ impl Functions {
 
     fn insert(&mut self, library: Arc<Library>) {
         for (at, function) in library.functions.iter().enumerate() {
-            self.by_name.insert(function.name.as_bytes().to_ascii_lowercase(), (library.clone(), at));
+            self.by_name.insert_mut(function.name.as_bytes().to_ascii_lowercase(), (library.clone(), at));
         }
-        self.libraries.insert(library.name.clone(), library);
-    }
-
-    /// A copy for one core: each call updates its library's reference count, and cores must not share such a count.
-    pub fn own_copy(&self) -> Functions {
-        let mut copy = Functions::default();
-        self.libraries().for_each(|library| copy.insert(Arc::new(Library::clone(library))));
-        copy
+        self.bytes += library.code.len() + size_of::<Library>();
+        self.libraries.insert_mut(library.name.clone(), library);
     }
 
     /// Removes a library; false: there is none of this name.
     pub fn remove(&mut self, name: &str) -> bool {
-        let Some(library) = self.libraries.remove(name) else { return false };
-        library.functions.iter().for_each(|function| _ = self.by_name.remove(&function.name.as_bytes().to_ascii_lowercase()));
+        let Some(library) = self.libraries.get(name).cloned() else { return false };
+        self.libraries.remove_mut(name);
+        self.bytes -= library.code.len() + size_of::<Library>();
+        library.functions.iter().for_each(|function| _ = self.by_name.remove_mut(&function.name.as_bytes().to_ascii_lowercase()));
         true
     }
 
@@ -122,10 +118,13 @@ impl Functions {
         self.libraries.contains_key(name)
     }
 
-    /// Whether both tables have the library with this digest from the same FUNCTION LOAD.
-    pub fn shares_with(&self, other: &Functions, digest: &Digest) -> bool {
-        let own = self.libraries.values().find(|library| library.digest == *digest);
-        own.is_some_and(|own| other.libraries.get(&own.name).is_some_and(|theirs| Arc::ptr_eq(&own.reach, &theirs.reach)))
+    pub fn library(&self, name: &str) -> Option<&Arc<Library>> {
+        self.libraries.get(name)
+    }
+
+    /// Bytes of all libraries, roughly.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 }
 

@@ -6,6 +6,7 @@ use crate::config::Config;
 use crate::config::load::{Declaration, LoadError};
 use crate::core::registry::Registry;
 use crate::observe::log;
+use std::collections::HashSet;
 
 /// Builds the default user and the users that the `user` lines declare.
 pub(super) fn declared(
@@ -14,10 +15,10 @@ pub(super) fn declared(
     lines: &[Declaration],
     unknown: Unknown,
 ) -> Result<Users, LoadError> {
-    let mut users = Users::new(registry.for_rules(), &config.requirepass, unknown);
-    for (at, line) in lines.iter().enumerate() {
-        let name = line.words.first();
-        if lines[..at].iter().any(|earlier| earlier.words.first() == name) {
+    let mut users = Users::new(registry.for_rules(), &config.requirepass, unknown).with_databases(config.database_count() as u32);
+    let mut names = HashSet::new();
+    for line in lines {
+        if !names.insert(line.words.first()) {
             return Err(LoadError::at(&line.place, "Duplicate user found. A user can only be defined once in config files"));
         }
         users.declare(&line.words, allows_all_channels(config)).map_err(|reason| LoadError::at(&line.place, reason))?;

@@ -38,6 +38,10 @@ pub struct Spec {
     pub route: Route,
     /// Uses keys of databases other than the selected one, or selects another.
     pub spans_databases: bool,
+    /// The databases for which its user needs permission.
+    pub databases: Databases,
+    /// It waits for other nodes, but has the flag `blocking` only since [`Change::BlockingInScripts`](crate::Change).
+    pub blocks_unflagged: bool,
     /// Set if the command treats each key independently, so that each shard can run it on its own keys.
     pub pieces: Option<PerKey>,
     /// How the command's effect is divided when its keys are on several shards.
@@ -51,6 +55,8 @@ pub struct Spec {
     pub decodes_value: bool,
     /// Whether the argument at a position is secret, so that logs and MONITOR must not show it. `None`: no argument is.
     pub is_secret: Option<fn(Args<'_>, usize) -> bool>,
+    /// All arguments of the subcommand are secret since [`Change::RedactsUserNames`](crate::Change).
+    pub names_users: bool,
     pub args: &'static [Arg],
     /// COMMAND INFO's command tips, as `name:value` or a bare word.
     pub tips: &'static [&'static str],
@@ -58,6 +64,25 @@ pub struct Spec {
     pub history: &'static [(&'static str, &'static str)],
     /// (since version, the command to use instead), for COMMAND DOCS.
     pub deprecated: Option<(&'static str, &'static str)>,
+}
+
+/// The databases that a command uses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Databases {
+    /// The client's database, if the command is about data at all.
+    Selected,
+    /// The client's database, and the one at this argument.
+    AlsoAt(usize),
+    /// The client's database, and each one that follows `token` among the arguments from position `from` on.
+    AlsoAfter {
+        token: &'static str,
+        from: usize,
+    },
+    /// Those that its arguments name.
+    Named,
+    /// The one that its argument names, which becomes the client's database.
+    Selects,
+    All,
 }
 
 impl Spec {
@@ -77,12 +102,15 @@ impl Spec {
         find_keys: None,
         route: Route::Keys,
         spans_databases: false,
+        databases: Databases::Selected,
+        blocks_unflagged: false,
         pieces: None,
         split: Split::Values,
         blind: false,
         dynamic_keys: None,
         decodes_value: false,
         is_secret: None,
+        names_users: false,
         args: &[],
         tips: &[],
         history: &[],
@@ -94,6 +122,16 @@ impl Spec {
         match self.keys {
             [KeySpec { begin: BeginSearch::Index(at), find: FindKeys::Range { last: 0, .. }, .. }] => Some(*at as usize),
             _ => None,
+        }
+    }
+
+    /// The flags as a version of Redis has them.
+    #[inline]
+    pub fn flags_in(&self, version: crate::Version) -> Flags {
+        let blocks = self.flags.has(Flags::BLOCKING) || self.blocks_unflagged;
+        match blocks && version.has(crate::Change::BlockingInScripts) {
+            true => Flags(self.flags.0 & !Flags::NOSCRIPT.0).with(Flags::BLOCKING),
+            false => self.flags,
         }
     }
 

@@ -12,6 +12,8 @@ use crate::ShardId;
 use crate::random::Random;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
+use rpds::RedBlackTreeMapSync;
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// Number of tables over which tracked keys are spread. Each stays small enough (a thousand keys out of a million) to be resized
@@ -26,8 +28,43 @@ pub struct Reader {
     pub core: ShardId,
 }
 
-/// Prefixes of keys.
-pub type Prefixes = Arc<[Box<[u8]>]>;
+/// Prefixes of keys, each with the number of clients that want it. Copies share what has not changed.
+#[derive(Clone, Default)]
+pub struct Prefixes(RedBlackTreeMapSync<Box<[u8]>, usize>);
+
+impl Prefixes {
+    pub fn add(&mut self, prefix: &[u8]) {
+        self.0.insert_mut(prefix.into(), self.0.get(prefix).map_or(1, |clients| clients + 1));
+    }
+
+    /// Undoes one [`Prefixes::add`].
+    pub fn remove(&mut self, prefix: &[u8]) {
+        match self.0.get(prefix) {
+            Some(&clients @ 2..) => self.0.insert_mut(prefix.into(), clients - 1),
+            _ => _ = self.0.remove_mut(prefix),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.keys().map(|prefix| &**prefix)
+    }
+
+    /// Whether the key begins with any of the prefixes.
+    fn cover(&self, mut key: &[u8]) -> bool {
+        // A prefix of the key is also a prefix of everything that sorts between the two.
+        while let Some((before, _)) = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back() {
+            if key.starts_with(before) {
+                return true;
+            }
+            key = &key[..key.iter().zip(before).take_while(|(one, other)| one == other).count()];
+        }
+        false
+    }
+}
 
 /// An invalidation that the shard's core must forward to caching clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -148,7 +185,7 @@ impl Tracking {
             return notes.push(Note::Changed(key.into(), by));
         }
         for (core, prefixes) in self.broadcasts.iter() {
-            if prefixes.iter().any(|prefix| key.starts_with(prefix)) {
+            if prefixes.cover(key) {
                 self.news.push(News::Broadcast { core: *core, key: key.into(), by });
             }
         }
@@ -302,10 +339,26 @@ mod tests {
         while tracking.free_some() {}
     }
 
+    fn prefixes(words: &[&str]) -> Prefixes {
+        let mut prefixes = Prefixes::default();
+        words.iter().for_each(|word| prefixes.add(word.as_bytes()));
+        prefixes
+    }
+
+    #[test]
+    fn nested_prefixes_cover_their_keys_until_the_last_client_leaves() {
+        let mut wanted = prefixes(&["a", "a", "aab", "abb", "ba", "bab"]);
+        let covered =
+            |wanted: &Prefixes| ["", "a", "aac", "abba", "b", "bac", "bb"].map(|key| u8::from(wanted.cover(key.as_bytes())));
+        wanted.remove(b"a");
+        assert_eq!(covered(&wanted), [0, 1, 1, 1, 0, 1, 0]);
+        wanted.remove(b"a");
+        assert_eq!(covered(&wanted), [0, 0, 0, 1, 0, 1, 0]);
+    }
+
     #[test]
     fn broadcasts_go_to_the_cores_that_want_them() {
         let (hasher, mut tracking) = (KeyHasher::new([1, 2, 3, 4], 1), Tracking::default());
-        let prefixes = |words: &[&str]| words.iter().map(|word| word.as_bytes().into()).collect::<Prefixes>();
         tracking.set_broadcasts([(ShardId(0), prefixes(&["a:", "b:"])), (ShardId(2), prefixes(&[""]))].into());
         ["a:1", "c:1"].iter().for_each(|key| tracking.changed(&hasher, key.as_bytes(), None));
         assert_eq!(told(&mut tracking), [(1000, "a:1".into()), (1002, "a:1".into()), (1002, "c:1".into())]);

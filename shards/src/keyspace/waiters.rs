@@ -59,8 +59,8 @@ pub struct Waiter {
     /// Set to end the wait, either by a shard that serves the client or by the client's core on a timeout, CLIENT UNBLOCK or a
     /// disconnect. All shards on which the client is blocked share the flag.
     pub claimed: Arc<AtomicBool>,
-    /// The client's own core must serve the client, because the command also needs a key of another shard (BLMOVE), or needed a
-    /// key that was lent. Never reset: that core may be serving the client already.
+    /// The client's own core must serve the client, because the command also needs a key of another shard (BLMOVE), needed a
+    /// key that was lent, or is no longer permitted. Never reset: that core may be serving the client already.
     pub remote: AtomicBool,
 }
 

@@ -76,12 +76,13 @@ impl Filter {
         Filter { conditions: vec![(true, Condition::Peer(address.to_vec()))], spares_caller: Some(false) }
     }
 
-    /// Parses the options from argument 2 on. `read_id` is the command's parser for client ids.
+    /// Parses the options from argument 2 on. `read_id` is the command's parser for client ids; it is told
+    /// whether the word is the first of its list.
     pub fn parse(
         args: Args<'_>,
         users: &Users,
         databases: u32,
-        read_id: fn(&[u8]) -> Result<u64, Error>,
+        read_id: fn(&[u8], bool) -> Result<u64, Error>,
     ) -> Result<Filter, Error> {
         let (mut filter, mut at) = (Filter::default(), 2);
         while at < args.len() {
@@ -95,9 +96,9 @@ impl Filter {
             let (is_wanted, word) = word.strip_prefix(b"not-").map_or((true, &word[..]), |word| (false, word));
             let condition = match word {
                 b"id" => {
-                    let mut ids = vec![read_id(value)?];
+                    let mut ids = vec![read_id(value, true)?];
                     while let Some(more) = args.get(at).filter(|word| !is_option(word)) {
-                        ids.push(read_id(more)?);
+                        ids.push(read_id(more, false)?);
                         at += 1;
                     }
                     Condition::Ids(ids)
@@ -306,7 +307,7 @@ mod tests {
 
     fn parsed(words: &[&str]) -> Result<Filter, Error> {
         let words: Vec<&[u8]> = ["client", "list"].iter().chain(words).map(|word| word.as_bytes()).collect();
-        let read_id = |word: &[u8]| parse_i64(word).map(|id| id as u64).ok_or(Error::Text("no number"));
+        let read_id = |word: &[u8], _| parse_i64(word).map(|id| id as u64).ok_or(Error::Text("no number"));
         Filter::parse(
             ArgsBuf::from_slices(&words).args(),
             &Users::new(Commands::new(&[]).into(), b"", Unknown::Refused),

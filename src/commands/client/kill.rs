@@ -71,9 +71,12 @@ const FILTERS: &[Arg] = &[
     filter::ARGS[8],
 ];
 
-fn client_id(word: &[u8]) -> Result<u64, Error> {
-    let id = kvshard::number::parse_i64(word).filter(|id| *id > 0);
-    id.map(|id| id as u64).ok_or(Error::Text("ERR client-id should be greater than 0"))
+fn client_id(word: &[u8], is_first: bool) -> Result<u64, Error> {
+    let id = kvshard::number::parse_i64(word);
+    if id.is_none() && !is_first {
+        return Err(Error::Syntax);
+    }
+    id.filter(|id| *id > 0).map(|id| id as u64).ok_or(Error::Text("ERR client-id should be greater than 0"))
 }
 
 fn kill(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {

@@ -5,7 +5,7 @@
 use super::filter::{self, Filter, Subject};
 use super::{ADMIN, OWN, SPEC};
 use crate::core::Core;
-use crate::core::client::Special;
+use crate::core::client::{Library, Special};
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::connection::{Connection, Stall};
 use crate::core::tracking::Mode;
@@ -13,7 +13,7 @@ use crate::exchange::ConnectionId;
 use crate::exchange::peers::PeerConnection;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::ClientId;
-use kvshard::{Args, Error, Reply, Spec};
+use kvshard::{Args, Change, Error, Reply, Spec, Version};
 use std::io::Write;
 
 /// The types of clients by which CLIENT LIST and CLIENT KILL select.
@@ -61,7 +61,8 @@ pub static INFO: NodeCommand = Command {
 
 fn info(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let (args, now) = (args_bytes(c.args), c.core.now);
-    r.verbatim("txt", &line(c.connection(), now, args));
+    let version = c.core.config.redis_version;
+    r.verbatim("txt", &line(c.connection(), now, args, version));
     Ok(Action::Done)
 }
 
@@ -120,7 +121,7 @@ pub static LIST: NodeCommand = Command {
 };
 
 /// Client ids are never negative.
-fn client_id(word: &[u8]) -> Result<u64, Error> {
+fn client_id(word: &[u8], _is_first: bool) -> Result<u64, Error> {
     let id = kvshard::number::parse_i64(word).ok_or(Error::Text("ERR Invalid client ID"))?;
     Ok(u64::try_from(id).unwrap_or(0))
 }
@@ -137,7 +138,11 @@ fn list(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         let clients = core.clients().map(|(_, connection)| connection).filter(|connection| !is_spared(connection));
         let listed = clients.filter(|connection| filter.fits(Subject::Client(connection), core.now));
         let args_of = |id: ClientId| if id == caller { args } else { 0 };
-        listed.map(|connection| (connection.client.id().0, line(connection, core.now, args_of(connection.client.id())))).collect()
+        listed
+            .map(|connection| {
+                (connection.client.id().0, line(connection, core.now, args_of(connection.client.id()), core.config.redis_version))
+            })
+            .collect()
     };
     let finish = move |core: &mut Core, _: ConnectionId, mut parts: Vec<Lines>, reply: &mut Reply<'_>| {
         let peers = &core.node.replication.facts().connections;
@@ -168,19 +173,21 @@ fn args_bytes(args: Args<'_>) -> usize {
 }
 
 /// A connection's line, with its newline.
-pub fn line(connection: &Connection, now: i64, args_bytes: usize) -> Vec<u8> {
+pub fn line(connection: &Connection, now: i64, args_bytes: usize, version: Version) -> Vec<u8> {
     let (link, client) = (&connection.link, &connection.client);
     let seconds = |since_ms: i64| now / 1000 - since_ms / 1000;
     let subscriptions = client.subscriptions.as_deref();
     let subscribed = subscriptions.map_or((0, 0, 0), |s| (s.channels.len(), s.patterns.len(), s.shard_channels.len()));
     let transaction = client.transaction.as_deref().filter(|transaction| transaction.open);
+    let watched = client.transaction.as_ref().map_or(0, |transaction| transaction.watched.len());
+    let watched = if version.has(Change::ClientWatchField) { format!(" watch={watched}") } else { String::new() };
     let mut line = Vec::with_capacity(256);
     // Writing to a vector does not fail.
     let _ = write!(line, "id={} addr={} laddr={} fd={} name=", client.id().0, link.peer, link.local, link.fd);
     line.extend_from_slice(client.name.as_deref().unwrap_or_default());
     let _ = write!(
         line,
-        " age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={}",
+        " age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={}{watched} qbuf={} qbuf-free={} argv-mem={} multi-mem={}",
         seconds(link.created_ms),
         seconds(link.last_interaction_ms),
         flags(connection),
@@ -208,7 +215,8 @@ pub fn line(connection: &Connection, now: i64, args_bytes: usize) -> Vec<u8> {
     );
     line.extend_from_slice(&client.user.name);
     let _ = write!(line, " redir={} resp={}", client.redirected_to(), if client.session.resp3 { 3 } else { 2 });
-    if let Some(library) = &client.library {
+    let unnamed = version.has(Change::ClientLibraryFields).then(Library::default);
+    if let Some(library) = client.library.as_deref().or(unnamed.as_ref()) {
         for (field, value) in [(" lib-name=", &library.name), (" lib-ver=", &library.version)] {
             line.extend_from_slice(field.as_bytes());
             line.extend_from_slice(value);
@@ -248,7 +256,7 @@ mod tests {
     #[test]
     fn a_new_connection_is_shown_in_the_format_of_redis() {
         let connection = Connection::new(ClientId(7), 12, 1, "127.0.0.1:5".into(), "127.0.0.1:6379".into(), false, 10_000);
-        let text = String::from_utf8(line(&connection, 13_000, 10)).expect("ASCII");
+        let text = String::from_utf8(line(&connection, 13_000, 10, Version::BASE)).expect("ASCII");
         let memory = connection.memory() + 10;
         assert_eq!(
             text,

@@ -10,6 +10,7 @@ use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, Error, Reply, ShardId, Spec};
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
 
 const OPTIONAL: ArgFlags = ArgFlags::OPTIONAL;
@@ -94,7 +95,7 @@ impl Options {
         if self.is_on || args.is(2, "off") { Ok(()) } else { Err(Error::Syntax) }
     }
 
-    /// The client's new tracking state. `now` is its current state.
+    /// The client's new tracking state, with only the prefixes to add. `now` is its current state.
     fn chosen(self, redirect: Option<Redirect>, now: Option<&Tracking>) -> Result<Tracking, Error> {
         let mode_is = |mode| now.is_some_and(|now| now.mode == mode);
         if !self.broadcast && !self.prefixes.is_empty() {
@@ -122,8 +123,8 @@ impl Options {
             (.., true) => Mode::OptOut,
             _ => Mode::All,
         };
-        let mut prefixes = now.map(|now| now.prefixes.clone()).unwrap_or_default();
-        check_overlaps(&self.prefixes, &prefixes)?;
+        check_overlaps(&self.prefixes, now.map_or(&BTreeSet::new(), |now| &now.prefixes))?;
+        let mut prefixes = BTreeSet::new();
         if self.broadcast && self.prefixes.is_empty() {
             prefixes.insert([].into());
         }
@@ -148,11 +149,25 @@ fn check_overlaps(new: &[Box<[u8]>], known: &BTreeSet<Box<[u8]>>) -> Result<(), 
         .concat();
         Err(Error::Bytes(text))
     };
+    // In sorted order, the prefixes that extend one follow it directly.
+    let mut sorted: Vec<&[u8]> = new.iter().map(|prefix| &**prefix).collect();
+    sorted.sort_unstable();
+    let (mut overlapping, mut shortest) = (BTreeSet::new(), None::<&[u8]>);
+    for prefix in sorted {
+        match shortest.filter(|shortest| prefix.starts_with(shortest)) {
+            Some(shortest) => overlapping.extend([shortest, prefix]),
+            None => shortest = Some(prefix),
+        }
+    }
     for (at, prefix) in new.iter().enumerate() {
-        if let Some(other) = known.iter().find(|other| overlap(prefix, other)) {
+        // The empty prefix may have been added to others, by a BCAST without PREFIX.
+        let before = known.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&**prefix))).next_back();
+        let after = known.range::<[u8], _>((Bound::Included(&**prefix), Bound::Unbounded)).next();
+        if let Some(other) = [known.first(), before, after].into_iter().flatten().find(|other| overlap(prefix, other)) {
             return error(prefix, "an existing", other);
         }
-        if let Some(other) = new[at + 1..].iter().find(|other| overlap(prefix, other)) {
+        let later = if overlapping.contains(&**prefix) { &new[at + 1..] } else { &[] };
+        if let Some(other) = later.iter().find(|other| overlap(prefix, other)) {
             return error(prefix, "another provided", other);
         }
     }
@@ -327,10 +342,10 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_add_up_and_never_overlap() {
+    fn prefixes_never_overlap() {
         let first = chosen("CLIENT TRACKING on PREFIX a: BCAST PREFIX b:", None).expect("good");
         let more = chosen("CLIENT TRACKING on BCAST PREFIX c", Some(&first)).expect("good");
-        assert_eq!(more.prefixes.iter().map(|prefix| prefix.escape_ascii().to_string()).collect::<Vec<_>>(), ["a:", "b:", "c"]);
+        assert_eq!(more.prefixes.iter().map(|prefix| prefix.escape_ascii().to_string()).collect::<Vec<_>>(), ["c"]);
         for overlapping in ["PREFIX a", "PREFIX a:b", "PREFIX x PREFIX xy", "PREFIX yx PREFIX x PREFIX xy"] {
             let refused = chosen(&format!("CLIENT TRACKING on BCAST {overlapping}"), Some(&first));
             assert!(refused.is_err_and(|error| error.contains("overlaps")), "{overlapping}");

@@ -54,8 +54,10 @@ fn unblock(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         let Some(blocked) = core.connections[index].client.blocked.as_ref().filter(|blocked| blocked.claim()) else {
             return false;
         };
-        // As in redis-server, a blocked call that another client ends counts as failed, whatever its own client is told.
-        core.counters.took(blocked.command.index, 0, Ending::Failed);
+        if !core.counters.counts_ended_waits {
+            // In Redis 7.0, a blocked call that another client ends counts as failed, whatever its own client is told.
+            core.counters.took(blocked.command.index, 0, Ending::Failed);
+        }
         core.to_unblock.push((client, error));
         true
     };

@@ -109,6 +109,7 @@ fn stats_of_7_2(f: &Figures, text: &mut String) {
         "acl_access_denied_cmd" => denied[Reason::Command as usize],
         "acl_access_denied_key" => denied[Reason::Key as usize],
         "acl_access_denied_channel" => denied[Reason::Channel as usize],
+        "acl_access_denied_db" => denied[Reason::Database as usize],
     );
 }
 

@@ -4,7 +4,7 @@ use super::figures::Figures;
 use super::{human, lines, ratio, yes};
 use crate::config::Directive;
 use crate::core::shared::PerCore;
-use crate::exchange::functions::{Functions, Library};
+use crate::exchange::functions::Functions;
 use crate::exchange::persistence::{LoadProgress, Saving};
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::Upstream;
@@ -91,7 +91,7 @@ impl ScriptFigures {
     fn of(f: &Figures) -> ScriptFigures {
         let (scripts, scripts_bytes) = f.node.scripts.size();
         let functions = f.node.functions.get();
-        let functions_bytes = functions.libraries().map(|library| library.code.len() + size_of::<Library>()).sum();
+        let functions_bytes = functions.bytes();
         let interpreters = f.node.per_core.iter().map(|core| core.scripts_bytes.load(Ordering::Relaxed)).sum();
         let all_scripts = interpreters + (scripts_bytes + functions_bytes) as u64;
         ScriptFigures { scripts, scripts_bytes, functions, functions_bytes, interpreters, all_scripts }

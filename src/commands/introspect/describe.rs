@@ -6,13 +6,13 @@ use kvshard::{Flags, Reply};
 
 /// COMMAND INFO's ten elements.
 pub fn info(r: &mut Reply<'_>, command: &Registered) {
-    let spec = command.spec;
+    let (spec, flags) = (command.spec, command.spec.flags_in(r.version));
     let range = LegacyRange::of(spec);
     let movable = if range.movable { Flags::MOVABLE_KEYS } else { Flags::NONE };
     r.array(10);
     r.bulk(spec.name.as_bytes());
     r.integer(spec.arity.into());
-    let shown = |flag: &Flags| spec.flags.with(movable).has(*flag);
+    let shown = |flag: &Flags| flags.with(movable).has(*flag);
     names(r, Flags::NAMES.iter().filter(|(flag, name)| shown(flag) && !name.is_empty()).map(|(_, name)| *name));
     r.integer(range.first.into());
     r.integer(range.last.into());

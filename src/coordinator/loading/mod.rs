@@ -222,6 +222,8 @@ struct Session<'c> {
     /// The function libraries loaded so far, and the destination of the data set.
     functions: Functions,
     to: LoadTo,
+    /// Finds the functions of each library. `None` before the first library.
+    lua: Option<kvscript::Interpreter>,
     /// Whether loaded data may replace existing data.
     replaces: bool,
 }
@@ -263,7 +265,20 @@ impl<'c> Session<'c> {
             node.functions.set(Functions::default());
         }
         let told = Moment::now();
-        Session { node, to_cores, reports, sent: 0, before: 0, told, delay, stored, functions, to, replaces: rules.replaces }
+        Session {
+            node,
+            to_cores,
+            reports,
+            sent: 0,
+            before: 0,
+            told,
+            delay,
+            stored,
+            functions,
+            to,
+            lua: None,
+            replaces: rules.replaces,
+        }
     }
 
     /// Sends the first core a message that does not count against the window.

@@ -132,9 +132,11 @@ impl Session<'_> {
     /// Loads a function library. When loading beside the current data set, libraries take effect only at the swap.
     fn take_library(&mut self, code: &[u8]) -> Result<(), LoadError> {
         let failed = |why: &str| fatal(&format!("a library of functions can't be loaded: {why}"));
-        let mut interpreter = Interpreter::new(self.node.current_config().script_options(usize::MAX / 2), 1)
-            .ok_or_else(|| failed("not enough memory"))?;
-        let loaded = Library::load(code, &mut interpreter, &mut || true);
+        let new = || Interpreter::new(self.node.current_config().script_options(usize::MAX / 2), 1);
+        let interpreter = self.lua.take().or_else(new).ok_or_else(|| failed("not enough memory"))?;
+        let interpreter = self.lua.insert(interpreter);
+        let loaded =
+            Library::load(code, interpreter, &mut || true).inspect(|library| interpreter.forget_library(&library.digest));
         let added = loaded.and_then(|library| self.functions.add(Arc::new(library), self.replaces));
         added.map_err(|error| failed(&error.text()))?;
         if self.to != LoadTo::Beside {

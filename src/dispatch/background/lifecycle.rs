@@ -295,6 +295,9 @@ impl Engine {
             let mut reply = Vec::new();
             Reply::new(&mut reply, waiter.resp3).error(&error);
             self.core.counters.replied(&reply);
+            if let Some(command) = self.core.node.registry.defined_by(waiter.spec) {
+                self.core.counters.gave_up(command.index, &reply);
+            }
             self.send_answer(waiter.core, Answer::Served { client: waiter.client, reply, slow: None });
         }
     }
@@ -539,7 +542,7 @@ impl Engine {
 
     /// A client as CLIENT LIST shows it, for the log.
     pub fn shown(&self, index: ConnectionId) -> String {
-        let line = client::list::line(&self.core.connections[index], self.core.now, 0);
+        let line = client::list::line(&self.core.connections[index], self.core.now, 0, self.core.config.redis_version);
         String::from_utf8_lossy(line.trim_ascii_end()).into_owned()
     }
 

@@ -178,7 +178,7 @@ impl Engine {
         let script_writes = reads_replica && command.is_script() && self.script_declares_writes(command, args);
         let (client, map) = (&self.core.connections[index].client, self.core.slots().cloned()?);
         let is_stranger = client.special.has(Special::UNAUTHENTICATED) && !command.flags().has(Flags::NO_AUTH);
-        let is_denied = client.special.has(Special::RESTRICTED) && command.is_allowed(&client.user, args).is_err();
+        let is_denied = client.special.has(Special::RESTRICTED) && client.may_send(command, args).is_err();
         // The gate refuses the latter two.
         if client.special.has(Special::LOADER) || is_stranger || is_denied {
             return None;

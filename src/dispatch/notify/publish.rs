@@ -131,7 +131,7 @@ impl Engine {
 
     fn tell_monitors(&mut self, line: String, command: &'static Registered, args: Args<'_>) {
         let mut line = line.into_bytes();
-        let redacted = command.redacted(args);
+        let redacted = command.redacted(args, self.core.config.redis_version);
         for arg in redacted.as_ref().map_or(args, ArgsBuf::args).iter() {
             line.push(b' ');
             crate::protocol::quote(arg, &mut line);

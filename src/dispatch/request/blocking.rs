@@ -11,6 +11,7 @@ use crate::core::counters::Ending;
 use crate::core::registry::{Registered, Run};
 use crate::core::reorder::Place;
 use crate::core::session::Session;
+use crate::core::slot_use::SlotUse;
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::batch::Origin;
 use crate::dispatch::mesh::message::Request;
@@ -21,7 +22,7 @@ use crate::observe::slowlog::SlowEntry;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::{TimeoutReply, Wait, Waiter};
-use kvshard::{Args, ShardId};
+use kvshard::{Args, Change, ShardId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -109,14 +110,14 @@ impl Engine {
         let keys = keys::awaited_keys(command.spec, args);
         let shard = self.core.shard.as_mut().expect("the command has just run on it");
         let repeated = shard.args_to_repeat(session.db as usize, wait.awaited, args);
-        let waiter = new_waiter(self.core.id, session, command, repeated, wait, claimed.clone(), false);
-        shard.waiters.add(Arc::new(waiter), keys.into_iter());
+        let waiter = Arc::new(new_waiter(self.core.id, session, command, repeated, wait, claimed, false));
+        shard.waiters.add(waiter.clone(), keys.into_iter());
         let own = self.core.id;
-        self.mark_blocked(index, command, wait, claimed, None, vec![own]);
+        self.mark_blocked(index, command, wait, waiter, None, vec![own]);
     }
 
     /// Handles the notice from core `from` that a command of one of this core's clients has blocked there.
-    pub fn waits_elsewhere(&mut self, from: ShardId, origin: Origin, wait: Wait, waiter: &Waiter) {
+    pub fn waits_elsewhere(&mut self, from: ShardId, origin: Origin, wait: Wait, waiter: &Arc<Waiter>) {
         let (index, place) = (origin.index, origin.place);
         let connection = self.core.connections.get(index).filter(|connection| connection.generation == origin.generation);
         let Some(connection) = connection.filter(|connection| connection.stall == Stall::AwaitingBlock(place)) else {
@@ -127,7 +128,7 @@ impl Engine {
             return;
         };
         let command = connection.client.last_command.expect("a command was sent");
-        self.mark_blocked(index, command, wait, waiter.claimed.clone(), Some(place), vec![from]);
+        self.mark_blocked(index, command, wait, waiter.clone(), Some(place), vec![from]);
     }
 
     /// Removes a client of this core from the waiters of `shard`.
@@ -144,21 +145,35 @@ impl Engine {
         index: ConnectionId,
         command: &'static Registered,
         wait: Wait,
-        claimed: Arc<AtomicBool>,
+        waiter: Arc<Waiter>,
         place: Option<Place>,
         shards: Vec<ShardId>,
     ) {
         let (deadline_ms, on_timeout) = (self.deadline_after(wait.timeout_ms), Some(wait.on_timeout));
-        self.set_blocked(index, Blocked { deadline_ms, on_timeout, claimed, place, shards, command, tries_again: false });
+        let (claimed, waiter) = (waiter.claimed.clone(), Some(waiter));
+        self.set_blocked(
+            index,
+            Blocked { deadline_ms, on_timeout, claimed, place, shards, command, waiter, needs_log: false, tries_again: false },
+        );
     }
 
     /// Blocks a client that waits for other nodes; the peers executor tracks the wait.
-    pub(super) fn block_elsewhere(&mut self, index: ConnectionId, timeout_ms: i64, claimed: Arc<AtomicBool>) {
+    pub(super) fn block_elsewhere(&mut self, index: ConnectionId, timeout_ms: i64, claimed: Arc<AtomicBool>, needs_log: bool) {
         let command = self.core.connections[index].client.last_command.expect("it runs");
         let (deadline_ms, shards) = (self.deadline_after(timeout_ms), Vec::new());
         self.set_blocked(
             index,
-            Blocked { deadline_ms, on_timeout: None, claimed, place: None, shards, command, tries_again: false },
+            Blocked {
+                deadline_ms,
+                on_timeout: None,
+                claimed,
+                place: None,
+                shards,
+                command,
+                waiter: None,
+                needs_log,
+                tries_again: false,
+            },
         );
     }
 
@@ -175,6 +190,10 @@ impl Engine {
         let ready_early = self.blocked.begin(index, connection, blocked);
         self.core.tell_held(index);
         let connection = &self.core.connections[index];
+        if self.core.config.has(Change::BlockedRunsAgain) {
+            // The permission may have been revoked since the command passed the gate.
+            connection.client.guard_wait();
+        }
         if connection.link.closing {
             self.core.close(index, false);
         } else if connection.link.input_ended {
@@ -207,11 +226,13 @@ impl Engine {
     /// Delivers the reply to a client that waits for the coordinator or for other nodes.
     pub fn answered_elsewhere(&mut self, to: Asker, reply: &[u8]) {
         let Some(connection) = self.core.connections.get_mut(to.index).filter(|c| c.generation == to.generation) else { return };
-        let _nobody_to_tell = self.blocked.end(to.index, connection);
+        let blocked = self.blocked.end(to.index, connection).filter(|_| self.core.counters.counts_ended_waits);
         connection.stall = Stall::None;
         self.core.to_resume.push(to.index);
         let command = connection.client.last_command;
-        if let Some(command) = command.filter(|_| Ending::of_reply(reply) == Ending::Failed) {
+        if let Some(blocked) = blocked {
+            self.core.counters.gave_up(blocked.command.index, reply);
+        } else if let Some(command) = command.filter(|_| Ending::of_reply(reply) == Ending::Failed) {
             self.core.counters.commands[command.index].failed += 1;
         }
         self.core.counters.replied(reply);
@@ -305,6 +326,12 @@ impl Engine {
             }
         }
         self.core.counters.replied(&reply);
+        self.core.counters.gave_up(blocked.command.index, &reply);
+        let is_logged = self.core.counters.counts_ended_waits && self.core.is_notable(0, reply.len());
+        if let Some(waiter) = blocked.waiter.clone().filter(|_| is_logged) {
+            let used = SlotUse { bytes_out: reply.len() as u64, ..SlotUse::default() };
+            self.log_slow(blocked.command, waiter.args.args(), &used, Some(index));
+        }
         self.unblock(index, Some(&reply));
     }
 
@@ -313,6 +340,7 @@ impl Engine {
         if let Some(blocked) = &mut self.core.connections[index].client.blocked {
             blocked.tries_again = false;
         }
+        self.core.tell_held(index);
     }
 
     /// Handles a ready key on another shard when serving the blocked client takes several shards: the command is retried as an
@@ -364,7 +392,20 @@ pub mod tests {
         let (claimed, session) = (Arc::default(), Session { client: ClientId(client), ..Session::NOBODY });
         let waiter = Arc::new(new_waiter(ShardId::FIRST, session, command, args, wait, Arc::clone(&claimed), true));
         let (on_timeout, shards) = (Some(wait.on_timeout), vec![ShardId(1)]);
-        (waiter, Blocked { deadline_ms, on_timeout, claimed, place: None, shards, command, tries_again: false })
+        (
+            waiter.clone(),
+            Blocked {
+                deadline_ms,
+                on_timeout,
+                claimed,
+                place: None,
+                shards,
+                command,
+                waiter: Some(waiter),
+                needs_log: false,
+                tries_again: false,
+            },
+        )
     }
 
     #[test]

@@ -145,7 +145,7 @@ impl Engine {
         // The members of a group were checked when they joined it.
         let client = (caller.origin.is_none() && self.is_alive(caller)).then(|| &self.core.connections[caller.index].client);
         let restricted = client.filter(|client| client.special.has(Special::RESTRICTED));
-        let Some(Err(denied)) = restricted.map(|client| command.is_allowed(&client.user, args.args())) else { return false };
+        let Some(Err(denied)) = restricted.map(|client| client.may_send(command, args.args())) else { return false };
         self.log_denied(caller.index, command, args.args(), denied, Context::Multi);
         let start = out.len();
         Reply::new(out, false).error(&denied.error_in_exec());
@@ -153,13 +153,18 @@ impl Engine {
         true
     }
 
+    /// Records that a client may not run its own command, and returns the error for it.
+    #[cold]
+    pub fn deny(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, denied: Denied) -> Error {
+        self.core.connections[index].client.last_command = Some(command);
+        self.log_denied(index, command, args, denied, Context::of(self.core.connections[index].client.in_multi()));
+        denied.error(command.spec, &self.core.connections[index].client.user.name, self.core.config.redis_version)
+    }
+
     /// Records a denied command in ACL LOG. `context`: where the command was issued.
     #[cold]
     pub fn log_denied(&mut self, index: ConnectionId, command: &Registered, args: Args<'_>, denied: Denied, context: Context) {
-        let object = match denied {
-            Denied::Command => command.spec.name.as_bytes(),
-            Denied::Key(at) | Denied::Channel(at) => args.at(at),
-        };
+        let object = denied.object(command.spec, args);
         let (user, line) = (&self.core.connections[index].client.user, self.shown(index).into_bytes());
         let entry = Entry::new(denied.into(), context, object, &user.name, self.core.now, line);
         self.core.node.acl_log().add(entry, self.core.config.acllog_max_len as usize);

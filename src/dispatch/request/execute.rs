@@ -45,7 +45,7 @@ pub struct Execution<'a> {
 pub enum Counted {
     /// As a call.
     Call,
-    /// As additional time for a call that was counted when its client blocked.
+    /// As the continuation of a call whose client has blocked.
     Retry,
     /// As a part of a call that is counted elsewhere.
     Elsewhere,
@@ -172,7 +172,7 @@ impl Engine {
         if !core.is_loading() {
             match counted {
                 Counted::Call => core.counters.called(command.index, nanos, Ending::of(outcome)),
-                Counted::Retry => core.counters.took(command.index, nanos, Ending::of(outcome)),
+                Counted::Retry => core.counters.resumed(command.index, nanos, Ending::of(outcome)),
                 Counted::Elsewhere => core.counters.took_part(command.index, nanos),
             }
             if core.is_notable(nanos, outcome.reply_bytes.max(run.args.extent())) {
@@ -271,7 +271,7 @@ impl Engine {
                     at,
                     amount,
                     args: shortened(
-                        command.redacted(args).as_ref().map_or(args, ArgsBuf::args),
+                        command.redacted(args, core.config.redis_version).as_ref().map_or(args, ArgsBuf::args),
                         core.config.slowlog_entry_max_argc as usize,
                         core.config.slowlog_entry_max_string_len as usize,
                     ),

@@ -12,7 +12,7 @@ use crate::core::registry::Registered;
 use crate::exchange::phase::Phase;
 use kvshard::error::until_nul;
 use kvshard::shard::READ_ONLY;
-use kvshard::{Args, Error, Flags};
+use kvshard::{Args, Change, Error, Flags, Version};
 
 /// The reply to a write while another node may be the primary.
 pub const FENCED: Error =
@@ -117,7 +117,10 @@ impl NodeSpecial {
 const SHOWN_MAX: usize = 128;
 
 /// The error for a command that does not exist.
-pub fn unknown_command(args: Args<'_>) -> Error {
+pub fn unknown_command(args: Args<'_>, version: Version) -> Error {
+    if args.len() == 1 && version.has(Change::UnknownWithoutArguments) {
+        return Error::Bytes([b"ERR unknown command '", beginning(args.at(0), SHOWN_MAX), b"'"].concat());
+    }
     let mut text = [b"ERR unknown command '", beginning(args.at(0), SHOWN_MAX), b"', with args beginning with: "].concat();
     let mut length = 0;
     for arg in args.from(1).iter() {
@@ -226,7 +229,7 @@ pub fn check(connection: &Connection, command: &'static Registered, args: Args<'
         return Verdict::Refuse(Error::Text("ERR Command not allowed inside a transaction"));
     }
     if special.has(Special::RESTRICTED)
-        && let Err(denied) = command.is_allowed(&connection.client.user, args)
+        && let Err(denied) = connection.client.may_send(command, args)
     {
         return Verdict::Deny(denied);
     }
@@ -395,7 +398,7 @@ mod tests {
 
     #[test]
     fn unknown_commands_are_repeated_up_to_128_bytes() {
-        let text = |args: &[&[u8]]| unknown_command(ArgsBuf::from_slices(args).args()).text().into_owned();
+        let text = |args: &[&[u8]]| unknown_command(ArgsBuf::from_slices(args).args(), Version::BASE).text().into_owned();
         assert_eq!(text(&[b"foo"]), "ERR unknown command 'foo', with args beginning with: ");
         assert_eq!(text(&[b"foo", b"a", b"", b"b\0c"]), "ERR unknown command 'foo', with args beginning with: 'a' '' 'b' ");
         let (long, cut) = ([b'x'; 200], "x".repeat(128));

@@ -4,10 +4,10 @@
 //! can be prefetched; then the commands run in order. Commands for this core's shard run here and write their replies straight
 //! into the connection's output; others are collected into one batch per core.
 
-use super::gate::{self, Verdict};
+use super::gate::{self, NodeSpecial, Verdict};
 use super::keys::{self, KeyHint};
 use super::stalled::WaitsFor;
-use crate::acl::Context;
+use crate::acl::Selected;
 use crate::core::client::{ReplyMode, Special};
 use crate::core::connection::Stall;
 use crate::core::registry::Registered;
@@ -17,9 +17,9 @@ use crate::exchange::ConnectionId;
 use crate::protocol::{Limits, Parsed, ProtocolError};
 use crate::replication::failover::NO_FAILOVER;
 use bytes::Bytes;
-use kvshard::command::KeyUse;
+use kvshard::command::{Databases, KeyUse};
 use kvshard::table::Place;
-use kvshard::{Args, Error, Flags, Reply};
+use kvshard::{Args, Change, Error, Flags, Reply};
 
 /// Commands that are parsed ahead of the first one's execution.
 const PIPELINE_MAX: usize = 64;
@@ -394,7 +394,7 @@ impl Engine {
             if gate::is_http(args.at(0)) {
                 self.drop_http(index);
             } else {
-                self.refuse(index, None, &gate::unknown_command(args));
+                self.refuse(index, None, &gate::unknown_command(args, self.core.config.redis_version));
             }
             return true;
         };
@@ -426,9 +426,8 @@ impl Engine {
                     return true;
                 }
                 Verdict::Deny(denied) => {
-                    let context = Context::of(self.core.connections[index].client.in_multi());
-                    self.log_denied(index, command, args, denied, context);
-                    self.refuse(index, Some(command), &denied.error(command.spec));
+                    let error = self.deny(index, command, args, denied);
+                    self.refuse(index, Some(command), &error);
                     return true;
                 }
                 Verdict::Pause => {
@@ -465,17 +464,22 @@ impl Engine {
         if !self.core.connections[index].client.special.has(Special::LOADER) {
             self.look_before_refusing();
         }
-        let verdict = gate::check(&self.core.connections[index], command, args, self.special);
+        let mut verdict = gate::check(&self.core.connections[index], command, args, self.special);
+        if verdict == Verdict::Pause && self.special.paused == Some(true) && self.runs_harmless_scripts(index, command, args) {
+            verdict = gate::check(&self.core.connections[index], command, args, NodeSpecial { paused: None, ..self.special });
+        }
         if self.is_special
             && matches!(verdict, Verdict::Run | Verdict::Queue)
             && let Some(error) = self.refusal_in_transaction(index, command, args)
         {
             return Verdict::Refuse(error);
         }
-        let connection = &self.core.connections[index];
         let needs_memory = match verdict {
             _ if !self.special.memory_limited => false,
-            Verdict::Run => gate::runs_any(connection, command, Flags::DENYOOM),
+            Verdict::Run => gate::runs_any(&self.core.connections[index], command, Flags::DENYOOM),
+            Verdict::Queue if self.core.config.has(Change::QueuesReadsWithoutMemory) => {
+                command.flags().has(Flags::DENYOOM) || (command.is_script() && self.script_needs_memory(command, args))
+            }
             // Any command queued for EXEC takes memory.
             Verdict::Queue => true,
             _ => false,
@@ -484,7 +488,7 @@ impl Engine {
             return verdict;
         }
         // The core that gets the command in a batch makes room itself.
-        let hasher = &self.core.scratch.hasher;
+        let (connection, hasher) = (&self.core.connections[index], &self.core.scratch.hasher);
         let elsewhere = key.is_some_and(|key| hasher.shard_of(key.slot) != self.core.id)
             && connection.joined.is_none()
             && verdict == Verdict::Run;
@@ -556,6 +560,10 @@ impl Engine {
         connection.client.last_command = Some(command);
         let transaction = connection.client.transaction.get_or_insert_default();
         transaction.queue_bytes += args.iter().map(|arg| arg.len() + 8).sum::<usize>();
+        if command.spec.databases == Databases::Selects && !transaction.failed {
+            let selected = Selected { db: connection.client.session.db, count: self.core.scratch.dbs.len() as u32 };
+            transaction.db = selected.named(args.at(1)).or(transaction.db);
+        }
         transaction.queue.push((command, args.to_buf()));
         self.reply_with(index, |reply| reply.simple("QUEUED"));
     }
@@ -607,6 +615,7 @@ impl Engine {
             connection.link.reorder.held_reply(start);
         }
         self.core.want_flush(index);
+        self.core.release_messages(index);
     }
 
     /// Like [`Engine::append_reply`], but a long reply becomes the output buffer if no other output is pending: a copy would

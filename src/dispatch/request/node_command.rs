@@ -84,8 +84,10 @@ impl Engine {
         if let Some(block) = block.as_deref_mut() {
             self.reveal_block(command, block);
         }
+        self.core.block_micros = block.as_ref().and_then(|block| block.told_micros);
         let (in_exec, effects) = (block.is_some(), block.as_deref_mut().and_then(Block::open_effects));
         let mut call = Call { core: &mut self.core, connection: index, args, command, in_exec, effects };
+        reply.version = call.core.config.redis_version;
         let result = (node_command.run)(&mut call, reply);
         call.core.block_until = None;
         if !route::is_harmless(command) {
@@ -97,6 +99,7 @@ impl Engine {
             Action::Done
         });
         if let Some(block) = block {
+            block.told_micros = self.core.block_micros;
             block.is_deferred |= matches!(action, Action::Deferred | Action::Gather(Gather { is_deferred: true, .. }));
         }
         action
@@ -171,8 +174,8 @@ impl Engine {
                 // The core that has to act on the request may be asleep.
                 self.mesh.ring_all();
             }
-            Action::Block { timeout_ms, claimed, mark } => {
-                self.block_elsewhere(index, timeout_ms, claimed);
+            Action::Block { timeout_ms, claimed, mark, needs_log } => {
+                self.block_elsewhere(index, timeout_ms, claimed, needs_log);
                 mark.into_iter().for_each(|mark| self.mark_logs(mark));
             }
             Action::Reload(then) => {

@@ -19,7 +19,7 @@ use crate::dispatch::txn::block::Block;
 use crate::dispatch::txn::lending::Lending;
 use crate::dispatch::txn::operations::Caller;
 use crate::exchange::phase::Phase;
-use kvshard::{Error, Flags};
+use kvshard::{Change, Error, Flags};
 
 /// The result of rechecking commands that have waited.
 #[derive(Debug, PartialEq)]
@@ -54,6 +54,7 @@ impl Engine {
     /// Rechecks whether an operation may run at this moment.
     pub fn standing_of(&mut self, id: OperationId) -> Standing {
         self.look_at_node();
+        self.note_harmless_scripts(id);
         let Some(lending) = self.operations.lending_ref(id) else { return Standing::Void };
         if let Some(members) = &lending.block.members {
             let demands = Demands::of(&lending.block);
@@ -64,6 +65,14 @@ impl Engine {
         }
         if self.operations.is_out_of_turn(lending) {
             return Standing::Paused;
+        }
+        if lending.blocked_claim.is_some() && !holds_back(self.special, lending) && self.core.config.has(Change::BlockedRunsAgain)
+        {
+            let index = lending.caller.index;
+            if let Some((denied, waiter)) = self.core.connections[index].client.denied_wait() {
+                let (command, waiter) = (lending.block.commands[0].0, waiter.clone());
+                return Standing::Refused(self.deny(index, command, waiter.args.args(), denied));
+            }
         }
         let commands = &lending.block.commands;
         if self.core.slots().is_some() && lending.blocked_claim.is_none() {
@@ -80,11 +89,24 @@ impl Engine {
         if holds_back(self.special, lending) {
             return Standing::Paused;
         }
-        // Nothing but a pause or a load keeps a blocked client from being served, as in Redis.
+        // Of the node's states, only a pause or a load keeps a blocked client from being served.
         if lending.blocked_claim.is_some() {
             return Standing::Run;
         }
         self.refusal_of_demands(Demands::of(&lending.block)).map_or(Standing::Run, Standing::Refused)
+    }
+
+    /// Sets [`Block::only_reads`] while writes are paused.
+    #[inline]
+    pub fn note_harmless_scripts(&mut self, id: OperationId) {
+        if self.special.paused != Some(true) {
+            return;
+        }
+        let Some(lending) = self.operations.lending(id) else { return };
+        let commands = std::mem::take(&mut lending.block.commands);
+        let only_reads = self.are_harmless_scripts(commands.iter().map(|(command, args)| (*command, args.args())));
+        let block = &mut self.operations.lending(id).expect("looked at above").block;
+        (block.commands, block.only_reads) = (commands, only_reads);
     }
 
     /// Rechecks the member of a group that is about to run. A pause has waited for the group, so it does not matter.
@@ -144,7 +166,8 @@ impl Engine {
 /// replacing.
 fn holds_back(node: NodeSpecial, lending: &Lending) -> bool {
     let Demands { any, .. } = Demands::of(&lending.block);
-    let may_write = any.any(gate::MAY_WRITE) || lending.block.members.as_ref().is_some_and(|members| members.may_write);
+    let may_write = (any.any(gate::MAY_WRITE) && !lending.block.only_reads)
+        || lending.block.members.as_ref().is_some_and(|members| members.may_write);
     let is_paused = node.paused.is_some_and(|writes_only| may_write || (!writes_only && any.any(gate::ON_DATA)));
     is_paused || (lending.blocked_claim.is_some() && node.phase == Phase::Loading)
 }

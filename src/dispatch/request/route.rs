@@ -173,7 +173,8 @@ impl Engine {
             let target = keys::target(command, args, hasher, own, uses);
             // A script may use any key, and the commands before it cannot be taken back.
             let needs_all = command.is_script() || flags.has(Flags::SHOWS_KEYSPACE) || keys::is_about_all(command, args);
-            let is_denied = client.special.has(Special::RESTRICTED) && command.is_allowed(&client.user, args).is_err();
+            let is_denied =
+                client.special.has(Special::RESTRICTED) && command.is_allowed(&client.user, args, client.session.db).is_err();
             let may_flush = matches!(command.plan, Plan::AllShards(_)) && flags.has(Flags::WRITE);
             is_solo |= matches!(command.run, Run::Node(_)) || is_denied || may_flush || keys::has_long_value(command.spec, args);
             is_own &= target == Target::One(own) && !needs_all;
@@ -210,8 +211,8 @@ impl Engine {
             || node.long_scripts.load(Ordering::Relaxed) > 0
             // Its reply has to wait for its client's own invalidations.
             || (shape.writes && client.tracking.is_some())
-            // Monitors are shown a script when it starts.
-            || (self.special.monitored && kind >= GroupKind::Scripts);
+            // Monitors are shown a script when it starts, and a pause lets those pass that do not write.
+            || ((self.special.monitored || self.special.paused.is_some()) && kind >= GroupKind::Scripts);
         (!is_solo).then(|| if self.orders_events(shape) { kind.max(GroupKind::Keys) } else { kind })
     }
 

@@ -113,11 +113,11 @@ impl Engine {
         }
     }
 
-    /// Adds the `nanos` spent serving a client to its call, which was counted when it blocked.
+    /// Adds the `nanos` spent serving a client to its call.
     fn count_served(&mut self, waiter: &Waiter, nanos: u64, reply: &[u8]) -> Option<Box<SlowEntry>> {
         self.core.counters.replied(reply);
         let command = self.core.node.registry.defined_by(waiter.spec)?;
-        self.core.counters.took(command.index, nanos, Ending::of_reply(reply));
+        self.core.counters.resumed(command.index, nanos, Ending::of_reply(reply));
         if !self.core.is_notable(nanos, reply.len()) {
             return None;
         }

@@ -1,7 +1,7 @@
 //! Checks whether a script may run, and which commands it may run, with the rules and error messages of Redis.
 
 use super::{NOT_FROM_SCRIPTS, Rules, Running};
-use crate::acl::{Context, Denied};
+use crate::acl::Context;
 use crate::cluster::slot_map;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
@@ -15,7 +15,7 @@ use kvshard::family::stream;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::settings::Replica;
 use kvshard::shard::READ_ONLY;
-use kvshard::{Args, Error, Flags, Reply};
+use kvshard::{Args, Change, Error, Flags, Reply};
 use std::sync::atomic::Ordering;
 
 const UNKNOWN: Error = Error::Text("ERR Unknown Redis command called from script");
@@ -36,6 +36,21 @@ const WRITES: Error = Error::Text("ERR Can not execute a script with write flag 
 /// Whether the script counts as a write before it has run: it has flags, and `no-writes` is not among them.
 fn declares_writes(flags: ScriptFlags) -> bool {
     !flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::NO_WRITES))
+}
+
+/// What a script learns of the `error` with which the cluster would refuse a client's command.
+fn cause(command: &Registered, error: &Error) -> Error {
+    let name = command.spec.name;
+    match error.text().split(' ').next() {
+        Some("CROSSSLOT") => {
+            Error::Owned(format!("ERR Command '{name}' in script attempted to access keys that don't hash to the same slot"))
+        }
+        Some("TRYAGAIN") => Error::Owned(format!(
+            "ERR Unable to execute command '{name}' in script because undeclared keys were accessed during rehashing of the slot"
+        )),
+        Some("CLUSTERDOWN") => Error::Text("ERR Script attempted to access a slot not served"),
+        _ => NOT_HERE,
+    }
 }
 
 impl Engine {
@@ -82,6 +97,32 @@ impl Engine {
         self.wanted_script(command, args).is_ok_and(|wanted| declares_writes(wanted.program.flags()))
     }
 
+    /// Whether the script counts as needing memory before it has run.
+    pub fn script_needs_memory(&mut self, command: &'static Registered, args: Args<'_>) -> bool {
+        let needs = |flags: ScriptFlags| declares_writes(flags) && !flags.has(ScriptFlags::ALLOW_OOM);
+        self.wanted_script(command, args).is_ok_and(|wanted| needs(wanted.program.flags()))
+    }
+
+    /// Whether those of the commands that may write, going by their definitions, are all scripts flagged `no-writes`.
+    pub fn are_harmless_scripts<'a>(&mut self, commands: impl Iterator<Item = (&'static Registered, Args<'a>)>) -> bool {
+        commands.filter(|(command, _)| command.flags().any(gate::MAY_WRITE)).all(|(command, args)| {
+            command.is_script()
+                && self.wanted_script(command, args).is_ok_and(|wanted| wanted.program.flags().has(ScriptFlags::NO_WRITES))
+        })
+    }
+
+    /// Like [`Engine::are_harmless_scripts`], for a client's command or, if that is EXEC, for its queue.
+    pub fn runs_harmless_scripts(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> bool {
+        if !command.flags().has(Flags::RUNS_QUEUE) {
+            return self.are_harmless_scripts([(command, args)].into_iter());
+        }
+        let transaction = self.core.connections[index].client.transaction.take();
+        let queue = transaction.iter().flat_map(|transaction| &transaction.queue);
+        let are_harmless = self.are_harmless_scripts(queue.map(|(command, args)| (*command, args.args())));
+        self.core.connections[index].client.transaction = transaction;
+        are_harmless
+    }
+
     /// Checks a command that a script wants to run. Returns the command, or the error that refuses it.
     pub(super) fn refusal_in_script(
         &self,
@@ -90,7 +131,7 @@ impl Engine {
         rules: &Rules,
     ) -> Result<&'static Registered, Error> {
         let command = found.ok_or(UNKNOWN)?;
-        let (flags, node, session) = (command.flags(), self.special, rules.session);
+        let (flags, node, session) = (command.spec.flags_in(self.core.config.redis_version), self.special, rules.session);
         if !command.subcommands.is_empty() && args.len() >= 2 {
             return Err(UNKNOWN);
         }
@@ -100,7 +141,7 @@ impl Engine {
         if flags.has(Flags::NOSCRIPT) && !self.core.node.scripts.allows_all.load(Ordering::Relaxed) {
             return Err(NOT_FROM_SCRIPTS);
         }
-        if flags.has(Flags::BLOCKING) && stream::is_to_block(args) {
+        if flags.has(Flags::BLOCKING) && !self.core.config.has(Change::BlockingInScripts) && stream::is_to_block(args) {
             return Err(Error::repeating("ERR ", args.at(0), " command is not allowed with BLOCK option from scripts"));
         }
         if node.stale && !session.is_loader && !flags.has(Flags::STALE) {
@@ -141,6 +182,7 @@ impl Engine {
             None => {}
             Some(slot_map::DOWN) => return Err(DOWN),
             Some(slot_map::DOWN_FOR_WRITES) => return Err(DOWN_FOR_WRITES),
+            Some(error) if self.core.config.has(Change::ClusterScriptErrors) => return Err(cause(command, &error)),
             Some(_) => return Err(NOT_HERE),
         }
         // A script with a shebang is limited to one slot, unless its flags allow more.
@@ -168,27 +210,26 @@ impl Engine {
 
     /// Whether the script's user may run the command.
     pub(super) fn allowed_in_script(&mut self, rules: &Rules, command: &'static Registered, args: Args<'_>) -> Result<(), Error> {
-        let Some(Err(denied)) = rules.restricted.as_ref().map(|user| command.is_allowed(user, args)) else { return Ok(()) };
+        let Some(user) = &rules.restricted else { return Ok(()) };
+        let Err(denied) = command.is_allowed(user, args, rules.session.db) else { return Ok(()) };
         if self.is_alive(rules.caller) {
             self.log_denied(rules.caller.index, command, args, denied, Context::Script);
         }
-        Err(Error::Text(match denied {
-            Denied::Command => "ERR The user executing the script can't run this command or subcommand",
-            Denied::Key(_) => {
-                "ERR The user executing the script can't access at least one of the keys mentioned in the command arguments"
-            }
-            Denied::Channel(_) => "ERR The user executing the script can't publish to the channel mentioned in the command",
-        }))
+        Err(denied.error_in_script(command.spec, &user.name, self.core.config.redis_version))
     }
 
     /// `redis.acl_check_cmd`.
     pub(super) fn say_whether_allowed(&mut self, running: &mut Running) {
         let (args, out) = running.interpreter.exchange();
         let mut reply = Reply::new(out, false);
-        match self.core.node.registry.find(args) {
+        match self.core.node.registry.find(args).filter(|command| command.subcommands.is_empty() || args.len() == 1) {
             None => reply.error(&Error::Text("ERR Invalid command passed to redis.acl_check_cmd()")),
+            Some(command) if !command.spec.arity_matches(args.len()) && self.core.config.has(Change::AclCheckMindsArity) => {
+                reply.error(&Error::Text("ERR Wrong number of args for redis.acl_check_cmd()"))
+            }
             Some(command) => {
-                let is_allowed = running.rules.restricted.as_ref().is_none_or(|user| command.is_allowed(user, args).is_ok());
+                let Rules { restricted, session, .. } = &running.rules;
+                let is_allowed = restricted.as_ref().is_none_or(|user| command.is_allowed(user, args, session.db).is_ok());
                 reply.integer(i64::from(is_allowed));
             }
         }

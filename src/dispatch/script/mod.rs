@@ -42,6 +42,7 @@ use crate::dispatch::txn::group::{Member, Members};
 use crate::dispatch::txn::operations::Caller;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Undurable;
+use crate::observe::slowlog::SlowEntry;
 use kvscript::{Callable, Interpreter, ScriptFlags, Start, Step};
 use kvshard::command::ArgsBuf;
 use kvshard::exec::Flushed;
@@ -49,7 +50,7 @@ use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
 use kvshard::undo::Undo;
-use kvshard::{Args, Error, Flags, Outcome, Reply, ShardId};
+use kvshard::{Args, Change, Error, Flags, Outcome, Reply, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tentative::Tentative;
@@ -74,7 +75,6 @@ pub struct Running {
     first_key: Option<KeyHint>,
     /// Undo log of the script's changes. `None`: the script holds all of the node's keys, and is never rolled back.
     undo: Option<Undo>,
-    /// Used only with `undo`.
     tentative: Tentative,
     /// The state of its block's log and the number of changes in its scratch shard when it began.
     savepoint: (Savepoint, usize),
@@ -160,7 +160,7 @@ impl Engine {
         }
         let mut running = match wanted.and_then(|wanted| self.begin_script(caller, wanted, args)) {
             Ok(running) => running,
-            Err(error) => return Some(self.refuse_script(caller, command, &error)),
+            Err(error) => return Some(self.refuse_script(caller, (command, args), &error)),
         };
         running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
         running.undo = (is_one_of_several || !self.locks.is_quiet()).then(Undo::default);
@@ -219,9 +219,10 @@ impl Engine {
         self.core.scripts.load_json_settings(&self.core.node.scripts, &mut interpreter);
         let began_nanos = self.clock.nanos();
         let is_restricted = self.is_alive(caller) && self.is_restricted(caller.index);
+        let caches = caller.session.caches.filter(|_| self.core.config.has(Change::TracksScriptReads));
         let rules = Rules {
             caller,
-            session: Session { resp3: false, caches: None, ..caller.session },
+            session: Session { resp3: false, caches, ..caller.session },
             restricted: is_restricted.then(|| self.core.connections[caller.index].client.user.clone()),
             flags: program.flags(),
             slot: (keys > 0 && self.core.slots().is_some()).then(|| SlotId::of_key(args.at(KEYS_AT))),
@@ -248,12 +249,29 @@ impl Engine {
         })
     }
 
-    fn refuse_script(&mut self, caller: Caller, command: &'static Registered, error: &Error) -> Vec<u8> {
+    fn refuse_script(&mut self, caller: Caller, (command, args): (&'static Registered, Args<'_>), error: &Error) -> Vec<u8> {
         let mut reply = Vec::new();
         Reply::new(&mut reply, caller.session.resp3).error(error);
-        self.core.counters.called(command.index, 0, Ending::Failed);
+        let nanos = self.lap();
+        self.core.counters.called(command.index, nanos, Ending::Failed);
         self.core.counters.replied(&reply);
+        let slow = self.slow_in_script(command, args, nanos, &reply);
+        self.keep_slow_of(caller, slow);
         reply
+    }
+
+    /// The entry for the slow log about a script, or about a node command in it, if there is to be one.
+    #[inline]
+    fn slow_in_script(&mut self, command: &'static Registered, args: Args<'_>, nanos: u64, reply: &[u8]) -> Option<SlowEntry> {
+        if !self.core.is_notable(nanos, reply.len().max(args.extent())) {
+            return None;
+        }
+        self.slow(command, args, &SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 })
+    }
+
+    #[inline]
+    fn keep_slow_of(&mut self, caller: Caller, entries: impl IntoIterator<Item = SlowEntry>) {
+        entries.into_iter().for_each(|entry| self.keep_slow(entry, self.is_alive(caller).then_some(caller.index)));
     }
 
     /// Updates the statistics for a finished script and returns its reply, which is empty if it exceeded the client's output
@@ -270,6 +288,7 @@ impl Engine {
             tell(Event::Script { session: caller.session, args });
         }
         self.show_unshown(&mut running.tentative);
+        self.keep_slow_of(caller, running.tentative.take_slow());
         let Running { mut interpreter, outcome, began_nanos, .. } = running;
         self.core.scripts.store_json_settings(&self.core.node.scripts, &mut interpreter);
         self.core.scripts.give_back(interpreter);
@@ -282,11 +301,8 @@ impl Engine {
         if !is_counted {
             self.core.counters.replied(&reply);
         }
-        if self.core.is_notable(nanos, reply.len().max(args.extent())) {
-            let alive = self.is_alive(caller);
-            let used = SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 };
-            self.log_slow(command, args, &used, alive.then_some(caller.index));
-        }
+        let slow = self.slow_in_script(command, args, nanos, &reply);
+        self.keep_slow_of(caller, slow);
         reply
     }
 
@@ -378,14 +394,18 @@ impl Engine {
             .map(|key| KeyHint { at: 1, ..key });
         let run = Execution { command, args, session, may_block: false, key, reply_max: usize::MAX, counted: Counted::Call };
         let outcome = block.execute_hidden(&mut self.core, &run, hidden, reply);
-        // As in Redis, any read by the script counts as a read of all declared keys for CLIENT TRACKING.
-        if let Some(core) = rules.caller.session.caches.filter(|_| command.flags().has(Flags::READONLY)) {
+        // For CLIENT TRACKING in Redis 7.0, any read by the script counts as a read of all declared keys.
+        if let Some(core) =
+            rules.caller.session.caches.filter(|_| session.caches.is_none() && command.flags().has(Flags::READONLY))
+        {
             let reader = Reader { client: session.client, core };
             declared.iter().for_each(|key| block.shard_of(&mut self.core.shard, key).was_read(key, reader));
         }
         running.outcome.dirty += outcome.dirty;
         running.outcome.flushed = running.outcome.flushed.max(outcome.flushed);
-        let _no_client = self.account(&run, &Outcome { dirty: 0, flushed: Flushed::Nothing, ..outcome });
+        if let Some(entry) = self.account(&run, &Outcome { dirty: 0, flushed: Flushed::Nothing, ..outcome }) {
+            tentative.log_later(*entry);
+        }
         undo.iter().for_each(|_| tentative.count(Some(command), Some(self.last_stamp - began), reply));
         None
     }
@@ -465,6 +485,7 @@ impl Engine {
                 let nanos = self.clock.nanos() - began;
                 self.core.counters.called(command.index, nanos, Ending::of_reply(out));
                 self.core.counters.replied(out);
+                self.slow_in_script(command, args, nanos, out).into_iter().for_each(|entry| running.tentative.log_later(entry));
                 running.undo.iter().for_each(|_| running.tentative.count(Some(command), Some(nanos), out));
                 None
             }
@@ -576,7 +597,7 @@ impl Engine {
             None => match self.begin_script_in_block(caller, block, command, args) {
                 Ok(running) => Box::new(running),
                 Err(error) => {
-                    let reply = self.refuse_script(caller, command, &error);
+                    let reply = self.refuse_script(caller, (command, args), &error);
                     block.out.extend_from_slice(&reply);
                     return true;
                 }

@@ -1,10 +1,12 @@
-//! What a script that may be rolled back has shown of itself. If it runs again, statistics and monitors must have it only once.
+//! What a script that may be rolled back has shown of itself. If it runs again, statistics, logs and monitors must have it only once.
 
 use crate::core::counters::Counters;
 use crate::core::registry::Registered;
+use crate::observe::slowlog::SlowEntry;
 use kvshard::Args;
 use kvshard::command::ArgsBuf;
 use kvshard::shard::Stats;
+use std::collections::VecDeque;
 
 /// A script may run for ever. Its commands beyond this many are counted and shown for good.
 const COMMANDS_MAX: usize = 10_000;
@@ -14,6 +16,8 @@ pub struct Tentative {
     calls: Vec<Call>,
     /// The commands that monitors have yet to be shown, each with its database.
     unshown: Vec<(u32, &'static Registered, ArgsBuf)>,
+    /// The latest entries for the slow log, which gets them when the script ends.
+    slow: VecDeque<SlowEntry>,
     /// The statistics of the script's shard before it began.
     pub stats: Stats,
 }
@@ -47,6 +51,18 @@ impl Tentative {
 
     pub fn take_unshown(&mut self) -> Vec<(u32, &'static Registered, ArgsBuf)> {
         std::mem::take(&mut self.unshown)
+    }
+
+    #[cold]
+    pub fn log_later(&mut self, entry: SlowEntry) {
+        if self.slow.len() == COMMANDS_MAX {
+            self.slow.pop_front();
+        }
+        self.slow.push_back(entry);
+    }
+
+    pub fn take_slow(&mut self) -> VecDeque<SlowEntry> {
+        std::mem::take(&mut self.slow)
     }
 
     /// Takes the script's commands out of the counters.

@@ -37,7 +37,9 @@ pub struct Block {
     pub wait: Option<Wait>,
     /// The block's only command is a retry for a blocked client.
     pub has_waited: bool,
-    /// The EXEC command, until it and the queued commands have been fed to MONITOR clients.
+    /// The block has scripts flagged `no-writes`, and nothing else that may write. Found out only while writes are paused.
+    pub only_reads: bool,
+    /// The EXEC command, if there are MONITOR clients. They are shown each queued command as it runs, and then this.
     pub unshown: Option<(&'static Registered, ArgsBuf)>,
     pub place: Workplace,
     /// The unfinished script started by the block's latest command. `None`: that command has ended, or is not a script. If still
@@ -52,6 +54,8 @@ pub struct Block {
     pub flushes: bool,
     /// The time for all commands of the block, milliseconds since 1970: no key expires amid a transaction or a script. `None`: none has run yet.
     pub now: Option<i64>,
+    /// See [`Core::block_micros`].
+    pub told_micros: Option<i64>,
     /// Keys that were sent to another node, which has not answered yet.
     pub moving: Option<OnTheirWay>,
     /// The latest command and the workplace, if they are just back from another thread.
@@ -98,6 +102,7 @@ impl Block {
             is_watch_broken: false,
             wait: None,
             has_waited: false,
+            only_reads: false,
             unshown: None,
             place: Workplace::Own,
             script: None,
@@ -105,6 +110,7 @@ impl Block {
             members: None,
             flushes: false,
             now: None,
+            told_micros: None,
             moving: None,
             aside: None,
             on_all_shards: None,
@@ -121,6 +127,7 @@ impl Block {
     /// Makes this the block of the next member of its group. Returns the member's caller.
     pub fn load(&mut self, Member { caller, commands, is_exec, script, .. }: Member) -> Caller {
         (self.commands, self.next, self.is_exec, self.wanted, self.now) = (commands, 0, is_exec, script, None);
+        self.told_micros = None;
         caller
     }
 

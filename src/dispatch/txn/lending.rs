@@ -195,6 +195,7 @@ impl Engine {
         let kind = lending.kind();
         self.core.counters.mesh.solos += u64::from(kind.is_none());
         let id = self.operations.add(self.core.id, Operation::Lending(Box::new(lending)));
+        self.note_harmless_scripts(id);
         // A group runs once it has asked, so it must not ask behind the back of a pause.
         match kind.is_some_and(GroupKind::may_retry) && self.is_held_back(id) {
             true => self.operations.retries.push(id),
@@ -475,18 +476,19 @@ impl Engine {
         let remote = awaited < keys::keys(command, args.args()).len() && self.core.node.cores > 1;
         let repeated = scratch.args_to_repeat(caller.session.db as usize, wait.awaited, args.args());
         let claimed = blocked_claim.cloned().unwrap_or_default();
+        let waiter = Arc::new(new_waiter(self.core.id, caller.session, command, repeated, wait, claimed, remote));
         match blocked_claim {
             Some(_) => self.goes_on_waiting(caller.index),
             None => self.mark_blocked(
                 caller.index,
                 command,
                 wait,
-                claimed.clone(),
+                waiter.clone(),
                 None,
                 needs.iter().map(|(shard, _)| *shard).collect(),
             ),
         }
-        Arc::new(new_waiter(self.core.id, caller.session, command, repeated, wait, claimed, remote))
+        waiter
     }
 
     /// Stalls a connection until the operation that is begun for the returned caller has answered.

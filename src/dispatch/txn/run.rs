@@ -12,6 +12,7 @@ use crate::dispatch::mesh::message::OperationId;
 use crate::dispatch::request::execute::{Counted, Execution};
 use crate::dispatch::request::input::TURN_NANOS_MAX;
 use crate::dispatch::request::resume::Standing;
+use kvshard::command::ArgsBuf;
 use kvshard::{Args, Outcome, Reply};
 
 /// How far an operation has come.
@@ -129,10 +130,6 @@ impl Engine {
     pub fn run_block(&mut self, caller: &mut Caller, block: &mut Block, parent: Option<OperationId>) -> bool {
         #[cfg(test)]
         let _turn = TurnGuard::block(caller.session.client);
-        if let Some((exec, args)) = block.unshown.take().filter(|_| self.is_alive(*caller)) {
-            block.commands.iter().for_each(|(command, args)| self.feed_monitors(caller.index, command, args.args()));
-            self.feed_monitors(caller.index, exec, args.args());
-        }
         if block.is_exec && block.next == 0 && block.out.is_empty() && !block.commands.is_empty() {
             Reply::new(&mut block.out, false).array(block.commands.len());
             block.log.iter_mut().for_each(BlockLog::begin);
@@ -147,6 +144,9 @@ impl Engine {
             block.next += 1;
             if block.is_exec && self.is_denied_in_exec(*caller, &block.commands[at], &mut block.out) {
                 continue;
+            }
+            if block.unshown.is_some() {
+                self.show_queued(*caller, &block.commands[at]);
             }
             if parent.is_some_and(|id| self.runs_aside(*caller, block, id)) {
                 return false;
@@ -178,7 +178,20 @@ impl Engine {
             #[cfg(test)]
             tell(Event::Block { client: caller.session.client, ends: true });
         }
+        if let Some((exec, args)) = block.unshown.take().filter(|_| self.is_alive(*caller)) {
+            self.feed_monitors(caller.index, exec, args.args());
+        }
         true
+    }
+
+    /// Shows monitors a command of a transaction that is about to run.
+    #[cold]
+    fn show_queued(&mut self, caller: Caller, (command, args): &(&'static Registered, ArgsBuf)) {
+        match command.is_script() {
+            _ if !self.is_alive(caller) => {}
+            true => self.show_to_monitors(caller.index, command, args.args()),
+            false => self.feed_monitors(caller.index, command, args.args()),
+        }
     }
 
     /// Completes the command for which a block has waited. False: it is a script that is suspended again.

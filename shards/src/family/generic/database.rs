@@ -3,7 +3,7 @@
 //! Each shard handles its own part; the node combines the replies and writes a single effect.
 
 use super::keys::parse_int;
-use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, Merge, Route, Spec};
+use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Databases, Flags, Group, Merge, Route, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, Flushed, ShardCommand};
 use crate::keyspace::slot::{SLOTS, SlotId};
@@ -83,6 +83,7 @@ pub static CLUSTER_FLUSHSLOT: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         args: &[Arg::new("slot", ArgKind::Integer), MODE[0]],
         route: Route::AllShards(Merge::First),
+        databases: Databases::All,
         ..Spec::DEFAULT
     },
     run: flush_slot,
@@ -160,6 +161,7 @@ pub static FLUSHALL: ShardCommand = Command {
         route: Route::AllShards(Merge::First),
         blind: true,
         history: &[("4.0.0", "Option `ASYNC`."), ("6.2.0", "Option `SYNC`.")],
+        databases: Databases::All,
         ..Spec::DEFAULT
     },
     run: flushall,
@@ -197,6 +199,7 @@ pub static SWAPDB: ShardCommand = Command {
         acl: AclCategory::KEYSPACE.with(AclCategory::DANGEROUS),
         args: &[Arg::new("index1", ArgKind::Integer), Arg::new("index2", ArgKind::Integer)],
         route: Route::AllShards(Merge::First),
+        databases: Databases::Named,
         ..Spec::DEFAULT
     },
     run: swapdb,

@@ -1,7 +1,8 @@
 //! Deleting, counting, renaming, copying and moving keys.
 
 use crate::command::{
-    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Merge, PerKey, Spec, Split, SplitKeys,
+    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Databases, Flags, Group, KeyAccess, KeySpec, Merge, PerKey, Spec, Split,
+    SplitKeys,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -248,6 +249,7 @@ pub static COPY: ShardCommand = Command {
             Arg::new("destination-db", ArgKind::Integer).token("DB").flags(ArgFlags::OPTIONAL),
             Arg::new("replace", ArgKind::PureToken).token("REPLACE").flags(ArgFlags::OPTIONAL),
         ],
+        databases: Databases::AlsoAfter { token: "db", from: 3 },
         ..Spec::DEFAULT
     },
     run: copy,
@@ -317,6 +319,7 @@ pub static MOVE: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("db", ArgKind::Integer)],
+        databases: Databases::AlsoAt(2),
         ..Spec::DEFAULT
     },
     run: move_key,

@@ -141,8 +141,8 @@ fn pop_first(x: &mut Exec<'_>, keys: Args<'_>, end: End, count: Option<usize>, r
         let popped = write_popped(list, end, count, r);
         let emptied = list.is_empty();
         taken(x, end, &key, emptied);
-        // Redis does not count a change when a blocked client gets an element.
-        let uncounted = x.is_served() && count.is_none();
+        // Redis 7.0 does not count a change when a blocked client gets an element.
+        let uncounted = x.is_served() && count.is_none() && !x.has(crate::Change::BlockedRunsAgain);
         x.changed_by(&key, if uncounted { 0 } else { popped as u64 });
         let command: &[u8] = if end == End::Front { b"LPOP" } else { b"RPOP" };
         match count {

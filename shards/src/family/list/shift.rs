@@ -182,7 +182,7 @@ fn shift(x: &mut Exec<'_>, a: Args<'_>, from: End, to: End, r: &mut Reply<'_>) -
     push_event(x, to, &destination);
     let emptied = x.list_mut(&source)?.is_some_and(|list| list.is_empty());
     taken(x, from, &source, emptied);
-    // Redis does not count the element that a client had waited for.
-    x.changed_by(&source, u64::from(!x.is_served()));
+    // Redis 7.0 does not count the element that a client had waited for.
+    x.changed_by(&source, u64::from(!x.is_served() || x.has(crate::Change::BlockedRunsAgain)));
     Ok(true)
 }
