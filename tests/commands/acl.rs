@@ -2,7 +2,7 @@
 //! changes over several cores, files, secrets, and connections between nodes.
 
 use crate::harness::following::{ONE, TWO};
-use crate::harness::{self, Client, Program, Random, Server, Value, ok, seed, setting, wait_until};
+use crate::harness::{self, Client, Later, Program, Random, Server, Value, ok, seed, setting, wait_until};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::Command;
@@ -205,6 +205,41 @@ fn a_file_has_the_users() {
         ok(&mut admin, "ACL LOAD");
         ann.read_until_closed(harness::PATIENCE).expect("the connections of all named users are closed");
         assert_eq!(admin.run("ACL USERS").items().len(), 3, "{program:?}");
+    }
+}
+
+#[test]
+fn acl_load_keeps_the_clients_of_users_that_stay() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let file = folder.path().join("users.acl");
+    fs::write(&file, "user ann on nopass ~* alldbs +@all\nuser bob on nopass\n").expect("written");
+    let server = Server::kvcore(2, &["--aclfile", file.to_str().expect("a path"), "--redis-version", "7.4.0"]);
+    let [mut admin, mut ann, mut bob] = [(); 3].map(|()| server.client());
+    ok(&mut ann, "AUTH ann x");
+    ok(&mut bob, "AUTH bob x");
+    fs::write(&file, "user ann on nopass ~* db=1 +@all -@json\n").expect("written");
+    ok(&mut admin, "ACL LOAD");
+    bob.read_until_closed(harness::PATIENCE).expect("the user is gone");
+    assert_eq!(ann.run("GET k").text(), "NOPERM No permissions to access database");
+    assert_eq!(admin.run("ACL LOG").items()[0].items()[3].text(), "database");
+    assert_eq!(admin.info("stats", "acl_access_denied_db"), "1");
+    ok(&mut admin, "ACL SAVE");
+    assert_eq!(
+        fs::read_to_string(&file).expect("the file"),
+        "user ann on nopass sanitize-payload ~* resetchannels db=1 +@all -@json\nuser default on nopass sanitize-payload ~* &* +@all\n"
+    );
+}
+
+#[test]
+fn every_name_of_a_later_server_may_stand_in_a_rule() {
+    let server = Server::kvcore(1, &[]);
+    let mut kvcore = server.client();
+    for later in Later::ALL {
+        let other = Server::start(Program::Later(later), &[]);
+        let names = |line, sign| other.client().run(line).items().into_iter().map(move |name| format!("{sign}{}", name.text()));
+        let mut rules: Vec<String> = names("ACL CAT", "+@").chain(names("COMMAND LIST", "-")).collect();
+        rules.retain(|rule| kvcore.command(&["ACL", "SETUSER", "u", rule]).is_error());
+        assert!(rules.is_empty(), "{later:?}: {rules:?}");
     }
 }
 

@@ -586,3 +586,21 @@ fn scripts_leave_nothing_behind() {
     let last = used().min(used()).min(used());
     assert!(last < 3 * first + (4 << 20), "{first} and {last}");
 }
+
+#[test]
+fn a_script_learns_why_the_cluster_refuses_its_keys() {
+    use crate::harness::{Later, Program, free_port, ok, wait_until};
+    let replies = [Program::Later(Later::Redis74), Program::Kvcore { cores: 2 }].map(|program| {
+        let bus = free_port().to_string();
+        let mut options = vec!["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-require-full-coverage", "no"];
+        options.extend(matches!(program, Program::Kvcore { .. }).then_some(["--redis-version", "7.4.0"]).into_iter().flatten());
+        let server = Server::start(program, &options);
+        let mut client = server.client();
+        // The keys b and c are in these slots; a is not.
+        ok(&mut client, "CLUSTER ADDSLOTSRANGE 0 10000");
+        wait_until("the cluster is up", || client.run("CLUSTER INFO").text().contains("cluster_state:ok"));
+        ["'mget','b','c'", "'get','a'"].map(|call| client.command(&["EVAL", &format!("return redis.pcall({call})"), "0"]))
+    });
+    assert!(replies[0].iter().all(Value::is_error));
+    assert_eq!(replies[0], replies[1]);
+}

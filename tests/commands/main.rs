@@ -20,3 +20,4 @@ mod observation;
 mod scripts;
 mod serializability;
 mod tracking;
+mod watchers;

@@ -1,10 +1,11 @@
-//! Conversations of several connections, written as scripts, held with redis-server 7.0.15 and with kvcore: the same replies.
+//! Conversations of several connections, written as scripts, held with Redis and with kvcore at that version: the same replies.
 //!
 //! Covers what generated commands cannot: waiting, pub/sub, transactions between connections, protocol switches, expiry.
+//! The scripts in `tests/scripts/later/` are for 7.4 and 8.8 only; those in `valkey/` are for Valkey 9.1 only.
 //! A script (`tests/scripts/*.script`) consists of cases, each on an empty server with new connections:
 //!
 //! ```text
-//! == name of the case
+//! == name of the case [only 7.0 7.4]     the part in brackets is optional
 //! a SET k v          connection a sends a command; the replies must be equal
 //! a~ SMEMBERS s      equal but for the order of the elements
 //! a? CLIENT ID       the same structure
@@ -19,7 +20,7 @@
 //! ```
 
 use crate::generated::Check;
-use crate::harness::{self, Client, Server, Value, words};
+use crate::harness::{self, Client, Later, Program, Server, Value, words};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -55,6 +56,8 @@ impl Side {
             "CONFIG SET requirepass \"\" notify-keyspace-events \"\"",
             "CLIENT UNPAUSE",
             "DEBUG SET-ACTIVE-EXPIRE 1",
+            "CONFIG SET maxmemory 0 slowlog-log-slower-than 10000",
+            "FUNCTION FLUSH",
             "FLUSHALL",
         ] {
             self.control.run(line);
@@ -109,7 +112,19 @@ impl Side {
 }
 
 fn next(client: &mut Client) -> Value {
-    client.message_or(ANSWER).unwrap_or_else(|error| Value::Error(format!("(no message: {})", error.kind())))
+    let mut message = client.message_or(ANSWER).unwrap_or_else(|error| Value::Error(format!("(no message: {})", error.kind())));
+    // The reply of Redis 8 to HELLO names the modules that are built into it.
+    let mut fields: Vec<&mut Value> = match &mut message {
+        Value::Map(pairs) => pairs.iter_mut().flat_map(|(name, value)| [name, value]).collect(),
+        Value::Array(items) => items.iter_mut().collect(),
+        _ => Vec::new(),
+    };
+    if let [.., name, list] = &mut fields[..]
+        && **name == Value::bulk("modules")
+    {
+        **list = Value::Array(Vec::new());
+    }
+    message
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -152,19 +167,32 @@ fn parse(text: &str) -> Line {
 }
 
 fn run_scripts(cores: usize, resp3: bool) {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts");
-    let mut files: Vec<_> =
-        std::fs::read_dir(folder).expect("the scripts").map(|entry| entry.expect("an entry").path()).collect();
+    run_beside(Program::Redis, cores, resp3);
+}
+
+fn run_beside(reference: Program, cores: usize, resp3: bool) {
+    let (version, folders): (_, &[_]) = match reference {
+        Program::Later(Later::Redis74) => ("7.4.0", &["", "later"]),
+        Program::Later(Later::Redis88) => ("8.8.0", &["", "later"]),
+        Program::Later(Later::Valkey91) => ("7.4.0", &["valkey"]),
+        _ => ("7.0.15", &[""]),
+    };
+    let entries =
+        |folder| std::fs::read_dir(format!("{}/tests/scripts/{folder}", env!("CARGO_MANIFEST_DIR"))).expect("the scripts");
+    let mut files: Vec<_> = folders.iter().flat_map(entries).map(|entry| entry.expect("an entry").path()).collect();
+    files.retain(|file| file.is_file());
     files.sort();
     let only = std::env::var("KVCORE_CASE").unwrap_or_default();
     let extra = ["--enable-debug-command", "yes"];
-    let (mut redis, mut kvcore) = (Side::new(Server::redis(&extra), resp3), Side::new(Server::kvcore(cores, &extra), resp3));
+    let mut redis = Side::new(Server::start(reference, &extra), resp3);
+    let mut kvcore = Side::new(Server::kvcore(cores, &[&extra[..], &["--redis-version", version]].concat()), resp3);
     let (mut report, mut failed, mut cases) = (String::new(), 0, 0);
     for file in files {
         let text = std::fs::read_to_string(&file).expect("a script");
         for case in text.split("\n== ").skip(1) {
             let (name, body) = case.split_once('\n').unwrap_or((case, ""));
-            if !name.contains(&only) {
+            let is_for_others = name.split_once(" [only ").is_some_and(|(_, versions)| !versions.contains(&version[..3]));
+            if !name.contains(&only) || is_for_others {
                 continue;
             }
             cases += 1;
@@ -221,4 +249,28 @@ fn two_cores_resp2() {
 #[test]
 fn two_cores_resp3() {
     run_scripts(2, true);
+}
+
+mod later {
+    use super::{Later, Program, run_beside};
+
+    #[test]
+    fn redis_7_4_on_one_core() {
+        run_beside(Program::Later(Later::Redis74), 1, true);
+    }
+
+    #[test]
+    fn redis_7_4_on_two_cores() {
+        run_beside(Program::Later(Later::Redis74), 2, false);
+    }
+
+    #[test]
+    fn redis_8_8_on_three_cores() {
+        run_beside(Program::Later(Later::Redis88), 3, true);
+    }
+
+    #[test]
+    fn valkey_9_1() {
+        [1, 2].into_iter().for_each(|cores| run_beside(Program::Later(Later::Valkey91), cores, false));
+    }
 }
