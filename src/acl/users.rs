@@ -4,7 +4,7 @@ use super::commands::Commands;
 use super::rules::{RuleError, has_spaces, join_selectors};
 use super::selector::Selector;
 use super::user::User;
-use crate::config::without_bom;
+use crate::config::plain_text;
 use kvshard::error::until_nul;
 use kvshard::{Change, Error, Version};
 use rpds::RedBlackTreeMapSync;
@@ -140,7 +140,7 @@ impl Users {
     pub fn loaded(&self, text: &[u8], file: &str, all_channels: bool, version: Version) -> Result<Users, String> {
         let mut users = Users { by_name: Default::default(), ..self.clone() };
         let mut errors = String::new();
-        for (number, line) in without_bom(text).split(|&byte| byte == b'\n').enumerate() {
+        for (number, line) in plain_text(text).split(|&byte| byte == b'\n').enumerate() {
             if let Err(error) = users.load_line(line.trim_ascii(), &format!("{file}:{}", number + 1), all_channels) {
                 errors.push_str(&error);
             }

@@ -19,7 +19,7 @@ use kvshard::glob;
 
 use super::structures::os_reason;
 use super::table::{Config, DIRECTIVES, Directive};
-use super::{Mode, REDIS_VERSION, without_bom, words};
+use super::{Mode, REDIS_VERSION, plain_text, words};
 
 /// The cluster bus port is the client port plus this offset, unless `cluster-port` is set.
 pub const BUS_PORT_DISTANCE: u16 = 10_000;
@@ -153,7 +153,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, LoadError> {
         Some(path) => read_files(&config.dir.0, path)?,
         None => Vec::new(),
     };
-    text.extend_from_slice(without_bom(sources.input.unwrap_or_default()));
+    text.extend(plain_text(sources.input.unwrap_or_default()));
     if let Some(overrides) = sources.overrides {
         text.push(b'\n');
         text.extend_from_slice(overrides);
@@ -218,7 +218,7 @@ fn read_files(dir: &Path, path: &Path) -> Result<Vec<u8>, LoadError> {
     for file in paths {
         let named = if has_wildcard { file.clone() } else { path.to_owned() };
         text.extend(text.last().is_some_and(|last| *last != b'\n').then_some(b'\n'));
-        text.extend(without_bom(&fs::read(&file).map_err(|error| LoadError::Unreadable { path: named, error })?));
+        text.extend(plain_text(&fs::read(&file).map_err(|error| LoadError::Unreadable { path: named, error })?));
     }
     Ok(text)
 }

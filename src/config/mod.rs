@@ -148,9 +148,21 @@ impl Config {
     }
 }
 
-/// A file's text without the byte order mark that some editors put first.
-pub fn without_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+/// A file's text without what editors add: a byte order mark, UTF-16, or carriage returns in place of all line feeds. With those
+/// a file that begins with a comment would be nothing else, and its passwords would be ignored.
+pub fn plain_text(file: &[u8]) -> Vec<u8> {
+    let of_utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).into_bytes()
+    };
+    let mut text = match file {
+        [0xFF, 0xFE, rest @ ..] => of_utf16(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => of_utf16(rest, u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => rest.to_vec(),
+    };
+    if !text.contains(&b'\n') {
+        text.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
+    }
+    text
 }
 
 impl Directive {

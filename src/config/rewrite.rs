@@ -153,7 +153,7 @@ struct OldFile {
 
 impl OldFile {
     fn read(text: &[u8]) -> OldFile {
-        let text = super::without_bom(text);
+        let text = &super::plain_text(text)[..];
         let mut file = OldFile { lines: Vec::new(), lines_of: HashMap::new(), processed: BTreeSet::new(), signed: false };
         let lines = text.strip_suffix(b"\n").unwrap_or(text).split(|byte| *byte == b'\n');
         for line in lines.filter(|_| !text.is_empty()) {

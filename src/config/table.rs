@@ -287,10 +287,10 @@ directives! {
     tls_port: u16 = 0, "tls-port", number(0, 65535);
     tls_cert_file: Text = Text::default(), "tls-cert-file", optional_text().accepted(NO_TLS);
     tls_key_file: Text = Text::default(), "tls-key-file", optional_text().accepted(NO_TLS);
-    tls_key_file_pass: Text = Text::default(), "tls-key-file-pass", optional_text().accepted(NO_TLS);
+    tls_key_file_pass: Text = Text::default(), "tls-key-file-pass", optional_text().sensitive().accepted(NO_TLS);
     tls_client_cert_file: Text = Text::default(), "tls-client-cert-file", optional_text().accepted(NO_TLS);
     tls_client_key_file: Text = Text::default(), "tls-client-key-file", optional_text().accepted(NO_TLS);
-    tls_client_key_file_pass: Text = Text::default(), "tls-client-key-file-pass", optional_text().accepted(NO_TLS);
+    tls_client_key_file_pass: Text = Text::default(), "tls-client-key-file-pass", optional_text().sensitive().accepted(NO_TLS);
     tls_dh_params_file: Text = Text::default(), "tls-dh-params-file", optional_text().accepted(NO_TLS);
     tls_ca_cert_file: Text = Text::default(), "tls-ca-cert-file", optional_text().accepted(NO_TLS);
     tls_ca_cert_dir: Text = Text::default(), "tls-ca-cert-dir", optional_text().accepted(NO_TLS);

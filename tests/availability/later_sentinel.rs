@@ -97,7 +97,7 @@ fn a_file_goes_to_kvcore_and_back() {
             let fields = master(&mut client);
             let fields = ["port", "num-slaves", "num-other-sentinels", "parallel-syncs"].map(|name| fields.field(name));
             seen.push((client.run("SENTINEL MYID"), client.run("SENTINEL CONFIG GET *"), fields));
-            text = fs::read_to_string(&file).expect("its file").replace(" alldbs", "");
+            text = fs::read_to_string(&file).expect("its file");
             assert!(text.contains(&format!("-reboot-down-after-period {NAME} 9000")), "{program:?}: {text}");
             // The file names the Sentinel's directory, which has to stay.
             sentinel.kill();

@@ -383,9 +383,12 @@ fn the_table_of_needs_names_tests() {
     for row in table.lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
         let test = row.split_whitespace().nth(1).expect("a need and a test");
         let (module, name) = test.trim_end_matches("::").rsplit_once("::").expect("a module and a name");
-        let item = if test.ends_with("::") { format!("mod {name} {{") } else { format!("#[test]\nfn {name}()") };
+        let items = match test.ends_with("::") {
+            true => vec![format!("mod {name} {{"), format!("!({name}, ")],
+            false => vec![format!("#[test]\nfn {name}()")],
+        };
         let file = format!("/{}.rs", module.replace("::", "/"));
-        if !sources.iter().any(|source| source.path.ends_with(&file) && source.text.contains(&item)) {
+        if !sources.iter().any(|source| source.path.ends_with(&file) && items.iter().any(|item| source.text.contains(item))) {
             wrong.push(test.to_owned());
         }
     }

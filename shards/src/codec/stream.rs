@@ -97,11 +97,8 @@ pub fn write_stream_part(key: &[u8], stream: &Stream, part: StreamPart, out: &mu
                 let (name, producer) = stream.producers.as_ref()?.iter().nth(number)?;
                 let (message, entry) = producer.message(at);
                 write(out, &[b"XIDMPRECORD", key, name, message, &entry.text()]);
-                if at + 1 < producer.messages() {
-                    StreamPart::Message(number, at + 1)
-                } else {
-                    StreamPart::Message(number + 1, 0)
-                }
+                let is_last = at + 1 == producer.messages();
+                if is_last { StreamPart::Message(number + 1, 0) } else { StreamPart::Message(number, at + 1) }
             }
         };
         if out.len() > start {

@@ -210,7 +210,8 @@ mod tests {
             ("listening-port", "syntax error"),
             ("listening-port x", "value is not an integer or out of range"),
             ("rdb-only 2", "value is out of range, value must between 0 and 1"),
-            ("version 7.2", "Unrecognized REPLCONF option: version"),
+            ("version 7.2", "Unrecognized version format: 7.2"),
+            ("colour red", "Unrecognized REPLCONF option: colour"),
             ("rdb-filter-only \"x", "Missing rdb-filter-only values"),
             ("rdb-filter-only keys", "Unsupported rdb-filter-only option: keys"),
         ];

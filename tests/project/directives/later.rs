@@ -152,3 +152,19 @@ fn sets_are_called_listpack_up_to_their_limits() {
         assert_eq!(client.run("OBJECT ENCODING set").text(), encoding, "{members}");
     }
 }
+
+#[test]
+fn files_are_read_however_an_editor_has_saved_them() {
+    let forms: [fn(&str) -> Vec<u8>; 3] = [
+        |text| text.replace('\n', "\r").into_bytes(),
+        |text| format!("\u{feff}{text}").replace('\n', "\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ];
+    for saved in forms {
+        let dir = tempfile::tempdir().unwrap();
+        let users = dir.path().join("users.acl");
+        std::fs::write(&users, saved("user first on nopass\nuser second on >sécret +@all\n")).unwrap();
+        let node = on_file(TWO, &file_with(dir.path(), saved(&format!("# Users\naclfile {}\n", users.display()))), &[]);
+        ok(&mut node.client(), "AUTH second sécret");
+    }
+}
