@@ -32,12 +32,13 @@ use crate::observe::{clock, crash, greeting, log, memory};
 use crate::peers;
 use crate::peers::cluster::Member;
 use crate::peers::executor::{Bus, Executor};
+use crate::reactor::backend::Backend;
 use crate::reactor::disk::RingDisk;
 use crate::reactor::idle::IdleEngines;
 use crate::reactor::listener::{self, ListenError, ListenOptions, Listener};
 use crate::reactor::listening::Listening;
 use crate::reactor::runtime::{Entrance, Runtime};
-use crate::reactor::{Features, Ring, Wake};
+use crate::reactor::{Epoll, Kernel, Ring, Wake};
 use crate::resolver;
 use crate::sentinel::Sentinel;
 use crate::system::{limits, oom_score, output, process, scheduling};
@@ -143,10 +144,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
         process::disable_huge_pages();
     }
     process::block_signals();
-    let features = Features::probe(config.io_uring_features.names()).map_err(|error| error.to_string())?;
-    for (feature, cost) in features.missing() {
-        log::notice(&format!("The kernel has no {feature}: {cost}"));
-    }
+    let backend = Backend::choose(&config)?;
     if let Some(warning) = listener::backlog_warning(config.tcp_backlog) {
         log::warning(&warning);
     }
@@ -159,7 +157,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     start_resolver(cpus.own)?;
     let (own, beside) = if mode.has_data() { (None, sentinel) } else { (sentinel, None) };
     let embedded = beside
-        .map(|sentinel| Embedded::start(sentinel, &config, &declared.users, config_file.clone(), features, &cpus))
+        .map(|sentinel| Embedded::start(sentinel, &config, &declared.users, config_file.clone(), backend.clone(), &cpus))
         .transpose()?;
     let files = [write_pidfile(&config), socket_file(&config)];
     greeting::show_place(mode, &config);
@@ -177,8 +175,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
         let node = node.clone();
         Thread::start_plain("signals".to_owned(), None, move || process::watch_signals(&node, wake)).map(drop)
     };
-    let ran =
-        run_cores(&node, features, entrances, orders, PeersThread { messages: to_peers, sentinel: own, bus }, cpus, started);
+    let ran = run_cores(&node, backend, entrances, orders, PeersThread { messages: to_peers, sentinel: own, bus }, cpus, started);
     embedded.into_iter().for_each(Embedded::end);
     ran?;
     for (path, what) in files.into_iter().flatten() {
@@ -336,6 +333,7 @@ pub fn new_node(
         config_file,
         users: Mutex::new(Arc::new(users)),
         acl_log: Mutex::default(),
+        cores_on_epoll: Default::default(),
         run_id: process::random_hex(40),
         started: Moment::now(),
         next_client_id: AtomicU64::new(1).into(),
@@ -376,7 +374,7 @@ struct Assignment {
 struct CoreThread {
     id: ShardId,
     node: Arc<Node>,
-    features: Features,
+    backend: Backend,
     hasher: KeyHasher,
     seed: u64,
     inbox: Receiver<ToCore>,
@@ -385,12 +383,21 @@ struct CoreThread {
 
 impl CoreThread {
     fn run(self, ready: Ready<'_, Wake>) -> Result<(), String> {
-        let CoreThread { id, node, features, hasher, seed, inbox, assigned } = self;
-        let ring = Ring::new(&features).map_err(|error| error.to_string())?;
-        ready.tell(ring.wake_handle());
+        if let Some(ring) = self.backend.try_io_uring(Ring::new)? {
+            ready.tell(ring.wake_handle());
+            return self.run_on(ring);
+        }
+        let epoll = Epoll::new().map_err(|error| limits::explain(&error))?;
+        self.node.cores_on_epoll.fetch_add(1, Ordering::Relaxed);
+        ready.tell(epoll.wake_handle());
+        self.run_on(epoll)
+    }
+
+    fn run_on(self, kernel: impl Kernel) -> Result<(), String> {
+        let CoreThread { id, node, hasher, seed, inbox, assigned, .. } = self;
         let Ok(Assignment { mesh, idle, entrances }) = assigned.recv() else { return Ok(()) };
         let engine = Engine::new(Core::new(id, &node, hasher, seed, inbox), mesh);
-        let ran = Runtime::new(ring, engine, idle, entrances).run();
+        let ran = Runtime::new(kernel, engine, idle, entrances).run();
         node.shutdown.request();
         ran.map_err(|error| format!("core {id}: {error}"))
     }
@@ -407,9 +414,16 @@ struct PeersThread {
 
 impl PeersThread {
     /// Starts the thread. It begins its work when `begin` gets a message, and ends if `begin` is dropped instead.
-    fn start(self, node: Arc<Node>, to_cores: ToCores, cpu: Option<CoreId>, begin: Receiver<()>) -> Result<Thread, String> {
+    fn start(
+        self,
+        node: Arc<Node>,
+        backend: Backend,
+        to_cores: ToCores,
+        cpu: Option<CoreId>,
+        begin: Receiver<()>,
+    ) -> Result<Thread, String> {
         let started = Thread::start(thread_name(&node, "peers"), cpu, move |ready| {
-            let executor = Executor::new(&node)?;
+            let executor = Executor::new(&node, &backend)?;
             ready.tell(());
             exit_on_error(match (begin.recv(), self.sentinel) {
                 (Err(_), _) => Ok(()),
@@ -433,7 +447,7 @@ type WakeCores = Box<dyn Fn() + Send>;
 /// Runs a node's threads until it ends. `started` is called once all have what they need, before any begins its work.
 fn run_cores(
     node: &Arc<Node>,
-    features: Features,
+    backend: Backend,
     entrances: Entrances,
     orders: Receiver<Order>,
     peers: PeersThread,
@@ -446,7 +460,15 @@ fn run_cores(
     for id in ShardId::all(node.cores) {
         let (assign, assigned) = mpsc::channel::<Assignment>();
         let (to_core, inbox) = crossbeam_channel::unbounded();
-        let core = CoreThread { id, node: node.clone(), features, hasher: hasher.clone(), seed: seeds[0], inbox, assigned };
+        let core = CoreThread {
+            id,
+            node: node.clone(),
+            backend: backend.clone(),
+            hasher: hasher.clone(),
+            seed: seeds[0],
+            inbox,
+            assigned,
+        };
         let (thread, wake) = Thread::start(thread_name(node, id), cpus.cores.get(id.index()).copied(), |ready| core.run(ready))?;
         threads.push(thread);
         assignments.push(assign);
@@ -464,10 +486,10 @@ fn run_cores(
         ToCores::new(inboxes.clone(), Box::new(move |core: ShardId| to_ring[core].ring_from_outside()))
     };
     let [(begin_peers, peers_begin), (begin_coordinator, coordinator_begins)] = [(); 2].map(|()| crossbeam_channel::bounded(1));
-    let peers = peers.start(node.clone(), to_cores(), cpus.own, peers_begin)?;
+    let peers = peers.start(node.clone(), backend.clone(), to_cores(), cpus.own, peers_begin)?;
     start_worker(node.clone(), to_cores(), cpus.own)?;
     let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(), aof: None };
-    let (coordinator, barrier) = start_coordinator(coordinator, features, cpus.own, coordinator_begins)?;
+    let (coordinator, barrier) = start_coordinator(coordinator, backend, cpus.own, coordinator_begins)?;
     let to_wake = mailboxes.clone();
     started(Box::new(move || to_wake.iter().for_each(Mailbox::ring_from_outside)))?;
     if !node.is_embedded() {
@@ -508,12 +530,12 @@ fn start_worker(node: Arc<Node>, to_cores: ToCores, cpu: Option<CoreId>) -> Resu
 /// threads may begin.
 fn start_coordinator(
     coordinator: Coordinator,
-    features: Features,
+    backend: Backend,
     cpu: Option<CoreId>,
     begin: Receiver<()>,
 ) -> Result<(Thread, Receiver<()>), String> {
     Thread::start(thread_name(&coordinator.node, "coord"), cpu, move |ready| {
-        let mut disk = RingDisk::new(&features).map_err(|error| error.to_string())?;
+        let mut disk = RingDisk::new(&backend)?;
         let (barrier, passed) = crossbeam_channel::bounded(0);
         ready.tell(passed);
         // No client is served during the initial load. After it, the coordinator must not delay the cores.

@@ -171,7 +171,7 @@ impl Aof {
             disk.write(&file, head, 0).1?;
             // Startup refuses to truncate a segment whose core is unknown, and a power failure may tear any segment.
             disk.sync(&file)?;
-            Ok(Segment { file, seq: SegmentSeq(entry.seq), bytes })
+            Ok(Segment { file: file.into(), seq: SegmentSeq(entry.seq), bytes })
         });
         made.map_err(|error| AofError::Segment(path, error))
     }
@@ -250,7 +250,7 @@ fn reopen(path: &Path, seq: i64, head: &[u8]) -> Option<Segment> {
     let mut beginning = vec![0; head.len()];
     file.read_exact(&mut beginning).ok()?;
     let bytes = Cell::new(file.metadata().ok()?.len());
-    (beginning == head).then_some(Segment { file, seq: SegmentSeq(seq), bytes })
+    (beginning == head).then_some(Segment { file: file.into(), seq: SegmentSeq(seq), bytes })
 }
 
 /// `temp-rewriteaof-bg-<pid>.aof`, as Redis names it.

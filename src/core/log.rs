@@ -446,7 +446,7 @@ mod tests {
     use std::cell::Cell;
 
     fn segment(seq: i64) -> Segment {
-        Segment { file: tempfile::tempfile().expect("a temporary file"), seq: SegmentSeq(seq), bytes: Cell::new(0) }
+        Segment { file: tempfile::tempfile().expect("a temporary file").into(), seq: SegmentSeq(seq), bytes: Cell::new(0) }
     }
 
     fn effects(key: &str) -> Effects {

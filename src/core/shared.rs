@@ -32,6 +32,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 pub struct Node {
     pub mode: Mode,
     pub cores: usize,
+    /// How many of them run without io_uring.
+    pub cores_on_epoll: AtomicUsize,
     /// Which core has which slots.
     pub partition: Partition,
     pub registry: Registry,

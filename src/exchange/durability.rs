@@ -75,7 +75,7 @@ impl Mark {
 /// A file that effects are appended to.
 #[derive(Debug)]
 pub struct Segment {
-    pub file: File,
+    pub file: Arc<File>,
     pub seq: SegmentSeq,
     /// Length of the file in bytes, which is the offset of the next write.
     pub bytes: Cell<u64>,

@@ -14,7 +14,7 @@ use crate::core::shared::Node;
 use crate::exchange::replication::Replication;
 use crate::observe::log;
 use crate::peers;
-use crate::reactor::Features;
+use crate::reactor::backend::Backend;
 use crate::sentinel::Sentinel;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
@@ -38,7 +38,7 @@ impl Embedded {
         of_node: &Config,
         declared_users: &[Declaration],
         config_file: Option<PathBuf>,
-        features: Features,
+        backend: Backend,
         cpus: &Cpus,
     ) -> Result<Embedded, String> {
         let config = of_node.of_embedded_sentinel();
@@ -60,7 +60,7 @@ impl Embedded {
             let (_ends, mut ready) = (ends, Some(ready));
             let peers = PeersThread { messages, sentinel: Some(sentinel), bus: None };
             let tell = |wake| ready.take().map(|ready| ready.tell(wake)).ok_or_else(String::new);
-            let ran = run_cores(&own, features, entrances, orders, peers, cpus, tell);
+            let ran = run_cores(&own, backend, entrances, orders, peers, cpus, tell);
             if ready.is_some() {
                 return ran;
             }

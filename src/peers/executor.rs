@@ -1,33 +1,33 @@
-//! The thread that runs [`Peers`] in the node, or a Sentinel's [`Driver`]: a glommio executor, which hands it the messages of the queue, the time, and
+//! The thread that runs [`Peers`] in the node, or a Sentinel's [`Driver`]: an executor, which hands it the messages of the queue, the time, and
 //! what its sockets read.
 //!
 //! The executor, its rings and its descriptors are obtained when the node starts. In a node with data it runs from the first message
 //! on, so a node without replication spends no time on it.
-//!
-//! No other thread may call a waker of this executor: see `membarrier.c`.
 
 use super::Peers;
 use super::cluster::Member;
 use super::sentinel::Driver;
-use super::sockets::{Bell, Sockets};
+use super::sockets::Sockets;
+use super::tasks::{self, Scheduler};
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
 use crate::exchange::peers::ToPeers;
-use crate::observe::{clock, log, memory};
+use crate::observe::{clock, memory};
 use crate::persistence::disk::Disk;
+use crate::reactor::backend::Backend;
 use crate::replication::history::ReplId;
 use crate::sentinel::Sentinel;
 use crate::system::{limits, process};
 use crossbeam_channel::Receiver;
-use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, timer};
+use futures_lite::AsyncReadExt;
 use kvshard::random::Random;
 use std::cell::RefCell;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
-use std::{io, panic, thread};
 
 /// How often [`Peers::tick`] is called.
 const TICK: Duration = Duration::from_millis(100);
@@ -41,8 +41,6 @@ const GATHER: Duration = Duration::from_micros(500);
 /// it checks whether that is done.
 const SUCCESSION: Duration = Duration::from_secs(2);
 const SUCCESSION_LOOK: Duration = Duration::from_millis(2);
-/// Memory that the executor's rings may lock, bytes.
-const IO_BYTES: usize = 64 << 10;
 
 /// A random replication id.
 pub fn new_id() -> ReplId {
@@ -56,29 +54,17 @@ pub fn new_id() -> ReplId {
 
 /// All that the thread needs of the system. To be made on that thread.
 pub struct Executor {
-    executor: LocalExecutor,
+    executor: Scheduler,
     /// The socket by which other threads wake this one.
     bell: UnixStream,
 }
 
 impl Executor {
     /// An error gives the cause and the remedy.
-    pub fn new(node: &Node) -> Result<Executor, String> {
-        // glommio panics if it cannot start its helper thread.
-        let report = panic::take_hook();
-        panic::set_hook(Box::new(|panic| {
-            log::warning(&format!("Can't start glommio's executor: {}\n{panic}", limits::explain(&io::Error::last_os_error())));
-            std::process::exit(1);
-        }));
-        let executor = LocalExecutorBuilder::new(Placement::Unbound).name("kvcore-peers").io_memory(IO_BYTES).make();
-        panic::set_hook(report);
-        let executor = executor.map_err(|error| match io::Error::from(error) {
-            error if error.raw_os_error().is_some() => limits::explain(&error),
-            // Its own check of RLIMIT_MEMLOCK gives no error number.
-            error => limits::lack_of_locked_memory().unwrap_or_else(|| error.to_string()),
-        });
+    pub fn new(node: &Node, backend: &Backend) -> Result<Executor, String> {
+        let executor = Scheduler::new(backend)?;
         let pair = UnixStream::pair().and_then(|(rings, hears)| rings.set_nonblocking(true).map(|()| (rings, hears)));
-        let (executor, (rings, bell)) = (executor?, pair.map_err(|error| limits::explain(&error))?);
+        let (rings, bell) = pair.map_err(|error| limits::explain(&error))?;
         node.replication.mailbox().set_bell(rings);
         Ok(Executor { executor, bell })
     }
@@ -109,25 +95,27 @@ pub fn run(
     };
     let (member, listeners) = bus.map(|bus| (bus.member, bus.listeners)).unzip();
     executor.run(async move {
+        let listeners = listeners.into_iter().flatten().map(tasks::Listener::new).collect::<Result<Vec<_>, _>>();
+        let listeners = listeners.map_err(|error| format!("the cluster's bus: {}", limits::explain(&error)))?;
         let peers = Rc::new_cyclic(|peers: &Weak<RefCell<Peers<Sockets>>>| {
             let sockets = Sockets::new(node.clone(), peers.clone());
-            listeners.into_iter().flatten().for_each(|listener| sockets.accept(listener));
+            listeners.into_iter().for_each(|listener| sockets.accept(listener));
             RefCell::new(Peers::new(clock::wall_ms(), node.clone(), to_cores, new_id, sockets, Box::new(Disk), member))
         });
         let ticked = peers.clone();
         let tick = async move {
             loop {
-                timer::sleep(TICK).await;
+                tasks::sleep(TICK).await;
                 ticked.borrow_mut().tick(clock::wall_ms());
             }
         };
-        glommio::spawn_local(tick).detach();
+        tasks::spawn(tick);
         let take = |message| peers.borrow_mut().take(clock::wall_ms(), message);
         serve(&node, bell, first, &messages, take, || peers.borrow_mut().stream_on()).await?;
         let began = clock::Moment::now();
         let has_successor = peers.borrow_mut().name_successor(clock::wall_ms());
         while has_successor && peers.borrow().leads_shard() && began.elapsed() < SUCCESSION {
-            timer::sleep(SUCCESSION_LOOK).await;
+            tasks::sleep(SUCCESSION_LOOK).await;
         }
         Ok(())
     })
@@ -151,11 +139,11 @@ pub fn run_sentinel(
             let mut random = Random::new(process::random_words()[0]);
             loop {
                 let pause_ms = SENTINEL_TICK_MS / 2 + random.below(SENTINEL_TICK_MS / 2);
-                timer::sleep(Duration::from_millis(pause_ms)).await;
+                tasks::sleep(Duration::from_millis(pause_ms)).await;
                 ticked.borrow_mut().tick(clock::wall_ms());
             }
         };
-        glommio::spawn_local(tick).detach();
+        tasks::spawn(tick);
         let take = |message| driver.borrow_mut().take(clock::wall_ms(), message);
         serve(&node, bell, None, &messages, take, || {}).await
     })
@@ -173,7 +161,8 @@ async fn serve(
 ) -> Result<(), String> {
     memory::free_in_slices();
     let mailbox = node.replication.mailbox();
-    let mut bell = Bell::new(bell);
+    let failed = |error| format!("the bell of the queue: {error}");
+    let mut bell = tasks::stream_of(bell.into()).map_err(failed)?;
     loop {
         let mut count = 0;
         for message in first.take().into_iter().chain(messages.try_iter()) {
@@ -186,30 +175,13 @@ async fn serve(
         }
         is_empty();
         if count >= BUSY_MESSAGES {
-            timer::sleep(GATHER).await;
+            tasks::sleep(GATHER).await;
             continue;
         }
         mailbox.sleep();
         if messages.is_empty() {
-            bell.heard().await.map_err(|error| format!("the bell of the queue: {error}"))?;
+            bell.read(&mut [0; 64]).await.map_err(failed)?;
         }
         mailbox.awake();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The kernel refuses the barrier to a process that has not registered for it.
-    #[test]
-    fn the_executor_sleeps_without_a_barrier_on_all_cpus() {
-        let executor = LocalExecutorBuilder::new(Placement::Unbound).io_memory(IO_BYTES).make().expect("an executor");
-        executor.run(timer::sleep(Duration::from_millis(10)));
-        unsafe extern "C" {
-            fn __real_syscall(number: libc::c_long, ...) -> libc::c_long;
-        }
-        // SAFETY: the call takes no pointers.
-        assert_eq!(unsafe { __real_syscall(libc::SYS_membarrier, libc::MEMBARRIER_CMD_PRIVATE_EXPEDITED, 0, 0) }, -1);
     }
 }

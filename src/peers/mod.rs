@@ -21,6 +21,7 @@ pub mod migration;
 mod replicas;
 pub mod sentinel;
 mod sockets;
+mod tasks;
 #[cfg(test)]
 mod tests;
 pub mod transport;

@@ -1,5 +1,6 @@
-//! [`Transport`] over glommio's sockets. Each connection has two tasks: one hands the bytes it reads to the [`Owner`], the other writes what was posted.
+//! [`Transport`] over the executor's sockets. Each connection has two tasks: one hands the bytes it reads to the [`Owner`], the other writes what was posted.
 
+use super::tasks::{self, Listener, Stream, spawn};
 use super::transport::{Ends, Owner, Post, Transport};
 use crate::config::Config;
 use crate::config::structures::os_reason;
@@ -7,18 +8,16 @@ use crate::core::shared::Node;
 use crate::observe::clock;
 use crate::replication::link::Address;
 use crate::resolver;
-use futures_lite::{AsyncReadExt, AsyncWriteExt, future, io};
-use glommio::channels::local_channel::{self, LocalReceiver, LocalSender};
-use glommio::{net, timer};
+use async_channel::{Receiver, Sender};
+use futures_lite::{AsyncReadExt, AsyncWriteExt, io};
 use kvshard::keyspace::ClientId;
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fs::File;
 use std::net::{IpAddr, Shutdown, SocketAddr};
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
-use std::os::unix::net::UnixStream;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +48,7 @@ struct Connections(Rc<RefCell<HashMap<ClientId, Open>>>);
 
 struct Open {
     /// The queue of the task that writes.
-    posts: LocalSender<Post>,
+    posts: Sender<Post>,
     /// `None` while the connection is being made.
     socket: Option<Socket>,
 }
@@ -60,16 +59,14 @@ impl Sockets {
     }
 
     /// Accepts connections from a listening socket: those of a cluster's bus.
-    pub fn accept(&self, listener: OwnedFd) {
-        // SAFETY: `listener` owns the descriptor, and `into_raw_fd` transfers that ownership.
-        let listener = unsafe { net::TcpListener::from_raw_fd(listener.into_raw_fd()) };
+    pub fn accept(&self, listener: Listener) {
         spawn(accept(listener, self.node.clone(), self.owner.clone(), self.connections.clone()));
     }
 }
 
 impl Connections {
-    fn open(&self, connection: ClientId, socket: Option<Socket>) -> LocalReceiver<Post> {
-        let (posts, posted) = local_channel::new_unbounded();
+    fn open(&self, connection: ClientId, socket: Option<Socket>) -> Receiver<Post> {
+        let (posts, posted) = async_channel::unbounded();
         self.0.borrow_mut().insert(connection, Open { posts, socket });
         posted
     }
@@ -92,14 +89,14 @@ impl Transport for Sockets {
     }
 
     fn adopt(&mut self, connection: ClientId, socket: OwnedFd) -> io::Result<()> {
-        let own = Socket::from(socket.try_clone()?);
+        let (own, stream) = (Socket::from(socket.try_clone()?), tasks::stream_of(socket)?);
         if self.node.current_config().repl_disable_tcp_nodelay {
             let _sooner_with = own.set_tcp_nodelay(false);
         }
         if let Some(owner) = self.owner.upgrade() {
             let posted = self.connections.open(connection, Some(own));
             let line = Line { owner, connections: self.connections.clone(), connection };
-            serve(line, stream_of(socket), posted);
+            serve(line, stream, posted);
         }
         Ok(())
     }
@@ -135,32 +132,7 @@ impl Line {
     }
 }
 
-/// The executor's end of the pair of sockets by which other threads wake it.
-pub struct Bell(net::UnixStream);
-
-impl Bell {
-    pub fn new(socket: UnixStream) -> Bell {
-        // SAFETY: `socket` owns the descriptor, and `into_raw_fd` transfers that ownership.
-        Bell(unsafe { net::UnixStream::from_raw_fd(socket.into_raw_fd()) })
-    }
-
-    pub async fn heard(&mut self) -> io::Result<()> {
-        let mut rings = [0; 64];
-        self.0.read(&mut rings).await.map(drop)
-    }
-}
-
-/// Starts a task that yields first, because `spawn_local` runs a new task at once up to its first await, while the caller still
-/// has the owner borrowed.
-fn spawn(task: impl Future<Output = ()> + 'static) {
-    let later = async {
-        future::yield_now().await;
-        task.await;
-    };
-    glommio::spawn_local(later).detach();
-}
-
-async fn connect(line: Line, to: Address, node: Arc<Node>, posted: LocalReceiver<Post>) {
+async fn connect(line: Line, to: Address, node: Arc<Node>, posted: Receiver<Post>) {
     let connected = connect_to(to, &node.current_config()).await;
     let tell = |connected| line.owner.borrow_mut().connected(clock::wall_ms(), line.connection, connected);
     // The connection may have been shut down meanwhile.
@@ -189,12 +161,12 @@ fn ends(socket: &Socket) -> Ends {
     Ends { peer: text(address(socket.peer_addr())), local: text(address(socket.local_addr())) }
 }
 
-async fn accept(listener: net::TcpListener, node: Arc<Node>, owner: Weak<RefCell<dyn Owner>>, connections: Connections) {
+async fn accept(listener: Listener, node: Arc<Node>, owner: Weak<RefCell<dyn Owner>>, connections: Connections) {
     loop {
-        let accepted = listener.accept().await.map_err(io::Error::from).and_then(|stream| Ok((socket_of(&stream)?, stream)));
+        let accepted = listener.accept().await;
         let Some(owner) = owner.upgrade() else { return };
-        let Ok((socket, stream)) = accepted else {
-            timer::sleep(ACCEPT_PAUSE).await;
+        let Ok((stream, socket)) = accepted else {
+            tasks::sleep(ACCEPT_PAUSE).await;
             continue;
         };
         let _slower_without = socket.set_tcp_nodelay(true);
@@ -206,31 +178,24 @@ async fn accept(listener: net::TcpListener, node: Arc<Node>, owner: Weak<RefCell
     }
 }
 
-/// Duplicates the stream's socket, for calls that glommio does not offer.
-fn socket_of(stream: &net::TcpStream) -> io::Result<Socket> {
-    // SAFETY: `stream` owns the descriptor and keeps it open.
-    unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) }.try_clone_to_owned().map(Socket::from)
-}
-
-async fn connect_to(Address { host, port }: Address, config: &Config) -> io::Result<(net::TcpStream, Socket)> {
+async fn connect_to(Address { host, port }: Address, config: &Config) -> io::Result<(Stream, Socket)> {
     let addresses = resolve(host, port).await?;
     if let Some(source) = config.bind_source_addr.path().to_str().filter(|source| !source.is_empty()) {
         let patience = Duration::from_secs(config.repl_timeout.into());
         // As in Redis, fall back to any source address if connecting from this one fails.
         if let Ok(socket) = connect_from(source, &addresses, patience).await {
             let _slower_without = socket.set_tcp_nodelay(true);
-            return Ok((stream_of(socket.try_clone()?.into()), socket));
+            return Ok((tasks::stream_of(socket.try_clone()?.into())?, socket));
         }
     }
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in addresses {
-        match net::TcpStream::connect(address).await {
-            Ok(stream) => {
-                let _slower_without = stream.set_nodelay(true);
-                let socket = socket_of(&stream)?;
+        match tasks::connect(address).await {
+            Ok((stream, socket)) => {
+                let _slower_without = socket.set_tcp_nodelay(true);
                 return Ok((stream, socket));
             }
-            Err(error) => failure = error.into(),
+            Err(error) => failure = error,
         }
     }
     Err(failure)
@@ -258,7 +223,7 @@ struct Backoff {
 impl Backoff {
     async fn sleep(&mut self) {
         let pause = Duration::from_millis(1) + self.waited / 4;
-        timer::sleep(pause).await;
+        tasks::sleep(pause).await;
         self.waited += pause;
     }
 }
@@ -276,7 +241,7 @@ async fn connect_from(source: &str, addresses: &[SocketAddr], patience: Duration
     Err(failure)
 }
 
-/// Binds a socket and connects it, which glommio does not offer. Polls instead of blocking, as the host may not answer.
+/// Binds a socket and connects it, which the executors do not offer. Polls instead of blocking, as the host may not answer.
 async fn connect_bound(own: SocketAddr, to: SocketAddr, patience: Duration) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(to), Type::STREAM.nonblocking(), None)?;
     socket.bind(&own.into())?;
@@ -295,18 +260,13 @@ async fn connect_bound(own: SocketAddr, to: SocketAddr, patience: Duration) -> i
     Ok(socket)
 }
 
-fn stream_of(socket: OwnedFd) -> net::TcpStream {
-    // SAFETY: `socket` owns the descriptor, and `into_raw_fd` transfers that ownership.
-    unsafe { net::TcpStream::from_raw_fd(socket.into_raw_fd()) }
-}
-
-fn serve(line: Line, stream: net::TcpStream, posted: LocalReceiver<Post>) {
+fn serve(line: Line, stream: Stream, posted: Receiver<Post>) {
     let (reads, writes) = io::split(stream);
     spawn(read(line.clone(), reads));
     spawn(write(line, writes, posted));
 }
 
-async fn read(line: Line, mut socket: io::ReadHalf<net::TcpStream>) {
+async fn read(line: Line, mut socket: io::ReadHalf<Stream>) {
     let mut buffer = vec![0; READ_BYTES_MIN];
     let why = loop {
         match socket.read(&mut buffer).await {
@@ -319,24 +279,25 @@ async fn read(line: Line, mut socket: io::ReadHalf<net::TcpStream>) {
             }
             Err(error) => break os_reason(&error),
         }
+        tasks::share_thread().await;
         while !line.owner.borrow().wants_bytes(line.connection) {
-            timer::sleep(ROOM_LOOK).await;
+            tasks::sleep(ROOM_LOOK).await;
         }
     };
     line.closed(&why);
 }
 
-async fn write(line: Line, mut socket: io::WriteHalf<net::TcpStream>, posted: LocalReceiver<Post>) {
+async fn write(line: Line, mut socket: io::WriteHalf<Stream>, posted: Receiver<Post>) {
     let why = loop {
         let written = match posted.recv().await {
-            Some(Post::Bytes(bytes)) => {
+            Ok(Post::Bytes(bytes)) => {
                 let written = write_bytes(&mut socket, &bytes).await;
                 written.inspect(|()| line.sent(bytes.len() as u64))
             }
-            Some(Post::File { file, bytes }) => write_file(&line, &mut socket, &file, bytes).await,
-            Some(Post::End) => break String::new(),
+            Ok(Post::File { file, bytes }) => write_file(&line, &mut socket, &file, bytes).await,
+            Ok(Post::End) => break String::new(),
             // The connection was shut down.
-            None => return,
+            Err(_) => return,
         };
         if let Err(error) = written {
             break os_reason(&error);
@@ -346,7 +307,7 @@ async fn write(line: Line, mut socket: io::WriteHalf<net::TcpStream>, posted: Lo
 }
 
 /// Yields the CPU between the parts of a long message: a socket with a fast reader takes many megabytes without a wait.
-async fn write_bytes(socket: &mut io::WriteHalf<net::TcpStream>, bytes: &[u8]) -> io::Result<()> {
+async fn write_bytes(socket: &mut io::WriteHalf<Stream>, bytes: &[u8]) -> io::Result<()> {
     for part in bytes.chunks(PART_BYTES) {
         socket.write_all(part).await?;
         if part.len() == PART_BYTES {
@@ -356,7 +317,7 @@ async fn write_bytes(socket: &mut io::WriteHalf<net::TcpStream>, bytes: &[u8]) -
     Ok(())
 }
 
-async fn write_file(line: &Line, socket: &mut io::WriteHalf<net::TcpStream>, file: &File, bytes: u64) -> io::Result<()> {
+async fn write_file(line: &Line, socket: &mut io::WriteHalf<Stream>, file: &File, bytes: u64) -> io::Result<()> {
     let (mut left, mut buffer) = (bytes, vec![0; PART_BYTES]);
     let mut at = 0;
     while left > 0 {
@@ -367,6 +328,7 @@ async fn write_file(line: &Line, socket: &mut io::WriteHalf<net::TcpStream>, fil
         socket.write_all(buffer).await?;
         (left, at) = (left - part, at + part);
         line.sent(part);
+        tasks::share_thread().await;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! [`Transport`]: the network as [`Peers`](super::Peers) uses it. In the node it is glommio's sockets, in tests and simulations a model.
+//! [`Transport`]: the network as [`Peers`](super::Peers) uses it. In the node it is real sockets, in tests and simulations a model.
 
 use crate::replication::backlog::Chunk;
 use crate::replication::link::Address;

@@ -1,37 +1,39 @@
-//! The coordinator's file writes and syncs, done through a ring.
+//! The coordinator's file writes and syncs, done through a ring if there is one.
 
-use super::{Features, Ring, Token};
-use crate::persistence::disk::FileLayer;
+use super::backend::Backend;
+use super::ring::Limits;
+use super::{Completion, Ring, Token};
+use crate::persistence::disk::{Disk, FileLayer};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-/// A ring that carries one file operation at a time.
+/// Carries one file operation at a time.
 pub struct RingDisk {
-    ring: Ring,
+    /// `None`: the calling thread makes the system calls.
+    ring: Option<Ring>,
 }
 
 /// The token of the only operation in flight.
 const TOKEN: Token = Token::new(1, 0, 0);
 
 impl RingDisk {
-    /// Creates a ring for the calling thread, which must be free to block on the disk indefinitely.
-    pub fn new(features: &Features) -> io::Result<Self> {
-        let limits = super::ring::Limits { submissions: 8, completions: 16, buffers: 1, buffer_bytes: 4096 };
-        let ring = Ring::with_limits(features, limits).map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(RingDisk { ring })
+    /// For the calling thread, which must be free to block on the disk indefinitely.
+    pub fn new(backend: &Backend) -> Result<Self, String> {
+        let limits = Limits { submissions: 8, completions: 16, buffers: 1, buffer_bytes: 4096 };
+        Ok(RingDisk { ring: backend.try_io_uring(|features| Ring::with_limits(features, limits))? })
     }
+}
 
-    /// Waits for the operation that was queued.
-    fn outcome(&mut self) -> io::Result<super::Completion> {
-        loop {
-            if let Some(completion) = self.ring.next_completion() {
-                debug_assert_eq!(completion.token, TOKEN);
-                return Ok(completion);
-            }
-            self.ring.submit_and_wait(None)?;
+/// Waits for the operation that was queued.
+fn outcome(ring: &mut Ring) -> io::Result<Completion> {
+    loop {
+        if let Some(completion) = ring.next_completion() {
+            debug_assert_eq!(completion.token, TOKEN);
+            return Ok(completion);
         }
+        ring.submit_and_wait(None)?;
     }
 }
 
@@ -41,18 +43,17 @@ impl FileLayer for RingDisk {
     }
 
     fn write(&mut self, file: &File, bytes: Vec<u8>, offset: u64) -> (Vec<u8>, io::Result<()>) {
-        if bytes.is_empty() {
-            return (bytes, Ok(()));
-        }
-        self.ring.write(file.as_raw_fd(), bytes, offset, TOKEN);
-        match self.outcome() {
+        let Some(ring) = self.ring.as_mut().filter(|_| !bytes.is_empty()) else { return Disk.write(file, bytes, offset) };
+        ring.write(file.as_raw_fd(), bytes, offset, TOKEN);
+        match outcome(ring) {
             Ok(completion) => (completion.bytes.unwrap_or_default(), completion.result.map(drop).map_err(io::Error::from)),
             Err(error) => (Vec::new(), Err(error)),
         }
     }
 
     fn sync(&mut self, file: &File) -> io::Result<()> {
-        self.ring.sync(file.as_raw_fd(), TOKEN);
-        self.outcome()?.result.map(drop).map_err(io::Error::from)
+        let Some(ring) = &mut self.ring else { return Disk.sync(file) };
+        ring.sync(file.as_raw_fd(), TOKEN);
+        outcome(ring)?.result.map(drop).map_err(io::Error::from)
     }
 }

@@ -1,30 +1,25 @@
-//! The kernel interface of a core's loop. This is a seam: an io_uring in the real node, a simulated network and disk in the
-//! simulation.
+//! The kernel interface of a core's loop. This is a seam: io_uring or epoll in the real node, a simulated network and disk
+//! in the simulation.
 //!
-//! Each operation is described at [`Ring`], which is the only implementation outside of tests.
+//! Each operation is described at [`Ring`].
 
-use super::listener;
-use super::ring::{self, Ring};
+use super::ring::Ring;
 use super::{Completion, Output, Received, Token, Wake};
+use super::{listener, syscalls};
 use kvshard::rope::Rope;
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub trait Kernel {
     fn accept(&mut self, fd: RawFd, token: Token);
-    /// Sets the socket options of a client connection; see [`listener::set_up_accepted`].
-    fn set_up_accepted(&mut self, fd: RawFd, keepalive_seconds: u32) -> io::Result<()>;
     fn recv(&mut self, fd: RawFd, token: Token);
-    /// Sends as much of `bytes` as the socket takes at once, and returns how much that was.
-    fn send_now(&mut self, fd: RawFd, bytes: &[u8]) -> usize;
     fn send(&mut self, fd: RawFd, bytes: Vec<u8>, done: usize, token: Token);
-    /// Writes all of `bytes` before it returns.
-    fn write_now(&mut self, file: &File, bytes: &Rope, offset: u64) -> io::Result<()>;
-    fn write(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token);
-    fn write_through(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token);
-    fn sync(&mut self, file: &File, token: Token);
+    fn write(&mut self, file: &Arc<File>, bytes: Vec<u8>, offset: u64, token: Token);
+    fn write_through(&mut self, file: &Arc<File>, bytes: Vec<u8>, offset: u64, token: Token);
+    fn sync(&mut self, file: &Arc<File>, token: Token);
     fn cancel(&mut self, token: Token);
     fn close(&mut self, fd: RawFd);
     fn give_away(&mut self, fd: RawFd) -> OwnedFd;
@@ -34,6 +29,23 @@ pub trait Kernel {
     fn next_completion(&mut self) -> Option<Completion>;
     fn bytes(&self, received: &Received) -> &[u8];
     fn recycle(&mut self, received: Received);
+
+    /// Sets the socket options of a client connection; see [`listener::set_up_accepted`].
+    fn set_up_accepted(&mut self, fd: RawFd, keepalive_seconds: u32) -> io::Result<()> {
+        listener::set_up_accepted(fd, keepalive_seconds)
+    }
+
+    /// Sends as much of `bytes` as the socket takes at once, and returns how much that was.
+    #[inline]
+    fn send_now(&mut self, fd: RawFd, bytes: &[u8]) -> usize {
+        syscalls::send_now(fd, bytes)
+    }
+
+    /// Writes all of `bytes` before it returns.
+    fn write_now(&mut self, file: &File, bytes: &Rope, offset: u64) -> io::Result<()> {
+        let mut pieces: Vec<_> = bytes.pieces().map(|piece| IoSlice::new(piece.bytes)).collect();
+        syscalls::write_all_at(file.as_raw_fd(), &mut pieces, offset)
+    }
 
     fn send_all_now(&mut self, outputs: &mut [Output]) {
         outputs.iter_mut().for_each(|output| output.done = self.send_now(output.fd, &output.bytes));
@@ -64,10 +76,6 @@ impl Kernel for Ring {
         self.accept(fd, token);
     }
 
-    fn set_up_accepted(&mut self, fd: RawFd, keepalive_seconds: u32) -> io::Result<()> {
-        listener::set_up_accepted(fd, keepalive_seconds)
-    }
-
     fn recv(&mut self, fd: RawFd, token: Token) {
         self.recv(fd, token);
     }
@@ -76,17 +84,12 @@ impl Kernel for Ring {
         self.recv_once(fd, bytes_max, token);
     }
 
-    #[inline]
-    fn send_now(&mut self, fd: RawFd, bytes: &[u8]) -> usize {
-        ring::send_now(fd, bytes)
-    }
-
     fn send_vectored_now(&mut self, fd: RawFd, pieces: &[IoSlice<'_>]) -> usize {
-        ring::send_vectored_now(fd, pieces)
+        syscalls::send_vectored_now(fd, pieces)
     }
 
     fn recv_now(&mut self, fd: RawFd, buffer: &mut Vec<u8>, most: usize) -> usize {
-        ring::append_now(fd, buffer, most)
+        syscalls::append_now(fd, buffer, most)
     }
 
     #[inline]
@@ -98,20 +101,15 @@ impl Kernel for Ring {
         self.send(fd, bytes, done, token);
     }
 
-    fn write_now(&mut self, file: &File, bytes: &Rope, offset: u64) -> io::Result<()> {
-        let mut pieces: Vec<_> = bytes.pieces().map(|piece| IoSlice::new(piece.bytes)).collect();
-        ring::write_all_at(file.as_raw_fd(), &mut pieces, offset)
-    }
-
-    fn write(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token) {
+    fn write(&mut self, file: &Arc<File>, bytes: Vec<u8>, offset: u64, token: Token) {
         self.write(file.as_raw_fd(), bytes, offset, token);
     }
 
-    fn write_through(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token) {
+    fn write_through(&mut self, file: &Arc<File>, bytes: Vec<u8>, offset: u64, token: Token) {
         self.write_through(file.as_raw_fd(), bytes, offset, token);
     }
 
-    fn sync(&mut self, file: &File, token: Token) {
+    fn sync(&mut self, file: &Arc<File>, token: Token) {
         self.sync(file.as_raw_fd(), token);
     }
 

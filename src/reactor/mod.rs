@@ -1,7 +1,7 @@
 //! The seam between a shard core and the kernel.
 //!
-//! Owns: one io_uring per core thread ([`Ring`]), the buffers received bytes arrive in ([`buffers`]), the choice of
-//! kernel features ([`Features`]), wakes between cores ([`Wake`]) and the listening sockets ([`listener`]). Every
+//! Owns: one io_uring per core thread ([`Ring`]) or else one [`Epoll`], the buffers received bytes arrive in ([`buffers`]), the choice of
+//! kernel features ([`features`]), wakes between cores ([`Wake`]) and the listening sockets ([`listener`]). Every
 //! unsafe obligation towards the kernel ends here: a caller hands over owned memory or plain descriptors and gets
 //! [`Completion`]s back.
 //!
@@ -11,21 +11,25 @@
 //! A turn of a core's loop is: take completions until there are none, act on them (receive, recycle, send), then call
 //! [`Ring::submit_and_wait`] once. Replies and unsynced log writes are handed to the kernel before that, synchronously.
 
+pub mod backend;
 pub mod buffers;
 pub mod coalesce;
 pub mod disk;
 mod enter;
+mod epoll;
 pub mod features;
+mod file_threads;
 pub mod idle;
 mod kernel;
 pub mod listener;
 pub mod listening;
 pub mod ring;
 pub mod runtime;
+mod syscalls;
 pub mod wake;
 
 pub use buffers::Received;
-pub use features::Features;
+pub use epoll::Epoll;
 pub use kernel::Kernel;
 pub use ring::Ring;
 pub use wake::Wake;
@@ -79,6 +83,12 @@ impl Errno {
     pub const CANCELED: Self = Self(libc::ECANCELED);
     /// An accept hit the process's descriptor limit. Re-arm it after a delay.
     pub const MFILE: Self = Self(libc::EMFILE);
+    /// A call that must not wait would have had to.
+    const AGAIN: Self = Self(libc::EAGAIN);
+
+    fn of(error: &std::io::Error) -> Self {
+        Self(error.raw_os_error().unwrap_or(libc::EIO))
+    }
 }
 
 impl From<Errno> for std::io::Error {
@@ -121,6 +131,13 @@ pub struct Completion {
     pub received: Option<Received>,
     /// The buffer passed to [`Ring::send`], returned to the caller; or the bytes of a [`Ring::recv_once`].
     pub bytes: Option<Vec<u8>>,
+}
+
+impl Completion {
+    /// The completion that ends an operation, without a receive buffer.
+    fn last(token: Token, result: Result<usize, Errno>, bytes: Option<Vec<u8>>) -> Completion {
+        Completion { token, result, more: false, received: None, bytes }
+    }
 }
 
 #[cfg(test)]

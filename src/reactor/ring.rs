@@ -28,6 +28,7 @@ use slab::Slab;
 use super::buffers::{BufferPool, Received};
 use super::enter::{Patience, RegisteredFd, demand_exact_timers, enter, passes};
 use super::features::{Features, SetupError};
+use super::syscalls::{SEND_NOW, receive_now, send_now};
 use super::wake::Wake;
 use super::{Completion, Errno, Output, Token};
 
@@ -52,8 +53,6 @@ impl Default for Limits {
 pub(super) const BUFFER_GROUP: u16 = 0;
 /// The largest piece of output one operation carries; more is sent in several.
 const SEND_BYTES_MAX: usize = 1 << 30;
-/// Flags of a send that never waits for room in its socket.
-const SEND_NOW: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
 /// How many times dropping the ring waits for operations to end, and how long each time.
 const DRAIN_TURNS: u32 = 50;
 const DRAIN_WAIT: Duration = Duration::from_millis(10);
@@ -159,7 +158,7 @@ impl Ring {
         }
         // A thread's table of registered rings may be full; the ring works without.
         let registered = features.registered_ring_fd.then(|| RegisteredFd::new(uring.as_raw_fd()).ok()).flatten();
-        let wake = Wake::new(uring.as_raw_fd()).map_err(SetupError::Other)?;
+        let wake = Wake::new(Some(uring.as_raw_fd())).map_err(SetupError::Other)?;
         let mut ring = Self {
             uring,
             registered,
@@ -335,11 +334,7 @@ impl Ring {
 
     /// Wakes another ring, at the next submit.
     pub fn wake(&mut self, target: &Wake) {
-        let Some(ring_fd) = target.ring_fd() else { return };
-        if !self.features.msg_ring {
-            target.wake_from_outside();
-            return;
-        }
+        let Some(ring_fd) = target.ring_fd().filter(|_| self.features.msg_ring) else { return target.wake_from_outside() };
         let peer = self.peers.iter().position(|peer| peer.same_target(target)).unwrap_or_else(|| {
             self.peers.push(target.clone());
             self.peers.len() - 1
@@ -691,72 +686,6 @@ impl Drop for Ring {
 
 fn outcome(result: i32) -> Result<usize, Errno> {
     usize::try_from(result).map_err(|_| Errno(-result))
-}
-
-/// Sends as much of `bytes` as the socket takes without blocking, and returns the count. An error counts as 0; [`Ring::send`]
-/// then reports it.
-pub fn send_now(fd: RawFd, bytes: &[u8]) -> usize {
-    // SAFETY: `bytes` is readable for its length.
-    let sent = unsafe { libc::send(fd, bytes.as_ptr().cast(), bytes.len(), SEND_NOW) };
-    usize::try_from(sent).unwrap_or(0)
-}
-
-/// Like [`send_now`], for at most 1024 pieces.
-pub fn send_vectored_now(fd: RawFd, pieces: &[io::IoSlice<'_>]) -> usize {
-    // SAFETY: zeroes are a valid message without address. `IoSlice` has the layout of `iovec`, and the pieces are only read.
-    let sent = unsafe {
-        let mut message: libc::msghdr = std::mem::zeroed();
-        (message.msg_iov, message.msg_iovlen) = (pieces.as_ptr().cast_mut().cast(), pieces.len() as _);
-        libc::sendmsg(fd, &message, SEND_NOW)
-    };
-    usize::try_from(sent).unwrap_or(0)
-}
-
-/// Writes all `pieces` to a file, from `offset` on.
-pub fn write_all_at(fd: RawFd, mut pieces: &mut [io::IoSlice<'_>], mut offset: u64) -> io::Result<()> {
-    while !pieces.is_empty() {
-        let count = pieces.len().min(libc::UIO_MAXIOV as usize) as i32;
-        // SAFETY: `IoSlice` has the layout of `iovec`, there are `count` of them, and the pieces are only read.
-        let written = unsafe { libc::pwritev(fd, pieces.as_ptr().cast(), count, offset as libc::off_t) };
-        match usize::try_from(written).map_err(|_| io::Error::last_os_error()) {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => {
-                io::IoSlice::advance_slices(&mut pieces, written);
-                offset += written as u64;
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}
-
-/// Receives up to `most` of the available bytes into the unused capacity of `buffer`. An error counts as 0; the next
-/// [`Ring::recv`] then finds the connection ended.
-pub fn append_now(fd: RawFd, buffer: &mut Vec<u8>, most: usize) -> usize {
-    let spare = buffer.spare_capacity_mut();
-    // SAFETY: the kernel writes no more than the spare capacity, and the length grows by what it has written.
-    unsafe {
-        let len =
-            usize::try_from(libc::recv(fd, spare.as_mut_ptr().cast(), spare.len().min(most), libc::MSG_DONTWAIT)).unwrap_or(0);
-        buffer.set_len(buffer.len() + len);
-        len
-    }
-}
-
-/// Receives the available bytes without blocking.
-fn receive_now(fd: RawFd, buffer: &mut [u8]) -> Result<usize, Errno> {
-    loop {
-        // SAFETY: `buffer` is writable for its length.
-        let len = unsafe { libc::recv(fd, buffer.as_mut_ptr().cast(), buffer.len(), libc::MSG_DONTWAIT) };
-        if let Ok(len) = usize::try_from(len) {
-            return Ok(len);
-        }
-        match io::Error::last_os_error().raw_os_error() {
-            Some(libc::EINTR) => {}
-            errno => return Err(Errno(errno.unwrap_or(libc::EIO))),
-        }
-    }
 }
 
 #[cfg(test)]

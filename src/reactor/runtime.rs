@@ -7,7 +7,7 @@ use super::coalesce::Coalescer;
 use super::idle::IdleEngines;
 use super::listener::{self, Listener};
 use super::listening::Listening;
-use super::{Completion, Errno, Kernel, Output, Token};
+use super::{Completion, Errno, Kernel, Output, Token, syscalls};
 use crate::core::connection::{Connection, Stall};
 use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
@@ -338,7 +338,7 @@ impl<K: Kernel> Runtime<K> {
         let core = &mut self.engine.core;
         if core.node.connections() >= core.config.maxclients as usize {
             core.counters.rejected_connections += 1;
-            refuse(fd, b"-ERR max number of clients reached\r\n");
+            syscalls::send_now(fd, b"-ERR max number of clients reached\r\n");
             return self.ring.close(fd);
         }
         if let Err(error) = self.ring.set_up_accepted(fd, core.config.tcp_keepalive) {
@@ -702,10 +702,4 @@ fn perform(ring: &mut impl Kernel, engine: &mut Engine, operation: LogOperation)
 /// Whether `token` belongs to this generation of a connection or listener. A token holds only 24 bits of the generation.
 fn is_of(token: Token, generation: u32) -> bool {
     token.generation() == generation & Token::GENERATION_MAX
-}
-
-/// Sends an error to a rejected connection, without blocking.
-fn refuse(fd: RawFd, text: &[u8]) {
-    // SAFETY: `text` is readable for its length; the descriptor is the caller's. If the peer does not read, it hears nothing.
-    unsafe { libc::send(fd, text.as_ptr().cast(), text.len(), libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT) };
 }

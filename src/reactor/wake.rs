@@ -1,6 +1,6 @@
-//! Waking a core that sleeps in its ring.
+//! Waking a core that sleeps in the kernel.
 //!
-//! Owns: the eventfd through which any thread wakes a ring, and the descriptor through which another ring wakes it directly.
+//! Owns: the eventfd through which any thread wakes a core, and the descriptor through which another ring wakes it directly.
 //! Refuses to know: whether the core sleeps. Waking a core that is already awake wastes 20 to 30 µs on both sides.
 //!
 //! A wake only ends the sleep: it carries nothing, and several may count as one.
@@ -18,7 +18,8 @@ pub struct Wake {
 
 #[derive(Debug)]
 struct Target {
-    ring_fd: RawFd,
+    /// `None`: the core has no ring.
+    ring_fd: Option<RawFd>,
     alive: AtomicBool,
     eventfd: OwnedFd,
     /// Whether a wake is pending. Used by the simulated kernel, which has no ring.
@@ -27,7 +28,7 @@ struct Target {
 }
 
 impl Wake {
-    pub(super) fn new(ring_fd: RawFd) -> io::Result<Self> {
+    pub(super) fn new(ring_fd: Option<RawFd>) -> io::Result<Self> {
         // SAFETY: no pointers are passed.
         let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
         if fd < 0 {
@@ -59,9 +60,7 @@ impl Wake {
     /// A handle that wakes a simulated core.
     #[cfg(test)]
     pub fn simulated() -> Wake {
-        let wake = Wake::new(-1).expect("a descriptor");
-        wake.retire();
-        wake
+        Wake::new(None).expect("a descriptor")
     }
 
     /// Whether the simulated core was woken since it last ran.
@@ -75,9 +74,9 @@ impl Wake {
         self.target.rung.swap(false, Ordering::SeqCst)
     }
 
-    /// The ring's descriptor, or `None` once the ring is dropped.
+    /// The ring's descriptor, or `None` if there is no ring, or not any more.
     pub(super) fn ring_fd(&self) -> Option<RawFd> {
-        self.target.alive.load(Ordering::Acquire).then_some(self.target.ring_fd)
+        self.target.ring_fd.filter(|_| self.target.alive.load(Ordering::Acquire))
     }
 
     pub(super) fn eventfd(&self) -> RawFd {

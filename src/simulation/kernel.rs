@@ -437,17 +437,17 @@ impl Kernel for SimulatedKernel {
         disk.write(random, file, &bytes.clone().into_vec(), offset)
     }
 
-    fn write(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token) {
+    fn write(&mut self, file: &std::sync::Arc<File>, bytes: Vec<u8>, offset: u64, token: Token) {
         self.world.borrow_mut().ring_writes(self.core);
         self.begin(file, token, Task::Write { bytes, offset, through: false });
     }
 
-    fn write_through(&mut self, file: &File, bytes: Vec<u8>, offset: u64, token: Token) {
+    fn write_through(&mut self, file: &std::sync::Arc<File>, bytes: Vec<u8>, offset: u64, token: Token) {
         self.world.borrow_mut().ring_writes(self.core);
         self.begin(file, token, Task::Write { bytes, offset, through: true });
     }
 
-    fn sync(&mut self, file: &File, token: Token) {
+    fn sync(&mut self, file: &std::sync::Arc<File>, token: Token) {
         let bytes = file.metadata().expect("an open file").len();
         let answers = self.world.borrow().answers;
         self.begin(file, token, Task::Sync { bytes, answers });

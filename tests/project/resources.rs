@@ -1,5 +1,6 @@
 //! A node gets all threads, rings and descriptors at its start or says what is missing, and a silent name server stalls nothing.
 
+use crate::harness::following::TWO;
 use crate::harness::{Client, PATIENCE, Program, Random, Server, Value, free_port, kvcore_path, ok, wait_until};
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -33,14 +34,29 @@ fn folder() -> tempfile::TempDir {
 
 /// Starts a node with a limit in the form of `prlimit`. An error is the log of a node that has ended instead.
 fn start(dir: &Path, limit: &str) -> Result<Limited, String> {
+    start_through(dir, &["prlimit", limit], &[])
+}
+
+/// Starts a node through a program that takes a command to run.
+fn start_through(dir: &Path, launcher: &[&str], options: &[&str]) -> Result<Limited, String> {
     let (port, log) = (free_port(), File::create(dir.join("out.log")).expect("a log file"));
-    let mut command = Command::new("prlimit");
-    command.args([limit, "./kvcore", "--cores", "2", "--bind", "127.0.0.1", "--save", "", "--port", &port.to_string()]);
-    command.current_dir(dir).stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log);
+    let mut command = Command::new(launcher[0]);
+    command.args(&launcher[1..]).args([
+        "./kvcore",
+        "--cores",
+        "2",
+        "--bind",
+        "127.0.0.1",
+        "--save",
+        "",
+        "--port",
+        &port.to_string(),
+    ]);
+    command.args(options).current_dir(dir).stdin(Stdio::null()).stdout(log.try_clone().expect("a second handle")).stderr(log);
     if fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0) {
         command.uid(USERS + u32::from(port)).gid(USERS);
     }
-    let mut node = Limited { child: command.spawn().expect("prlimit is installed"), port };
+    let mut node = Limited { child: command.spawn().expect("the launcher is installed"), port };
     let log = || fs::read_to_string(dir.join("out.log")).expect("the log");
     let mut status = None;
     wait_until("it serves or ends", || {
@@ -77,10 +93,10 @@ fn check_whole(mut node: Limited) {
 }
 
 /// Raises a limit step by step. Below some value the start fails with the remedy; from there on everything works.
-fn sweep(limits: impl Iterator<Item = String>, remedy: &str) {
+fn sweep(limits: impl Iterator<Item = String>, remedy: &str, backend: &str) {
     let dir = folder();
     for (step, limit) in limits.enumerate() {
-        match start(dir.path(), &limit) {
+        match start_through(dir.path(), &["prlimit", &limit], &["--io-backend", backend]) {
             Ok(node) if step > 0 => return check_whole(node),
             Ok(_) => panic!("it starts with {limit}"),
             Err(log) => assert!(log.starts_with("exit status: 1") && log.contains(remedy), "{limit}: {log}"),
@@ -89,20 +105,97 @@ fn sweep(limits: impl Iterator<Item = String>, remedy: &str) {
     panic!("it never starts");
 }
 
+fn locked_memory_limits() -> impl Iterator<Item = String> {
+    [0, 64, 256, 512, 1024, 2048, 4096, 8192].into_iter().map(|kb| format!("--memlock={}", kb << 10))
+}
+
 #[test]
-fn too_little_locked_memory_ends_the_start() {
-    let limits = [0, 64, 256, 512, 1024, 2048, 4096, 8192].into_iter().map(|kb| format!("--memlock={}", kb << 10));
-    sweep(limits, "ulimit -l");
+fn too_little_locked_memory_ends_the_start_with_io_uring() {
+    sweep(locked_memory_limits(), "ulimit -l", "io_uring");
+}
+
+#[test]
+fn too_little_locked_memory_leads_to_epoll() {
+    for limit in locked_memory_limits() {
+        let dir = folder();
+        check_whole(start(dir.path(), &limit).expect("it starts"));
+        let log = fs::read_to_string(dir.path().join("out.log")).expect("the log");
+        let lines: Vec<&str> = log.lines().filter(|line| line.contains("Using epoll")).collect();
+        assert!(lines.len() <= 1 && lines.iter().all(|line| line.contains("ulimit -l")), "{limit}: {log}");
+        assert!(limit != "--memlock=0" || lines.len() == 1, "{log}");
+    }
 }
 
 #[test]
 fn too_few_threads_end_the_start() {
-    sweep((1..40).chain([4000]).map(|threads| format!("--nproc={threads}")), "ulimit -u");
+    for backend in ["auto", "epoll"] {
+        sweep((1..40).chain([4000]).map(|threads| format!("--nproc={threads}")), "ulimit -u", backend);
+    }
 }
 
 #[test]
 fn too_few_descriptors_end_the_start() {
-    sweep((8..100).map(|descriptors| format!("--nofile={descriptors}")), "ulimit -n");
+    for backend in ["auto", "epoll"] {
+        sweep((8..100).map(|descriptors| format!("--nofile={descriptors}")), "ulimit -n", backend);
+    }
+}
+
+/// Starts a node under a seccomp profile. `flags` go to `tests/confine`.
+fn start_confined(dir: &Path, flags: &[&str], profile: &str, options: &[&str]) -> Result<Limited, String> {
+    fs::write(dir.join("profile.json"), profile).expect("a profile");
+    fs::write(dir.join("confine"), include_str!("../confine")).expect("a copy of the launcher");
+    start_through(dir, &[&["/usr/bin/python3", "confine"], flags, &["profile.json"]].concat(), options)
+}
+
+fn api_of(node: &Limited) -> String {
+    Client::connect(node.port).expect("a connection").info("server", "multiplexing_api")
+}
+
+#[test]
+fn a_filter_that_forbids_io_uring_leads_to_epoll() {
+    for (errno, cause) in [(libc::EPERM, "seccomp profile"), (libc::ENOSYS, "has no io_uring")] {
+        let profile = include_str!("../no-io-uring.json").replace("\"errnoRet\": 1", &format!("\"errnoRet\": {errno}"));
+        let dir = folder();
+        let refused = start_confined(dir.path(), &[], &profile, &["--io-backend", "io_uring"]).err().expect("it does not start");
+        assert!(refused.starts_with("exit status: 1") && refused.contains(cause), "{refused}");
+        let node = start_confined(dir.path(), &[], &profile, &[]).expect("it starts");
+        assert_eq!(api_of(&node), "epoll");
+        check_whole(node);
+        let log = fs::read_to_string(dir.path().join("out.log")).expect("the log");
+        let lines: Vec<&str> = log.lines().filter(|line| line.contains("io_uring")).collect();
+        assert!(matches!(lines[..], [line] if line.contains("Using epoll") && line.contains(cause)), "{log}");
+    }
+}
+
+/// A call that the profile lacks kills the node here.
+#[test]
+fn the_shipped_seccomp_profile_allows_all_that_a_node_calls() {
+    let profile = include_str!("../../tuning/store/seccomp/kvcore.json");
+    assert!(profile.contains("\"defaultAction\": \"SCMP_ACT_ERRNO\""));
+    for backend in ["io_uring", "epoll"] {
+        let (dir, bus) = (folder(), free_port().to_string());
+        let files = ["--appendonly", "yes", "--unixsocket", "node.sock", "--unixsocketperm", "700", "--pidfile", "node.pid"];
+        let options = [&files[..], &["--io-backend", backend, "--repl-diskless-sync", "no"]].concat();
+        let node = start_confined(dir.path(), &["--kill"], profile, &options).expect("it starts");
+        assert_eq!(api_of(&node), backend);
+        let (mut client, peer) = (Client::connect(node.port).expect("a connection"), Server::following(TWO, &[]));
+        for line in ["SET a 1", "EVAL \"return 1\" 0", "INFO everything", "MEMORY DOCTOR", "BGREWRITEAOF", "WAITAOF 1 0 0"] {
+            assert!(!client.run(line).is_error(), "{line}");
+        }
+        peer.follow(node.port);
+        peer.linked();
+        peer.stand_alone();
+        ok(&mut client, &format!("REPLICAOF localhost {}", peer.port));
+        wait_until("it follows", || client.info("replication", "master_link_status") == "up");
+        ok(&mut client, "REPLICAOF NO ONE");
+        check_whole(node);
+        assert!(fs::read_to_string(dir.path().join("out.log")).expect("the log").contains("bye bye"));
+
+        let options = ["--io-backend", backend, "--cluster-enabled", "yes", "--cluster-port", &bus];
+        let dir = folder();
+        let node = start_confined(dir.path(), &["--kill"], profile, &options).expect("it starts");
+        ok(&mut Client::connect(node.port).expect("a connection"), "CLUSTER SAVECONFIG");
+    }
 }
 
 #[test]

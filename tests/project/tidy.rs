@@ -31,6 +31,8 @@ const UPWARD: &[&str] = &[
     "core -> system",
     // The waker between cores.
     "dispatch -> reactor",
+    // The executor follows the choice between io_uring and epoll.
+    "peers -> reactor",
     // Replication ids are made of the system's randomness.
     "peers -> system",
 ];
@@ -83,16 +85,16 @@ const UNSAFE_FILES: &[&str] = &[
     "src/observe/log.rs",
     "src/observe/memory.rs",
     "src/observe/mimalloc.rs",
-    "src/peers/executor.rs",
-    "src/peers/sockets.rs",
+    "src/peers/tasks.rs",
     "src/reactor/buffers.rs",
     "src/reactor/enter.rs",
+    "src/reactor/epoll.rs",
     "src/reactor/features.rs",
     "src/reactor/idle.rs",
     "src/reactor/listener.rs",
     "src/reactor/ring.rs",
     "src/reactor/ring_tests.rs",
-    "src/reactor/runtime.rs",
+    "src/reactor/syscalls.rs",
     "src/reactor/wake.rs",
     "src/simulation/threads.rs",
     "src/system/limits.rs",

@@ -36,7 +36,11 @@ pub fn server(f: &Figures, text: &mut String) {
         "os" => operating_system(),
         "arch_bits" => usize::BITS,
         "monotonic_clock" => clock::source(),
-        "multiplexing_api" => "io_uring",
+        "multiplexing_api" => match f.node.cores_on_epoll.load(Ordering::Relaxed) {
+            0 => "io_uring",
+            cores if cores == f.node.cores => "epoll",
+            _ => "io_uring+epoll",
+        },
         "atomicvar_api" => "rust-core",
         "gcc_version" => "0.0.0",
         "process_id" => std::process::id(),

@@ -273,7 +273,7 @@ mod tests {
     fn an_operation_is_logged_by_a_core_that_has_yet_to_change_its_segment() {
         let (mut engine, _to_peers) = lone_engine();
         let file = tempfile::tempfile().expect("a temporary file");
-        engine.core.log.switch(Some(Segment { file, seq: SegmentSeq(1), bytes: Default::default() }), false);
+        engine.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
         engine.core.node.persistence.logging.store(true, Ordering::Release);
         engine.core.node.persistence.set_segments([SegmentSeq(3), SegmentSeq(4)].into());
         let mut log = BlockLog::with_whole(None);

@@ -143,7 +143,7 @@ fn a_shard_s_effects_are_in_the_stream_before_it_is_lent_whole() {
 fn another_shard_is_released_only_once_the_anchor_is_written() {
     let (mut engine, _to_peers) = lone_engine();
     let file = tempfile::tempfile().expect("a temporary file");
-    engine.core.log.switch(Some(Segment { file, seq: SegmentSeq(1), bytes: Default::default() }), false);
+    engine.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
     engine.core.node.persistence.logging.store(true, Ordering::Release);
     engine.core.node.persistence.set_segments([SegmentSeq(1), SegmentSeq(2)].into());
     let mut log = BlockLog::with_whole(None);

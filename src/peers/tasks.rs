@@ -1,0 +1,164 @@
+//! Tasks, timers and sockets of the calling thread's executor: glommio, or without io_uring async-executor on epoll.
+
+use crate::observe::log;
+use crate::reactor::backend::{Backend, Refusal};
+use crate::system::limits;
+use async_io::Async;
+use futures_lite::{AsyncRead, AsyncWrite, future};
+use glommio::{LocalExecutorBuilder, Placement, net};
+use socket2::{SockRef, Socket};
+use std::cell::OnceCell;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
+use std::rc::Rc;
+use std::time::Duration;
+use std::{io, panic};
+
+/// Memory that glommio's rings may lock, bytes.
+const IO_BYTES: usize = 64 << 10;
+
+type Polled = Rc<async_executor::LocalExecutor<'static>>;
+
+thread_local! {
+    /// Set on a thread that runs without io_uring.
+    static POLLED: OnceCell<Polled> = const { OnceCell::new() };
+}
+
+fn polled() -> Option<Polled> {
+    POLLED.with(|polled| polled.get().cloned())
+}
+
+pub enum Scheduler {
+    /// No other thread may call one of its wakers: see `membarrier.c`.
+    Ring(glommio::LocalExecutor),
+    Polled(Polled),
+}
+
+impl Scheduler {
+    /// Obtains the threads and descriptors of an executor for the calling thread. An error gives the cause and the remedy.
+    pub fn new(backend: &Backend) -> Result<Scheduler, String> {
+        // Both libraries panic if they cannot start their helper thread.
+        let report = panic::take_hook();
+        panic::set_hook(Box::new(|panic| {
+            log::warning(&format!("Can't start the executor: {}\n{panic}", limits::explain(&io::Error::last_os_error())));
+            std::process::exit(1);
+        }));
+        let scheduler = backend.try_io_uring(|_| on_io_uring()).map(|ring| ring.map_or_else(on_epoll, Scheduler::Ring));
+        panic::set_hook(report);
+        scheduler
+    }
+
+    pub fn run<T>(&self, main: impl Future<Output = T>) -> T {
+        match self {
+            Scheduler::Ring(executor) => executor.run(main),
+            Scheduler::Polled(executor) => async_io::block_on(executor.run(main)),
+        }
+    }
+}
+
+fn on_io_uring() -> Result<glommio::LocalExecutor, Refusal> {
+    let made = LocalExecutorBuilder::new(Placement::Unbound).name("kvcore-peers").io_memory(IO_BYTES).make();
+    made.map_err(|error| match io::Error::from(error) {
+        error if error.raw_os_error().is_some() => {
+            Refusal { text: limits::explain(&error), is_of_io_uring: error.raw_os_error() == Some(libc::ENOMEM) }
+        }
+        // Its own check of RLIMIT_MEMLOCK gives no error number.
+        error => Refusal { text: limits::lack_of_locked_memory().unwrap_or_else(|| error.to_string()), is_of_io_uring: true },
+    })
+}
+
+fn on_epoll() -> Scheduler {
+    // The first timer starts the library's reactor.
+    async_io::block_on(future::poll_once(async_io::Timer::after(Duration::from_secs(1))));
+    Scheduler::Polled(POLLED.with(|polled| polled.get_or_init(Polled::default).clone()))
+}
+
+/// Starts a task. It does not begin before the caller awaits, as the caller may have something borrowed that the task needs.
+pub fn spawn(task: impl Future<Output = ()> + 'static) {
+    match polled() {
+        Some(executor) => executor.spawn(task).detach(),
+        // glommio runs a new task at once, up to its first await.
+        None => drop(glommio::spawn_local(async { (future::yield_now().await, task.await) }).detach()),
+    }
+}
+
+pub async fn sleep(pause: Duration) {
+    match polled() {
+        Some(_) => drop(async_io::Timer::after(pause).await),
+        None => glommio::timer::sleep(pause).await,
+    }
+}
+
+/// Lets other tasks run between two operations on a socket that never has to wait. glommio does that by itself.
+pub async fn share_thread() {
+    if polled().is_some() {
+        future::yield_now().await;
+    }
+}
+
+pub trait Duplex: AsyncRead + AsyncWrite + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
+
+/// A connected socket, of TCP or Unix.
+pub type Stream = Box<dyn Duplex>;
+
+pub fn stream_of(socket: OwnedFd) -> io::Result<Stream> {
+    Ok(match polled() {
+        Some(_) => Box::new(Async::new(TcpStream::from(socket))?),
+        // SAFETY: `socket` owns the descriptor, and `into_raw_fd` transfers that ownership.
+        None => Box::new(unsafe { net::TcpStream::from_raw_fd(socket.into_raw_fd()) }),
+    })
+}
+
+/// A stream, and a duplicate of its socket for options, addresses and shutting it down.
+fn with_socket(stream: impl Duplex + AsRawFd + 'static) -> io::Result<(Stream, Socket)> {
+    // SAFETY: `stream` owns the descriptor and keeps it open.
+    let socket = SockRef::from(&unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) }).try_clone()?;
+    Ok((Box::new(stream), socket))
+}
+
+pub async fn connect(address: SocketAddr) -> io::Result<(Stream, Socket)> {
+    match polled() {
+        Some(_) => with_socket(Async::<TcpStream>::connect(address).await?),
+        None => with_socket(net::TcpStream::connect(address).await?),
+    }
+}
+
+pub enum Listener {
+    Ring(net::TcpListener),
+    Polled(Async<TcpListener>),
+}
+
+impl Listener {
+    pub fn new(socket: OwnedFd) -> io::Result<Listener> {
+        Ok(match polled() {
+            Some(_) => Listener::Polled(Async::new(TcpListener::from(socket))?),
+            // SAFETY: `socket` owns the descriptor, and `into_raw_fd` transfers that ownership.
+            None => Listener::Ring(unsafe { net::TcpListener::from_raw_fd(socket.into_raw_fd()) }),
+        })
+    }
+
+    pub async fn accept(&self) -> io::Result<(Stream, Socket)> {
+        match self {
+            Listener::Ring(listener) => with_socket(listener.accept().await?),
+            Listener::Polled(listener) => with_socket(listener.accept().await?.0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The kernel refuses the barrier to a process that has not registered for it.
+    #[test]
+    fn the_executor_sleeps_without_a_barrier_on_all_cpus() {
+        let Ok(executor) = on_io_uring() else { panic!("no executor") };
+        executor.run(sleep(Duration::from_millis(10)));
+        unsafe extern "C" {
+            fn __real_syscall(number: libc::c_long, ...) -> libc::c_long;
+        }
+        // SAFETY: the call takes no pointers.
+        assert_eq!(unsafe { __real_syscall(libc::SYS_membarrier, libc::MEMBARRIER_CMD_PRIVATE_EXPEDITED, 0, 0) }, -1);
+    }
+}
