@@ -41,7 +41,7 @@ use crate::reactor::runtime::{Entrance, Runtime};
 use crate::reactor::{Epoll, Kernel, Ring, Wake};
 use crate::resolver;
 use crate::sentinel::Sentinel;
-use crate::system::{limits, oom_score, output, process, scheduling};
+use crate::system::{container, limits, oom_score, output, process, scheduling};
 use core_affinity::CoreId;
 use cpus::Cpus;
 use crossbeam_channel::{Receiver, Sender};
@@ -145,15 +145,14 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     }
     process::block_signals();
     let backend = Backend::choose(&config)?;
-    if let Some(warning) = listener::backlog_warning(config.tcp_backlog) {
-        log::warning(&warning);
-    }
+    let of_memory = container::memory_warning(config.maxmemory).filter(|_| mode.has_data());
+    listener::backlog_warning(config.tcp_backlog).into_iter().chain(of_memory).for_each(|warning| log::warning(&warning));
     let core_ports = CorePorts::configured(&config, cores)?;
     let entrances = Entrances::open(&config, core_ports)?;
     let mut bus = (mode == Mode::Cluster).then(|| open_bus(&config, cores, core_ports)).transpose()?;
     config.replicaof = config.replicaof.or_else(|| bus.as_ref()?.member.primary());
     // A Sentinel is mostly idle, and takes no CPU away from the nodes beside it.
-    let cpus = Cpus::choose(if mode.has_data() { cores } else { 0 }, coordinator_cpu);
+    let cpus = Cpus::choose(if mode.has_data() { cores } else { 0 }, coordinator_cpu, config.pin_cores);
     start_resolver(cpus.own)?;
     let (own, beside) = if mode.has_data() { (None, sentinel) } else { (sentinel, None) };
     let embedded = beside

@@ -245,6 +245,8 @@ choices! {
     AppendFsync { EverySec = "everysec", Always = "always", No = "no" }
     /// Whether a replica loads a full sync straight from the socket.
     DisklessLoad { Disabled = "disabled", OnEmptyDb = "on-empty-db", Swapdb = "swapdb", Flushdb = "flushdb", FlushBeforeLoad = "flush-before-load" }
+    /// Whether cores are pinned to CPUs.
+    Pinning { Auto = "auto", Yes = "yes", No = "no" }
     /// How the threads wait for sockets and files.
     IoBackend { Auto = "auto", IoUring = "io_uring", Epoll = "epoll" }
     /// Whose format files and DUMP payloads have where Redis and Valkey differ.

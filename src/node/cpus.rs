@@ -1,9 +1,12 @@
 //! Chooses the CPUs that threads are pinned to.
 //!
 //! Several nodes on one machine must not all take the first CPUs. So a node claims each of its cores' CPUs with a socket in the
-//! abstract namespace, which the kernel releases when the process ends. Nodes in other network namespaces do not see the claims.
+//! abstract namespace, which the kernel releases when the process ends. Nodes in other network namespaces do not see the claims,
+//! so a node in a container is pinned only on request.
 
+use crate::config::values::Pinning;
 use crate::observe::log;
+use crate::system::container;
 use core_affinity::CoreId;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -19,13 +22,17 @@ pub struct Cpus {
 
 impl Cpus {
     /// Chooses from the process's affinity mask. A `coordinator_cpu` outside the mask is logged and ignored.
-    pub fn choose(cores: usize, coordinator_cpu: Option<usize>) -> Cpus {
+    pub fn choose(cores: usize, coordinator_cpu: Option<usize>, pinning: Pinning) -> Cpus {
         let mut cpus = core_affinity::get_core_ids().unwrap_or_default();
         let own = coordinator_cpu.and_then(|cpu| cpus.iter().position(|id| id.id == cpu)).map(|index| cpus.remove(index));
         if let (Some(cpu), None) = (coordinator_cpu, own) {
             log::warning(&format!("coordinator-cpu {cpu} is none of the CPUs that this process may use."));
         }
-        let (cores, _claims) = claim(&cpus, cores).into_iter().unzip();
+        let pins = pinning == Pinning::Yes || (pinning == Pinning::Auto && !container::is_isolated());
+        let cpus = siblings_last(&cpus, |cpu| {
+            std::fs::read(format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list")).ok()
+        });
+        let (cores, _claims) = claim(&cpus, if pins { cores } else { 0 }).into_iter().unzip();
         Cpus { own, cores, _claims }
     }
 
@@ -33,6 +40,15 @@ impl Cpus {
     pub fn of_embedded(&self) -> Cpus {
         Cpus { own: self.own, cores: self.own.into_iter().collect(), _claims: Vec::new() }
     }
+}
+
+/// Puts one thread of each physical core first. `siblings` gives the same for the threads of one physical core.
+fn siblings_last(cpus: &[CoreId], siblings: impl Fn(usize) -> Option<Vec<u8>>) -> Vec<CoreId> {
+    let (mut cpus, mut seen) = (cpus.to_vec(), std::collections::HashMap::new());
+    cpus.sort_by_cached_key(|cpu| {
+        siblings(cpu.id).map_or(1, |list| *seen.entry(list).and_modify(|count| *count += 1).or_insert(1))
+    });
+    cpus
 }
 
 /// Claims `count` of `cpus`. Claims none if too few are free, or if that would be all: with no CPU to spare, a pinned core could be
@@ -49,6 +65,16 @@ fn claim(cpus: &[CoreId], count: usize) -> Vec<(CoreId, UnixDatagram)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn physical_cores_are_used_before_their_second_threads() {
+        let order = |siblings: fn(usize) -> Option<Vec<u8>>| {
+            let cpus: Vec<CoreId> = (1..6).map(|id| CoreId { id }).collect();
+            siblings_last(&cpus, siblings).iter().map(|cpu| cpu.id).collect::<Vec<_>>()
+        };
+        assert_eq!(order(|cpu| Some(vec![cpu as u8 / 2])), [1, 2, 4, 3, 5]);
+        assert_eq!(order(|_| None), [1, 2, 3, 4, 5]);
+    }
 
     #[test]
     fn nodes_on_one_machine_take_different_cpus() {

@@ -182,12 +182,13 @@ impl Epoll {
     }
 
     fn go_on_sending(&mut self, fd: RawFd) -> Option<Completion> {
-        let Sending { bytes, done, .. } = self.sockets.get_mut(&fd)?.output.as_mut()?;
+        let Sending { token, bytes, done } = self.sockets.get_mut(&fd)?.output.as_mut()?;
         let result = match syscalls::try_send(fd, &bytes[*done..]) {
-            Ok(sent) => {
+            Ok(sent) if *done + sent < bytes.len() => {
                 *done += sent;
-                Ok(Some(*done).filter(|done| *done == bytes.len())?)
+                return Some(Completion::step(*token, *done));
             }
+            Ok(_) => Ok(bytes.len()),
             Err(Errno::AGAIN) => return None,
             Err(errno) => Err(errno),
         };
@@ -384,10 +385,11 @@ mod tests {
             got.extend_from_slice(&buffer[..len]);
         }
         assert!(got == bytes[5..]);
-        assert_eq!(ended, [(A, Ok(bytes.len()), false)]);
+        assert_eq!(ended.pop(), Some((A, Ok(bytes.len()), false)));
+        assert!(!ended.is_empty() && ended.iter().all(|(_, _, more)| *more), "{ended:?}");
         epoll.send(fd, bytes, 0, A);
         epoll.recv(fd, B);
-        assert_eq!(turn(&mut epoll), []);
+        assert!(matches!(turn(&mut epoll)[..], [(A, Ok(_), true)]));
         epoll.close(fd);
         assert_eq!(turn(&mut epoll), [(B, Err(Errno::CANCELED), false), (A, Err(Errno::CANCELED), false)]);
     }

@@ -75,7 +75,7 @@ const ROWS: &[Row] = &[
         field: |f| &mut f.skip_success,
     },
     Row { name: "msg_ring", cost: "two more system calls for each wake between cores (Linux 5.18)", field: |f| &mut f.msg_ring },
-    Row { name: "cancel_fd", cost: "slower closing of connections (Linux 5.19)", field: |f| &mut f.cancel_fd },
+    Row { name: "cancel_fd", cost: "a core that ends cannot free its buffers (Linux 5.19)", field: |f| &mut f.cancel_fd },
     Row { name: "buffer_ring", cost: "a poll and a system call for each receive (Linux 5.19)", field: |f| &mut f.buffer_ring },
     Row { name: "multishot_recv", cost: "one more operation for each receive (Linux 6.0)", field: |f| &mut f.multishot_recv },
     Row {

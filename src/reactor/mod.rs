@@ -121,7 +121,7 @@ pub struct Output {
 #[derive(Debug)]
 pub struct Completion {
     pub token: Token,
-    /// Accept: the descriptor. Receive: the bytes, 0 when the peer has closed. Send: all the bytes handed over.
+    /// Accept: the descriptor. Receive: the bytes, 0 when the peer has closed. Send: the bytes sent so far.
     /// Poll: the events.
     pub result: Result<usize, Errno>,
     /// Further completions of this operation will come. If false, the operation has ended and, if it is still
@@ -134,6 +134,11 @@ pub struct Completion {
 }
 
 impl Completion {
+    /// A send has made progress, which shows that its client is not idle.
+    fn step(token: Token, done: usize) -> Completion {
+        Completion { token, result: Ok(done), more: true, received: None, bytes: None }
+    }
+
     /// The completion that ends an operation, without a receive buffer.
     fn last(token: Token, result: Result<usize, Errno>, bytes: Option<Vec<u8>>) -> Completion {
         Completion { token, result, more: false, received: None, bytes }

@@ -117,6 +117,8 @@ pub struct Ring {
     features: Features,
     pool: ManuallyDrop<BufferPool>,
     flights: ManuallyDrop<Slab<Flight>>,
+    /// The token of the last [`Ring::recv`] on each open socket, which may still be armed.
+    receives: hashbrown::HashMap<RawFd, Token>,
     /// What the kernel reads the eventfd's counter into.
     wake_counter: ManuallyDrop<Box<[u8; 8]>>,
     /// Operations whose last completion is still to come.
@@ -165,6 +167,7 @@ impl Ring {
             features: *features,
             pool: ManuallyDrop::new(pool),
             flights: ManuallyDrop::new(Slab::new()),
+            receives: Default::default(),
             wake_counter: ManuallyDrop::new(Box::new([0; 8])),
             armed: 0,
             sends_queued: 0,
@@ -193,6 +196,7 @@ impl Ring {
     /// Receives into the ring's buffers, from a socket in blocking mode. Completes with [`Completion::received`], goes
     /// on as long as `more`, and ends with [`Errno::NOBUFS`] if all buffers are out.
     pub fn recv(&mut self, fd: RawFd, token: Token) {
+        self.receives.insert(fd, token);
         if self.features.multishot_recv {
             self.arm(opcode::RecvMulti::new(Fd(fd), BUFFER_GROUP).build().user_data(token.0));
         } else if self.features.buffer_ring {
@@ -215,8 +219,8 @@ impl Ring {
         self.arm(entry.user_data(user_data(kind::FLIGHT, index as u32)));
     }
 
-    /// Sends all of `bytes` but the first `done`, however many steps the socket takes for it; the completion gives `bytes` back. One
-    /// send per socket at a time, since a second could overtake the rest of the first.
+    /// Sends all of `bytes` but the first `done`, however many steps the socket takes for it; each step completes with `more`, and
+    /// the last gives `bytes` back. One send per socket at a time, since a second could overtake the rest of the first.
     pub fn send(&mut self, fd: RawFd, bytes: Vec<u8>, done: usize, token: Token) {
         debug_assert!(done < bytes.len());
         let index = self.fly(fd, token, Task::Out { bytes, done, sink: Sink::Socket });
@@ -293,38 +297,26 @@ impl Ring {
         self.forget_about(opcode::AsyncCancel::new(target).build());
     }
 
-    /// Closes `fd`, after submitting all that was queued for it. Operations still armed on it end, each with a last
+    /// Closes `fd`, after submitting all that was queued for it. Receives and sends still armed on it end, each with a last
     /// completion, and what they had not sent is lost. The ring does not use this number again on behalf of the closed
-    /// socket. (Without `cancel_fd` a poll must be cancelled by its token first.)
+    /// socket.
     pub fn close(&mut self, fd: RawFd) {
-        for (_, flight) in self.flights.iter_mut().filter(|(_, flight)| flight.fd == fd) {
+        // To cancel by descriptor, the kernel would look at the operations of all connections.
+        let flights = self.flights.iter_mut().filter(|(_, flight)| flight.fd == fd).map(|(index, flight)| {
             flight.ending = true;
-        }
-        if self.features.cancel_fd {
-            self.forget_about(opcode::AsyncCancel2::new(CancelBuilder::fd(Fd(fd)).all()).build());
-        } else {
-            // An armed operation would hold the socket open beyond the close; the shutdown ends it.
-            self.shutdown(fd, std::net::Shutdown::Both);
+            user_data(kind::FLIGHT, index as u32)
+        });
+        for target in flights.chain(self.receives.remove(&fd).map(|token| token.0)).collect::<Vec<_>>() {
+            self.forget_about(opcode::AsyncCancel::new(target).build());
         }
         self.forget_about(opcode::Close::new(Fd(fd)).build());
     }
 
     /// Transfers ownership of a connection's socket to the caller. No operation may be armed on it.
     pub fn give_away(&mut self, fd: RawFd) -> OwnedFd {
+        self.receives.remove(&fd);
         // SAFETY: connections own their descriptors, and the ring does not use this one any more.
         unsafe { OwnedFd::from_raw_fd(fd) }
-    }
-
-    /// Shuts the socket down at once, after submitting what is queued: the peer sees the end, and armed receives end.
-    pub fn shutdown(&mut self, fd: RawFd, how: std::net::Shutdown) {
-        self.submit();
-        let how = match how {
-            std::net::Shutdown::Read => libc::SHUT_RD,
-            std::net::Shutdown::Write => libc::SHUT_WR,
-            std::net::Shutdown::Both => libc::SHUT_RDWR,
-        };
-        // SAFETY: no memory is involved. A failure means that nothing is connected any more, which is what is wanted.
-        unsafe { libc::shutdown(fd, how) };
     }
 
     /// Returns a handle with which other threads wake this ring.
@@ -506,9 +498,9 @@ impl Ring {
                 let ended = match (result, *sink) {
                     (Ok(0), Sink::File { .. }) => Err(Errno(libc::ENOSPC)),
                     (Ok(1..), _) if unfinished && ending => Err(Errno::CANCELED),
-                    (Ok(1..), _) if unfinished => {
+                    (Ok(1..), sink) if unfinished => {
                         self.arm_out(index);
-                        return None;
+                        return matches!(sink, Sink::Socket).then(|| Completion::step(self.flights[index].token, done));
                     }
                     (result, _) => result.map(|_| done),
                 };
@@ -548,10 +540,7 @@ impl Ring {
         let len = rest.len().min(SEND_BYTES_MAX) as u32;
         self.sends_queued += 1;
         let entry = match sink {
-            Sink::Socket => {
-                let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
-                opcode::Send::new(Fd(*fd), rest.as_ptr(), len).flags(flags).build()
-            }
+            Sink::Socket => opcode::Send::new(Fd(*fd), rest.as_ptr(), len).flags(libc::MSG_NOSIGNAL).build(),
             Sink::File { offset } | Sink::Disk { offset, .. } => {
                 opcode::Write::new(Fd(*fd), rest.as_ptr(), len).offset(offset + *done as u64).build()
             }

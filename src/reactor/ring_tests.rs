@@ -33,11 +33,12 @@ fn small(buffers: u16, buffer_bytes: u32) -> Limits {
     Limits { buffers, buffer_bytes, ..Limits::default() }
 }
 
-/// Takes turns until there is a completion.
+/// Takes turns until there is a completion, other than a step of a send.
 fn next(ring: &mut Ring) -> Completion {
     let start = Instant::now();
     loop {
-        if let Some(completion) = ring.next_completion() {
+        let is_step = |completion: &Completion| completion.token.kind() == SEND && completion.more;
+        if let Some(completion) = std::iter::from_fn(|| ring.next_completion()).find(|completion| !is_step(completion)) {
             return completion;
         }
         assert!(start.elapsed() < PATIENCE, "a completion is due");
@@ -136,6 +137,7 @@ fn echo_server(
                         }
                         dirty.push(index);
                     }
+                    SEND if completion.more => {}
                     SEND => {
                         let echo = &mut connections[index];
                         echo.sending = false;
@@ -568,7 +570,8 @@ fn sends_of_one_call_end_at_once_whatever_their_sockets_do() {
         let mut pairs: Vec<_> = (0..30).map(|_| connect(&listener)).collect();
         let (full, _unread) = std::os::unix::net::UnixStream::pair().unwrap();
         while send_now(full.as_raw_fd(), &[0; 4096]) > 0 {}
-        ring.shutdown(pairs[0].0, Shutdown::Write);
+        // SAFETY: no memory is involved.
+        unsafe { libc::shutdown(pairs[0].0, libc::SHUT_WR) };
         ring.recv(pairs[2].0, Token::new(RECV, 0, 2));
         pairs[2].1.write_all(b"request").unwrap();
 

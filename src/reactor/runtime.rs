@@ -545,14 +545,17 @@ impl<K: Kernel> Runtime<K> {
     }
 
     fn sent(&mut self, completion: Completion) {
-        let Completion { token, result, bytes, .. } = completion;
+        let Completion { token, result, more, bytes, .. } = completion;
         if let Some(bytes) = bytes {
             self.engine.core.spare_output.give_back(bytes);
         }
         let index = ConnectionId(token.index());
         let Some(connection) = self.engine.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else { return };
-        connection.link.sending = 0;
         connection.link.last_interaction_ms = self.engine.core.now;
+        if more {
+            return;
+        }
+        connection.link.sending = 0;
         if let Err(errno) = result {
             if errno != Errno::CANCELED {
                 log::verbose(&format!("Error writing to client: {errno}"));

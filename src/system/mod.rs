@@ -5,6 +5,7 @@
 //! themselves, which are built in, so that the check and what `tuning/apply` installs cannot differ.
 
 mod check;
+pub mod container;
 pub mod limits;
 pub mod oom_score;
 pub mod output;

@@ -76,6 +76,28 @@ fn threads_run_where_they_are_told() {
     assert!(server.log().contains("coordinator-cpu 1000 is none of the CPUs"), "{}", server.log());
 }
 
+/// The node is process 1 of its namespace, as a user without a name, in a directory that it cannot write.
+#[test]
+fn a_node_in_a_container_is_pinned_only_on_request() {
+    let (dir, usable) = (tempfile::tempdir().expect("a directory"), of_process("self", "status", "Cpus_allowed_list"));
+    fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).expect("open to all");
+    fs::copy(kvcore_path(), dir.path().join("kvcore")).expect("a copy of the program");
+    for (pinning, is_pinned) in [("auto", false), ("no", false), ("yes", usable.contains([',', '-']))] {
+        let mut command = Command::new("unshare");
+        command.args("--pid --net --mount-proc --kill-child --setuid 123456 --setgid 123456 ./kvcore --cores 1".split(' '));
+        command.args(["--save", "", "--pin-cores", pinning]).current_dir(dir.path()).stdout(std::process::Stdio::piped());
+        let mut launcher = command.spawn().expect("unshare is installed");
+        let mut log =
+            std::io::BufRead::lines(std::io::BufReader::new(launcher.stdout.take().expect("its output"))).map_while(Result::ok);
+        assert!(log.any(|line| line.starts_with("1:M ") && line.contains("Ready to accept")));
+        let node = fs::read_to_string(format!("/proc/{0}/task/{0}/children", launcher.id())).expect("its child");
+        let threads = threads(node.trim().parse().expect("one child"));
+        assert!(Command::new("kill").arg(node.trim()).status().is_ok_and(|status| status.success()));
+        assert!(log.any(|line| line.contains("bye bye")) && launcher.wait().is_ok_and(|status| status.success()));
+        assert_eq!(!threads.contains(&("kvcore-0".to_owned(), usable.clone())), is_pinned, "{pinning}: {threads:?}");
+    }
+}
+
 #[test]
 fn features_of_the_kernel_are_switched_off() {
     let server = Server::kvcore(1, &["--io-uring-features", "no-multishot-accept"]);

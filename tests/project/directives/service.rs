@@ -1,6 +1,7 @@
 //! Directives about connections and keys that no other test is about.
 
 use crate::harness::{Program, Server, Value, names, wait_until};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
@@ -91,6 +92,29 @@ fn clients_that_are_idle_or_too_many_go() {
     assert_eq!(String::from_utf8_lossy(&refused), "-ERR max number of clients reached\r\n");
     first.run("CONFIG SET timeout 1");
     assert_eq!(second.read_until_closed(Duration::from_secs(20)), Ok(Vec::new()), "an idle client is closed");
+}
+
+#[test]
+fn a_client_that_steadily_reads_a_long_reply_is_not_idle() {
+    const MEGABYTES: usize = 60;
+    let server = Server::kvcore(1, &[]);
+    let mut client = server.client();
+    (0..MEGABYTES).for_each(|_| {
+        drop(client.command(&[&[b"RPUSH".to_vec(), b"list".to_vec()][..], &vec![vec![b'x'; 1 << 10]; 1 << 10]].concat()))
+    });
+    client.run(&format!("SETRANGE text {} x", MEGABYTES << 20));
+    client.run("CONFIG SET timeout 2");
+    let read = |request: &[u8]| {
+        let (mut socket, mut megabyte) = (TcpStream::connect(("127.0.0.1", server.port)).unwrap(), vec![0; 1 << 20]);
+        socket.write_all(request).unwrap();
+        for _ in 0..MEGABYTES {
+            socket.read_exact(&mut megabyte).expect("the connection stays");
+            std::thread::sleep(Duration::from_millis(80));
+        }
+    };
+    std::thread::scope(|scope| {
+        [&b"GET text\r\n"[..], b"LRANGE list 0 -1\r\n"].map(|request| drop(scope.spawn(|| read(request))))
+    });
 }
 
 /// Directives for missing features end the start if the node could not do without them what was asked for.
