@@ -226,7 +226,7 @@ mod tests {
             ("cluster-announce-hostname", "a_b", Err("may only contain alphanumeric characters, hyphens or dots")),
             ("proc-title-template", "{x}", Err("template format is invalid or contains unknown variables")),
             ("hz", "10000", Ok("500")),
-            ("activedefrag", "yes", Err("shipped by default with the Redis source distribution")),
+            ("activedefrag", "yes", Ok("yes")),
         ];
         for (name, value, expected) in table {
             let mut config = Config::default();

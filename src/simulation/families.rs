@@ -6,7 +6,7 @@
 
 const STRINGS: &str = "DECR s; DECRBY s n; INCRBYFLOAT s 0.5; GETRANGE s 0 n; SUBSTR s n -1; SETRANGE s n v; SETEX k n v; DELIFEQ s v; DIGEST s;
     LCS s s LEN; SET k v NX GET; MSETEX 2 s v s v PX ms; MSETEX 2 s v k v KEEPTTL; GETBIT s n; BITPOS s 1; BITFIELD s INCRBY u4 n v;
-    BITFIELD_RO s GET u4 n; BITOP NOT s s; BITOP DIFF s s s; BITOP ONE k s s; PFCOUNT p";
+    BITFIELD_RO s GET u4 n; BITOP NOT s s; BITOP DIFF s s s; BITOP ONE k s s; PFCOUNT p; INCREX s BYINT n UBOUND v SATURATE; INCREX s PX ms ENX";
 
 const KEYS: &str = "UNLINK k k; TOUCH k k; TTL k; EXPIRETIME k; EXPIREAT k n; KEYS *; RESTORE k 0 dump; RESTORE-ASKING k 0 dump REPLACE;
     RPUSH l 1 2; SORT_RO l LIMIT 0 n; SORT l GET {t}* GET {u}*; SORT l BY nosort GET {u}* STORE k; SORT z DESC STORE l; FLUSHDB ASYNC";
@@ -38,7 +38,7 @@ const STREAMS: &str = "XADD x id v v; XADD x MAXLEN n * v v; XADD x NOMKSTREAM *
     XGROUP CREATE x workers 0; XGROUP DESTROY x workers; XGROUP SETID x workers id; XGROUP CREATECONSUMER x workers third;
     XGROUP DELCONSUMER x workers me; XREADGROUP GROUP workers me STREAMS x x > >; XREADGROUP GROUP workers me NOACK STREAMS x >;
     XREADGROUP GROUP workers me COUNT n STREAMS x 0; XACK x workers id id; XACKDEL x workers IDS 1 id; XCLAIM x workers me 0 id FORCE JUSTID;
-    XCFGSET x IDMP-MAXSIZE n; XIDMPRECORD x me n id";
+    XCFGSET x IDMP-MAXSIZE n; XIDMPRECORD x me n id; XNACK x workers FAIL IDS 1 id";
 
 pub const FAMILIES: [&str; 8] = [STRINGS, KEYS, LISTS, SETS, SORTED_SETS, GEO, HASHES, STREAMS];
 

@@ -31,12 +31,12 @@ fn a_replica_replaces_a_primary_that_fails_and_that_follows_it_when_it_returns()
     let shards = [0, 1, 2].map(|host| shard(&world, host));
     assert!(shards[0] != shards[1] && shards[0] == shard(&world, 3));
     world.run(1000);
-    let offset = world.members[0].data.offset;
+    let offset = world.members[3].data.offset;
     world.stop(0);
     let took_ms = world.run_until(20_000, |world| world.disagreement().is_none());
     assert!(took_ms < 2 * TIMEOUT_MS, "{took_ms} ms\n{}", world.story(40));
     assert_eq!(world.owner(1, 0), Some(new.clone()));
-    assert!(world.members[3].data.offset + 50 >= offset);
+    assert!(offset > 0 && world.members[3].data.offset >= offset, "it has kept what it had copied");
     world.start(0, Files::All);
     world.run_until(20_000, |world| world.disagreement().is_none() && world.members[0].follows == Some(3));
     assert_eq!(world.id(0), old);
