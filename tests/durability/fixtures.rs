@@ -172,6 +172,25 @@ fn append_only_files_of_format_2_open() {
     check_content("format-2", "yes");
 }
 
+#[test]
+fn the_files_of_format_3_open_in_both_dialects() {
+    for folder in ["format-3", "format-3/valkey"] {
+        check_content(folder, "no");
+        check_content(folder, "yes");
+    }
+}
+
+#[test]
+fn users_of_format_3_have_their_databases() {
+    let directory = copy_of("format-3/acl");
+    let server = Server::kvcore(2, &["--aclfile", &directory.path().join("users.acl").to_string_lossy()]);
+    let mut client = server.client();
+    ["AUTH cy third", "SET key value", "SELECT 3"].into_iter().for_each(|line| ok(&mut client, line));
+    for line in ["SELECT 1", "FLUSHALL"] {
+        assert!(client.run(line).text().starts_with("NOPERM"), "{line}");
+    }
+}
+
 /// Of each line about a node: its name, whether it is a primary, its primary, its epoch and its slots, and the address of another node.
 fn cluster_nodes(text: &str) -> Vec<String> {
     let nodes = text.lines().filter(|line| !line.starts_with("vars ")).map(|line| {
