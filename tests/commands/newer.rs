@@ -328,7 +328,7 @@ fn a_message_is_added_once(starts: &[fn(&[&str]) -> Server]) {
         }
         let told = primary.client().run("XINFO STREAM s").to_string();
         assert!(told.contains(r#""idmp-duration", :900, "idmp-maxsize", :7, "pids-tracked", :2, "iids-tracked", :3"#), "{told}");
-        if primary.program == REDIS {
+        if primary.program != TWO {
             continue;
         }
         for preamble in [None, Some("yes"), Some("no")] {

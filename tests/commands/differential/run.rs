@@ -213,6 +213,11 @@ impl Pair {
         let is_left_out = (self.is_7_4 && has("entriesread")) || ((self.is_7_4 || self.is_later) && has("maxmemory-samples"));
         // Its LSET overflows on an index of -2^62, and then finds an element.
         let is_left_out = is_left_out || (self.is_7_4 && has("lset") && has("-4611686018427387904"));
+        // Redis 8.8 takes some numbers beyond the range of a double.
+        let exponent =
+            |arg: &Vec<u8>| String::from_utf8_lossy(arg).rsplit_once('e').and_then(|(_, text)| text.parse::<i32>().ok());
+        let is_left_out =
+            is_left_out || (self.is_later && step.args.iter().filter_map(exponent).any(|power| power.unsigned_abs() > 307));
         if self.missing.contains(&step.name()) || is_left_out { Step::exact(command!["PING"]) } else { step }
     }
 
