@@ -25,6 +25,7 @@ mod sentinel;
 #[cfg(test)]
 mod simulation;
 mod system;
+mod tls;
 mod wait;
 
 use std::ffi::OsString;

@@ -37,7 +37,7 @@ use crate::reactor::disk::RingDisk;
 use crate::reactor::idle::IdleEngines;
 use crate::reactor::listener::{self, ListenError, ListenOptions, Listener};
 use crate::reactor::listening::Listening;
-use crate::reactor::runtime::{Entrance, Runtime};
+use crate::reactor::runtime::{Access, Entrance, Runtime};
 use crate::reactor::{Epoll, Kernel, Ring, Wake};
 use crate::resolver;
 use crate::sentinel::Sentinel;
@@ -148,6 +148,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let of_memory = container::memory_warning(config.maxmemory).filter(|_| mode.has_data());
     listener::backlog_warning(config.tcp_backlog).into_iter().chain(of_memory).for_each(|warning| log::warning(&warning));
     let core_ports = CorePorts::configured(&config, cores)?;
+    let tls = crate::tls::Current::configured(&config)?;
     let entrances = Entrances::open(&config, core_ports)?;
     let mut bus = (mode == Mode::Cluster).then(|| open_bus(&config, cores, core_ports)).transpose()?;
     config.replicaof = config.replicaof.or_else(|| bus.as_ref()?.member.primary());
@@ -156,7 +157,9 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     start_resolver(cpus.own)?;
     let (own, beside) = if mode.has_data() { (None, sentinel) } else { (sentinel, None) };
     let embedded = beside
-        .map(|sentinel| Embedded::start(sentinel, &config, &declared.users, config_file.clone(), backend.clone(), &cpus))
+        .map(|sentinel| {
+            Embedded::start(sentinel, &config, &declared.users, config_file.clone(), backend.clone(), tls.clone(), &cpus)
+        })
         .transpose()?;
     let files = [write_pidfile(&config), socket_file(&config)];
     greeting::show_place(mode, &config);
@@ -165,7 +168,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let (to_coordinator, orders) = crossbeam_channel::unbounded();
     let (replication, to_peers) = Replication::new(peers::executor::new_id(), &config);
     let mut node = new_node(mode, config, config_file, cores, registry, to_coordinator, replication);
-    node.users = Mutex::new(Arc::new(users));
+    (node.users, node.tls) = (Mutex::new(Arc::new(users)), tls);
     node.slots = bus.as_mut().map(|bus| NewestSlots::new(bus.member.map()));
     let node = Arc::new(node);
     let first = node.relisten.set(relisten(entrances.clone()));
@@ -238,13 +241,23 @@ fn listen(options: &ListenOptions<'_>) -> Result<Vec<Listener>, ListenError> {
 #[derive(Clone)]
 struct Entrances {
     common: Arc<Listening>,
+    /// Those of `tls-port`.
+    secure: Arc<Listening>,
     /// Each core's own port and sockets, indexed by core. Empty unless `core-ports` is on.
     direct: Vec<(u16, Arc<Listening>)>,
 }
 
 impl Entrances {
     fn open(config: &Config, core_ports: Option<CorePorts>) -> Result<Entrances, String> {
-        let common = listen(&listen_options(config)).map_err(|error| error.to_string())?;
+        let open = |options: &ListenOptions<'_>| match listen(options) {
+            Err(ListenError::Nowhere) => Ok(Vec::new()),
+            opened => opened.map_err(|error| error.to_string()),
+        };
+        let common = open(&listen_options(config))?;
+        let secure = open(&ListenOptions { port: config.tls_port, unix_socket: None, ..listen_options(config) })?;
+        if common.is_empty() && secure.is_empty() {
+            return Err(ListenError::Nowhere.to_string());
+        }
         if !config.unixsocket.is_empty() && !config.unixsocketgroup.is_empty() {
             let given = listener::give_to_group(config.unixsocket.path(), &config.unixsocketgroup);
             given.map_err(|error| {
@@ -263,25 +276,24 @@ impl Entrances {
             };
             Ok((port, Arc::new(Listening::new(port, listen(&options).map_err(taken)?))))
         });
-        let common = Arc::new(Listening::new(config.port, common));
-        Ok(Entrances { common, direct: direct.collect::<Result<_, String>>()? })
+        let (common, secure) = (Arc::new(Listening::new(config.port, common)), Arc::new(Listening::new(config.tls_port, secure)));
+        Ok(Entrances { common, secure, direct: direct.collect::<Result<_, String>>()? })
     }
 
-    /// The entrances at which `core` accepts. Core 0 also has the common one.
+    /// The entrances at which `core` accepts. Core 0 also has those of the whole node.
     fn of_core(&self, core: ShardId) -> Vec<Entrance> {
-        let common = (core == ShardId::FIRST).then(|| Entrance::common(self.common.clone()));
-        common
-            .into_iter()
-            .chain(self.direct.get(core.index()).map(|(_, listening)| Entrance::direct(listening.clone())))
-            .collect()
+        let of_node =
+            [(&self.common, Access::Common), (&self.secure, Access::Tls)].into_iter().filter(|_| core == ShardId::FIRST);
+        let own = self.direct.get(core.index()).map(|(_, listening)| (listening, Access::Direct));
+        of_node.chain(own).map(|(listening, access)| Entrance::new(listening.clone(), access)).collect()
     }
 }
 
-/// Builds the callback that reopens the sockets for CONFIG SET of `port` or `bind`. The cores' port numbers do not change.
+/// Builds the callback that reopens the sockets for CONFIG SET of `port`, `tls-port` or `bind`. The cores' port numbers do not change.
 fn relisten(entrances: Entrances) -> Relisten {
     Box::new(move |config| {
         let of_cores = entrances.direct.iter().map(|(port, listening)| (*port, listening));
-        of_cores.chain([(config.port, &entrances.common)]).all(|(port, listening)| {
+        of_cores.chain([(config.port, &entrances.common), (config.tls_port, &entrances.secure)]).all(|(port, listening)| {
             let options = ListenOptions { port, ..listen_options(config) };
             listening.replace_tcp(&options, &mut |warning| log::warning(warning)).is_ok()
         })
@@ -333,6 +345,7 @@ pub fn new_node(
         users: Mutex::new(Arc::new(users)),
         acl_log: Mutex::default(),
         cores_on_epoll: Default::default(),
+        tls: Default::default(),
         run_id: process::random_hex(40),
         started: Moment::now(),
         next_client_id: AtomicU64::new(1).into(),

@@ -254,7 +254,7 @@ impl Cluster {
         node.flags.set(Flags::NO_ADDRESS, false);
         self.log(Level::Warning, text);
         if self.topology.own().primary == Some(key) {
-            self.out.push(Output::Follow(Some(self.address_of(key))));
+            self.out.push(Output::Follow(Some(self.address_of(key, self.config.tls_replication))));
         }
         self.changed();
     }

@@ -173,7 +173,7 @@ impl Cluster {
         self.inherited.clear();
         self.topology.follow(self.topology.own_key(), primary);
         self.join_shard();
-        self.out.push(Output::Follow(Some(self.address_of(primary))));
+        self.out.push(Output::Follow(Some(self.address_of(primary, self.config.tls_replication))));
         self.manual.reset(&mut self.out);
         self.give_up_arrivals("This node has become a replica");
         self.changed();

@@ -21,7 +21,7 @@ pub struct ClientAddress {
     pub tls_port: u16,
 }
 
-/// The protocol of a client's connection, which selects the address that it is given. A Unix socket counts as IPv4.
+/// The protocol of a client's connection. A Unix socket counts as IPv4.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub enum Family {
     #[default]
@@ -34,6 +34,13 @@ impl Family {
     pub fn of(end: &str) -> Family {
         if end.starts_with('[') && !end.starts_with("[::ffff:") { Family::V6 } else { Family::V4 }
     }
+}
+
+/// How a client has reached the node, which selects the addresses and ports that it is given.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Reach {
+    pub family: Family,
+    pub has_tls: bool,
 }
 
 fn parse<T: std::str::FromStr>(field: &[u8]) -> Option<T> {

@@ -182,6 +182,8 @@ fn read_node(now: i64, words: &[&str]) -> Result<Line, String> {
     for (name, value) in parts.filter_map(|field| field.split_once('=')) {
         match name {
             "shard-id" => node.shard_id = NodeId::parse(value.as_bytes()),
+            // Later versions give the plain port first, also if there is none.
+            "tls-port" if node.place.port == 0 => node.place.port = value.parse().unwrap_or(0),
             _ => node.for_clients.take_field(name, value),
         }
     }
@@ -212,7 +214,7 @@ fn read_place(text: &str) -> Result<Place, String> {
     let number = |text: &str| text.parse::<u16>().map_err(|_| wrong());
     let port = number(port)?;
     let bus_port = bus_port.map_or(Ok(port.saturating_add(BUS_PORT_DISTANCE)), number)?;
-    Ok(Place { ip: ip.to_owned(), port, bus_port, plain_port: 0 })
+    Ok(Place { ip: ip.to_owned(), port, bus_port, second_port: 0 })
 }
 
 fn read_slot(text: &str, word: &str) -> Result<u16, String> {

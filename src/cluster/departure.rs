@@ -506,7 +506,7 @@ impl Cluster {
     fn call_for_departure(&mut self, to: NodeKey) -> ClientId {
         let connection = ClientId(self.next_connection);
         self.next_connection += 1;
-        let to = self.address_of(to);
+        let to = self.address_of(to, self.config.tls_cluster);
         self.out.push(Output::Connection(Action::Connect { connection, to }));
         connection
     }

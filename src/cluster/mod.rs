@@ -282,7 +282,7 @@ impl Cluster {
 
     /// The primary to replicate from at startup; `None`: this node is a primary.
     pub fn primary_address(&self) -> Option<Address> {
-        self.topology.own().primary.map(|primary| self.address_of(primary))
+        self.topology.own().primary.map(|primary| self.address_of(primary, self.config.tls_replication))
     }
 
     pub fn is_replica(&self) -> bool {
@@ -703,9 +703,9 @@ impl Cluster {
         self.config.cluster_node_timeout.min(LONGEST_MS as u64) as i64
     }
 
-    fn address_of(&self, key: NodeKey) -> Address {
-        let Place { ip, port, .. } = &self.topology.get(key).place;
-        Address { host: ip.clone(), port: *port }
+    fn address_of(&self, key: NodeKey, has_tls: bool) -> Address {
+        let place = &self.topology.get(key).place;
+        Address { host: place.ip.clone(), port: place.port_with(has_tls, &self.config) }
     }
 
     /// Marks nodes.conf, the slot map and the cluster state as out of date.
@@ -760,15 +760,18 @@ fn random_id(random: &mut Random) -> NodeId {
 /// connection.
 fn own_place(config: &Config) -> Place {
     let first = |ports: [u16; 2]| ports.into_iter().find(|port| *port != 0).unwrap_or_default();
+    let (plain, tls) =
+        (first([config.cluster_announce_port, config.port]), first([config.cluster_announce_tls_port, config.tls_port]));
+    let (port, second_port) = if config.tls_cluster { (tls, plain) } else { (plain, tls) };
     Place {
         ip: String::from_utf8_lossy(&config.cluster_announce_ip).into_owned(),
-        port: first([config.cluster_announce_port, config.port]),
+        port,
         bus_port: first([config.cluster_announce_bus_port, bus_port(config)]),
-        plain_port: 0,
+        second_port,
     }
 }
 
 /// The port on which the cluster bus listens.
 pub fn bus_port(config: &Config) -> u16 {
-    if config.cluster_port != 0 { config.cluster_port } else { config.port.saturating_add(BUS_PORT_DISTANCE) }
+    if config.cluster_port != 0 { config.cluster_port } else { config.cluster_client_port().saturating_add(BUS_PORT_DISTANCE) }
 }

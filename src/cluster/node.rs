@@ -123,11 +123,17 @@ impl fmt::Display for Flags {
 pub struct Place {
     /// An IP address, or the value of `cluster-announce-ip`. Empty if unknown.
     pub ip: String,
-    /// For clients.
+    /// For clients that are like the bus: with TLS if `tls-cluster` is on.
     pub port: u16,
     pub bus_port: u16,
-    /// For clients without TLS, if `port` is for TLS; 0 otherwise.
-    pub plain_port: u16,
+    /// For the other clients. 0: there is none.
+    pub second_port: u16,
+}
+
+impl Place {
+    pub fn port_with(&self, has_tls: bool, config: &Config) -> u16 {
+        if has_tls == config.tls_cluster { self.port } else { self.second_port }
+    }
 }
 
 /// Per-core client ports: core `n` listens on port `first + n`.
@@ -262,9 +268,10 @@ impl Node {
     }
 
     /// The client port of a core. Falls back to the node's shared port if `core` is `None` or has no port of its own.
-    pub fn port_at(&self, core: Option<usize>) -> u16 {
-        let ports = self.core_ports.zip(core).filter(|(ports, core)| *core < usize::from(ports.cores));
-        let shared = if self.for_clients.port == 0 { self.place.port } else { self.for_clients.port };
+    pub fn port_at(&self, core: Option<usize>, has_tls: bool, config: &Config) -> u16 {
+        let ports = self.core_ports.zip(core).filter(|_| !has_tls).filter(|(ports, core)| *core < usize::from(ports.cores));
+        let announced = if has_tls { self.for_clients.tls_port } else { self.for_clients.port };
+        let shared = if announced == 0 { self.place.port_with(has_tls, config) } else { announced };
         ports.map_or(shared, |(ports, core)| ports.first + core as u16)
     }
 

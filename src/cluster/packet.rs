@@ -4,11 +4,11 @@
 //!    0 "RCmb"             4 length: u32           8 version: u16 = 1    10 port: u16        12 type: u16     14 gossip entries: u16
 //!   16 current epoch: u64                        24 config epoch: u64                       32 replication offset: u64
 //!   40 sender: 40 bytes  80 slots: 2048 bytes  2128 primary: 40 bytes 2168 ip: 46 bytes   2214 extensions: u16
-//! 2246 plain port: u16 2248 bus port: u16      2250 flags: u16        2252 state: u8      2253 flags of the packet: u8
+//! 2246 second port: u16 2248 bus port: u16      2250 flags: u16        2252 state: u8      2253 flags of the packet: u8
 //! 2256 the body
 //!
 //! gossip:     0 node: 40 bytes  40 ping sent: u32 (s)  44 pong received: u32 (s)  48 ip: 46 bytes
-//!            94 port: u16  96 bus port: u16  98 flags: u16  100 plain port: u16  102 unused: u16
+//!            94 port: u16  96 bus port: u16  98 flags: u16  100 second port: u16  102 unused: u16
 //! extension:  0 length with this head: u32, a multiple of 8   4 type: u16   6 unused: u16   8 data
 //! ```
 //!
@@ -203,12 +203,12 @@ fn text_of(field: &[u8]) -> String {
     if is_plain { String::from_utf8_lossy(text).into_owned() } else { String::new() }
 }
 
-fn place_at(bytes: &[u8], ip: usize, port: usize, bus_port: usize, plain_port: usize) -> Place {
+fn place_at(bytes: &[u8], ip: usize, port: usize, bus_port: usize, second_port: usize) -> Place {
     Place {
         ip: text_of(&bytes[ip..ip + IP_BYTES]),
         port: u16_at(bytes, port),
         bus_port: u16_at(bytes, bus_port),
-        plain_port: u16_at(bytes, plain_port),
+        second_port: u16_at(bytes, second_port),
     }
 }
 
@@ -286,7 +286,7 @@ impl Packet {
         put(80, head.slots.as_bytes());
         head.primary.iter().for_each(|primary| put(2128, primary.as_bytes()));
         put(2168, ip_field(&head.place));
-        put(2246, &head.place.plain_port.to_be_bytes());
+        put(2246, &head.place.second_port.to_be_bytes());
         put(2248, &head.place.bus_port.to_be_bytes());
         put(2250, &head.flags.0.to_be_bytes());
         put(2252, &[u8::from(!head.is_up)]);
@@ -322,7 +322,7 @@ fn write_gossip(entry: &Gossip, out: &mut Vec<u8>) {
     out.extend_from_slice(&entry.pong_received_s.to_be_bytes());
     out.extend_from_slice(ip);
     out.resize(out.len() + IP_BYTES - ip.len(), 0);
-    for field in [entry.place.port, entry.place.bus_port, entry.flags.0, entry.place.plain_port] {
+    for field in [entry.place.port, entry.place.bus_port, entry.flags.0, entry.place.second_port] {
         out.extend_from_slice(&field.to_be_bytes());
     }
     out.resize(end, 0);
@@ -445,7 +445,7 @@ mod tests {
     use kvshard::random::Random;
 
     fn place(port: u16) -> Place {
-        Place { ip: "10.1.2.3".to_owned(), port, bus_port: port + 10000, plain_port: 0 }
+        Place { ip: "10.1.2.3".to_owned(), port, bus_port: port + 10000, second_port: 0 }
     }
 
     fn packets() -> Vec<Packet> {

@@ -1,7 +1,7 @@
 //! The CLUSTER subcommands that change state. The read-only ones are in `show`.
 
 use super::Cluster;
-use super::client_address::Family;
+use super::client_address::Reach;
 use super::node::{Flags, NodeId, Place};
 use super::topology::NodeKey;
 use super::{Output, random_id};
@@ -32,7 +32,7 @@ pub struct Known {
     pub asked_core: Option<usize>,
     /// This node's IP address as the client sees it; empty for a Unix socket.
     pub own_ip: String,
-    pub family: Family,
+    pub reach: Reach,
 }
 
 /// Handles one subcommand.
@@ -141,7 +141,7 @@ impl Cluster {
             let address = [args.at(2), b":", args.at(3)].concat();
             return Err(Error::repeating("ERR Invalid node address specified: ", &address, ""));
         };
-        let place = Place { ip: ip.to_string(), port, bus_port, plain_port: 0 };
+        let place = Place { ip: ip.to_string(), port, bus_port, second_port: 0 };
         // A handshake with this address may already be in progress.
         if !self.topology.iter().any(|(_, node)| node.is_in_handshake() && node.place == place) {
             self.begin_handshake(place, Flags::HANDSHAKE.with(Flags::MEET));

@@ -1,6 +1,6 @@
 //! What CLUSTER shows: NODES, SLOTS, SHARDS, LINKS, INFO.
 
-use super::client_address::Family;
+use super::client_address::Reach;
 use super::config_file::{self, Shown};
 use super::node::{Flags, Node};
 use super::packet::Kind;
@@ -23,36 +23,43 @@ struct Part {
 
 impl Cluster {
     pub fn nodes(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
-        let family = question.known.family;
+        let reach = question.known.reach;
         let lines = match question.known.asked_core {
             // On the shared port, list whole nodes: cluster management tools identify nodes by this reply.
             None => {
                 let nodes = self.topology.iter();
-                nodes.map(|(key, node)| self.line(key, &node.slots.ranges(), family) + "\n").collect::<String>()
+                nodes.map(|(key, node)| self.line(key, &node.slots.ranges(), reach) + "\n").collect::<String>()
             }
-            Some(asked) => self.topology.iter().flat_map(|(key, _)| self.lines_by_core(key, asked, family)).collect(),
+            Some(asked) => self.topology.iter().flat_map(|(key, _)| self.lines_by_core(key, asked, reach)).collect(),
         };
         r.verbatim("txt", lines.as_bytes());
         Ok(())
     }
 
     /// A whole node's line, without the newline.
-    fn line(&self, key: NodeKey, ranges: &[(u16, u16)], family: Family) -> String {
+    fn line(&self, key: NodeKey, ranges: &[(u16, u16)], reach: Reach) -> String {
         let node = self.topology.get(key);
-        let shown =
-            Shown { id: node.id, ip: &node.ip_for(family), port: node.port_at(None), flags: node.flags, ranges, fields: "" };
+        let shown = Shown {
+            id: node.id,
+            ip: &node.ip_for(reach.family),
+            port: node.port_at(None, reach.has_tls, &self.config),
+            flags: node.flags,
+            ranges,
+            fields: "",
+        };
         config_file::line_of(&self.topology, key, &shown)
     }
 
     /// A node's lines, one per core that has its own port. `asked`: the local core that the client connected to.
-    fn lines_by_core(&self, key: NodeKey, asked: usize, family: Family) -> Vec<String> {
+    fn lines_by_core(&self, key: NodeKey, asked: usize, reach: Reach) -> Vec<String> {
         let (node, is_own) = (self.topology.get(key), key == self.topology.own_key());
         let parts = self.parts(key);
         let lines = parts.into_iter().map(|Part { core, slots }| {
             let mut flags = node.flags;
             flags.set(Flags::MYSELF, is_own && core.is_none_or(|core| core == asked));
-            let (id, ip) = (node.id.of_core(core.unwrap_or(0)), &node.ip_for(family));
-            let shown = Shown { id, ip, port: node.port_at(core), flags, ranges: &slots, fields: "" };
+            let (id, ip) = (node.id.of_core(core.unwrap_or(0)), &node.ip_for(reach.family));
+            let shown =
+                Shown { id, ip, port: node.port_at(core, reach.has_tls, &self.config), flags, ranges: &slots, fields: "" };
             config_file::line_of(&self.topology, key, &shown) + "\n"
         });
         lines.collect()
@@ -76,7 +83,7 @@ impl Cluster {
         if self.topology.get(key).is_replica() {
             return Err(Error::Text("ERR The specified node is not a master"));
         }
-        let lines: Vec<String> = self.topology.replicas(key).map(|(key, _)| self.line(key, &[], question.known.family)).collect();
+        let lines: Vec<String> = self.topology.replicas(key).map(|(key, _)| self.line(key, &[], question.known.reach)).collect();
         r.array(lines.len());
         lines.iter().for_each(|line| r.bulk(line.as_bytes()));
         Ok(())
@@ -93,23 +100,23 @@ impl Cluster {
             r.array(2 + nodes.len());
             r.integer(first.into());
             r.integer(last.into());
-            nodes.into_iter().for_each(|node| self.write_endpoint(node, SlotId(first), question.known.family, r));
+            nodes.into_iter().for_each(|node| self.write_endpoint(node, SlotId(first), question.known.reach, r));
         }
         Ok(())
     }
 
     /// Writes the CLUSTER SLOTS entry of a node, or of its core that has `slot`: host, port, id and host metadata.
-    fn write_endpoint(&self, node: &Node, slot: SlotId, family: Family, r: &mut Reply<'_>) {
+    fn write_endpoint(&self, node: &Node, slot: SlotId, reach: Reach, r: &mut Reply<'_>) {
         let core = node.core_ports.map(|ports| ports.core_of(slot));
         let kind = self.config.cluster_preferred_endpoint_type;
         r.array(4);
         match kind {
             EndpointType::Unknown => r.null(),
-            _ => r.bulk(host(node, kind, family).as_bytes()),
+            _ => r.bulk(host(node, kind, reach.family).as_bytes()),
         }
-        r.integer(node.port_at(core).into());
+        r.integer(node.port_at(core, reach.has_tls, &self.config).into());
         r.bulk(node.id.of_core(core.unwrap_or(0)).as_bytes());
-        let ip = node.ip_for(family);
+        let ip = node.ip_for(reach.family);
         let ip = Some(("ip", &ip)).filter(|_| kind != EndpointType::Ip);
         let hostname = Some(("hostname", &node.hostname)).filter(|(_, name)| kind != EndpointType::Hostname && !name.is_empty());
         r.map(usize::from(ip.is_some()) + usize::from(hostname.is_some()));
@@ -136,13 +143,13 @@ impl Cluster {
             r.bulk(b"nodes");
             let nodes: Vec<NodeKey> = [key].into_iter().chain(self.topology.replicas(key).map(|(key, _)| key)).collect();
             r.array(nodes.len());
-            nodes.into_iter().for_each(|key| self.write_member(key, core, question.known.family, r));
+            nodes.into_iter().for_each(|key| self.write_member(key, core, question.known.reach, r));
         }
         Ok(())
     }
 
     /// A node in CLUSTER SHARDS, or a core of it.
-    fn write_member(&self, key: NodeKey, core: Option<usize>, family: Family, r: &mut Reply<'_>) {
+    fn write_member(&self, key: NodeKey, core: Option<usize>, reach: Reach, r: &mut Reply<'_>) {
         let (node, offset) = (self.topology.get(key), self.offset_of(key));
         let health = match node.has_failed() {
             true => "fail",
@@ -150,11 +157,14 @@ impl Cluster {
             false => "online",
         };
         let has_name = !node.hostname.is_empty();
-        r.map(7 + usize::from(has_name));
+        let ports =
+            [("port", false), ("tls-port", true)].map(|(name, has_tls)| (name, node.port_at(core, has_tls, &self.config)));
+        let ports = ports.into_iter().filter(|(_, port)| *port != 0);
+        r.map(6 + ports.clone().count() + usize::from(has_name));
         r.text_entry("id", &node.id.of_core(core.unwrap_or(0)).to_string());
-        r.integer_entry("port", node.port_at(core).into());
-        r.text_entry("ip", &node.ip_for(family));
-        r.text_entry("endpoint", &host(node, self.config.cluster_preferred_endpoint_type, family));
+        ports.for_each(|(name, port)| r.integer_entry(name, port.into()));
+        r.text_entry("ip", &node.ip_for(reach.family));
+        r.text_entry("endpoint", &host(node, self.config.cluster_preferred_endpoint_type, reach.family));
         if has_name {
             r.text_entry("hostname", &node.hostname);
         }

@@ -4,10 +4,11 @@
 //! which makes the final decision for each command on them, so commands on a slot never run under conflicting maps.
 
 use super::Cluster;
-use super::client_address::Family;
+use super::client_address::{Family, Reach};
 use super::node::{CorePorts, Node};
 use super::slots::SlotSet;
 use super::topology::NodeKey;
+use crate::config::Config;
 use crate::config::values::EndpointType;
 use kvshard::Error;
 use kvshard::keyspace::slot::{SLOTS, SlotId};
@@ -54,7 +55,8 @@ pub enum Closed {
 struct Endpoint {
     /// Indexed by [`Family`].
     hosts: [String; 2],
-    port: u16,
+    /// Without TLS, and with it.
+    ports: [u16; 2],
     core_ports: Option<CorePorts>,
 }
 
@@ -74,7 +76,7 @@ pub struct Wanted {
     pub moves_keys: bool,
     /// The command moves or copies a key to another database.
     pub spans_databases: bool,
-    pub family: Family,
+    pub reach: Reach,
 }
 
 #[derive(Debug, PartialEq)]
@@ -140,7 +142,7 @@ impl SlotMap {
             version: cluster.map_version,
             plain,
             owners: owners.into(),
-            endpoints: topology.iter().map(|(_, node)| Endpoint::of(node, config.cluster_preferred_endpoint_type)).collect(),
+            endpoints: topology.iter().map(|(_, node)| Endpoint::of(node, config)).collect(),
             own,
             shard,
             migrating: topology.migrating.iter().map(|(slot, to)| (*slot, indexes[to])).collect(),
@@ -228,7 +230,7 @@ impl SlotMap {
             return Verdict::Serve;
         }
         if let Some(to) = leaves_to.filter(|_| !wanted.is_channel) {
-            return Verdict::ByKeys(ByKeys::Leaving(self.elsewhere("ASK", slot, *to, wanted.family)));
+            return Verdict::ByKeys(ByKeys::Leaving(self.elsewhere("ASK", slot, *to, wanted.reach)));
         }
         if arrives && wanted.asks {
             return if wanted.has_several { Verdict::ByKeys(ByKeys::Arriving) } else { Verdict::Serve };
@@ -241,7 +243,7 @@ impl SlotMap {
         if owner == self.own || (may_read && owner == self.shard) {
             return Verdict::Serve;
         }
-        Verdict::Refuse(Error::Owned(self.elsewhere("MOVED", slot, owner, wanted.family)))
+        Verdict::Refuse(Error::Owned(self.elsewhere("MOVED", slot, owner, wanted.reach)))
     }
 
     fn refusal_when_down(&self, wanted: Wanted) -> Option<Error> {
@@ -262,13 +264,13 @@ impl SlotMap {
             _ if !self.is_up => Some(DOWN),
             _ if owner == self.own || may_read || self.importing.contains(slot) => None,
             NOBODY => Some(Error::Text("CLUSTERDOWN Hash slot not served")),
-            owner => Some(Error::Owned(self.elsewhere("MOVED", slot, owner, wanted.family))),
+            owner => Some(Error::Owned(self.elsewhere("MOVED", slot, owner, wanted.reach))),
         }
     }
 
-    fn elsewhere(&self, word: &str, slot: SlotId, node: Index, family: Family) -> String {
-        let Endpoint { hosts, port, core_ports } = &self.endpoints[usize::from(node)];
-        let port = core_ports.map_or(*port, |ports| ports.port_of(slot));
+    fn elsewhere(&self, word: &str, slot: SlotId, node: Index, Reach { family, has_tls }: Reach) -> String {
+        let Endpoint { hosts, ports, core_ports } = &self.endpoints[usize::from(node)];
+        let port = core_ports.map_or(ports[usize::from(has_tls)], |ports| ports.port_of(slot));
         format!("{word} {} {}:{port}", slot.0, hosts[family as usize])
     }
 }
@@ -284,9 +286,9 @@ pub(super) fn host(node: &Node, kind: EndpointType, family: Family) -> String {
 }
 
 impl Endpoint {
-    fn of(node: &Node, kind: EndpointType) -> Endpoint {
-        let hosts = [Family::V4, Family::V6].map(|family| host(node, kind, family));
-        Endpoint { hosts, port: node.port_at(None), core_ports: node.core_ports }
+    fn of(node: &Node, config: &Config) -> Endpoint {
+        let hosts = [Family::V4, Family::V6].map(|family| host(node, config.cluster_preferred_endpoint_type, family));
+        Endpoint { hosts, ports: [false, true].map(|has_tls| node.port_at(None, has_tls, config)), core_ports: node.core_ports }
     }
 }
 

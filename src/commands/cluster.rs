@@ -157,8 +157,8 @@ const ABOUT_NODE: Spec = Spec { arity: 3, flags: Flags::ADMIN.with(Flags::STALE)
 fn question(c: &mut Call<'_>, request: Request) -> Result<ClusterQuestion, Error> {
     of_cluster(c)?;
     let asked_core = Some(c.core.id).filter(|_| c.connection().link.is_direct);
-    let (own_ip, family) = (ip_of(&c.connection().link.local), c.client().session.family);
-    let known = Known { asked_core: asked_core.map(ShardId::index), own_ip, family, ..Known::default() };
+    let (own_ip, reach) = (ip_of(&c.connection().link.local), c.client().session.reach);
+    let known = Known { asked_core: asked_core.map(ShardId::index), own_ip, reach, ..Known::default() };
     Ok(ClusterQuestion { request, args: c.args.to_buf(), resp3: c.client().session.resp3, known })
 }
 

@@ -6,12 +6,13 @@
 
 use super::help::{container, write_help};
 use crate::config::structures::os_reason;
-use crate::config::{Config, Directive, SetContext, SetError, not_available, rewrite};
+use crate::config::{Config, Directive, SetContext, SetError, rewrite};
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::shared::{Node, log_level};
 use crate::observe::{crash, log};
 use crate::system::{limits, oom_score};
+use crate::tls;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::env;
@@ -107,7 +108,14 @@ fn change(node: &Node, pairs: &[(&[u8], &[u8])], context: SetContext) -> Result<
     let mut current = node.config.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let mut next = (**current).clone();
     let changed = next.set(pairs, context)?;
+    // The files are read again even if their names are the same.
+    let about_tls =
+        pairs.iter().find_map(|(name, _)| Directive::find(name).filter(|directive| directive.name.starts_with("tls-")));
+    let refused =
+        |directive: &Directive, why| SetError::failed(directive.name, format!("Unable to update TLS configuration: {why}"));
+    let tls = about_tls.map(|directive| tls::Context::load(&next).map_err(|why| refused(directive, why))).transpose()?;
     take_effect(node, &current, &next, &changed)?;
+    tls.into_iter().for_each(|context| node.tls.set(context));
     if changed.iter().any(|directive| directive.name == "requirepass") {
         node.change_users(|users| users.set_default_password(&next.requirepass));
     }
@@ -118,9 +126,6 @@ fn change(node: &Node, pairs: &[(&[u8], &[u8])], context: SetContext) -> Result<
 
 fn take_effect(node: &Node, current: &Config, next: &Config, changed: &[&Directive]) -> Result<(), SetError> {
     let has = |name: &str| changed.iter().any(|directive| directive.name == name);
-    if has("tls-port") && next.tls_port > 0 {
-        return Err(SetError::failed("tls-port", not_available("TLS")));
-    }
     if has("maxclients") {
         make_room_for_clients(node, next)?;
     }
@@ -131,7 +136,7 @@ fn take_effect(node: &Node, current: &Config, next: &Config, changed: &[&Directi
         }
         env::set_current_dir(&next.dir.0).map_err(|error| SetError::failed("dir", os_reason(&error)))?;
     }
-    let address = ["port", "bind"].into_iter().find(|name| has(name));
+    let address = ["port", "tls-port", "bind"].into_iter().find(|name| has(name));
     if let Some(name) = address
         && !node.relisten.get().is_some_and(|relisten| relisten(next))
     {
@@ -140,7 +145,7 @@ fn take_effect(node: &Node, current: &Config, next: &Config, changed: &[&Directi
             let _gone_meanwhile = env::set_current_dir(&current.dir.0);
         }
         let reason = match name {
-            "port" => "Unable to listen on this port. Check server logs.",
+            "port" | "tls-port" => "Unable to listen on this port. Check server logs.",
             _ => "Failed to bind to specified addresses.",
         };
         return Err(SetError::failed(name, reason));

@@ -19,7 +19,6 @@ beside the data, or start one of its own with 'kvcore --sentinel FILE'.";
 
 /// Missing features that the operator relies on: the node does not start.
 const REFUSED: &[Missing] = &[
-    Missing { part: "TLS (tls-port)", asked_for_by: |l| l.config.tls_port > 0 },
     Missing { part: "RDMA (rdma-port)", asked_for_by: |l| l.config.rdma_port > 0 },
     Missing { part: "Loading modules (loadmodule)", asked_for_by: |l| !l.declared.modules.is_empty() },
 ];
@@ -31,7 +30,7 @@ pub fn refusal(loaded: &Loaded) -> Option<String> {
 }
 
 /// The message about a missing feature.
-pub fn not_available(part: &str) -> String {
+fn not_available(part: &str) -> String {
     format!("{part} is not available in this version of kvcore.")
 }
 
@@ -83,7 +82,7 @@ mod tests {
         let loaded = read("io-threads 4\nsentinel monitor m 127.0.0.1 1 1");
         let expected = [NO_SENTINEL, "'io-threads' is accepted but has no effect: the number of threads is set by cores."];
         assert_eq!(notices(&loaded), expected);
-        for text in ["tls-port 6380", "loadmodule x.so"] {
+        for text in ["rdma-port 6380", "loadmodule x.so"] {
             assert!(refusal(&read(text)).is_some(), "{text}");
         }
     }

@@ -62,11 +62,6 @@ pub fn human_name(value: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// A link that is meant to be encrypted must not be made in plain text.
-pub fn without_tls(value: &[u8]) -> Result<(), &'static str> {
-    if value == b"yes" { Err("TLS is not available in this version of kvcore") } else { Ok(()) }
-}
-
 /// `{name}` stands for a variable, `{{` for a brace; the result must not be empty.
 pub fn title_template(value: &[u8]) -> Result<(), &'static str> {
     const VARIABLES: [&[u8]; 7] = [b"title", b"listen-addr", b"server-mode", b"port", b"tls-port", b"config-file", b"unixsocket"];

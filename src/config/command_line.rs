@@ -409,7 +409,7 @@ mod tests {
 
     #[test]
     fn what_is_not_there_is_refused_in_one_sentence() {
-        for words in [&["kvcore", "--loadmodule", "x.so"][..], &["kvcore", "--tls-port", "6380"]] {
+        for words in [&["kvcore", "--loadmodule", "x.so"][..], &["kvcore", "--rdma-port", "6380"]] {
             let exit = exit(words);
             assert_eq!(exit.code, 1);
             assert!(exit.message.ends_with("is not available in this version of kvcore."), "{}", exit.message);

@@ -185,7 +185,7 @@ fn check_cluster(config: &Config) -> Result<(), &'static str> {
     if config.replicaof.is_some() {
         return Err("replicaof directive not allowed in cluster mode");
     }
-    if config.cluster_port == 0 && config.port > u16::MAX - BUS_PORT_DISTANCE {
+    if config.cluster_port == 0 && config.cluster_client_port() > u16::MAX - BUS_PORT_DISTANCE {
         return Err(
             "Redis port number too high. Cluster communication port is 10,000 port numbers higher than your Redis port. Your Redis port \
                     number must be 55535 or less.",

@@ -29,7 +29,7 @@ use kvshard::Change;
 use kvshard::codec::rdb::Dialect;
 use values::MemoryOrPercent;
 
-pub use availability::{not_available, without_effect};
+pub use availability::without_effect;
 pub use change::{SetContext, SetError};
 pub use kvshard::words;
 pub use table::{CORES_MAX, Config, DIRECTIVES, Directive};
@@ -100,7 +100,8 @@ impl Config {
     pub fn of_embedded_sentinel(&self) -> Config {
         let own = Config::default_of(Mode::Sentinel);
         let mut config = Config {
-            port: self.sentinel_port,
+            port: if self.tls_replication { 0 } else { self.sentinel_port },
+            tls_port: if self.tls_replication { self.sentinel_port } else { 0 },
             protected_mode: own.protected_mode,
             // The Unix socket and the memory limit apply to the data node only.
             unixsocket: own.unixsocket,
@@ -110,6 +111,21 @@ impl Config {
         };
         config.leave_out_data();
         config
+    }
+
+    /// The port at which primaries and Sentinels are told to find this node.
+    pub fn replication_port(&self) -> u16 {
+        if self.tls_replication && self.tls_port > 0 { self.tls_port } else { self.port }
+    }
+
+    /// The port from which that of the cluster bus is derived.
+    pub fn cluster_client_port(&self) -> u16 {
+        if self.tls_cluster { self.tls_port } else { self.port }
+    }
+
+    /// The port that the log and INFO name.
+    pub fn shown_port(&self) -> u16 {
+        if self.port > 0 { self.port } else { self.tls_port }
     }
 
     /// Whether the reported version has this change.

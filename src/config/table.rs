@@ -27,7 +27,6 @@ const FOR_TESTS: &str = "it serves the test-suite of redis-server";
 const NO_REHASH: &str = "tables grow a page at a time and are never rehashed as a whole";
 const STEADY_SYNC: &str = "files are always written and synced in small steps";
 const ALL_ACCEPTED: &str = "the kernel accepts connections as they come";
-const NO_TLS: &str = "TLS is not available in this version";
 const GOES_ON: &str = "a replica logs the error and continues";
 const ONE_LINK: &str = "a replica has one connection to its primary";
 const PREFETCHES: &str = "the keys of up to 64 commands are always prefetched";
@@ -163,7 +162,7 @@ directives! {
     import_mode: bool = false, "import-mode", value().own();
     availability_zone: Text = Text::default(), "availability-zone", value().own();
     max_new_connections_per_cycle: u32 = 10, "max-new-connections-per-cycle", number(1, 1000).own().accepted(ALL_ACCEPTED);
-    max_new_tls_connections_per_cycle: u32 = 1, "max-new-tls-connections-per-cycle", number(1, 1000).own().accepted(NO_TLS);
+    max_new_tls_connections_per_cycle: u32 = 1, "max-new-tls-connections-per-cycle", number(1, 1000).own();
     set_max_listpack_entries: usize = 128, "set-max-listpack-entries", number(0, I64_MAX).own();
     set_max_listpack_value: usize = 64, "set-max-listpack-value", memory(0, I64_MAX).own();
     locale_collate: Text = Text::default(), "locale-collate", value().own().accepted("texts are compared byte by byte");
@@ -262,7 +261,7 @@ directives! {
     cluster_announce_human_nodename: Text = Text::default(), "cluster-announce-human-nodename",
         optional_text().check(checks::human_name).own();
     cluster_announce_port: u16 = 0, "cluster-announce-port", number(0, 65535);
-    cluster_announce_tls_port: u16 = 0, "cluster-announce-tls-port", number(0, 65535).accepted(NO_TLS);
+    cluster_announce_tls_port: u16 = 0, "cluster-announce-tls-port", number(0, 65535);
     cluster_announce_bus_port: u16 = 0, "cluster-announce-bus-port", number(0, 65535);
     cluster_announce_client_ipv4: Text = Text::default(), "cluster-announce-client-ipv4", optional_text().check(checks::ipv4).own();
     cluster_announce_client_ipv6: Text = Text::default(), "cluster-announce-client-ipv6", optional_text().check(checks::ipv6).own();
@@ -287,27 +286,27 @@ directives! {
 
     // TLS.
     tls_port: u16 = 0, "tls-port", number(0, 65535);
-    tls_cert_file: Text = Text::default(), "tls-cert-file", optional_text().accepted(NO_TLS);
-    tls_key_file: Text = Text::default(), "tls-key-file", optional_text().accepted(NO_TLS);
-    tls_key_file_pass: Text = Text::default(), "tls-key-file-pass", optional_text().sensitive().accepted(NO_TLS);
-    tls_client_cert_file: Text = Text::default(), "tls-client-cert-file", optional_text().accepted(NO_TLS);
-    tls_client_key_file: Text = Text::default(), "tls-client-key-file", optional_text().accepted(NO_TLS);
-    tls_client_key_file_pass: Text = Text::default(), "tls-client-key-file-pass", optional_text().sensitive().accepted(NO_TLS);
-    tls_dh_params_file: Text = Text::default(), "tls-dh-params-file", optional_text().accepted(NO_TLS);
-    tls_ca_cert_file: Text = Text::default(), "tls-ca-cert-file", optional_text().accepted(NO_TLS);
-    tls_ca_cert_dir: Text = Text::default(), "tls-ca-cert-dir", optional_text().accepted(NO_TLS);
-    tls_auth_clients: TlsAuthClients = TlsAuthClients::Yes, "tls-auth-clients", value().accepted(NO_TLS);
-    tls_replication: bool = false, "tls-replication", value().check(checks::without_tls).accepted(NO_TLS);
-    tls_cluster: bool = false, "tls-cluster", value().check(checks::without_tls).accepted(NO_TLS);
-    tls_protocols: Text = Text::default(), "tls-protocols", optional_text().accepted(NO_TLS);
-    tls_ciphers: Text = Text::default(), "tls-ciphers", optional_text().accepted(NO_TLS);
-    tls_ciphersuites: Text = Text::default(), "tls-ciphersuites", optional_text().accepted(NO_TLS);
-    tls_prefer_server_ciphers: bool = false, "tls-prefer-server-ciphers", value().accepted(NO_TLS);
-    tls_session_caching: bool = true, "tls-session-caching", value().accepted(NO_TLS);
-    tls_session_cache_size: u32 = 20_480, "tls-session-cache-size", number(0, I32_MAX).accepted(NO_TLS);
-    tls_session_cache_timeout: u32 = 300, "tls-session-cache-timeout", number(0, I32_MAX).accepted(NO_TLS);
-    tls_auth_clients_user: Text = Text::new("off"), "tls-auth-clients-user", value().own().accepted(NO_TLS);
-    tls_auto_reload_interval: u32 = 0, "tls-auto-reload-interval", number(0, I32_MAX).own().accepted(NO_TLS);
+    tls_cert_file: Text = Text::default(), "tls-cert-file", optional_text();
+    tls_key_file: Text = Text::default(), "tls-key-file", optional_text();
+    tls_key_file_pass: Text = Text::default(), "tls-key-file-pass", optional_text().sensitive();
+    tls_client_cert_file: Text = Text::default(), "tls-client-cert-file", optional_text();
+    tls_client_key_file: Text = Text::default(), "tls-client-key-file", optional_text();
+    tls_client_key_file_pass: Text = Text::default(), "tls-client-key-file-pass", optional_text().sensitive();
+    tls_dh_params_file: Text = Text::default(), "tls-dh-params-file", optional_text().accepted("keys are exchanged on elliptic curves only");
+    tls_ca_cert_file: Text = Text::default(), "tls-ca-cert-file", optional_text();
+    tls_ca_cert_dir: Text = Text::default(), "tls-ca-cert-dir", optional_text();
+    tls_auth_clients: TlsAuthClients = TlsAuthClients::Yes, "tls-auth-clients", value();
+    tls_replication: bool = false, "tls-replication", value();
+    tls_cluster: bool = false, "tls-cluster", value();
+    tls_protocols: Text = Text::default(), "tls-protocols", optional_text();
+    tls_ciphers: Text = Text::default(), "tls-ciphers", optional_text();
+    tls_ciphersuites: Text = Text::default(), "tls-ciphersuites", optional_text();
+    tls_prefer_server_ciphers: bool = false, "tls-prefer-server-ciphers", value();
+    tls_session_caching: bool = true, "tls-session-caching", value();
+    tls_session_cache_size: u32 = 20_480, "tls-session-cache-size", number(0, I32_MAX);
+    tls_session_cache_timeout: u32 = 300, "tls-session-cache-timeout", number(0, I32_MAX);
+    tls_auth_clients_user: CertificateField = CertificateField::Off, "tls-auth-clients-user", value().own();
+    tls_auto_reload_interval: u32 = 0, "tls-auto-reload-interval", number(0, I32_MAX).own();
 
     // Other directives of later servers.
     dual_channel_replication_enabled: bool = false, "dual-channel-replication-enabled", value().own().accepted(ONE_LINK);

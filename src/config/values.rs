@@ -257,6 +257,8 @@ choices! {
     LogFormat { Legacy = "legacy", Logfmt = "logfmt", Json = "json" }
     /// The form of the times in Valkey's log.
     TimestampFormat { Legacy = "legacy", Iso8601 = "iso8601", Milliseconds = "milliseconds" }
+    /// The field of a client's certificate that names its user.
+    CertificateField { CommonName = "CN", Uri = "URI", Off = "off" }
     /// Whether TLS clients have to show a certificate.
     TlsAuthClients { No = "no", Yes = "yes", Optional = "optional" }
     /// Whether the node sets its `oom_score_adj`, by which the kernel chooses what to kill when memory runs out.

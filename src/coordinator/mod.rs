@@ -98,7 +98,7 @@ impl Coordinator {
     /// Reports readiness to the log and the service manager.
     fn say_ready(&self) {
         let config = self.node.current_config();
-        if config.port != 0 {
+        if config.shown_port() != 0 {
             log::notice("Ready to accept connections");
         }
         if !config.unixsocket.is_empty() {

@@ -6,7 +6,7 @@ use super::client::{Client, Special};
 use super::link::Link;
 use super::registry::{Registered, Run};
 use super::reorder::Place;
-use crate::cluster::client_address::Family;
+use crate::cluster::client_address::{Family, Reach};
 use crate::replication::primary::request::About;
 use kvshard::keyspace::ClientId;
 use kvshard::{Flags, ShardId};
@@ -92,7 +92,7 @@ pub enum Stall {
 impl Connection {
     pub fn new(id: ClientId, fd: RawFd, generation: u32, peer: String, local: String, is_unix: bool, now: i64) -> Self {
         let mut client = Client::new(id);
-        client.session.family = Family::of(&local);
+        client.session.reach = Reach { family: Family::of(&local), has_tls: false };
         let link = Link::new(fd, peer, local, is_unix, now);
         Connection { generation, stall: Stall::None, joined: None, link, client }
     }
@@ -110,7 +110,7 @@ impl Connection {
     /// Whether the connection can move to another core: neither this core nor a shard keeps state for it.
     pub fn may_move(&self) -> bool {
         let (link, client) = (&self.link, &self.client);
-        let is_free = !link.closing && !link.input_ended && link.fd >= 0 && !link.is_direct;
+        let is_free = !link.closing && !link.input_ended && link.fd >= 0 && !link.is_direct && !link.is_handshaking();
         let has_state = client.transaction.is_some() || client.subscriptions.is_some() || client.about.is_some();
         let is_told_of_changes = client.tracking.is_some() || client.hears_for_others;
         is_free && !has_state && !is_told_of_changes && client.special.0 & (Special::MONITOR | Special::LOADER) == 0

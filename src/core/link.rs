@@ -36,6 +36,7 @@ pub struct Link {
     pub peer: Box<str>,
     pub local: Box<str>,
     pub is_unix: bool,
+    pub tls: Option<Box<Tls>>,
     /// The client connected to this core's own port, so the connection never moves to another core.
     pub is_direct: bool,
     /// The connection has been sent to another core for its [`Affinity`](super::affinity::Affinity), which is tried only once.
@@ -98,6 +99,16 @@ pub struct Link {
     pub total_net_out: u64,
 }
 
+/// The TLS of a client's connection.
+pub struct Tls {
+    pub session: Box<crate::tls::Session>,
+    /// Input that waits for its turn in the handshake, and whether the client has closed the socket behind it.
+    pub waiting: Vec<u8>,
+    pub is_at_end: bool,
+    /// The error with which the client is sent away as soon as it can read one.
+    pub refusal: Option<&'static str>,
+}
+
 /// A large amount of unread output, kept in pieces: a single buffer would be copied whenever it grows, and values are shared.
 #[derive(Default)]
 struct Queued {
@@ -112,6 +123,7 @@ impl Link {
             peer: peer.into(),
             local: local.into(),
             is_unix,
+            tls: None,
             is_direct: false,
             has_chosen_core: false,
             parser: Parser::new(),
@@ -144,6 +156,10 @@ impl Link {
             total_net_in: 0,
             total_net_out: 0,
         }
+    }
+
+    pub fn is_handshaking(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.session.is_handshaking())
     }
 
     /// Bytes of input not consumed yet.

@@ -3,7 +3,7 @@
 //! A command may run later and on another core than where it was read, and its connection may be gone by then. Whoever runs the command
 //! therefore takes the database, the protocol and the like from here and never from the connection.
 
-use crate::cluster::client_address::Family;
+use crate::cluster::client_address::{Family, Reach};
 use crate::config::structures::OutputLimits;
 use kvshard::exec::ShardCommand;
 use kvshard::keyspace::ClientId;
@@ -31,7 +31,7 @@ pub struct Session {
     /// ASKING came just before: in a cluster, keys of a slot that is on its way here are served.
     pub asks: bool,
     /// In a cluster, which of a node's addresses a redirect names.
-    pub family: Family,
+    pub reach: Reach,
     /// The client has no socket: it runs the commands of an append-only file, or those of the primary.
     pub is_loader: bool,
 }
@@ -49,7 +49,7 @@ impl Session {
         is_subscribed: false,
         reads_replica: false,
         asks: false,
-        family: Family::V4,
+        reach: Reach { family: Family::V4, has_tls: false },
         is_loader: false,
     };
 

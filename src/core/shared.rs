@@ -34,6 +34,7 @@ pub struct Node {
     pub cores: usize,
     /// How many of them run without io_uring.
     pub cores_on_epoll: AtomicUsize,
+    pub tls: crate::tls::Current,
     /// Which core has which slots.
     pub partition: Partition,
     pub registry: Registry,

@@ -258,6 +258,7 @@ pub enum SnapshotStep {
 /// A client's connection that has left its core to become a replica's.
 pub struct Departed {
     pub socket: OwnedFd,
+    pub tls: Option<Box<crate::tls::Session>>,
     pub client: PeerConnection,
     /// What the client has told about itself by REPLCONF.
     pub about: About,

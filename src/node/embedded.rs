@@ -39,16 +39,17 @@ impl Embedded {
         declared_users: &[Declaration],
         config_file: Option<PathBuf>,
         backend: Backend,
+        tls: crate::tls::Current,
         cpus: &Cpus,
     ) -> Result<Embedded, String> {
         let config = of_node.of_embedded_sentinel();
         let entrances = Entrances::open(&config, None)?;
-        log::notice(&format!("A Sentinel runs in this process, port={}.", config.port));
+        log::notice(&format!("A Sentinel runs in this process, port={}.", config.shown_port()));
         let (to_coordinator, orders) = crossbeam_channel::unbounded();
         let (replication, messages) = Replication::new(peers::executor::new_id(), &config);
         let registry = commands::registry(Mode::Sentinel);
         let mut node = new_node(Mode::Sentinel, config, config_file, 1, registry, to_coordinator, replication);
-        node.shutdown.spares_process = true;
+        (node.shutdown.spares_process, node.tls) = (true, tls);
         // The Sentinel has the data node's users, so it rejects the same logins.
         let users =
             users::declared(&node.registry, of_node, declared_users, Unknown::LeftOut).map_err(|error| error.to_string())?;

@@ -15,7 +15,7 @@ pub(super) fn declared(
     lines: &[Declaration],
     unknown: Unknown,
 ) -> Result<Users, LoadError> {
-    let mut users = Users::new(registry.for_rules(), &config.requirepass, unknown).with_databases(config.database_count() as u32);
+    let mut users = Users::new(registry.for_rules(), &config.requirepass, unknown).with_databases(config.database_count());
     let mut names = HashSet::new();
     for line in lines {
         if !names.insert(line.words.first()) {

@@ -26,9 +26,9 @@ pub fn begin(cores: usize) {
 pub fn show_place(mode: Mode, config: &Config) {
     let on_terminal = log::is_printed() && !config.syslog_enabled && std::io::stdout().is_terminal();
     if on_terminal || config.always_show_logo {
-        log::append(&logo(mode, config.port, std::process::id()));
+        log::append(&logo(mode, config.shown_port(), std::process::id()));
     } else {
-        log::notice(&format!("Running mode={}, port={}.", mode.name(), config.port));
+        log::notice(&format!("Running mode={}, port={}.", mode.name(), config.shown_port()));
     }
 }
 

@@ -3,6 +3,7 @@
 //! [`Cluster`] decides; this carries out its outputs. The executor's tick drives it, as it drives replication.
 
 use super::sentinel::act;
+use super::transport::Purpose;
 use super::transport::{Ends, Transport, ip_of};
 use super::{Asking, Peers};
 use crate::cluster::departure::Exported;
@@ -273,7 +274,7 @@ impl<T: Transport> Peers<T> {
         match output {
             Output::Save { syncs } => self.save_cluster(syncs),
             Output::Map(map) => self.publish_map(map),
-            Output::Connection(action) => act(&mut self.transport, action),
+            Output::Connection(action) => act(&mut self.transport, action, Purpose::Cluster),
             // The node only waits for its successor's election, and has no shards any more.
             Output::Follow(_) if self.node.shutdown.is_requested() => {}
             Output::Follow(to) => self.replica_of(to.map(|to| PrimaryAddress { host: to.host, port: to.port }), None),

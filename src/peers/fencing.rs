@@ -1,5 +1,6 @@
 //! The node as its Sentinels see it (`sentinel-fencing`): the connections of [`Holder`](crate::sentinel::lease::Holder), and the lease for the cores.
 
+use super::transport::Purpose;
 use super::transport::Transport;
 use super::{Peers, sentinel};
 use crate::observe::log;
@@ -15,7 +16,10 @@ impl<T: Transport> Peers<T> {
     }
 
     pub(super) fn perform_for_lease(&mut self) {
-        self.holder.take_actions().into_iter().for_each(|action| sentinel::act(&mut self.transport, action));
+        self.holder
+            .take_actions()
+            .into_iter()
+            .for_each(|action| sentinel::act(&mut self.transport, action, Purpose::Replication));
         if !self.config.sentinel_fencing {
             return self.node.replication.set_lease(Lease::unknown(&self.config));
         }

@@ -3,6 +3,7 @@
 //! carries out its outputs.
 
 use super::cluster::Member;
+use super::transport::Purpose;
 use super::transport::{Ends, Post, Transport};
 use super::{Asking, Peers};
 use crate::acl::User;
@@ -205,7 +206,7 @@ impl<T: Transport> Peers<T> {
             Output::Connect(address) => {
                 let connection = self.node.new_client_id();
                 self.following.connection = Some(connection);
-                self.transport.connect(connection, &address);
+                self.transport.connect(connection, &address, Purpose::Replication);
             }
             Output::Send(bytes) => {
                 if let Some(connection) = self.following.connection {
@@ -400,7 +401,7 @@ fn address(PrimaryAddress { host, port }: PrimaryAddress) -> Address {
 pub(super) fn directives(node: &Node, member: Option<&Member>) -> link::Config {
     let config = node.current_config();
     let text = |text: &[u8]| (!text.is_empty()).then(|| text.to_vec());
-    let port = if config.replica_announce_port > 0 { config.replica_announce_port } else { config.port };
+    let port = if config.replica_announce_port > 0 { config.replica_announce_port } else { config.replication_port() };
     link::Config {
         masterauth: text(&config.masterauth),
         masteruser: text(&config.masteruser),

@@ -48,6 +48,7 @@ use replicas::Replicas;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use transport::Purpose;
 use transport::{Ends, Owner, Transport};
 
 /// The node's side of replication; see the [module](self).
@@ -314,7 +315,7 @@ impl<T: Transport> Peers<T> {
     fn perform_for_migrations(&mut self) {
         let (actions, done) = self.migrations.take();
         self.migrations.count_in(&self.node.migrate_sockets);
-        actions.into_iter().for_each(|action| sentinel::act(&mut self.transport, action));
+        actions.into_iter().for_each(|action| sentinel::act(&mut self.transport, action, Purpose::Cluster));
         done.into_iter().for_each(|(core, operation)| self.to_cores.tell(core, ToCore::Published { operation, reply: None }));
     }
 

@@ -176,9 +176,9 @@ impl<T: Transport> Peers<T> {
 
     /// Takes over the connection of a client that has sent PSYNC or SYNC.
     pub(super) fn adopt(&mut self, departed: Departed) {
-        let Departed { socket, client, about, request, input } = departed;
+        let Departed { socket, tls, client, about, request, input } = departed;
         let connection = ClientId(client.id);
-        if self.transport.adopt(connection, socket).is_err() {
+        if self.transport.adopt(connection, socket, tls).is_err() {
             return log::warning("No descriptor is left for a replica's connection");
         }
         self.connections.insert(connection, Arc::new(client));

@@ -2,6 +2,7 @@
 //!
 //! [`Sentinel`] decides; [`Driver`] carries out its outputs. It is called as [`Peers`](super::Peers) is in a node with data.
 
+use super::transport::Purpose;
 use super::transport::{Ends, Owner, Post, Transport, ip_of};
 use crate::config::load::{Declaration, LoadError};
 use crate::config::rewrite::{self, Extent};
@@ -35,7 +36,7 @@ const CRASHED: i32 = 99;
 pub fn configured(now: i64, config: &Config, lines: &[Declaration]) -> Result<Sentinel, LoadError> {
     let password = String::from_utf8_lossy(&config.requirepass).into_owned();
     let outside = Outside { resolve, is_executable };
-    let mut sentinel = Sentinel::new(now, process::random_words()[0], config.port, password, outside);
+    let mut sentinel = Sentinel::new(now, process::random_words()[0], config.replication_port(), password, outside);
     sentinel.configure(lines)?;
     Ok(sentinel)
 }
@@ -50,9 +51,9 @@ fn is_executable(path: &str) -> bool {
 }
 
 /// Carries out what a Sentinel, or a primary that asks Sentinels, has decided for a connection.
-pub(super) fn act(transport: &mut impl Transport, action: Action<impl Into<Chunk>>) {
+pub(super) fn act(transport: &mut impl Transport, action: Action<impl Into<Chunk>>, purpose: Purpose) {
     match action {
-        Action::Connect { connection, to } => transport.connect(connection, &to),
+        Action::Connect { connection, to } => transport.connect(connection, &to, purpose),
         Action::Send { connection, bytes } => transport.post(connection, Post::Bytes(bytes.into())),
         Action::Close(connection) => transport.shut_down(connection),
     }
@@ -128,7 +129,7 @@ impl<T: Transport> Driver<T> {
         let mut saved = None;
         for output in self.machine.take_outputs() {
             match output {
-                Output::Connection(action) => act(&mut self.transport, action),
+                Output::Connection(action) => act(&mut self.transport, action, Purpose::Replication),
                 Output::Event { level, name, text } => self.event(level, name, text),
                 Output::Log(level, line) => log::write(level, &line),
                 Output::LogDelay { until_ms } => {

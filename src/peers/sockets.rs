@@ -1,18 +1,20 @@
 //! [`Transport`] over the executor's sockets. Each connection has two tasks: one hands the bytes it reads to the [`Owner`], the other writes what was posted.
 
 use super::tasks::{self, Listener, Stream, spawn};
-use super::transport::{Ends, Owner, Post, Transport};
+use super::transport::{Ends, Owner, Post, Purpose, Transport};
 use crate::config::Config;
 use crate::config::structures::os_reason;
 use crate::core::shared::Node;
 use crate::observe::clock;
+use crate::observe::log;
 use crate::replication::link::Address;
 use crate::resolver;
+use crate::tls::Session;
 use async_channel::{Receiver, Sender};
 use futures_lite::{AsyncReadExt, AsyncWriteExt, io};
 use kvshard::keyspace::ClientId;
 use socket2::{Domain, SockAddr, Socket, Type};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::fs::File;
 use std::net::{IpAddr, Shutdown, SocketAddr};
@@ -32,6 +34,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const PART_BYTES: usize = 256 << 10;
 /// Interval at which a connection's read task polls the owner while the owner accepts no more bytes.
 const ROOM_LOOK: Duration = Duration::from_millis(1);
+const WARNING_PAUSE_MS: i64 = 1000;
 
 /// The owner of the sockets, as the executor's tasks share it. No task keeps it borrowed across an await.
 type Shared = Rc<RefCell<dyn Owner>>;
@@ -42,9 +45,9 @@ pub struct Sockets {
     connections: Connections,
 }
 
-/// Connections that were not shut down, including those still being made.
+/// Connections that were not shut down, including those still being made; and the time from which a fault may be logged again.
 #[derive(Clone, Default)]
-struct Connections(Rc<RefCell<HashMap<ClientId, Open>>>);
+struct Connections(Rc<RefCell<HashMap<ClientId, Open>>>, Rc<Cell<i64>>);
 
 struct Open {
     /// The queue of the task that writes.
@@ -71,6 +74,21 @@ impl Connections {
         posted
     }
 
+    fn post(&self, connection: ClientId, post: Post) {
+        if let Some(open) = self.0.borrow().get(&connection) {
+            // If the write task has ended, the owner gets a `closed` call.
+            let _ended = open.posts.try_send(post);
+        }
+    }
+
+    /// Logs a fault of TLS, unless another one was logged just before.
+    fn warn(&self, why: &str) {
+        if clock::wall_ms() >= self.1.get() {
+            self.1.set(clock::wall_ms() + WARNING_PAUSE_MS);
+            log::warning(&format!("Error on a TLS connection with another node: {why}"));
+        }
+    }
+
     fn shut_down(&self, connection: ClientId) {
         if let Some(Open { socket: Some(socket), .. }) = self.0.borrow_mut().remove(&connection) {
             // This ends the read task; the write task ends because `posts` is dropped.
@@ -80,15 +98,15 @@ impl Connections {
 }
 
 impl Transport for Sockets {
-    fn connect(&mut self, connection: ClientId, to: &Address) {
+    fn connect(&mut self, connection: ClientId, to: &Address, purpose: Purpose) {
         if let Some(owner) = self.owner.upgrade() {
             let posted = self.connections.open(connection, None);
             let line = Line { owner, connections: self.connections.clone(), connection };
-            spawn(connect(line, to.clone(), self.node.clone(), posted));
+            spawn(connect(line, to.clone(), purpose, self.node.clone(), posted));
         }
     }
 
-    fn adopt(&mut self, connection: ClientId, socket: OwnedFd) -> io::Result<()> {
+    fn adopt(&mut self, connection: ClientId, socket: OwnedFd, tls: Option<Box<Session>>) -> io::Result<()> {
         let (own, stream) = (Socket::from(socket.try_clone()?), tasks::stream_of(socket)?);
         if self.node.current_config().repl_disable_tcp_nodelay {
             let _sooner_with = own.set_tcp_nodelay(false);
@@ -96,16 +114,13 @@ impl Transport for Sockets {
         if let Some(owner) = self.owner.upgrade() {
             let posted = self.connections.open(connection, Some(own));
             let line = Line { owner, connections: self.connections.clone(), connection };
-            serve(line, stream, posted);
+            serve(line, stream, tls, posted);
         }
         Ok(())
     }
 
     fn post(&mut self, connection: ClientId, post: Post) {
-        if let Some(open) = self.connections.0.borrow().get(&connection) {
-            // If the write task has ended, the owner gets a `closed` call.
-            let _ended = open.posts.try_send(post);
-        }
+        self.connections.post(connection, post);
     }
 
     fn shut_down(&mut self, connection: ClientId) {
@@ -127,32 +142,64 @@ impl Line {
         self.owner.borrow_mut().closed(clock::wall_ms(), self.connection, why);
     }
 
+    /// An error is a fault of TLS.
+    fn received(&self, bytes: &[u8], tls: &Tls) -> Result<(), String> {
+        let mut plain = Vec::new();
+        if let Some(session) = tls {
+            session.borrow_mut().decrypt(bytes, &mut plain).inspect_err(|why| self.connections.warn(why))?;
+            self.send_due(tls);
+        }
+        let bytes = if tls.is_some() { &plain } else { bytes };
+        if !bytes.is_empty() {
+            self.owner.borrow_mut().received(clock::wall_ms(), self.connection, bytes);
+        }
+        Ok(())
+    }
+
+    /// Has the write task send what the session has to say by itself.
+    fn send_due(&self, tls: &Tls) {
+        if tls.as_ref().is_some_and(|session| session.borrow().has_output()) {
+            self.connections.post(self.connection, Post::Bytes(Vec::new().into()));
+        }
+    }
+
     fn sent(&self, bytes: u64) {
         self.owner.borrow_mut().sent(clock::wall_ms(), self.connection, bytes);
     }
 }
 
-async fn connect(line: Line, to: Address, node: Arc<Node>, posted: Receiver<Post>) {
-    let connected = connect_to(to, &node.current_config()).await;
+async fn connect(line: Line, to: Address, purpose: Purpose, node: Arc<Node>, posted: Receiver<Post>) {
+    let config = node.current_config();
+    let is_encrypted = match purpose {
+        Purpose::Replication => config.tls_replication,
+        Purpose::Cluster => config.tls_cluster,
+    };
+    let tls = if_wanted(is_encrypted, || node.tls.get()?.connect(&to.host));
+    let connected = connect_to(to, &config).await.and_then(|connected| Ok((connected, tls?)));
     let tell = |connected| line.owner.borrow_mut().connected(clock::wall_ms(), line.connection, connected);
     // The connection may have been shut down meanwhile.
     if !line.connections.0.borrow().contains_key(&line.connection) {
         return;
     }
     match connected {
-        Ok((stream, socket)) => {
+        Ok(((stream, socket), tls)) => {
             let ends = ends(&socket);
             if let Some(open) = line.connections.0.borrow_mut().get_mut(&line.connection) {
                 open.socket = Some(socket);
             }
             tell(Ok(ends));
-            serve(line, stream, posted);
+            serve(line, stream, tls, posted);
         }
         Err(error) => {
             line.connections.shut_down(line.connection);
             tell(Err(os_reason(&error)));
         }
     }
+}
+
+/// A session if one is wanted. A connection that is to be encrypted never goes without.
+fn if_wanted(is_wanted: bool, begin: impl FnOnce() -> Option<Box<Session>>) -> io::Result<Option<Box<Session>>> {
+    is_wanted.then(|| begin().ok_or_else(|| io::Error::other("TLS cannot be set up"))).transpose()
 }
 
 fn ends(socket: &Socket) -> Ends {
@@ -165,7 +212,8 @@ async fn accept(listener: Listener, node: Arc<Node>, owner: Weak<RefCell<dyn Own
     loop {
         let accepted = listener.accept().await;
         let Some(owner) = owner.upgrade() else { return };
-        let Ok((stream, socket)) = accepted else {
+        let tls = if_wanted(node.current_config().tls_cluster, || node.tls.get()?.accept_node());
+        let (Ok((stream, socket)), Ok(tls)) = (accepted, tls) else {
             tasks::sleep(ACCEPT_PAUSE).await;
             continue;
         };
@@ -174,7 +222,7 @@ async fn accept(listener: Listener, node: Arc<Node>, owner: Weak<RefCell<dyn Own
         let ends = ends(&socket);
         let posted = connections.open(connection, Some(socket));
         owner.borrow_mut().accepted(clock::wall_ms(), connection, &ends);
-        serve(Line { owner, connections: connections.clone(), connection }, stream, posted);
+        serve(Line { owner, connections: connections.clone(), connection }, stream, tls, posted);
     }
 }
 
@@ -260,19 +308,46 @@ async fn connect_bound(own: SocketAddr, to: SocketAddr, patience: Duration) -> i
     Ok(socket)
 }
 
-fn serve(line: Line, stream: Stream, posted: Receiver<Post>) {
-    let (reads, writes) = io::split(stream);
-    spawn(read(line.clone(), reads));
-    spawn(write(line, writes, posted));
+/// The session that the two tasks of a connection share. `None`: it is not encrypted.
+type Tls = Option<Rc<RefCell<Box<Session>>>>;
+
+fn serve(line: Line, stream: Stream, tls: Option<Box<Session>>, posted: Receiver<Post>) {
+    let ((reads, socket), tls) = (io::split(stream), tls.map(|session| Rc::new(RefCell::new(session))));
+    line.send_due(&tls);
+    spawn(read(line.clone(), reads, tls.clone()));
+    spawn(write(line, Writer { socket, tls }, posted));
 }
 
-async fn read(line: Line, mut socket: io::ReadHalf<Stream>) {
+/// The half of a connection that sends.
+struct Writer {
+    socket: io::WriteHalf<Stream>,
+    tls: Tls,
+}
+
+impl Writer {
+    async fn write_all(&mut self, plain: &[u8]) -> io::Result<()> {
+        let Some(tls) = &self.tls else { return self.socket.write_all(plain).await };
+        let mut encrypted = Vec::new();
+        tls.borrow_mut().encrypt(plain, &mut encrypted);
+        self.socket.write_all(&encrypted).await
+    }
+
+    /// Tells the other side of an encrypted connection that it has got everything.
+    async fn end(&mut self) {
+        let farewell = self.tls.as_ref().map(|tls| tls.borrow_mut().farewell());
+        let _gone_already = self.socket.write_all(&farewell.unwrap_or_default()).await;
+    }
+}
+
+async fn read(line: Line, mut socket: io::ReadHalf<Stream>, tls: Tls) {
     let mut buffer = vec![0; READ_BYTES_MIN];
     let why = loop {
         match socket.read(&mut buffer).await {
             Ok(0) => break "Connection reset by peer".to_owned(),
             Ok(len) => {
-                line.owner.borrow_mut().received(clock::wall_ms(), line.connection, &buffer[..len]);
+                if let Err(why) = line.received(&buffer[..len], &tls) {
+                    break why;
+                }
                 if len == buffer.len() && len < READ_BYTES_MAX {
                     buffer = vec![0; READ_BYTES_MAX];
                 }
@@ -287,15 +362,19 @@ async fn read(line: Line, mut socket: io::ReadHalf<Stream>) {
     line.closed(&why);
 }
 
-async fn write(line: Line, mut socket: io::WriteHalf<Stream>, posted: Receiver<Post>) {
+async fn write(line: Line, mut socket: Writer, posted: Receiver<Post>) {
     let why = loop {
         let written = match posted.recv().await {
+            Ok(Post::Bytes(bytes)) if bytes.is_empty() => socket.write_all(&[]).await,
             Ok(Post::Bytes(bytes)) => {
                 let written = write_bytes(&mut socket, &bytes).await;
                 written.inspect(|()| line.sent(bytes.len() as u64))
             }
             Ok(Post::File { file, bytes }) => write_file(&line, &mut socket, &file, bytes).await,
-            Ok(Post::End) => break String::new(),
+            Ok(Post::End) => {
+                socket.end().await;
+                break String::new();
+            }
             // The connection was shut down.
             Err(_) => return,
         };
@@ -307,7 +386,7 @@ async fn write(line: Line, mut socket: io::WriteHalf<Stream>, posted: Receiver<P
 }
 
 /// Yields the CPU between the parts of a long message: a socket with a fast reader takes many megabytes without a wait.
-async fn write_bytes(socket: &mut io::WriteHalf<Stream>, bytes: &[u8]) -> io::Result<()> {
+async fn write_bytes(socket: &mut Writer, bytes: &[u8]) -> io::Result<()> {
     for part in bytes.chunks(PART_BYTES) {
         socket.write_all(part).await?;
         if part.len() == PART_BYTES {
@@ -317,7 +396,7 @@ async fn write_bytes(socket: &mut io::WriteHalf<Stream>, bytes: &[u8]) -> io::Re
     Ok(())
 }
 
-async fn write_file(line: &Line, socket: &mut io::WriteHalf<Stream>, file: &File, bytes: u64) -> io::Result<()> {
+async fn write_file(line: &Line, socket: &mut Writer, file: &File, bytes: u64) -> io::Result<()> {
     let (mut left, mut buffer) = (bytes, vec![0; PART_BYTES]);
     let mut at = 0;
     while left > 0 {

@@ -26,11 +26,11 @@ struct Asked {
 }
 
 impl Transport for Asked {
-    fn connect(&mut self, connection: ClientId, to: &Address) {
+    fn connect(&mut self, connection: ClientId, to: &Address, _: crate::peers::transport::Purpose) {
         self.connections.push((connection, to.clone()));
     }
 
-    fn adopt(&mut self, _: ClientId, _: OwnedFd) -> std::io::Result<()> {
+    fn adopt(&mut self, _: ClientId, _: OwnedFd, _: Option<Box<crate::tls::Session>>) -> std::io::Result<()> {
         Ok(())
     }
 
@@ -96,7 +96,7 @@ impl Script {
         };
         let about = About { port: 7001, eof: true, psync2: true, ..About::default() };
         let request = Request::Psync { id: id.as_bytes().to_vec(), offset, failover: false };
-        self.take(ToPeers::Adopt(Box::new(Departed { socket, client, about, request, input: Vec::new() })));
+        self.take(ToPeers::Adopt(Box::new(Departed { tls: None, socket, client, about, request, input: Vec::new() })));
     }
 
     fn feed(&mut self, command: &str, until: Until) {

@@ -2,6 +2,7 @@
 
 use crate::replication::backlog::Chunk;
 use crate::replication::link::Address;
+use crate::tls::Session;
 use kvshard::keyspace::ClientId;
 use std::fs::File;
 use std::io;
@@ -14,13 +15,22 @@ use std::sync::Arc;
 /// None of the methods blocks. Connection events are reported to the [`Owner`].
 pub trait Transport {
     /// Begins to connect to another node. `connected` follows, unless the connection is shut down before.
-    fn connect(&mut self, connection: ClientId, to: &Address);
+    fn connect(&mut self, connection: ClientId, to: &Address, purpose: Purpose);
     /// Takes over the socket of a client that has sent PSYNC or SYNC. An error: the process has no descriptor left.
-    fn adopt(&mut self, connection: ClientId, socket: OwnedFd) -> io::Result<()>;
+    fn adopt(&mut self, connection: ClientId, socket: OwnedFd, tls: Option<Box<Session>>) -> io::Result<()>;
     /// Sends `post` after everything that was posted to this connection before. `sent` follows when bytes have left.
     fn post(&mut self, connection: ClientId, post: Post);
     /// Closes a connection at once, if there is one with this id. `Peers` ignores whatever it is told of the connection afterwards.
     fn shut_down(&mut self, connection: ClientId);
+}
+
+/// What a connection is for, which decides whether it is encrypted.
+#[derive(Clone, Copy)]
+pub enum Purpose {
+    /// It goes to a primary, or from or to a Sentinel: `tls-replication`.
+    Replication,
+    /// It is of the bus, or moves keys: `tls-cluster`.
+    Cluster,
 }
 
 /// The user of a [`Transport`], which receives callbacks for connection events. Times are milliseconds since 1970.

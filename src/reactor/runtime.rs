@@ -3,6 +3,8 @@
 //! Owns the ring and the accepts on the listening sockets; the engine owns everything else. A turn takes completions, exchanges
 //! messages with other cores, writes the log, sends answers and output, then submits and sleeps until something happens.
 
+mod tls;
+
 use super::coalesce::Coalescer;
 use super::idle::IdleEngines;
 use super::listener::{self, Listener};
@@ -11,6 +13,7 @@ use super::{Completion, Errno, Kernel, Output, Token, syscalls};
 use crate::core::connection::{Connection, Stall};
 use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
+use crate::dispatch::background::lifecycle::TOO_MANY_CLIENTS;
 use crate::dispatch::mesh::message::Adopted;
 use crate::dispatch::request::input::TURN_NANOS_MAX;
 use crate::dispatch::request::prefetch::READS_MAX;
@@ -50,6 +53,8 @@ const WAITING_BYTES_MAX: usize = 4 << 10;
 const LAST_MAIL_NANOS: u64 = 2_000_000_000;
 /// How long shutdown waits for the log to reach the disk.
 const LAST_WRITES_NANOS: u64 = 30_000_000_000;
+/// Clients with TLS beyond `maxclients` that may be in their handshake, to be told why they are refused.
+const SURPLUS_MAX: usize = 128;
 /// How long an accept that met the limit on descriptors pauses, milliseconds.
 const ACCEPT_PAUSE_MS: i64 = 100;
 
@@ -69,6 +74,7 @@ pub struct Runtime<K> {
     coalescer: Coalescer,
     idle: IdleEngines,
     last_cron_ms: i64,
+    secured: tls::Secured,
 }
 
 /// Sockets at which a core accepts connections.
@@ -76,19 +82,22 @@ pub struct Entrance {
     listening: Arc<Listening>,
     /// The [`Listening::version`] of the sockets whose accepts are armed; 0: none are armed.
     version: u32,
-    /// If true, accepted connections stay on this core. Otherwise they go to a core with spare time.
-    is_direct: bool,
+    access: Access,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// The node's `port` and Unix socket. Only one core accepts there, and gives connections to a core with spare time.
+    Common,
+    /// The same for `tls-port`.
+    Tls,
+    /// A core's own port (`core-ports`), whose connections stay on that core.
+    Direct,
 }
 
 impl Entrance {
-    /// The node's common entrance. Only one core accepts at it.
-    pub fn common(listening: Arc<Listening>) -> Entrance {
-        Entrance { listening, version: 0, is_direct: false }
-    }
-
-    /// A core's own entrance (`core-ports`).
-    pub fn direct(listening: Arc<Listening>) -> Entrance {
-        Entrance { listening, version: 0, is_direct: true }
+    pub fn new(listening: Arc<Listening>, access: Access) -> Entrance {
+        Entrance { listening, version: 0, access }
     }
 }
 
@@ -115,6 +124,7 @@ impl<K: Kernel> Runtime<K> {
             coalescer: Coalescer::new(),
             idle,
             last_cron_ms: 0,
+            secured: Default::default(),
         }
     }
 
@@ -124,6 +134,7 @@ impl<K: Kernel> Runtime<K> {
             self.follow_listening();
             let mut busy = self.engine.turn();
             self.complete_all();
+            busy |= self.shake_hands();
             busy |= self.engine.read_inbox();
             busy |= self.engine.apply_stream();
             self.engine.begin_saves();
@@ -316,7 +327,7 @@ impl<K: Kernel> Runtime<K> {
         };
         match completion.result {
             Ok(fd) => {
-                self.welcome(fd as RawFd, &listener, self.entrances[entrance].is_direct);
+                self.welcome(fd as RawFd, &listener, self.entrances[entrance].access);
                 if !completion.more {
                     self.arm_accept(index);
                 }
@@ -334,11 +345,14 @@ impl<K: Kernel> Runtime<K> {
     }
 
     /// Gives a new connection to a core.
-    fn welcome(&mut self, fd: RawFd, listener: &Listener, is_direct: bool) {
-        let core = &mut self.engine.core;
-        if core.node.connections() >= core.config.maxclients as usize {
+    fn welcome(&mut self, fd: RawFd, listener: &Listener, access: Access) {
+        let (core, is_direct, has_tls) = (&mut self.engine.core, access == Access::Direct, access == Access::Tls);
+        let surplus = core.node.connections().checked_sub(core.config.maxclients as usize);
+        let may_shake_hands = has_tls && surplus.is_none_or(|surplus| surplus < SURPLUS_MAX);
+        let tls = may_shake_hands.then(|| core.node.tls.get()?.accept_client()).flatten();
+        if tls.is_none() && (has_tls || surplus.is_some()) {
             core.counters.rejected_connections += 1;
-            syscalls::send_now(fd, b"-ERR max number of clients reached\r\n");
+            syscalls::send_now(fd, if has_tls { b"" } else { TOO_MANY_CLIENTS.as_bytes() });
             return self.ring.close(fd);
         }
         if let Err(error) = self.ring.set_up_accepted(fd, core.config.tcp_keepalive) {
@@ -348,7 +362,8 @@ impl<K: Kernel> Runtime<K> {
         let is_unix = listener.path().is_some();
         let id = core.node.new_client_id();
         let to = if is_direct { self.engine.core.id } else { self.engine.core_for_new() };
-        self.engine.hand_over(to, Adopted { id, fd, peer: endpoints.peer, local: endpoints.local, is_unix, is_direct });
+        let (peer, local, is_surplus) = (endpoints.peer, endpoints.local, surplus.is_some());
+        self.engine.hand_over(to, Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus });
     }
 
     /// Cancels the receives of connections that have sent too much, and arms receives for new connections and those that may read
@@ -367,7 +382,7 @@ impl<K: Kernel> Runtime<K> {
                 connection.link.receiving = true;
                 let (fd, token) = (connection.link.fd, Token::new(kind::RECEIVE, connection.generation, index.0));
                 match connection.link.pending_input() {
-                    _ if connection.link.sends_long && connection.stall == Stall::None => {
+                    _ if connection.link.sends_long && connection.stall == Stall::None && connection.link.tls.is_none() => {
                         self.ring.recv_once(fd, HEAD_READ_BYTES, token)
                     }
                     ..LONG_INPUT_BYTES => self.ring.recv(fd, token),
@@ -380,8 +395,11 @@ impl<K: Kernel> Runtime<K> {
     fn received(&mut self, completion: Completion) {
         let Completion { token, result, more, received, bytes } = completion;
         let index = ConnectionId(token.index());
-        let current = self.engine.core.connections.get(index).is_some_and(|c| is_of(token, c.generation));
-        if let Some(received) = received {
+        let connection = self.engine.core.connections.get(index).filter(|c| is_of(token, c.generation));
+        let (current, has_tls) = (connection.is_some(), connection.is_some_and(|c| c.link.tls.is_some()));
+        if has_tls {
+            self.received_encrypted(token, more, received, bytes);
+        } else if let Some(received) = received {
             if current {
                 let link = &mut self.engine.core.connections[index].link;
                 link.active_in = self.coalescer.note(link.active_in);
@@ -404,10 +422,11 @@ impl<K: Kernel> Runtime<K> {
         }
         connection.link.receiving = false;
         match result {
+            Ok(0) if has_tls => drop(self.receive_encrypted(index, &[])),
             Ok(0) => self.engine.end_input(index),
             Ok(_) | Err(Errno::NOBUFS | Errno::CANCELED) => {
                 let link = &mut connection.link;
-                if link.lacks_long() && !link.closing {
+                if link.lacks_long() && !link.closing && !has_tls {
                     let len = self.ring.recv_now(link.fd, &mut link.query, IN_PLACE_BYTES_MAX);
                     // The client may have sent these bytes after the mail was read.
                     self.engine.read_mail();
@@ -454,8 +473,11 @@ impl<K: Kernel> Runtime<K> {
         {
             connection.link.queue_output();
         }
-        if connection.link.sending == 0 && connection.link.queued_bytes() > 0 {
-            self.send_queued(index);
+        match &connection.link.tls {
+            _ if connection.link.sending > 0 => {}
+            None if connection.link.queued_bytes() > 0 => self.send_queued(index),
+            Some(tls) if connection.link.queued_bytes() > 0 || tls.session.has_output() => self.send_queued_encrypted(index),
+            _ => {}
         }
         let connection = &mut self.engine.core.connections[index];
         connection.link.unsent = connection.link.out.len() + connection.link.reorder.held_bytes();
@@ -486,13 +508,18 @@ impl<K: Kernel> Runtime<K> {
     }
 
     /// Adds a connection's output to the next [`Runtime::send_outputs`].
-    fn add_output(&mut self, index: ConnectionId, bytes: Vec<u8>) {
+    fn add_output(&mut self, index: ConnectionId, mut bytes: Vec<u8>) {
         let core = &mut self.engine.core;
         let Connection { link, generation, .. } = &mut core.connections[index];
-        link.sending = bytes.len();
         link.total_net_out += bytes.len() as u64;
         core.counters.net_output_bytes += bytes.len() as u64;
         core.counters.writes_processed += 1;
+        if let Some(tls) = &mut link.tls {
+            let plain = std::mem::replace(&mut bytes, core.spare_output.take());
+            tls.session.encrypt(&plain, &mut bytes);
+            core.spare_output.give_back(plain);
+        }
+        link.sending = bytes.len();
         self.outputs.push(Output { fd: link.fd, bytes, done: 0, token: Token::new(kind::SEND, *generation, index.0) });
     }
 
@@ -570,7 +597,8 @@ impl<K: Kernel> Runtime<K> {
     fn continue_output(&mut self, index: ConnectionId) {
         let connection = &mut self.engine.core.connections[index];
         connection.link.sending = 0;
-        if connection.link.out.is_empty() && connection.link.queued_bytes() == 0 {
+        let has_own_output = connection.link.tls.as_ref().is_some_and(|tls| tls.session.has_output());
+        if connection.link.out.is_empty() && connection.link.queued_bytes() == 0 && !has_own_output {
             let unused = std::mem::take(&mut connection.link.out);
             self.engine.core.spare_output.give_back(unused);
             if connection.link.closing {
@@ -598,6 +626,9 @@ impl<K: Kernel> Runtime<K> {
                     self.engine.departs(index, self.ring.give_away(fd));
                 }
                 continue;
+            }
+            if let Some(tls) = connection.link.tls.as_mut().filter(|_| connection.link.sending == 0) {
+                self.ring.send_now(fd, &tls.session.farewell());
             }
             self.engine.connection_ended(index);
             if fd >= 0 {

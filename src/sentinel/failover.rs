@@ -359,7 +359,8 @@ impl Group {
         };
         let left: Vec<Name> = self.replicas.iter().filter(is_left).map(|(name, _)| name.clone()).collect();
         let is_late = context.now - self.failover.since_ms > self.options.failover_timeout_ms;
-        if !(left.is_empty() && self.failover.unreleased.is_empty()) && !is_late {
+        let is_done = left.is_empty() && self.failover.unreleased.is_empty();
+        if !is_done && !is_late {
             return;
         }
         if is_late {

@@ -237,11 +237,11 @@ impl Way {
 }
 
 impl Transport for Way {
-    fn connect(&mut self, connection: ClientId, to: &Address) {
+    fn connect(&mut self, connection: ClientId, to: &Address, _: crate::peers::transport::Purpose) {
         self.open(connection, End::Made(to.port, None));
     }
 
-    fn adopt(&mut self, connection: ClientId, socket: OwnedFd) -> io::Result<()> {
+    fn adopt(&mut self, connection: ClientId, socket: OwnedFd, _: Option<Box<crate::tls::Session>>) -> io::Result<()> {
         let is_it = |(fd, _): &(RawFd, usize)| *fd == socket.as_raw_fd();
         let given_away = |world: &mut World| {
             let at = world.network.given_away.iter().position(is_it).expect("a core has given it away");

@@ -29,7 +29,7 @@ use crate::reactor::Wake;
 use crate::reactor::idle::IdleEngines;
 use crate::reactor::listener::{self, ListenOptions};
 use crate::reactor::listening::Listening;
-use crate::reactor::runtime::{Entrance, Runtime};
+use crate::reactor::runtime::{Access, Entrance, Runtime};
 use crate::replication::history::ReplId;
 use crate::wait;
 use crossbeam_channel::{Receiver, TryRecvError};
@@ -93,7 +93,7 @@ impl Life {
         let options =
             ListenOptions { bind: &[], port: 0, backlog: 1, mark: 0, unix_socket: Some(socket), unix_socket_mode: 0o700 };
         let listeners = listener::listen(&options, &mut |_| {}).expect("a socket");
-        let mut entrances = vec![Entrance::common(Arc::new(Listening::new(0, listeners)))];
+        let mut entrances = vec![Entrance::new(Arc::new(Listening::new(0, listeners)), Access::Common)];
         let wakes: Vec<Wake> = (0..cores).map(|_| Wake::simulated()).collect();
         let (mailboxes, idle): (Arc<[Mailbox]>, _) = (wakes.iter().cloned().map(Mailbox::new).collect(), IdleEngines::new(cores));
         let (barrier, passed) = crossbeam_channel::bounded(0);

@@ -26,4 +26,5 @@ mod sentinel_failover;
 mod sentinel_monitoring;
 mod sentinel_partition;
 mod sentinel_safety;
+mod tls;
 mod waiting;

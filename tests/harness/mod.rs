@@ -9,6 +9,7 @@
 
 pub mod applications;
 pub mod busy;
+pub mod certificates;
 mod client;
 pub mod clusters;
 pub mod data;

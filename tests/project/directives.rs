@@ -14,6 +14,7 @@ use std::path::Path;
 const PROCESS: &str = "tests/project/directives/process.rs";
 const SERVICE: &str = "tests/project/directives/service.rs";
 const LATER: &str = "tests/project/directives/later.rs";
+const TLS: &str = "tests/availability/tls.rs";
 const SAVING: &str = "tests/durability/saving.rs";
 const FAULTS: &str = "tests/durability/saving_faults.rs";
 const LOADING: &str = "tests/durability/loading.rs";
@@ -83,7 +84,32 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["enable-module-command"], SERVICE, "who_may_not_load_modules_hears_why"),
     (&["aclfile"], "tests/commands/acl.rs", "a_file_has_the_users"),
     (&["acllog-max-len", "acl-pubsub-default"], "tests/scripts/acl.script", "*"),
-    (&["tls-port"], SERVICE, "what_is_not_there_and_matters_ends_the_start"),
+    (&["tls-port", "tls-ca-cert-dir", "tls-ca-cert-file"], TLS, "a_self_signed_certificate_and_a_directory_of_authorities_do"),
+    (
+        &["tls-cert-file", "tls-key-file", "tls-key-file-pass", "tls-auto-reload-interval"],
+        TLS,
+        "files_are_changed_all_or_nothing_and_a_wrong_one_is_named",
+    ),
+    (&["tls-auth-clients"], TLS, "clients_are_let_in_by_their_certificates_as_in_redis"),
+    (&["tls-auth-clients-user"], TLS, "a_certificate_names_its_user"),
+    (
+        &["tls-protocols", "tls-ciphers", "tls-ciphersuites", "tls-prefer-server-ciphers"],
+        TLS,
+        "versions_suites_and_resumption_are_as_configured",
+    ),
+    (
+        &["tls-session-caching", "tls-session-cache-size", "tls-session-cache-timeout"],
+        TLS,
+        "versions_suites_and_resumption_are_as_configured",
+    ),
+    (&["max-new-tls-connections-per-cycle"], TLS, "plain_text_and_half_a_handshake_are_closed_without_a_flood"),
+    (
+        &["tls-replication", "tls-client-cert-file", "tls-client-key-file", "tls-client-key-file-pass"],
+        TLS,
+        "replication_is_encrypted",
+    ),
+    (&["tls-cluster"], TLS, "a_cluster_is_encrypted"),
+    (&["cluster-announce-tls-port"], TLS, "a_node_announces_the_port_that_it_is_told"),
     (&["rdma-port"], LATER, "a_setting_without_effect_is_logged_and_a_typing_error_is_refused"),
     (&["lua-enable-deprecated-api"], LATER, "the_old_functions_of_lua_need_their_directive"),
     // Keys and values.
@@ -280,14 +306,11 @@ fn directives_with_an_effect_are_read_and_others_are_not() {
 /// A value other than a directive's default; `None` if it takes no other.
 fn other_value(name: &str, default: &str) -> Option<String> {
     let chosen = match name {
-        // Refused: the traffic would not be encrypted.
-        "tls-replication" | "tls-cluster" => return None,
         "acl-pubsub-default" => "allchannels",
         "cluster-preferred-endpoint-type" => "hostname",
         "propagation-error-behavior" => "panic",
         "proc-title-template" => "{title}",
-        "sanitize-dump-payload" | "tls-auth-clients" if default == "no" => "yes",
-        "tls-auth-clients" => "no",
+        "sanitize-dump-payload" if default == "no" => "yes",
         _ => match (default, default.parse::<u64>()) {
             ("yes", _) => "no",
             ("no", _) => "yes",

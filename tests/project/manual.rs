@@ -1,4 +1,4 @@
-//! The manual: the commands of `docs/first-steps.md` print what the page shows, every link leads somewhere, and the README is short.
+//! The manual: the commands of `first-steps.md` and `tls.md` print what the pages show, every link leads somewhere, and the README is short.
 //!
 //! `src/config/reference.rs` holds `docs/configuration.md` current.
 
@@ -99,12 +99,22 @@ fn wait_until_closed(port: u16) {
 
 #[test]
 fn first_steps_print_what_the_page_shows() {
+    follow("docs/first-steps.md", 10, answers_ping);
+}
+
+#[test]
+fn the_commands_for_tls_print_what_the_page_shows() {
+    follow("docs/tls.md", 6, |port| TcpStream::connect(("127.0.0.1", port)).is_ok());
+}
+
+/// Runs the commands of a page, which has at least `steps_min` of them.
+fn follow(page: &str, steps_min: usize, is_up: fn(u16) -> bool) {
     let ports = PAGE_PORTS.map(|_| free_port());
     // In two passes, because a free port may contain the digits of a page's port.
-    let page = PAGE_PORTS.iter().fold(read("docs/first-steps.md"), |page, port| page.replace(port, &format!("<{port}>")));
+    let page = PAGE_PORTS.iter().fold(read(page), |page, port| page.replace(port, &format!("<{port}>")));
     let page = PAGE_PORTS.iter().zip(ports).fold(page, |page, (old, new)| page.replace(&format!("<{old}>"), &new.to_string()));
     let steps = steps(&page);
-    assert!(steps.len() >= 10, "only {} commands were found", steps.len());
+    assert!(steps.len() >= steps_min, "only {} commands were found", steps.len());
 
     let terminal = Terminal(tempfile::tempdir().expect("a directory"));
     for Step { command, output } in &steps {
@@ -116,7 +126,7 @@ fn first_steps_print_what_the_page_shows() {
         }
         assert_eq!(&terminal.run(command), output, "the output of `{command}`");
         if let Some(port) = starts_on {
-            wait_until("the node answers", || answers_ping(port));
+            wait_until("the node answers", || is_up(port));
         }
     }
     ports.into_iter().for_each(wait_until_closed);

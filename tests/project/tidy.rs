@@ -17,7 +17,7 @@ const LAYERS: &[&[&str]] = &[
     &["core"],
     &["exchange"],
     &["cluster", "replication", "sentinel"],
-    &["acl", "persistence"],
+    &["acl", "persistence", "tls"],
     &["protocol", "config", "observe", "resolver", "wait"],
 ];
 

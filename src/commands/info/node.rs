@@ -46,7 +46,7 @@ pub fn server(f: &Figures, text: &mut String) {
         "process_id" => std::process::id(),
         "process_supervised" => directive(f, "supervised"),
         "run_id" => f.node.run_id,
-        "tcp_port" => config.port,
+        "tcp_port" => config.shown_port(),
         "server_time_usec" => clock::wall_micros(),
         "uptime_in_seconds" => uptime,
         "uptime_in_days" => uptime / SECONDS_PER_DAY,
@@ -58,12 +58,18 @@ pub fn server(f: &Figures, text: &mut String) {
         "io_threads_active" => 0,
         "availability_zone" => directive(f, "availability-zone").replace(['\r', '\n'], " "),
     );
+    let addresses: String = directive(f, "bind").split_whitespace().map(|address| format!(",bind={address}")).collect();
     if config.port != 0 {
-        let addresses: String = directive(f, "bind").split_whitespace().map(|address| format!(",bind={address}")).collect();
         lines!(text, "listener0" => format!("name=tcp{addresses},port={}", config.port),);
     }
     if !config.unixsocket.is_empty() {
         lines!(text, "listener1" => format!("name=unix,bind={}", directive(f, "unixsocket")),);
+    }
+    if config.tls_port != 0 {
+        lines!(text, "listener2" => format!("name=tls{addresses},port={}", config.tls_port),);
+    }
+    for (name, expiry) in f.node.tls.get().iter().flat_map(|context| &context.expiries) {
+        text.push_str(&format!("tls_{name}_cert_expires_in_seconds:{}\r\n", expiry.saturating_sub(f.now as u64 / 1000)));
     }
     let shutdown = &f.node.shutdown;
     if shutdown.until_ms() > f.now && !shutdown.has_waited() {

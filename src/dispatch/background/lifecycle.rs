@@ -4,6 +4,7 @@ use super::Rest;
 use crate::commands::client;
 use crate::core::client::Special;
 use crate::core::connection::{Connection, Stall};
+use crate::core::link::Tls;
 use crate::core::shared::PerCore;
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::{Adopted, Answer, Request};
@@ -19,6 +20,10 @@ use std::collections::BinaryHeap;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+pub const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
+/// How long a client may take for its TLS handshake, milliseconds.
+const HANDSHAKE_MS_MAX: i64 = 10_000;
 
 /// Elements of deleted values that one turn frees.
 const FREE_BUDGET: usize = 1000;
@@ -60,20 +65,39 @@ impl Engine {
     pub fn adopt(&mut self, adopted: Adopted) {
         let core = &mut self.core;
         self.next_generation = self.next_generation.wrapping_add(1);
-        let Adopted { id, fd, peer, local, is_unix, is_direct } = adopted;
+        let Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus } = adopted;
         let mut connection = Connection::new(id, fd, self.next_generation, peer, local, is_unix, core.now);
         connection.link.is_direct = is_direct;
         connection.client.log_out(core.users());
+        let is_denied =
+            core.config.protected_mode && core.users().default_user().needs_no_password && !connection.link.is_local();
+        let refusal = is_surplus.then_some(TOO_MANY_CLIENTS).or(is_denied.then_some(DENIED));
+        let has_tls = tls.is_some();
+        connection.client.session.reach.has_tls = has_tls;
+        connection.link.tls = tls.map(|session| Box::new(Tls { session, waiting: Vec::new(), is_at_end: false, refusal }));
         let index = core.add_connection(connection);
-        core.counters.connections_received += 1;
+        core.counters.connections_received += u64::from(!is_surplus);
+        core.counters.rejected_connections += u64::from(refusal.is_some());
         core.to_receive.push(index);
-        let connection = &core.connections[index];
-        let denied = core.config.protected_mode && core.users().default_user().needs_no_password && !connection.link.is_local();
-        if denied {
-            core.counters.rejected_connections += 1;
-            core.push_to(index, |out| out.extend_from_slice(DENIED.as_bytes()));
-            core.close(index, true);
+        if let Some(refusal) = refusal.filter(|_| !has_tls) {
+            self.reject(index, refusal);
         }
+    }
+
+    fn reject(&mut self, index: ConnectionId, error: &str) {
+        self.core.push_to(index, |out| out.extend_from_slice(error.as_bytes()));
+        self.core.close(index, true);
+    }
+
+    /// A client's handshake is over: it is sent away, or logged in as the user that its certificate names.
+    pub fn secured(&mut self, index: ConnectionId) {
+        let Some(tls) = &self.core.connections[index].link.tls else { return };
+        if let Some(refusal) = tls.refusal {
+            return self.reject(index, refusal);
+        }
+        let names = tls.session.peer_names(self.core.config.tls_auth_clients_user);
+        let user = names.iter().find_map(|name| self.core.users().get(name.as_bytes()).filter(|user| user.is_enabled).cloned());
+        user.iter().for_each(|user| self.core.connections[index].client.log_in(user));
     }
 
     /// Hands a connection over to the peers executor, if it has requested that. Called when the connection has nothing in flight.
@@ -91,10 +115,12 @@ impl Engine {
                 created_ms: connection.link.created_ms,
             };
             let input = connection.link.query.split_off(connection.link.query_at);
+            let tls = connection.link.tls.take().map(|tls| tls.session);
             self.connection_ended(index);
             self.send_feed();
             self.core.node.replication.tell(ToPeers::Adopt(Box::new(Departed {
                 socket,
+                tls,
                 client,
                 about,
                 request: *request,
@@ -389,6 +415,7 @@ impl Engine {
             self.look_at_appending();
             self.look_at_save_points();
             self.look_at_memory();
+            self.look_at_certificates();
         }
         self.requests.trim();
         self.mesh.trim();
@@ -396,6 +423,14 @@ impl Engine {
         self.locks.trim();
         self.operations.spare.truncate(SPARE_SCRATCH_MAX);
         self.tidy();
+    }
+
+    fn look_at_certificates(&mut self) {
+        let interval_ms = i64::from(self.core.config.tls_auto_reload_interval) * 1000;
+        if interval_ms > 0 && self.core.now - self.background.certificates_seen_ms >= interval_ms {
+            self.background.certificates_seen_ms = self.core.now;
+            self.core.node.tls.reload_if_changed();
+        }
     }
 
     /// Does the periodic work that needs the shard. If the shard is lent, the work is done when it returns: a core that only
@@ -553,7 +588,10 @@ impl Engine {
         let exempt =
             waits || connection.client.is_subscribed() || connection.client.special.0 & (Special::MONITOR | Special::LOADER) != 0;
         let is_silent = timeout_ms > 0 && self.core.now - connection.link.last_interaction_ms > timeout_ms;
-        if is_silent && !exempt && !self.stalled.is_throttled(index) {
+        if connection.link.is_handshaking() && self.core.now - connection.link.created_ms > HANDSHAKE_MS_MAX {
+            log::verbose("Closing a client that does not finish its TLS handshake");
+            self.core.close(index, false);
+        } else if is_silent && !exempt && !self.stalled.is_throttled(index) {
             crate::observe::log::verbose("Closing idle client");
             self.core.close(index, false);
         }

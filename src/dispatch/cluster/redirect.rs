@@ -48,7 +48,7 @@ struct NeededKey<'a> {
 impl<'a> Needed<'a> {
     fn of(config: &Config, session: Session, commands: impl Iterator<Item = (&'static Registered, Args<'a>)>) -> Needed<'a> {
         let mut wanted =
-            Wanted { asks: session.asks, reads_replica: session.reads_replica, family: session.family, ..Wanted::default() };
+            Wanted { asks: session.asks, reads_replica: session.reads_replica, reach: session.reach, ..Wanted::default() };
         let (mut keys, mut uses): (Vec<NeededKey<'_>>, Vec<KeyUse>) = (Vec::new(), Vec::new());
         let mut db = session.db as usize;
         for (command, args) in commands {

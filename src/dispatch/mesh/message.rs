@@ -124,6 +124,9 @@ pub struct Adopted {
     pub is_unix: bool,
     /// See [`Link::is_direct`](crate::core::link::Link::is_direct).
     pub is_direct: bool,
+    pub tls: Option<Box<crate::tls::Session>>,
+    /// The client is beyond `maxclients`. It is told so after its handshake.
+    pub is_surplus: bool,
 }
 
 /// The result of work. Answers may show what their sender has changed, so they leave only after it has written its log.

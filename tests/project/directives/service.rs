@@ -121,7 +121,7 @@ fn a_client_that_steadily_reads_a_long_reply_is_not_idle() {
 #[test]
 fn what_is_not_there_and_matters_ends_the_start() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (code, said) = Server::kvcore_to_its_end(dir.path(), 1, &["--tls-port", "7443"]);
+    let (code, said) = Server::kvcore_to_its_end(dir.path(), 1, &["--rdma-port", "7443"]);
     assert!(code == Some(1) && said.contains("is not available in this version"), "{code:?}, {said}");
 }
 
