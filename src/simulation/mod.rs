@@ -308,15 +308,14 @@ impl Simulation {
         if config.maxmemory == 0 || config.min_replicas_to_write > 0 || self.life().needs_a_save() {
             return Ok(());
         }
-        // By then every core's allowance is over.
-        let later = clock::simulated::now() + Duration::from_millis(1);
-        self.wait_for(|_| clock::simulated::now() > later, |_| "time stands still".to_owned())?;
+        self.outlast_allowances()?;
         // These commands are refused when memory is full, and change nothing.
         let lines = ["LPUSHX none1 1", "LPUSHX none2 1", "LPUSHX none3 1", "LMOVE none1 none2 LEFT RIGHT"].map(str::to_owned);
         // After a disk fault the node may refuse writes for a while longer.
         self.ask_until(&self.world.clone(), &lines, |reply| !speech::is_refusal(reply) || reply.starts_with(b"-OOM"))?;
         let is_done = |simulation: &mut Self| !simulation.oracle.borrow().memory.is_to_evict();
         self.wait_for(is_done, |_| "the node uses more memory than it may, and does not evict".to_owned())?;
+        self.outlast_allowances()?;
         let is_full = self.oracle.borrow().memory.is_full();
         let replies = self.ask(&self.world.clone(), &lines)?;
         if is_full && !self.oracle.borrow().memory.is_full() {
@@ -327,6 +326,12 @@ impl Simulation {
             Some((reply, line)) => Err(format!("{line} is answered {}; memory is full: {is_full}", speech::text(reply))),
             None => Ok(()),
         }
+    }
+
+    /// Waits until no core may write without looking at the node's memory.
+    fn outlast_allowances(&mut self) -> Result<(), String> {
+        let later = clock::simulated::now() + Duration::from_millis(1);
+        self.wait_for(|_| clock::simulated::now() > later, |_| "time stands still".to_owned())
     }
 
     /// Checks that the node's data set matches the oracle's.
