@@ -310,6 +310,10 @@ fn other_value(name: &str, default: &str) -> Option<String> {
         "cluster-preferred-endpoint-type" => "hostname",
         "propagation-error-behavior" => "panic",
         "proc-title-template" => "{title}",
+        "rdb-version-check" => "relaxed",
+        "log-format" => "json",
+        "log-timestamp-format" => "iso8601",
+        "rdma-completion-vector" => "0",
         "sanitize-dump-payload" if default == "no" => "yes",
         _ => match (default, default.parse::<u64>()) {
             ("yes", _) => "no",
