@@ -167,10 +167,18 @@ impl Link {
         self.query.len() - self.query_at
     }
 
+    /// Makes room for `more` bytes of input.
+    #[inline]
+    pub fn reserve_input(&mut self, more: usize) {
+        if self.query.capacity() - self.query.len() < more {
+            self.backlog.grow(&mut self.query, more);
+        }
+    }
+
     /// Prepares the input buffer for the `missing` bytes of an argument. Growing it later would copy all of it.
     pub fn expect_argument(&mut self, missing: usize) {
         if missing < LONG_ARGUMENT {
-            self.query.reserve(missing);
+            self.reserve_input(missing);
         } else if self.long_end == 0 {
             let mut query = Vec::with_capacity(self.pending_input() + missing + SHARED_SLACK);
             query.extend_from_slice(&self.query[self.query_at..]);

@@ -109,6 +109,18 @@ impl Uncounted {
             UNCOUNTED.0.fetch_add(bytes as i64 - std::mem::replace(&mut self.0, bytes) as i64, Ordering::Relaxed);
         }
     }
+
+    /// Reserves `more` bytes in a buffer. If this stands for the buffer, the growth is announced first: another core may look at the
+    /// memory while both the old and the new allocation exist, and would evict as much.
+    #[cold]
+    pub fn grow(&mut self, buffer: &mut Vec<u8>, more: usize) {
+        if self.0 == 0 {
+            return buffer.reserve(more);
+        }
+        self.set(3 * (buffer.capacity() + more));
+        buffer.reserve(more);
+        self.set(buffer.capacity());
+    }
 }
 
 impl Drop for Uncounted {

@@ -147,8 +147,10 @@ impl Engine {
     /// Memory in use beyond the limit, bytes.
     fn excess_bytes(&self) -> u64 {
         let (config, node) = (&self.core.config, &self.core.node);
+        // A buffer may come or go between two of these reads.
+        let before = memory::uncounted();
         let excess = memory::used().saturating_sub(config.maxmemory);
-        if excess == 0 { 0 } else { excess.saturating_sub(node.uncounted_memory(config)) }
+        if excess == 0 { 0 } else { excess.saturating_sub(node.uncounted_memory(config).max(before)) }
     }
 
     /// Records that memory usage is back within the limit, or above it with eviction disabled, in case no command notices. One

@@ -116,6 +116,7 @@ impl Engine {
                 connection.link.expect_argument(std::mem::take(&mut self.requests.pipeline.missing));
             }
         } else {
+            connection.link.reserve_input(bytes.len());
             connection.link.query.extend_from_slice(bytes);
             self.input_has_grown(index);
         }
