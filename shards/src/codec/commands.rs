@@ -272,6 +272,20 @@ mod tests {
     }
 
     #[test]
+    fn released_entries_keep_their_order_and_counts() {
+        let (mut s, mut copy) = (Session::new(), Session::new());
+        (1..=5).for_each(|id| _ = s.run(&format!("XADD k {id} f v")));
+        let releases = ["XNACK k g FATAL IDS 1 4", "XNACK k g SILENT IDS 1 1", "XNACK k g FAIL IDS 2 5 3", "XDEL k 1"];
+        for line in ["XGROUP CREATE k g 0", "XREADGROUP GROUP g me STREAMS k >"].into_iter().chain(releases) {
+            s.run(line);
+        }
+        written(&s, "k").iter().for_each(|line| assert!(!copy.run(line).starts_with('-'), "{line}"));
+        for line in ["XINFO STREAM k FULL", "XREADGROUP GROUP g other CLAIM 999 STREAMS k >"] {
+            assert_eq!(copy.run(line), s.run(line), "{line}");
+        }
+    }
+
+    #[test]
     fn parts_are_the_whole() {
         for (add, of) in [
             ("RPUSH", "LRANGE k 0 -1"),

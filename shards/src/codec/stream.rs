@@ -6,7 +6,7 @@
 
 use crate::effects::write_command;
 use crate::value::Stream;
-use crate::value::stream::{Entry, Group, Pending, StreamId};
+use crate::value::stream::{Entry, Group, StreamId};
 
 /// The next command for a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,7 +38,7 @@ impl StreamPart {
     pub const START: StreamPart = StreamPart::Entry(StreamId::MIN);
 }
 
-/// Appends the commands for `part`, or for the first later part that needs one. Returns the next part; `None` at the end.
+/// Appends the command for `part`, or for the first later part that needs one. Returns the next part; `None` at the end.
 pub fn write_stream_part(key: &[u8], stream: &Stream, part: StreamPart, out: &mut Vec<u8>) -> Option<StreamPart> {
     let mut part = part;
     loop {
@@ -84,7 +84,7 @@ pub fn write_stream_part(key: &[u8], stream: &Stream, part: StreamPart, out: &mu
             }
             StreamPart::Released(number) => {
                 let (name, group) = stream.groups.iter().nth(number)?;
-                group.released().iter().for_each(|pending| write_release(key, name, pending, out));
+                write_order_of_release(key, name, group, out);
                 StreamPart::Group(number + 1)
             }
             StreamPart::Window => {
@@ -169,7 +169,12 @@ fn write_deletion(key: &[u8], stream: &Stream, from: StreamId, out: &mut Vec<u8>
 
 /// Returns the entry's id; `None`: there is none.
 fn write_pending(key: &[u8], name: &[u8], group: &Group, from: StreamId, out: &mut Vec<u8>) -> Option<StreamId> {
-    let pending = group.pending_from(from, None).find(|pending| !pending.is_released())?;
+    let pending = group.pending_from(from, None).next()?;
+    if pending.is_released() {
+        let count = decimal(pending.delivery_count() as u64);
+        write(out, &[b"XNACK", key, name, b"FAIL", b"IDS", b"1", &pending.id.text(), b"RETRYCOUNT", &count, b"FORCE"]);
+        return Some(pending.id);
+    }
     let (consumer, id) = (&group.consumer(pending.consumer).name, pending.id.text());
     let (time, count) = (pending.delivered_ms.to_string(), pending.delivery_count().to_string());
     let (time, count) = (time.as_bytes(), count.as_bytes());
@@ -177,9 +182,14 @@ fn write_pending(key: &[u8], name: &[u8], group: &Group, from: StreamId, out: &m
     Some(pending.id)
 }
 
-fn write_release(key: &[u8], group: &[u8], pending: &Pending, out: &mut Vec<u8>) {
-    let count = decimal(pending.delivery_count() as u64);
-    write(out, &[b"XNACK", key, group, b"FAIL", b"IDS", b"1", &pending.id.text(), b"RETRYCOUNT", &count, b"FORCE"]);
+/// Releases the released entries once more, in their order. A part must be one command, as its readers take it for one.
+fn write_order_of_release(key: &[u8], name: &[u8], group: &Group, out: &mut Vec<u8>) {
+    if group.released_count() > 1 {
+        let (ids, count) = (group.released(), decimal(group.released_count() as u64));
+        let ids: Vec<_> = ids.iter().map(|pending| pending.id.text()).collect();
+        let head = [b"XNACK", key, name, b"FAIL", b"IDS", &count];
+        write(out, &head.into_iter().chain(ids.iter().map(|id| &id[..])).collect::<Vec<_>>());
+    }
 }
 
 fn write(out: &mut Vec<u8>, words: &[&[u8]]) {
