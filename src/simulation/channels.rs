@@ -68,6 +68,8 @@ fn index(text: &[u8]) -> Option<usize> {
 #[derive(Default)]
 pub struct Listener {
     subscriptions: Vec<Subscription>,
+    /// Subscriptions that have ended, and whose events are not checked yet.
+    ended: Vec<Subscription>,
     /// The index of the last message received from each publisher, by client id.
     last: BTreeMap<u64, usize>,
 }
@@ -158,9 +160,15 @@ impl Listener {
         let ends = |known: &mut Subscription| {
             kind.is_none_or(|kind| known.kind == kind) && (names.is_empty() || names.contains(&known.name))
         };
-        let ended: Vec<Subscription> = self.subscriptions.extract_if(.., ends).collect();
-        let wrong = ended.iter().find_map(|ended| ended.lost(channels, asked).or_else(|| ended.misses_events(channels, true)));
-        wrong.map_or(Ok(()), Err)
+        let first = self.ended.len();
+        self.ended.extend(self.subscriptions.extract_if(.., ends));
+        self.ended[first..].iter().find_map(|ended| ended.lost(channels, asked)).map_or(Ok(()), Err)
+    }
+
+    /// Checks the events of the subscriptions that have ended. No script may be under way: one that publishes sends its events so
+    /// far ahead of its message, but `channels` learns of them only at its end.
+    pub fn check_ended(&mut self, channels: &Channels) -> Result<(), String> {
+        self.ended.drain(..).find_map(|ended| ended.misses_events(channels, true)).map_or(Ok(()), Err)
     }
 
     /// Checks and records a received message. `parts` are the elements of its array.
@@ -207,6 +215,10 @@ impl Listener {
     /// Describes a message or keyspace event that should have arrived by now, if one is missing.
     pub fn misses(&self, channels: &Channels) -> Option<String> {
         let now = channels.moment + 1;
-        self.subscriptions.iter().find_map(|known| known.lost(channels, now).or_else(|| known.misses_events(channels, false)))
+        let open = |known: &Subscription| known.lost(channels, now).or_else(|| known.misses_events(channels, false));
+        self.ended
+            .iter()
+            .find_map(|ended| ended.misses_events(channels, true))
+            .or_else(|| self.subscriptions.iter().find_map(open))
     }
 }

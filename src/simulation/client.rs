@@ -273,7 +273,8 @@ impl Client {
         if command.does == Does::Publishes {
             oracle.channels.is_answered(&command);
         }
-        self.listener.follow(&command, moment, &mut oracle.channels)
+        self.listener.follow(&command, moment, &mut oracle.channels)?;
+        if oracle.has_unfinished_script() { Ok(()) } else { self.listener.check_ended(&oracle.channels) }
     }
 
     /// Checks the reply to EXEC, which was sent at the moment `sent`, against the `queued` commands.

@@ -253,6 +253,10 @@ impl Oracle {
         self.paused_until = self.paused_until.map(|before| before.max(until));
     }
 
+    pub fn has_unfinished_script(&self) -> bool {
+        !self.of_scripts.is_empty()
+    }
+
     /// Whether an acknowledged pause currently forbids writes.
     fn is_still(&self) -> bool {
         self.paused_until.is_some_and(|until| clock::wall_ms() < until)
