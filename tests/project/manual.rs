@@ -1,4 +1,4 @@
-//! The manual: the commands of `first-steps.md` and `tls.md` print what the pages show, every link leads somewhere, and the README is short.
+//! The manual: the commands of its pages print what the pages show, every link leads somewhere, and the README is short.
 //!
 //! `src/config/reference.rs` holds `docs/configuration.md` current.
 
@@ -55,16 +55,21 @@ fn steps(page: &str) -> Vec<Step> {
 }
 
 /// The reader's directory. Dropping it kills the daemons that a failed test has left there.
-struct Terminal(tempfile::TempDir);
+struct Terminal {
+    dir: tempfile::TempDir,
+    /// A program with its arguments, through which the shell is started.
+    launcher: Vec<PathBuf>,
+}
 
 impl Terminal {
     /// Runs `command` in a shell and returns all that it prints. redis-cli prints as it does on a terminal.
     fn run(&self, command: &str) -> String {
         let prelude = r#"exec 2>&1; kvcore() { "$KVCORE" "$@"; }; redis-cli() { command redis-cli --no-raw "$@"; }"#;
-        let output = Command::new("bash")
-            .args(["-c", &format!("{prelude}\n{command}")])
+        let output = Command::new("env")
+            .args(&self.launcher)
+            .args(["/bin/bash", "-c", &format!("{prelude}\n{command}")])
             .env("KVCORE", kvcore_path())
-            .current_dir(self.0.path())
+            .current_dir(self.dir.path())
             .stdin(Stdio::null())
             .output()
             .expect("bash runs");
@@ -79,7 +84,7 @@ impl Drop for Terminal {
         // A node removes its pid file when it shuts down.
         if std::thread::panicking() {
             let kill = "kill -9 $(find . -name '*.pid' -exec cat {} +)";
-            let _ = Command::new("bash").args(["-c", kill]).current_dir(self.0.path()).output();
+            let _ = Command::new("bash").args(["-c", kill]).current_dir(self.dir.path()).output();
         }
     }
 }
@@ -99,16 +104,21 @@ fn wait_until_closed(port: u16) {
 
 #[test]
 fn first_steps_print_what_the_page_shows() {
-    follow("docs/first-steps.md", 10, answers_ping);
+    follow("docs/first-steps.md", 10, &[], answers_ping);
 }
 
 #[test]
 fn the_commands_for_tls_print_what_the_page_shows() {
-    follow("docs/tls.md", 6, |port| TcpStream::connect(("127.0.0.1", port)).is_ok());
+    follow("docs/tls.md", 6, &[], |port| TcpStream::connect(("127.0.0.1", port)).is_ok());
 }
 
-/// Runs the commands of a page, which has at least `steps_min` of them.
-fn follow(page: &str, steps_min: usize, is_up: fn(u16) -> bool) {
+#[test]
+fn the_commands_for_containers_print_what_the_page_shows() {
+    follow("docs/containers.md", 6, &["tests/confine", "tests/no-io-uring.json"], answers_ping);
+}
+
+/// Runs the commands of a page, which has at least `steps_min` of them. `launcher`: files of the project.
+fn follow(page: &str, steps_min: usize, launcher: &[&str], is_up: fn(u16) -> bool) {
     let ports = PAGE_PORTS.map(|_| free_port());
     // In two passes, because a free port may contain the digits of a page's port.
     let page = PAGE_PORTS.iter().fold(read(page), |page, port| page.replace(port, &format!("<{port}>")));
@@ -116,11 +126,15 @@ fn follow(page: &str, steps_min: usize, is_up: fn(u16) -> bool) {
     let steps = steps(&page);
     assert!(steps.len() >= steps_min, "only {} commands were found", steps.len());
 
-    let terminal = Terminal(tempfile::tempdir().expect("a directory"));
+    let terminal = Terminal {
+        dir: tempfile::tempdir().expect("a directory"),
+        launcher: launcher.iter().map(|file| root().join(file)).collect(),
+    };
     for Step { command, output } in &steps {
         // A reader types slowly enough for a node to end or to start. The test has to wait for that.
         let is_replica = command.contains(&format!("--port {}", ports[1]));
-        let starts_on = command.starts_with("kvcore ").then_some(ports[usize::from(is_replica)]);
+        let starts_on =
+            (command.starts_with("kvcore ") && !command.ends_with("echo $?")).then_some(ports[usize::from(is_replica)]);
         if let Some(port) = starts_on {
             wait_until_closed(port);
         }

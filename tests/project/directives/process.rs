@@ -1,6 +1,7 @@
 //! Directives about the process, its log, and who has started it.
 
-use crate::harness::{Client, Program, Server, Value, kvcore_path, names, wait_until};
+use crate::harness::following::TWO;
+use crate::harness::{Client, Program, Server, Value, free_port, kvcore_path, names, wait_until};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
@@ -96,6 +97,35 @@ fn a_node_in_a_container_is_pinned_only_on_request() {
         assert!(log.any(|line| line.contains("bye bye")) && launcher.wait().is_ok_and(|status| status.success()));
         assert_eq!(!threads.contains(&("kvcore-0".to_owned(), usable.clone())), is_pinned, "{pinning}: {threads:?}");
     }
+}
+
+/// Every mount is read-only for the node, except its `dir`.
+#[test]
+fn a_node_with_a_read_only_root_saves_appends_and_synchronizes() {
+    let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port());
+    let script = r#"mount --bind "$PWD" "$PWD"; cd "$PWD"
+        for mount in $(findmnt -rno TARGET -O rw | grep -vxF "$PWD"); do mount -o remount,bind,ro "$mount" || true; done
+        if touch ../probe || touch /probe; then exit 1; fi; exec "$@""#;
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", script, "sh"]).arg(kvcore_path()).args(["--cores", "2", "--appendonly", "yes"]);
+    command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--logfile", "node.log", "--repl-diskless-sync", "no"]);
+    let mut node = command.current_dir(dir.path()).stderr(Stdio::null()).spawn().expect("unshare is installed");
+    let log = || fs::read_to_string(dir.path().join("node.log")).unwrap_or_default();
+    wait_until("it serves", || {
+        assert_eq!(node.try_wait().expect("the state of a child"), None, "{}", log());
+        log().contains("Ready to accept")
+    });
+    let (mut client, replica) = (Client::connect(port).expect("a connection"), Server::following(TWO, &[]));
+    let replies = ["MSET a 1 b 2", "SAVE", "BGREWRITEAOF"].map(|line| client.run(line));
+    replica.follow(port);
+    replica.linked();
+    wait_until("the rewrite has ended", || {
+        client.info("persistence", "aof_rewrites") == "1" && log().contains("finished successfully")
+    });
+    assert!(Command::new("kill").arg(node.id().to_string()).status().is_ok_and(|status| status.success()));
+    assert!(node.wait().is_ok_and(|status| status.success()) && !replies.iter().any(Value::is_error), "{replies:?}");
+    assert_eq!(replica.client().run("GET b").text(), "2");
+    assert!(!log().contains("Read-only"), "{}", log());
 }
 
 #[test]
