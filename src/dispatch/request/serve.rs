@@ -45,8 +45,9 @@ impl Engine {
         self.core.count_dirty(changes);
         self.publish_events();
         let nanos = (self.clock.nanos() - began) / served.len().max(1) as u64;
-        for one in served {
-            let (to, answer) = self.answer_of(one, nanos);
+        // All are counted and traced first: an answer to a client of this core lets further commands run at once.
+        let answers: Vec<_> = served.into_iter().map(|one| self.answer_of(one, nanos)).collect();
+        for (to, answer) in answers {
             let waits_for_log = to != self.core.id && matches!(answer, Answer::Served { .. });
             if waits_for_log { self.answer_when_durable(to, answer) } else { self.send_answer(to, answer) }
         }
