@@ -2,21 +2,27 @@
 
 use super::channels::Listener;
 use super::expected::Expected;
-use super::kernel::{ClientEnd, Socket, UNREAD_MAX, World};
+use super::kernel::{ClientEnd, UNREAD_MAX, World};
 use super::oracle::Oracle;
 use super::random::Random;
 use super::runs::Plan;
 use super::scan::Iteration;
 use super::session::{Command, Does, Session};
 use super::speech::{self, Grammar};
+use super::tls::{self, Tunnel};
 use crate::observe::{clock, story};
 use kvshard::keyspace::ClientId;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+/// How many unread bytes a client's socket may hold.
+const ROOMS: [usize; 3] = [100, 2 << 10, UNREAD_MAX];
+
 #[derive(Default)]
 pub struct Client {
     socket: Option<usize>,
+    /// `None`: the connection does not use TLS.
+    tunnel: Option<Tunnel>,
     /// The client's id, once CLIENT ID has been answered.
     id: Option<ClientId>,
     /// Commands that were sent and not answered, the oldest first.
@@ -66,13 +72,18 @@ impl Client {
     /// Connects, sends commands, or disconnects. `clients`: the ids of all clients.
     pub fn act(&mut self, world: &mut World, oracle: &mut Oracle, grammar: &Grammar, plan: &Plan, clients: &[ClientId]) {
         let Some(socket) = self.socket else {
-            if let Some(socket) = world.connect() {
-                *self = Client { socket: Some(socket), goes_after: 20 + world.random.below(400), ..Client::default() };
-                world.sockets[socket].room = [100, 2 << 10, UNREAD_MAX][world.random.below(3)];
+            let (socket, tunnel) = Tunnel::connect(world).unzip();
+            if let Some(socket) = socket.or_else(|| world.connect()) {
+                *self = Client { socket: Some(socket), tunnel, goes_after: 20 + world.random.below(400), ..Client::default() };
+                world.sockets[socket].room = ROOMS[world.random.below(3)];
                 self.send(world, oracle, 1, |_, _| Command::new(("CLIENT ID", Does::Nothing)));
             }
             return;
         };
+        if self.id.is_none() && !self.said.is_over && self.tunnel.is_some() && world.random.chance(5) {
+            // The client goes while its handshake, or the node's part of it, may be unfinished.
+            return if world.random.chance(30) { self.leave(world) } else { self.end_output(world, socket) };
+        }
         if self.id.is_none() || self.said.is_over {
             return;
         }
@@ -90,8 +101,22 @@ impl Client {
             let call = self.iteration.get_or_insert_with(|| Iteration::new(self.said.db, &oracle.history)).next_call();
             return self.send(world, oracle, 1, |_, _| call.clone());
         }
+        if self.may_send_long(world, socket, grammar) && world.random.chance(1) {
+            return self.send(world, oracle, 1, |random, _| tls::long_echo(random));
+        }
         let count = if world.random.chance(100 - plan.pipelining) { 1 } else { 1 + world.random.below(plan.pipeline) };
         self.send(world, oracle, count, |random, said| grammar.command(random, said, clients));
+    }
+
+    /// Whether this is a client with TLS that may send a long ECHO. Through the smallest sockets, its own or a monitor's, the text
+    /// would take most of a history's steps. Several at once could exceed `client-query-buffer-limit`.
+    fn may_send_long(&self, world: &World, socket: usize, grammar: &Grammar) -> bool {
+        let has_monitors = grammar.extras.as_ref().is_some_and(|extras| extras.has_monitors);
+        let has_room = world.sockets[socket].room > ROOMS[0] && !has_monitors;
+        self.tunnel.is_some()
+            && has_room
+            && self.said.is_plain()
+            && self.sent.iter().all(|sent| sent.command.does != Does::Echoes)
     }
 
     /// Closes the sending side, possibly in the middle of a command. The client keeps reading until the node closes the
@@ -102,10 +127,21 @@ impl Client {
             let command = grammar.command(&mut world.random, &self.said, clients);
             kvshard::effects::write_command(&mut bytes, command.words.iter().map(Vec::as_slice));
             bytes.truncate(world.random.below(bytes.len()));
-            world.client_sends(socket, &bytes);
+            self.write(world, socket, &bytes);
         }
+        self.end_output(world, socket);
+    }
+
+    fn end_output(&mut self, world: &mut World, socket: usize) {
         story::note(|| format!("client {:?} says nothing more", self.id.map(|id| id.0)));
-        world.client_ends(socket, ClientEnd::Finished);
+        if self.tunnel.as_ref().is_some_and(Tunnel::is_handshaking) {
+            // The first command has not left the client.
+            self.sent.clear();
+        }
+        match &mut self.tunnel {
+            Some(tunnel) => tunnel.finish(world),
+            None => world.client_ends(socket, ClientEnd::Finished),
+        }
         self.said.is_over = true;
     }
 
@@ -139,7 +175,14 @@ impl Client {
         let shown =
             || self.sent.iter().skip(before).map(|sent| speech::shown(&sent.command.words)).collect::<Vec<_>>().join("; ");
         story::note(|| format!("client {:?} sends {}", self.id.map(|id| id.0), shown()));
-        world.client_sends(socket, &bytes);
+        self.write(world, socket, &bytes);
+    }
+
+    fn write(&mut self, world: &mut World, socket: usize, bytes: &[u8]) {
+        match &mut self.tunnel {
+            Some(tunnel) => tunnel.send(world, bytes),
+            None => world.client_sends(socket, bytes),
+        }
     }
 
     fn leave(&mut self, world: &mut World) {
@@ -157,10 +200,13 @@ impl Client {
     /// Reads and checks the available replies. An error says which reply is wrong.
     pub fn read(&mut self, world: &mut World, oracle: &mut Oracle) -> Result<(), String> {
         let Some(socket) = self.socket.filter(|_| self.dozes_until <= clock::simulated::now()) else { return Ok(()) };
-        let Socket { to_client, is_closed, .. } = &mut world.sockets[socket];
-        if !to_client.is_empty() {
+        let mut bytes = std::mem::take(&mut world.sockets[socket].to_client);
+        if !bytes.is_empty() {
+            if let Some(tunnel) = &mut self.tunnel {
+                tunnel.decrypt(world, &mut bytes)?;
+            }
             let (mut unread, mut used) = (std::mem::take(&mut self.unread), 0);
-            unread.append(to_client);
+            unread.append(&mut bytes);
             while let Some(len) = speech::reply_len(&unread[used..]) {
                 self.answered(&unread[used..used + len], oracle)?;
                 used += len;
@@ -168,7 +214,7 @@ impl Client {
             unread.drain(..used);
             self.unread = unread;
         }
-        if *is_closed {
+        if world.sockets[socket].is_closed {
             let is_right =
                 oracle.may_close || oracle.changes.client_limits || (self.said.is_over && self.has_its_answers(oracle));
             let shown = self.shown();
@@ -255,6 +301,10 @@ impl Client {
         if let Some(iteration) = self.iteration.take_if(|_| command.does == Does::Scans) {
             self.iteration = iteration.answered(self.heard.db, reply, &oracle.history)?;
             return Ok(());
+        }
+        if command.does == Does::Echoes {
+            let is_right = speech::bulk(reply) == Some(&command.words[1]);
+            return if is_right { Ok(()) } else { Err(format!("client {}: ECHO is answered {}", id.0, speech::text(reply))) };
         }
         self.confirmations = self.heard.confirmations(&command);
         let confirmation = self.confirmations.pop_front().map(Expected::Reply);

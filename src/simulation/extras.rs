@@ -55,7 +55,7 @@ pub struct Extras {
     percent: usize,
     /// How clients switch tracking on. `None`: they do not cache.
     tracking: Option<&'static str>,
-    has_monitors: bool,
+    pub has_monitors: bool,
     /// Percent of a client's sends that are the next call of a SCAN iteration.
     pub scans: usize,
 }

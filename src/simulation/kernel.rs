@@ -35,6 +35,11 @@ pub struct World {
     pub sockets: Slab<Socket>,
     /// The armed accept: its core and its token.
     accept: Option<(usize, Token)>,
+    /// The same for `tls-port`, and the socket that listens there.
+    tls_accept: Option<(usize, Token)>,
+    pub tls_listener: Option<RawFd>,
+    /// The TLS settings of the node and its clients. Empty in a history without TLS.
+    pub tls: crate::tls::Current,
     /// Each core's queue of pending completions.
     completions: Vec<VecDeque<Event>>,
     /// File operations in flight.
@@ -77,6 +82,8 @@ pub struct Socket {
     is_left: bool,
     /// Whether this socket's traffic is left out of the story.
     pub is_quiet: bool,
+    /// The client has connected to `tls-port`.
+    is_encrypted: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -111,6 +118,14 @@ impl Socket {
     /// Whether a core waits for its input, or it is closed.
     pub fn is_read(&self) -> bool {
         self.receive.is_some() || self.is_closed
+    }
+
+    /// Its bytes as a story shows them. Encrypted bytes differ from run to run, so only their number is shown.
+    fn shown(&self, bytes: &[u8]) -> String {
+        match self.is_encrypted {
+            true => format!("({} encrypted bytes)", bytes.len()),
+            false => String::from_utf8_lossy(bytes).replace("\r\n", " "),
+        }
     }
 }
 
@@ -150,6 +165,9 @@ impl World {
             disk: Disk::new(),
             sockets: Slab::new(),
             accept: None,
+            tls_accept: None,
+            tls_listener: None,
+            tls: Default::default(),
             completions: Vec::new(),
             operations: Vec::new(),
             answers: 0,
@@ -208,7 +226,7 @@ impl World {
 
     /// Ends the node's process and closes its connections. File writes in flight still complete.
     pub fn end(&mut self) {
-        self.accept = None;
+        (self.accept, self.tls_accept) = (None, None);
         self.network = Network::default();
         self.completions.clear();
         for Operation { file, task, .. } in std::mem::take(&mut self.operations) {
@@ -234,11 +252,19 @@ impl World {
 
     /// A client connects; `None`: nobody listens.
     pub fn connect(&mut self) -> Option<usize> {
-        let (core, token) = self.accept?;
-        let index = self.sockets.insert(Socket { room: UNREAD_MAX, ..Socket::default() });
+        Some(self.accepted(self.accept?, Socket::default()))
+    }
+
+    /// The same at `tls-port`.
+    pub fn connect_encrypted(&mut self) -> Option<usize> {
+        Some(self.accepted(self.tls_accept?, Socket { is_encrypted: true, ..Socket::default() }))
+    }
+
+    fn accepted(&mut self, (core, token): (usize, Token), socket: Socket) -> usize {
+        let index = self.sockets.insert(Socket { room: UNREAD_MAX, ..socket });
         let fd = (FIRST_FD + index as RawFd) as usize;
         self.completions[core].push_back(Event { more: true, ..Event::ended(token, Ok(fd)) });
-        Some(index)
+        index
     }
 
     pub fn client_sends(&mut self, index: usize, bytes: &[u8]) {
@@ -320,7 +346,7 @@ impl World {
         let received: Vec<u8> = socket.to_node.drain(..len).collect();
         let more = !self.random.chance(5);
         if !socket.is_quiet {
-            story::note(|| format!("core {core} gets of {index}: {}", String::from_utf8_lossy(&received).replace("\r\n", " ")));
+            story::note(|| format!("core {core} gets of {index}: {}", socket.shown(&received)));
         }
         if !more {
             socket.receive = None;
@@ -394,8 +420,10 @@ fn index_of(fd: RawFd) -> usize {
 }
 
 impl Kernel for SimulatedKernel {
-    fn accept(&mut self, _listener: RawFd, token: Token) {
-        self.world.borrow_mut().accept = Some((self.core, token));
+    fn accept(&mut self, listener: RawFd, token: Token) {
+        let world = &mut *self.world.borrow_mut();
+        let accept = if world.tls_listener == Some(listener) { &mut world.tls_accept } else { &mut world.accept };
+        *accept = Some((self.core, token));
     }
 
     fn set_up_accepted(&mut self, _: RawFd, _: u32) -> io::Result<()> {
@@ -418,9 +446,7 @@ impl Kernel for SimulatedKernel {
         let taken = if random.chance(95) { room } else { random.up_to(room) };
         socket.to_client.extend_from_slice(&bytes[..taken]);
         if !socket.is_quiet {
-            story::note(|| {
-                format!("answers {}: {}", index_of(fd), String::from_utf8_lossy(&bytes[..taken]).replace("\r\n", " "))
-            });
+            story::note(|| format!("answers {}: {}", index_of(fd), socket.shown(&bytes[..taken])));
         }
         taken
     }

@@ -35,6 +35,7 @@ mod session;
 mod speech;
 mod state;
 mod threads;
+mod tls;
 mod traffic;
 mod watch;
 
@@ -123,6 +124,9 @@ impl Simulation {
             config.busy_reply_threshold = *random.pick(&[1, 1, 5000]);
             Extras::new(random)
         });
+        if plan.has_tls {
+            world.borrow_mut().tls = tls::settings(&mut Random::new(plan.grammar.rotate_left(32)));
+        }
         let grammar = Grammar::new(&mut Random::new(plan.grammar), config.appendonly && !plan.disk_fails, extras);
         let oracle = Rc::new(RefCell::new(Oracle::new(&config)));
         let sees = oracle.clone();

@@ -86,14 +86,9 @@ impl Life {
         let (to_coordinator, orders) = crossbeam_channel::unbounded();
         let (replication, to_peers) = Replication::new(new_id(&mut world.borrow_mut().random), &config);
         let (mode, registry) = (Mode::Standalone, REGISTRY.clone());
-        let node = Arc::new(new_node(mode, config, None, cores, registry, to_coordinator, replication));
-        // The socket's path shows in CLIENT LIST, so it must be the same in every run.
-        let socket = Path::new("socket");
-        let _none_yet = std::fs::remove_file(socket);
-        let options =
-            ListenOptions { bind: &[], port: 0, backlog: 1, mark: 0, unix_socket: Some(socket), unix_socket_mode: 0o700 };
-        let listeners = listener::listen(&options, &mut |_| {}).expect("a socket");
-        let mut entrances = vec![Entrance::new(Arc::new(Listening::new(0, listeners)), Access::Common)];
+        let mut node = new_node(mode, config, None, cores, registry, to_coordinator, replication);
+        node.tls = world.borrow().tls.clone();
+        let (node, mut entrances) = (Arc::new(node), entrances(&mut world.borrow_mut()));
         let wakes: Vec<Wake> = (0..cores).map(|_| Wake::simulated()).collect();
         let (mailboxes, idle): (Arc<[Mailbox]>, _) = (wakes.iter().cloned().map(Mailbox::new).collect(), IdleEngines::new(cores));
         let (barrier, passed) = crossbeam_channel::bounded(0);
@@ -238,6 +233,21 @@ impl Life {
         let has_ended = self.threads.iter().all(Thread::has_ended);
         has_ended.then(|| self.failure.borrow().clone().map_or(Ok(()), Err))
     }
+}
+
+/// Opens the node's listening sockets in the current folder. A second Unix socket stands for `tls-port`.
+fn entrances(world: &mut World) -> Vec<Entrance> {
+    // A socket's path shows in CLIENT LIST, so it must be the same in every run.
+    let listen = |path: &str| {
+        let _none_yet = std::fs::remove_file(path);
+        let unix_socket = Some(Path::new(path));
+        let options = ListenOptions { bind: &[], port: 0, backlog: 1, mark: 0, unix_socket, unix_socket_mode: 0o700 };
+        Arc::new(Listening::new(0, listener::listen(&options, &mut |_| {}).expect("a socket")))
+    };
+    let secure = world.tls.get().map(|_| listen("tls-socket"));
+    world.tls_listener = secure.as_ref().map(|secure| secure.listeners()[0].fd());
+    let secure = secure.map(|secure| Entrance::new(secure, Access::Tls));
+    [Entrance::new(listen("socket"), Access::Common)].into_iter().chain(secure).collect()
 }
 
 /// Runs a command on a shard, at the time 0.

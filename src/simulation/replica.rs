@@ -47,8 +47,9 @@ pub struct Replica {
 
 impl Replica {
     /// Starts a replica with an empty disk. `logs` forces `appendonly` on.
-    pub fn new(seed: u64, port: u16, follows: u16, logs: bool) -> Replica {
+    pub fn new(seed: u64, port: u16, follows: u16, logs: bool, tls: &crate::tls::Current) -> Replica {
         let mut world = World::new(seed ^ u64::from(port), port);
+        world.tls = tls.clone();
         let config = Config { replicaof: address(follows), ..config(&mut world) };
         // Only a snapshot tells a starting node its position in its primary's history.
         let appendonly = logs || (config.appendonly && world.random.chance(50));

@@ -23,10 +23,10 @@ impl Simulation {
         }
         let seed = self.plan.seed;
         let mut random = Random::new(seed);
-        let logs = self.grammar.loads_logs();
-        self.replicas.push(Replica::new(seed, PORT + 1, PORT, logs));
+        let (logs, tls) = (self.grammar.loads_logs(), self.world.borrow().tls.clone());
+        self.replicas.push(Replica::new(seed, PORT + 1, PORT, logs, &tls));
         if random.chance(40) {
-            self.replicas.push(Replica::new(seed, PORT + 2, if random.chance(70) { PORT + 1 } else { PORT }, logs));
+            self.replicas.push(Replica::new(seed, PORT + 2, if random.chance(70) { PORT + 1 } else { PORT }, logs, &tls));
         }
     }
 

@@ -23,6 +23,9 @@ const LOADED_PERCENT: u64 = 50;
 /// Percentage of histories with [`Plan::has_extras`]. `KVCORE_SIMULATE_EXTRAS` overrides it.
 const EXTRAS_PERCENT: u64 = 50;
 
+/// Percentage of the histories with extras that have [`Plan::has_tls`]. `KVCORE_SIMULATE_TLS` overrides it.
+const TLS_PERCENT: u64 = 20;
+
 /// Time limits for shrinking: the search among other seeds, per history length (`LOOKING`), and the reduction of the best history
 /// found (`REDUCING`).
 const LOOKING: Duration = Duration::from_secs(8);
@@ -52,6 +55,8 @@ pub struct Plan {
     /// Clients also do what [`extras`](super::extras) lists, threads lose their CPU so that scripts run long, and replicas are
     /// checked after a crash.
     pub has_extras: bool,
+    /// Some connections use [`tls`](super::tls).
+    pub has_tls: bool,
     /// Steps in which the chosen client does not act. Used to shrink a failing history.
     pub skipped: BTreeSet<u64>,
 }
@@ -70,11 +75,13 @@ impl Plan {
             disk_fails: random.chance(25),
             has_replica: random.chance(30),
             has_extras: false,
+            has_tls: false,
             skipped: BTreeSet::new(),
         };
         // Under load queues fill, values outgrow their compact forms, and the log and the backlog reach their limits.
         let is_loaded = random.chance(number("KVCORE_SIMULATE_LOADED").unwrap_or(LOADED_PERCENT) as usize);
         plan.has_extras = random.chance(number("KVCORE_SIMULATE_EXTRAS").unwrap_or(EXTRAS_PERCENT) as usize);
+        plan.has_tls = plan.has_extras && random.chance(number("KVCORE_SIMULATE_TLS").unwrap_or(TLS_PERCENT) as usize);
         if is_loaded { Plan { pipeline: 8 * plan.pipeline, pipelining: 90, calm: STEPS, ..plan } } else { plan }
     }
 }
@@ -305,7 +312,7 @@ fn seeds_that_have_found_faults_pass() {
         (11_938_123_488_811, "a blocked BLMOVE over two cores is served while DEBUG LOADAOF begins"),
         (3_183_485_059_311, "a flush stores its segments in the old manifest after the first base has failed"),
     ] {
-        assert_eq!(run(&Plan { has_extras: false, ..Plan::new(seed) }).failure, None, "{fault}");
+        assert_eq!(run(&Plan { has_extras: false, has_tls: false, ..Plan::new(seed) }).failure, None, "{fault}");
     }
 }
 
@@ -314,7 +321,7 @@ fn seeds_that_have_found_faults_pass() {
 fn watch_waits_for_the_shard_of_a_script_that_has_just_ended() {
     keep_panics();
     for seed in [10, 26, 93] {
-        assert_eq!(run(&Plan { has_extras: true, ..Plan::new(seed) }).failure, None, "seed {seed}");
+        assert_eq!(run(&Plan { has_extras: true, has_tls: false, ..Plan::new(seed) }).failure, None, "seed {seed}");
     }
 }
 
@@ -322,16 +329,16 @@ fn watch_waits_for_the_shard_of_a_script_that_has_just_ended() {
 #[test]
 fn a_busy_script_causes_no_oom() {
     keep_panics();
-    assert_eq!(run(&Plan { has_extras: true, ..Plan::new(30_679_919_949_192) }).failure, None);
+    assert_eq!(run(&Plan { has_extras: true, has_tls: false, ..Plan::new(30_679_919_949_192) }).failure, None);
 }
 
 #[test]
 fn a_seed_repeats_everything() {
     keep_panics();
-    for seed in 1..5 {
+    for seed in 1..9 {
         let told = || {
             story::begin();
-            let run = run(&Plan { steps: 2000, has_extras: seed % 2 == 0, ..Plan::new(seed) });
+            let run = run(&Plan { steps: 2000, has_extras: seed % 2 == 0, has_tls: seed > 4, ..Plan::new(seed) });
             // The folder has another name each time.
             let told = story::end().into_iter().filter(|line| !line.contains("/.tmp"));
             (told.collect::<Vec<_>>(), run.commands, run.failure)
@@ -339,6 +346,7 @@ fn a_seed_repeats_everything() {
         let (first, second) = (told(), told());
         let differs = first.0.iter().zip(&second.0).find(|(first, second)| first != second);
         assert!(first == second, "seed {seed}: {differs:?}, {:?}, {:?}", first.2, second.2);
+        assert_eq!(first.0.iter().any(|line| line.contains(" decrypts: ")), seed > 4, "seed {seed}");
     }
 }
 
@@ -351,6 +359,7 @@ pub(super) fn scripted(seeds: u64, clients: usize, pipeline: usize, history: imp
             disk_fails: false,
             has_replica: false,
             has_extras: false,
+            has_tls: false,
             ..Plan::new(seed)
         });
         let outcome = history(&mut simulation);

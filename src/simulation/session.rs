@@ -32,6 +32,8 @@ pub enum Does {
     Selects,
     /// A call of a SCAN iteration.
     Scans,
+    /// ECHO: the reply is the argument.
+    Echoes,
     Tracks,
     Monitors,
     Speaks {

@@ -494,6 +494,7 @@ pub fn shown(words: &[Vec<u8>]) -> String {
 
 pub fn shown_args<'a>(words: impl Iterator<Item = &'a [u8]>) -> String {
     let word = |word: &'a [u8]| match word.len() >= SCRIPT.len() - SHEBANG.len() {
+        true if word.len() > SCRIPT.len() * 10 => format!("({} bytes)", word.len()).into(),
         true => format!("(script of {} bytes)", word.len()).into(),
         false => String::from_utf8_lossy(word),
     };
