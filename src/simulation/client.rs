@@ -102,14 +102,15 @@ impl Client {
             return self.send(world, oracle, 1, |_, _| call.clone());
         }
         if self.may_send_long(world, socket, grammar) && world.random.chance(1) {
-            return self.send(world, oracle, 1, |random, _| tls::long_echo(random));
+            // The second reply is queued if the first is still being sent.
+            return self.send(world, oracle, 2, |random, _| tls::long_echo(random));
         }
         let count = if world.random.chance(100 - plan.pipelining) { 1 } else { 1 + world.random.below(plan.pipeline) };
         self.send(world, oracle, count, |random, said| grammar.command(random, said, clients));
     }
 
-    /// Whether this is a client with TLS that may send a long ECHO. Through the smallest sockets, its own or a monitor's, the text
-    /// would take most of a history's steps. Several at once could exceed `client-query-buffer-limit`.
+    /// Whether this is a client with TLS that may send long ECHOs. Through the smallest sockets, its own or a monitor's, the text
+    /// would take most of a history's steps. Many at once could exceed `client-query-buffer-limit`.
     fn may_send_long(&self, world: &World, socket: usize, grammar: &Grammar) -> bool {
         let has_monitors = grammar.extras.as_ref().is_some_and(|extras| extras.has_monitors);
         let has_room = world.sockets[socket].room > ROOMS[0] && !has_monitors;
