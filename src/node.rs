@@ -2,6 +2,7 @@
 
 mod cpus;
 mod embedded;
+mod monitor;
 mod threads;
 mod users;
 
@@ -150,6 +151,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let core_ports = CorePorts::configured(&config, cores)?;
     let tls = crate::tls::Current::configured(&config)?;
     let entrances = Entrances::open(&config, core_ports)?;
+    let for_metrics = monitor::open(&config)?;
     let mut bus = (mode == Mode::Cluster).then(|| open_bus(&config, cores, core_ports)).transpose()?;
     config.replicaof = config.replicaof.or_else(|| bus.as_ref()?.member.primary());
     // A Sentinel is mostly idle, and takes no CPU away from the nodes beside it.
@@ -173,8 +175,12 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let node = Arc::new(node);
     let first = node.relisten.set(relisten(entrances.clone()));
     assert!(first.is_ok(), "nobody else sets it");
-    let started = |wake| {
-        let node = node.clone();
+    let (to_sentinel, own_cpu) = (embedded.as_ref().map(Embedded::to_core), cpus.own);
+    let started = |to_cores: ToCores| {
+        if let Some(listeners) = for_metrics {
+            monitor::start(listeners, node.clone(), to_cores.clone(), to_sentinel, own_cpu)?;
+        }
+        let (node, wake) = (node.clone(), move || to_cores.wake_all());
         Thread::start_plain("signals".to_owned(), None, move || process::watch_signals(&node, wake)).map(drop)
     };
     let ran = run_cores(&node, backend, entrances, orders, PeersThread { messages: to_peers, sentinel: own, bus }, cpus, started);
@@ -453,9 +459,6 @@ fn thread_name(node: &Node, part: impl Display) -> String {
     format!("{program}-{part}")
 }
 
-/// Wakes all cores of a node, so that they notice a shutdown request.
-type WakeCores = Box<dyn Fn() + Send>;
-
 /// Runs a node's threads until it ends. `started` is called once all have what they need, before any begins its work.
 fn run_cores(
     node: &Arc<Node>,
@@ -464,7 +467,7 @@ fn run_cores(
     orders: Receiver<Order>,
     peers: PeersThread,
     cpus: Cpus,
-    started: impl FnOnce(WakeCores) -> Result<(), String>,
+    started: impl FnOnce(ToCores) -> Result<(), String>,
 ) -> Result<(), String> {
     let seeds = process::random_words();
     let hasher = KeyHasher::new(seeds, node.partition);
@@ -493,17 +496,14 @@ fn run_cores(
         // A client may ask before the Sentinel's thread has published anything.
         *node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner) = sentinel.info(clock::wall_ms());
     }
-    let to_cores = || {
-        let to_ring = mailboxes.clone();
-        ToCores::new(inboxes.clone(), Box::new(move |core: ShardId| to_ring[core].ring_from_outside()))
-    };
+    let to_ring = mailboxes.clone();
+    let to_cores = ToCores::new(inboxes, Arc::new(move |core: ShardId| to_ring[core].ring_from_outside()));
     let [(begin_peers, peers_begin), (begin_coordinator, coordinator_begins)] = [(); 2].map(|()| crossbeam_channel::bounded(1));
-    let peers = peers.start(node.clone(), backend.clone(), to_cores(), cpus.own, peers_begin)?;
-    start_worker(node.clone(), to_cores(), cpus.own)?;
-    let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(), aof: None };
+    let peers = peers.start(node.clone(), backend.clone(), to_cores.clone(), cpus.own, peers_begin)?;
+    start_worker(node.clone(), to_cores.clone(), cpus.own)?;
+    let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores.clone(), aof: None };
     let (coordinator, barrier) = start_coordinator(coordinator, backend, cpus.own, coordinator_begins)?;
-    let to_wake = mailboxes.clone();
-    started(Box::new(move || to_wake.iter().for_each(Mailbox::ring_from_outside)))?;
+    started(to_cores)?;
     if !node.is_embedded() {
         threads::check_spare(node.cores + 2)?;
         log::notice(&format!("Server initialized: {} cores, {} commands", node.cores, node.registry.len()));

@@ -46,6 +46,8 @@ directives! {
     pin_cores: Pinning = Pinning::Auto, "pin-cores", value().own().immutable();
     io_backend: IoBackend = IoBackend::Auto, "io-backend", value().own().immutable();
     io_uring_features: SwitchedOff = SwitchedOff::default(), "io-uring-features", words().own().immutable();
+    metrics_port: u16 = 0, "metrics-port", number(0, 65535).own().immutable();
+    metrics_bind: Addresses = Addresses(vec!["127.0.0.1".into(), "-::1".into()]), "metrics-bind", words().own().immutable();
     sentinel_port: u16 = 0, "sentinel-port", number(0, 65535).own().immutable();
     redis_version: Version = Version(7, 4, 0), "redis-version", value().own().immutable();
     daemonize: bool = false, "daemonize", value().immutable();

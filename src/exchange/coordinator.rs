@@ -20,6 +20,8 @@ use kvshard::keyspace::load::{LoadFault, LoadRules};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::value::stream::Log;
 use std::fs::File;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -137,6 +139,10 @@ pub enum ToCore {
     DropAllKeys,
     /// Start, continue or stop exporting the keys of slots that migrate to another node.
     Export(Export),
+    /// A client's connection that the thread of `metrics-port` has made for a request between these addresses.
+    Connect { socket: OwnedFd, peer: SocketAddr, local: SocketAddr },
+    /// Drop `done`, as a sign of life.
+    Ping { done: async_channel::Sender<()> },
     /// The configuration was changed by the node itself, not by a client.
     Configure,
     /// A message for a channel's subscribers: a Sentinel event, or a message published on another node of the cluster.
@@ -195,15 +201,16 @@ pub enum Fault {
     Command(String),
 }
 
-/// The coordinator's handles for sending messages to the cores and waking them.
+/// The handles by which other threads send messages to the cores and wake them.
+#[derive(Clone)]
 pub struct ToCores {
     inboxes: Vec<Sender<ToCore>>,
     /// Wakes a core.
-    wake: Box<dyn Fn(ShardId) + Send>,
+    wake: Arc<dyn Fn(ShardId) + Send + Sync>,
 }
 
 impl ToCores {
-    pub fn new(inboxes: Vec<Sender<ToCore>>, wake: Box<dyn Fn(ShardId) + Send>) -> Self {
+    pub fn new(inboxes: Vec<Sender<ToCore>>, wake: Arc<dyn Fn(ShardId) + Send + Sync>) -> Self {
         ToCores { inboxes, wake }
     }
 
@@ -212,7 +219,7 @@ impl ToCores {
     }
 
     pub fn wake_all(&self) {
-        ShardId::all(self.cores()).for_each(&self.wake);
+        ShardId::all(self.cores()).for_each(&*self.wake);
     }
 
     pub fn cores(&self) -> usize {

@@ -5,12 +5,13 @@
 //! the data node.
 
 use super::threads::{Thread, exit_on_error};
-use super::{Cpus, Entrances, PeersThread, WakeCores, new_node, run_cores, users};
+use super::{Cpus, Entrances, PeersThread, new_node, run_cores, users};
 use crate::acl::Unknown;
 use crate::commands;
 use crate::config::load::Declaration;
 use crate::config::{Config, Mode};
 use crate::core::shared::Node;
+use crate::exchange::coordinator::ToCores;
 use crate::exchange::replication::Replication;
 use crate::observe::log;
 use crate::peers;
@@ -26,7 +27,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(1);
 /// A handle to the Sentinel's threads.
 pub(super) struct Embedded {
     node: Arc<Node>,
-    wake: WakeCores,
+    to_core: ToCores,
     /// This channel is disconnected when the Sentinel has ended.
     running: mpsc::Receiver<()>,
 }
@@ -57,23 +58,27 @@ impl Embedded {
         let node = Arc::new(node);
         let (ends, running) = mpsc::channel();
         let (own, cpus) = (node.clone(), cpus.of_embedded());
-        let (_ends_by_itself, wake) = Thread::start("sentinel".to_owned(), None, move |ready| {
+        let (_ends_by_itself, to_core) = Thread::start("sentinel".to_owned(), None, move |ready| {
             let (_ends, mut ready) = (ends, Some(ready));
             let peers = PeersThread { messages, sentinel: Some(sentinel), bus: None };
-            let tell = |wake| ready.take().map(|ready| ready.tell(wake)).ok_or_else(String::new);
+            let tell = |to_core| ready.take().map(|ready| ready.tell(to_core)).ok_or_else(String::new);
             let ran = run_cores(&own, backend, entrances, orders, peers, cpus, tell);
             if ready.is_some() {
                 return ran;
             }
             exit_on_error(ran).inspect(|()| log::warning("The Sentinel in this process has ended."))
         })?;
-        Ok(Embedded { node, wake, running })
+        Ok(Embedded { node, to_core, running })
+    }
+
+    pub(super) fn to_core(&self) -> ToCores {
+        self.to_core.clone()
     }
 
     /// Ends the Sentinel, if it has not ended yet.
     pub(super) fn end(self) {
         self.node.shutdown.request();
-        (self.wake)();
+        self.to_core.wake_all();
         let _closed_or_late = self.running.recv_timeout(END_TIMEOUT);
     }
 }

@@ -64,7 +64,7 @@ impl Script {
         let (mode, registry) = (Mode::Standalone, commands::registry(Mode::Standalone));
         let node = Arc::new(new_node(mode, config, None, 1, registry, to_coordinator, replication));
         let (to_core, inbox) = crossbeam_channel::unbounded();
-        let to_cores = ToCores::new(vec![to_core], Box::new(|_| {}));
+        let to_cores = ToCores::new(vec![to_core], Arc::new(|_| {}));
         let mut peers = Peers::new(0, node.clone(), to_cores, new_id, Asked::default(), Box::new(Disk), None);
         peers.take(0, ToPeers::Started { stored: None });
         Script { peers, node, inbox }

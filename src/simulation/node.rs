@@ -108,7 +108,7 @@ impl Life {
         }
         let to_cores = |inboxes: Vec<_>| {
             let mailboxes = mailboxes.clone();
-            ToCores::new(inboxes, Box::new(move |core: ShardId| mailboxes[core].ring_from_outside()))
+            ToCores::new(inboxes, Arc::new(move |core: ShardId| mailboxes[core].ring_from_outside()))
         };
         let (of_node, to_all, outside) = (node.clone(), to_cores(inboxes.clone()), world.clone());
         threads.push(Thread::new(move || {

@@ -31,7 +31,8 @@ pub fn raise_soft_limits() {
 /// may have as many clients as the node.
 pub fn fit_clients(mut config: Config, cores: usize) -> Result<Config, String> {
     let nodes = 1 + u64::from(config.embeds_sentinel());
-    let reserved = RESERVED_DESCRIPTORS * nodes + DESCRIPTORS_PER_CORE * cores as u64;
+    let for_metrics = if config.metrics_port == 0 { 0 } else { kvops::monitor::DESCRIPTORS_MAX };
+    let reserved = RESERVED_DESCRIPTORS * nodes + DESCRIPTORS_PER_CORE * cores as u64 + for_metrics;
     let wanted = u64::from(config.maxclients) * nodes + reserved;
     let before = get(RLIMIT_NOFILE).rlim_cur;
     let available = raise(RLIMIT_NOFILE, wanted);

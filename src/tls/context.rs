@@ -24,6 +24,8 @@ pub struct Context {
     for_clients: Arc<ServerConfig>,
     /// Other nodes always have to show a certificate.
     for_bus: Arc<ServerConfig>,
+    /// For `metrics-port`, where probes come without a certificate.
+    for_https: Arc<ServerConfig>,
     to_others: Arc<ClientConfig>,
     /// When the certificates expire, seconds since 1970, by their names in INFO.
     pub expiries: Vec<(&'static str, u64)>,
@@ -116,6 +118,10 @@ impl Context {
         Ok(Some(Context {
             for_clients: serving(verifier, config.tls_session_caching)?,
             for_bus: serving(of_clients(true), false)?,
+            for_https: serving(
+                if config.tls_auth_clients == TlsAuthClients::Yes { of_clients(false) } else { Arc::new(NoClientAuth) },
+                false,
+            )?,
             to_others: Arc::new(to_others),
             expiries: expiries.into_iter().filter_map(|(name, expiry)| Some((name, expiry?))).collect(),
             config: config.clone(),
@@ -134,6 +140,10 @@ impl Context {
     /// `None` here and below: the library has no randomness.
     pub fn accept_client(&self) -> Option<Box<Session>> {
         ServerConnection::new(self.for_clients.clone()).ok().map(Session::new)
+    }
+
+    pub fn for_https(&self) -> Arc<ServerConfig> {
+        self.for_https.clone()
     }
 
     pub fn accept_node(&self) -> Option<Box<Session>> {

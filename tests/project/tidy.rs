@@ -266,7 +266,7 @@ fn the_shard_has_no_outside() {
 #[test]
 fn files_are_short() {
     let (mut wrong, long) = (Vec::new(), Exceptions::new(LONG_FILES));
-    for source in sources(&["src", "shards/src", "lua", "tests", "benches"]) {
+    for source in sources(&["src", "shards/src", "lua", "ops", "tests", "benches"]) {
         let lines = source.body().lines().count();
         if lines > LINES_MAX && !long.excuse(&source.path) {
             wrong.push(format!("{}: {lines} lines before its tests; split it along a seam", source.path));
@@ -278,7 +278,7 @@ fn files_are_short() {
 #[test]
 fn functions_fit_a_screen() {
     let mut wrong = Vec::new();
-    for source in sources(&["src", "shards/src", "lua/src"]).iter().filter(|source| !source.is_test()) {
+    for source in sources(&["src", "shards/src", "lua/src", "ops/src"]).iter().filter(|source| !source.is_test()) {
         let lines: Vec<&str> = source.body().lines().collect();
         for (index, line) in lines.iter().enumerate() {
             let code = line.trim_start();
@@ -301,7 +301,7 @@ fn functions_fit_a_screen() {
 
 #[test]
 fn files_say_what_they_are() {
-    let wrong = sources(&["src", "shards/src", "lua", "tests", "benches"])
+    let wrong = sources(&["src", "shards/src", "lua", "ops", "tests", "benches"])
         .iter()
         .filter(|source| !source.is_test() && !source.text.starts_with("//! "))
         .map(|source| source.path.clone())
@@ -310,7 +310,7 @@ fn files_say_what_they_are() {
     let nameless = |path: &str| path.split(['/', '.']).any(|part| NAMES_OF_NOTHING.contains(&part));
     none(
         "names that say nothing",
-        sources(&["src", "shards/src", "lua", "tests", "benches"])
+        sources(&["src", "shards/src", "lua", "ops", "tests", "benches"])
             .into_iter()
             .map(|source| source.path)
             .filter(|path| nameless(path))
@@ -322,7 +322,7 @@ fn files_say_what_they_are() {
 fn unsafe_stands_only_where_listed() {
     let word = concat!("un", "safe");
     let (mut wrong, listed) = (Vec::new(), Exceptions::new(UNSAFE_FILES));
-    for source in sources(&["src", "shards/src", "lua", "tests", "benches"]) {
+    for source in sources(&["src", "shards/src", "lua", "ops", "tests", "benches"]) {
         let uses = source.code().any(|(_, line)| {
             line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').any(|name| name == word) && !line.contains("#![")
         });
@@ -349,7 +349,7 @@ fn nothing_is_left_behind() {
         [["to", "do!("], ["unimple", "mented!("], ["db", "g!("], ["FIX", "ME"], ["XX", "X "], ["TO", "DO"], ["#[ign", "ore"]]
             .map(|parts| parts.concat());
     let mut wrong = Vec::new();
-    for source in sources(&["src", "shards/src", "lua", "tests", "benches"]) {
+    for source in sources(&["src", "shards/src", "lua", "ops", "tests", "benches"]) {
         for (index, line) in source.text.lines().enumerate() {
             wrong.extend(
                 marks
@@ -366,7 +366,7 @@ fn nothing_is_left_behind() {
 fn nothing_unwraps_outside_tests() {
     let call = concat!(".un", "wrap()");
     let mut wrong = Vec::new();
-    for source in sources(&["src", "shards/src", "lua/src"]).iter().filter(|source| !source.is_test()) {
+    for source in sources(&["src", "shards/src", "lua/src", "ops/src"]).iter().filter(|source| !source.is_test()) {
         for (index, line) in source.body().lines().enumerate() {
             let code = line.split("//").next().unwrap_or("");
             if code.contains(call) {

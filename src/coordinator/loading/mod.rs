@@ -457,7 +457,7 @@ mod tests {
         let node = crate::simulation::node::lone_engine().0.core.node.clone();
         let (inbox, steps) = unbounded();
         let coordinator =
-            Coordinator { node, orders: unbounded().1, to_cores: ToCores::new(vec![inbox], Box::new(|_| {})), aof: None };
+            Coordinator { node, orders: unbounded().1, to_cores: ToCores::new(vec![inbox], Arc::new(|_| {})), aof: None };
         let session = Session::begin(&coordinator, 0, LoadRules::default(), LoadTo::EmptiedShards);
         std::thread::scope(|scope| {
             scope.spawn(|| {

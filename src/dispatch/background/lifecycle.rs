@@ -17,7 +17,8 @@ use crate::observe::{log, memory};
 use kvshard::keyspace::expire::CycleBudget;
 use kvshard::{Error, Reply, ShardId};
 use std::collections::BinaryHeap;
-use std::os::fd::OwnedFd;
+use std::net::SocketAddr;
+use std::os::fd::{IntoRawFd, OwnedFd};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -82,6 +83,13 @@ impl Engine {
         if let Some(refusal) = refusal.filter(|_| !has_tls) {
             self.reject(index, refusal);
         }
+    }
+
+    /// Takes over a connection of the thread of `metrics-port`, also beyond `maxclients`: that is when metrics are needed.
+    pub fn adopt_monitor(&mut self, socket: OwnedFd, peer: SocketAddr, local: SocketAddr) {
+        let (id, fd, peer, local) = (self.core.node.new_client_id(), socket.into_raw_fd(), peer.to_string(), local.to_string());
+        let adopted = Adopted { id, fd, peer, local, is_unix: false, is_direct: false, tls: None, is_surplus: false };
+        self.hand_over(self.core.id, adopted);
     }
 
     fn reject(&mut self, index: ConnectionId, error: &str) {

@@ -38,6 +38,8 @@ impl Engine {
                 ToCore::Apply { bytes, end } => self.stream_part(Part { bytes, end }),
                 ToCore::Mark(mark) => self.mark_logs(mark),
                 ToCore::ForgetStream => self.forget_stream(),
+                ToCore::Connect { socket, peer, local } => self.adopt_monitor(socket, peer, local),
+                ToCore::Ping { done } => drop(done),
                 ToCore::Configure => self.core.apply_config(self.core.node.current_config()),
                 ToCore::Load(load) => self.durability.queue_load(load),
                 ToCore::Published { operation, reply } => self.peers_have_published(operation, reply),

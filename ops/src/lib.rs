@@ -1,0 +1,6 @@
+//! kvops: the parts of kvcore that talk to a server as its clients do.
+//!
+//! They know nothing of cores and shards, so they cannot stop one, and a user's ACL holds for them as for any client.
+
+pub mod client;
+pub mod monitor;

@@ -1,0 +1,89 @@
+//! Who may see more than the probes. The node decides: a request's credentials log a client in.
+
+use super::response::Refusal;
+use super::{Addresses, Connect, Node};
+use crate::client::{Client, Value};
+use async_io::Async;
+use base64::Engine;
+use hyper::StatusCode;
+use hyper::header::{self, HeaderMap};
+use std::net::IpAddr;
+
+/// What is known of an HTTP connection.
+#[derive(Clone, Copy)]
+pub struct Caller {
+    pub addresses: Addresses,
+    /// Clients need a certificate, and this one has shown none.
+    pub lacks_certificate: bool,
+}
+
+/// The connections on which one request is answered, logged in as its user.
+pub struct Clients {
+    pub node: Client,
+    /// `None`: there is no embedded Sentinel, or it has ended or does not know the user.
+    pub sentinel: Option<Client>,
+}
+
+struct Credentials {
+    user: Vec<u8>,
+    password: Vec<u8>,
+}
+
+pub async fn log_in(node: &Node, caller: Caller, headers: &HeaderMap) -> Result<Clients, Refusal> {
+    if caller.lacks_certificate {
+        return Err(Refusal(StatusCode::FORBIDDEN, "A client certificate is needed, because tls-auth-clients is yes.".into()));
+    }
+    let credentials = headers.get(header::AUTHORIZATION).map(|value| credentials(value.as_bytes())).transpose()?;
+    let own = client(&node.connect, caller, credentials.as_ref()).await?;
+    let sentinel = match &node.connect_sentinel {
+        Some(connect) => client(connect, caller, credentials.as_ref()).await.ok(),
+        None => None,
+    };
+    Ok(Clients { node: own, sentinel })
+}
+
+fn credentials(header: &[u8]) -> Result<Credentials, Refusal> {
+    let read = || {
+        let (_, encoded) =
+            header.split_at_checked("Basic ".len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Basic "))?;
+        let decoded = base64::engine::general_purpose::STANDARD.decode(encoded.trim_ascii()).ok()?;
+        let colon = decoded.iter().position(|&byte| byte == b':')?;
+        let user = if colon == 0 { b"default" } else { &decoded[..colon] };
+        Some(Credentials { user: user.to_vec(), password: decoded[colon + 1..].to_vec() })
+    };
+    read().ok_or_else(|| Refusal(StatusCode::UNAUTHORIZED, "The credentials are not in the form of HTTP Basic.".into()))
+}
+
+async fn client(connect: &Connect, caller: Caller, credentials: Option<&Credentials>) -> Result<Client, Refusal> {
+    let mut client = Client::new(Async::new(connect(caller.addresses)?)?);
+    // HELLO needs no permission, and is answered during a load too.
+    let mut hello: Vec<&[u8]> = vec![b"HELLO", b"2"];
+    hello.extend(credentials.into_iter().flat_map(|Credentials { user, password }| [&b"AUTH"[..], user, password]));
+    hello.extend([&b"SETNAME"[..], b"kvcore-monitor"]);
+    let Value::Error(error) = client.call(&hello).await? else { return Ok(client) };
+    Err(match error.split(' ').next() {
+        Some("NOAUTH") => Refusal(StatusCode::UNAUTHORIZED, "The name and password of a user of this node are needed.".into()),
+        Some("WRONGPASS") => Refusal(StatusCode::UNAUTHORIZED, "The name or the password is wrong.".into()),
+        Some("DENIED") => {
+            Refusal(StatusCode::FORBIDDEN, "The node has no password, and protected-mode admits only this host.".into())
+        }
+        _ => Refusal(StatusCode::SERVICE_UNAVAILABLE, format!("The node refuses HELLO: {error}")),
+    })
+}
+
+/// Refuses a request on loopback for a foreign host name, unless the node needs a password. A web site can point its own
+/// name at 127.0.0.1 (DNS rebinding), and would then read the page through the browser of somebody on this host.
+pub async fn check_host(node: &Node, caller: Caller, headers: &HeaderMap) -> Result<(), Refusal> {
+    let is_own = |host: &str| {
+        let name = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(host, |(name, _)| name);
+        name.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+    };
+    let is_foreign = headers.get(header::HOST).is_some_and(|host| !host.to_str().is_ok_and(is_own));
+    if is_foreign && caller.addresses.local.ip().is_loopback() && client(&node.connect, caller, None).await.is_ok() {
+        return Err(Refusal(
+            StatusCode::FORBIDDEN,
+            "The node has no password: use localhost or an IP address in the URL.".into(),
+        ));
+    }
+    Ok(())
+}
