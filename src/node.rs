@@ -3,6 +3,7 @@
 mod cpus;
 mod embedded;
 mod monitor;
+mod progress;
 mod threads;
 mod users;
 
@@ -180,6 +181,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
         if let Some(listeners) = for_metrics {
             monitor::start(listeners, node.clone(), to_cores.clone(), to_sentinel, own_cpu)?;
         }
+        progress::start(&node, own_cpu)?;
         let (node, wake) = (node.clone(), move || to_cores.wake_all());
         Thread::start_plain("signals".to_owned(), None, move || process::watch_signals(&node, wake)).map(drop)
     };

@@ -1,6 +1,6 @@
 //! The command line: decides from the program's name and its arguments what the process does.
 //!
-//! There are three forms. If `--help`, `--version`, `--check-system` or `--check-rdb` comes first, clap reads the arguments.
+//! There are three forms. If `--help`, `--version` or a tool's flag comes first, clap reads the arguments (`flags.rs`).
 //! After `--check-aof`, or if the program is called redis-check-aof or redis-check-rdb, they are that tool's. Anything else is in
 //! redis-server's form: a first word without a dash is the file, `-` in first or last place reads standard input, and
 //! `--directive value…` makes a line that is read after both. With `--sentinel`, or called redis-sentinel, the process is a Sentinel.
@@ -11,9 +11,8 @@ use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use clap::{Arg, ArgAction, Command, value_parser};
-
 use super::availability;
+use super::flags::{self, Document};
 use super::load::{Declared, LoadError, Loaded, Sources, load};
 use super::structures::os_reason;
 use super::table::Config;
@@ -54,7 +53,7 @@ pub enum Invocation {
     Script(Vec<OsString>),
 }
 
-/// The process ends without running anything: after an error, or after printing help or the version.
+/// The process ends without running anything: after an error, or after printing help, the version or a generated document.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Exit {
     pub code: u8,
@@ -180,75 +179,26 @@ pub fn version_line() -> String {
 }
 
 fn is_switch(argument: &OsStr) -> bool {
-    let known: [&[u8]; 7] = [b"-h", b"--help", b"-v", b"-V", b"--version", b"--check-system", b"--check-rdb"];
-    known.contains(&argument.as_bytes())
+    let is_tool = |name: &[u8]| flags::TOOLS.iter().any(|tool| tool.as_bytes() == name);
+    matches!(argument.as_bytes(), b"-h" | b"--help" | b"-v" | b"-V" | b"--version")
+        || argument.as_bytes().strip_prefix(b"--").is_some_and(is_tool)
 }
 
 fn switches(arguments: &[OsString]) -> Result<Invocation, Exit> {
     let matches =
-        command().try_get_matches_from(std::iter::once(OsStr::new("kvcore")).chain(arguments.iter().map(OsString::as_os_str)));
+        flags::command().try_get_matches_from(std::iter::once(OsStr::new("kvcore")).chain(arguments.iter().map(OsString::as_os_str)));
     let matches = matches.map_err(|error| Exit { code: error.exit_code() as u8, message: error.render().to_string() })?;
     if matches.get_flag("version") {
         return Err(Exit { code: 0, message: version_line() });
+    }
+    if let Some(&document) = matches.get_one::<Document>("generate") {
+        return Err(Exit { code: 0, message: flags::generate(document) });
     }
     if let Some(file) = matches.get_one::<OsString>("check-rdb") {
         return Ok(Invocation::CheckRdb(file.clone()));
     }
     let role = matches.get_one::<Role>("role").copied().unwrap_or(Role::Store);
     Ok(Invocation::CheckSystem(role))
-}
-
-fn command() -> Command {
-    const EXAMPLES: &str = "\
-Every directive of redis.conf can be given as --directive value, and counts after the file and standard input.
-
-Examples:
-  kvcore                                    start with the defaults
-  kvcore --cores 8 node.conf                (the file may also come first)
-  kvcore /etc/kvcore/node.conf --port 7777 --loglevel verbose
-  echo 'maxmemory 128mb' | kvcore -         read the configuration from standard input
-  kvcore --sentinel sentinel.conf           start a Sentinel, which needs a file of its own
-  kvcore --check-system --role store        compare this machine with the tuning files; changes nothing
-  kvcore --check-aof appendonlydir/appendonly.aof.manifest
-  kvcore --check-aof --fix FILE             cut off what is unfinished or damaged, after asking
-  kvcore --check-aof --truncate-to-timestamp SECONDS FILE
-  kvcore --check-rdb dump.rdb               say whether a snapshot file is whole, and where it is not";
-    Command::new("kvcore")
-        .about("A Redis-compatible, thread-per-core in-memory server on io_uring")
-        .override_usage("kvcore [CONFIG FILE] [--directive VALUE...] [-]")
-        .after_help(EXAMPLES)
-        .arg(Arg::new("config").value_name("CONFIG FILE").help("A configuration file as for redis-server"))
-        .arg(
-            Arg::new("cores").long("cores").value_name("N").help("Shard threads [default: one for each CPU the process may use]"),
-        )
-        .arg(
-            Arg::new("check-system")
-                .long("check-system")
-                .action(ArgAction::SetTrue)
-                .help("Compare this machine's settings with those kvcore wants; exit code 1 on a difference"),
-        )
-        .arg(
-            Arg::new("check-aof")
-                .long("check-aof")
-                .value_name("MANIFEST OR FILE")
-                .help("Check append-only files, as redis-check-aof does"),
-        )
-        .arg(
-            Arg::new("role")
-                .long("role")
-                .value_parser(value_parser!(Role))
-                .requires("check-system")
-                .help("What the machine is for"),
-        )
-        .arg(
-            Arg::new("check-rdb")
-                .long("check-rdb")
-                .value_name("FILE")
-                .value_parser(value_parser!(OsString))
-                .conflicts_with("check-system")
-                .help("Check an RDB file as redis-check-rdb does; exit code 1 if something is wrong with it"),
-        )
-        .arg(Arg::new("version").short('v').short_alias('V').long("version").action(ArgAction::SetTrue).help("Print the version"))
 }
 
 /// redis-server's own form of a command line.

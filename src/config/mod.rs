@@ -15,6 +15,7 @@ mod change;
 mod checks;
 pub mod command_line;
 pub mod directive;
+mod flags;
 pub mod load;
 #[cfg(test)]
 mod reference;

@@ -139,11 +139,20 @@ pub fn write(level: Level, message: &str) {
     }
 }
 
+/// Whether a progress bar occupies the terminal's last line.
+static IS_OVER_BAR: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
+
+/// While `is_over_bar`, a line that goes to a terminal first erases the progress bar there, which is drawn again below it.
+pub fn set_over_bar(is_over_bar: bool) {
+    IS_OVER_BAR.store(is_over_bar && io::IsTerminal::is_terminal(&io::stdout()), Ordering::Relaxed);
+}
+
 /// Writes text as it is.
 pub fn append(text: &str) {
     // A log that cannot be written must not stop the node.
     let _unwritable = match FILE.get() {
         Some(path) => append_to(path, text.as_bytes()),
+        None if IS_OVER_BAR.load(Ordering::Relaxed) => io::stdout().write_all(format!("\r\x1b[2K{text}").as_bytes()),
         None => io::stdout().write_all(text.as_bytes()),
     };
 }

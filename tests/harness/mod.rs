@@ -15,6 +15,7 @@ pub mod clusters;
 pub mod data;
 mod exceptions;
 pub mod following;
+pub mod http;
 pub mod network;
 mod ports;
 mod proxy;

@@ -7,5 +7,7 @@ mod applications;
 mod clients;
 mod directives;
 mod manual;
+mod metrics_port;
 mod resources;
+mod terminal;
 mod tidy;
