@@ -33,6 +33,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["pin-cores"], PROCESS, "a_node_in_a_container_is_pinned_only_on_request"),
     (&["io-backend"], "tests/project/resources.rs", "a_filter_that_forbids_io_uring_leads_to_epoll"),
     (&["io-uring-features"], PROCESS, "features_of_the_kernel_are_switched_off"),
+    (&["metrics-port", "metrics-bind"], "tests/project/metrics_port.rs", "the_port_is_on_loopback_unless_metrics_bind_says_otherwise"),
     (&["sentinel-port"], "tests/availability/sentinel_embedded.rs", "the_process_of_the_primary_dies"),
     (&["sentinel-fencing"], "tests/availability/sentinel_safety.rs", "writes_need_enough_sentinels"),
     (&["sentinel-fencing-auth"], "tests/availability/sentinel_safety.rs", "sentinels_may_have_a_password"),

@@ -1,7 +1,7 @@
 //! A node gets all threads, rings and descriptors at its start or says what is missing, and a silent name server stalls nothing.
 
 use crate::harness::following::TWO;
-use crate::harness::{Client, PATIENCE, Program, Random, Server, Value, free_port, kvcore_path, ok, wait_until};
+use crate::harness::{Client, PATIENCE, Program, Random, Server, Value, free_port, http, kvcore_path, ok, wait_until};
 use std::fs::{self, File};
 use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -175,13 +175,16 @@ fn the_shipped_seccomp_profile_allows_all_that_a_node_calls() {
     for backend in ["io_uring", "epoll"] {
         let (dir, bus) = (folder(), free_port().to_string());
         let files = ["--appendonly", "yes", "--unixsocket", "node.sock", "--unixsocketperm", "700", "--pidfile", "node.pid"];
-        let options = [&files[..], &["--io-backend", backend, "--repl-diskless-sync", "no"]].concat();
+        let metrics = free_port();
+        let own = ["--io-backend", backend, "--repl-diskless-sync", "no", "--metrics-port", &metrics.to_string()];
+        let options = [&files[..], &own].concat();
         let node = start_confined(dir.path(), &["--kill"], profile, &options).expect("it starts");
         assert_eq!(api_of(&node), backend);
         let (mut client, peer) = (Client::connect(node.port).expect("a connection"), Server::following(TWO, &[]));
         for line in ["SET a 1", "EVAL \"return 1\" 0", "INFO everything", "MEMORY DOCTOR", "BGREWRITEAOF", "WAITAOF 1 0 0"] {
             assert!(!client.run(line).is_error(), "{line}");
         }
+        assert_eq!(["/readyz", "/metrics", "/"].map(|path| http::get(metrics, path, &[]).status), [200; 3]);
         peer.follow(node.port);
         peer.linked();
         peer.stand_alone();
