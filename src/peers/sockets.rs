@@ -45,9 +45,13 @@ pub struct Sockets {
     connections: Connections,
 }
 
-/// Connections that were not shut down, including those still being made; and the time from which a fault may be logged again.
+/// Connections that were not shut down, including those still being made. Clones share them.
 #[derive(Clone, Default)]
-struct Connections(Rc<RefCell<HashMap<ClientId, Open>>>, Rc<Cell<i64>>);
+struct Connections {
+    by_id: Rc<RefCell<HashMap<ClientId, Open>>>,
+    /// The wall time from which a fault of TLS may be logged again.
+    next_warning_ms: Rc<Cell<i64>>,
+}
 
 struct Open {
     /// The queue of the task that writes.
@@ -70,12 +74,12 @@ impl Sockets {
 impl Connections {
     fn open(&self, connection: ClientId, socket: Option<Socket>) -> Receiver<Post> {
         let (posts, posted) = async_channel::unbounded();
-        self.0.borrow_mut().insert(connection, Open { posts, socket });
+        self.by_id.borrow_mut().insert(connection, Open { posts, socket });
         posted
     }
 
     fn post(&self, connection: ClientId, post: Post) {
-        if let Some(open) = self.0.borrow().get(&connection) {
+        if let Some(open) = self.by_id.borrow().get(&connection) {
             // If the write task has ended, the owner gets a `closed` call.
             let _ended = open.posts.try_send(post);
         }
@@ -83,14 +87,14 @@ impl Connections {
 
     /// Logs a fault of TLS, unless another one was logged just before.
     fn warn(&self, why: &str) {
-        if clock::wall_ms() >= self.1.get() {
-            self.1.set(clock::wall_ms() + WARNING_PAUSE_MS);
+        if clock::wall_ms() >= self.next_warning_ms.get() {
+            self.next_warning_ms.set(clock::wall_ms() + WARNING_PAUSE_MS);
             log::warning(&format!("Error on a TLS connection with another node: {why}"));
         }
     }
 
     fn shut_down(&self, connection: ClientId) {
-        if let Some(Open { socket: Some(socket), .. }) = self.0.borrow_mut().remove(&connection) {
+        if let Some(Open { socket: Some(socket), .. }) = self.by_id.borrow_mut().remove(&connection) {
             // This ends the read task; the write task ends because `posts` is dropped.
             let _already = socket.shutdown(Shutdown::Both);
         }
@@ -178,13 +182,13 @@ async fn connect(line: Line, to: Address, purpose: Purpose, node: Arc<Node>, pos
     let connected = connect_to(to, &config).await.and_then(|connected| Ok((connected, tls?)));
     let tell = |connected| line.owner.borrow_mut().connected(clock::wall_ms(), line.connection, connected);
     // The connection may have been shut down meanwhile.
-    if !line.connections.0.borrow().contains_key(&line.connection) {
+    if !line.connections.by_id.borrow().contains_key(&line.connection) {
         return;
     }
     match connected {
         Ok(((stream, socket), tls)) => {
             let ends = ends(&socket);
-            if let Some(open) = line.connections.0.borrow_mut().get_mut(&line.connection) {
+            if let Some(open) = line.connections.by_id.borrow_mut().get_mut(&line.connection) {
                 open.socket = Some(socket);
             }
             tell(Ok(ends));
