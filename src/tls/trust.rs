@@ -1,24 +1,30 @@
 //! Which certificates of other parties are accepted.
 //!
-//! As in Redis, a certificate counts if it is valid now and an authority of the configuration has issued it; its names are not
-//! compared with any address. webpki checks chains. It refuses two kinds that Redis's instructions produce and OpenSSL accepts:
-//! a self-signed certificate that is itself in the file of authorities, and one of X.509 version 1.
+//! As in Redis, a certificate counts if a path of signatures leads from it to a root among the authorities of the configuration; its
+//! names are not compared with any address. webpki finds the path. It refuses two kinds that Redis's instructions produce and OpenSSL
+//! accepts: a self-signed certificate that is itself among the authorities, and one of X.509 version 1. This file finds their
+//! paths. Every path must then pass [`path::check`].
 
+use super::path::{self, Role};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use std::cell::Cell;
 use std::sync::Arc;
-use webpki::{EndEntityCert, KeyUsage, RawPublicKeyEntity};
-use x509_cert::der::{Decode, Encode};
-use x509_cert::ext::pkix::{BasicConstraints, NameConstraints};
+use webpki::{EndEntityCert, KeyUsage, RawPublicKeyEntity, VerifiedPath};
+use x509_cert::der::{AnyRef, Decode, Encode};
+use x509_cert::ext::pkix::NameConstraints;
 use x509_cert::{Certificate, Version};
 
 #[derive(Debug)]
 pub struct Authorities {
-    certificates: Vec<Certificate>,
+    roots: Vec<Certificate>,
+    /// The roots in webpki's form, in the same order.
     anchors: Vec<TrustAnchor<'static>>,
+    /// The other certificates. They complete paths, but none ends at them.
+    intermediates: Vec<(Certificate, CertificateDer<'static>)>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -36,65 +42,103 @@ pub fn expiry(certificate: &Certificate) -> u64 {
     certificate.tbs_certificate().validity().not_after.to_unix_duration().as_secs()
 }
 
-fn check_time(certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
-    if now.as_secs() < certificate.tbs_certificate().validity().not_before.to_unix_duration().as_secs() {
-        return Err(CertificateError::NotValidYet.into());
-    }
-    if now.as_secs() > expiry(certificate) { Err(CertificateError::Expired.into()) } else { Ok(()) }
-}
-
-/// Whether a trusted certificate may issue others. Version 1 has no field for that, so there only a self-signed one may.
-fn is_authority(certificate: &Certificate) -> bool {
-    let tbs = certificate.tbs_certificate();
-    match tbs.get_extension::<BasicConstraints>() {
-        Ok(Some((_, constraints))) => constraints.ca,
-        _ => tbs.version() == Version::V1 && tbs.issuer() == tbs.subject(),
-    }
-}
-
 impl Authorities {
     pub fn new(trusted: &[CertificateDer<'_>], algorithms: WebPkiSupportedAlgorithms) -> Result<Authorities, Error> {
-        let anchor = |der| webpki::anchor_from_trusted_cert(der).map(|anchor| anchor.to_owned());
-        let anchors = trusted.iter().map(anchor).collect::<Result<_, _>>().map_err(|_| CertificateError::BadEncoding)?;
-        Ok(Authorities { certificates: trusted.iter().map(parse).collect::<Result<_, _>>()?, anchors, algorithms })
+        let (mut roots, mut anchors, mut intermediates) = (Vec::new(), Vec::new(), Vec::new());
+        for der in trusted {
+            let certificate = parse(der)?;
+            if path::is_root(&certificate) {
+                anchors.push(webpki::anchor_from_trusted_cert(der).map_err(|_| CertificateError::BadEncoding)?.to_owned());
+                roots.push(certificate);
+            } else {
+                intermediates.push((certificate, der.clone().into_owned()));
+            }
+        }
+        Ok(Authorities { roots, anchors, intermediates, algorithms })
     }
 
     /// When the first of them expires, seconds since 1970. `None`: there are none.
     pub fn expiry(&self) -> Option<u64> {
-        self.certificates.iter().map(expiry).min()
+        self.certificates().map(expiry).min()
     }
 
-    fn check(&self, der: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime, usage: KeyUsage) -> Result<(), Error> {
-        let certificate = parse(der)?;
-        check_time(&certificate, now)?;
-        let tbs = certificate.tbs_certificate();
-        if tbs.issuer() == tbs.subject() && self.certificates.contains(&certificate) {
-            return Ok(());
+    fn certificates(&self) -> impl Iterator<Item = &Certificate> {
+        self.roots.iter().chain(self.intermediates.iter().map(|(certificate, _)| certificate))
+    }
+
+    fn check(&self, der: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime, role: Role) -> Result<(), Error> {
+        let own = parse(der)?;
+        let check_path = |issuers: &[&Certificate]| Ok(path::check(&own, issuers, role, now)?);
+        if self.roots.contains(&own) {
+            check_path(&[])
+        } else if own.tbs_certificate().version() == Version::V1 && own.tbs_certificate().extensions().is_none() {
+            self.find_among_trusted(&own, &[], &check_path)
+        } else {
+            self.find_with_webpki(der, chain, now, role, &check_path)
         }
-        let may_issue = |issuer: &Certificate| is_authority(issuer) && check_time(issuer, now).is_ok();
-        let mut current = self.certificates.iter().zip(&self.anchors).filter(|(issuer, _)| may_issue(issuer));
-        if tbs.version() == Version::V1 && tbs.extensions().is_none() {
-            let is_issued = current.any(|(issuer, _)| self.has_issued(issuer, &certificate) == Some(true));
-            return if is_issued { Ok(()) } else { Err(CertificateError::UnknownIssuer.into()) };
+    }
+
+    /// Extends `issuers`, which end with `last` unless they are empty, by trusted certificates until a path passes.
+    fn find_among_trusted(&self, last: &Certificate, issuers: &[&Certificate], check_path: &CheckPath<'_>) -> Result<(), Error> {
+        let mut verdict = Err(CertificateError::UnknownIssuer.into());
+        for issuer in self.certificates().filter(|one| !issuers.contains(one) && self.has_issued(one, last) == Some(true)) {
+            let issuers = [issuers, &[issuer]].concat();
+            verdict =
+                if path::is_root(issuer) { check_path(&issuers) } else { self.find_among_trusted(issuer, &issuers, check_path) };
+            if verdict.is_ok() {
+                break;
+            }
         }
-        let anchors: Vec<TrustAnchor<'_>> = current.map(|(_, anchor)| anchor.clone()).collect();
-        let verified = EndEntityCert::try_from(der)
-            .and_then(|own| own.verify_for_usage(self.algorithms.all, &anchors, chain, now, usage, None, None).map(drop));
-        verified.map_err(|error| match error {
-            webpki::Error::UnknownIssuer | webpki::Error::CaUsedAsEndEntity => CertificateError::UnknownIssuer.into(),
-            other => CertificateError::Other(rustls::OtherError(Arc::new(other))).into(),
+        verdict
+    }
+
+    fn find_with_webpki(
+        &self,
+        der: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+        role: Role,
+        check_path: &CheckPath<'_>,
+    ) -> Result<(), Error> {
+        let usage = if role == Role::Client { KeyUsage::client_auth() } else { KeyUsage::server_auth() };
+        let known = self.intermediates.iter().map(|(_, der)| der).chain(chain);
+        let known: Vec<_> = known.map(|der| CertificateDer::from(&der[..])).collect();
+        let check_found = |found: &VerifiedPath<'_>| {
+            let between = found.intermediate_certificates().map(|one| parse(&one.der())).collect::<Result<Vec<_>, _>>()?;
+            // A renewed root has the same anchor as the old one, so the address tells them apart.
+            let root = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, found.anchor()));
+            let root = &self.roots[root.ok_or(CertificateError::UnknownIssuer)?];
+            check_path(&between.iter().chain([root]).collect::<Vec<_>>())
+        };
+        // webpki takes only its own errors, so the reason for the last refusal waits here.
+        let refusal: Cell<Option<Error>> = Cell::new(None);
+        let accept = |found: &VerifiedPath<'_>| {
+            check_found(found).map_err(|why| refusal.set(Some(why))).map_err(|()| webpki::Error::UnknownIssuer)
+        };
+        let verified = EndEntityCert::try_from(der).and_then(|own| {
+            own.verify_for_usage(self.algorithms.all, &self.anchors, &known, now, usage, None, Some(&accept)).map(drop)
+        });
+        verified.map_err(|error| match (refusal.take(), error) {
+            (Some(why), _) => why,
+            (_, webpki::Error::UnknownIssuer | webpki::Error::CaUsedAsEndEntity) => CertificateError::UnknownIssuer.into(),
+            (_, other) => CertificateError::Other(rustls::OtherError(Arc::new(other))).into(),
         })
     }
 
     /// Whether an authority without constraints on names has signed a certificate. `None`: one of them is malformed.
     fn has_issued(&self, issuer: &Certificate, certificate: &Certificate) -> Option<bool> {
         let (of_issuer, tbs) = (issuer.tbs_certificate(), certificate.tbs_certificate());
-        if of_issuer.subject() != tbs.issuer() || of_issuer.get_extension::<NameConstraints>().ok()?.is_some() {
+        if of_issuer.subject() != tbs.issuer()
+            || of_issuer.get_extension::<NameConstraints>().ok()?.is_some()
+            || certificate.signature_algorithm() != tbs.signature()
+        {
             return Some(false);
         }
         let (key, message, signature) = (public_key(issuer).ok()?, tbs.to_der().ok()?, certificate.signature().as_bytes()?);
-        let key = RawPublicKeyEntity::try_from(&key).ok()?;
-        Some(self.algorithms.all.iter().any(|algorithm| key.verify_signature(*algorithm, &message, signature).is_ok()))
+        let (key, named) = (RawPublicKeyEntity::try_from(&key).ok()?, tbs.signature().to_der().ok()?);
+        let named = AnyRef::from_der(&named).ok()?.value();
+        let mut algorithms = self.algorithms.all.iter().filter(|algorithm| *algorithm.signature_alg_id() == *named);
+        Some(algorithms.any(|algorithm| key.verify_signature(*algorithm, &message, signature).is_ok()))
     }
 
     fn check_1_2(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
@@ -111,6 +155,8 @@ impl Authorities {
     }
 }
 
+/// Judges the issuers of a certificate, the root last.
+type CheckPath<'a> = dyn Fn(&[&Certificate]) -> Result<(), Error> + 'a;
 type Verdict = Result<HandshakeSignatureValid, Error>;
 
 impl ServerCertVerifier for Authorities {
@@ -122,7 +168,7 @@ impl ServerCertVerifier for Authorities {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(own, chain, now, KeyUsage::server_auth()).map(|()| ServerCertVerified::assertion())
+        self.check(own, chain, now, Role::Server).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
@@ -160,7 +206,7 @@ impl ClientCertVerifier for OfClients {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.authorities.check(own, chain, now, KeyUsage::client_auth()).map(|()| ClientCertVerified::assertion())
+        self.authorities.check(own, chain, now, Role::Client).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {

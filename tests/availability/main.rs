@@ -27,4 +27,5 @@ mod sentinel_monitoring;
 mod sentinel_partition;
 mod sentinel_safety;
 mod tls;
+mod tls_trust;
 mod waiting;
