@@ -107,6 +107,17 @@ impl Connection {
             && (takes_more || self.link.pending_input() <= STALLED_INPUT_MAX)
     }
 
+    /// Called when output has been taken for a send. Replies to writes are owed only as long as any reply is still to come.
+    #[inline]
+    pub fn note_sending(&mut self, now: i64) {
+        let link = &mut self.link;
+        link.last_interaction_ms = now;
+        if link.owes_writes {
+            link.owes_writes =
+                link.queued_bytes() > 0 || !link.out.is_empty() || !link.reorder.is_empty() || self.stall != Stall::None;
+        }
+    }
+
     /// Whether the connection can move to another core: neither this core nor a shard keeps state for it.
     pub fn may_move(&self) -> bool {
         let (link, client) = (&self.link, &self.client);

@@ -134,7 +134,7 @@ impl<K: Kernel> Runtime<K> {
             self.follow_listening();
             let mut busy = self.engine.turn();
             self.complete_all();
-            busy |= self.shake_hands();
+            busy |= self.secured.shake_hands(&mut self.engine);
             busy |= self.engine.read_inbox();
             busy |= self.engine.apply_stream();
             self.engine.begin_saves();
@@ -422,7 +422,7 @@ impl<K: Kernel> Runtime<K> {
         }
         connection.link.receiving = false;
         match result {
-            Ok(0) if has_tls => drop(self.receive_encrypted(index, &[])),
+            Ok(0) if has_tls => drop(self.secured.receive(&mut self.engine, index, &[])),
             Ok(0) => self.engine.end_input(index),
             Ok(_) | Err(Errno::NOBUFS | Errno::CANCELED) => {
                 let link = &mut connection.link;
@@ -496,14 +496,12 @@ impl<K: Kernel> Runtime<K> {
         if sendable == 0 {
             return;
         }
-        let Connection { link, stall, .. } = &mut self.engine.core.connections[index];
-        link.last_interaction_ms = self.engine.core.now;
+        let connection = &mut self.engine.core.connections[index];
+        let link = &mut connection.link;
         let rest = if sendable < link.out.len() { link.out.split_off(sendable) } else { Vec::new() };
         let out = std::mem::replace(&mut link.out, rest);
         link.unsent -= out.len();
-        if link.owes_writes {
-            link.owes_writes = !link.out.is_empty() || !link.reorder.is_empty() || *stall != Stall::None;
-        }
+        connection.note_sending(self.engine.core.now);
         self.add_output(index, out);
     }
 
@@ -526,7 +524,7 @@ impl<K: Kernel> Runtime<K> {
     /// Sends a connection's queued output as far as its socket takes it at once. The ring then waits with the next few bytes.
     fn send_queued(&mut self, index: ConnectionId) {
         let core = &mut self.engine.core;
-        let Connection { link, generation, stall, .. } = &mut core.connections[index];
+        let Connection { link, generation, .. } = &mut core.connections[index];
         let before = link.queued_bytes();
         while link.queued_bytes() > 0 && link.sending == 0 {
             let pieces: Vec<_> = link.queued_slices().take(PIECES_MAX).collect();
@@ -544,11 +542,11 @@ impl<K: Kernel> Runtime<K> {
             }
         }
         let sent = (before - link.queued_bytes()) as u64;
-        (link.total_net_out, link.last_interaction_ms) = (link.total_net_out + sent, core.now);
-        link.owes_writes &= !link.out.is_empty() || !link.reorder.is_empty() || *stall != Stall::None;
+        link.total_net_out += sent;
         if link.out.is_empty() {
             core.spare_output.give_back(std::mem::take(&mut link.out));
         }
+        core.connections[index].note_sending(core.now);
         core.counters.net_output_bytes += sent;
         core.counters.writes_processed += 1;
     }

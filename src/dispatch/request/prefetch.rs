@@ -21,8 +21,9 @@ impl Engine {
         let limits = Limits::new(u64::MAX, u64::MAX, true);
         let (mut wanted, mut count) = ([None; READS_MAX], 0);
         for (index, bytes) in reads.take(READS_MAX) {
-            // With pending input the read may begin in the middle of a command.
-            let Some(connection) = self.core.connections.get(index).filter(|c| c.link.pending_input() == 0) else { continue };
+            // With pending input the read may begin in the middle of a command, and with TLS it is still encrypted.
+            let connection = self.core.connections.get(index).filter(|c| c.link.pending_input() == 0 && c.link.tls.is_none());
+            let Some(connection) = connection else { continue };
             let Parsed::Command { .. } = Parser::new().parse(bytes, &limits, &mut self.requests.parse_args) else { continue };
             let args = Args::new(self.requests.parse_args.bytes(bytes), self.requests.parse_args.ranges());
             let hint = self.core.node.registry.find(args).and_then(|command| keys::only_key(command, args, &shard.hasher));
