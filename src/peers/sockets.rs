@@ -216,7 +216,7 @@ async fn accept(listener: Listener, node: Arc<Node>, owner: Weak<RefCell<dyn Own
     loop {
         let accepted = listener.accept().await;
         let Some(owner) = owner.upgrade() else { return };
-        let tls = if_wanted(node.current_config().tls_cluster, || node.tls.get()?.accept_node());
+        let tls = if_wanted(node.current_config().tls_cluster, || Some(node.tls.get()?.accept_node()));
         let (Ok((stream, socket)), Ok(tls)) = (accepted, tls) else {
             tasks::sleep(ACCEPT_PAUSE).await;
             continue;

@@ -349,7 +349,7 @@ impl<K: Kernel> Runtime<K> {
         let (core, is_direct, has_tls) = (&mut self.engine.core, access == Access::Direct, access == Access::Tls);
         let surplus = core.node.connections().checked_sub(core.config.maxclients as usize);
         let may_shake_hands = has_tls && surplus.is_none_or(|surplus| surplus < SURPLUS_MAX);
-        let tls = may_shake_hands.then(|| core.node.tls.get()?.accept_client()).flatten();
+        let tls = may_shake_hands.then(|| core.node.tls.get()).flatten().map(|context| context.accept_client());
         if tls.is_none() && (has_tls || surplus.is_some()) {
             core.counters.rejected_connections += 1;
             syscalls::send_now(fd, if has_tls { b"" } else { TOO_MANY_CLIENTS.as_bytes() });

@@ -1,6 +1,7 @@
 //! All that new sessions need, made from the configuration and its files in one step.
 
 use super::files::{Files, fault};
+use super::groups::{self, Serving};
 use super::session::Session;
 use super::suites;
 use super::trust::{self, Authorities, OfClients};
@@ -8,12 +9,12 @@ use crate::config::Config;
 use crate::config::values::{Text, TlsAuthClients};
 use crate::observe::clock;
 use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::ServerName;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, NoServerSessionStorage, ServerSessionMemoryCache, StoresServerSessions};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
+use rustls::{ClientConfig, ClientConnection, ServerConfig};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -21,9 +22,9 @@ use std::sync::Arc;
 const CACHED_MAX: u32 = 1 << 18;
 
 pub struct Context {
-    for_clients: Arc<ServerConfig>,
+    for_clients: Arc<Serving>,
     /// Other nodes always have to show a certificate.
-    for_bus: Arc<ServerConfig>,
+    for_bus: Arc<Serving>,
     to_others: Arc<ClientConfig>,
     /// When the certificates expire, seconds since 1970, by their names in INFO.
     pub expiries: Vec<(&'static str, u64)>,
@@ -49,7 +50,7 @@ fn identity(
     let certificates = files.certificates(&of_chain, chain.path())?;
     let own = trust::parse(&certificates[0]).map_err(|_| fault(&of_chain, chain.path(), "the certificate is damaged"))?;
     let signer = provider.key_provider.load_private_key(files.key(&of_key, key.path(), password)?).map_err(|_| {
-        fault(&of_key, key.path(), "it is no key of RSA with 2048 to 4096 bits, of ECDSA on P-256 or P-384, or of Ed25519")
+        fault(&of_key, key.path(), "it is no key of RSA with 2048 to 8192 bits, of ECDSA on P-256, P-384 or P-521, or of Ed25519")
     })?;
     if signer.public_key() != trust::public_key(&own).ok() {
         return Err(fault(&of_key, key.path(), format!("the key does not belong to the certificate {}", chain.path().display())));
@@ -82,8 +83,9 @@ impl Context {
             return Err("core-ports cannot be used with TLS: these ports are not encrypted".to_owned());
         }
         let ((versions, cipher_suites), mut files) = (suites::allowed(config)?, Files::default());
-        #[expect(deprecated, reason = "ring lacks post-quantum algorithms, but is small and builds in seconds")]
-        let provider = Arc::new(CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() });
+        let provider = CryptoProvider { cipher_suites, kx_groups: groups::all(), ..aws_lc_rs::default_provider() };
+        // The first use seeds the generator, which takes milliseconds. No client is to wait for that.
+        provider.secure_random.fill(&mut [0]).map_err(|_| "there is no source of random numbers")?;
         let server =
             identity(&mut files, &provider, "tls", [&config.tls_cert_file, &config.tls_key_file, &config.tls_key_file_pass])?;
         let of_client = [&config.tls_client_cert_file, &config.tls_client_key_file, &config.tls_client_key_file_pass];
@@ -93,21 +95,23 @@ impl Context {
 
         let of_clients = |is_mandatory| Arc::new(OfClients { authorities: authorities.clone(), is_mandatory });
         let serving = |verifier: Arc<dyn ClientCertVerifier>, caches: bool| {
-            let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions);
-            let mut made = builder
-                .map_err(|error| error.to_string())?
-                .with_client_cert_verifier(verifier)
-                .with_cert_resolver(server.key.clone());
-            made.ignore_client_order = config.tls_prefer_server_ciphers;
-            made.session_storage = if caches { Arc::new(Cache::new(config)) } else { Arc::new(NoServerSessionStorage {}) };
-            made.send_tls13_tickets = usize::from(caches);
-            Ok::<_, String>(Arc::new(made))
+            let sessions: Arc<dyn StoresServerSessions> =
+                if caches { Arc::new(Cache::new(config)) } else { Arc::new(NoServerSessionStorage {}) };
+            let serving = Serving::new(&provider, |provider| {
+                let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions)?;
+                let mut made = builder.with_client_cert_verifier(verifier.clone()).with_cert_resolver(server.key.clone());
+                made.ignore_client_order = config.tls_prefer_server_ciphers;
+                made.session_storage = sessions.clone();
+                made.send_tls13_tickets = usize::from(caches);
+                Ok(made)
+            });
+            serving.map(Arc::new).map_err(|error| error.to_string())
         };
         let verifier: Arc<dyn ClientCertVerifier> = match config.tls_auth_clients {
             TlsAuthClients::No => Arc::new(NoClientAuth),
             asked => of_clients(asked == TlsAuthClients::Yes),
         };
-        let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions);
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider.clone())).with_protocol_versions(&versions);
         let builder =
             builder.map_err(|error| error.to_string())?.dangerous().with_custom_certificate_verifier(authorities.clone());
         let mut to_others = builder.with_client_cert_resolver(client.key);
@@ -131,19 +135,18 @@ impl Context {
         Context::load(&self.config)
     }
 
-    /// `None` here and below: the library has no randomness.
-    pub fn accept_client(&self) -> Option<Box<Session>> {
-        ServerConnection::new(self.for_clients.clone()).ok().map(Session::new)
+    pub fn accept_client(&self) -> Box<Session> {
+        Session::accept(self.for_clients.clone())
     }
 
-    pub fn accept_node(&self) -> Option<Box<Session>> {
-        ServerConnection::new(self.for_bus.clone()).ok().map(Session::new)
+    pub fn accept_node(&self) -> Box<Session> {
+        Session::accept(self.for_bus.clone())
     }
 
-    /// A `host` that is a name is told to the other side, where a proxy may need it.
+    /// A `host` that is a name is told to the other side, where a proxy may need it. `None`: the library has no randomness.
     pub fn connect(&self, host: &str) -> Option<Box<Session>> {
         let name = ServerName::try_from(host.to_owned()).unwrap_or(ServerName::from(Ipv4Addr::UNSPECIFIED));
-        ClientConnection::new(self.to_others.clone(), name).ok().map(Session::new)
+        ClientConnection::new(self.to_others.clone(), name).ok().map(Session::connect)
     }
 }
 

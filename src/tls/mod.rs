@@ -5,6 +5,7 @@
 
 mod context;
 mod files;
+mod groups;
 mod path;
 mod session;
 mod suites;

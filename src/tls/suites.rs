@@ -1,7 +1,7 @@
 //! Protocol versions and cipher suites, from the names that OpenSSL gives them.
 
 use crate::config::Config;
-use rustls::crypto::ring::cipher_suite::*;
+use rustls::crypto::aws_lc_rs::cipher_suite::*;
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 

@@ -167,6 +167,22 @@ fn versions_suites_and_resumption_are_as_configured() {
     assert!(!s_client(&made, port, "-tls1_2").contains("+PONG"));
 }
 
+/// rustls by itself answers a key on X25519 by asking for one on P-384, which costs a round trip and more than the signature.
+#[test]
+fn keys_are_exchanged_on_the_curve_that_the_client_prefers() {
+    let made = Certificates::new();
+    let (_server, port) = made.server(ONE, &[]);
+    for (groups, chosen) in [("X25519:P-384", "X25519"), ("P-256:P-384:X25519", "prime256v1"), ("P-384:X25519", "secp384r1")] {
+        for version in ["-tls1_3", "-tls1_2"] {
+            let printed = s_client(&made, port, &format!("{version} -msg -groups {groups}"));
+            let is_chosen = printed.lines().any(|line| line.contains("Temp Key") && line.contains(chosen));
+            assert!(is_chosen && printed.contains("+PONG"), "{groups} {version}:\n{printed}");
+            assert_eq!(printed.matches(", ClientHello").count(), 1, "{groups} {version}");
+        }
+    }
+    assert!(s_client(&made, port, "-msg -groups X448").contains("fatal handshake_failure"));
+}
+
 #[test]
 fn plain_text_and_half_a_handshake_are_closed_without_a_flood() {
     let made = Certificates::new();

@@ -1,5 +1,6 @@
 //! A node gets all threads, rings and descriptors at its start or says what is missing, and a silent name server stalls nothing.
 
+use crate::harness::certificates::Certificates;
 use crate::harness::following::TWO;
 use crate::harness::{Client, PATIENCE, Program, Random, Server, Value, free_port, kvcore_path, ok, wait_until};
 use std::fs::{self, File};
@@ -172,12 +173,21 @@ fn a_filter_that_forbids_io_uring_leads_to_epoll() {
 fn the_shipped_seccomp_profile_allows_all_that_a_node_calls() {
     let profile = include_str!("../../tuning/store/seccomp/kvcore.json");
     assert!(profile.contains("\"defaultAction\": \"SCMP_ACT_ERRNO\""));
+    let made = Certificates::new();
+    // The node runs as another user.
+    for (file, mode) in [("", 0o755), ("node.key", 0o644)] {
+        fs::set_permissions(made.path(file), fs::Permissions::from_mode(mode)).expect("the files are the test's own");
+    }
     for backend in ["io_uring", "epoll"] {
         let (dir, bus) = (folder(), free_port().to_string());
         let files = ["--appendonly", "yes", "--unixsocket", "node.sock", "--unixsocketperm", "700", "--pidfile", "node.pid"];
-        let options = [&files[..], &["--io-backend", backend, "--repl-diskless-sync", "no"]].concat();
+        let (tls_port, directives) = (free_port(), made.directives());
+        let text = tls_port.to_string();
+        let tls: Vec<&str> = directives.iter().map(String::as_str).chain(["--tls-port", &text]).collect();
+        let options = [&files[..], &tls, &["--io-backend", backend, "--repl-diskless-sync", "no"]].concat();
         let node = start_confined(dir.path(), &["--kill"], profile, &options).expect("it starts");
         assert_eq!(api_of(&node), backend);
+        assert_eq!(made.cli(tls_port, "node", "PING"), "PONG");
         let (mut client, peer) = (Client::connect(node.port).expect("a connection"), Server::following(TWO, &[]));
         for line in ["SET a 1", "EVAL \"return 1\" 0", "INFO everything", "MEMORY DOCTOR", "BGREWRITEAOF", "WAITAOF 1 0 0"] {
             assert!(!client.run(line).is_error(), "{line}");

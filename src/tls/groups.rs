@@ -1,0 +1,42 @@
+//! The group on which a handshake exchanges its keys.
+//!
+//! A client sends a key for the group that it prefers, which is X25519 for nearly all. rustls ranks P-384 higher, whatever the order
+//! of its provider's groups. It would have each client send its hello again, and then compute on the slowest curve. So a server has
+//! one configuration for each curve, and follows the client's order as OpenSSL does. Each configuration also has the post-quantum
+//! group, which rustls takes whenever the client offers it.
+
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
+use rustls::{Error, NamedGroup, ServerConfig};
+use std::sync::Arc;
+
+fn curves() -> [&'static dyn SupportedKxGroup; 3] {
+    [X25519, SECP256R1, SECP384R1]
+}
+
+/// The groups that a node offers when it connects, the preferred one first.
+pub fn all() -> Vec<&'static dyn SupportedKxGroup> {
+    [X25519MLKEM768].into_iter().chain(curves()).collect()
+}
+
+/// A server's configurations, each with its curve. They differ in nothing else.
+pub struct Serving(Vec<(NamedGroup, Arc<ServerConfig>)>);
+
+impl Serving {
+    pub fn new(
+        provider: &CryptoProvider,
+        configure: impl Fn(Arc<CryptoProvider>) -> Result<ServerConfig, Error>,
+    ) -> Result<Serving, Error> {
+        let with_curve = |curve: &'static dyn SupportedKxGroup| {
+            let provider = CryptoProvider { kx_groups: vec![X25519MLKEM768, curve], ..provider.clone() };
+            Ok((curve.name(), Arc::new(configure(Arc::new(provider))?)))
+        };
+        curves().into_iter().map(with_curve).collect::<Result<_, _>>().map(Serving)
+    }
+
+    /// The configuration for a client that offers these groups. If it offers none of the curves, any configuration will do.
+    pub fn for_groups(&self, offered: &[NamedGroup]) -> Arc<ServerConfig> {
+        let first = offered.iter().find_map(|group| self.0.iter().find(|(curve, _)| curve == group));
+        first.unwrap_or(&self.0[0]).1.clone()
+    }
+}
