@@ -5,8 +5,13 @@ use crate::harness::certificates::Certificates;
 use crate::harness::following::{FOLLOWING, ONE, REDIS, TWO, check_same};
 use crate::harness::sentinels::{hurry, monitoring, primary_port};
 use crate::harness::{Client, Later, PATIENCE, Program, Server, Value, fill, free_port, ok, wait_until};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 const CURVE: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 
@@ -181,6 +186,57 @@ fn keys_are_exchanged_on_the_curve_that_the_client_prefers() {
         }
     }
     assert!(s_client(&made, port, "-msg -groups X448").contains("fatal handshake_failure"));
+}
+
+/// A connection to a server with the certificate `named`. It has sent nothing yet.
+fn silent_client(made: &Certificates, port: u16) -> StreamOwned<ClientConnection, TcpStream> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(made.path("ca.crt")).unwrap()).unwrap();
+    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    let config =
+        Arc::new(builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth());
+    let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    StreamOwned::new(ClientConnection::new(config, "named".try_into().unwrap()).unwrap(), socket)
+}
+
+/// The hellos and the established client's requests arrive while the server is stopped, so the test's own speed does not matter.
+/// Each of the client's rounds lasts longer than a turn may, and reports the core's sends, one of which answers each hello.
+#[test]
+fn a_storm_of_handshakes_does_not_starve_an_established_client() {
+    const STORM: usize = 100;
+    const ROUNDS: usize = 20;
+    let made = Certificates::new();
+    fs::write(made.path("name"), "subjectAltName=DNS:named").unwrap();
+    made.issue("named", "ca", CURVE, "-extfile name");
+    let [own, key] = ["named.crt", "named.key"].map(|file| made.path(file));
+    let options = ["--tls-cert-file", &own, "--tls-key-file", &key, "--tls-auth-clients", "no", "--enable-debug-command", "yes"];
+    let (server, port) = made.server(ONE, &options);
+    let ping = |client: &mut StreamOwned<ClientConnection, TcpStream>| {
+        let mut reply = [0; 7];
+        client.write_all(b"PING\r\n").and_then(|()| client.read_exact(&mut reply)).unwrap();
+        assert_eq!(&reply, b"+PONG\r\n");
+    };
+    let (mut plain, mut established) = (server.client(), silent_client(&made, port));
+    ping(&mut established);
+    let mut storm: Vec<_> = (0..STORM).map(|_| silent_client(&made, port)).collect();
+    wait_until("all are accepted", || plain.info("clients", "connected_clients").parse::<usize>().unwrap() >= STORM + 2);
+    ok(&mut plain, "CONFIG RESETSTAT");
+
+    server.signal("STOP");
+    for client in &mut storm {
+        client.conn.write_tls(&mut client.sock).unwrap();
+    }
+    established.write_all(("DEBUG SLEEP 0.002\r\nINFO stats\r\n".repeat(ROUNDS) + "QUIT\r\n").as_bytes()).unwrap();
+    server.signal("CONT");
+    let mut replies = String::new();
+    established.read_to_string(&mut replies).unwrap();
+    let sends: Vec<usize> =
+        replies.lines().filter_map(|line| line.strip_prefix("total_writes_processed:")?.parse().ok()).collect();
+    assert_eq!(sends.len(), ROUNDS, "{replies}");
+    assert!(sends[ROUNDS - 1] < STORM, "the client has waited for the storm: {sends:?}");
+    assert!(sends.chunk_by(usize::eq).count() >= ROUNDS / 4, "the client was not answered in many turns: {sends:?}");
+    storm.iter_mut().for_each(ping);
 }
 
 #[test]
