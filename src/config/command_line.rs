@@ -185,8 +185,8 @@ fn is_switch(argument: &OsStr) -> bool {
 }
 
 fn switches(arguments: &[OsString]) -> Result<Invocation, Exit> {
-    let matches =
-        flags::command().try_get_matches_from(std::iter::once(OsStr::new("kvcore")).chain(arguments.iter().map(OsString::as_os_str)));
+    let matches = flags::command()
+        .try_get_matches_from(std::iter::once(OsStr::new("kvcore")).chain(arguments.iter().map(OsString::as_os_str)));
     let matches = matches.map_err(|error| Exit { code: error.exit_code() as u8, message: error.render().to_string() })?;
     if matches.get_flag("version") {
         return Err(Exit { code: 0, message: version_line() });

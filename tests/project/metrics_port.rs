@@ -84,7 +84,9 @@ fn the_users_of_the_node_log_in() {
     for path in ["/metrics", "/"] {
         let refused = get(port, path, &[]);
         assert!(refused.status == 401 && refused.head.contains("www-authenticate: Basic"), "{refused:?}");
-        for header in [basic("watcher:a:b ü"), basic("eyes"), "Authorization: Basic %%".into(), "Authorization: Bearer eyes".into()] {
+        for header in
+            [basic("watcher:a:b ü"), basic("eyes"), "Authorization: Basic %%".into(), "Authorization: Bearer eyes".into()]
+        {
             assert_eq!(get(port, path, &[&header]).status, 401, "{header}");
         }
         for credentials in [":a:b ü", "default:a:b ü", "watcher:eyes"] {
@@ -128,7 +130,15 @@ fn with_tls_all_but_the_probes_need_a_certificate() {
     let (server, _) = certificates.server(TWO, &["--metrics-port", &port.to_string()]);
     let status = |path: &str, name: &str| {
         let mut command = Command::new("openssl");
-        command.args(["s_client", "-quiet", "-verify_return_error", "-CAfile", "ca.crt", "-connect", &format!("127.0.0.1:{port}")]);
+        command.args([
+            "s_client",
+            "-quiet",
+            "-verify_return_error",
+            "-CAfile",
+            "ca.crt",
+            "-connect",
+            &format!("127.0.0.1:{port}"),
+        ]);
         command.args(["-cert", &format!("{name}.crt"), "-key", &format!("{name}.key")].iter().filter(|_| !name.is_empty()));
         command.current_dir(certificates.dir.path()).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut openssl = command.spawn().expect("openssl is installed");

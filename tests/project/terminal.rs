@@ -20,7 +20,11 @@ impl OnTerminal {
         let line = format!(r#"exec "$KVCORE" --cores 2 --bind 127.0.0.1 --port {port} --save '' --pidfile pid {options}"#);
         let mut command = Command::new("script");
         command.args(["-qfc", &line, "screen"]).env("KVCORE", kvcore_path()).env("TERM", "xterm").current_dir(dir.path());
-        OnTerminal { script: command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("script is installed"), port, dir }
+        OnTerminal {
+            script: command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("script is installed"),
+            port,
+            dir,
+        }
     }
 
     fn screen(&self) -> String {
