@@ -40,7 +40,6 @@ impl Setting for bool {
         Ok(())
     }
 
-    #[cfg(test)]
     fn choices(&self) -> Vec<&'static str> {
         vec!["yes", "no"]
     }

@@ -456,8 +456,12 @@ mod tests {
     fn a_failed_load_ends_when_all_cores_have_ended_it() {
         let node = crate::simulation::node::lone_engine().0.core.node.clone();
         let (inbox, steps) = unbounded();
-        let coordinator =
-            Coordinator { node, orders: unbounded().1, to_cores: ToCores::new(vec![inbox], Arc::new(|_| {})), aof: None };
+        let coordinator = Coordinator {
+            node,
+            orders: unbounded().1,
+            to_cores: ToCores::new(vec![inbox], std::sync::Arc::new(|_| {})),
+            aof: None,
+        };
         let session = Session::begin(&coordinator, 0, LoadRules::default(), LoadTo::EmptiedShards);
         std::thread::scope(|scope| {
             scope.spawn(|| {
