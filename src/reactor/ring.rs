@@ -639,24 +639,44 @@ impl Ring {
         // SAFETY: the descriptor is this ring's, and what its entries refer to lives long enough, by `push`.
         unsafe { enter(self.uring.as_raw_fd(), self.registered.as_ref(), submit, wait_for, flags, patience) }
     }
+
+    /// Cancels all receives and sends, each by its token. Asked to cancel everything, the kernel would search all operations again
+    /// for each of them, which takes minutes with 20,000 connections.
+    fn end_connections(&mut self) {
+        let flights = self.flights.iter().map(|(index, _)| user_data(kind::FLIGHT, index as u32));
+        for target in flights.chain(self.receives.drain().map(|(_, token)| token.0)).collect::<Vec<_>>() {
+            self.forget_about(opcode::AsyncCancel::new(target).build());
+        }
+        let mut idle_turns = 0;
+        while self.armed > 0 && idle_turns < DRAIN_TURNS {
+            idle_turns = if self.discard_completions(Duration::ZERO) { 0 } else { idle_turns + 1 };
+        }
+    }
+
+    /// Takes a turn and drops its completions. True if an operation has ended.
+    fn discard_completions(&mut self, wait: Duration) -> bool {
+        let before = self.armed;
+        if self.submit_and_wait(Some(wait)).is_ok() {
+            while let Some(entry) = self.next_entry() {
+                let own = matches!((entry.user_data() >> 56) as u8, kind::IGNORED | kind::WOKEN | kind::PEER);
+                self.armed -= usize::from(!own && !cqueue::more(entry.flags()));
+            }
+        }
+        self.armed < before
+    }
 }
 
 impl Drop for Ring {
     fn drop(&mut self) {
         self.wake.retire();
+        self.end_connections();
         if self.features.cancel_fd {
             for _ in 0..DRAIN_TURNS {
                 if self.armed == 0 {
                     break;
                 }
                 self.forget_about(opcode::AsyncCancel2::new(CancelBuilder::any()).build());
-                if self.submit_and_wait(Some(DRAIN_WAIT)).is_err() {
-                    break;
-                }
-                while let Some(entry) = self.next_entry() {
-                    let own = matches!((entry.user_data() >> 56) as u8, kind::IGNORED | kind::WOKEN | kind::PEER);
-                    self.armed -= usize::from(!own && !cqueue::more(entry.flags()));
-                }
+                self.discard_completions(DRAIN_WAIT);
             }
         }
         if self.armed > 0 {
