@@ -285,6 +285,10 @@ impl Cluster {
         self.topology.own().primary.map(|primary| self.address_of(primary, self.config.tls_replication))
     }
 
+    pub fn primary_id(&self) -> Option<NodeId> {
+        self.topology.own().primary.map(|primary| self.topology.get(primary).id)
+    }
+
     pub fn is_replica(&self) -> bool {
         self.topology.own().is_replica()
     }

@@ -123,6 +123,11 @@ impl Member {
         self.machine.own_id().to_string()
     }
 
+    /// `None`: the node is a primary.
+    pub fn primary_id(&self) -> Option<String> {
+        self.machine.primary_id().map(|id| id.to_string())
+    }
+
     pub fn map(&mut self) -> Arc<SlotMap> {
         self.machine.new_map()
     }

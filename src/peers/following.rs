@@ -408,6 +408,7 @@ pub(super) fn directives(node: &Node, member: Option<&Member>) -> link::Config {
         port,
         replica_announce_ip: text(&config.replica_announce_ip).map(|ip| String::from_utf8_lossy(&ip).into_owned()),
         cluster_node_id: member.map(Member::id),
+        primary_node_id: member.and_then(Member::primary_id),
         repl_timeout_s: config.repl_timeout,
         load_to: match config.repl_diskless_load {
             // Only loading from a file reveals an empty data set before the old data is dropped.

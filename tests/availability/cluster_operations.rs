@@ -31,6 +31,21 @@ fn a_node_that_is_still_loading_can_be_met() {
     assert_eq!(node.client().run("DBSIZE").integer(), 20);
 }
 
+/// Pods get each other's addresses. The replica used to copy the stranger's keys, and was then elected for its own shard.
+#[test]
+fn a_replica_keeps_its_keys_if_another_node_gets_its_primary_s_address() {
+    for program in [ONE, REDIS] {
+        let [mut primary, replica] = shard([program, TWO], &[]);
+        ok(&mut primary.client(), "SET a 1");
+        wait_for_replica(&replica, &primary);
+        primary.kill();
+        fs::remove_file(primary.dir.path().join("nodes.conf")).expect("its file");
+        primary.start_again();
+        replica.logs(&format!("The node at the master's address is {}", id(&primary)));
+        assert_eq!((replica.client().run("DBSIZE").integer(), primary.info("sync_full")), (1, "0".to_owned()));
+    }
+}
+
 #[test]
 fn a_replica_becomes_an_empty_primary() {
     let [primary, replica] = shard([ONE, TWO], &[]);

@@ -14,6 +14,8 @@ pub struct Config {
     pub replica_announce_ip: Option<String>,
     /// The node's id in its cluster, by which the primary can name it as its successor.
     pub cluster_node_id: Option<String>,
+    /// The id that the primary has in the cluster. `None`: there is no cluster, and any server at the address is the primary.
+    pub primary_node_id: Option<String>,
     pub repl_timeout_s: u32,
     pub load_to: LoadTo,
 }

@@ -1,4 +1,5 @@
-//! The handshake with the primary: PING, AUTH, REPLCONF, PSYNC. In a FAILOVER without force, INFO comes before PSYNC.
+//! The handshake with the primary: PING, AUTH, REPLCONF, PSYNC. Before PSYNC come CLUSTER MYID in a cluster, and INFO in a
+//! FAILOVER without force.
 
 use super::transfer::Transfer;
 use super::{HandOver, HistoryChange, Link, Output, State, notice, warning};
@@ -22,6 +23,8 @@ pub(super) enum Step {
     Ip,
     Capa,
     Version,
+    /// `CLUSTER MYID`.
+    Identity,
     /// `INFO replication`, sent to the target of a FAILOVER.
     Info,
     Psync,
@@ -85,6 +88,8 @@ impl Link {
             Step::Port if self.config.replica_announce_ip.is_some() => Step::Ip,
             Step::Port | Step::Ip => Step::Capa,
             Step::Capa => Step::Version,
+            Step::Version if self.config.primary_node_id.is_some() => Step::Identity,
+            Step::Identity => return self.identity_line(&text, out),
             Step::Version if self.hand_over == Some(HandOver::IfCaughtUp) => Step::Info,
             Step::Version => Step::Psync,
             Step::Info => return self.info_line(&text, out),
@@ -100,11 +105,35 @@ impl Link {
             notice(out, &format!("(Non critical) Master does not understand REPLCONF {option}: {text}"));
         }
         match next {
+            Step::Identity => out.push(Output::Send(command(&[b"CLUSTER", b"MYID"]))),
             Step::Info => out.push(Output::Send(command(&[b"INFO", b"replication"]))),
             Step::Psync => self.send_psync(out),
             _ => {}
         }
         self.state = State::Handshake(next);
+        true
+    }
+
+    /// Handles a line of the reply to CLUSTER MYID.
+    ///
+    /// Another node may have got the primary's address, as pods do after a restart. The replica would copy that node's keys, and
+    /// could then be elected to serve its own shard's slots without their keys.
+    fn identity_line(&mut self, text: &str, out: &mut Vec<Output>) -> bool {
+        match &self.config.primary_node_id {
+            _ if text.starts_with('$') => return true,
+            _ if text.starts_with('-') => notice(out, &format!("(Non critical) Master does not tell its node id: {text}")),
+            Some(wanted) if wanted != text => {
+                warning(
+                    out,
+                    format!("The node at the master's address is {}, not {wanted}. Keeping the data.", text.escape_debug()),
+                );
+                self.hang_up(out);
+                return false;
+            }
+            _ => {}
+        }
+        self.send_psync(out);
+        self.state = State::Handshake(Step::Psync);
         true
     }
 
