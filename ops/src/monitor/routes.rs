@@ -2,7 +2,7 @@
 
 use super::access::{self, Caller};
 use super::response::{Refusal, Response};
-use super::{Node, probes};
+use super::{Node, page, probes};
 use crate::client::within;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
@@ -28,11 +28,11 @@ async fn route(node: &Node, caller: Caller, request: &Parts) -> Result<Response,
             let _clients = access::log_in(node, caller, &request.headers).await?;
             Ok(super::response::text_response("redis_up 1"))
         }
-        "/" => {
-            access::check_host(node, caller, &request.headers).await?;
-            let _clients = access::log_in(node, caller, &request.headers).await?;
-            Ok(super::response::text_response("page"))
-        }
+        "/" => page::document(node, caller, &request.headers).await,
+        "/page/update" => page::update(node, caller, &request.headers, query).await,
+        "/page/style.css" => Ok(page::style()),
+        "/page/refresh.js" => Ok(page::script()),
+        "/page/icon.svg" => Ok(page::icon()),
         _ => Err(Refusal(StatusCode::NOT_FOUND, "There are /, /metrics, /healthz and /readyz.".into())),
     }
 }

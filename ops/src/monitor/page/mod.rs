@@ -1,0 +1,145 @@
+//! The status page.
+//!
+//! All HTML is written here, by maud, which escapes what it is given. The browser's script only fetches `page/update` once a
+//! second and merges it into the document. Nothing runs while nobody looks: charts consist of what these requests have seen.
+
+mod chart;
+mod format;
+mod history;
+mod info;
+mod sections;
+mod verdict;
+mod viewer;
+mod widgets;
+
+use super::Node;
+use super::access::{self, Caller};
+use super::response::{Refusal, Response, response};
+use crate::client::within;
+use hyper::StatusCode;
+use hyper::header::HeaderMap;
+use maud::{DOCTYPE, Markup, html};
+use sections::Shown;
+use std::io::ErrorKind;
+use std::time::Duration;
+use verdict::{Finding, Level};
+use viewer::{Failure, Viewer};
+
+const HTML: &str = "text/html; charset=utf-8";
+/// After so long without an answer to the login and INFO, the page says that the node is silent.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a request shows no sections.
+enum Obstacle {
+    /// The caller may not see the page.
+    Access(Refusal),
+    /// The node cannot tell its state just now. The page says so, and goes on asking.
+    Node(Finding),
+}
+
+#[derive(Clone, Copy)]
+enum Occasion {
+    /// The page is opened or reloaded.
+    Load,
+    Update(Shown),
+}
+
+pub async fn document(node: &Node, caller: Caller, headers: &HeaderMap) -> Result<Response, Refusal> {
+    let parts = parts(node, caller, headers, Occasion::Load).await?;
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="color-scheme" content="light dark";
+                title { "kvcore" }
+                link rel="icon" href="page/icon.svg";
+                link rel="stylesheet" href="page/style.css";
+                script src="page/refresh.js" defer {}
+            }
+            body {
+                header {
+                    h1 { img src="page/icon.svg" alt="" width="22" height="22"; "kvcore" span #host {} }
+                    label { input #keys type="checkbox" role="switch" autocomplete="off"; "Show keys and values" }
+                    label { input #live type="checkbox" role="switch" autocomplete="off" checked; "Live" }
+                }
+                main { (parts) }
+                footer { span #updated { "Without JavaScript, reload to update." } a href="metrics" { "Metrics" } }
+            }
+        }
+    };
+    Ok(response(HTML, page.into_string()))
+}
+
+/// The contents of `main`. Keys and values are sent only with `keys=yes`.
+pub async fn update(node: &Node, caller: Caller, headers: &HeaderMap, query: &str) -> Result<Response, Refusal> {
+    let shown = if query.split('&').any(|pair| pair == "keys=yes") { Shown::WithKeys } else { Shown::WithoutKeys };
+    Ok(response(HTML, parts(node, caller, headers, Occasion::Update(shown)).await?.into_string()))
+}
+
+pub fn style() -> Response {
+    response("text/css; charset=utf-8", include_str!("assets/style.css"))
+}
+
+pub fn script() -> Response {
+    response("text/javascript; charset=utf-8", include_str!("assets/refresh.js"))
+}
+
+pub fn icon() -> Response {
+    response("image/svg+xml", include_str!("assets/icon.svg"))
+}
+
+/// The verdict and the sections. If there is only a verdict, the script keeps the old sections and marks them as such.
+async fn parts(node: &Node, caller: Caller, headers: &HeaderMap, occasion: Occasion) -> Result<Markup, Refusal> {
+    match look(node, caller, headers, occasion).await {
+        Ok(parts) => Ok(parts),
+        Err(Obstacle::Access(refusal)) => Err(refusal),
+        Err(Obstacle::Node(finding)) => Ok(verdict::render(vec![finding], &[])),
+    }
+}
+
+async fn look(node: &Node, caller: Caller, headers: &HeaderMap, occasion: Occasion) -> Result<Markup, Obstacle> {
+    let first = async {
+        access::check_host(node, caller, headers).await?;
+        let mut clients = access::log_in(node, caller, headers).await?;
+        let viewer = Viewer::of(headers);
+        if matches!(occasion, Occasion::Load) {
+            viewer.forget_refusals();
+        }
+        let info = viewer.ask(&mut clients.node, &["INFO", "all"]).await;
+        Ok::<_, Obstacle>((clients, viewer, info))
+    };
+    let (mut clients, viewer, info) = within(SILENCE_TIMEOUT, async { Ok(first.await) }).await??;
+    let info = match info {
+        Ok(reply) => Ok(info::Info::parse(&reply.text())),
+        Err(Failure::Io(error)) => return Err(error.into()),
+        Err(Failure::Refused(error)) if error.starts_with("BUSY") => {
+            return Err(Obstacle::Node(Finding::new(Level::Problem, "The node is busy with a script", error)));
+        }
+        Err(Failure::Refused(error)) => Err(error),
+    };
+    let shown = if let Occasion::Update(shown) = occasion { shown } else { Shown::WithoutKeys };
+    Ok(sections::render(node, &mut clients, &viewer, info.as_ref().map_err(String::as_str), shown).await?)
+}
+
+impl From<Refusal> for Obstacle {
+    fn from(refusal: Refusal) -> Obstacle {
+        match refusal {
+            Refusal(StatusCode::SERVICE_UNAVAILABLE, why) => {
+                Obstacle::Node(Finding::new(Level::Problem, "The node is unreachable", why))
+            }
+            _ => Obstacle::Access(refusal),
+        }
+    }
+}
+
+impl From<std::io::Error> for Obstacle {
+    fn from(error: std::io::Error) -> Obstacle {
+        if error.kind() != ErrorKind::TimedOut {
+            return Refusal::from(error).into();
+        }
+        let why = "CLIENT PAUSE, a long command or a script is holding its clients. This page keeps asking.";
+        Obstacle::Node(Finding::new(Level::Problem, "The node is paused or busy", why))
+    }
+}

@@ -1,0 +1,84 @@
+//! The load of each core, in charts of one scale.
+
+use crate::monitor::page::chart::chart;
+use crate::monitor::page::format::{counted, percent, seconds, whole};
+use crate::monitor::page::history::History;
+use crate::monitor::page::info::Info;
+use crate::monitor::page::verdict::{Finding, Level};
+use crate::monitor::page::widgets::{Panel, figures, left_out};
+use maud::html;
+
+/// Of more cores, the busiest are shown.
+const CORES_MAX: usize = 64;
+/// Loads are judged by their mean over so many samples.
+const SAMPLES: usize = 5;
+/// A node fills its cores one after the other, so uneven load matters only when a core reaches this share of a CPU.
+const LOAD_HIGH: f64 = 0.9;
+const LOAD_IDLE: f64 = 0.05;
+/// The load is even if the least loaded core has this share of the busiest one's.
+const EVEN_SHARE: f64 = 0.6;
+
+pub fn panel(info: &Info, history: &History) -> Panel {
+    let mut cores = info.numbered("core");
+    let loads: Vec<_> = cores.iter().filter_map(|(id, _)| history.load(*id, SAMPLES)).collect();
+    let (summary, finding) = judge(&loads);
+    let (all, load) = (cores.len(), |id| history.load(id, SAMPLES).unwrap_or_default());
+    cores.sort_by(|a, b| load(b.0).total_cmp(&load(a.0)));
+    cores.truncate(CORES_MAX);
+    cores.sort_by_key(|(id, _)| *id);
+    let body = html! {
+        div.cores {
+            @for (id, core) in &cores {
+                div.core.hot[load(*id) >= LOAD_HIGH] {
+                    div.head { h3 { "Core " (id) } p.load { (history.load(*id, 1).map_or("–".into(), percent)) } }
+                    (chart(&history.runs(|sample| sample.loads.get(*id).copied()), 1.0, &format!("CPU use of core {id} over time")))
+                    (figures(&[
+                        ("Commands/s", whole(core.number("ops_per_sec"))),
+                        ("Keys", whole(core.number("keys"))),
+                        ("Clients", whole(core.number("connections"))),
+                    ]))
+                }
+            }
+        }
+        (left_out(cores.len(), all))
+    };
+    let summary = format!("{summary} · CPU from 0 to 100%, last {}", seconds(history.span().as_secs_f64()));
+    Panel { summary, body, findings: finding.into_iter().collect() }
+}
+
+fn judge(loads: &[f64]) -> (String, Option<Finding>) {
+    let (least, most) = loads.iter().fold((1.0, 0.0), |(least, most), load| (load.min(least), load.max(most)));
+    let range = format!("{} to {}", percent(least), percent(most));
+    let summary = match loads {
+        [] => "Measuring".to_owned(),
+        _ if most < LOAD_IDLE => "Idle".to_owned(),
+        [_] => format!("One core at {}", percent(most)),
+        _ if least >= EVEN_SHARE * most => format!("Evenly loaded, {range}"),
+        _ if most < LOAD_HIGH => format!("Uneven but with room, {range}"),
+        _ => format!("Uneven, {range}"),
+    };
+    let full = loads.iter().filter(|load| **load >= LOAD_HIGH).count();
+    let finding = (full > 0).then(|| {
+        if full == loads.len() {
+            Finding::new(Level::Warning, "All cores are at their limit", "The node has no CPU to spare.")
+        } else {
+            let detail =
+                format!("{} of {} at 90% or more. Look for a hot key or hash tag.", counted(full as f64, "core"), loads.len());
+            Finding::new(Level::Warning, "A core is at its limit", detail)
+        }
+    });
+    (summary, finding)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uneven_load_is_a_finding_only_if_a_core_is_full() {
+        let judged = |loads: &[f64]| (judge(loads).0, judge(loads).1.is_some());
+        assert_eq!(judged(&[0.5, 0.4]), ("Evenly loaded, 40% to 50%".into(), false));
+        assert_eq!(judged(&[0.5, 0.0]), ("Uneven but with room, 0% to 50%".into(), false));
+        assert_eq!(judged(&[0.1, 0.95]), ("Uneven, 10% to 95%".into(), true));
+    }
+}

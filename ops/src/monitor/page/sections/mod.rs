@@ -1,0 +1,105 @@
+//! The sections of the page: which ones a node has, in which order, and how often their commands are sent.
+
+mod clients;
+mod cluster;
+mod commands;
+mod cores;
+mod memory;
+mod overview;
+mod persistence;
+mod replication;
+mod sentinel;
+mod system;
+
+use super::info::Info;
+use super::verdict::{self, Finding, Level};
+use super::viewer::{Failure, Viewer};
+use super::widgets::Panel;
+use crate::monitor::Node;
+use crate::monitor::access::Clients;
+use maud::{Markup, html};
+use std::io;
+use std::time::Instant;
+
+/// Whether the user has asked for text that may contain keys and values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Shown {
+    WithoutKeys,
+    WithKeys,
+}
+
+#[derive(Default)]
+struct Sections {
+    cards: Vec<Markup>,
+    findings: Vec<Finding>,
+    /// A section is missing, so the verdict may be too good.
+    is_partial: bool,
+}
+
+/// The verdict and all sections. `info`: the reply of INFO, or its error.
+pub async fn render(
+    node: &Node,
+    clients: &mut Clients,
+    viewer: &Viewer,
+    info: Result<&Info, &str>,
+    shown: Shown,
+) -> io::Result<Markup> {
+    let mode = match info {
+        Ok(info) => info.text("redis_mode").to_owned(),
+        // HELLO needs no permission.
+        Err(_) => clients.node.call(&["HELLO"]).await?.field("mode").map(|mode| mode.text().into_owned()).unwrap_or_default(),
+    };
+    let of_info = |panel: &dyn Fn(&Info) -> Panel| info.map(panel).map_err(|error| Failure::Refused(error.to_owned()));
+    let mut all = Sections::default();
+    if let Ok(info) = info {
+        viewer.history.borrow_mut().record(info, Instant::now());
+        all.findings = overview::findings(info);
+        all.cards.extend([persistence::progress(info), overview::tiles(info, &viewer.history.borrow())]);
+    } else if (node.status)().is_loading {
+        all.findings.push(persistence::loading());
+    }
+    if mode == "sentinel" {
+        all.add("sentinel", "Sentinel", sentinel::panel(viewer, Some(&mut clients.node)).await)?;
+    } else {
+        all.add("cores", "Cores", of_info(&|info| cores::panel(info, &viewer.history.borrow())))?;
+        if mode == "cluster" {
+            all.add("cluster", "Cluster", cluster::panel(viewer, &mut clients.node).await)?;
+        }
+        all.add("memory", "Memory", of_info(&memory::panel))?;
+        all.add("replication", "Replication", of_info(&|info| replication::panel(info, shown)))?;
+        all.add("persistence", "Persistence", of_info(&persistence::panel))?;
+        if node.connect_sentinel.is_some() {
+            all.add("sentinel", "Sentinel", sentinel::panel(viewer, clients.sentinel.as_mut()).await)?;
+        }
+        all.add("commands", "Commands", of_info(&commands::totals))?;
+        all.add("slow", "Slow log", commands::slow_log(viewer, &mut clients.node, shown).await)?;
+    }
+    all.add("clients", "Clients", clients::panel(viewer, &mut clients.node, info.ok()).await)?;
+    // The check's wishes are those of a node with data.
+    if mode != "sentinel" {
+        all.add("system", "System check", system::panel(node, viewer, &mut clients.node).await)?;
+    }
+    if info.is_err() {
+        all.findings.push(Finding::new(Level::Notice, "The node's state is hidden", "The node refuses INFO to your user."));
+    } else if all.is_partial && all.findings.is_empty() {
+        all.findings.push(Finding::new(Level::Good, "All is well, as far as you can see", "The node refuses some sections."));
+    }
+    Ok(html! {
+        (verdict::render(all.findings, &info.map(overview::facts).unwrap_or_default()))
+        div #sections { @for card in all.cards { (card) } }
+    })
+}
+
+impl Sections {
+    fn add(&mut self, id: &str, title: &str, panel: Result<Panel, Failure>) -> io::Result<()> {
+        self.is_partial |= panel.is_err();
+        let panel = match panel {
+            Ok(panel) => panel,
+            Err(Failure::Refused(error)) => Panel::refused(&error),
+            Err(Failure::Io(error)) => return Err(error),
+        };
+        self.findings.extend(panel.findings);
+        self.cards.push(html! { section.card id=(id) { div.head { h2 { (title) } p { (panel.summary) } } (panel.body) } });
+        Ok(())
+    }
+}

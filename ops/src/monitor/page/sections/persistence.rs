@@ -1,0 +1,65 @@
+//! Snapshots and the append-only file, and the progress of a load, a save or a full synchronization.
+
+use crate::monitor::page::format::{bytes, percent, seconds, share, whole};
+use crate::monitor::page::info::Info;
+use crate::monitor::page::verdict::{Finding, Level};
+use crate::monitor::page::widgets::{Panel, bar, figures};
+use maud::{Markup, html};
+
+pub fn panel(info: &Info) -> Panel {
+    let failures = [
+        ("rdb_last_bgsave_status", Level::Problem, "The last save has failed"),
+        ("aof_last_write_status", Level::Problem, "The append-only file cannot be written"),
+        ("aof_last_bgrewrite_status", Level::Warning, "The last rewrite has failed"),
+    ];
+    let failed = failures.iter().filter(|(field, ..)| info.text(field) == "err");
+    let mut findings: Vec<_> = failed.map(|(_, level, title)| Finding::new(*level, title, "The node's log says why.")).collect();
+    findings.extend(info.is("loading").then(loading));
+    let age = seconds(info.number("server_time_usec") / 1e6 - info.number("rdb_last_save_time"));
+    let saved = match info.text("rdb_last_bgsave_status") {
+        "err" => "failed".to_owned(),
+        _ if info.number("rdb_saves") == 0.0 => "none yet".to_owned(),
+        _ => format!("{age} ago"),
+    };
+    let body = figures(&[
+        ("Last save", saved),
+        ("Changes since", whole(info.number("rdb_changes_since_last_save"))),
+        ("Append-only file", if info.is("aof_enabled") { bytes(info.number("aof_current_size")) } else { "off".into() }),
+    ]);
+    Panel { summary: String::new(), body, findings }
+}
+
+pub fn loading() -> Finding {
+    Finding::new(Level::Warning, "The node is loading its data", "It refuses most commands until then.")
+}
+
+/// A bar for each long job that is running.
+pub fn progress(info: &Info) -> Markup {
+    let job = |title: &str, [done, all]: [&str; 2], show: fn(f64) -> String, rest: String| {
+        let (done, all) = (info.number(done), info.number(all));
+        html! {
+            div.head {
+                h2 { (title) }
+                // A primary that sends without a file does not announce the size.
+                p { @if all > 0.0 { (percent(share(done, all))) " · " (show(done)) " of " (show(all)) } @else { (show(done)) } (rest) }
+            }
+            @if all > 0.0 { (bar(share(done, all))) }
+        }
+    };
+    let mut jobs = Vec::new();
+    if info.is("master_sync_in_progress") {
+        let fields = ["master_sync_read_bytes", "master_sync_total_bytes"];
+        jobs.push(job("Full synchronization", fields, bytes, " received".into()));
+    }
+    if info.is("loading") || info.is("async_loading") {
+        let left = format!(" · about {} left", seconds(info.number("loading_eta_seconds")));
+        let left = if info.number("loading_total_bytes") > 0.0 { left } else { String::new() };
+        jobs.push(job("Loading", ["loading_loaded_bytes", "loading_total_bytes"], bytes, left));
+    }
+    for (field, title) in [("rdb_bgsave_in_progress", "Saving"), ("aof_rewrite_in_progress", "Rewriting the append-only file")] {
+        if info.is(field) {
+            jobs.push(job(title, ["current_save_keys_processed", "current_save_keys_total"], whole, " keys".into()));
+        }
+    }
+    html! { @if !jobs.is_empty() { section.card #progress { @for job in jobs { (job) } } } }
+}
