@@ -1,0 +1,369 @@
+// The status page in headless Chromium, in front of real nodes.
+//
+//   node status_page.js FIRST_PORT KVCORE [FOLDER [SCENARIO...]]
+//
+// Uses 12 ports from FIRST_PORT on. With FOLDER, leaves screenshots there: light, dark, and at a phone's width.
+// A state that would pass by itself, such as a load or a failover, is held until the page has shown it.
+const assert = require("node:assert");
+const { spawn } = require("node:child_process");
+const { randomBytes } = require("node:crypto");
+const { once } = require("node:events");
+const fs = require("node:fs");
+const http = require("node:http");
+const os = require("node:os");
+const path = require("node:path");
+const { setTimeout: sleep } = require("node:timers/promises");
+const Redis = require("ioredis");
+const { chromium } = require("playwright-core");
+
+const [firstPort, kvcore, folder, ...chosen] = process.argv.slice(2);
+const PATIENCE_MS = 20_000;
+const DESK = { width: 1280, height: 900 };
+const PHONE = { width: 360, height: 740 };
+const HOSTILE = `<img/src=x/onerror=alert(1)>"'&amp;</td><script>alert(2)</script>`;
+
+let browser;
+// What the running scenario has started, as functions that end it.
+const endings = [];
+// Console errors (among them violations of the Content-Security-Policy), dialogs, and requests to other origins.
+const faults = [];
+
+async function until(what, condition) {
+  const deadline = Date.now() + PATIENCE_MS;
+  for (let last; !(await Promise.resolve().then(condition).catch((error) => void (last = error))); await sleep(100)) {
+    assert(Date.now() < deadline, `waited in vain for ${await what()} ${last ?? ""}`);
+  }
+}
+
+function connect(port, options = {}) {
+  const client = new Redis({ port, host: "127.0.0.1", enableReadyCheck: false, maxRetriesPerRequest: 3, retryStrategy: () => 100, ...options });
+  client.on("error", () => {});
+  endings.push(() => client.disconnect());
+  return client;
+}
+
+// Each node has three ports: for clients, for the page, and for its Sentinel or cluster bus.
+const portOf = (number) => Number(firstPort) + 3 * number;
+
+async function startNode(number, args, configuration = "") {
+  const port = portOf(number);
+  const dir = fs.mkdtempSync(path.join(os.tmpdir(), "kvcore-page-"));
+  fs.writeFileSync(path.join(dir, "node.conf"), `bind 127.0.0.1\n${configuration}\n`);
+  let child;
+  const node = {
+    port,
+    url: `http://127.0.0.1:${port + 1}/`,
+    client: connect(port),
+    call: (line, ...more) => node.client.call(...line.split(" "), ...more),
+    async start(more = []) {
+      const all = ["node.conf", ...args, ...more, "--port", port, "--metrics-port", port + 1];
+      child = spawn(path.resolve(kvcore), all.map(String), { cwd: dir, stdio: ["ignore", "ignore", "inherit"] });
+      await until(() => `the node on port ${port}`, async () => (await node.client.info()) && (await fetch(`${node.url}healthz`)).ok);
+    },
+    async kill() {
+      if (child.kill("SIGKILL")) await once(child, "exit");
+    },
+  };
+  endings.push(() => node.kill().then(() => fs.rmSync(dir, { recursive: true })));
+  await node.start();
+  return node;
+}
+
+async function open(url, httpCredentials) {
+  const context = await browser.newContext({ viewport: DESK, httpCredentials });
+  endings.push(() => context.close());
+  const page = await context.newPage();
+  page.setDefaultTimeout(PATIENCE_MS);
+  const view = { page, requests: 0, answers: [], mayLoseRequests: false };
+  page.on("console", (message) => {
+    const isExpected = view.mayLoseRequests && message.text().startsWith("Failed to load resource");
+    if (["error", "warning"].includes(message.type()) && !isExpected) faults.push(message.text());
+  });
+  page.on("pageerror", (error) => faults.push(error.message));
+  page.on("dialog", (dialog) => faults.push(`a dialog: ${dialog.message()}`) && dialog.dismiss());
+  page.on("request", (request) => (request.url().startsWith(url) ? view.requests++ : faults.push(`a request for ${request.url()}`)));
+  page.on("response", (response) => response.text().then((text) => view.answers.push(text), () => {}));
+  view.text = (selector) => page.evaluate((selector) => document.querySelector(selector)?.innerText.replace(/\s+/g, " ") ?? "", selector);
+  view.shows = (selector, pattern) =>
+    until(async () => `${pattern} in ${selector}: ${await view.text("main")}`, async () => pattern.test(await view.text(selector)));
+  view.updates = async (count) => {
+    const wanted = view.answers.length + count;
+    await until(() => "updates", () => view.answers.length >= wanted);
+  };
+  await page.goto(url);
+  return view;
+}
+
+// Checks that the page fits a desk's and a phone's width, and takes the screenshots.
+async function look({ page }, name) {
+  for (const [variant, size, colorScheme] of [["phone", PHONE, "light"], ["dark", DESK, "dark"], ["light", DESK, "light"]]) {
+    await page.setViewportSize(size);
+    await page.emulateMedia({ colorScheme });
+    const [excess, background] = await page.evaluate(() => {
+      const { scrollWidth, clientWidth } = document.documentElement;
+      return [scrollWidth - clientWidth, getComputedStyle(document.body).backgroundColor];
+    });
+    assert.equal(excess, 0, `${name}, ${variant}: the page scrolls sideways`);
+    assert.equal(Number(background.match(/\d+/)[0]) < 128, colorScheme === "dark", `${name}, ${variant}: ${background}`);
+    // To hide the caret, Playwright would add a style, which the page forbids.
+    if (folder) await page.screenshot({ path: path.join(folder, `${name}-${variant}.png`), fullPage: true, caret: "initial" });
+  }
+}
+
+const fill = (node, count) => node.client.mset(Array.from({ length: count }, (_, number) => [`key:${number}`, "x".repeat(100)]).flat());
+
+async function emptyBehindProxy() {
+  const node = await startNode(0, ["--cores", 2]);
+  const proxy = http.createServer((request, response) => {
+    const inner = http.get(node.url + request.url.slice("/some/prefix/".length), { headers: request.headers }, (answer) =>
+      answer.pipe(response.writeHead(answer.statusCode, answer.headers)),
+    );
+    inner.on("error", () => response.writeHead(502).end());
+  });
+  await once(proxy.listen(portOf(1), "127.0.0.1"), "listening");
+  endings.push(() => proxy.close().closeAllConnections());
+  const view = await open(`http://127.0.0.1:${portOf(1)}/some/prefix/`);
+  await view.shows("#headline", /^All is well$/);
+  await view.shows("#cores", /Core 0 \d+%.*Core 1 \d+%/);
+  await view.shows("#tiles", / 0 keys/);
+  await view.shows("#replication", /No replica/);
+  await look(view, "empty");
+
+  // Updates leave the focus, an open section, the scroll position and the selection alone.
+  await view.page.focus("#system summary");
+  await view.page.keyboard.press("Enter");
+  await view.shows("#system", /net\.core\.somaxconn/);
+  await view.page.evaluate(() => getSelection().selectAllChildren(document.querySelector(".tile .muted")));
+  const state = () => view.page.evaluate(() => [document.activeElement.tagName, document.querySelector("details").open, scrollY > 0, `${getSelection()}`]);
+  const selected = (await state())[3];
+  await fill(node, 7);
+  await view.shows("#tiles", / 7 keys/);
+  assert.match(selected, /since the start/);
+  assert.deepEqual(await state(), ["SUMMARY", true, true, selected]);
+
+  // A headless page is never hidden, so it is told that it is. A second page shows that time has passed.
+  const hide = (value) =>
+    view.page.evaluate((value) => {
+      Object.defineProperty(document, "hidden", { value, configurable: true });
+      document.dispatchEvent(new Event("visibilitychange"));
+    }, value);
+  await hide(true);
+  const other = await open(node.url);
+  const requests = view.requests;
+  await fill(node, 9);
+  await other.updates(3);
+  assert.equal(view.requests, requests, "a hidden page asks");
+  await hide(false);
+  await view.shows("#tiles", / 9 keys/);
+  assert.match(await node.call("INFO stats"), /kvcore_transactions_on_all_shards:0\r/);
+}
+
+async function hostileTextAndRestrictedUser() {
+  const node = await startNode(0, ["--cores", 2]);
+  await node.call("CONFIG SET slowlog-log-slower-than 0");
+  await node.call("ACL SETUSER watcher on >pass:$\"word +info");
+  await node.call("ACL SETUSER nobody on >word");
+  await node.call("CLIENT SETNAME", HOSTILE + "W".repeat(5000));
+  await node.call("EVAL", "return redis.error_reply(ARGV[1])", 0, "<b>BOLD</b> text").catch(() => {});
+  await node.call("SET", `secret-key${HOSTILE}`, Buffer.from("secret-value\xff\n", "latin1"));
+  await node.call("CONFIG SET slowlog-log-slower-than -1");
+  const view = await open(node.url);
+  await view.shows("#slow", /SET <img/);
+  await view.updates(1);
+  assert((await view.text("#clients")).includes(HOSTILE));
+  assert(!view.answers.join().includes("secret-"), "a key was sent unasked");
+  await view.page.getByRole("switch", { name: "Show keys and values" }).check();
+  await view.shows("#slow", /secret-key<img.*<\/script> secret-value\ufffd\\n/);
+  assert.match(await view.text("#commands"), /BOLD/);
+  assert.equal(await view.page.locator("main :is(img, script, b)").count(), 0);
+  await look(view, "hostile");
+
+  // While the default user needs no password, the node asks for none, and a browser sends none.
+  await view.page.close();
+  await node.call("CONFIG SET requirepass other");
+  assert.equal((await fetch(`${node.url}page/update?keys=yes`)).status, 401);
+  const watcher = await open(node.url, { username: "watcher", password: 'pass:$"word' });
+  await watcher.shows("#headline", /as far as you can see/);
+  await watcher.shows("#cores", /Core 1/);
+  for (const section of ["#slow", "#clients", "#system"]) await watcher.shows(section, /Your user may not see this/);
+  const nobody = await open(node.url, { username: "nobody", password: "word" });
+  await nobody.shows("#headline", /hidden/);
+  assert.equal(await nobody.page.locator("main svg, main table").count(), 0);
+  const refusals = async () => (await node.call("INFO stats")).match(/acl_access_denied_cmd:(\d+)/)[1];
+  const before = await refusals();
+  await Promise.all([watcher.updates(3), nobody.updates(3)]);
+  assert.equal(await refusals(), before, "polling fills the ACL log");
+  await look(watcher, "restricted");
+  await node.call("ACL SETUSER watcher +slowlog");
+  await watcher.page.reload();
+  await watcher.shows("#slow", /SET/);
+  nobody.mayLoseRequests = true;
+  await node.call("ACL SETUSER nobody off");
+  await nobody.shows("#headline", /refuses your login/);
+}
+
+async function pausedBusySavingAndLoading() {
+  const node = await startNode(0, ["--cores", 2, "--busy-reply-threshold", 50, "--rdbcompression", "no"]);
+  await fill(node, 5000);
+  const view = await open(node.url);
+  await node.call("CLIENT PAUSE 600000 WRITE");
+  await view.shows("#headline", /Writes are paused/);
+  await node.call("CLIENT UNPAUSE");
+  const script = connect(node.port).eval("while true do end", 0).catch(() => {});
+  await view.shows("#headline", /busy with a script/);
+  await node.call("SCRIPT KILL");
+  await script;
+
+  await node.call("CONFIG SET rdb-key-save-delay 100000");
+  await node.call("BGSAVE");
+  await view.shows("#progress", /Saving \d+% · [\d,]+ of 5,000 keys/);
+  await node.call("BGSAVE CANCEL");
+  await node.call("CONFIG SET rdb-key-save-delay 0");
+  await until(() => "a save", () => node.call("SAVE"));
+
+  // Nothing ends this pause but the node's end.
+  await node.call("CLIENT PAUSE 600000 ALL");
+  await view.shows("#headline", /paused or busy/);
+  view.mayLoseRequests = true;
+  await node.kill();
+  await view.shows("#headline", /unreachable/);
+  await view.shows("main.stale #tiles", /5,000 keys/);
+  await look(view, "unreachable");
+  await node.start(["--key-load-delay", 30_000, "--loading-process-events-interval-bytes", 1024]);
+  await view.shows("#headline", /loading/);
+  await view.shows("#progress", /Loading \d+% · .* of \d+ KiB/);
+  await look(view, "loading");
+  await node.kill();
+  await node.start();
+  await view.shows("#headline", /^All is well$/);
+  await view.shows("main:not(.stale) #tiles", /5,000 keys/);
+}
+
+// Keeps a node at work until the returned function is called.
+function load(node) {
+  let isOn = true;
+  const work = async (connectionName, command) => {
+    const client = connect(node.port, { connectionName });
+    while (isOn) {
+      await client.pipeline(Array.from({ length: 40 }, () => command(Math.floor(Math.random() * 20_000)))).exec();
+      await sleep(20);
+    }
+  };
+  const workers = [0, 1, 2].flatMap(() => [
+    work("web", (number) => ["get", `key:${number}`]),
+    work("sessions", (number) => (number % 3 ? ["set", `key:${number}`, "x".repeat(200)] : ["hincrby", `user:${number}`, "visits", 1])),
+  ]);
+  const stop = () => ((isOn = false), Promise.allSettled(workers));
+  endings.push(stop);
+  return stop;
+}
+
+async function loadAndFailover() {
+  const configuration = `sentinel monitor shop 127.0.0.1 ${portOf(0)} 2
+    sentinel down-after-milliseconds shop 2000
+    sentinel failover-timeout shop 600000
+    repl-diskless-sync-delay 0`;
+  const start = (number, ...args) => startNode(number, ["--sentinel-port", portOf(number) + 2, ...args], configuration);
+  const primary = await start(0, "--cores", 4, "--spread-connections", "yes", "--maxmemory", "256mb");
+  const follow = ["--cores", 1, "--replicaof", "127.0.0.1", primary.port];
+  const [heir, other] = await Promise.all([start(1, ...follow, "--replica-priority", 10), start(2, ...follow)]);
+  const sentinels = [primary, heir, other].map(({ port }) => connect(port + 2));
+  // A quorum of 3 starts no failover once one node is gone, and hardly one by mistake on a loaded machine.
+  const setQuorum = (quorum) => Promise.all(sentinels.map((sentinel) => sentinel.call("SENTINEL", "SET", "shop", "quorum", quorum)));
+  await setQuorum(3);
+  const stop = load(primary);
+  const view = await open(primary.url);
+  await view.shows("#replication", /with 2 replicas.*online [\d.]+ \w*B.*online/);
+  await view.shows("#sentinel", /of 3 Sentinels.*up primary.*up replica.*up replica/);
+  await view.shows("#cores", /(Core \d \d+% Commands\/s [1-9].*){4}/);
+  await view.shows("#clients", /web 127\.0\.0\.1 default .*GET 3 /);
+  await view.shows("#commands", /HINCRBY \d+% [\d,]+ /);
+  const points = () => view.page.evaluate(() => document.querySelector(".core polyline")?.points.length);
+  await until(() => "a chart that grows", async () => (await points()) >= (folder ? 45 : 4));
+  if (folder) await setQuorum(2).then(() => view.updates(2));
+  await look(view, "load");
+  await setQuorum(3);
+  await stop();
+  await view.page.close();
+
+  const second = await open(heir.url);
+  await second.shows("#replication", /Replica of .* Link up/);
+  await second.shows("#sentinel", /of 3 Sentinels.*up replica.*up replica/);
+  await primary.kill();
+  await second.shows("#verdict", /link to the primary is down.*primary of shop is down.*Too few Sentinels/);
+  // The failover cannot end while a replica refuses to follow.
+  await other.call("ACL SETUSER default -slaveof -replicaof");
+  await until(() => "a failover", () => sentinels[1].call("SENTINEL", "FAILOVER", "shop"));
+  await second.shows("#facts", /Primary/);
+  await second.shows("#headline", /A failover of shop is running/);
+  await look(second, "failover");
+  await until(() => "the replica", async () => (await other.call("ACL SETUSER default +@all")) && other.call("REPLICAOF 127.0.0.1", heir.port));
+  await second.shows("#replication", /Primary with 1 replica.*online/);
+  await second.shows("#sentinel", new RegExp(`:${heir.port} up primary`));
+}
+
+async function fullSynchronizationAndSentinelProcess() {
+  const primary = await startNode(0, ["--cores", 1, "--repl-diskless-sync-delay", 0, "--rdb-key-save-delay", 10_000]);
+  await primary.client.mset(Array.from({ length: 10_000 }, (_, number) => [number, randomBytes(1000)]).flat());
+  const replica = await startNode(1, ["--cores", 1, "--replicaof", "127.0.0.1", primary.port]);
+  const sentinel = await startNode(2, ["--sentinel"], `sentinel monitor <b>shop</b> 127.0.0.1 ${primary.port} 1`);
+  const [ofPrimary, ofReplica, ofSentinel] = await Promise.all([primary, replica, sentinel].map(({ url }) => open(url)));
+  await ofPrimary.shows("#replication", /synchronizing/);
+  await ofReplica.shows("#headline", /full synchronization/);
+  await ofReplica.shows("#progress", /Full synchronization .* received/);
+  await look(ofReplica, "synchronization");
+  await ofSentinel.shows("#facts", /^Sentinel/);
+  await ofSentinel.shows("#sentinel", /<b>shop<\/b> quorum 1 of 1 Sentinel.*up primary/);
+  await look(ofSentinel, "sentinel");
+}
+
+async function cluster() {
+  const start = (number) =>
+    startNode(number, ["--cores", 1, "--cluster-enabled", "yes", "--cluster-port", portOf(number) + 2, "--cluster-node-timeout", 2000]);
+  const nodes = await Promise.all([0, 1, 2].map(start));
+  const view = await open(nodes[0].url);
+  await view.shows("#verdict", /The cluster is down 0 of 16,384/);
+  for (const [number, ranges] of ["0 4095 12288 14335", "4096 12287", "14336 16383"].entries()) {
+    await nodes[number].call(`CLUSTER ADDSLOTSRANGE ${ranges}`);
+    if (number > 0) await nodes[0].call("CLUSTER MEET 127.0.0.1", nodes[number].port, nodes[number].port + 2);
+  }
+  await view.shows("#cluster", /3 nodes, 16,384 of.*this node up 0–4095, 12288–14335 6,144/);
+  await view.shows("#headline", /^All is well$/);
+  const map = () => view.page.$$eval(".slots g", (all) => all.map((g) => [g.textContent, g.querySelector("rect").getAttribute("width")]));
+  const [a, b, c] = nodes.map(({ port }) => `127.0.0.1:${port}`);
+  assert.deepEqual(await map(), [[`${a}1`, "25.00%"], [`${b}2`, "50.00%"], [`${a}1`, "12.50%"], [`${c}3`, "12.50%"]]);
+  await look(view, "cluster");
+  await nodes[2].kill();
+  await view.shows("#cluster", /failed 14336–16383/);
+  await view.shows("#headline", /The cluster is down/);
+  assert.deepEqual((await map())[3], [`${c}× 3`, "12.50%"]);
+  await look(view, "cluster-down");
+}
+
+async function main() {
+  const scenarios = [
+    emptyBehindProxy,
+    hostileTextAndRestrictedUser,
+    pausedBusySavingAndLoading,
+    loadAndFailover,
+    fullSynchronizationAndSentinelProcess,
+    cluster,
+  ];
+  const executablePath = process.env.PATH.split(":").map((dir) => path.join(dir, "chromium")).find(fs.existsSync);
+  assert(executablePath, "chromium is not installed (apt-get install chromium)");
+  assert(chosen.every((name) => scenarios.some((scenario) => scenario.name === name)), `unknown scenario in: ${chosen}`);
+  // The browser gets no address for any name, so it stays on loopback.
+  browser = await chromium.launch({ executablePath, args: ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"] });
+  for (const scenario of scenarios.filter(({ name }) => chosen.length === 0 || chosen.includes(name))) {
+    const start = Date.now();
+    try {
+      await scenario();
+      assert.deepEqual(faults, []);
+    } finally {
+      for (const end of endings.splice(0).reverse()) await end();
+    }
+    console.log(`${scenario.name}: ok, ${Math.round((Date.now() - start) / 1000)} s`);
+  }
+}
+
+main().finally(() => browser?.close());
