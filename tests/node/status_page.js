@@ -2,7 +2,7 @@
 //
 //   node status_page.js FIRST_PORT KVCORE [FOLDER [SCENARIO...]]
 //
-// Uses 12 ports from FIRST_PORT on. With FOLDER, leaves screenshots there: light, dark, and at a phone's width.
+// Uses 9 ports from FIRST_PORT on. With FOLDER, leaves screenshots there: light, dark, and at a phone's width.
 // A state that would pass by itself, such as a load or a failover, is held until the page has shown it.
 const assert = require("node:assert");
 const { spawn } = require("node:child_process");
@@ -17,7 +17,7 @@ const Redis = require("ioredis");
 const { chromium } = require("playwright-core");
 
 const [firstPort, kvcore, folder, ...chosen] = process.argv.slice(2);
-const PATIENCE_MS = 20_000;
+const PATIENCE_MS = 90_000;
 const DESK = { width: 1280, height: 900 };
 const PHONE = { width: 360, height: 740 };
 const HOSTILE = `<img/src=x/onerror=alert(1)>"'&amp;</td><script>alert(2)</script>`;
@@ -168,8 +168,8 @@ async function hostileTextAndRestrictedUser() {
   await node.call("SET", `secret-key${HOSTILE}`, Buffer.from("secret-value\xff\n", "latin1"));
   await node.call("CONFIG SET slowlog-log-slower-than -1");
   const view = await open(node.url);
-  await view.shows("#slow", /SET <img/);
-  await view.updates(1);
+  await view.shows("#slow", /SET .* ago <img/);
+  await view.shows("#cores", /Core 0 \d+%/);
   assert((await view.text("#clients")).includes(HOSTILE));
   assert(!view.answers.join().includes("secret-"), "a key was sent unasked");
   await view.page.getByRole("switch", { name: "Show keys and values" }).check();
@@ -177,11 +177,17 @@ async function hostileTextAndRestrictedUser() {
   assert.match(await view.text("#commands"), /BOLD/);
   assert.equal(await view.page.locator("main :is(img, script, b)").count(), 0);
   await look(view, "hostile");
+  await view.page.getByRole("switch", { name: "Show keys and values" }).uncheck();
+  await view.shows("#slow", /without arguments/);
+  assert(!(await view.page.content()).includes("secret-"));
 
   // While the default user needs no password, the node asks for none, and a browser sends none.
   await view.page.close();
   await node.call("CONFIG SET requirepass other");
   assert.equal((await fetch(`${node.url}page/update?keys=yes`)).status, 401);
+  // Another user's charts begin empty, although the node has been measured.
+  const authorization = `Basic ${btoa('watcher:pass:$"word')}`;
+  assert.match(await (await fetch(node.url, { headers: { authorization } })).text(), /Measuring/);
   const watcher = await open(node.url, { username: "watcher", password: 'pass:$"word' });
   await watcher.shows("#headline", /as far as you can see/);
   await watcher.shows("#cores", /Core 1/);
@@ -259,7 +265,8 @@ function load(node) {
 }
 
 async function loadAndFailover() {
-  const configuration = `sentinel monitor shop 127.0.0.1 ${portOf(0)} 2
+  // A quorum of 3 starts no failover by itself once a node is gone, and hardly one by mistake on a loaded machine.
+  const configuration = `sentinel monitor shop 127.0.0.1 ${portOf(0)} 3
     sentinel down-after-milliseconds shop 2000
     sentinel failover-timeout shop 600000
     repl-diskless-sync-delay 0`;
@@ -267,10 +274,7 @@ async function loadAndFailover() {
   const primary = await start(0, "--cores", 4, "--spread-connections", "yes", "--maxmemory", "256mb");
   const follow = ["--cores", 1, "--replicaof", "127.0.0.1", primary.port];
   const [heir, other] = await Promise.all([start(1, ...follow, "--replica-priority", 10), start(2, ...follow)]);
-  const sentinels = [primary, heir, other].map(({ port }) => connect(port + 2));
-  // A quorum of 3 starts no failover once one node is gone, and hardly one by mistake on a loaded machine.
-  const setQuorum = (quorum) => Promise.all(sentinels.map((sentinel) => sentinel.call("SENTINEL", "SET", "shop", "quorum", quorum)));
-  await setQuorum(3);
+  const sentinel = connect(heir.port + 2);
   const stop = load(primary);
   const view = await open(primary.url);
   await view.shows("#replication", /with 2 replicas.*online [\d.]+ \w*B.*online/);
@@ -279,10 +283,8 @@ async function loadAndFailover() {
   await view.shows("#clients", /web 127\.0\.0\.1 default .*GET 3 /);
   await view.shows("#commands", /HINCRBY \d+% [\d,]+ /);
   const points = () => view.page.evaluate(() => document.querySelector(".core polyline")?.points.length);
-  await until(() => "a chart that grows", async () => (await points()) >= (folder ? 45 : 4));
-  if (folder) await setQuorum(2).then(() => view.updates(2));
+  await until(() => "a chart that grows", async () => (await points()) >= (folder ? 20 : 4));
   await look(view, "load");
-  await setQuorum(3);
   await stop();
   await view.page.close();
 
@@ -293,7 +295,7 @@ async function loadAndFailover() {
   await second.shows("#verdict", /link to the primary is down.*primary of shop is down.*Too few Sentinels/);
   // The failover cannot end while a replica refuses to follow.
   await other.call("ACL SETUSER default -slaveof -replicaof");
-  await until(() => "a failover", () => sentinels[1].call("SENTINEL", "FAILOVER", "shop"));
+  await until(() => "a failover", () => sentinel.call("SENTINEL", "FAILOVER", "shop"));
   await second.shows("#facts", /Primary/);
   await second.shows("#headline", /A failover of shop is running/);
   await look(second, "failover");

@@ -9,5 +9,6 @@ mod directives;
 mod manual;
 mod metrics_port;
 mod resources;
+mod status_page;
 mod terminal;
 mod tidy;

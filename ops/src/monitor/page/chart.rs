@@ -29,7 +29,7 @@ pub fn peak(runs: &[Run]) -> f64 {
 
 fn draw(drawing: &mut String, runs: &[Run], top: f64) -> Result<(), DrawingAreaErrorKind<std::io::Error>> {
     let area = SVGBackend::with_string(drawing, (WIDTH, HEIGHT)).into_drawing_area();
-    let mut chart = ChartBuilder::on(&area).build_cartesian_2d(0.0..1.0, 0.0..top.max(1.0))?;
+    let mut chart = ChartBuilder::on(&area).build_cartesian_2d(0.0..1.0, 0.0..if top > 0.0 { top } else { 1.0 })?;
     for run in runs {
         chart.draw_series(AreaSeries::new(run.iter().copied(), 0.0, BLACK).border_style(BLACK))?;
     }

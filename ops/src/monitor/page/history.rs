@@ -34,6 +34,21 @@ pub struct Sample {
 /// Points of a line without gaps: a place in the span from 0 to 1, and a value.
 pub type Run = Vec<(f64, f64)>;
 
+impl Sample {
+    /// Without loads, which take two samples.
+    pub fn of(info: &Info, now: Instant) -> Sample {
+        let kibibytes = info.number("instantaneous_input_kbps") + info.number("instantaneous_output_kbps");
+        Sample {
+            at: now,
+            commands_per_second: info.number("instantaneous_ops_per_sec"),
+            memory_bytes: info.number("used_memory"),
+            clients: info.number("connected_clients"),
+            network_bytes_per_second: 1024.0 * kibibytes,
+            loads: Vec::new(),
+        }
+    }
+}
+
 impl History {
     pub fn record(&mut self, info: &Info, now: Instant) {
         let step = self.samples.back().map(|latest| now - latest.at);
@@ -48,15 +63,7 @@ impl History {
         });
         self.cpu_micros = cpu_micros;
         self.samples.retain(|sample| now - sample.at < SPAN_MAX);
-        self.samples.push_back(Sample {
-            at: now,
-            commands_per_second: info.number("instantaneous_ops_per_sec"),
-            memory_bytes: info.number("used_memory"),
-            clients: info.number("connected_clients"),
-            network_bytes_per_second: 1024.0
-                * (info.number("instantaneous_input_kbps") + info.number("instantaneous_output_kbps")),
-            loads: loads.unwrap_or_default(),
-        });
+        self.samples.push_back(Sample { loads: loads.unwrap_or_default(), ..Sample::of(info, now) });
     }
 
     /// The time from the left edge of a chart to its right edge.

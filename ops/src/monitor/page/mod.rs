@@ -114,9 +114,6 @@ async fn look(node: &Node, caller: Caller, headers: &HeaderMap, occasion: Occasi
     let info = match info {
         Ok(reply) => Ok(info::Info::parse(&reply.text())),
         Err(Failure::Io(error)) => return Err(error.into()),
-        Err(Failure::Refused(error)) if error.starts_with("BUSY") => {
-            return Err(Obstacle::Node(Finding::new(Level::Problem, "The node is busy with a script", error)));
-        }
         Err(Failure::Refused(error)) => Err(error),
     };
     let shown = if let Occasion::Update(shown) = occasion { shown } else { Shown::WithoutKeys };

@@ -30,7 +30,7 @@ pub fn totals(info: &Info) -> Panel {
     });
     let mut errors: Vec<_> = info.family("errorstat_").map(|(name, error)| (name, error.number("count"))).collect();
     errors.sort_by(|a, b| b.1.total_cmp(&a.1));
-    let columns = [Text("Command"), Text("Share of time"), Number("Calls"), Number("Mean"), Number("p99")];
+    let columns = [Text("Command"), Text("Time"), Number("Calls"), Number("Mean"), Number("p99")];
     let body = html! {
         (table("Commands by time", &columns, rows, commands.len()))
         @if !errors.is_empty() {
@@ -59,12 +59,12 @@ pub async fn slow_log(viewer: &Viewer, client: &mut Client, shown: Shown) -> Res
                 span.foreign { (format::text(&command.text().to_uppercase())) }
                 @if shown == Shown::WithKeys { code.arguments { (format::text(&arguments.join(" "))) } }
             }
-            (foreign(&if name.bytes().is_empty() { address.text() } else { name.text() }))
             td.n { (micros(number(&duration.text()))) }
             td.n { (seconds(now - number(&at.text()))) " ago" }
+            (foreign(&if name.bytes().is_empty() { address.text() } else { name.text() }))
         })
     });
     let summary = if shown == Shown::WithKeys { "The newest entries" } else { "The newest entries, without arguments" };
-    let body = table("Slow commands", &[Text("Command"), Text("Client"), Number("Took"), Number("When")], rows, 0);
+    let body = table("Slow commands", &[Text("Command"), Number("Took"), Number("When"), Text("Client")], rows, 0);
     Ok(Panel { summary: summary.into(), body, findings: Vec::new() })
 }

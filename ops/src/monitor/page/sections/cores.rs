@@ -1,6 +1,6 @@
 //! The load of each core, in charts of one scale.
 
-use crate::monitor::page::chart::chart;
+use crate::monitor::page::chart::{chart, peak};
 use crate::monitor::page::format::{counted, percent, seconds, whole};
 use crate::monitor::page::history::History;
 use crate::monitor::page::info::Info;
@@ -15,6 +15,8 @@ const SAMPLES: usize = 5;
 /// A node fills its cores one after the other, so uneven load matters only when a core reaches this share of a CPU.
 const LOAD_HIGH: f64 = 0.9;
 const LOAD_IDLE: f64 = 0.05;
+/// The top edge of all charts is the first of these that no load exceeds.
+const SCALES: [f64; 3] = [0.1, 0.25, 0.5];
 /// The load is even if the least loaded core has this share of the busiest one's.
 const EVEN_SHARE: f64 = 0.6;
 
@@ -26,12 +28,14 @@ pub fn panel(info: &Info, history: &History) -> Panel {
     cores.sort_by(|a, b| load(b.0).total_cmp(&load(a.0)));
     cores.truncate(CORES_MAX);
     cores.sort_by_key(|(id, _)| *id);
+    let lines: Vec<_> = cores.iter().map(|(id, _)| history.runs(|sample| sample.loads.get(*id).copied())).collect();
+    let top = SCALES.into_iter().find(|top| lines.iter().all(|runs| peak(runs) <= *top)).unwrap_or(1.0);
     let body = html! {
         div.cores {
-            @for (id, core) in &cores {
+            @for ((id, core), runs) in cores.iter().zip(&lines) {
                 div.core.hot[load(*id) >= LOAD_HIGH] {
                     div.head { h3 { "Core " (id) } p.load { (history.load(*id, 1).map_or("–".into(), percent)) } }
-                    (chart(&history.runs(|sample| sample.loads.get(*id).copied()), 1.0, &format!("CPU use of core {id} over time")))
+                    (chart(runs, top, &format!("CPU use of core {id} over time")))
                     (figures(&[
                         ("Commands/s", whole(core.number("ops_per_sec"))),
                         ("Keys", whole(core.number("keys"))),
@@ -42,7 +46,7 @@ pub fn panel(info: &Info, history: &History) -> Panel {
         }
         (left_out(cores.len(), all))
     };
-    let summary = format!("{summary} · CPU from 0 to 100%, last {}", seconds(history.span().as_secs_f64()));
+    let summary = format!("{summary} · charts: 0 to {} of a CPU, last {}", percent(top), seconds(history.span().as_secs_f64()));
     Panel { summary, body, findings: finding.into_iter().collect() }
 }
 
@@ -51,7 +55,7 @@ fn judge(loads: &[f64]) -> (String, Option<Finding>) {
     let range = format!("{} to {}", percent(least), percent(most));
     let summary = match loads {
         [] => "Measuring".to_owned(),
-        _ if most < LOAD_IDLE => "Idle".to_owned(),
+        _ if most < LOAD_IDLE => "Nearly idle".to_owned(),
         [_] => format!("One core at {}", percent(most)),
         _ if least >= EVEN_SHARE * most => format!("Evenly loaded, {range}"),
         _ if most < LOAD_HIGH => format!("Uneven but with room, {range}"),

@@ -11,15 +11,16 @@ const SHARE_HIGH: f64 = 0.9;
 
 pub fn panel(info: &Info) -> Panel {
     let (used, limit, policy) = (info.number("used_memory"), info.number("maxmemory"), info.text("maxmemory_policy"));
-    let sum = |names: &[&str]| names.iter().map(|name| info.number(name)).sum::<f64>();
-    let mut parts = vec![
-        ("Keys and values", sum(&["used_memory_dataset"])),
-        ("Clients", sum(&["mem_clients_normal"])),
-        ("Replication", sum(&["mem_replication_backlog", "mem_clients_slaves"])),
-        ("Append-only buffer", sum(&["mem_aof_buffer"])),
-        ("Scripts", sum(&["used_memory_scripts"])),
-    ];
-    parts.push(("Tables and the rest", (used - parts.iter().map(|(_, size)| size).sum::<f64>()).max(0.0)));
+    let others = [
+        ("Replication", "mem_total_replication_buffers"),
+        ("Clients", "mem_clients_normal"),
+        ("Append-only buffer", "mem_aof_buffer"),
+        ("Scripts", "used_memory_scripts"),
+        ("Used at the start", "used_memory_startup"),
+    ]
+    .map(|(name, field)| (name, info.number(field)));
+    // Not `used_memory_dataset`, which includes the replication buffers: the parts must add up.
+    let parts = [("Data and the rest", used - others.iter().map(|(_, size)| size).sum::<f64>())].into_iter().chain(others);
     let body = html! {
         table.parts { tbody { @for (name, size) in parts {
             tr { th scope="row" { (name) } td.wide { (bar(share(size, used))) } td.n { (bytes(size)) } }

@@ -54,6 +54,7 @@ pub async fn render(
     if let Ok(info) = info {
         viewer.history.borrow_mut().record(info, Instant::now());
         all.findings = overview::findings(info);
+        all.findings.extend(overview::long_script(viewer, &mut clients.node, info).await?);
         all.cards.extend([persistence::progress(info), overview::tiles(info, &viewer.history.borrow())]);
     } else if (node.status)().is_loading {
         all.findings.push(persistence::loading());

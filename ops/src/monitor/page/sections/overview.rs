@@ -1,14 +1,20 @@
 //! The node as a whole: what it is, whether it takes commands, and its main figures with their charts.
 
+use crate::client::{Client, Value};
 use crate::monitor::page::chart::{chart, peak};
 use crate::monitor::page::format::{self, bytes, counted, seconds, whole};
 use crate::monitor::page::history::{History, Sample};
 use crate::monitor::page::info::Info;
 use crate::monitor::page::verdict::{Finding, Level};
+use crate::monitor::page::viewer::{Failure, Viewer};
 use maud::{Markup, html};
+use std::io;
+use std::time::Instant;
 
 /// From this share of `maxclients` on, the page warns.
 const CLIENTS_SHARE_HIGH: f64 = 0.9;
+/// The node reports a script after a millisecond. It counts as busy if so many requests in a row find one.
+const SCRIPT_SIGHTINGS_MIN: u32 = 3;
 /// A chart's top edge, as a multiple of its highest value.
 const HEADROOM: f64 = 1.15;
 
@@ -44,10 +50,25 @@ pub fn findings(info: &Info) -> Vec<Finding> {
     findings
 }
 
+/// INFO is answered beside a long script and does not mention it, but FUNCTION STATS does.
+pub async fn long_script(viewer: &Viewer, client: &mut Client, info: &Info) -> io::Result<Option<Finding>> {
+    let may_run = info.number("number_of_cached_scripts") + info.number("number_of_functions") > 0.0 && !info.is("loading");
+    let is_running = may_run
+        && match viewer.ask(client, &["FUNCTION", "STATS"]).await {
+            Ok(stats) => stats.field("running_script").is_some_and(|script| *script != Value::Nil),
+            Err(Failure::Refused(error)) => error.starts_with("BUSY"),
+            Err(Failure::Io(error)) => return Err(error),
+        };
+    viewer.script_sightings.update(|count| if is_running { count.saturating_add(1) } else { 0 });
+    let detail = "Clients that need its cores wait or get BUSY. SCRIPT KILL or FUNCTION KILL ends it.";
+    let is_busy = viewer.script_sightings.get() >= SCRIPT_SIGHTINGS_MIN;
+    Ok(is_busy.then(|| Finding::new(Level::Problem, "The node is busy with a script", detail)))
+}
+
 pub fn tiles(info: &Info, history: &History) -> Markup {
     let tile = |title: &str, value: fn(&Sample) -> f64, show: fn(f64) -> String, below: String| {
         let runs = history.runs(|sample| Some(value(sample)));
-        let now = runs.iter().flatten().last().map_or(0.0, |(_, value)| *value);
+        let now = value(&Sample::of(info, Instant::now()));
         html! {
             section.card.tile {
                 h2 { (title) }
@@ -71,12 +92,12 @@ pub fn tiles(info: &Info, history: &History) -> Markup {
     let [input, output] = ["instantaneous_input_kbps", "instantaneous_output_kbps"].map(|name| bytes(1024.0 * info.number(name)));
     html! {
         div #tiles {
-            (tile("Commands per second", |sample| sample.commands_per_second, whole, commands))
+            (tile("Commands/s", |sample| sample.commands_per_second, whole, commands))
             @if info.text("redis_mode") != "sentinel" {
                 (tile("Memory in use", |sample| sample.memory_bytes, bytes, counted(keys, "key")))
             }
             (tile("Clients", |sample| sample.clients, whole, clients))
-            (tile("Traffic per second", |sample| sample.network_bytes_per_second, bytes, format!("{input} in, {output} out")))
+            (tile("Traffic/s", |sample| sample.network_bytes_per_second, bytes, format!("{input} in, {output} out")))
         }
     }
 }

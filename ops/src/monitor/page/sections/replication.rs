@@ -37,6 +37,8 @@ pub fn panel(info: &Info, shown: Shown) -> Panel {
     };
     let summary = if is_replica {
         format!("Replica of {}", address(info.text("master_host"), info.text("master_port")))
+    } else if replicas.is_empty() {
+        "Primary".to_owned()
     } else {
         format!("Primary with {}", counted(replicas.len() as f64, "replica"))
     };

@@ -63,8 +63,12 @@ fn worst_first(reply: &Value) -> Vec<Instance<'_>> {
 fn judge(primary: Instance<'_>, replicas: &[Instance<'_>], sentinels: &[Instance<'_>]) -> Vec<Finding> {
     let (name, mut findings) = (primary.text("name"), Vec::new());
     if primary.has("failover_in_progress") {
-        let step =
-            format!("This Sentinel's step: {}.", primary.text("failover-state").replace('_', " ").replace("slave", "replica"));
+        let step = match &*primary.text("failover-state") {
+            "wait_start" => "The Sentinels are electing a leader.",
+            "select_slave" => "This Sentinel is choosing a replica.",
+            "reconf_slaves" | "update_config" => "A replica has been promoted. The others are being told to follow it.",
+            _ => "A replica is being promoted.",
+        };
         findings.push(Finding::new(Level::Problem, format!("A failover of {name} is running"), step));
     } else if primary.has("s_down") {
         let who = if primary.has("o_down") { "a quorum of Sentinels" } else { "this Sentinel" };
@@ -142,7 +146,7 @@ impl Instance<'_> {
             ("failover_in_progress", Level::Problem, "failing over"),
             ("o_down", Level::Problem, "down, by quorum"),
             ("s_down", Level::Problem, "down"),
-            ("promoted", Level::Notice, "being promoted"),
+            ("promoted", Level::Notice, "chosen as primary"),
             ("disconnected", Level::Warning, "disconnected"),
         ];
         match by_flag.into_iter().find(|(flag, ..)| self.has(flag)) {
