@@ -202,7 +202,6 @@ macro_rules! choices {
                 Ok(())
             }
 
-            #[cfg(test)]
             fn choices(&self) -> Vec<&'static str> {
                 Self::NAMES.iter().map(|(name, _)| *name).collect()
             }

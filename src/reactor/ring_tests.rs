@@ -422,13 +422,14 @@ fn the_operations_of_connections_end_one_by_one_before_the_ring_does() {
     for (name, features) in feature_sets() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut ring = Ring::new(&features).unwrap();
+        let own = ring.armed;
         let connections: Vec<_> = (0..100).map(|_| connect(&listener)).collect();
         (0..).zip(&connections).for_each(|(index, (fd, _))| ring.recv(*fd, Token::new(RECV, 0, index)));
         ring.send(connections[0].0, vec![b'x'; 64 << 20], 0, Token::new(SEND, 0, 0));
         ring.submit_and_wait(Some(Duration::from_millis(1))).unwrap();
-        assert_eq!(ring.armed, 101, "without {name}");
+        assert_eq!(ring.armed, own + 101, "without {name}");
         ring.end_connections();
-        assert_eq!(ring.armed, 0, "without {name}");
+        assert_eq!(ring.armed, own, "without {name}");
         connections.iter().for_each(|(fd, _)| drop(ring.give_away(*fd)));
     }
 }

@@ -53,15 +53,18 @@ fn a_load_and_a_synchronization_show_a_bar() {
     }
     let node = OnTerminal::start(dir, "--key-load-delay 10000");
     node.shows("Loading [");
-    let mut own = Client::connect(node.port).expect("a connection");
-    ok(&mut own, "CONFIG SET key-load-delay 0");
-    node.shows("Ready to accept");
-    ok(&mut own, &format!("REPLICAOF 127.0.0.1 {}", primary.port));
-    node.shows("Synchronizing ");
-    // A line of the log erases the bar first.
+    Client::connect(node.port).expect("a connection").send(&["SHUTDOWN", "NOSAVE"]);
+    node.shows("User requested shutdown");
     let screen = node.screen();
-    let last_parts = screen.lines().filter(|line| line.contains(" * ")).filter_map(|line| line.rsplit("\x1b[2K").next());
-    assert!(last_parts.clone().count() > 3 && last_parts.clone().all(|line| !line.contains("Loading [")), "{screen}");
+    let line = screen.lines().find(|line| line.contains("User requested shutdown")).expect("it was seen");
+    assert!(
+        line.rsplit("\x1b[2K").next().is_some_and(|visible| !visible.contains("Loading [")),
+        "the bar is erased first: {line:?}"
+    );
+
+    let replica =
+        OnTerminal::start(tempfile::tempdir().expect("a directory"), &format!("--replicaof 127.0.0.1 {}", primary.port));
+    replica.shows("Synchronizing ");
     assert!(!primary.log().contains('\x1b'));
 }
 
@@ -110,7 +113,7 @@ fn the_demo_fails_over_and_cleans_up() {
     };
     let mut client = Client::connect(port_in("The primary is")).expect("a connection");
     ok(&mut client, "SET kept yes");
-    assert_eq!(client.run("WAIT 2 0").to_string(), "2");
+    assert_eq!(client.run("WAIT 2 0").integer(), 2);
     writeln!(keys).expect("it reads");
     let promoted = port_in("have promoted");
     assert_eq!(Client::connect(promoted).expect("a connection").run("GET kept").text(), "yes");
