@@ -4,6 +4,7 @@
 //! So it needs no access to the node's state, and shows a user only what that user's commands would.
 
 mod access;
+mod metrics;
 mod probes;
 mod response;
 mod routes;

@@ -24,10 +24,7 @@ async fn route(node: &Node, caller: Caller, request: &Parts) -> Result<Response,
     match request.uri.path() {
         "/healthz" => probes::alive(node).await,
         "/readyz" => probes::ready(node, query).await,
-        "/metrics" => {
-            let _clients = access::log_in(node, caller, &request.headers).await?;
-            Ok(super::response::text_response("redis_up 1"))
-        }
+        "/metrics" => super::metrics::answer(node, access::log_in(node, caller, &request.headers).await?).await,
         "/" => {
             access::check_host(node, caller, &request.headers).await?;
             let _clients = access::log_in(node, caller, &request.headers).await?;

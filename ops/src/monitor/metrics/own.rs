@@ -1,0 +1,94 @@
+//! A node's `kvcore_*` metrics: the figures of INFO that redis_exporter does not know. `docs/monitoring.md` lists them.
+
+use super::families::{Families, flag};
+use super::fields::Fields;
+
+/// A field, its metric, and the metric's help. A name that ends in `_total` is a counter's.
+type Row = (&'static str, &'static str, &'static str);
+
+const OF_CORES: &[Row] = &[
+    ("keys", "kvcore_core_keys", "Keys that a core owns."),
+    ("connections", "kvcore_core_clients", "Clients that a core serves."),
+    ("blocked", "kvcore_core_blocked_clients", "A core's clients that are blocked."),
+    ("commands", "kvcore_core_commands_total", "Commands that a core has run."),
+    ("hops", "kvcore_core_hops_total", "Commands that a core has sent to the owner of their keys."),
+    ("wakes", "kvcore_core_wakes_total", "How often a core has woken another."),
+    ("visits", "kvcore_core_visits_total", "How often a core has done the work of a sleeping one."),
+    ("lock_waits", "kvcore_core_lock_waits_total", "How often work has waited for a lock of a core's shard."),
+    ("net_in", "kvcore_core_net_input_bytes_total", "Bytes that a core has received."),
+    ("net_out", "kvcore_core_net_output_bytes_total", "Bytes that a core has sent."),
+    ("table_bytes", "kvcore_core_table_bytes", "Memory of a core's tables of keys."),
+    ("clients_bytes", "kvcore_core_clients_bytes", "Memory of a core's clients."),
+    ("fsyncs", "kvcore_core_fsyncs_total", "Syncs of a core's append-only file."),
+];
+
+const OF_NODE: &[Row] = &[
+    ("kvcore_cores", "kvcore_cores", "Number of cores."),
+    ("kvcore_transaction_groups", "kvcore_transaction_groups_total", "Groups in which transactions have travelled."),
+    ("kvcore_mesh_messages", "kvcore_mesh_messages_total", "Messages between cores."),
+    ("kvcore_mesh_bytes", "kvcore_mesh_bytes_total", "Bytes of commands and replies between cores."),
+    ("master_sync_read_bytes", "kvcore_full_sync_received_bytes", "Bytes received of the full synchronization under way."),
+    ("fencing_sentinels", "kvcore_fencing_sentinels", "Sentinels that confirm this primary."),
+];
+
+pub fn info(out: &mut Families, info: &Fields<'_>) {
+    let labels = [("version", info.text("kvcore_version")), ("io_backend", info.text("multiplexing_api"))];
+    out.gauge("kvcore_build_info", "Describes the program by labels.", &labels, 1.0);
+    rows(out, OF_NODE, &[], info);
+    for (core, figures) in info.numbered("core") {
+        let figures = Fields::of_list(figures);
+        rows(out, OF_CORES, &[("core", core)], &figures);
+        for (mode, field) in [("system", "cpu_sys_usec"), ("user", "cpu_user_usec")] {
+            let labels = [("core", core), ("mode", mode)];
+            out.counter("kvcore_core_cpu_seconds_total", "CPU time of a core's thread.", &labels, figures.divided(field, 1e6));
+        }
+        let help = "Time that the syncs of a core's append-only file have taken.";
+        out.counter("kvcore_core_fsync_seconds_total", help, &[("core", core)], figures.divided("fsync_ms", 1e3));
+    }
+    for (route, field) in
+        [("pieces", "in_pieces"), ("lent_keys", "on_lent_keys"), ("all_shards", "on_all_shards"), ("alone", "alone")]
+    {
+        let count = info.number(&format!("kvcore_transactions_{field}"));
+        out.counter("kvcore_transactions_total", "Transactions over several cores, by route.", &[("route", route)], count);
+    }
+    for certificate in ["server", "client", "ca"] {
+        let seconds = info.number(&format!("tls_{certificate}_cert_expires_in_seconds"));
+        let (labels, help) = ([("certificate", certificate)], "Time until a certificate expires; 0 once it has.");
+        out.gauge("kvcore_tls_certificate_expires_in_seconds", help, &labels, seconds);
+    }
+    out.gauge("kvcore_loaded_ratio", "Progress of the load under way.", &[], info.divided("loading_loaded_perc", 100.0));
+    replication(out, info);
+}
+
+fn rows(out: &mut Families, rows: &[Row], labels: &[(&'static str, &str)], fields: &Fields<'_>) {
+    for (field, name, help) in rows {
+        match name.ends_with("_total") {
+            true => out.counter(name, help, labels, fields.number(field)),
+            false => out.gauge(name, help, labels, fields.number(field)),
+        }
+    }
+}
+
+fn replication(out: &mut Families, info: &Fields<'_>) {
+    let behind = |ahead: Option<f64>, offset: Option<f64>| ahead.zip(offset).map(|(ahead, offset)| (ahead - offset).max(0.0));
+    // The offset of a replica that still waits for the data set is 0.
+    let replicas = info.numbered("slave").map(|(_, replica)| Fields::of_list(replica));
+    for replica in replicas.filter(|replica| replica.text("state") == "online") {
+        let labels = [("slave_ip", replica.text("ip")), ("slave_port", replica.text("port"))];
+        let bytes = behind(info.number("master_repl_offset"), replica.number("offset"));
+        out.gauge("kvcore_replica_lag_bytes", "Bytes of the stream that a replica has not acknowledged.", &labels, bytes);
+    }
+    let is_replica = info.text("role") == "slave";
+    if is_replica {
+        let bytes = behind(info.number("slave_read_repl_offset"), info.number("slave_repl_offset"));
+        out.gauge("kvcore_replication_unapplied_bytes", "Bytes of the stream that are received but not applied.", &[], bytes);
+        let is_failing = flag(info.has("kvcore_master_sync_error"));
+        out.gauge("kvcore_full_sync_failing", "Whether the primary's last data set could not be loaded.", &[], is_failing);
+        let seconds = info.divided("kvcore_master_last_sync_ms", 1e3);
+        out.gauge("kvcore_full_sync_last_duration_seconds", "Duration of the last full synchronization.", &[], seconds);
+    }
+    if let Some(lease) = info.divided("fencing_lease_ms", 1e3) {
+        out.gauge("kvcore_fencing_lease_seconds", "How long this primary may write without a confirmation.", &[], lease);
+        out.gauge("kvcore_fenced", "Whether this primary is fenced, and refuses writes.", &[], flag(!is_replica && lease == 0.0));
+    }
+}
