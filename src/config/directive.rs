@@ -26,7 +26,6 @@ pub trait Setting {
     }
 
     /// The words that the value may be, for the manual. Empty: the value is not one out of a list.
-    #[cfg(test)]
     fn choices(&self) -> Vec<&'static str> {
         Vec::new()
     }

@@ -40,7 +40,6 @@ impl Setting for bool {
         Ok(())
     }
 
-    #[cfg(test)]
     fn choices(&self) -> Vec<&'static str> {
         vec!["yes", "no"]
     }
@@ -203,7 +202,6 @@ macro_rules! choices {
                 Ok(())
             }
 
-            #[cfg(test)]
             fn choices(&self) -> Vec<&'static str> {
                 Self::NAMES.iter().map(|(name, _)| *name).collect()
             }
