@@ -33,6 +33,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("_ft.", "config debug"),
     ("search.", "clusterinfo clusterrefresh clusterset"),
     ("sentinel|", "get-primary-addr-by-name is-primary-down-by-addr primaries primary"),
+    // A data node lacks these, but its embedded Sentinel has the same users, and a scrape of its metrics needs them.
+    ("sentinel|", "ckquorum masters replicas sentinels"),
 ];
 
 /// `name` is in lower case, without `@`.
