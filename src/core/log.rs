@@ -80,7 +80,23 @@ pub struct Log {
     before_always: u64,
     /// Number of slow syncs that delayed writes, since startup.
     pub delayed_syncs: u64,
+    pub sync_times: SyncTimes,
     spare: Rope,
+}
+
+/// The syncs and write-throughs that have ended since startup, and their total duration. The clock's steps are whole milliseconds,
+/// so only the average of many short syncs is right.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct SyncTimes {
+    pub count: u64,
+    pub total_ms: u64,
+}
+
+impl SyncTimes {
+    fn note(&mut self, began_ms: i64, now_ms: i64) {
+        self.count += 1;
+        self.total_ms += u64::try_from(now_ms - began_ms).unwrap_or_default();
+    }
 }
 
 struct Chunk {
@@ -94,6 +110,7 @@ struct Writing {
     chunk: Chunk,
     len: usize,
     through: bool,
+    began_ms: i64,
 }
 
 /// The sync under way.
@@ -333,7 +350,7 @@ impl Log {
         }
         let mut chunk = self.queue.pop_front()?;
         let (segment, offset, bytes) = (chunk.segment.clone(), chunk.segment.bytes.get(), std::mem::take(&mut chunk.bytes));
-        self.writing = Some(Writing { chunk, len: bytes.len(), through });
+        self.writing = Some(Writing { chunk, len: bytes.len(), through, began_ms: now_ms });
         let how = match through {
             true => How::Through,
             false if self.syncing.as_ref().is_some_and(|syncing| syncing.segment == segment.seq) => How::Beside,
@@ -344,7 +361,10 @@ impl Log {
 
     /// Completes the write in flight. `bytes`: its buffer, handed back.
     pub fn written(&mut self, now_ms: i64, result: Result<usize, i32>, bytes: Rope) -> Completed {
-        let Writing { mut chunk, len, through } = self.writing.take().expect("a write that was begun");
+        let Writing { mut chunk, len, through, began_ms } = self.writing.take().expect("a write that was begun");
+        if through {
+            self.sync_times.note(began_ms, now_ms);
+        }
         chunk.bytes = bytes;
         if result != Ok(len) {
             // Rewrite the chunk even if only its linked sync failed: the kernel may have dropped the unwritten pages.
@@ -369,7 +389,8 @@ impl Log {
 
     /// The sync under way has ended.
     pub fn synced(&mut self, now_ms: i64, result: Result<usize, i32>) -> Completed {
-        let Syncing { until, segment, .. } = self.syncing.take().expect("a sync that was begun");
+        let Syncing { until, segment, began_ms, .. } = self.syncing.take().expect("a sync that was begun");
+        self.sync_times.note(began_ms, now_ms);
         if let Err(errno) = result {
             self.retry_at_ms = now_ms + RETRY_MS;
             self.doubtful = Some(segment);

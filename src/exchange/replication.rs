@@ -109,6 +109,8 @@ pub struct Upstream {
     pub down_since_s: Option<i64>,
     /// Why the primary's last data set was not loaded.
     pub sync_error: Option<String>,
+    /// How long the last successful full synchronization took; `None`: there was none.
+    pub last_sync_ms: Option<i64>,
 }
 
 impl Upstream {
@@ -126,6 +128,7 @@ impl Upstream {
             applied_offset: 0,
             down_since_s: Some(-1),
             sync_error: None,
+            last_sync_ms: None,
         }
     }
 
@@ -144,6 +147,7 @@ impl Upstream {
             applied_offset,
             down_since_s: link.down_since_s(now),
             sync_error: link.sync_error().map(str::to_owned),
+            last_sync_ms: link.last_sync_ms(),
         })
     }
 }

@@ -76,10 +76,10 @@ pub fn stats(f: &Figures, text: &mut String) {
         "reply_buffer_expands" => 0,
     );
     stats_of_7_2(f, text);
-    stats_between_cores(f, text);
+    stats_of_kvcore(f, text);
 }
 
-fn stats_between_cores(f: &Figures, text: &mut String) {
+fn stats_of_kvcore(f: &Figures, text: &mut String) {
     let counters = &f.counters;
     let transactions = |kind: GroupKind| counters.mesh.transactions[kind as usize];
     lines!(text,
@@ -95,6 +95,9 @@ fn stats_between_cores(f: &Figures, text: &mut String) {
         "kvcore_mesh_visits" => counters.mesh.visits,
         "kvcore_lock_waits" => counters.mesh.lock_waits,
     );
+    if let Some(duration_ms) = f.node.replication.facts().upstream.as_ref().and_then(|upstream| upstream.last_sync_ms) {
+        lines!(text, "kvcore_master_last_sync_ms" => duration_ms,);
+    }
 }
 
 fn stats_of_7_2(f: &Figures, text: &mut String) {
@@ -181,7 +184,8 @@ pub fn cores(f: &Figures, text: &mut String) {
         let _infallible = write!(
             text,
             "core{id}:keys={},connections={},blocked={},commands={},ops_per_sec={},hops={},net_in={},net_out={},\
-             table_bytes={},clients_bytes={},cpu_sys_usec={},cpu_user_usec={}\r\n",
+             table_bytes={},clients_bytes={},cpu_sys_usec={},cpu_user_usec={},wakes={},visits={},lock_waits={},\
+             fsyncs={},fsync_ms={}\r\n",
             core.keys(),
             core.clients.connected,
             core.clients.blocked,
@@ -194,6 +198,11 @@ pub fn cores(f: &Figures, text: &mut String) {
             core.clients.memory,
             core.cpu.system,
             core.cpu.user,
+            counters.mesh.wakes,
+            counters.mesh.visits,
+            counters.mesh.lock_waits,
+            core.sync_times.count,
+            core.sync_times.total_ms,
         );
     }
 }

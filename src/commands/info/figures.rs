@@ -3,6 +3,7 @@
 use crate::config::Config;
 use crate::core::connection::Stall;
 use crate::core::counters::Counters;
+use crate::core::log::SyncTimes;
 use crate::core::shared::Node;
 use crate::core::{Core, DatabaseFacts, KeyspaceFacts};
 use crate::observe::cpu::CpuTime;
@@ -31,6 +32,7 @@ pub struct CoreFigures {
     pub awaited_keys: (usize, usize),
     pub commands_nanos: u64,
     pub cpu: CpuTime,
+    pub sync_times: SyncTimes,
     channels: Vec<Box<[u8]>>,
     shard_channels: Vec<Box<[u8]>>,
     patterns: Vec<Box<[u8]>>,
@@ -63,6 +65,7 @@ impl CoreFigures {
             awaited_keys: core.shard.as_ref().map_or((0, 0), |shard| (shard.waiters.keys(), shard.waiters.keys_of_groups())),
             commands_nanos: core.counters.commands.iter().map(|command| command.nanos).sum(),
             cpu: CpuTime::of(libc::RUSAGE_THREAD),
+            sync_times: core.log.sync_times,
             channels: names(false),
             shard_channels: names(true),
             patterns: core.pubsub.patterns().map(Box::from).collect(),

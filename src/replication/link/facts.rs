@@ -87,6 +87,11 @@ impl Link {
         self.refused.as_ref().map(|refused| refused.reason.as_str())
     }
 
+    /// The time from the primary's offer of the last data set that was loaded to the end of that load.
+    pub fn last_sync_ms(&self) -> Option<i64> {
+        self.last_sync_ms
+    }
+
     /// Whether more bytes may be received. False while a fully received data set is being loaded.
     pub fn wants_bytes(&self) -> bool {
         !matches!(self.state, State::Loading(_))

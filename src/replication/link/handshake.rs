@@ -211,7 +211,7 @@ impl Link {
         notice(out, "Retrying with SYNC...");
         out.push(Output::Send(b"SYNC\r\n".to_vec()));
         self.is_old = true;
-        self.state = State::Transfer(Transfer::new(None));
+        self.state = State::Transfer(Transfer::new(None, now));
         true
     }
 
@@ -226,7 +226,7 @@ impl Link {
         };
         notice(out, &format!("Full resync from master: {id}:{offset}"));
         self.last_io_ms = now;
-        self.state = State::Transfer(Transfer::new(Some((id, Offset(offset)))));
+        self.state = State::Transfer(Transfer::new(Some((id, Offset(offset))), now));
         true
     }
 

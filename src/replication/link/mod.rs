@@ -111,6 +111,8 @@ pub struct Link {
     /// When the stream was lost; `None`: it is up, or never was.
     down_since_ms: Option<i64>,
     refused: Option<Refused>,
+    /// How long the last successful full synchronization took; `None`: there was none.
+    last_sync_ms: Option<i64>,
     next_cron_ms: i64,
     /// When the last newline was sent, which shows the primary that this node is alive while it loads.
     newline_ms: i64,
@@ -134,6 +136,7 @@ impl Link {
             last_io_ms: 0,
             down_since_ms: None,
             refused: None,
+            last_sync_ms: None,
             next_cron_ms: i64::MIN,
             newline_ms: i64::MIN,
         }

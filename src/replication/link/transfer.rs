@@ -11,6 +11,7 @@ pub(super) struct Transfer {
     goal: Option<(ReplId, Offset)>,
     end: End,
     to: LoadTo,
+    began_ms: i64,
     /// Bytes received, including the mark's.
     pub read: u64,
     /// The connection was lost after the data set had been fully received. The data set is loaded anyway.
@@ -29,8 +30,8 @@ enum End {
 }
 
 impl Transfer {
-    pub fn new(goal: Option<(ReplId, Offset)>) -> Transfer {
-        Transfer { goal, end: End::Unknown, to: LoadTo::Disk, read: 0, is_cut_off: false }
+    pub fn new(goal: Option<(ReplId, Offset)>, now: i64) -> Transfer {
+        Transfer { goal, end: End::Unknown, to: LoadTo::Disk, began_ms: now, read: 0, is_cut_off: false }
     }
 
     /// Whether the first line was received.
@@ -167,6 +168,7 @@ impl Link {
         let State::Loading(transfer) = &self.state else { return };
         let (goal, is_cut_off, to) = (transfer.goal, transfer.is_cut_off, transfer.to);
         let with_mark = matches!(transfer.end, End::Mark(_));
+        self.last_sync_ms = Some(now.saturating_sub(transfer.began_ms).max(0));
         if to == LoadTo::Beside {
             self.discard_standing(out);
             out.push(Output::History(HistoryChange::Drop));
