@@ -7,6 +7,7 @@ mod applications;
 mod clients;
 mod directives;
 mod manual;
+mod metrics;
 mod metrics_port;
 mod resources;
 mod terminal;

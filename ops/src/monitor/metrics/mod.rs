@@ -66,7 +66,11 @@ impl Scrape {
         redis::info(&mut self.out, &info);
         own::info(&mut self.out, &info);
         match info.text("redis_mode") {
-            "sentinel" => sentinel::ask(self, client, &info).await,
+            "sentinel" => {
+                // The exporter shows empty databases for a Sentinel too.
+                redis::databases(&mut self.out, &info, &Fields::default());
+                sentinel::ask(self, client, &info).await
+            }
             _ => self.data_node(client, &info).await,
         }
     }

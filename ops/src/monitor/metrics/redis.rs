@@ -89,7 +89,9 @@ fn commands(out: &mut Families, info: &Fields<'_>) {
         }
         let percentiles = Fields::of_list(info.text(&format!("latency_percentiles_usec_{command}")));
         let points = percentiles.prefixed("p").filter_map(|(percent, micros)| number(percent).zip(number(micros)));
-        let points: Vec<_> = points.take(PERCENTILES_MAX).collect();
+        let mut points: Vec<_> = points.collect();
+        points.dedup_by_key(|(percent, _)| *percent);
+        points.truncate(PERCENTILES_MAX);
         if let Some((count, sum)) = counts.number("calls").zip(counts.number("usec")).filter(|_| !points.is_empty()) {
             let sample = Sample::Summary(Distribution { count, sum, points });
             out.add("redis_latency_percentiles_usec", "A command's duration. The quantiles are percents.", &labels, sample);
