@@ -10,5 +10,6 @@ mod manual;
 mod metrics;
 mod metrics_port;
 mod resources;
+mod status_page;
 mod terminal;
 mod tidy;

@@ -5,6 +5,7 @@
 
 mod access;
 mod metrics;
+mod page;
 mod probes;
 mod response;
 mod routes;
