@@ -330,7 +330,7 @@ fn alerts() -> Vec<String> {
 
 #[test]
 fn each_alert_fires_and_stays_quiet() {
-    let cases = "tests/fixtures/alert-cases.yml";
+    let cases = "tests/project/metrics/alert-cases.yml";
     for args in [["check", "config", "conf/prometheus/prometheus.yml"], ["test", "rules", cases]] {
         let (is_content, text) = promtool(&args, Stdio::null());
         assert!(is_content, "{text}");
