@@ -316,6 +316,7 @@ async function fullSynchronizationAndSentinelProcess() {
   await look(ofReplica, "synchronization");
   await ofSentinel.shows("#facts", /^Sentinel/);
   await ofSentinel.shows("#sentinel", /<b>shop<\/b> quorum 1 of 1 Sentinel.*up primary/);
+  await ofSentinel.shows("#verdict", /replica of <b>shop<\/b> has no link/);
   await look(ofSentinel, "sentinel");
 }
 

@@ -19,8 +19,9 @@ const VIEWERS_MAX: usize = 32;
 const REFUSAL_PAUSE: Duration = Duration::from_secs(600);
 
 thread_local! {
+    static HASHER: RandomState = RandomState::new();
     /// By a keyed hash of their credentials, so that no password is kept. The latest viewer is last.
-    static VIEWERS: RefCell<(RandomState, VecDeque<(u64, Rc<Viewer>)>)> = RefCell::default();
+    static VIEWERS: RefCell<VecDeque<(u64, Rc<Viewer>)>> = RefCell::default();
 }
 
 /// Requests with the same credentials may overlap: no borrow lasts over an await.
@@ -43,8 +44,8 @@ pub enum Failure {
 
 impl Viewer {
     pub fn of(headers: &HeaderMap) -> Rc<Viewer> {
-        VIEWERS.with_borrow_mut(|(hasher, viewers)| {
-            let key = hasher.hash_one(headers.get(AUTHORIZATION));
+        let key = HASHER.with(|hasher| hasher.hash_one(headers.get(AUTHORIZATION)));
+        VIEWERS.with_borrow_mut(|viewers| {
             let known = viewers.iter().position(|(other, _)| *other == key).and_then(|index| viewers.remove(index));
             let viewer = known.map(|(_, viewer)| viewer).unwrap_or_default();
             if viewers.len() == VIEWERS_MAX {

@@ -95,7 +95,8 @@ fn map(owners: &[Member<'_>]) -> Markup {
                 g class=(class) {
                     title { (owner.map_or("No owner".into(), |place| format::text(owners[place].address))) }
                     // Slots in trouble stand out by their height too.
-                    rect x=(percent(first as f64)) width=(percent(width)) y=(if is_lost { 0 } else { 6 }) height=(if is_lost { 48 } else { 36 }) {}
+                    @let (y, height) = if is_lost { (0, 48) } else { (6, 36) };
+                    rect x=(percent(first as f64)) width=(percent(width)) y=(y) height=(height) {}
                     @if piece.len() >= LABELLED_CELLS_MIN {
                         text x=(percent(first as f64 + width / 2.0)) y="29" {
                             @if is_lost { "× " }

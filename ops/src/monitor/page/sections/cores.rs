@@ -10,11 +10,11 @@ use maud::html;
 
 /// Of more cores, the busiest are shown.
 const CORES_MAX: usize = 64;
-/// Loads are judged by their mean over so many samples.
+/// A load is shown and judged as its mean over so many samples.
 const SAMPLES: usize = 5;
 /// A node fills its cores one after the other, so uneven load matters only when a core reaches this share of a CPU.
 const LOAD_HIGH: f64 = 0.9;
-const LOAD_IDLE: f64 = 0.05;
+const LOAD_IDLE: f64 = 0.02;
 /// The top edge of all charts is the first of these that no load exceeds.
 const SCALES: [f64; 3] = [0.1, 0.25, 0.5];
 /// The load is even if the least loaded core has this share of the busiest one's.
@@ -34,7 +34,7 @@ pub fn panel(info: &Info, history: &History) -> Panel {
         div.cores {
             @for ((id, core), runs) in cores.iter().zip(&lines) {
                 div.core.hot[load(*id) >= LOAD_HIGH] {
-                    div.head { h3 { "Core " (id) } p.load { (history.load(*id, 1).map_or("–".into(), percent)) } }
+                    div.head { h3 { "Core " (id) } p.load { (history.load(*id, SAMPLES).map_or("–".into(), percent)) } }
                     (chart(runs, top, &format!("CPU use of core {id} over time")))
                     (figures(&[
                         ("Commands/s", whole(core.number("ops_per_sec"))),

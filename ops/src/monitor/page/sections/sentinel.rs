@@ -91,6 +91,12 @@ fn judge(primary: Instance<'_>, replicas: &[Instance<'_>], sentinels: &[Instance
         let detail = format!("This concerns {} of {}.", down(replicas), replicas.len());
         findings.push(Finding::new(Level::Warning, format!("A replica of {name} is down"), detail));
     }
+    let unlinked =
+        replicas.iter().filter(|replica| !replica.has("s_down") && replica.text("master-link-status") == "err").count();
+    if unlinked > 0 && !primary.has("s_down") {
+        let detail = format!("This concerns {unlinked} of {}.", replicas.len());
+        findings.push(Finding::new(Level::Warning, format!("A replica of {name} has no link to its primary"), detail));
+    }
     findings
 }
 
@@ -119,7 +125,11 @@ fn group(primary: Instance<'_>, replicas: &[Instance<'_>], sentinels: &[Instance
                 }
             }
             div { (table("Monitored nodes", &columns, [first].into_iter().chain(nodes).take(ROWS_MAX), replicas.len() + 1)) }
-            div { (table("Other Sentinels", &[Text("Other Sentinel"), Text("State"), Number("Heard")], others, sentinels.len())) }
+            @if sentinels.is_empty() {
+                (note("No other Sentinel is known."))
+            } @else {
+                div { (table("Other Sentinels", &[Text("Other Sentinel"), Text("State"), Number("Heard")], others, sentinels.len())) }
+            }
         }
     }
 }
