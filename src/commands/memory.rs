@@ -60,6 +60,8 @@ struct Usage {
     startup: u64,
     resident: u64,
     clients: u64,
+    /// The replication stream in memory.
+    stream: u64,
     connections: u64,
     /// Keys, and bytes of the tables, of each database over all cores.
     databases: Vec<(u64, u64)>,
@@ -81,6 +83,7 @@ impl Usage {
             startup: core.node.startup_memory.load(Ordering::Relaxed),
             resident: memory::resident().unwrap_or(0),
             clients: parts.iter().map(|part| part.clients as u64).sum(),
+            stream: core.node.replication.stream_bytes(),
             connections: parts.iter().map(|part| part.connections as u64).sum(),
             databases,
         }
@@ -92,7 +95,10 @@ impl Usage {
 
     /// Memory for anything but keys and values.
     fn overhead(&self) -> u64 {
-        self.startup + self.clients + self.databases.iter().filter(|&&(keys, _)| keys > 0).map(|&(_, bytes)| bytes).sum::<u64>()
+        self.startup
+            + self.clients
+            + self.stream
+            + self.databases.iter().filter(|&&(keys, _)| keys > 0).map(|&(_, bytes)| bytes).sum::<u64>()
     }
 
     /// Bytes in use beyond the usage at startup; at least 1, as it is a divisor.
@@ -150,7 +156,7 @@ fn write_stats(usage: &Usage, r: &mut Reply<'_>) {
     r.integer_entry("peak.allocated", peak as i64);
     r.integer_entry("total.allocated", used as i64);
     r.integer_entry("startup.allocated", startup as i64);
-    r.integer_entry("replication.backlog", 0);
+    r.integer_entry("replication.backlog", usage.stream as i64);
     r.integer_entry("clients.slaves", 0);
     r.integer_entry("clients.normal", clients as i64);
     r.integer_entry("cluster.links", 0);

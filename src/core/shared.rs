@@ -553,7 +553,7 @@ impl Node {
     pub fn uncounted_memory(&self, config: &Config) -> u64 {
         let log_waiting: u64 = self.per_core.iter().map(|core| core.log_waiting.load(Ordering::Relaxed)).sum();
         let is_feeding = self.replication.feeding.load(Ordering::Relaxed);
-        let stream = if is_feeding { self.replication.place().1.map_or(0, |(_, len)| len) } else { 0 };
+        let stream = if is_feeding { self.replication.stream_bytes() } else { 0 };
         log_waiting + crate::observe::memory::uncounted() + stream.saturating_sub(config.repl_backlog_size)
     }
 

@@ -322,6 +322,11 @@ impl Replication {
         *self.place.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The part of the stream that is in memory: the backlog, and beyond it what slow replicas still need.
+    pub fn stream_bytes(&self) -> u64 {
+        self.place().1.map_or(0, |(_, len)| len)
+    }
+
     pub fn facts(&self) -> Arc<Facts> {
         self.facts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

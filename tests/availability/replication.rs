@@ -204,6 +204,21 @@ fn a_gap_larger_than_the_backlog_takes_everything_again() {
     }
 }
 
+#[test]
+fn the_backlog_counts_as_overhead_and_not_as_data() {
+    const MB: i64 = 1 << 20;
+    let (primary, replica) = (Server::following(TWO, &["--repl-backlog-size", "8mb"]), Server::following(ONE, &[]));
+    replica.follow(primary.port);
+    replica.linked();
+    let mut client = primary.client();
+    (0..60).for_each(|_| drop(client.command(&["SET", "key", &"x".repeat(100_000)])));
+    caught_up(&primary, &[&replica]);
+    let stats = client.run("MEMORY STATS");
+    let stat = |name: &str| stats.items().chunks(2).find(|pair| pair[0].text() == name).expect("a field")[1].integer();
+    assert!(stat("replication.backlog") > 5 * MB && stat("overhead.total") > 5 * MB, "{stats}");
+    assert!(primary.info_number("used_memory_overhead") > 5 * MB);
+}
+
 // ---- chains ----
 
 #[test]

@@ -163,13 +163,12 @@ pub fn memory(f: &Figures, text: &mut String) {
     let (used, peak) = (f.memory_used, f.memory_peak);
     let resident = memory::resident().unwrap_or(used);
     let startup = f.node.startup_memory.load(Ordering::Relaxed);
-    let overhead = startup + f.table_bytes as u64 + f.clients.memory as u64;
+    let stream_bytes = f.node.replication.stream_bytes();
+    let overhead = startup + f.table_bytes as u64 + f.clients.memory as u64 + stream_bytes;
     let dataset = used.saturating_sub(overhead);
     let percent = |part: u64, whole: u64| format!("{:.2}%", if whole == 0 { 0.0 } else { part as f64 * 100.0 / whole as f64 });
     let beyond = |a: u64, b: u64| a as i64 - b as i64;
     let total_system = memory::of_the_machine();
-    // The part of the replication stream in memory: the backlog, and beyond it what slow replicas still need.
-    let stream_bytes = f.node.replication.place().1.map_or(0, |(_, len)| len);
     let ScriptFigures { scripts, scripts_bytes, functions, functions_bytes, interpreters, all_scripts } = ScriptFigures::of(f);
     text.push_str("# Memory\r\n");
     lines!(text,

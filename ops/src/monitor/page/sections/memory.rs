@@ -19,7 +19,7 @@ pub fn panel(info: &Info) -> Panel {
         ("Used at the start", "used_memory_startup"),
     ]
     .map(|(name, field)| (name, info.number(field)));
-    // Not `used_memory_dataset`, which includes the replication buffers: the parts must add up.
+    // Not `used_memory_dataset`, which leaves out the tables: the parts must add up.
     let parts = [("Data and the rest", used - others.iter().map(|(_, size)| size).sum::<f64>())].into_iter().chain(others);
     let body = html! {
         table.parts { tbody { @for (name, size) in parts {
