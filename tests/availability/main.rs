@@ -12,6 +12,7 @@ mod diskless;
 mod haproxy;
 mod hostile_peers;
 mod in_force;
+mod kubernetes;
 mod later_cluster;
 mod later_data;
 mod later_sentinel;

@@ -1,0 +1,163 @@
+#!/bin/sh
+# Starts a node with its Sentinel, in the role that the Sentinels' newest configuration gives it.
+#
+# A replica starts at once, but with priority 0: its files may be old, so it cannot be promoted before it has synchronized.
+# A pod that is still recorded as the primary first runs only its Sentinel. It lets a replica that has stayed up take over,
+# and resumes only if there is none. So after a total outage the last primary is the primary again.
+#
+# Further variables: PRIMARY_NAME, DOWN_AFTER_MS, FAILOVER_TIMEOUT_MS.
+# shellcheck source-path=SCRIPTDIR source=pod.sh
+. /etc/kvcore/pod.sh
+
+# Exists once the volume has held the data set.
+synchronized=/data/synchronized
+
+# The rest of a `sentinel` line in the file.
+saved() {
+    [ ! -e "$conf" ] || sed -n "s/^sentinel $1 //p" "$conf"
+}
+
+# consider HOST EPOCH: adopts this primary if its epoch is later.
+consider() {
+    if [ -n "$1" ] && [ "${2:-0}" -gt "$epoch" ]; then
+        primary=$1 epoch=$2
+    fi
+}
+
+consider_saved() {
+    consider "$(saved 'monitor [^ ]*' | cut -d' ' -f1)" "$(saved 'config-epoch [^ ]*')"
+}
+
+# Considers the primary of the Sentinel at a host, and sets `named` to it. Fails if there is no answer, and during a failover,
+# when the reply has the old primary with the new epoch.
+consider_sentinel() {
+    view=$(ask "$1" 26379 sentinel master "$PRIMARY_NAME" | paste -d: - -)
+    named=$(field ip "$view")
+    case $(field flags "$view") in
+        '' | *failover_in_progress*) return 1 ;;
+    esac
+    consider "$named" "$(field config-epoch "$view")"
+}
+
+# A pod's Sentinel keeps its id when the volume is lost, so that no Sentinel ever counts it twice.
+sentinel_id() {
+    echo "$1" | sha1sum | cut -c1-40
+}
+
+# Lists all pods, so that a Sentinel knows from its start how many votes make a majority.
+sentinel_directives() {
+    current=$(saved current-epoch) voted=$(saved 'leader-epoch [^ ]*')
+    cat <<END
+sentinel myid $(sentinel_id "$self")
+sentinel resolve-hostnames yes
+sentinel announce-hostnames yes
+sentinel announce-ip $self
+sentinel current-epoch ${current:-0}
+sentinel monitor $PRIMARY_NAME $primary 6379 $majority
+sentinel config-epoch $PRIMARY_NAME $epoch
+sentinel leader-epoch $PRIMARY_NAME ${voted:-0}
+sentinel down-after-milliseconds $PRIMARY_NAME $DOWN_AFTER_MS
+sentinel failover-timeout $PRIMARY_NAME $FAILOVER_TIMEOUT_MS
+sentinel parallel-syncs $PRIMARY_NAME $PODS
+END
+    with_password "sentinel auth-pass $PRIMARY_NAME"
+    for host in $members; do
+        [ "$host" = "$primary" ] || echo "sentinel known-replica $PRIMARY_NAME $host 6379"
+        [ "$host" = "$self" ] || echo "sentinel known-sentinel $PRIMARY_NAME $host 26379 $(sentinel_id "$host")"
+    done
+}
+
+has_data() {
+    [ -e "$synchronized" ] && { [ -e /data/appendonlydir ] || [ -e /data/dump.rdb ]; }
+}
+
+# Whether this pod may resume as the primary.
+may_resume() {
+    agreeing=1 successor='' holders=''
+    for host in $peers; do
+        info=$(ask "$host" 6379 info replication persistence keyspace)
+        role=$(field role "$info")
+        if consider_sentinel "$host" && [ "$named" = "$self" ] && [ -n "$role" ] && [ "$(field loading "$info")" = 0 ]; then
+            agreeing=$((agreeing + 1))
+        fi
+        [ -z "$role" ] || [ "$(field slave_priority "$info")" = 0 ] || successor=$host
+        [ -z "$(field 'db[0-9]*' "$info")" ] || holders="$holders $host"
+    done
+    if [ "$primary" != "$self" ]; then
+        return 1
+    elif [ -n "$successor" ]; then
+        say_once "This pod was the primary. Waiting for the Sentinels to promote a replica."
+    elif has_data; then
+        [ "$agreeing" -lt "$majority" ] || return 0
+        say_once "This pod was the primary. Waiting for $majority of $PODS pods to confirm that."
+    elif [ -n "$holders" ]; then
+        say_once "This pod was the primary, but has lost its data. Allowing the promotion of:$holders"
+        for host in $holders; do
+            ask "$host" 6379 config set replica-priority 100 >/dev/null
+        done
+    else
+        [ "$agreeing" -lt "$PODS" ] || return 0
+        say_once "This pod has no data. Waiting for all pods to confirm that they have none either."
+    fi
+    return 1
+}
+
+# Runs the Sentinel alone, whose vote the others may need, until this pod may resume or has been replaced.
+await_role() {
+    {
+        cat /etc/kvcore/access.conf
+        if [ "$TLS" = yes ]; then echo "tls-port 26379"; else echo "port 26379"; fi
+        with_password requirepass
+        sentinel_directives
+    } | write_conf || exit
+    kvcore --sentinel "$conf" &
+    sentinel=$!
+    until may_resume || [ "$primary" != "$self" ]; do
+        kill -0 "$sentinel" || exit
+        sleep 0.5
+    done
+    kill "$sentinel"
+    wait "$sentinel"
+    consider_saved
+}
+
+# Runs beside a replica, and makes it eligible once it has the primary's data.
+await_synchronization() {
+    while sleep 0.5; do
+        info=$(ask_own info replication)
+        if [ "$(field master_link_status "$info")" = up ] || [ "$(field role "$info")" = master ]; then
+            touch "$synchronized"
+            [ -e /data/stopping ] || [ "$(ask_own config set replica-priority 100)" = OK ] || continue
+            return
+        elif [ -n "$info" ] && consider_sentinel 127.0.0.1 && [ "$named" = "$self" ] &&
+            [ "$(field role "$(ask_own info replication)")" = slave ]; then
+            say "This pod was promoted just before it stopped, and has only now heard of it. Restarting."
+            ask_own shutdown
+        fi
+    done
+}
+
+trap 'exit 0' TERM
+begin
+rm -f /data/stopping
+primary=$(hosts 0 1) epoch=0
+consider_saved
+for host in $peers; do
+    consider_sentinel "$host"
+done
+[ "$primary" != "$self" ] || await_role
+{
+    node_directives
+    with_password sentinel-fencing-auth
+    echo "replica-announce-ip $self"
+    [ "$primary" = "$self" ] || printf 'replicaof %s 6379\nreplica-priority 0\n' "$primary"
+    sentinel_directives
+} | write_conf || exit
+if [ "$primary" = "$self" ]; then
+    say "Starting as the primary."
+    touch "$synchronized"
+else
+    say "Starting as a replica of $primary."
+    await_synchronization &
+fi
+exec kvcore "$conf"

@@ -1,0 +1,42 @@
+#!/bin/sh
+# The preStop hook. A primary has its Sentinel coordinate a failover, which loses no write. The pod stays until that has ended.
+# shellcheck source-path=SCRIPTDIR source=pod.sh
+. /etc/kvcore/pod.sh
+
+# Whether a replica may be promoted, now or after its synchronization.
+has_successor() {
+    for host in $peers; do
+        info=$(ask "$host" 6379 info replication)
+        if [ "$(field role "$info")" = slave ]; then
+            [ "$(field slave_priority "$info")" = 0 ] || return 0
+            [ "$(field master_sync_in_progress "$info")" = 0 ] || return 0
+        fi
+    done
+    return 1
+}
+
+# No other pod is to hand over to this one.
+touch /data/stopping
+ask_own config set replica-priority 0 >/dev/null
+
+deadline=$(($(date +%s) + HANDOVER_SECONDS))
+alone=0
+while [ "$(date +%s)" -lt "$deadline" ]; do
+    view=$(ask 127.0.0.1 26379 sentinel master "$PRIMARY_NAME" | paste -d: - -)
+    case $(field flags "$view") in
+        *failover_in_progress*) ;;
+        *)
+            # A failover closes connections, so one missing answer proves nothing.
+            role=$(field role "$(ask_own info replication)")
+            if [ "$role" = slave ]; then
+                exit 0
+            elif [ "$role" = master ] && has_successor; then
+                ask 127.0.0.1 26379 sentinel failover "$PRIMARY_NAME" coordinated >/dev/null
+            elif [ $((alone += 1)) -ge 5 ]; then
+                exit 0
+            fi ;;
+    esac
+    sleep 0.3
+done
+say "No replica has taken over in $HANDOVER_SECONDS seconds." >&2
+exit 1

@@ -1,0 +1,33 @@
+{{- if .Values.networkPolicy.enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "kvcore.metadata" (list . "") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "kvcore.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "kvcore.selector" . | nindent 14 }}
+    - from:
+        - podSelector:
+            matchLabels:
+              {{ include "kvcore.name" . }}-client: "true"
+        {{- range .Values.networkPolicy.clients }}
+        - {{ toJson . }}
+        {{- end }}
+      ports:
+        - port: 6379
+        {{- if eq .Values.architecture "replication" }}
+        - port: 26379
+        {{- end }}
+    {{- with .Values.networkPolicy.scrapers }}
+    - from: {{ toJson . }}
+      ports:
+        - port: 9121
+    {{- end }}
+{{- end }}

@@ -1,0 +1,47 @@
+{{- if .Values.serviceMonitor.enabled }}
+{{- $name := include "kvcore.name" . }}
+{{- if .Values.auth.enabled }}
+# A ServiceMonitor takes the user's name only from a Secret.
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "kvcore.metadata" (list . "-metrics") | nindent 2 }}
+data:
+  username: {{ b64enc "default" }}
+{{- end }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{ merge (include "kvcore.labels" . | fromYaml) .Values.serviceMonitor.labels | toJson }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "kvcore.selector" . | nindent 6 }}
+      app.kubernetes.io/component: metrics
+  endpoints:
+    - port: metrics
+      path: /metrics
+      interval: {{ .Values.serviceMonitor.interval }}
+      scheme: {{ ternary "https" "http" .Values.tls.enabled }}
+      {{- if .Values.auth.enabled }}
+      basicAuth:
+        username: {name: {{ $name }}-metrics, key: username}
+        password:
+          {{- include "kvcore.passwordKey" . | nindent 10 }}
+      {{- end }}
+      {{- if .Values.tls.enabled }}
+      {{- $secret := include "kvcore.tlsSecret" . | quote }}
+      tlsConfig:
+        serverName: {{ $name }}.{{ .Release.Namespace }}.svc
+        ca:
+          secret: {name: {{ $secret }}, key: ca.crt}
+        {{- if .Values.tls.authClients }}
+        cert:
+          secret: {name: {{ $secret }}, key: tls.crt}
+        keySecret: {name: {{ $secret }}, key: tls.key}
+        {{- end }}
+      {{- end }}
+{{- end }}

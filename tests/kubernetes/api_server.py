@@ -1,0 +1,214 @@
+"""The chart against a real Kubernetes API server. No controller runs, so the test itself asks for a pod of each template."""
+
+import base64
+import json
+import ssl
+import subprocess
+import urllib.error
+import urllib.request
+
+from chart import PASSWORD, TOOLS, helm, isolate, render, run, step, until
+
+SERVER, TOKEN = "https://127.0.0.1:6443", "token-of-the-test"
+ARCHITECTURES = ["standalone", "replication", "cluster"]
+PEERS = [{"namespaceSelector": {"matchLabels": {"team": "a"}}}, {"ipBlock": {"cidr": "10.1.0.0/16"}}]
+TEXTS = {"example.com/text": "true"}
+ALL_OPTIONS = {
+    "image": {"repository": "example.com/kvcore", "tag": "1", "pullSecrets": ["pull"]},
+    "replication": {"pods": 5, "fencing": True},
+    "cluster": {"shards": 4, "replicasPerShard": 2},
+    "tls": {"enabled": True},
+    "config": 'maxmemory-policy allkeys-lru\n  # a: "{{ comment }}"',
+    "cores": 4,
+    "resources": {"limits": {"cpu": 4, "memory": 2 << 30}},
+    "persistence": {"size": "1Ti", "storageClass": "fast"},
+    "service": {"type": "LoadBalancer", "annotations": TEXTS},
+    "serviceMonitor": {"enabled": True, "labels": TEXTS},
+    "networkPolicy": {"enabled": True, "clients": PEERS, "scrapers": PEERS},
+    "podSecurityContext": {"runAsUser": 1000680000, "runAsGroup": None},
+    "seccompProfile": "profiles/kvcore.json",
+    "podLabels": TEXTS,
+    "podAnnotations": TEXTS,
+    "nodeSelector": TEXTS,
+    "tolerations": [{"key": "store", "operator": "Exists"}],
+    "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}},
+    "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "ScheduleAnyway"}],
+    "priorityClassName": "system-cluster-critical",
+}
+OWN_SECRETS = {
+    "fullnameOverride": "other",
+    "auth": {"existingSecret": "mine", "existingSecretPasswordKey": "word"},
+    "tls": {"enabled": True, "existingSecret": "issued", "authClients": False},
+    "serviceMonitor": {"enabled": True},
+}
+NO_OPTIONS = {"auth": {"enabled": False}, "persistence": {"enabled": False}, "resources": None, "disruptionBudget": {"enabled": False}}
+# Values, and a part of the error that they get.
+NONSENSE = [
+    ({"architecture": "sentinel"}, "architecture"),
+    ({"replicas": 3}, "replicas"),
+    ({"replication": {"pods": 2}}, "pods"),
+    ({"replication": {"primaryName": "my master"}}, "primaryName"),
+    ({"replication": {"downAfterMilliseconds": "5s"}}, "downAfterMilliseconds"),
+    ({"cluster": {"shards": 2}}, "shards"),
+    ({"cluster": {"replicasPerShard": -1}}, "replicasPerShard"),
+    ({"maxmemoryPercent": 100}, "maxmemoryPercent"),
+    ({"resources": {"limits": {"memory": "512m"}}}, "memory"),
+    ({"persistence": {"size": "large"}}, "size"),
+    ({"podSecurityContext": {"runAsUser": 0}}, "runAsUser"),
+    ({"seccompProfile": "/etc/profile.json"}, "seccompProfile"),
+    ({"networkPolicy": {"clients": [{}]}}, "clients"),
+    ({"fullnameOverride": "Redis"}, "cannot name the pods"),
+    ({"auth": {"password": "a", "existingSecret": "b"}}, "not both"),
+    ({"auth": {"password": "a", "enabled": False}}, "auth.enabled is false"),
+    ({"tls": {"existingSecret": "a"}}, "tls.enabled is false"),
+    ({"config": "hz 10\n  ReplicaOf a 1"}, "directive replicaof"),
+]
+RESOURCES = {"NetworkPolicy": "networkpolicies"}
+
+
+def request(method, path, body=None):
+    headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
+    asked = urllib.request.Request(SERVER + path, body and json.dumps(body).encode(), headers, method=method)
+    try:
+        with urllib.request.urlopen(asked, context=ssl.create_default_context(cafile=home / "server.crt"), timeout=60) as reply:
+            return reply.read().decode()
+    except urllib.error.HTTPError as error:
+        raise OSError(f"{method} {path}: {error.read().decode()}") from None
+
+
+def create(namespace, thing, options=""):
+    group = "/api/v1" if thing["apiVersion"] == "v1" else f"/apis/{thing['apiVersion']}"
+    resource = RESOURCES.get(thing["kind"], thing["kind"].lower() + "s")
+    request("POST", f"{group}{namespace and '/namespaces/' + namespace}/{resource}?fieldValidation=Strict{options}", thing)
+
+
+def refusal(namespace, thing):
+    try:
+        create(namespace, thing, "&dryRun=All")
+    except OSError as error:
+        return str(error)
+    return ""
+
+
+def start_servers():
+    key, certificate = home / "server.key", home / "server.crt"
+    subject = ["-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1"]
+    run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", *subject, "-keyout", key, "-out", certificate)
+    (home / "tokens").write_text(f"{TOKEN},admin,1,system:masters\n")
+    flags = f"""--etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1 --advertise-address=10.88.0.1
+        --endpoint-reconciler-type=none --service-cluster-ip-range=10.96.0.0/16 --token-auth-file=tokens --tls-cert-file=server.crt
+        --tls-private-key-file=server.key --service-account-key-file=server.key --service-account-signing-key-file=server.key
+        --service-account-issuer=test --disable-admission-plugins=ServiceAccount --watch-cache=false"""
+    with open(home / "log", "w") as log:
+        for command in [[TOOLS / "etcd", "--data-dir=etcd"], [TOOLS / "kube-apiserver", *flags.split()]]:
+            subprocess.Popen(command, cwd=home, stdout=log, stderr=log)
+    until("the API server is ready", lambda: request("GET", "/readyz") == "ok", [OSError])
+    (home / ".kube").mkdir()
+    config = {
+        "clusters": [{"name": "test", "cluster": {"server": SERVER, "certificate-authority": str(certificate)}}],
+        "users": [{"name": "test", "user": {"token": TOKEN}}],
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        "current-context": "test",
+    }
+    (home / ".kube/config").write_text(json.dumps(config))
+
+
+def define_service_monitors():
+    """The fields of the Prometheus operator's resource that the chart uses."""
+
+    def record(**fields):
+        return {"type": "object", "properties": fields}
+
+    text = {"type": "string"}
+    key = record(name=text, key=text)
+    tls = record(serverName=text, ca=record(secret=key), cert=record(secret=key), keySecret=key)
+    endpoint = record(port=text, path=text, interval=text, scheme=text, basicAuth=record(username=key, password=key), tlsConfig=tls)
+    selector = record(matchLabels={"type": "object", "additionalProperties": text})
+    schema = record(spec=record(selector=selector, endpoints={"type": "array", "items": endpoint}))
+    spec = {
+        "group": "monitoring.coreos.com",
+        "scope": "Namespaced",
+        "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
+        "versions": [{"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}],
+    }
+    metadata = {"name": "servicemonitors.monitoring.coreos.com"}
+    create("", {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": metadata, "spec": spec})
+    until("ServiceMonitors are served", lambda: request("GET", "/apis/monitoring.coreos.com/v1/servicemonitors"), [OSError])
+
+
+def create_namespace(name):
+    labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+    create("", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}})
+
+
+def pod_of(objects):
+    (spec,) = [each["spec"] for (kind, _), each in objects.items() if kind == "StatefulSet"]
+    pod = {"apiVersion": "v1", "kind": "Pod", **spec["template"]}
+    pod["metadata"]["name"] = "pod"
+    for claim in spec.get("volumeClaimTemplates", []):
+        assert refusal("strict", claim) == ""
+        pod["spec"]["volumes"].append({"name": claim["metadata"]["name"], "persistentVolumeClaim": {"claimName": "claim"}})
+    return pod
+
+
+def check_rendered():
+    create_namespace("strict")
+    for architecture in ARCHITECTURES:
+        for values in [{}, ALL_OPTIONS, OWN_SECRETS, NO_OPTIONS]:
+            objects = render({**values, "architecture": architecture}, "--namespace", "strict")
+            for thing in objects.values():
+                assert (why := refusal("strict", thing)) == "", why
+            pod = pod_of(objects)
+            assert (why := refusal("strict", pod)) == "", why
+            for (kind, _), thing in objects.items():
+                selector = thing.get("spec", {}).get("podSelector" if kind == "NetworkPolicy" else "selector")
+                if selector and kind != "ServiceMonitor":
+                    assert selector.get("matchLabels", selector).items() <= pod["metadata"]["labels"].items(), kind
+    # The server does make both checks.
+    assert "unknown field" in refusal("strict", {**pod, "unknown": 1})
+    del pod["spec"]["securityContext"]
+    assert "violates PodSecurity" in refusal("strict", pod)
+
+
+def check_release(architecture):
+    def apply(action, **values):
+        return helm(action, {**ALL_OPTIONS, "architecture": architecture, **values}, "--namespace", architecture)
+
+    def applied(action, **values):
+        done = apply(action, **values)
+        assert done.returncode == 0, done.stderr
+        paths = [f"/api/v1/namespaces/{architecture}/secrets/{name}" for name in ["redis", "redis-tls"]]
+        password, tls = (json.loads(request("GET", path))["data"] for path in paths)
+        pods = json.loads(request("GET", f"/apis/apps/v1/namespaces/{architecture}/statefulsets/redis"))["spec"]["template"]
+        return base64.b64decode(password["redis-password"]).decode(), tls, pods
+
+    create_namespace(architecture)
+    password, tls, pods = applied("install")
+    assert len(password) == 32 and password not in generated
+    generated.append(password)
+    assert applied("upgrade") == (password, tls, pods), "an upgrade that changes nothing must restart nothing"
+    changed = applied("upgrade", config="hz 20", auth={"password": PASSWORD})
+    assert changed[:2] == (PASSWORD, tls) and changed[2] != pods
+    other = {"cluster": {"replicasPerShard": 1}} if architecture == "cluster" else {"architecture": "cluster"}
+    assert "cannot become" in apply("upgrade", **other).stderr
+    run(TOOLS / "helm", "uninstall", "redis", "--namespace", architecture)
+
+
+home, generated = isolate(), []
+step("nonsense is refused")
+for values, error in NONSENSE:
+    done = helm("template", values)
+    assert done.returncode != 0 and error in done.stderr, (values, done.stderr)
+try:
+    step("the servers start")
+    start_servers()
+    define_service_monitors()
+except (AssertionError, OSError):
+    print((home / "log").read_text()[-5000:])
+    raise
+step("all objects pass strict validation, and the pods are restricted")
+check_rendered()
+for architecture in ARCHITECTURES:
+    step(f"{architecture}: install, upgrade and uninstall")
+    check_release(architecture)
+step("done")

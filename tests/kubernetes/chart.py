@@ -1,0 +1,68 @@
+"""What the tests of the Helm chart share: their namespaces, helm, and waiting."""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import yaml
+
+ROOT = Path(__file__).resolve().parents[2]
+CHART = ROOT / "conf/kubernetes"
+TOOLS = ROOT / "target/kubernetes/bin"
+# Syntax of the shell, of YAML, of templates and of redis.conf.
+PASSWORD = "a \"b\" 'c' $HOME `d` \\x41 {{ e }} #f: é"
+STARTED = time.monotonic()
+
+
+def isolate():
+    """Runs this program again with its own network, mounts and process ids. Whatever it starts ends with it."""
+    if os.getpid() != 1:
+        flags = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        with tempfile.TemporaryDirectory(prefix="kvcore-chart-") as scratch:
+            code = subprocess.call(["unshare", *flags, sys.executable, "-B", *sys.argv], env={**os.environ, "HOME": scratch})
+        sys.exit(code)
+    run("ip", "link", "set", "lo", "up")
+    for name in list(os.environ):
+        if name.lower().endswith("_proxy") or name.startswith(("KUBE", "HELM_", "XDG_")):
+            del os.environ[name]
+    return Path.home()
+
+
+def run(*command, **options):
+    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, **options)
+    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def helm(action, values, *options, release="redis"):
+    command = [TOOLS / "helm", *action.split(), release, CHART, "--values", "-", *options]
+    return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True)
+
+
+def render(values, *options):
+    """The chart's objects, by kind and name."""
+    done = helm("template", values, *options)
+    assert done.returncode == 0, done.stderr
+    return {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(done.stdout) if each}
+
+
+def step(text):
+    print(f"{time.monotonic() - STARTED:5.1f} s  {text}", flush=True)
+
+
+def until(what, condition, ignoring=(), seconds=120):
+    """Returns the first true result of `condition`."""
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        with contextlib.suppress(*ignoring):
+            if result := condition():
+                return result
+        time.sleep(0.2)
+    result = condition()
+    assert result, f"waited in vain: {what}"
+    return result

@@ -1,0 +1,136 @@
+"""The chart's cluster, under a writing client.  cluster.py KVCORE volumes|memory
+
+`volumes` has replicas, and the shipped seccomp profile. `memory` has TLS, neither volumes nor replicas, and gets a further shard.
+"""
+
+import sys
+
+from redis.cluster import ClusterNode, RedisCluster
+from redis.crc import key_slot
+
+from chart import PASSWORD, isolate, step, until
+from clients import Clients
+from kubelet import Release, each
+from writer import ERRORS, Writer
+
+VALUES = {
+    "architecture": "cluster",
+    "cluster": {"nodeTimeoutMilliseconds": 3000},
+    "auth": {"password": PASSWORD},
+    "minReadySeconds": 1,
+}
+
+
+def connect():
+    nodes = [ClusterNode(pod.host, 6379) for pod in pods if pod.ip]
+    return RedisCluster(startup_nodes=nodes or [ClusterNode(pods[0].host, 6379)], **clients.options)
+
+
+def settled():
+    """Waits until each node knows exactly the present ones, and each shard has one primary. Returns the shards, primaries first."""
+
+    def look():
+        for pod in pods:
+            known = clients.node(pod).cluster("nodes")
+            if set(known) != {f"{each.ip}:6379" for each in pods} or any("fail" in each["flags"] for each in known.values()):
+                return None
+            if clients.node(pod).cluster("info")["cluster_state"] != "ok":
+                return None
+        infos = {pod: clients.node(pod).info("replication") for pod in pods}
+        shards = [sorted(pods[at : at + size], key=lambda pod: infos[pod]["role"]) for at in range(0, len(pods), size)]
+        follow = all((infos[pod].get("master_host"), infos[pod].get("master_link_status")) == (shard[0].ip, "up") for shard in shards for pod in shard[1:])
+        return follow and all(infos[shard[0]]["role"] == "master" for shard in shards) and shards
+
+    size = VALUES["cluster"].get("replicasPerShard", 1) + 1
+    until("all pods have joined", lambda: all("has its place" in pod.latest_log() for pod in pods))
+    release.await_ready()
+    return until("the cluster has settled", look, ERRORS)
+
+
+def rolling_restart():
+    step("a rolling restart, with new addresses, loses nothing")
+    release.roll()
+    settled()
+    writer.check()
+
+
+def lost_host():
+    step("a primary is lost with its host and its volume; the new pod becomes a replica")
+    primary, replica = settled()[1]
+    safe = writer.await_replicas(clients.node(primary), [clients.node(replica)])
+    primary.lose()
+    unsafe = range(safe, len(writer.acknowledged) + 1)
+    primary.lose_volume()
+    primary.create()
+    assert settled()[1] == [replica, primary]
+    writer.check(may_lose=unsafe)
+
+
+def outage():
+    step("a primary is killed and replaced; then all pods are down, and it is the first to return")
+    primary, replica = settled()[0]
+    safe = writer.await_replicas(clients.node(primary), [clients.node(replica)])
+    addresses = [pod.ip for pod in pods]
+    primary.lose()
+    unsafe = range(safe, len(writer.acknowledged) + 1)
+    writer.check(may_lose=unsafe)
+    others = [pod for pod in pods if pod is not primary]
+    each(lambda pod: pod.delete(), others)
+    primary.create()
+    assert clients.role(primary) == "master"
+    key = next(key for key in map(str, range(100)) if key_slot(key.encode()) < 5000)
+
+    def is_down():
+        try:
+            clients.node(primary).set(key, "stale")
+        except ERRORS:
+            return clients.node(primary).cluster("info")["cluster_slots_pfail"] != "0"
+        raise AssertionError("a replaced primary takes writes")
+
+    until("it finds that it is alone", is_down, ERRORS)
+    step("the others return at the addresses of other shards' pods")
+    each(lambda pod: pod.create(addresses[pods.index(pod) - 2]), others)
+    assert settled()[0] == [replica, primary]
+    writer.check()
+
+
+def lost_shard():
+    step("a shard's only node is killed; its slots are served again, empty")
+    pods[1].crash()
+    settled()
+    slots = range(16384 // 3, 2 * 16384 // 3)
+    writer.check(may_lose=[at for at, number in enumerate(writer.acknowledged) if key_slot(f"key:{number}".encode()) in slots])
+
+
+def further_shard():
+    step("a further shard joins, and gets slots by the manual's command")
+    VALUES["cluster"]["shards"] = 4
+    release.upgrade(VALUES)
+    pods[3].create()
+    until("it has joined", lambda: "This shard has no slots" in pods[3].latest_log())
+    tls = "--tls --cacert /etc/kvcore-tls/ca.crt --cert /etc/kvcore-tls/tls.crt --key /etc/kvcore-tls/tls.key".split()
+    until("all nodes agree", lambda: pods[0].execute("redis-cli", *tls, "--cluster", "check", "localhost:6379").stdout.count("M: ") == 4)
+    # A small weight, so that only some slots move.
+    weight = f"{clients.node(pods[3]).cluster('myid').decode()}=0.005"
+    rebalance = ["--cluster", "rebalance", "localhost:6379", "--cluster-use-empty-masters", "--cluster-weight", weight]
+    done = pods[0].execute("redis-cli", *tls, *rebalance)
+    assert done.returncode == 0, done
+    settled()
+    writer.check()
+
+
+has_volumes = {"volumes": True, "memory": False}[sys.argv[2]]
+if has_volumes:
+    VALUES["seccompProfile"] = "kvcore.json"
+else:
+    VALUES |= {"tls": {"enabled": True}, "persistence": {"enabled": False}}
+    VALUES["cluster"]["replicasPerShard"] = 0
+with Release(isolate(), sys.argv[1], VALUES) as release:
+    pods, clients = release.pods, Clients(release)
+    step("the cluster forms")
+    each(lambda pod: pod.create(), pods)
+    settled()
+    writer = Writer(connect)
+    for scenario in [rolling_restart, lost_host, outage] if has_volumes else [lost_shard, further_shard]:
+        scenario()
+    step("done")
