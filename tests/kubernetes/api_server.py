@@ -1,13 +1,19 @@
-"""The chart against a real Kubernetes API server. No controller runs, so the test itself asks for a pod of each template."""
+"""The chart against a real Kubernetes API server.  api_server.py KVCORE
+
+No controller runs, so the test itself asks for a pod of each template.
+"""
 
 import base64
 import json
 import ssl
 import subprocess
+import sys
 import urllib.error
 import urllib.request
 
-from chart import PASSWORD, TOOLS, helm, isolate, render, run, step, until
+import yaml
+
+from chart import CHART, PASSWORD, TOOLS, helm, isolate, render, run, step, until
 
 SERVER, TOKEN = "https://127.0.0.1:6443", "token-of-the-test"
 ARCHITECTURES = ["standalone", "replication", "cluster"]
@@ -195,6 +201,8 @@ def check_release(architecture):
 
 
 home, generated = isolate(), []
+version = run(sys.argv[1], "--version")
+assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] in version, f"Chart.yaml is not for {version}"
 step("nonsense is refused")
 for values, error in NONSENSE:
     done = helm("template", values)

@@ -55,7 +55,7 @@ def step(text):
     print(f"{time.monotonic() - STARTED:5.1f} s  {text}", flush=True)
 
 
-def until(what, condition, ignoring=(), seconds=120):
+def until(what, condition, ignoring=(), seconds=90):
     """Returns the first true result of `condition`."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:

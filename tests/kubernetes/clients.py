@@ -22,6 +22,8 @@ class Clients:
             files = release.write_secret("redis-tls")
             self.options |= {"ssl": True, "ssl_check_hostname": True, "ssl_ca_certs": str(files / "ca.crt")}
             self.options |= {"ssl_certfile": str(files / "tls.crt"), "ssl_keyfile": str(files / "tls.key")}
+        # For a client that tries again, and should soon notice a host that has fallen silent.
+        self.impatient = self.options | {"socket_timeout": 2}
 
     def node(self, pod, **options):
         return redis.Redis(pod.host, **{"port": 6379, **self.options, **options})
@@ -29,6 +31,9 @@ class Clients:
     def role(self, pod):
         """The first answer of the pod's node."""
         return until(f"{pod.name} answers", lambda: self.node(pod).info("replication")["role"], ERRORS)
+
+    def expect_replica(self, pod):
+        assert self.role(pod) == "slave", f"{pod.name} is a primary"
 
     def scrape(self, pod):
         """What Prometheus gets if it follows the ServiceMonitor."""

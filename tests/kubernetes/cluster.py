@@ -3,8 +3,10 @@
 `volumes` has replicas, and the shipped seccomp profile. `memory` has TLS, neither volumes nor replicas, and gets a further shard.
 """
 
+import contextlib
 import sys
 
+import redis
 from redis.cluster import ClusterNode, RedisCluster
 from redis.crc import key_slot
 
@@ -17,13 +19,18 @@ VALUES = {
     "architecture": "cluster",
     "cluster": {"nodeTimeoutMilliseconds": 3000},
     "auth": {"password": PASSWORD},
+    "config": "appendfsync always",
     "minReadySeconds": 1,
 }
 
 
 def connect():
     nodes = [ClusterNode(pod.host, 6379) for pod in pods if pod.ip]
-    return RedisCluster(startup_nodes=nodes or [ClusterNode(pods[0].host, 6379)], **clients.options)
+    return RedisCluster(startup_nodes=nodes or [ClusterNode(pods[0].host, 6379)], **clients.impatient)
+
+
+def shard_of(key):
+    return sum(key_slot(key.encode()) >= shard * 16384 // 3 for shard in [1, 2])
 
 
 def settled():
@@ -49,7 +56,7 @@ def settled():
 
 def rolling_restart():
     step("a rolling restart, with new addresses, loses nothing")
-    release.roll()
+    release.roll(clients.expect_replica)
     settled()
     writer.check()
 
@@ -59,7 +66,7 @@ def lost_host():
     primary, replica = settled()[1]
     safe = writer.await_replicas(clients.node(primary), [clients.node(replica)])
     primary.lose()
-    unsafe = range(safe, len(writer.acknowledged) + 1)
+    unsafe = writer.since(safe)
     primary.lose_volume()
     primary.create()
     assert settled()[1] == [replica, primary]
@@ -67,39 +74,43 @@ def lost_host():
 
 
 def outage():
-    step("a primary is killed and replaced; then all pods are down, and it is the first to return")
-    primary, replica = settled()[0]
-    safe = writer.await_replicas(clients.node(primary), [clients.node(replica)])
-    addresses = [pod.ip for pod in pods]
-    primary.lose()
-    unsafe = range(safe, len(writer.acknowledged) + 1)
+    step("a primary is killed and replaced, and another shard's replica falls behind")
+    (replaced, successor), (late, behind), (emptied, heir) = settled()
+    safe = writer.await_replicas(clients.node(replaced), [clients.node(successor)])
+    addresses = {pod: pod.ip for pod in pods}
+    each(lambda pod: pod.lose(), [replaced, behind])
+    writer.check(may_lose=writer.since(safe))
+
+    step("all pods are down; the replaced primary returns first, and takes no write")
+    safe = writer.await_replicas(clients.node(emptied), [clients.node(heir)])
+    each(lambda pod: pod.lose(), [successor, late, emptied, heir])
+    unsafe = writer.since(safe)
+    replaced.create()
+    assert clients.role(replaced) == "master"
+    key = next(key for key in map(str, range(100)) if shard_of(key) == 0)
+
+    def is_alone():
+        with contextlib.suppress(redis.ResponseError):
+            assert not clients.node(replaced).set(key, "stale"), "a replaced primary takes writes"
+        return clients.node(replaced).cluster("info")["cluster_slots_pfail"] != "0"
+
+    until("it finds that it is alone", is_alone, ERRORS)
+
+    step("a primary returns without its volume and is replaced; the replica that is behind does not replace its primary")
+    emptied.lose_volume()
+    for pod, ip in [(successor, addresses[heir]), (heir, addresses[successor]), (behind, None), (emptied, None)]:
+        pod.create(ip)
+    until("the last primary is missed", lambda: "fail" in clients.node(behind).cluster("nodes")[f"{addresses[late]}:6379"]["flags"].split(","), ERRORS)
+    late.create()
+    assert settled() == [[successor, replaced], [late, behind], [heir, emptied]]
     writer.check(may_lose=unsafe)
-    others = [pod for pod in pods if pod is not primary]
-    each(lambda pod: pod.delete(), others)
-    primary.create()
-    assert clients.role(primary) == "master"
-    key = next(key for key in map(str, range(100)) if key_slot(key.encode()) < 5000)
-
-    def is_down():
-        try:
-            clients.node(primary).set(key, "stale")
-        except ERRORS:
-            return clients.node(primary).cluster("info")["cluster_slots_pfail"] != "0"
-        raise AssertionError("a replaced primary takes writes")
-
-    until("it finds that it is alone", is_down, ERRORS)
-    step("the others return at the addresses of other shards' pods")
-    each(lambda pod: pod.create(addresses[pods.index(pod) - 2]), others)
-    assert settled()[0] == [replica, primary]
-    writer.check()
 
 
 def lost_shard():
     step("a shard's only node is killed; its slots are served again, empty")
     pods[1].crash()
     settled()
-    slots = range(16384 // 3, 2 * 16384 // 3)
-    writer.check(may_lose=[at for at, number in enumerate(writer.acknowledged) if key_slot(f"key:{number}".encode()) in slots])
+    writer.check(may_lose=[at for at, number in enumerate(writer.acknowledged) if shard_of(f"key:{number}") == 1])
 
 
 def further_shard():

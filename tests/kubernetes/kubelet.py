@@ -11,6 +11,7 @@ import itertools
 import json
 import math
 import os
+import re
 import shutil
 import signal
 import ssl
@@ -28,6 +29,8 @@ PROGRAMS = "redis-cli sh grep sed cat cut date env head id mv od paste rm seq sh
 UNITS = {"Mi": 1 << 20, "Gi": 1 << 30, "m": 0.001}
 # For this long the pods still get a name's old address, as from a caching name server.
 DNS_LAG_SECONDS = 1.5
+# A line of kvcore, of the chart's scripts, of this file, or of unshare after a kill.
+LOG_LINE = re.compile(r"\d+:([MSX] |signal)|.{20} chart: |==== |unshare: ")
 
 
 def amount(quantity):
@@ -74,6 +77,8 @@ class Release:
     def __exit__(self, failure, *_):
         for pod in self.pods if failure else []:
             print(f"---- {pod.name}", *pod.log().splitlines()[-150:], sep="\n")
+        strange = {line for pod in self.pods for line in pod.log().splitlines() if not LOG_LINE.match(line)}
+        assert failure or not strange, f"the scripts have printed errors: {strange}"
 
     def secret(self, name, key):
         return base64.b64decode(self.objects["Secret", name]["data"][key]).decode()
@@ -106,9 +111,9 @@ class Release:
         assert all(pod.probe("startup") and pod.probe("liveness") for pod in pods or self.pods)
 
     def roll(self, check=lambda pod: None):
-        """A rolling update. `check` sees each new pod before it is ready."""
+        """A rolling update. `check` sees each old pod after its preStop hook, and each new pod before it is ready."""
         for pod in reversed(self.pods):
-            pod.delete()
+            pod.delete(check)
             pod.create()
             check(pod)
             self.await_ready([pod])
@@ -154,13 +159,14 @@ class Pod:
         self.supervisor = threading.Thread(target=self.supervise, daemon=True)
         self.supervisor.start()
 
-    def delete(self):
-        """The hook and SIGTERM. Both must succeed."""
+    def delete(self, check=lambda pod: None):
+        """The hook, the check and SIGTERM. All must succeed."""
         self.is_leaving = True
         grace = self.template["terminationGracePeriodSeconds"]
         if "lifecycle" in self.container:
             done = self.execute(*self.container["lifecycle"]["preStop"]["exec"]["command"], timeout=grace)
             assert (done.returncode, done.stderr) == (0, ""), f"preStop of {self.name}: {done}"
+        check(self)
         os.kill(self.pid, signal.SIGTERM)
         assert self.process.wait(grace) == 0, f"{self.name} has not ended well"
         self.remove()

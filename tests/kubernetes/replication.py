@@ -3,11 +3,14 @@
 `volumes` has TLS. `memory` has no volumes, and fencing.
 """
 
+import re
+import subprocess
 import sys
 
+import redis
 from redis.sentinel import Sentinel
 
-from chart import PASSWORD, isolate, step, until
+from chart import PASSWORD, isolate, run, step, until
 from clients import Clients
 from kubelet import Release, each
 from writer import ERRORS, Writer
@@ -17,13 +20,14 @@ VALUES = {
     "replication": {"downAfterMilliseconds": 3000, "failoverTimeoutMilliseconds": 4000},
     "auth": {"password": PASSWORD},
     "serviceMonitor": {"enabled": True},
+    "config": "appendfsync always",
     "minReadySeconds": 2,
 }
 
 
 def connect():
-    sentinels = Sentinel([(pod.host, 26379) for pod in pods], sentinel_kwargs=clients.options)
-    return sentinels.master_for("mymaster", **clients.options)
+    sentinels = Sentinel([(pod.host, 26379) for pod in pods], sentinel_kwargs=clients.impatient)
+    return sentinels.master_for("mymaster", **clients.impatient)
 
 
 def settled():
@@ -42,21 +46,29 @@ def settled():
     return until("the set has settled", look, ERRORS)
 
 
-def starts_as_replica(pod):
-    assert clients.role(pod) == "slave", f"{pod.name} has come up as a primary"
+def fill_with_redis(directory):
+    directory.mkdir()
+    server = subprocess.Popen(["redis-server", "--bind", "127.0.0.1", "--appendonly", "yes"], cwd=directory, stdout=subprocess.DEVNULL)
+    until("redis-server takes a write", lambda: redis.Redis("127.0.0.1").set("from", "redis"), ERRORS)
+    server.terminate()
+    server.wait()
+    run("chown", "-R", "1001:1001", directory)
 
 
 def install():
-    step("the set forms")
+    step("the set forms; the first volume may come from a redis-server")
+    if has_volumes:
+        fill_with_redis(pods[0].directory / "data")
     each(lambda pod: pod.create(), pods)
     assert settled()[0] is pods[0]
+    assert clients.node(pods[2]).get("from") == (b"redis" if has_volumes else None)
     assert "redis_up 1" in clients.scrape(pods[1])
     return Writer(connect)
 
 
 def rolling_restart():
     step("a rolling restart, with new addresses, loses nothing")
-    release.roll(starts_as_replica)
+    release.roll(clients.expect_replica)
     writer.check()
 
 
@@ -65,8 +77,8 @@ def crash():
     primary, replicas = settled()
     safe = writer.await_replicas(clients.node(primary), [clients.node(pod) for pod in replicas])
     primary.crash()
-    unsafe = range(safe, len(writer.acknowledged))
-    starts_as_replica(primary)
+    unsafe = writer.since(safe)
+    clients.expect_replica(primary)
     writer.check(may_lose=unsafe)
 
 
@@ -89,11 +101,25 @@ def outage_with_a_lost_volume():
     primary, replicas = settled()
     safe = writer.await_replicas(clients.node(primary), [clients.node(pod) for pod in replicas])
     each(lambda pod: pod.lose(), pods)
-    unsafe = range(safe, len(writer.acknowledged))
+    unsafe = writer.since(safe)
     primary.lose_volume()
     each(lambda pod: pod.create(), pods)
-    starts_as_replica(primary)
+    clients.expect_replica(primary)
     writer.check(may_lose=unsafe)
+
+
+def unnoticed_promotion():
+    step("a primary whose own Sentinel had not heard of its promotion resumes, though it is up first")
+    primary, replicas = settled()
+    each(lambda pod: pod.lose(), pods)
+    conf = primary.directory / "data/kvcore.conf"
+    text = conf.read_text().replace(f"monitor mymaster {primary.host}", f"monitor mymaster {replicas[0].host}")
+    conf.write_text(re.sub(r"config-epoch mymaster \d+", "config-epoch mymaster 1", text))
+    primary.create()
+    clients.expect_replica(primary)
+    each(lambda pod: pod.create(), replicas)
+    assert settled()[0] is primary
+    writer.check()
 
 
 def stop_and_start():
@@ -103,6 +129,7 @@ def stop_and_start():
     each(lambda pod: pod.delete(), pods)
     each(lambda pod: pod.create(addresses[pods.index(pod) - 1]), pods)
     settled()
+    writer.check()
 
 
 has_volumes = {"volumes": True, "memory": False}[sys.argv[2]]
@@ -116,9 +143,6 @@ with Release(isolate(), sys.argv[1], VALUES) as release:
     if has_volumes:
         outage()
         outage_with_a_lost_volume()
-    stop_and_start()
-    if has_volumes:
-        writer.check()
-    else:
-        writer.await_writes()
+        unnoticed_promotion()
+        stop_and_start()
     step("done")

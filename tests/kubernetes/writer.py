@@ -50,8 +50,8 @@ class Writer:
         (values,) = until("all keys can be read", read, ERRORS)
         return [number for number, value in zip(numbers, values, strict=True) if value != str(number).encode()]
 
-    def check(self, may_lose=range(0)):
-        """Writes go on, and none is lost but those in `may_lose`, a range of positions in `acknowledged`."""
+    def check(self, may_lose=()):
+        """Writes go on, and none is lost but those at the positions `may_lose` of `acknowledged`."""
         self.await_writes()
         lost = set(self.lost())
         unexpected = sorted(lost - {self.acknowledged[at] for at in may_lose})
@@ -60,6 +60,10 @@ class Writer:
         self.errors, self.longest_pause = 0, 0
         for number in lost:
             self.acknowledged.remove(number)
+
+    def since(self, position):
+        """The positions from there on, with that of a write whose reply is on its way."""
+        return range(position, len(self.acknowledged) + 1)
 
     def await_replicas(self, primary, replicas):
         """Returns how many writes had been acknowledged when it was called. The replicas have these."""

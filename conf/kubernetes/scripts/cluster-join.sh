@@ -23,9 +23,13 @@ view_of() (
     fi
 )
 
-# The lines of all views that match a pattern. `.` in a host name matches itself too.
+# The lines of all views that match a pattern.
 lines() {
     echo "$views" | grep -E "$1"
+}
+
+has_line() {
+    echo "$views" | grep -qE "$1"
 }
 
 # The ranges of slots in the lines on standard input, one on each line, as FIRST LAST.
@@ -38,7 +42,7 @@ meet() {
     lines ' myself' | {
         code=0
         while read -r _ other ip _; do
-            if ! lines "^$self $other $ip " >/dev/null; then
+            if ! has_line "^$self $other $ip "; then
                 ask_own cluster meet "$ip" 6379 16379 >/dev/null
                 code=1
             fi
@@ -49,7 +53,7 @@ meet() {
 
 # Whether this node has no slots, or a majority of the primaries and all other pods that answer agree that it has.
 is_confirmed() {
-    lines "^$self $id .* - [0-9]" >/dev/null || return 0
+    has_line "^$self $id .* - [0-9]" || return 0
     lines "^[^ ]+ $id " | grep -qvE ' - [0-9]' && return 1
     voters=$(lines "^$self .* - [0-9]" | cut -d' ' -f4)
     agreeing=$(lines "^[^ ]+ $id " | cut -d' ' -f1 | grep -cxF "$voters")
