@@ -101,7 +101,7 @@ def start_servers():
     subject = ["-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1"]
     run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", *subject, "-keyout", key, "-out", certificate)
     (home / "tokens").write_text(f"{TOKEN},admin,1,system:masters\n")
-    flags = f"""--etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1 --advertise-address=10.88.0.1
+    flags = """--etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1 --advertise-address=10.88.0.1
         --endpoint-reconciler-type=none --service-cluster-ip-range=10.96.0.0/16 --token-auth-file=tokens --tls-cert-file=server.crt
         --tls-private-key-file=server.key --service-account-key-file=server.key --service-account-signing-key-file=server.key
         --service-account-issuer=test --disable-admission-plugins=ServiceAccount --watch-cache=false"""
