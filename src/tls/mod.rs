@@ -5,6 +5,8 @@
 
 mod context;
 mod files;
+mod groups;
+mod path;
 mod session;
 mod suites;
 mod trust;

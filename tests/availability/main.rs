@@ -28,4 +28,5 @@ mod sentinel_monitoring;
 mod sentinel_partition;
 mod sentinel_safety;
 mod tls;
+mod tls_trust;
 mod waiting;
