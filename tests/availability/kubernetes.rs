@@ -31,7 +31,12 @@ fn a_single_pod_serves_a_user_of_the_bitnami_chart() {
 
 #[test]
 fn replicated_pods_with_tls_keep_their_writes() {
-    run("replication.py", &["volumes"]);
+    run("replication.py", &["tls"]);
+}
+
+#[test]
+fn replicated_pods_return_after_all_were_down() {
+    run("replication.py", &["outages"]);
 }
 
 #[test]

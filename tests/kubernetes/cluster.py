@@ -100,7 +100,7 @@ def outage():
     emptied.lose_volume()
     for pod, ip in [(successor, addresses[heir]), (heir, addresses[successor]), (behind, None), (emptied, None)]:
         pod.create(ip)
-    until("the last primary is missed", lambda: "fail" in clients.node(behind).cluster("nodes")[f"{addresses[late]}:6379"]["flags"].split(","), ERRORS)
+    until("the replica misses its primary", lambda: "Currently unable to failover" in behind.latest_log())
     late.create()
     assert settled() == [[successor, replaced], [late, behind], [heir, emptied]]
     writer.check(may_lose=unsafe)

@@ -1,6 +1,6 @@
-"""The chart's primary with replicas and Sentinels, under a writing client.  replication.py KVCORE volumes|memory
+"""The chart's primary with replicas and Sentinels, under a writing client.  replication.py KVCORE tls|outages|memory
 
-`volumes` has TLS. `memory` has no volumes, and fencing.
+`memory` has no volumes, and fencing.
 """
 
 import re
@@ -68,6 +68,7 @@ def install():
 
 def rolling_restart():
     step("a rolling restart, with new addresses, loses nothing")
+    settled()
     release.roll(clients.expect_replica)
     writer.check()
 
@@ -112,9 +113,10 @@ def unnoticed_promotion():
     step("a primary whose own Sentinel had not heard of its promotion resumes, though it is up first")
     primary, replicas = settled()
     each(lambda pod: pod.lose(), pods)
+    assert primary is not pods[0], "it needs an earlier failover"
     conf = primary.directory / "data/kvcore.conf"
-    text = conf.read_text().replace(f"monitor mymaster {primary.host}", f"monitor mymaster {replicas[0].host}")
-    conf.write_text(re.sub(r"config-epoch mymaster \d+", "config-epoch mymaster 1", text))
+    text = conf.read_text().replace(f"monitor mymaster {primary.host}", f"monitor mymaster {pods[0].host}")
+    conf.write_text(re.sub(r"(?<=config-epoch mymaster )\d+", lambda epoch: str(int(epoch[0]) - 1), text))
     primary.create()
     clients.expect_replica(primary)
     each(lambda pod: pod.create(), replicas)
@@ -132,17 +134,16 @@ def stop_and_start():
     writer.check()
 
 
-has_volumes = {"volumes": True, "memory": False}[sys.argv[2]]
-VALUES |= {"tls": {"enabled": has_volumes}, "persistence": {"enabled": has_volumes}}
+has_volumes, has_tls, scenarios = {
+    "tls": (True, True, [rolling_restart, crash, stop_and_start]),
+    "outages": (True, False, [outage_with_a_lost_volume, outage, unnoticed_promotion]),
+    "memory": (False, False, [crash, rolling_restart]),
+}[sys.argv[2]]
+VALUES |= {"tls": {"enabled": has_tls}, "persistence": {"enabled": has_volumes}}
 VALUES["replication"]["fencing"] = not has_volumes
 with Release(isolate(), sys.argv[1], VALUES) as release:
     pods, clients = release.pods, Clients(release)
     writer = install()
-    rolling_restart()
-    crash()
-    if has_volumes:
-        outage()
-        outage_with_a_lost_volume()
-        unnoticed_promotion()
-        stop_and_start()
+    for scenario in scenarios:
+        scenario()
     step("done")

@@ -121,12 +121,27 @@ await_role() {
     consider_saved
 }
 
+# Whether a majority of the Sentinels see the primary, and none is about to replace it.
+is_calm() {
+    seeing=0
+    for host in $members; do
+        case $(ask "$host" 26379 sentinel master "$PRIMARY_NAME" | paste -d: - - | grep '^flags:') in
+            *o_down* | *failover_in_progress*) return 1 ;;
+            flags:master) seeing=$((seeing + 1)) ;;
+        esac
+    done
+    [ "$seeing" -ge "$majority" ]
+}
+
 # Runs beside a replica, and makes it eligible once it has the primary's data.
 await_synchronization() {
     while sleep 0.5; do
         info=$(ask_own info replication)
         if [ "$(field master_link_status "$info")" = up ] || [ "$(field role "$info")" = master ]; then
             touch "$synchronized"
+            # A replica may reach a primary that has just resumed before the Sentinels do, which would promote it beside that
+            # primary. The second look finds a failover that began during the first.
+            is_calm && sleep 0.5 && is_calm || continue
             [ -e /data/stopping ] || [ "$(ask_own config set replica-priority 100)" = OK ] || continue
             return
         elif [ -n "$info" ] && consider_sentinel 127.0.0.1 && [ "$named" = "$self" ] &&
