@@ -98,7 +98,8 @@ def outage():
 
     step("a primary returns without its volume and is replaced; the replica that is behind does not replace its primary")
     emptied.lose_volume()
-    for pod, ip in [(successor, addresses[heir]), (heir, addresses[successor]), (behind, None), (emptied, None)]:
+    # Where the replica that is behind looks for its primary, there is now another shard's.
+    for pod, ip in [(successor, addresses[late]), (heir, addresses[successor]), (behind, None), (emptied, None)]:
         pod.create(ip)
     until("the replica misses its primary", lambda: "Currently unable to failover" in behind.latest_log())
     late.create()

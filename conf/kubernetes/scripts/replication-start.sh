@@ -141,7 +141,7 @@ await_synchronization() {
             touch "$synchronized"
             # A replica may reach a primary that has just resumed before the Sentinels do, which would promote it beside that
             # primary. The second look finds a failover that began during the first.
-            is_calm && sleep 0.5 && is_calm || continue
+            { is_calm && sleep 0.5 && is_calm; } || continue
             [ -e /data/stopping ] || [ "$(ask_own config set replica-priority 100)" = OK ] || continue
             return
         elif [ -n "$info" ] && consider_sentinel 127.0.0.1 && [ "$named" = "$self" ] &&
