@@ -246,13 +246,17 @@ impl Cluster {
         if node.link == Some(connection) || node.place == place {
             return;
         }
-        let (id, old_link) = (node.label(), node.link);
-        let text = format!("Address updated for node {id}, now {}:{}", place.ip, place.port);
-        old_link.into_iter().for_each(|link| self.drop_link(link));
+        let text = format!("Address updated for node {}, now {}:{}", node.label(), place.ip, place.port);
+        self.log(Level::Warning, text);
+        self.set_place(key, place);
+    }
+
+    /// Gives a node another address, also for the replication link if it is this node's primary.
+    fn set_place(&mut self, key: NodeKey, place: Place) {
+        self.topology.get(key).link.into_iter().for_each(|link| self.drop_link(link));
         let node = self.topology.get_mut(key);
         node.place = place;
         node.flags.set(Flags::NO_ADDRESS, false);
-        self.log(Level::Warning, text);
         if self.topology.own().primary == Some(key) {
             self.out.push(Output::Follow(Some(self.address_of(key, self.config.tls_replication))));
         }
@@ -276,11 +280,7 @@ impl Cluster {
         // The node fails at the address recorded here, but the sender reaches it at another one.
         let is_elsewhere = node.flags.any(Flags::SUSPECTED.with(Flags::FAILED)) && node.place != entry.place;
         if is_elsewhere && !says_failing && !entry.flags.any(Flags::NO_ADDRESS) {
-            let link = node.link;
-            node.place = entry.place.clone();
-            node.flags.set(Flags::NO_ADDRESS, false);
-            link.into_iter().for_each(|link| self.drop_link(link));
-            self.changed();
+            self.set_place(key, entry.place.clone());
         }
     }
 
