@@ -1,0 +1,36 @@
+# The image of kvcore; docs/containers.md describes it. Both bases must be the same release of Debian.
+ARG BUILD_IMAGE=rust:1-bookworm
+ARG BASE_IMAGE=debian:bookworm-slim
+
+# Needs Rust 1.89 or later, a C compiler and git, which the build script of the crate glommio calls. Rust's slim images lack git.
+FROM ${BUILD_IMAGE} AS build
+WORKDIR /source
+COPY . .
+RUN cargo build --release --locked --bin kvcore && strip -o /kvcore target/release/kvcore
+
+# --build-context binary=DIRECTORY replaces this stage by a directory with a file kvcore.
+FROM scratch AS binary
+COPY --from=build /kvcore /kvcore
+
+FROM ${BASE_IMAGE}
+# 999 owns the volumes of the official Redis image. The directories are open to all, because the container may run as any user.
+RUN groupadd --gid 999 kvcore && useradd --uid 999 --gid 999 --home-dir /data --shell /usr/sbin/nologin kvcore \
+    && apt-get update && apt-get install --yes --no-install-recommends redis-tools \
+    && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /usr/bin/redis-check-* \
+    && install -d -o 999 -g 999 -m 777 /data /opt/bitnami/redis/etc /opt/bitnami/redis-sentinel/etc \
+    && for name in server sentinel check-aof check-rdb; do ln -s kvcore /usr/local/bin/redis-$name; done \
+    && ln -s /usr/local/bin/kvcore-entry /run.sh \
+    && find / -xdev -type f -perm /6000 -exec chmod ug-s {} +
+COPY --chmod=755 packaging/image/kvcore-entry packaging/image/kvcore-health /usr/local/bin/
+COPY --chmod=644 NOTICE LICENSE-MIT LICENSE-APACHE /usr/local/share/doc/kvcore/
+COPY --from=binary --chmod=755 /kvcore /usr/local/bin/kvcore
+
+LABEL org.opencontainers.image.title=kvcore org.opencontainers.image.licenses="MIT OR Apache-2.0"
+USER 999:999
+VOLUME /data
+WORKDIR /data
+EXPOSE 6379
+# Failures do not count in the start period, in which a node may be loading.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=10m CMD ["kvcore-health"]
+ENTRYPOINT ["kvcore-entry"]
+CMD ["kvcore"]
