@@ -7,5 +7,6 @@ mod applications;
 mod clients;
 mod directives;
 mod manual;
+mod packaging;
 mod resources;
 mod tidy;
