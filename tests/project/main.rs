@@ -7,6 +7,8 @@ mod applications;
 mod clients;
 mod directives;
 mod manual;
+mod metrics_port;
 mod packaging;
 mod resources;
+mod terminal;
 mod tidy;
