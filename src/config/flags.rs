@@ -81,14 +81,17 @@ pub fn command() -> Command {
         .args([
             file("check-rdb", "Check a snapshot, as redis-check-rdb does; exit code 1 if something is wrong with it"),
             file("check-aof", "Check an append-only file or manifest, as redis-check-aof does"),
-            switch("fix", "Between --check-aof and FILE: cut off what is unfinished or damaged, after asking").requires("check-aof"),
+            switch("fix", "Between --check-aof and FILE: cut off what is unfinished or damaged, after asking")
+                .requires("check-aof"),
             flag("truncate-to-timestamp", "Between --check-aof and FILE: cut off what was written after this time")
                 .value_name("SECONDS")
                 .requires("check-aof"),
         ])
         .next_help_heading("About the program")
         .args([
-            flag("generate", "Print the man page, or a shell's completions").value_name("WHAT").value_parser(value_parser!(Document)),
+            flag("generate", "Print the man page, or a shell's completions")
+                .value_name("WHAT")
+                .value_parser(value_parser!(Document)),
             flag("help", "Print this help").short('h').action(ArgAction::HelpShort),
             switch("version", "Print the version").short('v').short_alias('V'),
         ])
