@@ -9,6 +9,7 @@ mod directives;
 mod manual;
 mod metrics;
 mod metrics_port;
+mod packaging;
 mod resources;
 mod status_page;
 mod terminal;
