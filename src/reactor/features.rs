@@ -178,6 +178,8 @@ impl SetupError {
                     _ => Self::Forbidden,
                 }
             }
+            // podman's default profile makes the call look absent.
+            Some(libc::ENOSYS) if has_seccomp_filter() => Self::Forbidden,
             Some(libc::ENOSYS) => Self::Absent,
             Some(libc::ENOMEM) => Self::Memlock { limit_bytes: memlock_limit_bytes() },
             _ => Self::Other(error),
@@ -380,6 +382,10 @@ fn multishot_accept_works(ring: &mut IoUring) -> io::Result<bool> {
         drop(unsafe { <std::os::fd::OwnedFd as std::os::fd::FromRawFd>::from_raw_fd(cqe.result()) });
     }
     Ok(cqe.result() >= 0 && cqueue::more(cqe.flags()))
+}
+
+fn has_seccomp_filter() -> bool {
+    std::fs::read_to_string("/proc/self/status").is_ok_and(|status| status.contains("Seccomp:\t2"))
 }
 
 fn memlock_limit_bytes() -> Option<u64> {

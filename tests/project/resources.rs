@@ -154,7 +154,8 @@ fn api_of(node: &Limited) -> String {
 
 #[test]
 fn a_filter_that_forbids_io_uring_leads_to_epoll() {
-    for (errno, cause) in [(libc::EPERM, "seccomp profile"), (libc::ENOSYS, "has no io_uring")] {
+    let cause = "seccomp profile";
+    for errno in [libc::EPERM, libc::ENOSYS] {
         let profile = include_str!("../no-io-uring.json").replace("\"errnoRet\": 1", &format!("\"errnoRet\": {errno}"));
         let dir = folder();
         let refused = start_confined(dir.path(), &[], &profile, &["--io-backend", "io_uring"]).err().expect("it does not start");
