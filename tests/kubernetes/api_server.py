@@ -130,7 +130,7 @@ def define_service_monitors():
     tls = record(serverName=text, ca=record(secret=key), cert=record(secret=key), keySecret=key)
     endpoint = record(port=text, path=text, interval=text, scheme=text, basicAuth=record(username=key, password=key), tlsConfig=tls)
     selector = record(matchLabels={"type": "object", "additionalProperties": text})
-    schema = record(spec=record(selector=selector, endpoints={"type": "array", "items": endpoint}))
+    schema = record(spec=record(jobLabel=text, selector=selector, endpoints={"type": "array", "items": endpoint}))
     spec = {
         "group": "monitoring.coreos.com",
         "scope": "Namespaced",

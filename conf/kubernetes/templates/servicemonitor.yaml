@@ -17,6 +17,8 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{ merge (include "kvcore.labels" . | fromYaml) .Values.serviceMonitor.labels | toJson }}
 spec:
+  # The job is "kvcore" whatever the release is called. The shipped alerts select it by that name.
+  jobLabel: app.kubernetes.io/name
   selector:
     matchLabels:
       {{- include "kvcore.selector" . | nindent 6 }}
