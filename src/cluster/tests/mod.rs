@@ -14,6 +14,17 @@ use std::env;
 use world::{Files, Host, PORT, TIMEOUT_MS, World, slots_of};
 
 #[test]
+fn a_replica_follows_its_primary_to_an_address_that_only_gossip_tells() {
+    let (mut world, primary, replica) = (World::with_cluster(1, 3, 1), 0, 3);
+    world.cut.extend([(primary, replica), (replica, primary)]);
+    let member = &mut world.members[replica];
+    let topology = &mut member.machine.as_mut().unwrap().topology;
+    topology.get_mut(topology.own().primary.unwrap()).place.port += 1;
+    member.follows = None;
+    world.run_until(10 * TIMEOUT_MS, |world| world.members[replica].follows == Some(primary));
+}
+
+#[test]
 fn nodes_that_meet_become_a_cluster() {
     let world = World::with_cluster(1, 3, 1);
     assert_eq!(world.disagreement(), None);
