@@ -3,4 +3,5 @@
 //! They know nothing of cores and shards, so they cannot stop one, and a user's ACL holds for them as for any client.
 
 pub mod client;
+pub mod compare;
 pub mod monitor;

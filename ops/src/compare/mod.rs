@@ -1,0 +1,72 @@
+//! `kvcore --compare A B`: whether two servers or clusters of any make hold the same data.
+//!
+//! It only reads, with commands that Redis 7.0 has, and compares contents: DUMP and DEBUG DIGEST differ between makes.
+//!
+//! | file | job |
+//! |---|---|
+//! | `walk` | scans the keys, and decides when a difference counts |
+//! | `values`, `streams` | compare one key |
+//! | `rounds` | puts the commands for many keys into one pipeline |
+//! | `side`, `topology`, `node` | send each command to the server that has its key |
+//! | `options`, `address`; `report` | what the user says; what the user is told |
+//!
+//! Invariant: the exit code is 0 only if both scans have ended, and no reply was an unexpected error.
+
+mod address;
+mod node;
+mod options;
+mod report;
+mod rounds;
+mod side;
+mod streams;
+mod topology;
+mod values;
+mod walk;
+
+pub use options::{Options, TlsFiles};
+
+use futures_lite::future::try_zip;
+use futures_rustls::rustls::ClientConfig;
+use report::Report;
+use side::Side;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+/// How often the comparison begins, if a cluster's slots move each time.
+const ATTEMPTS_MAX: usize = 3;
+
+/// Why the comparison cannot go on: a message for the user. What a server has said is escaped in it.
+type Trouble = String;
+
+/// The exit code.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Verdict {
+    Same = 0,
+    Different = 1,
+    Unknown = 2,
+}
+
+/// Compares, and prints the result. `tls` is called for each `rediss://` address; its error is a message for the user.
+pub fn run(options: &Options, tls: impl Fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String>) -> ExitCode {
+    let verdict = async_io::block_on(compare(options, &tls)).unwrap_or_else(|trouble| {
+        report::say(&format!("The comparison has failed: {trouble}"));
+        Verdict::Unknown
+    });
+    ExitCode::from(verdict as u8)
+}
+
+async fn compare(options: &Options, tls: &options::MakeTls<'_>) -> Result<Verdict, Trouble> {
+    let (a, b) = (options.access(0, tls)?, options.access(1, tls)?);
+    for _ in 0..ATTEMPTS_MAX {
+        let mut sides: [Side; 2] = try_zip(Side::open(&a), Side::open(&b)).await?.into();
+        side::leave_out_shared_nodes(&mut sides);
+        let mut report = Report::new(sides.iter().map(Side::keys).fold(0, u64::saturating_add));
+        walk::compare_all(&mut sides, options, &mut report).await?;
+        if report.has_differences() || !(sides[0].has_moved_slots().await? || sides[1].has_moved_slots().await?) {
+            return report.finish(options.allows_changing);
+        }
+        drop(report);
+        report::say("Slots have moved meanwhile, so the scan may have missed keys. Its result does not count.");
+    }
+    Err("the slots keep moving; compare when the resharding has ended".to_owned())
+}

@@ -1,0 +1,244 @@
+//! The connection to one server: logging in, what INFO says, and pipelines in one database.
+
+use super::Trouble;
+use super::address::{Address, Endpoint};
+use super::report::{printable, say};
+use crate::client::{Client, Value, within};
+use async_io::Async;
+use futures_rustls::TlsConnector;
+use futures_rustls::rustls::ClientConfig;
+use futures_rustls::rustls::pki_types::ServerName;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io;
+use std::net::{Ipv4Addr, TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Most bytes of commands that are sent before their replies are read, unless one command is longer. They fit into the socket's
+/// buffers, so a server that stops reading while its replies wait cannot deadlock with us.
+const WINDOW_BYTES_MAX: usize = 48 << 10;
+/// What RESP adds to a short word.
+const FRAMING_BYTES: usize = 10;
+
+/// How the servers of one side are reached.
+pub struct Access {
+    /// `A` or `B`.
+    pub name: &'static str,
+    pub address: Address,
+    pub tls: Option<Arc<ClientConfig>>,
+    pub timeout: Duration,
+}
+
+/// A command on one key.
+#[derive(Clone)]
+pub struct Command {
+    /// With its subcommand, after a space.
+    pub name: &'static str,
+    pub key: Vec<u8>,
+    pub arguments: Vec<Vec<u8>>,
+}
+
+impl Command {
+    pub fn new(name: &'static str, key: &[u8]) -> Command {
+        Command { name, key: key.to_vec(), arguments: Vec::new() }
+    }
+
+    pub fn with(mut self, arguments: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Command {
+        self.arguments.extend(arguments.into_iter().map(|argument| argument.as_ref().to_vec()));
+        self
+    }
+
+    fn words(&self) -> Vec<&[u8]> {
+        self.name.split(' ').map(str::as_bytes).chain([&self.key[..]]).chain(self.arguments.iter().map(Vec::as_slice)).collect()
+    }
+}
+
+pub struct Node {
+    pub endpoint: Endpoint,
+    /// Tells whether two addresses lead to one process. Empty if the server has none.
+    pub run_id: String,
+    pub is_clustered: bool,
+    /// The number of keys in each database that had any when the connection was made.
+    pub keys: BTreeMap<u32, u64>,
+    /// Begins the messages about this server.
+    label: String,
+    client: Client,
+    timeout: Duration,
+    /// The database that was last asked for.
+    database: u32,
+    /// False: the server does not have `database`, which therefore counts as empty.
+    has_database: bool,
+}
+
+impl Node {
+    pub async fn open(access: &Access, endpoint: Endpoint) -> Result<Node, Trouble> {
+        let label = format!("{} ({endpoint})", access.name);
+        let client = connect(access, &endpoint).await.map_err(|error| format!("{label}: cannot connect: {error}"))?;
+        let mut node = Node {
+            endpoint,
+            run_id: String::new(),
+            is_clustered: false,
+            keys: BTreeMap::new(),
+            label,
+            client,
+            timeout: access.timeout,
+            database: 0,
+            has_database: true,
+        };
+        node.log_in(&access.address).await?;
+        node.read_info().await?;
+        // Keeps eviction from taking all keys for recently used. Redis 7.0 lacks the command, and the user may lack the right.
+        node.call(&["CLIENT", "NO-TOUCH", "ON"]).await?;
+        Ok(node)
+    }
+
+    async fn log_in(&mut self, address: &Address) -> Result<(), Trouble> {
+        let password = address.password.as_deref().unwrap_or_default();
+        let reply = match &address.user {
+            Some(user) => self.call(&[b"AUTH", &user[..], password]).await?,
+            None if password.is_empty() => return Ok(()),
+            None => self.call(&[b"AUTH", password]).await?,
+        };
+        match reply {
+            // One password may be given for both sides, of which only one has any.
+            Value::Error(error) if error.contains("without any password configured") => Ok(()),
+            Value::Error(error) if error.starts_with("DENIED") => Err(self.fault("it is in protected mode (DENIED)")),
+            Value::Error(error) if error.starts_with("ERR max number of clients") => Err(self.fault("it has too many clients")),
+            // The server's text may quote the password.
+            Value::Error(_) => Err(self.fault("it refuses the user or the password")),
+            _ => Ok(()),
+        }
+    }
+
+    async fn read_info(&mut self) -> Result<(), Trouble> {
+        let info = self.demand(&["INFO"]).await?.text().into_owned();
+        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        if field("redis_mode").or(field("server_mode")) == Some("sentinel") {
+            return Err(self.fault("it is a Sentinel; name the node that has the data"));
+        }
+        if field("loading") == Some("1") {
+            return Err(self.fault("it is still LOADING its data"));
+        }
+        if field("master_link_status") == Some("down") {
+            say(&format!("Warning: {} is a replica whose link to its primary is down.", self.label));
+        }
+        let (_, keyspace) = info.split_once("# Keyspace").ok_or_else(|| self.fault("its INFO does not list the databases"))?;
+        let database = |line: &str| {
+            let (number, rest) = line.split_once(":keys=")?;
+            Some((number.parse().ok()?, rest.split(',').next()?.parse().ok()?))
+        };
+        let databases = keyspace.lines().filter_map(|line| line.strip_prefix("db")).map(database);
+        self.keys = databases.collect::<Option<_>>().ok_or_else(|| self.fault("its INFO keyspace is malformed"))?;
+        self.run_id = field("run_id").unwrap_or_default().to_owned();
+        self.is_clustered = field("cluster_enabled") == Some("1");
+        Ok(())
+    }
+
+    /// One step of SCAN: the next cursor, and keys.
+    pub async fn scan(&mut self, database: u32, cursor: u64, count: usize) -> Result<(u64, Vec<Vec<u8>>), Trouble> {
+        if !self.select(database).await? {
+            return Ok((0, Vec::new()));
+        }
+        let reply = self.demand(&["SCAN", &cursor.to_string(), "COUNT", &count.to_string()]).await?;
+        if let [next, Value::Array(keys)] = reply.items()
+            && let Ok(next) = next.text().parse()
+        {
+            return Ok((next, keys.iter().map(|key| key.bytes().to_vec()).collect()));
+        }
+        Err(self.fault("its reply to SCAN is malformed"))
+    }
+
+    /// The replies to these commands. A command that is paired with true follows ASKING.
+    pub async fn pipeline(&mut self, database: u32, commands: &[(&Command, bool)]) -> Result<Vec<Value>, Trouble> {
+        if !commands.is_empty() && !self.select(database).await? {
+            // Nothing else is asked about a key that is absent.
+            let absent =
+                |command: &Command| if command.name == "TYPE" { Value::Bytes(b"none".into()) } else { Value::Integer(-2) };
+            return Ok(commands.iter().map(|(command, _)| absent(command)).collect());
+        }
+        let mut replies = Vec::with_capacity(commands.len());
+        while replies.len() < commands.len() {
+            let waiting = &commands[replies.len()..];
+            let sent = self.queue_window(waiting);
+            for (_, is_asking) in &waiting[..sent] {
+                if *is_asking && let Value::Error(error) = self.reply().await? {
+                    return Err(self.fault(format!("ASKING: {}", printable(&error))));
+                }
+                replies.push(self.reply().await?);
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Queues at least one of the commands, and returns how many.
+    fn queue_window(&mut self, commands: &[(&Command, bool)]) -> usize {
+        let mut bytes = 0;
+        for (queued, (command, is_asking)) in commands.iter().enumerate() {
+            let words = command.words();
+            bytes += words.iter().map(|word| word.len() + FRAMING_BYTES).sum::<usize>();
+            if bytes > WINDOW_BYTES_MAX && queued > 0 {
+                return queued;
+            }
+            if *is_asking {
+                self.client.queue(&["ASKING"]);
+            }
+            self.client.queue(&words);
+        }
+        commands.len()
+    }
+
+    /// Whether the server has this database.
+    async fn select(&mut self, database: u32) -> Result<bool, Trouble> {
+        if database != self.database {
+            self.has_database = match self.call(&["SELECT", &database.to_string()]).await? {
+                Value::Error(error) if error.contains("out of range") || error.contains("not allowed in cluster mode") => false,
+                Value::Error(error) => return Err(self.fault(format!("SELECT: {}", printable(&error)))),
+                _ => true,
+            };
+            self.database = database;
+        }
+        Ok(self.has_database)
+    }
+
+    /// The reply to a command that must not fail.
+    pub async fn demand(&mut self, words: &[&str]) -> Result<Value, Trouble> {
+        match self.call(words).await? {
+            Value::Error(error) => Err(self.fault(format!("{}: {}", words[0], printable(&error)))),
+            reply => Ok(reply),
+        }
+    }
+
+    async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, Trouble> {
+        self.client.queue(words);
+        self.reply().await
+    }
+
+    async fn reply(&mut self) -> Result<Value, Trouble> {
+        within(self.timeout, self.client.reply()).await.map_err(|error| self.fault(error))
+    }
+
+    pub fn fault(&self, why: impl Display) -> Trouble {
+        format!("{}: {why}", self.label)
+    }
+}
+
+async fn connect(access: &Access, endpoint: &Endpoint) -> io::Result<Client> {
+    let (host, port) = match endpoint {
+        Endpoint::Unix(path) => return within(access.timeout, Async::<UnixStream>::connect(path)).await.map(Client::new),
+        Endpoint::Tcp { host, port } => (host.as_str(), *port),
+    };
+    let mut connected = Err(io::Error::other("the name has no address"));
+    for address in (host, port).to_socket_addrs()? {
+        connected = within(access.timeout, Async::<TcpStream>::connect(address)).await;
+        if connected.is_ok() {
+            break;
+        }
+    }
+    let stream = connected?;
+    stream.get_ref().set_nodelay(true)?;
+    let Some(tls) = &access.tls else { return Ok(Client::new(stream)) };
+    let name = ServerName::try_from(host.to_owned()).unwrap_or(ServerName::from(Ipv4Addr::UNSPECIFIED));
+    within(access.timeout, TlsConnector::from(tls.clone()).connect(name, stream)).await.map(Client::new)
+}

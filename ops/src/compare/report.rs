@@ -1,0 +1,115 @@
+//! What the user sees. Findings and the summary go to standard output; warnings and the progress bar go to standard error.
+//!
+//! Findings are printed as they come, so their number takes no memory. All that a server has said is printed as ASCII.
+
+use super::{Trouble, Verdict};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use std::collections::HashSet;
+use std::hash::BuildHasher;
+use std::io::{self, Write};
+use std::time::Duration;
+
+/// Of the two sides.
+pub const NAMES: [&str; 2] = ["A", "B"];
+/// Longest name or error that is shown whole.
+const SHOWN_BYTES_MAX: usize = 256;
+/// SCAN may return a key twice. So many listed keys are remembered, in order to list them once.
+const REMEMBERED_MAX: usize = 100_000;
+
+/// Why a key is listed.
+#[derive(Clone, Copy)]
+pub enum Kind {
+    Different,
+    /// It differed at each look, but both sides changed between the looks.
+    Changing,
+    Unreadable,
+}
+
+pub struct Report {
+    /// Hidden unless standard error is a terminal.
+    bar: ProgressBar,
+    /// Keys that the scans of each side have returned.
+    scanned: [u64; 2],
+    /// Listed keys, by `Kind`.
+    listed: [u64; 3],
+    /// Hashes of listed keys with their databases.
+    remembered: HashSet<u64>,
+}
+
+impl Report {
+    /// `keys`: how many both sides have together.
+    pub fn new(keys: u64) -> Report {
+        let style = ProgressStyle::with_template("{wide_bar} {percent}% of {human_len} keys in A and B, {eta} left");
+        let bar = ProgressBar::new(keys).with_style(style.expect("a valid template")).with_finish(ProgressFinish::AndClear);
+        bar.enable_steady_tick(Duration::from_millis(200));
+        Report { bar, scanned: [0; 2], listed: [0; 3], remembered: HashSet::new() }
+    }
+
+    pub fn count_scanned(&mut self, side: usize, keys: usize) {
+        self.scanned[side] += keys as u64;
+        self.bar.inc(keys as u64);
+    }
+
+    pub fn list(&mut self, kind: Kind, database: u32, key: &[u8], text: &str) -> Result<(), Trouble> {
+        let hash = self.remembered.hasher().hash_one((database, key));
+        if self.remembered.contains(&hash) {
+            return Ok(());
+        }
+        if self.remembered.len() < REMEMBERED_MAX {
+            self.remembered.insert(hash);
+        }
+        self.listed[kind as usize] += 1;
+        let word = ["different", "changing", "unreadable"][kind as usize];
+        self.bar.suspend(|| print(&format!("{word:<10} db{database} {}: {text}", quoted(key))))
+    }
+
+    pub fn has_differences(&self) -> bool {
+        self.listed[Kind::Different as usize] > 0
+    }
+
+    /// Prints the summary.
+    pub fn finish(self, allows_changing: bool) -> Result<Verdict, Trouble> {
+        self.bar.finish_and_clear();
+        let ([a, b], [different, changing, unreadable]) = (self.scanned, self.listed);
+        let (verdict, sentence) = match self.listed {
+            [0, 0, 0] => (Verdict::Same, "A and B are the same."),
+            [0, _, 0] if allows_changing => (Verdict::Same, "A and B are the same, apart from keys that kept changing."),
+            [0, _, _] => (Verdict::Unknown, "No difference was found, but the listed keys could not be compared."),
+            _ => (Verdict::Different, "A and B differ."),
+        };
+        print(&format!(
+            "Keys: {a} in A, {b} in B; {different} different, {changing} changing, {unreadable} unreadable.\n{sentence}"
+        ))?;
+        Ok(verdict)
+    }
+}
+
+fn print(line: &str) -> Result<(), Trouble> {
+    writeln!(io::stdout(), "{line}").map_err(|error| format!("cannot write the result: {error}"))
+}
+
+/// Prints a line on standard error. If that fails, there is nobody to tell.
+pub fn say(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
+/// A name in quotes, as redis-cli reads it.
+pub fn quoted(name: &[u8]) -> String {
+    let (shown, rest) = shortened(name);
+    format!("\"{}\"{rest}", shown.escape_ascii())
+}
+
+/// A server's text without anything that a terminal would interpret.
+pub fn printable(text: impl AsRef<[u8]>) -> String {
+    let (shown, rest) = shortened(text.as_ref());
+    shown.escape_ascii().to_string().replace("\\'", "'") + &rest
+}
+
+/// The part that is shown, and a note if that is not all.
+fn shortened(bytes: &[u8]) -> (&[u8], String) {
+    if bytes.len() > SHOWN_BYTES_MAX {
+        (&bytes[..SHOWN_BYTES_MAX], format!("... ({} bytes)", bytes.len()))
+    } else {
+        (bytes, String::new())
+    }
+}

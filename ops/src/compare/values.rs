@@ -1,0 +1,303 @@
+//! One look at one key: its type, value and expiry on both sides, up to the first difference.
+//!
+//! Values are read in slices. A finding names places (a member, a field, an index), but never quotes a string or a field's value.
+//! While a key does not change, each look at it has the same finding: that is how `walk` tells a difference from a change.
+
+use super::Trouble;
+use super::node::Command;
+use super::report::{NAMES, printable, quoted};
+use super::rounds::{Reservation, Rounds};
+use crate::client::Value;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+/// So much of a string is read before its length is known.
+const HEAD_BYTES: usize = 2 << 10;
+/// The size at which a slice aims. One element is always read whole.
+const SLICE_BYTES: usize = 256 << 10;
+/// Most elements of the first slice, whose size rests on the server's estimate, and of any slice.
+const SLICE_ELEMENTS_FIRST: usize = 32;
+const SLICE_ELEMENTS_MAX: usize = 512;
+
+/// Why a key does not count as the same.
+pub enum Finding {
+    Difference {
+        text: String,
+        /// A hash of what each side has at the place of the difference.
+        fingerprints: [u64; 2],
+    },
+    /// Both sides have it with a type that cannot be read.
+    Unreadable(String),
+    Trouble(Trouble),
+}
+
+pub type Found<T = ()> = Result<T, Finding>;
+
+pub struct Look<'a> {
+    pub rounds: &'a Rounds,
+    pub key: &'a [u8],
+    pub tolerance_ms: u32,
+}
+
+/// How many elements to ask for next.
+pub struct Slices<'a> {
+    pub count: usize,
+    _reservation: Reservation<'a>,
+}
+
+/// Of the differences in a set or a hash, the one with the smallest member: the order of a scan may vary between looks.
+#[derive(Default)]
+struct Smallest(Option<(Vec<u8>, Finding)>);
+
+impl<'a> Look<'a> {
+    pub async fn compare(self) -> Found {
+        let (types, expiries) = (self.both(self.command("TYPE")), self.both(self.command("PEXPIRETIME")));
+        let (types, expiries) = (types.await?, expiries.await?);
+        match types.each_ref().map(Value::bytes) {
+            [b"none", b"none"] => return Ok(()),
+            [kind, b"none"] => return Err(difference(format!("only in A ({})", printable(kind)), "type", &types)),
+            [b"none", kind] => return Err(difference(format!("only in B ({})", printable(kind)), "type", &types)),
+            _ => same("the type", types.each_ref())?,
+        }
+        self.same_expiry(|| "the expiry".to_owned(), expiries.each_ref())?;
+        match types[0].bytes() {
+            b"string" => self.string().await,
+            b"list" => self.list().await,
+            b"set" => self.set().await,
+            b"zset" => self.sorted_set().await,
+            b"hash" => self.hash().await,
+            b"stream" => self.stream().await,
+            other => Err(Finding::Unreadable(format!("values of the type {} cannot be compared", printable(other)))),
+        }
+    }
+
+    async fn string(&self) -> Found {
+        let range = |start: usize, bytes: usize| self.command("GETRANGE").with(numbers([start, start + bytes - 1]));
+        let heads = self.both(range(0, HEAD_BYTES)).await?;
+        if matches!(&heads[0], Value::Bytes(head) if head.len() < HEAD_BYTES) && heads[0] == heads[1] {
+            return Ok(());
+        }
+        let length = same_length(self.both(self.command("STRLEN")).await?)?;
+        same_bytes(0, &heads)?;
+        let _reservation = self.rounds.reserve(length.min(SLICE_BYTES)).await;
+        for start in (HEAD_BYTES..length).step_by(SLICE_BYTES) {
+            same_bytes(start, &self.both(range(start, SLICE_BYTES)).await?)?;
+        }
+        Ok(())
+    }
+
+    async fn list(&self) -> Found {
+        self.by_index("LRANGE", &[], |index, [a, b]| {
+            if a == b { Ok(()) } else { Err(difference(format!("element {index} differs"), index, &[a, b])) }
+        })
+        .await
+    }
+
+    /// All makes order a sorted set alike, but they print scores differently.
+    async fn sorted_set(&self) -> Found {
+        self.by_index("ZRANGE", &["WITHSCORES"], |rank, [a, b]| {
+            let score = |entry: &[Value]| entry[1].text().parse::<f64>().ok();
+            if a[0] == b[0] && score(a).is_some() && score(a) == score(b) {
+                return Ok(());
+            }
+            let shown = |entry: &[Value]| format!("{} with score {}", quoted(entry[0].bytes()), printable(entry[1].bytes()));
+            Err(difference(format!("rank {rank} is {} in A, {} in B", shown(a), shown(b)), rank, &[a, b]))
+        })
+        .await
+    }
+
+    /// Reads a list or a sorted set. Each option adds an item to an element's part of the reply.
+    async fn by_index(&self, name: &'static str, options: &[&str], check: impl Fn(usize, [&[Value]; 2]) -> Found) -> Found {
+        let (length, mut slices) = self.measure(if name == "LRANGE" { "LLEN" } else { "ZCARD" }).await?;
+        let (mut start, width) = (0, 1 + options.len());
+        while start < length {
+            let count = slices.count.min(length - start);
+            let replies = self.both(self.command(name).with(numbers([start, start + count - 1])).with(options)).await?;
+            let [a, b] = [exactly(&replies[0], count * width)?, exactly(&replies[1], count * width)?];
+            a.chunks(width).zip(b.chunks(width)).zip(start..).try_for_each(|((a, b), index)| check(index, [a, b]))?;
+            start += count;
+            slices.adapt(&replies);
+        }
+        Ok(())
+    }
+
+    /// Both have as many members, so they are the same if B has all of A's.
+    async fn set(&self) -> Found {
+        let ((_, mut slices), mut cursor, mut smallest) = (self.measure("SCARD").await?, Some(0), Smallest::default());
+        while let Some(members) = self.scan_a("SSCAN", &mut cursor, &mut slices).await? {
+            let found = self.one(1, self.command("SMISMEMBER").with(members.iter().map(Value::bytes))).await?;
+            for (member, found) in members.iter().map(Value::bytes).zip(exactly(&found, members.len())?) {
+                if *found != Value::Integer(1) {
+                    smallest.offer(member, difference(format!("member {} is only in A", quoted(member)), member, &[1, 0]));
+                }
+            }
+        }
+        smallest.result()
+    }
+
+    async fn hash(&self) -> Found {
+        let ((_, mut slices), mut cursor, mut smallest) = (self.measure("HLEN").await?, Some(0), Smallest::default());
+        while let Some(entries) = self.scan_a("HSCAN", &mut cursor, &mut slices).await? {
+            let fields: Vec<&[u8]> = entries.chunks_exact(2).map(|entry| entry[0].bytes()).collect();
+            let values = self.one(1, self.command("HMGET").with(&fields));
+            let expiries = self.field_expiries(&fields).await?;
+            let values = values.await?;
+            for (index, (field, b)) in fields.iter().zip(exactly(&values, fields.len())?).enumerate() {
+                let a = &entries[2 * index + 1];
+                let result = if a == b {
+                    let place = || format!("the expiry of field {}", quoted(field));
+                    self.same_expiry(place, [&expiries[0][index], &expiries[1][index]])
+                } else {
+                    let how = if *b == Value::Nil { "is only in A" } else { "differs" };
+                    Err(difference(format!("field {} {how}", quoted(field)), field, &[a, b]))
+                };
+                result.unwrap_or_else(|finding| smallest.offer(field, finding));
+            }
+        }
+        smallest.result()
+    }
+
+    /// One for each field, on each side. A server that lacks the command has no fields that expire.
+    async fn field_expiries(&self, fields: &[&[u8]]) -> Found<[Vec<Value>; 2]> {
+        let command = self.command("HPEXPIRETIME").with(["FIELDS"]).with(numbers([fields.len()])).with(fields);
+        let (a, b) = (self.rounds.ask(0, command.clone()), self.rounds.ask(1, command));
+        let read = |side, reply| match reply {
+            Value::Error(error) if error.starts_with("ERR unknown command") => Ok(vec![Value::Integer(-1); fields.len()]),
+            reply => exactly(&self.checked(side, "HPEXPIRETIME", reply)?, fields.len()).map(<[Value]>::to_vec),
+        };
+        Ok([read(0, a.await)?, read(1, b.await)?])
+    }
+
+    /// The next items of A's set or hash, at least one. `None`, also in `cursor`: the scan has ended.
+    async fn scan_a(&self, name: &'static str, cursor: &mut Option<u64>, slices: &mut Slices<'_>) -> Found<Option<Vec<Value>>> {
+        while let Some(at) = *cursor {
+            let reply = self.one(0, self.command(name).with([at.to_string(), "COUNT".into(), slices.count.to_string()])).await?;
+            let [next, items @ Value::Array(_)] = reply.items() else { return Err(malformed(name)) };
+            *cursor = Some(next.text().parse().map_err(|_| malformed(name))?).filter(|next| *next != 0);
+            if !items.items().is_empty() {
+                slices.adapt(reply.items());
+                return Ok(Some(items.items().to_vec()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The number of elements, which `name` tells and which must be the same on both sides, and the plan for reading them.
+    pub async fn measure(&self, name: &'static str) -> Found<(usize, Slices<'a>)> {
+        let [a, b] = [0, 1].map(|side| self.rounds.ask(side, self.command("MEMORY USAGE")));
+        let length = same_length(self.both(self.command(name)).await?)?;
+        // Hosted servers may refuse MEMORY. Then the slices begin with one element.
+        let estimate = [a.await, b.await].iter().filter_map(|reply| reply.text().parse::<usize>().ok()).max();
+        let element_bytes = estimate.map_or(SLICE_BYTES, |bytes| bytes / length.max(1)).max(1);
+        let reservation = self.rounds.reserve(estimate.unwrap_or(SLICE_BYTES).min(SLICE_BYTES).max(element_bytes)).await;
+        Ok((length, Slices { count: (SLICE_BYTES / element_bytes).clamp(1, SLICE_ELEMENTS_FIRST), _reservation: reservation }))
+    }
+
+    /// The replies are milliseconds since 1970, -1 for no expiry, or -2 for what is gone.
+    fn same_expiry(&self, place: impl Fn() -> String, replies: [&Value; 2]) -> Found {
+        let [&Value::Integer(a), &Value::Integer(b)] = replies else { return Err(malformed("PEXPIRETIME")) };
+        if a == b || (a >= 0 && b >= 0 && a.abs_diff(b) <= self.tolerance_ms.into()) {
+            return Ok(());
+        }
+        let shown = |expiry: i64| if expiry < 0 { "none".to_owned() } else { expiry.to_string() };
+        let apart = if a.min(b) < 0 { String::new() } else { format!(" ({} ms apart)", a.abs_diff(b)) };
+        Err(difference(format!("{} is {} in A, {} in B{apart}", place(), shown(a), shown(b)), place(), &[a, b]))
+    }
+
+    pub fn command(&self, name: &'static str) -> Command {
+        Command::new(name, self.key)
+    }
+
+    /// Queues a command for both sides.
+    pub fn both(&self, command: Command) -> impl Future<Output = Found<[Value; 2]>> {
+        let (a, b) = (self.one(0, command.clone()), self.one(1, command));
+        async { Ok([a.await?, b.await?]) }
+    }
+
+    fn one(&self, side: usize, command: Command) -> impl Future<Output = Found<Value>> {
+        let (name, reply) = (command.name, self.rounds.ask(side, command));
+        async move { self.checked(side, name, reply.await) }
+    }
+
+    fn checked(&self, side: usize, name: &str, reply: Value) -> Found<Value> {
+        match reply {
+            Value::Error(error) if ["WRONGTYPE", "NOGROUP", "ERR no such key"].iter().any(|code| error.starts_with(code)) => {
+                Err(changed())
+            }
+            Value::Error(error) => {
+                Err(Finding::Trouble(format!("{}: {name} {}: {}", NAMES[side], quoted(self.key), printable(&error))))
+            }
+            reply => Ok(reply),
+        }
+    }
+}
+
+impl Slices<'_> {
+    /// Sizes the next slice by the replies for the last one.
+    pub fn adapt(&mut self, replies: &[Value]) {
+        fn bytes(value: &Value) -> usize {
+            size_of::<Value>() + value.bytes().len() + value.items().iter().map(bytes).sum::<usize>()
+        }
+        let largest = replies.iter().map(bytes).max().unwrap_or(1);
+        self.count = (self.count * SLICE_BYTES / largest).clamp(1, SLICE_ELEMENTS_MAX.min(self.count * 2));
+    }
+}
+
+impl Smallest {
+    fn offer(&mut self, member: &[u8], finding: Finding) {
+        if self.0.as_ref().is_none_or(|(smallest, _)| member < &smallest[..]) {
+            self.0 = Some((member.to_vec(), finding));
+        }
+    }
+
+    fn result(self) -> Found {
+        self.0.map_or(Ok(()), |(_, finding)| Err(finding))
+    }
+}
+
+/// `contents` is what each side has at `place`.
+pub fn difference(text: String, place: impl Hash, contents: &[impl Hash; 2]) -> Finding {
+    let fingerprints = contents.each_ref().map(|content| {
+        let mut hasher = DefaultHasher::new();
+        (&place, content).hash(&mut hasher);
+        hasher.finish()
+    });
+    Finding::Difference { text, fingerprints }
+}
+
+/// For numbers and names, which may be shown.
+pub fn same(place: &str, [a, b]: [&Value; 2]) -> Found {
+    let shown = |value: &Value| if let Value::Integer(number) = value { number.to_string() } else { printable(value.bytes()) };
+    if a == b { Ok(()) } else { Err(difference(format!("{place} is {} in A, {} in B", shown(a), shown(b)), place, &[a, b])) }
+}
+
+fn same_length(replies: [Value; 2]) -> Found<usize> {
+    same("the length", replies.each_ref())?;
+    replies[0].text().parse().map_err(|_| malformed("a command for a length"))
+}
+
+/// The slices of two strings that begin at `start`.
+fn same_bytes(start: usize, slices: &[Value; 2]) -> Found {
+    let [Value::Bytes(a), Value::Bytes(b)] = slices else { return Err(malformed("GETRANGE")) };
+    if a == b {
+        return Ok(());
+    }
+    let offset = start + a.iter().zip(b).take_while(|(a, b)| a == b).count();
+    Err(difference(format!("the strings differ from byte {offset}"), start, slices))
+}
+
+/// The items of a reply, which has so many unless the key has changed.
+fn exactly(reply: &Value, count: usize) -> Found<&[Value]> {
+    Some(reply.items()).filter(|items| items.len() == count).ok_or_else(changed)
+}
+
+fn changed() -> Finding {
+    difference("it changed while it was read".to_owned(), "changed", &[(); 2])
+}
+
+pub fn malformed(name: &str) -> Finding {
+    Finding::Trouble(format!("a reply to {name} is malformed"))
+}
+
+fn numbers<const N: usize>(numbers: [usize; N]) -> [String; N] {
+    numbers.map(|number| number.to_string())
+}
