@@ -6,6 +6,7 @@
 //! ```
 
 use super::endpoint::{Endpoint, Output};
+use super::history::Offset;
 use super::link::{self, Address, HandOver};
 use super::primary::request::{integer, printable};
 use crate::observe::log::Level;
@@ -31,6 +32,8 @@ pub(super) struct Failover {
     force: bool,
     /// Writes are paused, and all of them are in the stream.
     is_paused: bool,
+    /// The offsets at which the last GETACK begins and ends; `None`: the replicas have not been asked yet.
+    getack: Option<(Offset, Offset)>,
     /// The node is connecting to the target, which has not accepted yet.
     is_handing_over: bool,
 }
@@ -121,7 +124,7 @@ impl Endpoint {
         let ends_at = timeout_ms.map(|timeout_ms| now.saturating_add(timeout_ms));
         // A PING would move the end of the stream away from a replica that has just reached it.
         self.primary_mut().holds_pings = ends_at.is_some();
-        self.failover = Some(Failover { target, ends_at, force, is_paused: false, is_handing_over: false });
+        self.failover = Some(Failover { target, ends_at, force, is_paused: false, getack: None, is_handing_over: false });
         out.push(Output::PauseWrites(true));
         Ok(())
     }
@@ -152,15 +155,31 @@ impl Endpoint {
         if !failover.is_paused {
             return;
         }
-        let end = self.offset();
+        let (end, has_asked) = (self.offset(), failover.getack.is_some());
+        // The answer to GETACK has the offset before it.
+        let enough = failover.getack.filter(|(_, behind)| *behind == end).map_or(end, |(before, _)| before);
         let has_all = |facts: &super::primary::facts::ReplicaFacts| {
             let is_wanted = |target: &Address| facts.ip.eq_ignore_ascii_case(&target.host) && facts.port == target.port;
-            facts.is_online && facts.offset == end && failover.target.as_ref().is_none_or(is_wanted)
+            facts.is_online && (enough..=end).contains(&facts.offset) && failover.target.as_ref().is_none_or(is_wanted)
         };
         let found = self.primary().replicas(now).find(has_all);
         if let Some(target) = found.map(|facts| Address { host: facts.ip, port: facts.port }) {
             let line = format!("Failover target {target} is synced, failing over.");
             self.hand_over(now, target, HandOver::IfCaughtUp, line, out);
+        } else if !has_asked {
+            self.ask_for_acks(now, out);
+        }
+    }
+
+    /// Replicas acknowledge only once a second by themselves, and writes would be paused that long. They are asked twice, because an
+    /// ACK with the offset before the first GETACK does not show that any GETACK has arrived.
+    fn ask_for_acks(&mut self, now: i64, out: &mut Vec<Output>) {
+        self.request_acks(now, out);
+        let before = self.offset();
+        self.request_acks(now, out);
+        let behind = self.offset();
+        if let Some(failover) = &mut self.failover {
+            failover.getack = Some((before, behind));
         }
     }
 
@@ -213,7 +232,6 @@ mod tests {
     use super::super::endpoint::testing::{attach, lines, node, receive};
     use super::super::primary::{self, ReplicaId};
     use super::*;
-    use crate::replication::history::Offset;
 
     fn ask(text: &str) -> Result<Ask, &'static str> {
         Ask::parse(&text.split_ascii_whitespace().map(str::as_bytes).collect::<Vec<_>>())
@@ -316,6 +334,25 @@ mod tests {
         ack(&mut node, &mut out);
         node.tick(20, &mut out);
         assert_eq!(node.failover_state(), "failover-in-progress");
+    }
+
+    /// FAILOVER used to pause writes for up to a second, until the replica's next periodic ACK.
+    #[test]
+    fn the_replicas_are_asked_for_their_offsets_once() {
+        const GETACK_BYTES: u64 = 37;
+        let mut out = Vec::new();
+        let mut node = primary(&mut out);
+        let written = node.offset().0;
+        node.fail_over(0, begin("timeout 5000"), &mut out).expect("granted");
+        node.writes_are_paused();
+        node.tick(10, &mut out);
+        for (offset, state) in [(written, "waiting-for-sync"), (written + GETACK_BYTES, "failover-in-progress")] {
+            assert_eq!(node.offset().0, written + 2 * GETACK_BYTES);
+            let bytes = format!("REPLCONF ACK {offset}\r\n");
+            node.step_replicas(0, primary::Input::Received { replica: ReplicaId(1), bytes: bytes.as_bytes() }, &mut out);
+            node.tick(20, &mut out);
+            assert_eq!(node.failover_state(), state);
+        }
     }
 
     #[test]

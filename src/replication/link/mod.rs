@@ -32,8 +32,10 @@ use handshake::Step;
 use stream::Stream;
 use transfer::Transfer;
 
-/// Minimum interval between two [`Input::Tick`]s that have an effect.
+/// Interval between two [`Input::Tick`]s that have an effect, unless the stream falls quiet.
 const CRON_MS: i64 = 1000;
+/// After so long without input, what is applied is acknowledged at the next tick. FAILOVER on a redis-server pauses writes until then.
+const QUIET_MS: i64 = 50;
 /// Longest pause before the next full synchronization, after data sets could not be loaded.
 const BACKOFF_MAX_MS: i64 = 30_000;
 
@@ -94,6 +96,8 @@ pub struct Link {
     stream: Stream,
     /// The offset up to which the shards have executed the stream.
     applied: Offset,
+    /// The offset of the last ACK.
+    acknowledged: Offset,
     /// REPLCONF GETACK has come: an ACK is sent as soon as the shards have reached this offset.
     ack_wanted: Option<Offset>,
     /// Set by REPLCONF GETACK too: an ACK is sent as soon as the stream is on disk up to this offset.
@@ -125,6 +129,7 @@ impl Link {
             standing: None,
             stream: Stream::default(),
             applied: Offset(0),
+            acknowledged: Offset(0),
             ack_wanted: None,
             disk_ack_wanted: None,
             on_disk: None,
@@ -323,7 +328,8 @@ impl Link {
     // ---- time ----
 
     fn tick(&mut self, now: i64, out: &mut Vec<Output>) {
-        if now < self.next_cron_ms {
+        let is_quiet = matches!(self.state, State::Connected) && now.saturating_sub(self.last_io_ms) >= QUIET_MS;
+        if now < self.next_cron_ms && !(is_quiet && self.applied != self.acknowledged) {
             return;
         }
         self.next_cron_ms = now + CRON_MS;
@@ -380,6 +386,7 @@ impl Link {
     fn ack(&mut self, out: &mut Vec<Output>) {
         if matches!(self.state, State::Connected) && !self.is_old {
             self.ack_wanted = self.ack_wanted.filter(|wanted| *wanted > self.applied);
+            self.acknowledged = self.applied;
             let (applied, on_disk) = (self.applied.to_string(), self.on_disk.map(|offset| offset.to_string()));
             let mut words = vec![&b"REPLCONF"[..], b"ACK", applied.as_bytes()];
             words.extend(on_disk.iter().flat_map(|offset| [&b"FACK"[..], offset.as_bytes()]));

@@ -323,6 +323,19 @@ fn the_offset_is_told_when_it_is_asked_for_and_reached() {
     assert_eq!(script.said(), [format!("{both}148\\r\\n").replacen("148", "185", 1)], "what is known of the disk at once");
 }
 
+/// FAILOVER on a redis-server used to pause writes for up to a second, until the next periodic ACK.
+#[test]
+fn the_offset_is_told_once_when_the_stream_falls_quiet() {
+    let mut script = online();
+    script.seconds(1).said();
+    script.receive(b"*1\r\n$1\r\nx\r\n").fetch();
+    assert!(script.step(Input::Applied(Offset(111))).step(Input::Tick).said().is_empty(), "more may come");
+    for acks in [1, 0] {
+        script.now += 100;
+        assert_eq!(script.step(Input::Tick).said().len(), acks);
+    }
+}
+
 #[test]
 fn a_stream_that_is_none_ends_the_link_and_what_it_was_built_on() {
     for text in [&b"PING\r\n"[..], b"*1\r\nfoo\r\n", b"*9999999999\r\n"] {
