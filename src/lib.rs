@@ -66,6 +66,7 @@ pub fn run() -> ExitCode {
             let is_good = persistence::check_rdb::check_rdb(&file, observe::clock::wall_ms(), &mut out).unwrap_or(false);
             ExitCode::from(u8::from(!is_good))
         }
+        Ok(Invocation::Compare(options)) => kvops::compare::run(&options, tls::for_comparing),
         Ok(Invocation::Script(words)) => {
             let error = process::become_script(&words);
             output::print_error(&format!("{} can't be run: {error}", words.first().unwrap_or(&OsString::new()).display()));

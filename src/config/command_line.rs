@@ -11,6 +11,9 @@ use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use clap::FromArgMatches;
+use kvops::compare;
+
 use super::availability;
 use super::flags::{self, Document};
 use super::load::{Declared, LoadError, Loaded, Sources, load};
@@ -49,6 +52,7 @@ pub enum Invocation {
     },
     /// The RDB file to check.
     CheckRdb(OsString),
+    Compare(Box<compare::Options>),
     /// A Sentinel started this process to exec this script; see [`process::start_script`].
     Script(Vec<OsString>),
 }
@@ -179,7 +183,8 @@ pub fn version_line() -> String {
 }
 
 fn is_switch(argument: &OsStr) -> bool {
-    let is_tool = |name: &[u8]| flags::TOOLS.iter().any(|tool| tool.as_bytes() == name);
+    // The options of `--compare` may stand before it.
+    let is_tool = |name: &[u8]| flags::TOOLS.iter().any(|tool| tool.as_bytes() == name) || name.starts_with(b"compare");
     matches!(argument.as_bytes(), b"-h" | b"--help" | b"-v" | b"-V" | b"--version")
         || argument.as_bytes().strip_prefix(b"--").is_some_and(is_tool)
 }
@@ -187,7 +192,8 @@ fn is_switch(argument: &OsStr) -> bool {
 fn switches(arguments: &[OsString]) -> Result<Invocation, Exit> {
     let matches = flags::command()
         .try_get_matches_from(std::iter::once(OsStr::new("kvcore")).chain(arguments.iter().map(OsString::as_os_str)));
-    let matches = matches.map_err(|error| Exit { code: error.exit_code() as u8, message: error.render().to_string() })?;
+    let refused = |error: clap::Error| Exit { code: error.exit_code() as u8, message: error.render().to_string() };
+    let matches = matches.map_err(refused)?;
     if matches.get_flag("version") {
         return Err(Exit { code: 0, message: version_line() });
     }
@@ -196,6 +202,9 @@ fn switches(arguments: &[OsString]) -> Result<Invocation, Exit> {
     }
     if let Some(file) = matches.get_one::<OsString>("check-rdb") {
         return Ok(Invocation::CheckRdb(file.clone()));
+    }
+    if matches.contains_id("compare") {
+        return Ok(Invocation::Compare(Box::new(compare::Options::from_arg_matches(&matches).map_err(refused)?)));
     }
     let role = matches.get_one::<Role>("role").copied().unwrap_or(Role::Store);
     Ok(Invocation::CheckSystem(role))

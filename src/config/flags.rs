@@ -7,12 +7,12 @@ use super::directive::Effect;
 use super::table::{Config, DIRECTIVES, Directive};
 use crate::system::Role;
 use clap::builder::PossibleValuesParser;
-use clap::{Arg, ArgAction, ArgGroup, Command, ValueEnum, ValueHint, value_parser};
+use clap::{Arg, ArgAction, ArgGroup, Args, Command, ValueEnum, ValueHint, value_parser};
 use clap_complete::Shell;
 use std::ffi::OsString;
 
 /// The flags that make the program do something other than serve. At most one of them may be given.
-pub const TOOLS: [&str; 4] = ["check-system", "check-rdb", "check-aof", "generate"];
+pub const TOOLS: [&str; 5] = ["check-system", "check-rdb", "check-aof", "compare", "generate"];
 
 const DESCRIPTION: &str = "\
 A Redis-compatible, thread-per-core in-memory server on io_uring.
@@ -28,6 +28,7 @@ Examples:
   echo 'maxmemory 128mb' | kvcore -         read the configuration from standard input
   kvcore --sentinel sentinel.conf           start a Sentinel
   kvcore --check-system --role store
+  kvcore --compare old.example:6379 new.example:6379
   kvcore --check-aof --fix appendonlydir/appendonly.aof.manifest";
 
 /// What `--generate` prints.
@@ -52,7 +53,7 @@ fn file(name: &'static str, help: &'static str) -> Arg {
 }
 
 pub fn command() -> Command {
-    Command::new("kvcore")
+    let command = Command::new("kvcore")
         .version(env!("CARGO_PKG_VERSION"))
         .about("A Redis-compatible, thread-per-core in-memory server on io_uring")
         .long_about(DESCRIPTION)
@@ -86,7 +87,8 @@ pub fn command() -> Command {
             flag("truncate-to-timestamp", "Between --check-aof and FILE: cut off what was written after this time")
                 .value_name("SECONDS")
                 .requires("check-aof"),
-        ])
+        ]);
+    kvops::compare::Options::augment_args(command)
         .next_help_heading("About the program")
         .args([
             flag("generate", "Print the man page, or a shell's completions")

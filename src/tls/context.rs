@@ -8,6 +8,7 @@ use super::trust::{self, Authorities, OfClients};
 use crate::config::Config;
 use crate::config::values::{Text, TlsAuthClients};
 use crate::observe::clock;
+use kvops::compare::TlsFiles;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::ServerName;
@@ -16,6 +17,7 @@ use rustls::server::{NoClientAuth, NoServerSessionStorage, ServerSessionMemoryCa
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, ServerConfig};
 use std::net::Ipv4Addr;
+use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
 /// Sessions that are cached if `tls-session-cache-size` sets no limit, and at most.
@@ -73,6 +75,24 @@ fn authorities(files: &mut Files, provider: &CryptoProvider, config: &Config) ->
     }
     let damaged = |_| "a certificate in tls-ca-cert-file or tls-ca-cert-dir is damaged".to_owned();
     Authorities::new(&trusted, provider.signature_verification_algorithms).map_err(damaged)
+}
+
+/// For the connections of `--compare`, which trusts the same certificates as a node does. An error names the flag and the cause.
+pub fn for_comparing(named: &TlsFiles<'_>) -> Result<Arc<ClientConfig>, String> {
+    const PASSWORD: &str = "KVCORE_COMPARE_KEY_PASSWORD";
+    const AUTHORITIES: &str = "--compare-ca-cert-file";
+    let (provider, mut files) = (CryptoProvider { kx_groups: groups::all(), ..aws_lc_rs::default_provider() }, Files::default());
+    let trusted = files.certificates(AUTHORITIES, named.authorities)?;
+    let authorities = Authorities::new(&trusted, provider.signature_verification_algorithms)
+        .map_err(|_| fault(AUTHORITIES, named.authorities, "a certificate is damaged"))?;
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider.clone())).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| error.to_string())?.dangerous().with_custom_certificate_verifier(Arc::new(authorities));
+    let Some((chain, key)) = named.identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
+    let password = std::env::var_os(PASSWORD).unwrap_or_default();
+    let texts = [chain.as_os_str(), key.as_os_str(), &password].map(|text| Text::new(text.as_bytes()));
+    let own = identity(&mut files, &provider, "--compare", texts.each_ref());
+    let own = own.map_err(|why| why.replace("--compare-key-file-pass", PASSWORD))?;
+    Ok(Arc::new(builder.with_client_cert_resolver(own.key)))
 }
 
 impl Context {

@@ -11,7 +11,7 @@ mod session;
 mod suites;
 mod trust;
 
-pub use context::Context;
+pub use context::{Context, for_comparing};
 pub use session::Session;
 
 use crate::config::Config;

@@ -129,7 +129,8 @@ impl Node {
             let (number, rest) = line.split_once(":keys=")?;
             Some((number.parse().ok()?, rest.split(',').next()?.parse().ok()?))
         };
-        let databases = keyspace.lines().filter_map(|line| line.strip_prefix("db")).map(database);
+        let databases =
+            keyspace.lines().take_while(|line| !line.starts_with('#')).filter_map(|line| line.strip_prefix("db")).map(database);
         self.keys = databases.collect::<Option<_>>().ok_or_else(|| self.fault("its INFO keyspace is malformed"))?;
         self.run_id = field("run_id").unwrap_or_default().to_owned();
         self.is_clustered = field("cluster_enabled") == Some("1");

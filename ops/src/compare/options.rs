@@ -6,6 +6,7 @@ use super::node::Access;
 use super::report::NAMES;
 use futures_rustls::rustls::ClientConfig;
 use std::ffi::OsString;
+use std::fmt;
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
@@ -17,9 +18,9 @@ const HEADING: &str = "Comparing two servers";
 /// Longest file with a password. A device might never end.
 const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 
-// Not `Debug`, as an address may contain a password. A doc comment here would become the program's description.
+// A doc comment here would become the program's description.
 #[derive(clap::Args, Clone)]
-#[group(id = "comparison")]
+#[group(skip)]
 pub struct Options {
     /// Compare the data of two servers or clusters, and exit with 0 (same), 1 (different) or 2 (unknown)
     ///
@@ -78,11 +79,6 @@ pub struct TlsFiles<'a> {
 pub(super) type MakeTls<'a> = dyn Fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String> + 'a;
 
 impl Options {
-    /// Whether the command line has `--compare`.
-    pub fn is_requested(&self) -> bool {
-        !self.addresses.is_empty()
-    }
-
     /// How side 0 or 1 is reached.
     pub(super) fn access(&self, side: usize, tls: &MakeTls<'_>) -> Result<Access, Trouble> {
         let name = NAMES[side];
@@ -103,6 +99,13 @@ impl Options {
             None
         };
         Ok(Access { name, address, tls, timeout: Duration::from_secs(self.timeout_seconds.into()) })
+    }
+}
+
+/// Shows nothing, as an address may contain a password.
+impl fmt::Debug for Options {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Options").finish_non_exhaustive()
     }
 }
 

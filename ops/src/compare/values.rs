@@ -76,7 +76,12 @@ impl<'a> Look<'a> {
         if matches!(&heads[0], Value::Bytes(head) if head.len() < HEAD_BYTES) && heads[0] == heads[1] {
             return Ok(());
         }
-        let length = same_length(self.both(self.command("STRLEN")).await?)?;
+        let lengths = self.both(self.command("STRLEN")).await?;
+        let length = same_length(lengths.clone()).map_err(|finding| match finding {
+            // A counter changes without changing its length.
+            Finding::Difference { text, .. } => difference(text, "length", &[0, 1].map(|side| (&lengths[side], &heads[side]))),
+            other => other,
+        })?;
         same_bytes(0, &heads)?;
         let _reservation = self.rounds.reserve(length.min(SLICE_BYTES)).await;
         for start in (HEAD_BYTES..length).step_by(SLICE_BYTES) {

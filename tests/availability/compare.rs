@@ -1,0 +1,317 @@
+//! `kvcore --compare`: what it finds, what it leaves alone, and that trouble never passes for "same".
+
+use crate::cluster_operations::patient;
+use crate::harness::certificates::Certificates;
+use crate::harness::clusters::{address, gather, id, replicate};
+use crate::harness::following::{ONE, REDIS, TWO, caught_up};
+use crate::harness::{Ends, Later, Program, Server, data, fill, free_port, kvcore_path, ok, wait_until};
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+#[derive(Debug)]
+struct Outcome {
+    code: i32,
+    out: String,
+    errors: String,
+}
+
+impl Outcome {
+    /// The lines before the summary.
+    fn findings(&self) -> BTreeSet<&str> {
+        self.out.lines().take_while(|line| !line.starts_with("Keys: ")).collect()
+    }
+
+    #[track_caller]
+    fn check(&self, code: i32, words: &str) {
+        assert!(self.code == code && (self.out.contains(words) || self.errors.contains(words)), "{self:#?}");
+        assert!(code == 0 || !self.out.contains("are the same"), "{self:#?}");
+    }
+}
+
+fn run(arguments: &[&str], environment: &[(&str, &str)]) -> Outcome {
+    let mut command = Command::new(kvcore_path());
+    let output = command.arg("--compare").args(arguments).env_clear().envs(environment.iter().copied()).output();
+    let output = output.expect("kvcore starts");
+    let [out, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
+    Outcome { code: output.status.code().expect("an exit code"), out, errors }
+}
+
+/// For servers whose data does not change.
+fn compare(a: &Server, b: &Server) -> Outcome {
+    run(&[&address(a), &address(b), "--compare-patience", "0"], &[])
+}
+
+#[track_caller]
+fn write(server: &Server, lines: &[&str]) {
+    let mut client = server.client();
+    for line in lines {
+        let reply = client.run(line);
+        assert!(!reply.is_error(), "{line}: {reply}");
+    }
+}
+
+/// Two independent servers with the same data of every type, and with what `lines` write.
+fn twins(programs: [Program; 2], lines: &[&str]) -> [Server; 2] {
+    let [a, b] = programs.map(|program| Server::following(program, &[]));
+    fill(&a);
+    write(&a, lines);
+    b.follow(a.port);
+    caught_up(&a, &[&b]);
+    b.stand_alone();
+    [a, b]
+}
+
+/// What both sides get, what then only B gets, and the finding. `@` stands for the key.
+const CHANGES: &[(&str, &str, &str)] = &[
+    ("SET @ 1", "DEL @", "only in A (string)"),
+    ("PING", "SADD @ a", "only in B (set)"),
+    ("SADD @ a", "SET @ a", "the type is set in A, string in B"),
+    ("SET @ abc", "SET @ abd", "the strings differ from byte 2"),
+    ("SET @ abc", "APPEND @ d", "the length is 3 in A, 4 in B"),
+    ("SETRANGE @ 700000 x", "SETRANGE @ 700000 y", "the strings differ from byte 700000"),
+    ("SET @ 1 PXAT 4102444800000", "PERSIST @", "the expiry is 4102444800000 in A, none in B"),
+    ("SET @ 1 PXAT 4102444800000", "PEXPIREAT @ 4102444801000", ""),
+    (
+        "SET @ 1 PXAT 4102444800000",
+        "PEXPIREAT @ 4102444801001",
+        "the expiry is 4102444800000 in A, 4102444801001 in B (1001 ms apart)",
+    ),
+    ("RPUSH @ a b", "LMOVE @ @ LEFT RIGHT", "element 0 differs"),
+    ("COPY list:3000 @", "LSET @ -1 x", "element 2999 differs"),
+    ("COPY ints-2:3000 @", "SREM @ 2999; SADD @ 3000", "member \"2999\" is only in A"),
+    ("SADD @ 1 2", "SADD @ other-encoding; SREM @ other-encoding", ""),
+    ("COPY hash:3000 @", "HSET @ element:2996 x", "field \"element:2996\" differs"),
+    ("HSET @ a 1", "HSET @ b 1; HDEL @ a", "field \"a\" is only in A"),
+    ("ZADD @ 1 a 2 b", "ZADD @ 2.5 b", "rank 1 is \"b\" with score 2 in A, \"b\" with score 2.5 in B"),
+    ("ZADD @ 1 a", "ZADD @ 1 b; ZREM @ a", "rank 0 is \"a\" with score 1 in A, \"b\" with score 1 in B"),
+    ("XADD @ 1 f v", "DEL @; XADD @ 1 f w", "entry 1-0 differs"),
+    ("XADD @ 1 f v; XADD @ 3 f v", "DEL @; XADD @ 2 f v; XADD @ 3 f v", "the next entry is 1-0 in A, 2-0 in B"),
+    ("XADD @ 1 f v", "XSETID @ 5", "`last-generated-id` is 1-0 in A, 5-0 in B"),
+    ("XADD @ 1 f v", "XGROUP CREATE @ g 0", "the number of groups is 0 in A, 1 in B"),
+    ("XADD @ 1 f v; XGROUP CREATE @ g 0", "XGROUP SETID @ g 1", "`last-delivered-id` of group \"g\" is 0-0 in A, 1-0 in B"),
+    ("COPY stream:500 @", "XACK @ g 1700000110100-2", "`pending` of group \"g\" is 110 in A, 109 in B"),
+    (
+        "COPY stream:500 @",
+        "XCLAIM @ g c 0 1700000110100-2 JUSTID",
+        "the consumer of pending entry 1700000110100-2 of group \"g\" is b in A, c in B",
+    ),
+    (
+        "COPY stream:500 @",
+        "XCLAIM @ g b 0 1700000110100-2",
+        "the delivery count of pending entry 1700000110100-2 of group \"g\" is 1 in A, 2 in B",
+    ),
+];
+
+#[test]
+fn every_kind_of_difference_is_listed_and_nothing_else() {
+    let [a, b] = twins([REDIS, TWO], &[]);
+    let same = compare(&a, &b);
+    same.check(0, "A and B are the same.");
+    let keys = 3 * a.client().run("DBSIZE").integer();
+    assert!(same.out.starts_with(&format!("Keys: {keys} in A, {keys} in B; 0 different")) && same.errors.is_empty(), "{same:?}");
+
+    let mut expected = BTreeSet::from([r#"different  db9 "\x1b[2J\xff\"\n": only in B (string)"#.to_owned()]);
+    write(&b, &["SELECT 9", r#"SET "\x1b[2J\xff\"\n" 1"#]);
+    for (number, (of_both, of_b, finding)) in CHANGES.iter().enumerate() {
+        for (server, lines) in [(&a, of_both), (&b, of_both), (&b, of_b)] {
+            let lines = format!("SELECT 3; {lines}").replace('@', &format!("key{number}"));
+            write(server, &lines.split("; ").collect::<Vec<_>>());
+        }
+        expected.extend((!finding.is_empty()).then(|| format!("different  db3 \"key{number}\": {finding}")));
+    }
+    let different = compare(&a, &b);
+    assert_eq!(different.findings(), expected.iter().map(String::as_str).collect());
+    different.check(1, &format!("{} different, 0 changing, 0 unreadable.\nA and B differ.", expected.len()));
+    assert_eq!(compare(&b, &a).findings().len(), expected.len());
+}
+
+#[test]
+fn later_servers_are_compared_with_the_expiries_of_fields() {
+    for later in Later::ALL {
+        let [a, b] = twins([Program::Later(later), TWO], &["HPEXPIREAT hash:3000 4102444800000 FIELDS 1 element:8"]);
+        compare(&a, &b).check(0, "the same");
+        write(&b, &["HPERSIST hash:3000 FIELDS 1 element:8"]);
+        let finding = "different  db0 \"hash:3000\": the expiry of field \"element:8\" is 4102444800000 in A, none in B";
+        assert_eq!(compare(&a, &b).findings(), [finding].into());
+    }
+}
+
+#[test]
+fn a_type_that_cannot_be_read_is_not_the_same() {
+    let [a, b] = [(); 2].map(|()| Server::later_redis(&[]));
+    [&a, &b].iter().for_each(|server| write(server, &["ARSET sparse 5 x"]));
+    compare(&a, &b).check(2, "unreadable db0 \"sparse\": values of the type array cannot be compared");
+}
+
+/// The servers close a client whose replies pile up to 10 MB, which is half of any of these values.
+#[test]
+fn large_values_are_read_in_slices() {
+    let [a, b] = [(); 2].map(|()| Server::redis(&["--client-output-buffer-limit", "normal 10mb 0 0"]));
+    let script = "local s = string.rep('x', 50000) for i = 1, 400 do redis.call('RPUSH', 'list', s) redis.call('APPEND', 'string', s) \
+                  redis.call('SADD', 'set', i .. s) redis.call('ZADD', 'zset', i, i .. s) redis.call('HSET', 'hash', i, s) \
+                  redis.call('XADD', 'stream', i, 'f', s) redis.call('SET', 'many' .. i, s) end";
+    [&a, &b].iter().for_each(|server| assert!(server.client().command(&["EVAL", script, "0"]).is_null()));
+    compare(&a, &b).check(0, "Keys: 406 in A, 406 in B");
+}
+
+#[test]
+fn a_key_that_arrives_late_is_looked_at_again() {
+    let [a, b] = [(); 2].map(|()| Server::start(ONE, &[]));
+    write(&a, &["SET late 1"]);
+    std::thread::scope(|scope| {
+        let comparison = scope.spawn(|| run(&[&address(&a), &address(&b), "--compare-patience", "60"], &[]));
+        wait_until("B has been asked", || !b.info("cmdstat_type").is_empty());
+        write(&b, &["SET late 1"]);
+        comparison.join().expect("it ends").check(0, "0 different");
+    });
+}
+
+#[test]
+fn a_key_that_changes_on_both_sides_has_no_verdict() {
+    let ([a, b], has_ended) = ([(); 2].map(|()| Server::redis(&[])), AtomicBool::new(false));
+    write(&a, &["SET both 1", "SET one 1"]);
+    write(&b, &["SET both -1", "SET one 1"]);
+    std::thread::scope(|scope| {
+        let _ends = Ends(&has_ended);
+        scope.spawn(|| {
+            let (mut a, mut b) = (a.client(), b.client());
+            while !has_ended.load(Ordering::SeqCst) {
+                a.run("INCR both");
+                b.run("DECR both");
+                a.run("EVAL \"if redis.call('GET', 'one') ~= '1' then redis.call('INCR', 'one') end\" 0");
+                std::thread::sleep(std::time::Duration::from_millis(5));
+            }
+        });
+        let allowing = [&address(&a), &address(&b), "--compare-allow-changing"];
+        run(&allowing[..2], &[]).check(2, "changing   db0 \"both\"");
+        run(&allowing, &[]).check(0, "0 different, 1 changing");
+        write(&a, &["SET one 2"]);
+        run(&allowing, &[]).check(1, "different  db0 \"one\"");
+    });
+}
+
+#[test]
+fn a_cluster_is_found_from_one_address() {
+    let ([first, second, replica], single) = ([REDIS, TWO, ONE].map(|program| patient(program, &[])), Server::redis(&[]));
+    gather(&[&first, &second, &replica]);
+    replicate(&replica, &first);
+    for mut client in [first.client(), single.client()] {
+        data().iter().for_each(|command| assert!(!client.command(command).is_error()));
+        ["expires", "12345", "hash:600", "list:5"].iter().for_each(|key| _ = client.run(&format!("PERSIST {key}")));
+        ["SET a 1", "SET {a}stays 1"].iter().for_each(|line| ok(&mut client, line));
+    }
+    compare(&single, &second).check(0, "the same");
+
+    // The slot of `a` is open, and that key is on a node that has no slots yet.
+    ok(&mut second.client(), &format!("CLUSTER SETSLOT 15495 IMPORTING {}", id(&first)));
+    ok(&mut first.client(), &format!("CLUSTER SETSLOT 15495 MIGRATING {}", id(&second)));
+    ok(&mut first.client(), &format!("MIGRATE 127.0.0.1 {} a 0 20000", second.port));
+    compare(&first, &single).check(0, "a slot of A is being migrated");
+    write(&single, &["SET a 2"]);
+    assert_eq!(compare(&first, &single).findings(), ["different  db0 \"a\": the strings differ from byte 0"].into());
+
+    ok(&mut first.client(), &format!("MIGRATE 127.0.0.1 {} {{a}}stays 0 20000", second.port));
+    [&second, &first].iter().for_each(|node| ok(&mut node.client(), &format!("CLUSTER SETSLOT 15495 NODE {}", id(&second))));
+    wait_until("the replica knows", || replica.client().run("GET a").text().ends_with(&address(&second)));
+    caught_up(&first, &[&replica]);
+    write(&single, &["SET a 1", "SELECT 1", "SET elsewhere 1"]);
+    assert_eq!(compare(&single, &replica).findings(), ["different  db1 \"elsewhere\": only in A (string)"].into());
+    assert!(!replica.info("cmdstat_smismember").is_empty(), "the replica itself is read");
+    compare(&first, &replica).check(0, "Only the 16383 slots");
+    compare(&first, &second).check(0, "Warning: A and B are the same cluster");
+}
+
+#[test]
+fn passwords_come_from_the_address_a_file_or_the_environment_and_are_never_shown() {
+    const PASSWORD: &str = "s3cret $'\"@/";
+    let a = Server::redis(&["--requirepass", PASSWORD]);
+    let b = Server::start(ONE, &["--unixsocket", "b.sock"]);
+    b.client().command(&["ACL", "SETUSER", "ann", "on", ">s3cret", "~*", "+@read", "+info", "+select"]);
+    let (file, socket) = (a.dir.path().join("password"), b.dir.path().join("b.sock"));
+    std::fs::write(&file, format!("{PASSWORD}\n")).expect("written");
+    let (file, socket, plain, ann) =
+        (file.to_string_lossy(), socket.to_string_lossy(), address(&a), format!("ann@{}", address(&b)));
+    let url = format!("redis://:s3cret%20$'%22%40%2F@{plain}");
+    let hidden = Server::redis(&["--rename-command", "AUTH", ""]);
+    for (outcome, code, words) in [
+        (run(&[&url, &format!("unix://ann:s3cret@{socket}")], &[]), 0, "the same"),
+        (run(&[&plain, &socket, "--compare-password-file", &file], &[]), 0, "the same"),
+        (run(&[&plain, &ann], &[("REDISCLI_AUTH", PASSWORD), ("KVCORE_COMPARE_PASSWORD_B", "s3cret")]), 0, "the same"),
+        (run(&[&plain, &socket], &[]), 2, "NOAUTH"),
+        (run(&[&url, &ann], &[("KVCORE_COMPARE_PASSWORD_B", "s3cret!")]), 2, "refuses the user or the password"),
+        (run(&[&format!("redis://:s3cret@{}", address(&hidden)), &socket], &[]), 2, "refuses the user or the password"),
+        (run(&["redis://:s3cret", &socket], &[]), 2, "address A is neither"),
+    ] {
+        outcome.check(code, words);
+        assert!(!format!("{outcome:?}").contains("s3cret"), "{outcome:?}");
+    }
+}
+
+#[test]
+fn tls_takes_the_certificates_of_redis_s_instructions() {
+    let made = Certificates::new();
+    made.self_signed("stranger");
+    made.openssl("pkcs8 -topk8 -v2 aes256 -in node.key -out locked.key -passout pass:open");
+    let servers = [REDIS, ONE].map(|program| made.server(program, &[]));
+    servers.iter().for_each(|(server, _)| write(server, &["SET a 1"]));
+    let [a, b] = servers.each_ref().map(|(_, port)| format!("rediss://127.0.0.1:{port}"));
+    let with = |files: &[&str], environment| {
+        let options = ["ca-cert", "cert", "key"].iter().zip(files);
+        let options: Vec<_> = options.flat_map(|(kind, file)| [format!("--compare-{kind}-file"), made.path(file)]).collect();
+        run(&[&a, &b].into_iter().chain(&options).map(String::as_str).collect::<Vec<_>>(), environment)
+    };
+    with(&["ca.crt", "node.crt", "node.key"], &[]).check(0, "Keys: 1 in A, 1 in B");
+    with(&["ca.crt", "node.crt", "locked.key"], &[("KVCORE_COMPARE_KEY_PASSWORD", "open")]).check(0, "the same");
+    with(&["ca.crt", "node.crt", "locked.key"], &[]).check(2, "KVCORE_COMPARE_KEY_PASSWORD is not set");
+    with(&["stranger.crt", "node.crt", "node.key"], &[]).check(2, "UnknownIssuer");
+    with(&["ca.crt"], &[]).check(2, "has failed");
+    with(&[], &[]).check(2, "needs --compare-ca-cert-file");
+}
+
+#[test]
+fn a_terminal_gets_a_progress_bar() {
+    let [a, b] = [(); 2].map(|()| Server::redis(&[]));
+    write(&a, &["SET a 1"]);
+    let line = format!(r#""$KVCORE" --compare {} {} --compare-patience 0"#, address(&a), address(&b));
+    let mut script = Command::new("script");
+    script.args(["-qec", &line, "/dev/null"]).env("KVCORE", kvcore_path()).env("TERM", "xterm");
+    let output = script.output().expect("script is installed");
+    let screen = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.code() == Some(1) && screen.contains("100% of 1 keys") && screen.contains("only in A"), "{screen}");
+}
+
+#[test]
+fn trouble_is_never_the_same() {
+    let [a, b] = [(); 2].map(|()| Server::start(ONE, &[]));
+    [&a, &b].iter().for_each(|server| write(server, &["SET a 1", "HSET h f v"]));
+    compare(&a, &a).check(0, "Warning: A and B are the same server");
+    let against = |other: &str| run(&[&address(&a), other], &[]);
+    against(&format!("127.0.0.1:{}", free_port())).check(2, "cannot connect");
+    run(&[&address(&a)], &[]).check(2, "2 values required");
+    for rule in ["resetkeys ~h", "-scan", "-info", "-hpexpiretime", "-pexpiretime"] {
+        write(&b, &[&format!("ACL SETUSER limited reset on nopass ~* +@all {rule}")]);
+        against(&format!("limited@{}", address(&b))).check(2, "NOPERM");
+    }
+
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let mock = listener.local_addr().expect("its address").to_string();
+    let info = |text: &str| format!("${}\r\n{text}\r\n+OK\r\n", text.len());
+    for (replies, words) in [
+        (info("loading:1\r\n# Keyspace\r\n"), "LOADING"),
+        (info("redis_mode:sentinel\r\n"), "it is a Sentinel"),
+        (info("# Keyspace\r\n") + &"-LOADING \x1b[2J\r\n".repeat(4), "LOADING \\x1b[2J"),
+        ("HTTP/1.1 400\r\n".to_owned(), "not in Redis's protocol"),
+    ] {
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut stream = listener.accept().expect("a connection").0;
+                let _ = stream.write_all(replies.as_bytes()).and_then(|()| stream.read_to_end(&mut Vec::new()));
+            });
+            against(&mock).check(2, words);
+        });
+    }
+    run(&[&mock, &mock, "--compare-timeout", "1"], &[]).check(2, "no answer within");
+}
