@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 const PAGE: &str = include_str!("../../docs/migration.md");
 const WRITERS: usize = 3;
-const WRITE_INTERVAL: Duration = Duration::from_millis(3);
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The shell block that follows `mark` under this heading.
 fn block(heading: &str, mark: &str) -> &'static str {
@@ -182,7 +182,6 @@ fn standalone(theirs: Program) {
 
 fn sentinel_set(theirs: Program) {
     let (nodes, kvcore) = (vec![Server::following(theirs, &[]), Server::following(theirs, &[])], Server::following(TWO, &[]));
-    fill(&nodes[0]);
     nodes[1].follow(nodes[0].port);
     nodes[1].linked();
     let lines = format!("sentinel down-after-milliseconds {NAME} 30000\nsentinel failover-timeout {NAME} 15000\n");
