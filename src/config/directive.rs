@@ -25,8 +25,7 @@ pub trait Setting {
         vec![FileLine { value, required }]
     }
 
-    /// The words that the value may be, for the manual. Empty: the value is not one out of a list.
-    #[cfg(test)]
+    /// The words that the value may be, for the manual and the shell completions. Empty: the value is not one out of a list.
     fn choices(&self) -> Vec<&'static str> {
         Vec::new()
     }
