@@ -169,28 +169,34 @@ fn a_key_that_arrives_late_is_looked_at_again() {
     });
 }
 
+/// Each side counts by itself, and writes the count into keys of all types.
 #[test]
-fn a_key_that_changes_on_both_sides_has_no_verdict() {
-    let ([a, b], has_ended) = ([(); 2].map(|()| Server::redis(&[])), AtomicBool::new(false));
-    write(&a, &["SET both 1", "SET one 1"]);
-    write(&b, &["SET both -1", "SET one 1"]);
-    std::thread::scope(|scope| {
-        let _ends = Ends(&has_ended);
-        scope.spawn(|| {
-            let (mut a, mut b) = (a.client(), b.client());
-            while !has_ended.load(Ordering::SeqCst) {
-                a.run("INCR both");
-                b.run("DECR both");
-                a.run("EVAL \"if redis.call('GET', 'one') ~= '1' then redis.call('INCR', 'one') end\" 0");
-                std::thread::sleep(std::time::Duration::from_millis(5));
-            }
-        });
-        let allowing = [&address(&a), &address(&b), "--compare-allow-changing"];
-        run(&allowing[..2], &[]).check(2, "changing   db0 \"both\"");
-        run(&allowing, &[]).check(0, "0 different, 1 changing");
-        write(&a, &["SET one 2"]);
-        run(&allowing, &[]).check(1, "different  db0 \"one\"");
-    });
+fn keys_that_change_have_no_verdict_unless_one_side_stands_still() {
+    const SCRIPT: &str = "local n = redis.call('INCRBY', 'string', ARGV[1]) redis.call('LPUSH', 'list', n) redis.call('SPOP', 'set') \
+                          redis.call('SADD', 'set', n) redis.call('HSET', 'hash', n % 9, n) redis.call('ZADD', 'zset', n, n % 9) \
+                          redis.call('XADD', 'stream', '*', 'f', n)";
+    let [a, b] = [(); 2].map(|()| Server::redis(&[]));
+    let while_written = |servers: &[&Server], options: &[&str]| {
+        let has_ended = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            let _ends = Ends(&has_ended);
+            scope.spawn(|| {
+                let mut clients: Vec<_> = servers.iter().map(|server| server.client()).collect();
+                while !has_ended.load(Ordering::SeqCst) {
+                    clients
+                        .iter_mut()
+                        .zip(["1", "-1"])
+                        .for_each(|(client, step)| _ = client.command(&["EVAL", SCRIPT, "0", step]));
+                    std::thread::sleep(std::time::Duration::from_millis(5));
+                }
+            });
+            wait_until("the keys exist", || b.client().run("DBSIZE").integer() == 6);
+            run(&[&[&*address(&a), &address(&b)], options].concat(), &[])
+        })
+    };
+    while_written(&[&a, &b], &[]).check(2, "0 different, 6 changing");
+    while_written(&[&a, &b], &["--compare-allow-changing"]).check(0, "changing   db0 \"hash\"");
+    while_written(&[&a], &["--compare-allow-changing"]).check(1, "6 different, 0 changing");
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `walk` | scans the keys, and decides when a difference counts |
 //! | `values`, `streams` | compare one key |
+//! | `digest` | tells whether a key changes on one side |
 //! | `rounds` | puts the commands for many keys into one pipeline |
 //! | `side`, `topology`, `node` | send each command to the server that has its key |
 //! | `options`, `address`; `report` | what the user says; what the user is told |
@@ -13,6 +14,7 @@
 //! Invariant: the exit code is 0 only if both scans have ended, and no reply was an unexpected error.
 
 mod address;
+mod digest;
 mod node;
 mod options;
 mod report;

@@ -4,16 +4,17 @@
 //! While a key does not change, each look at it has the same finding: that is how `walk` tells a difference from a change.
 
 use super::Trouble;
+use super::digest::hash;
 use super::node::Command;
 use super::report::{NAMES, printable, quoted};
 use super::rounds::{Reservation, Rounds};
 use crate::client::Value;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::Hash;
 
 /// So much of a string is read before its length is known.
 const HEAD_BYTES: usize = 2 << 10;
 /// The size at which a slice aims. One element is always read whole.
-const SLICE_BYTES: usize = 256 << 10;
+pub const SLICE_BYTES: usize = 256 << 10;
 /// Most elements of the first slice, whose size rests on the server's estimate, and of any slice.
 const SLICE_ELEMENTS_FIRST: usize = 32;
 const SLICE_ELEMENTS_MAX: usize = 512;
@@ -22,8 +23,8 @@ const SLICE_ELEMENTS_MAX: usize = 512;
 pub enum Finding {
     Difference {
         text: String,
-        /// A hash of what each side has at the place of the difference.
-        fingerprints: [u64; 2],
+        /// A hash of the place of the difference, and of what both sides have there.
+        fingerprint: u64,
     },
     /// Both sides have it with a type that cannot be read.
     Unreadable(String),
@@ -49,7 +50,7 @@ pub struct Slices<'a> {
 struct Smallest(Option<(Vec<u8>, Finding)>);
 
 impl<'a> Look<'a> {
-    pub async fn compare(self) -> Found {
+    pub async fn compare(&self) -> Found {
         let (types, expiries) = (self.both(self.command("TYPE")), self.both(self.command("PEXPIRETIME")));
         let (types, expiries) = (types.await?, expiries.await?);
         match types.each_ref().map(Value::bytes) {
@@ -163,13 +164,17 @@ impl<'a> Look<'a> {
 
     /// One for each field, on each side. A server that lacks the command has no fields that expire.
     async fn field_expiries(&self, fields: &[&[u8]]) -> Found<[Vec<Value>; 2]> {
-        let command = self.command("HPEXPIRETIME").with(["FIELDS"]).with(numbers([fields.len()])).with(fields);
+        let command = self.field_expiries_command(fields);
         let (a, b) = (self.rounds.ask(0, command.clone()), self.rounds.ask(1, command));
         let read = |side, reply| match reply {
             Value::Error(error) if error.starts_with("ERR unknown command") => Ok(vec![Value::Integer(-1); fields.len()]),
             reply => exactly(&self.checked(side, "HPEXPIRETIME", reply)?, fields.len()).map(<[Value]>::to_vec),
         };
         Ok([read(0, a.await)?, read(1, b.await)?])
+    }
+
+    pub fn field_expiries_command(&self, fields: &[&[u8]]) -> Command {
+        self.command("HPEXPIRETIME").with(["FIELDS"]).with(numbers([fields.len()])).with(fields)
     }
 
     /// The next items of A's set or hash, at least one. `None`, also in `cursor`: the scan has ended.
@@ -236,7 +241,11 @@ impl<'a> Look<'a> {
     }
 }
 
-impl Slices<'_> {
+impl<'a> Slices<'a> {
+    pub async fn of_unknown_size(rounds: &'a Rounds) -> Slices<'a> {
+        Slices { count: 1, _reservation: rounds.reserve(SLICE_BYTES).await }
+    }
+
     /// Sizes the next slice by the replies for the last one.
     pub fn adapt(&mut self, replies: &[Value]) {
         fn bytes(value: &Value) -> usize {
@@ -261,12 +270,7 @@ impl Smallest {
 
 /// `contents` is what each side has at `place`.
 pub fn difference(text: String, place: impl Hash, contents: &[impl Hash; 2]) -> Finding {
-    let fingerprints = contents.each_ref().map(|content| {
-        let mut hasher = DefaultHasher::new();
-        (&place, content).hash(&mut hasher);
-        hasher.finish()
-    });
-    Finding::Difference { text, fingerprints }
+    Finding::Difference { text, fingerprint: hash((place, contents)) }
 }
 
 /// For numbers and names, which may be shown.
@@ -303,6 +307,6 @@ pub fn malformed(name: &str) -> Finding {
     Finding::Trouble(format!("a reply to {name} is malformed"))
 }
 
-fn numbers<const N: usize>(numbers: [usize; N]) -> [String; N] {
+pub fn numbers<const N: usize>(numbers: [usize; N]) -> [String; N] {
     numbers.map(|number| number.to_string())
 }

@@ -3,12 +3,15 @@
 //! In each database, every key of A is compared with B; then A is asked whether it has each key of B. A key that differs is a
 //! suspect: a replica may lag, or a client may have written between the two reads. It is looked at again after growing pauses,
 //! while the scan goes on, and is cleared as soon as both sides are the same once.
+//!
+//! If the finding varies, somebody writes the key. Each side is then watched by itself, because a finding cannot tell a busy replica
+//! from one that has stopped: the place of the first difference moves in both cases.
 
 use super::node::Command;
 use super::report::{Kind, Report};
 use super::rounds::Rounds;
 use super::side::Side;
-use super::values::{Finding, Look};
+use super::values::{Finding, Found, Look};
 use super::{Options, Trouble};
 use crate::client::Value;
 use async_io::Timer;
@@ -23,6 +26,8 @@ const BATCH_KEYS_FIRST: usize = 16;
 const BATCH_BYTES: usize = 256 << 10;
 /// How often a suspect is looked at again. Each pause is twice the one before, and together they make `--compare-patience`.
 const LOOKS_AGAIN: u32 = 5;
+/// A suspect whose finding varies is looked at until it has so many digests, or both sides have changed.
+const DIGESTS_MIN: u32 = 3;
 /// The scan waits while the suspects take more memory than this.
 const SUSPECTS_BYTES_MAX: usize = 16 << 20;
 
@@ -33,9 +38,13 @@ struct Suspect {
     key: Vec<u8>,
     /// How often it has differed.
     looks: u32,
-    /// What each side showed at the last look.
-    fingerprints: [u64; 2],
-    /// Whether each side has shown something else at one look than at the one before.
+    /// Of the last finding.
+    fingerprint: u64,
+    /// How often the sides' digests were taken. That begins when the finding varies.
+    digests_taken: u32,
+    /// The last ones.
+    digests: [u64; 2],
+    /// Whether each side's digest has varied.
     has_changed: [bool; 2],
 }
 
@@ -75,7 +84,8 @@ impl Walk<'_, '_> {
                 keys = self.absent_from_a(keys).await?;
             }
             let due = Instant::now();
-            let new = |key| Suspect { due, key, looks: 0, fingerprints: [0; 2], has_changed: [false; 2] };
+            let new =
+                |key| Suspect { due, key, looks: 0, fingerprint: 0, digests_taken: 0, digests: [0; 2], has_changed: [false; 2] };
             self.look(keys.into_iter().map(new).collect()).await?;
             self.report.count_scanned(side, found);
             self.look_again(SUSPECTS_BYTES_MAX).await?;
@@ -117,40 +127,64 @@ impl Walk<'_, '_> {
         Ok(())
     }
 
-    async fn look(&mut self, batch: Vec<Suspect>) -> Result<(), Trouble> {
+    async fn look(&mut self, mut batch: Vec<Suspect>) -> Result<(), Trouble> {
         let (rounds, tolerance_ms) = (&Rounds::default(), self.options.tolerance_ms);
-        let looks = batch.iter().map(|suspect| Look { rounds, key: &suspect.key, tolerance_ms }.compare());
+        let looks = batch.iter_mut().map(|suspect| suspect.look(rounds, tolerance_ms));
         let results = rounds.run(self.sides, self.database, looks).await?;
         let now = Instant::now();
-        for (mut suspect, result) in batch.into_iter().zip(results) {
-            let (text, fingerprints) = match result {
-                Ok(()) => continue,
+        for (suspect, result) in batch.into_iter().zip(results) {
+            match result {
+                Ok(()) => {}
                 Err(Finding::Trouble(trouble)) => return Err(trouble),
-                Err(Finding::Unreadable(text)) => {
-                    self.report.list(Kind::Unreadable, self.database, &suspect.key, &text)?;
-                    continue;
+                Err(Finding::Unreadable(text)) => self.report.list(Kind::Unreadable, self.database, &suspect.key, &text)?,
+                Err(Finding::Difference { text, .. }) => {
+                    if let Some(kind) = suspect.verdict() {
+                        self.report.list(kind, self.database, &suspect.key, &text)?;
+                        continue;
+                    }
+                    let patience = Duration::from_secs(self.options.patience_seconds.into());
+                    let due = now + patience * (1 << (suspect.looks.min(LOOKS_AGAIN) - 1)) / ((1 << LOOKS_AGAIN) - 1);
+                    self.suspects_bytes += suspect.bytes();
+                    self.suspects.push(Reverse(Suspect { due, ..suspect }));
                 }
-                Err(Finding::Difference { text, fingerprints }) => (text, fingerprints),
-            };
-            for (side, fingerprint) in fingerprints.into_iter().enumerate() {
-                suspect.has_changed[side] |= suspect.looks > 0 && fingerprint != suspect.fingerprints[side];
             }
-            if suspect.looks == LOOKS_AGAIN {
-                // If only one side changes, the other one does not follow it.
-                let kind = if suspect.has_changed == [true; 2] { Kind::Changing } else { Kind::Different };
-                self.report.list(kind, self.database, &suspect.key, &text)?;
-                continue;
-            }
-            let patience = Duration::from_secs(self.options.patience_seconds.into());
-            let due = now + patience * (1 << suspect.looks) / ((1 << LOOKS_AGAIN) - 1);
-            self.suspects_bytes += suspect.bytes();
-            self.suspects.push(Reverse(Suspect { due, looks: suspect.looks + 1, fingerprints, ..suspect }));
         }
         Ok(())
     }
 }
 
 impl Suspect {
+    async fn look(&mut self, rounds: &Rounds, tolerance_ms: u32) -> Found {
+        let look = Look { rounds, key: &self.key, tolerance_ms };
+        let result = look.compare().await;
+        let Err(Finding::Difference { fingerprint, .. }) = result else { return result };
+        let has_varied = self.digests_taken > 0 || (self.looks > 0 && fingerprint != self.fingerprint);
+        if has_varied {
+            for side in 0..2 {
+                if !self.has_changed[side] {
+                    let digest = look.digest(side).await;
+                    self.has_changed[side] = self.digests_taken > 0 && digest != self.digests[side];
+                    self.digests[side] = digest;
+                }
+            }
+            self.digests_taken += 1;
+        }
+        (self.looks, self.fingerprint) = (self.looks + 1, fingerprint);
+        result
+    }
+
+    /// `None`: it is to be looked at again.
+    fn verdict(&self) -> Option<Kind> {
+        if self.looks <= LOOKS_AGAIN {
+            None
+        } else if self.has_changed == [true; 2] {
+            Some(Kind::Changing)
+        } else {
+            // If only one side changes, the other one does not follow it.
+            (self.digests_taken == 0 || self.digests_taken >= DIGESTS_MIN).then_some(Kind::Different)
+        }
+    }
+
     fn bytes(&self) -> usize {
         size_of::<Suspect>() + self.key.len()
     }
