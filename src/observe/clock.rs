@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// How long the counter is compared with the system's clock at the start.
+#[cfg(target_arch = "x86_64")]
 const CALIBRATION: Duration = Duration::from_millis(5);
 
 pub struct Clock {
