@@ -122,6 +122,7 @@ def further_shard():
     until("it has joined", lambda: "This shard has no slots" in pods[3].latest_log())
     tls = "--tls --cacert /etc/kvcore-tls/ca.crt --cert /etc/kvcore-tls/tls.crt --key /etc/kvcore-tls/tls.key".split()
     until("all nodes agree", lambda: pods[0].execute("redis-cli", *tls, "--cluster", "check", "localhost:6379").stdout.count("M: ") == 4)
+    until("it takes keys", lambda: "cluster_state:ok" in pods[3].execute("redis-cli", *tls, "cluster", "info").stdout)
     # A small weight, so that only some slots move.
     weight = f"{clients.node(pods[3]).cluster('myid').decode()}=0.005"
     rebalance = ["--cluster", "rebalance", "localhost:6379", "--cluster-use-empty-masters", "--cluster-weight", weight]

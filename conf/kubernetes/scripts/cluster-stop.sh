@@ -6,7 +6,9 @@
 # Asks a replica to take over. Fails if no other pod of the shard is up and staying; one that is still joining is waited for.
 hand_over() {
     code=1
-    for host in $(hosts $((ordinal / SHARD_PODS * SHARD_PODS)) "$SHARD_PODS" | grep -vxF "$self"); do
+    # The name of a pod that has just restarted may still lead to its old address.
+    linked=$(ask_own info replication | sed -n 's/^slave[0-9]*:ip=\([^,]*\),.*/\1/p')
+    for host in $linked $(hosts $((ordinal / SHARD_PODS * SHARD_PODS)) "$SHARD_PODS" | grep -vxF "$self"); do
         line=$(ask "$host" 6379 cluster nodes | grep ' myself' | grep -v nofailover) || continue
         code=0
         if echo "$line" | grep -q "slave $id " && [ "$(field master_link_status "$(ask "$host" 6379 info replication)")" = up ]; then

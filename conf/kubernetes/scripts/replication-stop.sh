@@ -5,14 +5,18 @@
 
 # Whether a replica may be promoted, now or after its synchronization.
 has_successor() {
+    answered=0
     for host in $peers; do
         info=$(ask "$host" 6379 info replication)
         if [ "$(field role "$info")" = slave ]; then
             [ "$(field slave_priority "$info")" = 0 ] || return 0
             [ "$(field master_sync_in_progress "$info")" = 0 ] || return 0
+            answered=$((answered + 1))
         fi
     done
-    return 1
+    # The name of a replica that has just restarted may still lead to its old address.
+    linked=$(field connected_slaves "$(ask_own info replication)")
+    [ "${linked:-0}" -gt "$answered" ]
 }
 
 # No other pod is to hand over to this one.
