@@ -164,6 +164,8 @@ pub enum Load {
     Commands(Vec<u8>),
     /// Answer once all earlier steps are done.
     Flush,
+    /// Drop `done` once all earlier commands have run, also on other cores. For the first core.
+    Drain { done: Sender<()> },
     /// Replace the data set with the one loaded beside it, atomically on all shards. For the first core, which answers
     /// afterwards.
     TakeBeside,

@@ -349,11 +349,24 @@ impl<'c> Session<'c> {
         let ended = match read {
             Ok(found) => self.all_answer(|| Load::End { keeps: true }).map(|()| found),
             Err(error) => {
-                self.tell_all(|| Load::End { keeps });
+                if self.drain().is_ok() {
+                    self.tell_all(|| Load::End { keeps });
+                }
                 Err(error)
             }
         };
         ended.inspect_err(|_| self.await_end())
+    }
+
+    /// Waits until the commands that were sent have run. A core that has ended the load would take one for a new write, and
+    /// append it to the log.
+    fn drain(&self) -> Result<(), LoadError> {
+        let (done, drained) = unbounded();
+        self.tell_first(Load::Drain { done });
+        while !matches!(wait::receive_within(&drained, LOOK), Err(RecvTimeoutError::Disconnected)) {
+            self.look_at_node()?;
+        }
+        Ok(())
     }
 
     /// Waits until all cores have ended a failed load, or shutdown is requested. The node must stay closed until then: a core
@@ -451,6 +464,19 @@ mod tests {
         assert!(path.exists() && !temporary.exists());
     }
 
+    /// A shutdown amid DEBUG LOADAOF ended the load on some cores before a replayed FLUSHDB reached them, and they logged it.
+    #[test]
+    fn no_core_ends_a_failed_load_while_commands_may_come() {
+        let node = crate::simulation::node::lone_engine().0.core.node.clone();
+        let [(to_first, _stuck), (to_second, steps)] = [(); 2].map(|()| unbounded());
+        let to_cores = ToCores::new(vec![to_first, to_second], std::sync::Arc::new(|_| {}));
+        let coordinator = Coordinator { node, orders: unbounded().1, to_cores, aof: None };
+        let session = Session::begin(&coordinator, 0, LoadRules::default(), LoadTo::EmptiedShards);
+        coordinator.node.shutdown.request();
+        assert!(session.finish::<()>(Err(LoadError::NodeEnds), false).is_err());
+        assert!(matches!(steps.try_iter().collect::<Vec<_>>()[..], [ToCore::Load(Load::Begin(_))]));
+    }
+
     /// A core that is behind would empty its shard after clients have written to it.
     #[test]
     fn a_failed_load_ends_when_all_cores_have_ended_it() {
@@ -466,6 +492,7 @@ mod tests {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 let _holds_the_reports = steps.recv();
+                assert!(matches!(steps.recv(), Ok(ToCore::Load(Load::Drain { .. }))));
                 std::thread::sleep(Duration::from_millis(100));
                 let _end = steps.recv();
             });

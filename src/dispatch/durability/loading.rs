@@ -83,6 +83,7 @@ impl Engine {
             Load::File => self.begin_file(),
             Load::Commands(bytes) => self.run_commands(bytes),
             Load::Flush => self.report(LoadReport::Done),
+            Load::Drain { done } => drop(done),
             Load::TakeBeside => self.take_beside(),
             Load::End { keeps } => {
                 self.forget_client();
