@@ -236,7 +236,8 @@ fn service_returns_by_itself_when_space_does() {
     ok(&mut client, "CONFIG SET save \"1 1\"");
     wait_until("the first attempt", || server.log().contains("Background saving error"));
     let first = Instant::now();
-    assert!(client.run("SET a b").text().starts_with("MISCONF Redis is configured to save RDB snapshots"));
+    // The line is logged before the cores learn of the failure.
+    wait_until("writes are refused", || client.run("SET a b").text().starts_with("MISCONF Redis is configured to save RDB"));
     assert!(client.run("PING").is_error());
     assert_eq!(client.run("GET key:17"), Value::bulk("value:17"));
     wait_until("the second attempt", || server.log().matches("Background saving error").count() == 2);
