@@ -232,7 +232,7 @@ fn cluster(theirs: Program) {
 }
 
 macro_rules! rehearsals {
-    ($($module:ident: $later:ident),*) => {$(
+    ($module:ident, $later:ident) => {
         mod $module {
             use super::*;
 
@@ -251,7 +251,8 @@ macro_rules! rehearsals {
                 cluster(Program::Later(Later::$later));
             }
         }
-    )*};
+    };
 }
 
-rehearsals!(redis_8_8: Redis88, valkey_9_1: Valkey91);
+rehearsals!(redis_8_8, Redis88);
+rehearsals!(valkey_9_1, Valkey91);
