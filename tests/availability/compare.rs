@@ -174,7 +174,7 @@ fn a_key_that_arrives_late_is_looked_at_again() {
 fn keys_that_change_have_no_verdict_unless_one_side_stands_still() {
     const SCRIPT: &str = "local n = redis.call('INCRBY', 'string', ARGV[1]) redis.call('LPUSH', 'list', n) redis.call('SPOP', 'set') \
                           redis.call('SADD', 'set', n) redis.call('HSET', 'hash', n % 9, n) redis.call('ZADD', 'zset', n, n % 9) \
-                          redis.call('XADD', 'stream', '*', 'f', n)";
+                          redis.call('XADD', 'stream', 'MAXLEN', 1, '*', 'f', n)";
     let [a, b] = [(); 2].map(|()| Server::redis(&[]));
     let while_written = |servers: &[&Server], options: &[&str]| {
         let has_ended = AtomicBool::new(false);
