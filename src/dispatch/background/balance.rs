@@ -92,6 +92,9 @@ impl Engine {
                 self.stay(index);
             } else if connection.link.receiving || connection.link.pending_output() > 0 || !connection.link.reorder.is_empty() {
                 self.core.to_move.push(index);
+            } else if connection.link.held.is_some() {
+                // After a dropped reply, later output waits for a position of this core's log, which means nothing to another core.
+                self.stay(index);
             } else {
                 self.move_away(index, to);
             }
@@ -131,5 +134,24 @@ impl Engine {
         if self.core.node.per_core[self.core.id].arriving.fetch_sub(1, Ordering::SeqCst) == 1 {
             self.run_jobs_after_arrivals();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With `appendfsync always`, a client that had used CLIENT REPLY SKIP was moved, and never got another reply.
+    #[test]
+    fn a_connection_that_waits_for_the_log_stays() {
+        let engine = &mut crate::simulation::node::lone_engine().0;
+        let id = kvshard::keyspace::ClientId(1);
+        let mut connection = Connection::new(id, i32::MAX, 1, String::new(), String::new(), false, 0);
+        (connection.link.held, connection.link.receiving) = (Some((9, 0)), false);
+        connection.stall = Stall::Moving(engine.core.id);
+        let index = engine.core.add_connection(connection);
+        engine.core.to_move.push(index);
+        engine.move_connections();
+        assert!(engine.core.connections.get(index).is_some_and(|connection| connection.stall == Stall::None));
     }
 }
