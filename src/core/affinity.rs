@@ -4,7 +4,6 @@
 //! fewest of its kind before its first subscription, or before tracking begins.
 
 use super::Core;
-use super::connection::Stall;
 use super::shared::PerCore;
 use crate::exchange::ConnectionId;
 use kvshard::ShardId;
@@ -44,9 +43,8 @@ impl Core {
         let may_move = of(self.id) >= affinity.imbalance_max() && connection.may_move() && !connection.link.has_chosen_core;
         let fewest = may_move.then(|| ShardId::all(cores.len()).min_by_key(|core| of(*core))).flatten();
         let Some(to) = fewest.filter(|to| of(*to) + affinity.imbalance_max() <= of(self.id)) else { return false };
-        (connection.stall, connection.link.has_chosen_core) = (Stall::Moving(to), true);
-        self.to_hush.push(index);
-        self.to_move.push(index);
+        connection.link.has_chosen_core = true;
+        self.begin_move(index, to);
         true
     }
 }

@@ -12,6 +12,7 @@ pub mod counters;
 pub mod durability;
 pub mod feed;
 pub mod hot_keys;
+pub mod io_queue;
 pub mod link;
 pub mod log;
 pub mod pubsub;
@@ -47,6 +48,7 @@ use counters::Counters;
 use crossbeam_channel::Receiver;
 use hashbrown::HashMap;
 use hot_keys::HotKeys;
+use io_queue::IoQueue;
 use kvshard::keyspace::evict::NOT_LOOKED;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::Waiter;
@@ -79,7 +81,7 @@ pub struct Core {
     pub events: EventOrder,
     pub caches: tracking::Caches,
     /// Connections with MONITOR.
-    pub monitors: Vec<ConnectionId>,
+    monitors: Vec<ConnectionId>,
     pub counters: Counters,
     /// By [`Reason`].
     pub logs: [SlowLog; REASONS],
@@ -95,22 +97,11 @@ pub struct Core {
     /// Milliseconds since 1970, as of this turn of the loop; read again within a turn that takes long.
     pub now: i64,
     pub spare_output: SpareBuffers,
-    /// Connections with output that is not being sent yet.
-    pub to_flush: Vec<ConnectionId>,
-    /// Connections to be closed at the end of this turn (once their output is sent, if `close_after_output`).
-    pub to_close: Vec<ConnectionId>,
+    pub io: IoQueue,
     /// Blocked clients, already claimed, to be released (CLIENT UNBLOCK): with an error or as if timed out.
     pub to_unblock: Vec<(ClientId, Option<&'static str>)>,
     /// Blocked clients of any core whose keys have moved to another node, already claimed, each with the error to reply.
     pub released: Vec<(Arc<Waiter>, Error)>,
-    /// Connections whose receive is to be armed.
-    pub to_receive: Vec<ConnectionId>,
-    /// Stalled connections that have exceeded their input limit; their receive is to be cancelled.
-    pub to_hush: Vec<ConnectionId>,
-    /// Connections that are to go to other cores.
-    pub to_move: Vec<ConnectionId>,
-    /// Connections whose input processing may resume.
-    pub to_resume: Vec<ConnectionId>,
     /// Keyspace statistics as of the last time the shard was lent.
     pub lent_facts: KeyspaceFacts,
     /// Whether operations hold some of the shard's keys. Up to date only while a job runs.
@@ -128,8 +119,6 @@ pub struct Core {
     pub flush_sleep: Duration,
     /// DEBUG PAUSE-CRON: the periodic work is left out.
     pub is_cron_paused: bool,
-    /// When the write delayed by `flush_sleep` under `always` may start, milliseconds since 1970. `None`: no write is delayed.
-    pub flush_due_ms: Option<i64>,
     /// Changes not yet queued for the replication stream.
     pub feed: feed::Feed,
     /// Log positions that must be durable before messages already sent by this core may be delivered.
@@ -141,14 +130,11 @@ pub struct Core {
     /// Set while a node command runs inside a block: what TIME has told in it, microseconds since 1970. `None`: nothing yet.
     pub block_micros: Option<i64>,
     /// Messages from the coordinator.
-    pub inbox: Receiver<ToCore>,
+    inbox: Receiver<ToCore>,
     loading: bool,
-    /// A copy of [`Replication::is_replica`](crate::exchange::replication::Replication::is_replica), by which this core sees that the role has changed.
-    /// Refreshed only by `Engine::follow_role`.
-    pub is_replica: bool,
     slots: Option<Arc<SlotMap>>,
     /// The map has changed since blocked and subscribed clients were checked against it.
-    pub slots_are_new: bool,
+    slots_are_new: bool,
     /// One item for each command under way that has closed slots. They stay closed in newer maps.
     closed_slots: Vec<Closed>,
     /// Saves that were requested on this core and wait for their cut.
@@ -252,12 +238,7 @@ impl Core {
             latency: LatencyMonitor::default(),
             now: wall_ms(),
             spare_output: SpareBuffers::default(),
-            to_flush: Vec::new(),
-            to_close: Vec::new(),
-            to_receive: Vec::new(),
-            to_hush: Vec::new(),
-            to_move: Vec::new(),
-            to_resume: Vec::new(),
+            io: IoQueue::default(),
             to_unblock: Vec::new(),
             released: Vec::new(),
             lent_facts: KeyspaceFacts::default(),
@@ -268,7 +249,6 @@ impl Core {
             log: Log::default(),
             flush_sleep: Duration::ZERO,
             is_cron_paused: false,
-            flush_due_ms: None,
             feed: Default::default(),
             awaited_elsewhere: Default::default(),
             later_messages: Default::default(),
@@ -280,7 +260,6 @@ impl Core {
             to_save: Vec::new(),
             to_rewrite: false,
             loading: false,
-            is_replica: false,
             slots: node.slots.as_ref().map(NewestSlots::map),
         };
         core.apply_config(config);
@@ -309,6 +288,11 @@ impl Core {
     #[cfg(test)]
     pub fn set_slots(&mut self, map: Arc<SlotMap>) {
         self.slots = Some(map);
+    }
+
+    /// The next message from the coordinator, if one has arrived.
+    pub fn next_message(&self) -> Option<ToCore> {
+        self.inbox.try_recv().ok()
     }
 
     pub fn add_connection(&mut self, connection: Connection) -> ConnectionId {
@@ -344,6 +328,11 @@ impl Core {
         self.slot_uses.reset(|slot| newest.has_channels(slot) != own.has_channels(slot));
         self.slots_are_new |= newest.version != own.version;
         self.slots = Some(newest);
+    }
+
+    /// Whether the slot map has changed since the last call.
+    pub fn take_slot_change(&mut self) -> bool {
+        std::mem::take(&mut self.slots_are_new)
     }
 
     /// Makes commands on these slots wait until [`Core::open_slots`].
@@ -423,23 +412,6 @@ impl Core {
         Box::new(Shard::new(self.scratch.hasher.clone(), self.scratch.dbs.len(), self.scratch.settings.clone(), seed))
     }
 
-    pub fn want_flush(&mut self, index: ConnectionId) {
-        let connection = &mut self.connections[index];
-        if !connection.link.flush_wanted {
-            connection.link.flush_wanted = true;
-            self.to_flush.push(index);
-        }
-    }
-
-    /// Closes a connection at the end of this turn. With `after_output`, its pending output is sent first.
-    pub fn close(&mut self, index: ConnectionId, after_output: bool) {
-        if let Some(connection) = self.connections.get_mut(index) {
-            connection.link.closing = true;
-            connection.link.close_after_output = after_output;
-            self.to_close.push(index);
-        }
-    }
-
     /// Turns MONITOR on or off for a connection. The caller increments `node.monitors` before turning it on; turning it off
     /// decrements it here.
     pub fn set_monitor(&mut self, index: ConnectionId, on: bool) {
@@ -453,6 +425,13 @@ impl Core {
         } else {
             self.monitors.retain(|&other| other != index);
             self.node.monitors.fetch_sub(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Sends a line to this core's connections with MONITOR.
+    pub fn tell_monitors(&mut self, line: &[u8]) {
+        for index in self.monitors.clone() {
+            self.push_to(index, |out| out.extend_from_slice(line));
         }
     }
 

@@ -1,7 +1,7 @@
 //! From requests to replies: admission, routing to shards, work that spans shards, replies in order.
 //!
 //! [`Engine`] is all of one core's logic, without kernel I/O: the reactor feeds it bytes, completions and time, and performs the
-//! work that it queues in its lists (output to send, connections to close, cores to wake). Each folder here adds its methods to the
+//! work that it queues (output to send, connections to close, cores to wake). Each folder here adds its methods to the
 //! engine; those that are not `pub` are its own, as are the private fields of its state.
 
 pub mod background;
@@ -41,6 +41,8 @@ pub struct Engine {
     /// Node-wide states that force every command through the gate's full checks, and whether there is any.
     special: NodeSpecial,
     is_special: bool,
+    /// The role of the node as this core last saw it; see [`Engine::follow_role`].
+    is_replica: bool,
     /// End of the last measured command, nanoseconds.
     last_stamp: u64,
     /// Once `last_stamp` reaches this value, [`Engine::begin_commands`] reads the wall clock again.
@@ -72,6 +74,7 @@ impl Engine {
             cluster: Default::default(),
             special: Default::default(),
             is_special: false,
+            is_replica: false,
             last_stamp: 0,
             now_is_old_at: 0,
             hops_outstanding: 0,

@@ -11,6 +11,7 @@ use super::listener::{self, Listener};
 use super::listening::Listening;
 use super::{Completion, Errno, Kernel, Output, Token, syscalls};
 use crate::core::connection::{Connection, Stall};
+use crate::core::io_queue::Io;
 use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
 use crate::dispatch::background::lifecycle::TOO_MANY_CLIENTS;
@@ -194,7 +195,7 @@ impl<K: Kernel> Runtime<K> {
         self.engine.post_all();
         self.flush_output();
         self.close_connections();
-        if !self.engine.core.to_move.is_empty() {
+        if self.engine.core.io.has(Io::Move) {
             self.engine.move_connections();
         }
         if self.engine.mesh.has_outgoing() {
@@ -370,13 +371,13 @@ impl<K: Kernel> Runtime<K> {
     /// again. A cancelled receive counts as armed until its last completion, which re-arms it if the connection wants input by
     /// then.
     fn arm_receives(&mut self) {
-        for index in std::mem::take(&mut self.engine.core.to_hush) {
+        for index in self.engine.core.io.take(Io::CancelReceive) {
             let Some(connection) = self.engine.core.connections.get(index) else { continue };
             if connection.link.receiving && !connection.wants_input() {
                 self.ring.cancel(Token::new(kind::RECEIVE, connection.generation, index.0));
             }
         }
-        for index in std::mem::take(&mut self.engine.core.to_receive) {
+        for index in self.engine.core.io.take(Io::Receive) {
             let Some(connection) = self.engine.core.connections.get_mut(index) else { continue };
             if !connection.link.receiving && connection.wants_input() {
                 connection.link.receiving = true;
@@ -432,7 +433,7 @@ impl<K: Kernel> Runtime<K> {
                     self.engine.read_mail();
                     self.engine.receive_in_place(index, len);
                 }
-                self.engine.core.to_receive.push(index);
+                self.engine.core.io.push(Io::Receive, index);
             }
             Err(errno) => {
                 log::verbose(&format!("Reading from client: {errno}"));
@@ -440,7 +441,7 @@ impl<K: Kernel> Runtime<K> {
             }
         }
         if self.engine.core.connections.get(index).is_some_and(|connection| connection.link.leaving.is_some()) {
-            self.engine.core.to_close.push(index);
+            self.engine.core.io.push(Io::Close, index);
         }
     }
 
@@ -449,8 +450,8 @@ impl<K: Kernel> Runtime<K> {
         let hold = self.engine.hold();
         // A connection that could send only part of its output is queued again, so that it starts waiting for whatever holds back
         // the rest.
-        while !self.engine.core.to_flush.is_empty() {
-            for indices in std::mem::take(&mut self.engine.core.to_flush).chunks(OUTPUTS_MAX) {
+        while self.engine.core.io.has(Io::Flush) {
+            for indices in self.engine.core.io.take(Io::Flush).chunks(OUTPUTS_MAX) {
                 indices.iter().for_each(|&index| self.flush_connection(index, hold));
                 self.send_outputs();
             }
@@ -463,7 +464,7 @@ impl<K: Kernel> Runtime<K> {
         connection.link.flush_wanted = false;
         if connection.link.closing {
             // The connection's last pending reply may have arrived without producing output, so check again whether it can close.
-            self.engine.core.to_close.push(index);
+            self.engine.core.io.push(Io::Close, index);
         }
         if self.engine.check_output(index) {
             return;
@@ -600,7 +601,7 @@ impl<K: Kernel> Runtime<K> {
             let unused = std::mem::take(&mut connection.link.out);
             self.engine.core.spare_output.give_back(unused);
             if connection.link.closing {
-                self.engine.core.to_close.push(index);
+                self.engine.core.io.push(Io::Close, index);
             }
         } else {
             self.engine.core.want_flush(index);
@@ -608,7 +609,7 @@ impl<K: Kernel> Runtime<K> {
     }
 
     fn close_connections(&mut self) {
-        for index in std::mem::take(&mut self.engine.core.to_close) {
+        for index in self.engine.core.io.take(Io::Close) {
             let Some(connection) = self.engine.core.connections.get_mut(index) else { continue };
             if !connection.link.closing || connection.client.in_block {
                 continue;

@@ -8,6 +8,7 @@
 //! reports its own connections, so one that moved meanwhile would be missed or counted twice.
 
 use crate::core::connection::{Connection, Stall};
+use crate::core::io_queue::Io;
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::Request;
 use crate::exchange::ConnectionId;
@@ -67,32 +68,29 @@ impl Engine {
         let loads = others.map(|(core, figures)| (figures.load_percent.load(Ordering::Relaxed), core));
         let Some((_, to)) = loads.min().filter(|&(load, _)| load < TAKES_PERCENT) else { return };
         let busy_since = self.core.now - (passed_nanos / 1_000_000) as i64;
-        let stalled = &self.stalled;
-        let may_stall = |index, stall| stall == Stall::None || stalled.waits_for_turn(index);
+        let may_stall = |index, stall| stall == Stall::None || self.stalled.waits_for_turn(index);
         let connections =
-            self.core.connections.iter_mut().filter(|(_, connection)| connection.link.last_interaction_ms >= busy_since);
-        let busy = connections.filter(|&(index, ref connection)| connection.may_move() && may_stall(index, connection.stall));
+            self.core.connections.iter().filter(|(_, connection)| connection.link.last_interaction_ms >= busy_since);
+        let busy = connections.filter(|&(index, connection)| connection.may_move() && may_stall(index, connection.stall));
         // The first connection stays, so a core never gives away its only busy connection.
-        for (index, connection) in busy.skip(1).step_by(2).take(GIVEN_MAX) {
-            connection.stall = Stall::Moving(to);
-            self.core.to_hush.push(index);
-            self.core.to_move.push(index);
-        }
+        let given: Vec<_> = busy.skip(1).step_by(2).take(GIVEN_MAX).map(|(index, _)| index).collect();
+        given.into_iter().for_each(|index| self.core.begin_move(index, to));
     }
 
     /// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.
     #[cold]
     pub fn move_connections(&mut self) {
-        for index in std::mem::take(&mut self.core.to_move) {
-            let Some(connection) = self.core.connections.get_mut(index) else { continue };
+        for index in self.core.io.take(Io::Move) {
+            let Some(connection) = self.core.connections.get(index) else { continue };
             let Stall::Moving(to) = connection.stall else { continue };
             let is_asked = self.core.node.gatherings.load(Ordering::SeqCst) > 0;
+            let link = &connection.link;
             // Do not wait for a send in flight: the client may not read again until it has sent all its requests.
-            if connection.link.sending > 0 || !connection.may_move() || is_asked {
+            if link.sending > 0 || !connection.may_move() || is_asked {
                 self.stay(index);
-            } else if connection.link.receiving || connection.link.pending_output() > 0 || !connection.link.reorder.is_empty() {
-                self.core.to_move.push(index);
-            } else if connection.link.held.is_some() {
+            } else if link.receiving || link.flush_wanted || link.pending_output() > 0 || !link.reorder.is_empty() {
+                self.core.io.push(Io::Move, index);
+            } else if link.held.is_some() {
                 // After a dropped reply, later output waits for a position of this core's log, which means nothing to another core.
                 self.stay(index);
             } else {
@@ -103,8 +101,8 @@ impl Engine {
 
     fn stay(&mut self, index: ConnectionId) {
         self.core.connections[index].stall = Stall::None;
-        self.core.to_resume.push(index);
-        self.core.to_receive.push(index);
+        self.stalled.resume(index);
+        self.core.io.push(Io::Receive, index);
     }
 
     fn move_away(&mut self, index: ConnectionId, to: ShardId) {
@@ -140,18 +138,30 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::Core;
+    use kvshard::keyspace::ClientId;
 
-    /// With `appendfsync always`, a client that had used CLIENT REPLY SKIP was moved, and never got another reply.
+    /// Tries to move a connection that `prepare` has changed. Returns its stall if it is still on its core.
+    fn after_move(prepare: impl FnOnce(&mut Core, ConnectionId)) -> Option<Stall> {
+        let engine = &mut crate::simulation::node::lone_engine().0;
+        let mut connection = Connection::new(ClientId(1), i32::MAX, 1, String::new(), String::new(), false, 0);
+        connection.link.receiving = false;
+        let index = engine.core.add_connection(connection);
+        prepare(&mut engine.core, index);
+        engine.core.begin_move(index, ShardId::FIRST);
+        engine.move_connections();
+        engine.core.connections.get(index).map(|connection| connection.stall)
+    }
+
+    /// On another core the position might never come, and the client would get no more replies.
     #[test]
     fn a_connection_that_waits_for_the_log_stays() {
-        let engine = &mut crate::simulation::node::lone_engine().0;
-        let id = kvshard::keyspace::ClientId(1);
-        let mut connection = Connection::new(id, i32::MAX, 1, String::new(), String::new(), false, 0);
-        (connection.link.held, connection.link.receiving) = (Some((9, 0)), false);
-        connection.stall = Stall::Moving(engine.core.id);
-        let index = engine.core.add_connection(connection);
-        engine.core.to_move.push(index);
-        engine.move_connections();
-        assert!(engine.core.connections.get(index).is_some_and(|connection| connection.stall == Stall::None));
+        assert_eq!(after_move(|core, index| core.connections[index].link.held = Some((9, 0))), Some(Stall::None));
+    }
+
+    /// Another core would take it for queued, and never send its output.
+    #[test]
+    fn a_connection_that_is_queued_for_a_flush_moves_later() {
+        assert_eq!(after_move(Core::want_flush), Some(Stall::Moving(ShardId::FIRST)));
     }
 }

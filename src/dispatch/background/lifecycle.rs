@@ -4,6 +4,7 @@ use super::Rest;
 use crate::commands::client;
 use crate::core::client::Special;
 use crate::core::connection::{Connection, Stall};
+use crate::core::io_queue::Io;
 use crate::core::link::Tls;
 use crate::core::shared::PerCore;
 use crate::dispatch::Engine;
@@ -79,7 +80,7 @@ impl Engine {
         let index = core.add_connection(connection);
         core.counters.connections_received += u64::from(!is_surplus);
         core.counters.rejected_connections += u64::from(refusal.is_some());
-        core.to_receive.push(index);
+        core.io.push(Io::Receive, index);
         if let Some(refusal) = refusal.filter(|_| !has_tls) {
             self.reject(index, refusal);
         }
@@ -305,16 +306,16 @@ impl Engine {
     /// all.
     #[inline]
     fn follow_role(&mut self) {
-        if self.core.is_replica != self.core.node.replication.is_replica() {
+        if self.is_replica != self.core.node.replication.is_replica() {
             self.change_role();
         }
     }
 
     #[cold]
     fn change_role(&mut self) {
-        self.core.is_replica = !self.core.is_replica;
+        self.is_replica = !self.is_replica;
         self.core.apply_config(self.core.config.clone());
-        if self.core.is_replica {
+        if self.is_replica {
             let claims = |connection: &Connection| connection.client.blocked.as_ref().is_some_and(|blocked| blocked.claim());
             let claimed = self.core.connections.iter().filter(|(_, connection)| claims(connection));
             let errors = claimed.map(|(_, connection)| (connection.client.id(), Some(STATE_CHANGED)));
@@ -349,7 +350,7 @@ impl Engine {
     /// Whether connections or a script have work for the next turn even if no event arrives.
     pub fn has_turns_due(&self) -> bool {
         self.stalled.has(WaitsFor::NextTurn)
-            || !self.core.to_resume.is_empty()
+            || self.stalled.has_resumed()
             || self.has_long_script()
             || self.requests.has_jobs_for_next_turn()
             || self.is_turn_due
@@ -361,10 +362,10 @@ impl Engine {
 
     /// Resumes the connections whose stall has ended. True if there were any.
     pub fn resume_connections(&mut self) -> bool {
-        if self.core.to_resume.is_empty() {
+        if !self.stalled.has_resumed() {
             return false;
         }
-        std::mem::take(&mut self.core.to_resume).into_iter().for_each(|index| self.continue_input(index));
+        self.stalled.take_resumed().into_iter().for_each(|index| self.continue_input(index));
         // Other waits are polled every millisecond; memory that other cores are freeing is worth polling for without a pause.
         self.is_turn_due |= self.is_much_owed();
         true

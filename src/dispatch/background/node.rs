@@ -24,7 +24,7 @@ impl Engine {
     /// Handles the messages in the inbox. True if there were any.
     pub fn read_inbox(&mut self) -> bool {
         let mut any = false;
-        while let Ok(message) = self.core.inbox.try_recv() {
+        while let Some(message) = self.core.next_message() {
             match message {
                 ToCore::Append { segment, done } => {
                     self.core.log.switch(Some(*segment), self.core.config.aof_timestamp_enabled);

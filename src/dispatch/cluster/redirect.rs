@@ -260,10 +260,9 @@ impl Engine {
     /// After the slot map has changed, unblocks or unsubscribes the clients whose keys or channels are in slots that this node
     /// has lost.
     pub fn send_away(&mut self) {
-        if !self.core.slots_are_new || self.core.shard.is_none() {
+        if self.core.shard.is_none() || !self.core.take_slot_change() {
             return;
         }
-        self.core.slots_are_new = false;
         let (Some(map), Some(shard)) = (self.core.slots().cloned(), &mut self.core.shard) else { return };
         let refusal = |waiter: &Waiter| {
             let key = kvshard::keyspace::waiters::awaited_keys(waiter.spec, waiter.args.args()).first().copied()?;

@@ -408,11 +408,11 @@ impl Engine {
         }
         if policy == AppendFsync::Always && self.core.log.waiting_bytes() > 0 {
             // DEBUG AOF-FLUSH-SLEEP simulates a slow disk: delay the write without blocking the core.
-            let due_ms = *self.core.flush_due_ms.get_or_insert(now + flush_sleep.as_millis() as i64);
+            let due_ms = *self.durability.flush_due_ms.get_or_insert(now + flush_sleep.as_millis() as i64);
             if now < due_ms {
                 return None;
             }
-            self.core.flush_due_ms = None;
+            self.durability.flush_due_ms = None;
         }
         let next = self.core.log.next_operation(now, policy, flush);
         if policy != AppendFsync::Always && matches!(next, Some(LogOperation::Write { .. })) {

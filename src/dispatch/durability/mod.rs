@@ -16,6 +16,8 @@ pub struct Durability {
     awaiting_segments: VecDeque<log::AwaitingSegments>,
     /// Logging is being switched off.
     turning_off: bool,
+    /// When the write that DEBUG AOF-FLUSH-SLEEP delays under `always` may start, milliseconds since 1970.
+    flush_due_ms: Option<i64>,
     snapshot: snapshot::CutStream,
     loader: loading::Loader,
     applier: apply::Applier,

@@ -275,7 +275,7 @@ impl Engine {
             };
             if connection.stall == Stall::AwaitingBlock(place) {
                 connection.stall = Stall::None;
-                self.core.to_resume.push(index);
+                self.stalled.resume(index);
             }
             self.core.want_flush(index);
             if overflowed && is_shown {

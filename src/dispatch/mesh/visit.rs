@@ -53,10 +53,8 @@ impl Engine {
             self.post_all();
         }
         let core = &self.core;
-        let has_io =
-            !(core.to_flush.is_empty() && core.to_close.is_empty() && core.to_receive.is_empty() && core.to_hush.is_empty());
         let must_evict = self.special.memory_limited && core.node.per_core[core.id].asked_bytes.load(Ordering::Relaxed) > 0;
         let has_work = self.has_turns_due() || self.mesh.has_received() || self.has_slices() || self.locks.has_backlog();
-        is_written && !has_io && !must_evict && !has_work && !self.is_cutting()
+        is_written && !core.io.needs_ring() && !must_evict && !has_work && !self.is_cutting()
     }
 }

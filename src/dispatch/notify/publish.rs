@@ -140,11 +140,7 @@ impl Engine {
         let (line, until) = (Arc::new(line), self.core.until_durable());
         let job: Job = Arc::new(move |core: &mut Core| {
             let line = line.clone();
-            core.show(&until, move |core| {
-                for index in core.monitors.clone() {
-                    core.push_to(index, |out| out.extend_from_slice(&line));
-                }
-            });
+            core.show(&until, move |core| core.tell_monitors(&line));
             Box::new(())
         });
         for core in ShardId::all(self.core.node.cores) {

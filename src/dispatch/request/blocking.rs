@@ -8,6 +8,7 @@ use super::keys;
 use crate::core::client::Blocked;
 use crate::core::connection::{Connection, Stall};
 use crate::core::counters::Ending;
+use crate::core::io_queue::Io;
 use crate::core::registry::{Registered, Run};
 use crate::core::reorder::Place;
 use crate::core::session::Session;
@@ -199,7 +200,7 @@ impl Engine {
         } else if connection.link.input_ended {
             self.give_up_waiting(index);
         } else if !connection.link.receiving {
-            self.core.to_receive.push(index);
+            self.core.io.push(Io::Receive, index);
         }
         if let Some(waiter) = ready_early {
             self.ready(&waiter);
@@ -228,7 +229,7 @@ impl Engine {
         let Some(connection) = self.core.connections.get_mut(to.index).filter(|c| c.generation == to.generation) else { return };
         let blocked = self.blocked.end(to.index, connection).filter(|_| self.core.counters.counts_ended_waits);
         connection.stall = Stall::None;
-        self.core.to_resume.push(to.index);
+        self.stalled.resume(to.index);
         let command = connection.client.last_command;
         if let Some(blocked) = blocked {
             self.core.counters.gave_up(blocked.command.index, reply);
@@ -252,7 +253,7 @@ impl Engine {
                 connection.link.fill(place, reply);
                 connection.stall = Stall::None;
                 self.blocked.forget(client);
-                self.core.to_resume.push(index);
+                self.stalled.resume(index);
                 self.core.want_flush(index);
                 // If an operation served the client, its shard still has the waiter. Only the notice would name that shard, so
                 // tell them all.
@@ -268,7 +269,7 @@ impl Engine {
         let Some(connection) = self.core.connections.get_mut(index) else { return };
         let Some(blocked) = self.blocked.end(index, connection) else { return };
         let client = connection.client.id();
-        self.core.to_resume.push(index);
+        self.stalled.resume(index);
         if let Some(reply) = reply {
             match blocked.place {
                 Some(place) => {

@@ -219,7 +219,7 @@ impl Engine {
             self.answer_when_in_force(caller, out);
         } else if self.is_alive(caller) {
             self.core.connections[caller.index].stall = Stall::None;
-            self.core.to_resume.push(caller.index);
+            self.stalled.resume(caller.index);
             self.append_reply(caller.index, &out);
         }
     }

@@ -10,6 +10,7 @@ use super::stalled::WaitsFor;
 use crate::acl::Selected;
 use crate::core::client::{ReplyMode, Special};
 use crate::core::connection::Stall;
+use crate::core::io_queue::Io;
 use crate::core::registry::Registered;
 use crate::dispatch::Engine;
 use crate::dispatch::durability::loading;
@@ -154,7 +155,7 @@ impl Engine {
             self.core.counters.query_buffer_limit_disconnections += 1;
             self.core.close(index, false);
         } else if !connection.wants_input() {
-            self.core.to_hush.push(index);
+            self.core.io.push(Io::CancelReceive, index);
         }
     }
 
@@ -168,7 +169,7 @@ impl Engine {
         let connection = &mut self.core.connections[index];
         if connection.link.closing || connection.link.pending_input() == 0 {
             if connection.link.closing {
-                self.core.to_close.push(index);
+                self.core.io.push(Io::Close, index);
             } else if connection.link.input_ended {
                 self.core.close(index, true);
             }
@@ -182,7 +183,7 @@ impl Engine {
         };
         let Some(connection) = self.core.connections.get_mut(index) else { return };
         if !connection.link.receiving {
-            self.core.to_receive.push(index);
+            self.core.io.push(Io::Receive, index);
         }
         let is_over = connection.link.input_ended && connection.stall == Stall::None && !connection.link.closing;
         // Nothing can have been added meanwhile: input comes through `receive` only.
@@ -514,7 +515,7 @@ impl Engine {
     /// Marks a connection that runs a write: the reply must not be sent once another node may be the primary.
     fn note_write(&mut self, index: ConnectionId, command: &'static Registered) {
         let connection = &mut self.core.connections[index];
-        let is_client = !connection.client.special.has(Special::LOADER) && !self.core.is_replica;
+        let is_client = !connection.client.special.has(Special::LOADER) && !self.is_replica;
         connection.link.owes_writes |= is_client && gate::runs_any(connection, command, Flags::WRITE);
     }
 

@@ -10,6 +10,7 @@ use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather};
 use crate::core::connection::Stall;
 use crate::core::counters::Ending;
+use crate::core::io_queue::Io;
 use crate::core::registry::{Registered, Run};
 use crate::core::slot_use::{SlotUse, request_bytes};
 use crate::dispatch::Engine;
@@ -188,8 +189,8 @@ impl Engine {
             Action::Leave(request) => {
                 let connection = &mut self.core.connections[index];
                 (connection.link.closing, connection.link.leaving) = (true, Some(request));
-                self.core.to_hush.push(index);
-                self.core.to_close.push(index);
+                self.core.io.push(Io::CancelReceive, index);
+                self.core.io.push(Io::Close, index);
             }
         }
     }

@@ -35,29 +35,46 @@ impl WaitsFor {
     }
 }
 
-/// Indexes of the stalled connections, in the order in which they stalled.
 #[derive(Default)]
-pub struct Stalled(Vec<(ConnectionId, WaitsFor)>);
+pub struct Stalled {
+    /// In the order in which they stalled.
+    waiting: Vec<(ConnectionId, WaitsFor)>,
+    /// Connections whose stall has ended, whatever its cause, and whose input has not been looked at since.
+    resumed: Vec<ConnectionId>,
+}
 
 impl Stalled {
     pub fn add(&mut self, index: ConnectionId, connection: &mut Connection, what: WaitsFor) {
         connection.stall = what.stall();
-        self.0.push((index, what));
+        self.waiting.push((index, what));
+    }
+
+    /// Lets a connection go on with its input later in this turn, or in the next.
+    pub fn resume(&mut self, index: ConnectionId) {
+        self.resumed.push(index);
+    }
+
+    pub fn has_resumed(&self) -> bool {
+        !self.resumed.is_empty()
+    }
+
+    pub fn take_resumed(&mut self) -> Vec<ConnectionId> {
+        std::mem::take(&mut self.resumed)
     }
 
     /// Removes a connection that has closed or moved to another core.
     pub fn forget(&mut self, index: ConnectionId) {
-        self.0.retain(|(other, _)| *other != index);
+        self.waiting.retain(|(other, _)| *other != index);
     }
 
     /// Whether any connection waits for this.
     pub fn has(&self, what: WaitsFor) -> bool {
-        self.0.iter().any(|(_, other)| *other == what)
+        self.waiting.iter().any(|(_, other)| *other == what)
     }
 
     /// Whether any connection waits for something that has to be polled soon.
     pub fn has_polling(&self) -> bool {
-        self.0.iter().any(|(_, what)| matches!(what, WaitsFor::Room | WaitsFor::Credit | WaitsFor::Replies))
+        self.waiting.iter().any(|(_, what)| matches!(what, WaitsFor::Room | WaitsFor::Credit | WaitsFor::Replies))
     }
 
     /// Whether any connection waits for the end of a pause of either kind.
@@ -67,17 +84,17 @@ impl Stalled {
 
     /// Whether connection `index` waits for [`WaitsFor::ThrottleEnd`].
     pub fn is_throttled(&self, index: ConnectionId) -> bool {
-        self.0.contains(&(index, WaitsFor::ThrottleEnd))
+        self.waiting.contains(&(index, WaitsFor::ThrottleEnd))
     }
 
     pub fn waits_for_turn(&self, index: ConnectionId) -> bool {
-        self.0.contains(&(index, WaitsFor::NextTurn))
+        self.waiting.contains(&(index, WaitsFor::NextTurn))
     }
 
     /// Ends the waits for which `is_over` returns true. Returns the connections that may resume.
     fn end(&mut self, connections: &mut Connections, is_over: impl Fn(&Connection, WaitsFor) -> bool) -> Vec<ConnectionId> {
         let mut resumed = Vec::new();
-        self.0.retain(|&(index, what)| {
+        self.waiting.retain(|&(index, what)| {
             let connection = &mut connections[index];
             let is_over = is_over(connection, what);
             // The connection may be stalled for another reason by now, such as a move to another core.
@@ -103,7 +120,7 @@ impl Engine {
     }
 
     fn resume_if(&mut self, is_meant: impl Fn(WaitsFor) -> bool) {
-        if self.stalled.0.is_empty() {
+        if self.stalled.waiting.is_empty() {
             return;
         }
         let (is_paused, is_congested) = (self.special.is_still(), self.mesh.is_full());
@@ -114,7 +131,7 @@ impl Engine {
             WaitsFor::NextTurn => true,
             WaitsFor::PauseEnd | WaitsFor::ThrottleEnd => !is_paused,
         });
-        self.core.to_resume.extend(resumed);
+        self.stalled.resumed.extend(resumed);
     }
 }
 

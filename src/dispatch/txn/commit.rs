@@ -163,7 +163,7 @@ impl Engine {
             return self.unblock(caller.index, Some(&reply));
         }
         self.core.connections[caller.index].stall = Stall::None;
-        self.core.to_resume.push(caller.index);
+        self.stalled.resume(caller.index);
         // Earlier replies may have been held for this one, even if this one is suppressed.
         self.core.want_flush(caller.index);
         self.take_reply(caller.index, reply);

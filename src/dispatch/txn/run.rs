@@ -4,6 +4,7 @@ use super::block::Block;
 use super::effects::BlockLog;
 use super::operations::Caller;
 use crate::core::connection::GroupKind;
+use crate::core::io_queue::Io;
 use crate::core::registry::{Registered, Run};
 #[cfg(test)]
 use crate::core::witness::{Event, TurnGuard, tell};
@@ -89,7 +90,7 @@ impl Engine {
         if self.is_alive(caller) {
             let connection = &mut self.core.connections[caller.index];
             if std::mem::replace(&mut connection.client.in_block, keeps) && connection.link.closing {
-                self.core.to_close.push(caller.index);
+                self.core.io.push(Io::Close, caller.index);
             }
         }
     }
