@@ -67,8 +67,9 @@ pub struct Link {
     pub held: Option<(u64, usize)>,
     /// With `sentinel-fencing`: replies to writes may be pending, and must not be sent once the lease has expired.
     pub owes_writes: bool,
-    /// CLIENT REPLY suppressed a reply in this turn; later output must wait for the log as that reply would have.
-    pub has_dropped: bool,
+    /// A command has run in this turn whose reply is suppressed by CLIENT REPLY, or comes in a later turn. Further output must
+    /// wait for the log as that reply would have.
+    pub has_absent_reply: bool,
     /// The last of the awaited replies that the output waits for; see [`Link::waits_for_replies`].
     held_until: Option<Place>,
     /// Bytes handed to the kernel and not yet sent.
@@ -144,7 +145,7 @@ impl Link {
             unsent: 0,
             awaited_max: AWAITED_FIRST,
             flush_wanted: false,
-            has_dropped: false,
+            has_absent_reply: false,
             owes_writes: false,
             closing: false,
             close_after_output: false,
@@ -199,9 +200,9 @@ impl Link {
         (self.out.len() + self.reorder.held_bytes()).saturating_sub(self.unsent)
     }
 
-    /// Whether commands have run whose replies are not in `out`: dropped ones, or ones behind another core's.
+    /// Whether commands have run whose replies are not in `out`: absent ones, or ones behind another core's.
     pub fn has_replies_beside_output(&self) -> bool {
-        self.has_dropped || self.reorder.held_bytes() > 0
+        self.has_absent_reply || self.reorder.held_bytes() > 0
     }
 
     /// Bytes of output that the client has not read: buffered, waiting for earlier replies, or handed to the kernel.
@@ -220,7 +221,7 @@ impl Link {
     pub fn fill(&mut self, place: Place, reply: &[u8]) -> bool {
         let is_shown = self.reorder.fill(place, reply, &mut self.out);
         // The command may have run on this core, after it was parked or blocked.
-        self.has_dropped |= !is_shown;
+        self.has_absent_reply |= !is_shown;
         is_shown
     }
 
@@ -250,7 +251,7 @@ impl Link {
                 out.extend_from_slice(up_to(reply.len()));
             };
             let is_shown = self.reorder.fill_with(place, write, &mut self.out);
-            self.has_dropped |= !is_shown;
+            self.has_absent_reply |= !is_shown;
             return is_shown;
         }
         for (at, part) in shared {
@@ -366,6 +367,6 @@ mod tests {
         let mut link = Link::new(-1, String::new(), String::new(), false, 0);
         let place = link.reorder.await_reply();
         link.reorder.discard(place);
-        assert!(!link.fill(place, b"+OK\r\n") && link.has_dropped);
+        assert!(!link.fill(place, b"+OK\r\n") && link.has_absent_reply);
     }
 }

@@ -486,7 +486,7 @@ impl<K: Kernel> Runtime<K> {
             // The output cannot be sent yet. Record the log position now: it may be sent in a later turn that has no hold of its
             // own.
             hold.into_iter().for_each(|position| self.engine.hold_output(index, position));
-            self.engine.core.connections[index].link.has_dropped = false;
+            self.engine.core.connections[index].link.has_absent_reply = false;
             return;
         }
         let sendable = if hold.is_none() && connection.link.held.is_none() {

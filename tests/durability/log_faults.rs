@@ -197,25 +197,37 @@ fn the_disk_is_well_when_every_core_can_write() {
     assert_eq!(value_after_a_kill(server, &first).text(), last.to_string());
 }
 
-/// Regression: how much of the log must be on disk before a reply may leave was decided when the reply left. If a write's reply
-/// waited for another core's while the disk began to refuse, it was taken for a read's, and left; later only if it was behind the other.
+/// Sends a pipeline while the first core's disk refuses and the second core is busy. Each command comes with its reply.
+/// `written_by`: the position of the one that writes to the first core.
+fn is_acknowledged_only_once_on_disk(pipeline: &[(&str, Value)], written_by: usize) {
+    let (server, first, second) = with_one_that_cannot_write("always");
+    let (mut client, with_keys) = (server.client(), |line: &str| line.replace("first", &first).replace("second", &second));
+    let busy = Busy::second_core(&server, 6);
+    limit_files(&server, &std::fs::metadata(&files(&server)[0]).expect("the file").len().to_string());
+    client.send_raw(&pipeline.iter().flat_map(|(line, _)| encode(&words(&with_keys(line)))).collect::<Vec<_>>());
+    wait_until("the disk has refused", || server.log().contains("Error writing to the AOF file"));
+    assert_eq!(server.client().run(&format!("GET {second}")), Value::Null, "reads go on");
+    let mut replies: Vec<_> = std::iter::from_fn(|| client.message_within(Duration::from_millis(1500))).collect();
+    assert!(replies.len() <= written_by, "it is not on disk, but {pipeline:?} got {replies:?}");
+    limit_files(&server, "unlimited");
+    busy.ends();
+    replies.resize_with(pipeline.len(), || client.reply());
+    assert!(replies.iter().eq(pipeline.iter().map(|(_, reply)| reply)), "{pipeline:?} got {replies:?}");
+    assert_eq!(value_after_a_kill(server, &first), Value::bulk("new"));
+}
+
+/// A reply that leaves after the disk has begun to refuse must not be taken for a read's.
 #[test]
 fn a_write_is_not_acknowledged_because_its_reply_had_to_wait() {
-    for reads_first in [false, true] {
-        let (server, first, second) = with_one_that_cannot_write("always");
-        let mut client = server.client();
-        let busy = Busy::second_core(&server, 6);
-        limit_files(&server, &std::fs::metadata(&files(&server)[0]).expect("the file").len().to_string());
-        let mut commands = [(encode(&["SET", &first, "new"]), Value::ok()), (encode(&["GET", &second]), Value::Null)];
-        commands.rotate_left(usize::from(reads_first));
-        client.send_raw(&commands.each_ref().map(|(command, _)| &command[..]).concat());
-        busy.ends();
-        assert_eq!(client.message_within(Duration::from_millis(1500)), None, "it is not on disk");
-        assert_eq!(server.client().run(&format!("GET {second}")), Value::Null, "reads go on");
-        limit_files(&server, "unlimited");
-        commands.into_iter().for_each(|(_, reply)| assert_eq!(client.reply(), reply));
-        assert_eq!(value_after_a_kill(server, &first), Value::bulk("new"));
-    }
+    let (write, read) = (("SET first new", Value::ok()), ("GET second", Value::Null));
+    is_acknowledged_only_once_on_disk(&[write.clone(), read.clone()], 0);
+    is_acknowledged_only_once_on_disk(&[read, write], 1);
+}
+
+#[test]
+fn a_write_is_not_acknowledged_because_its_group_had_to_wait() {
+    let pipeline = [("EXISTS {first}:none second", Value::Integer(0)), ("SET first new", Value::ok())];
+    is_acknowledged_only_once_on_disk(&pipeline, 1);
 }
 
 /// Whether any append-only file of the server has this text.

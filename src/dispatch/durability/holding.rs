@@ -63,7 +63,7 @@ impl Holding {
         };
         let len = link.out.len();
         let has_new_replies = len > free || link.has_replies_beside_output();
-        link.has_dropped = false;
+        link.has_absent_reply = false;
         match position {
             Some(position) if has_new_replies => {
                 link.held = Some((position, len - free));
@@ -160,7 +160,7 @@ mod tests {
                 newest += u64::from(changes);
                 let position = (newest > durable.max(refused_at)).then_some(newest);
                 if replies && drops {
-                    connection.link.has_dropped = true;
+                    connection.link.has_absent_reply = true;
                 } else if replies {
                     connection.link.out.push(b'.');
                     awaited.push_back(position.unwrap_or(0));
@@ -168,7 +168,7 @@ mod tests {
                 is_due |= replies;
                 if is_sending || connection.link.out.is_empty() {
                     position.into_iter().for_each(|position| holding.hold_output(position, ID, &mut connection));
-                    connection.link.has_dropped = false;
+                    connection.link.has_absent_reply = false;
                 } else if std::mem::take(&mut is_due) {
                     let sendable = holding.sendable(position, durable, ID, &mut connection);
                     connection.link.out.drain(..sendable);
@@ -196,7 +196,7 @@ mod tests {
         let mut holding = Holding::default();
         connection.link.out = b"earlier".to_vec();
         assert_eq!(holding.sendable(Some(4), 3, ID, &mut connection), 0);
-        connection.link.has_dropped = true;
+        connection.link.has_absent_reply = true;
         assert_eq!(holding.sendable(Some(5), 4, ID, &mut connection), 7);
         connection.link.out = b"later".to_vec();
         assert_eq!([4, 5].map(|durable| holding.sendable(None, durable, ID, &mut connection)), [0, 5]);
@@ -208,7 +208,7 @@ mod tests {
         let mut holding = Holding::default();
         holding.hold_output(2, ID, &mut connection);
         assert!(holding.is_at_rest(), "there is nothing to wait");
-        connection.link.has_dropped = true;
+        connection.link.has_absent_reply = true;
         holding.hold_output(2, ID, &mut connection);
         connection.link.out.push(b'.');
         assert_eq!(holding.sendable(None, 1, ID, &mut connection), 0);

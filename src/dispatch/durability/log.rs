@@ -341,6 +341,18 @@ impl Engine {
         self.durability.holding.hold_output(position, index, &mut self.core.connections[index]);
     }
 
+    /// Call this when a client of this core has written to this core's log, and its reply may come in a later turn. If the disk
+    /// fails meanwhile, the output of that turn is not held, so the client must wait from now on.
+    #[inline]
+    pub fn hold_later_reply(&mut self, client: ClientId) {
+        if self.core.config.appendfsync == AppendFsync::Always
+            && let Some(index) = self.core.connection_of(client)
+        {
+            self.core.connections[index].link.has_absent_reply = true;
+            self.core.want_flush(index);
+        }
+    }
+
     /// Sends an answer that reveals this shard's state, once that state is durable.
     pub fn answer_when_durable(&mut self, to: ShardId, answer: Answer) {
         let position = self.hold();

@@ -30,6 +30,8 @@ impl Engine {
     pub fn answer_when_in_force(&mut self, caller: Caller, reply: Vec<u8>) {
         if self.is_alive(caller) {
             self.core.connections[caller.index].stall = Stall::Operation;
+            // The command may be part of a script that has written to this core's shard.
+            self.hold_later_reply(caller.session.client);
         }
         if !self.core.node.replication.is_served() {
             return self.answer_behind_gates(caller, reply);

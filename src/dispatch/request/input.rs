@@ -638,7 +638,7 @@ impl Engine {
     /// reply would have.
     pub(super) fn reply_dropped(connection: &mut crate::core::connection::Connection) -> bool {
         let is_dropped = Self::reply_mode_passed(connection);
-        connection.link.has_dropped |= is_dropped;
+        connection.link.has_absent_reply |= is_dropped;
         is_dropped
     }
 

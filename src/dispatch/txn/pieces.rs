@@ -239,7 +239,12 @@ impl Engine {
         if is_grouped {
             shard.effects.end();
         }
-        let Some(held) = &mut pieces.held else { return self.after_command() };
+        let Some(held) = &mut pieces.held else {
+            if writes && !session.is_loader && pieces.terms.operation.core == self.core.id {
+                self.hold_later_reply(session.client);
+            }
+            return self.after_command();
+        };
         if shard.waiters.has_ready() {
             let before = held.effects.len();
             self.serve_held(held);
