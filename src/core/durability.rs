@@ -100,6 +100,13 @@ impl Core {
         let until = self.log.hold_position().map(|position| self.awaited_elsewhere.position(position));
         until.unwrap_or_default().of_core(self.id)
     }
+
+    /// The end of this core's log, if the disk refuses data up to it under `appendfsync always`.
+    #[inline]
+    pub fn refused_position(&mut self) -> Option<Until> {
+        let end = self.log.pending_end().filter(|_| self.log.is_failing() && self.config.appendfsync == AppendFsync::Always)?;
+        Some(self.awaited_elsewhere.position(end).of_core(self.id))
+    }
 }
 
 #[cfg(test)]

@@ -21,11 +21,14 @@
 //! gets a marker once that segment is on disk ([`Line::after`], [`SETTLED`]). If the machine fails in between, recovery can thus
 //! detect data that follows lost bytes.
 //!
+//! **Another core's failing disk** stops this log too, once a transaction has used changes that are not on that disk yet
+//! ([`Log::depend_on`]). Recovery would drop such a transaction after a power cut, and all that follows it.
+//!
 //! **A failed sync** without `always` is reported only once: the kernel may have dropped the unwritten pages, and the next sync
 //! succeeds. The log then stays in doubt until a rewrite has put the whole data set into a new base.
 
 use crate::config::values::AppendFsync;
-use crate::exchange::durability::{Mark, Segment};
+use crate::exchange::durability::{Mark, Segment, Until};
 use crate::persistence::segment::{Line, SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{Operation, SegmentSeq};
 use kvshard::Effects;
@@ -53,6 +56,8 @@ pub struct Log {
     encoder: SegmentEncoder,
     /// Chunks to be written, the oldest first; the last one still grows, if it is of the present segment.
     queue: VecDeque<Chunk>,
+    /// What the next chunk depends on: at most one position of each other core's log.
+    dependencies: Vec<Until>,
     /// The number of the newest chunk.
     last: u64,
     /// Newest chunk that is written (with `always`: on disk). Replies need not wait for chunks up to this one.
@@ -103,6 +108,8 @@ struct Chunk {
     segment: Rc<Segment>,
     number: u64,
     bytes: Rope,
+    /// Positions of other cores' logs that must be on disk before this chunk is written.
+    dependencies: Vec<Until>,
 }
 
 /// The write in flight. `through`: it completes only when the bytes are on disk.
@@ -217,10 +224,11 @@ impl Log {
         // Start a new chunk after a failed write or a policy change, so that new data can be told apart from earlier data.
         let closed = self.refused_at.unwrap_or(0).max(self.before_always);
         let grows = self.queue.back().is_some_and(|chunk| Rc::ptr_eq(&chunk.segment, segment) && chunk.number > closed);
-        if !grows {
+        // New dependencies start a chunk too: the other core may in turn depend on the earlier data.
+        if !grows || !self.dependencies.is_empty() {
             self.last += 1;
-            let (segment, bytes) = (segment.clone(), std::mem::take(&mut self.spare));
-            self.queue.push_back(Chunk { segment, number: self.last, bytes });
+            let (bytes, dependencies) = (std::mem::take(&mut self.spare), std::mem::take(&mut self.dependencies));
+            self.queue.push_back(Chunk { segment: segment.clone(), number: self.last, bytes, dependencies });
         }
         let bytes = &mut self.queue.back_mut().expect("just looked at").bytes;
         let before = bytes.len();
@@ -229,8 +237,29 @@ impl Log {
         if bytes.is_empty() {
             // Nothing was encoded: drop the chunk and reuse its number.
             self.last -= 1;
-            self.spare = self.queue.pop_back().expect("pushed above").bytes;
+            Chunk { bytes: self.spare, dependencies: self.dependencies, .. } = self.queue.pop_back().expect("pushed above");
         }
+    }
+
+    /// Keeps what is appended from now on from being written before a position of another core's log.
+    pub fn depend_on(&mut self, position: Until) {
+        self.dependencies.retain(|earlier| earlier.core != position.core);
+        self.dependencies.push(position);
+    }
+
+    /// Whether a write is due that has to wait for another core's log. The caller reports it with [`Log::refuse`].
+    #[inline]
+    pub fn is_blocked(&self, now_ms: i64) -> bool {
+        let is_early = |chunk: &Chunk| !chunk.dependencies.iter().all(Until::is_over);
+        self.queue.front().is_some_and(is_early) && self.writing.is_none() && now_ms >= self.retry_at_ms
+    }
+
+    /// Records that the next chunk cannot be written now, for the reason `errno`.
+    pub fn refuse(&mut self, now_ms: i64, errno: i32) -> Completed {
+        self.retry_at_ms = now_ms + RETRY_MS;
+        // Clients that wrote in this turn are not waiting yet, so their chunks must still hold output.
+        self.refused_at.get_or_insert(self.durable);
+        Completed::Failed { errno, writing: true }
     }
 
     /// Everything up to this number is on disk (as far as the policy promises it to those who wait).
@@ -245,12 +274,17 @@ impl Log {
         self.last > self.durable
     }
 
+    /// The position of the newest data, unless it is durable.
+    #[inline]
+    pub fn pending_end(&self) -> Option<u64> {
+        self.is_pending().then_some(self.last)
+    }
+
     /// The log position that the core's output has to wait for, if any. While writes to disk fail, reads are still answered and
     /// may show changes that are not durable yet; clients that have written keep waiting, and no more writes are accepted.
     #[inline]
     pub fn hold_position(&self) -> Option<u64> {
-        let refused = self.refused_at.is_some_and(|refused_at| self.last <= refused_at);
-        (self.is_pending() && !refused).then_some(self.last)
+        self.pending_end().filter(|&end| self.refused_at.is_none_or(|refused_at| end > refused_at))
     }
 
     /// Called at the end of a turn, when all of the turn's output is held for its log position if necessary. While writes to disk
@@ -369,10 +403,7 @@ impl Log {
         if result != Ok(len) {
             // Rewrite the chunk even if only its linked sync failed: the kernel may have dropped the unwritten pages.
             self.queue.push_front(chunk);
-            self.retry_at_ms = now_ms + RETRY_MS;
-            // Clients that wrote in this turn are not waiting yet, so their chunks must still hold output.
-            self.refused_at.get_or_insert(self.durable);
-            return Completed::Failed { errno: result.err().unwrap_or(libc::ENOSPC), writing: true };
+            return self.refuse(now_ms, result.err().unwrap_or(libc::ENOSPC));
         }
         match through {
             true => self.synced = self.synced.max(chunk.number),
@@ -626,6 +657,21 @@ mod tests {
         let write = log.next_operation(2 * RETRY_MS, policy, false);
         assert_eq!(written(&mut log, write), "43: *2 $3 DEL $1 b ");
         assert!(!log.is_pending());
+    }
+
+    #[test]
+    fn only_what_follows_a_dependency_waits_for_it() {
+        let (mut log, other) = (Log::default(), crate::exchange::durability::Undurable::default());
+        log.switch(Some(segment(1)), false);
+        log.append(0, &mut effects("a"));
+        log.depend_on(other.until());
+        log.encode(|_, _| {});
+        log.append(0, &mut effects("b"));
+        assert!(!log.is_blocked(0));
+        let write = log.next_operation(0, AppendFsync::Always, false);
+        assert!(written(&mut log, write).ends_with("DEL $1 a ") && log.is_blocked(0));
+        drop(other);
+        assert!(!log.is_blocked(0));
     }
 
     /// Regression: such a chunk waited for a sync although other cores had already seen its changes. Losing it made recovery drop

@@ -158,9 +158,11 @@ fn limit_files(server: &Server, bytes: &str) {
     assert!(status.is_ok_and(|status| status.success()), "prlimit {limit}");
 }
 
-/// Two cores, of which the first has the longer file. Once files may not grow beyond that length, only the second core can write.
+/// Two cores, of which the first has the clients and the longer file. Once files may not grow beyond that length, only the second
+/// core can write.
 fn with_one_that_cannot_write(policy: &str) -> (Server, String, String) {
-    let server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", policy, "--auto-aof-rewrite-percentage", "0"]);
+    let options = ["--appendonly", "yes", "--appendfsync", policy, "--auto-aof-rewrite-percentage", "0"];
+    let server = Server::kvcore(2, &[&options[..], &["--spread-connections", "no"]].concat());
     let (first, second) = (key_of(0, 2, "first"), key_of(1, 2, "second"));
     ok(&mut server.client(), &format!("SET {first} {}", "x".repeat(200_000)));
     wait_until("it is written", || std::fs::metadata(&files(&server)[0]).expect("the file").len() > 200_000);
@@ -228,6 +230,28 @@ fn a_write_is_not_acknowledged_because_its_reply_had_to_wait() {
 fn a_write_is_not_acknowledged_because_its_group_had_to_wait() {
     let pipeline = [("EXISTS {first}:none second", Value::Integer(0)), ("SET first new", Value::ok())];
     is_acknowledged_only_once_on_disk(&pipeline, 1);
+}
+
+/// Recovery drops a transaction together with a lost write that came before it in another core's file.
+#[test]
+fn a_transaction_is_not_acknowledged_while_a_write_that_it_has_seen_is_refused() {
+    let (server, first, second) = with_one_that_cannot_write("always");
+    let [mut earlier, mut later] = [server.client(), server.client()];
+    ok(&mut earlier, &format!("SET {second} {}", "x".repeat(400_000)));
+    let mut busy = Busy::prepared(&server, (1, 2));
+    limit_files(&server, &std::fs::metadata(&files(&server)[1]).expect("the file").len().to_string());
+    busy.begin(6);
+    earlier.send(&["SET", &second, "refused"]);
+    std::thread::sleep(Duration::from_millis(10));
+    later.send(&["MSET", &first, "new", &second, "new"]);
+    wait_until("the disk has refused", || server.log().contains("Error writing to the AOF file"));
+    // The MSET is answered at once only if it has overtaken the SET, or has come after the failure.
+    let reply = later.message_within(Duration::from_millis(1500)).unwrap_or_else(|| {
+        assert!(!server.client().run("DBSIZE").is_error(), "reads go on");
+        limit_files(&server, "unlimited");
+        later.reply()
+    });
+    assert_eq!(value_after_a_kill(server, &first) == Value::bulk("new"), reply == Value::ok(), "{reply:?}");
 }
 
 /// Whether any append-only file of the server has this text.

@@ -359,6 +359,20 @@ impl Engine {
         self.answer_at(position, to, answer);
     }
 
+    /// Call this before sending core `to` a transaction's keys, pieces or record. While the disk fails these leave without
+    /// waiting for it, so that keys do not stay locked; the other core's log then waits instead.
+    #[inline]
+    pub fn pass_on_refusal(&mut self, to: ShardId) {
+        if let Some(position) = self.core.refused_position().filter(|_| to != self.core.id) {
+            let job: Job = Arc::new(move |core| {
+                core.seal();
+                core.log.depend_on(position.clone());
+                Box::new(())
+            });
+            self.mesh.request(to, Request::Tell(job));
+        }
+    }
+
     /// Sends an answer once the log so far is written, under any policy. A replica does not wait: it must go on even if its disk
     /// fails.
     pub fn answer_when_written(&mut self, to: ShardId, answer: Answer) {
@@ -405,6 +419,10 @@ impl Engine {
         self.core.seal();
         if self.core.log.doubtful().is_some() {
             self.look_for_base();
+        }
+        if self.core.log.is_blocked(self.core.now) {
+            let errno = self.core.node.persistence.aof_errno.load(Ordering::Acquire);
+            self.go_on_with_log(|log, now| log.refuse(now, errno));
         }
         if self.core.log.is_left_failing() {
             log::warning("Giving up what could not be written to the AOF file, as appending has stopped.");
@@ -468,6 +486,9 @@ impl Engine {
                     // The anchor may never be written, so the other shard needs the full record.
                     if let Held::Request { request: Request::Release(release), .. } = &mut held {
                         release.record.iter_mut().for_each(|record| record.anchor = None);
+                    }
+                    if let Held::Answer { to, .. } | Held::Request { to, .. } = held {
+                        self.pass_on_refusal(to);
                     }
                     self.pass_on(held);
                 }

@@ -107,6 +107,9 @@ impl Engine {
 
     pub(super) fn send_release(&mut self, shard: ShardId, release: Release) {
         let is_anchored = release.record.as_ref().is_some_and(|record| record.anchor.is_some());
+        if release.record.is_some() {
+            self.pass_on_refusal(shard);
+        }
         match self.core.log.hold_position().filter(|_| is_anchored) {
             _ if shard == self.core.id => self.release(release),
             Some(position) => self.durability.holding.hold_request(position, shard, Request::Release(Box::new(release))),

@@ -320,7 +320,10 @@ impl Engine {
     pub(super) fn answer_coordinator(&mut self, operation: OperationId, answer: Answer) {
         match operation.core {
             own if own == self.core.id => self.send_answer(own, answer),
-            other => self.answer_when_durable(other, answer),
+            other => {
+                self.pass_on_refusal(other);
+                self.answer_when_durable(other, answer);
+            }
         }
     }
 
