@@ -20,6 +20,9 @@ const STEPS: u64 = 20_000;
 /// it.
 const LOADED_PERCENT: u64 = 50;
 
+/// Percentage of histories with [`Plan::disk_fails`]. `KVCORE_SIMULATE_DISK_FAULTS` overrides it.
+const DISK_FAULTS_PERCENT: u64 = 25;
+
 /// Percentage of histories with [`Plan::has_extras`]. `KVCORE_SIMULATE_EXTRAS` overrides it.
 const EXTRAS_PERCENT: u64 = 50;
 
@@ -72,7 +75,7 @@ impl Plan {
             pipeline: 1 + random.below(12),
             pipelining: 40,
             calm: 4000,
-            disk_fails: random.chance(25),
+            disk_fails: random.chance(number("KVCORE_SIMULATE_DISK_FAULTS").unwrap_or(DISK_FAULTS_PERCENT) as usize),
             has_replica: random.chance(30),
             has_extras: false,
             has_tls: false,
