@@ -21,8 +21,8 @@
 //! gets a marker once that segment is on disk ([`Line::after`], [`SETTLED`]). If the machine fails in between, recovery can thus
 //! detect data that follows lost bytes.
 //!
-//! **Another core's failing disk** stops this log too, once a transaction has used changes that are not on that disk yet
-//! ([`Log::depend_on`]). Recovery would drop such a transaction after a power cut, and all that follows it.
+//! **Another core's failing disk** stops this log too under `always`, once a transaction has seen changes that the disk refuses
+//! ([`Log::depend_on`]). Recovery would drop such a transaction after a crash, and all that follows it.
 //!
 //! **A failed sync** without `always` is reported only once: the kernel may have dropped the unwritten pages, and the next sync
 //! succeeds. The log then stays in doubt until a rewrite has put the whole data set into a new base.

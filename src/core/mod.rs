@@ -121,7 +121,7 @@ pub struct Core {
     pub is_cron_paused: bool,
     /// Changes not yet queued for the replication stream.
     pub feed: feed::Feed,
-    /// Log positions that must be durable before messages already sent by this core may be delivered.
+    /// Positions of this log for which messages that have been sent, and other cores' logs, wait.
     pub awaited_elsewhere: durability::AwaitedElsewhere,
     /// Messages for this core's subscribers and monitors that wait for durability.
     later_messages: durability::LaterMessages,

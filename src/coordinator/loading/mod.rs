@@ -464,7 +464,7 @@ mod tests {
         assert!(path.exists() && !temporary.exists());
     }
 
-    /// A shutdown amid DEBUG LOADAOF ended the load on some cores before a replayed FLUSHDB reached them, and they logged it.
+    /// A core that had ended the load would log a replayed command, such as a FLUSHDB, as a new write.
     #[test]
     fn no_core_ends_a_failed_load_while_commands_may_come() {
         let node = crate::simulation::node::lone_engine().0.core.node.clone();
