@@ -3,10 +3,13 @@
 //! A shell runs the page's own blocks. The test does only what the page says in words: it starts and stops servers. No acknowledged
 //! write may be lost. How long a write had to wait is printed, and decides nothing.
 
+mod site;
+
 use crate::harness::clusters::{Clustered, lone};
-use crate::harness::following::{FOLLOWING, ONE, TWO};
-use crate::harness::sentinels::{NAME, Watched, hurry, primary_port};
+use crate::harness::following::{FOLLOWING, ONE, TWO, field_of};
+use crate::harness::sentinels::{NAME, PASSWORD, knows, primary_port, with_password};
 use crate::harness::{Client, Ends, Later, PATIENCE, Program, Server, Value, fill, kvcore_path, wait_until};
+use site::Site;
 use std::collections::hash_map::{Entry, HashMap};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
@@ -26,6 +29,7 @@ fn block(heading: &str, mark: &str) -> &'static str {
 
 /// An application's client: it follows redirects, and after any other error looks for the primary anew.
 struct Application<'a> {
+    site: &'a Site,
     /// The ports of nodes, or of Sentinels.
     directory: &'a Mutex<Vec<u16>>,
     connections: HashMap<u16, Client>,
@@ -57,24 +61,31 @@ impl Application<'_> {
         let ports = self.directory.lock().expect("not poisoned").clone();
         let port = ports[attempt % ports.len()];
         match self.try_at(port, &format!("SENTINEL GET-MASTER-ADDR-BY-NAME {NAME}"))? {
-            Value::Array(address) => address[1].text().parse().ok(),
+            Value::Array(address) => address[1].text().parse().ok().map(|port| self.site.plain_port(port)),
             _ => Some(port),
         }
     }
 
     fn try_at(&mut self, port: u16, line: &str) -> Option<Value> {
+        let ask = |client: &mut Client, line: &str| {
+            client.try_send_raw(format!("{line}\r\n").as_bytes()).and_then(|()| client.try_message())
+        };
         let client = match self.connections.entry(port) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Client::connect(port).ok()?),
+            Entry::Vacant(entry) => {
+                let mut client = Client::connect(port).ok()?;
+                ask(&mut client, &format!("AUTH {PASSWORD}")).ok()?;
+                entry.insert(client)
+            }
         };
-        let reply = client.try_send_raw(format!("{line}\r\n").as_bytes()).and_then(|()| client.try_message());
-        reply.inspect_err(|_| _ = self.connections.remove(&port)).ok()
+        ask(client, line).inspect_err(|_| _ = self.connections.remove(&port)).ok()
     }
 }
 
 /// Writers, and the operator's shell beside them.
 #[derive(Default)]
 struct Rehearsal {
+    site: Site,
     heading: &'static str,
     directory: Mutex<Vec<u16>>,
     /// Of each writer. Its write number n sets a new key, and appends n to its list.
@@ -84,17 +95,20 @@ struct Rehearsal {
 }
 
 impl Rehearsal {
+    fn new(heading: &'static str, site: Site) -> Rehearsal {
+        Rehearsal { heading, site, ..Rehearsal::default() }
+    }
+
     /// Runs `moves` under load. It returns the port of a primary that must have all writes, or redirect to them.
-    fn run(heading: &'static str, directory: &[Server], moves: impl FnOnce(&Rehearsal) -> u16) {
-        let rehearsal = &Rehearsal { heading, ..Rehearsal::default() };
-        rehearsal.tell_clients(directory);
+    fn run(&self, directory: &[Server], moves: impl FnOnce() -> u16) {
+        self.tell_clients(directory);
         let primary = std::thread::scope(|scope| {
-            let _ends = Ends(&rehearsal.has_ended);
-            (0..WRITERS).for_each(|writer| _ = scope.spawn(move || rehearsal.write(writer)));
-            rehearsal.wait_for_writes();
-            moves(rehearsal)
+            let _ends = Ends(&self.has_ended);
+            (0..WRITERS).for_each(|writer| _ = scope.spawn(move || self.write(writer)));
+            self.wait_for_writes();
+            moves()
         });
-        rehearsal.check_nothing_is_lost(primary);
+        self.check_nothing_is_lost(primary);
     }
 
     fn tell_clients<'a>(&self, directory: impl IntoIterator<Item = &'a Server>) {
@@ -102,7 +116,7 @@ impl Rehearsal {
     }
 
     fn application(&self, primary: Option<u16>) -> Application<'_> {
-        Application { directory: &self.directory, connections: HashMap::new(), primary }
+        Application { site: &self.site, directory: &self.directory, connections: HashMap::new(), primary }
     }
 
     fn write(&self, writer: usize) {
@@ -129,11 +143,17 @@ impl Rehearsal {
         self.longest_wait_ms.store(0, SeqCst);
         for step in steps {
             let commands = block(self.heading, &format!("\n**{step}. "));
-            let script = format!("exec 2>&1; kvcore() {{ \"$KVCORE\" \"$@\"; }}\n{}{commands}", block("Before", "functions"));
+            let mut functions = block("Before", "functions").to_owned();
             let mut shell = Command::new("timeout");
+            if let Some(certificates) = &self.site.certificates {
+                functions += block("Before", "With TLS");
+                shell.current_dir(certificates.dir.path()).env("REDISCLI_AUTH", PASSWORD);
+            }
+            let script = format!("exec 2>&1; kvcore() {{ \"$KVCORE\" \"$@\"; }}\n{functions}{commands}");
             shell.args(["120", "bash", "-c", &script]).env("KVCORE", kvcore_path()).env("NAME", NAME).stdin(Stdio::null());
             for (name, server) in [("OLD", old), ("NEW", new)].into_iter().chain(sentinel.map(|server| ("SENTINEL", server))) {
-                shell.env(format!("{name}_HOST"), "127.0.0.1").env(format!("{name}_PORT"), server.port.to_string());
+                let port = self.site.announced_port(server);
+                shell.env(format!("{name}_HOST"), "127.0.0.1").env(format!("{name}_PORT"), port.to_string());
             }
             let output = shell.output().expect("bash runs");
             let printed = String::from_utf8_lossy(&output.stdout);
@@ -162,13 +182,15 @@ impl Rehearsal {
 
 #[track_caller]
 fn check_handed_over(old: &Server, new: &Server) {
-    assert_eq!([old.info("role"), new.info("role")], ["slave", "master"]);
+    assert_eq!([old, new].map(|node| field_of(&mut with_password(node), "role")), ["slave", "master"]);
 }
 
-fn standalone(theirs: Program) {
-    let nodes = [theirs, TWO, theirs].map(|program| Server::following(program, &[]));
+fn standalone(theirs: Program, site: Site) {
+    let nodes = [theirs, TWO, theirs].map(|program| site.node(program));
     fill(&nodes[0]);
-    Rehearsal::run("A single server", &nodes[..1], |rehearsal| {
+    site.protect(&nodes);
+    let rehearsal = Rehearsal::new("A single server", site);
+    rehearsal.run(&nodes[..1], || {
         for (old, new) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[2])] {
             rehearsal.steps(&[1, 2], old, new, None);
             rehearsal.tell_clients([old, new]);
@@ -180,45 +202,52 @@ fn standalone(theirs: Program) {
     });
 }
 
-fn sentinel_set(theirs: Program) {
-    let (nodes, kvcore) = (vec![Server::following(theirs, &[]), Server::following(theirs, &[])], Server::following(TWO, &[]));
-    nodes[1].follow(nodes[0].port);
-    nodes[1].linked();
-    let lines = format!("sentinel down-after-milliseconds {NAME} 30000\nsentinel failover-timeout {NAME} 15000\n");
-    let watched = Watched::over(nodes, &[theirs; 3], 2, &lines);
-    let first = &watched.nodes[0];
-    Rehearsal::run("A Sentinel set", &watched.sentinels, |rehearsal| {
+fn sentinel_set(theirs: Program, site: Site) {
+    let nodes = [theirs, theirs, TWO].map(|program| site.node(program));
+    let [first, replica, kvcore] = &nodes;
+    replica.follow(site.announced_port(first));
+    replica.linked();
+    site.protect(&nodes);
+    let dir = tempfile::tempdir().unwrap();
+    let files = [0, 1, 2].map(|index| dir.path().join(format!("{index}.conf")));
+    files.iter().for_each(|file| std::fs::write(file, site.sentinel_file(first)).unwrap());
+    let sentinels = files.each_ref().map(|file| site.sentinel(theirs, file));
+    wait_until("the Sentinels know all", || sentinels.iter().all(|sentinel| knows(&mut with_password(sentinel), 2, "1")));
+    let rehearsal = Rehearsal::new("A Sentinel set", site);
+    rehearsal.run(&sentinels, || {
         let replace = |old: &[Server], program| {
             let mut new: Vec<Server> = Vec::new();
             for (index, sentinel) in old.iter().enumerate() {
-                sentinel.client().send(&["SHUTDOWN"]);
+                with_password(sentinel).send(&["SHUTDOWN"]);
                 wait_until("the Sentinel has ended", || sentinel.has_ended());
-                new.push(Server::start(program, &[&watched.file(index).to_string_lossy(), "--sentinel"]));
-                hurry(&mut new[index].client());
+                new.push(rehearsal.site.sentinel(program, &files[index]));
                 rehearsal.tell_clients(new.iter().chain(&old[index + 1..]));
-                rehearsal.steps(&[1], first, &kvcore, new.last());
+                rehearsal.steps(&[1], first, kvcore, new.last());
             }
             new
         };
-        let ours = replace(&watched.sentinels, ONE);
-        for (old, new) in [(first, &kvcore), (&kvcore, first)] {
+        let ours = replace(&sentinels, ONE);
+        for (old, new) in [(first, kvcore), (kvcore, first)] {
             rehearsal.steps(&[2, 3], old, new, ours.first());
             rehearsal.steps(&[4], old, new, ours.first());
             check_handed_over(old, new);
             rehearsal.steps(&[5], old, new, ours.first());
         }
         for sentinel in replace(&ours, theirs) {
-            assert_eq!(primary_port(&mut sentinel.client()), first.port);
+            assert_eq!(primary_port(&mut with_password(&sentinel)), rehearsal.site.announced_port(first));
         }
         first.port
     });
 }
 
-fn cluster(theirs: Program) {
+fn cluster(theirs: Program, site: Site) {
     let options = [FOLLOWING, &["--cluster-node-timeout", "15000"]].concat();
-    let old = Clustered::with(&[theirs; 3], 0, &options).nodes;
-    let new = [TWO, ONE, ONE].map(|program| lone(program, &options));
-    Rehearsal::run("A cluster", &old, |rehearsal| {
+    let start = |program| site.start(&options, |options| lone(program, options));
+    let (old, new) = (Clustered::of([theirs; 3].map(start).into(), 0).nodes, [TWO, ONE, ONE].map(start));
+    site.protect(&old);
+    site.protect(&new);
+    let rehearsal = Rehearsal::new("A cluster", site);
+    rehearsal.run(&old, || {
         for (from, to, first_steps) in [(&old[..], &new[..], &[1, 2, 3][..]), (&new, &old, &[2, 3])] {
             for (old, new) in from.iter().zip(to) {
                 rehearsal.steps(first_steps, old, new, None);
@@ -232,27 +261,29 @@ fn cluster(theirs: Program) {
 }
 
 macro_rules! rehearsals {
-    ($module:ident, $later:ident) => {
+    ($module:ident, $later:ident, $site:expr) => {
         mod $module {
             use super::*;
 
             #[test]
             fn a_single_server_moves_in_and_back() {
-                standalone(Program::Later(Later::$later));
+                standalone(Program::Later(Later::$later), $site);
             }
 
             #[test]
             fn a_sentinel_set_moves_in_and_back() {
-                sentinel_set(Program::Later(Later::$later));
+                sentinel_set(Program::Later(Later::$later), $site);
             }
 
             #[test]
             fn a_cluster_moves_in_and_back() {
-                cluster(Program::Later(Later::$later));
+                cluster(Program::Later(Later::$later), $site);
             }
         }
     };
 }
 
-rehearsals!(redis_8_8, Redis88);
-rehearsals!(valkey_9_1, Valkey91);
+rehearsals!(redis_8_8, Redis88, Site::open());
+rehearsals!(valkey_9_1, Valkey91, Site::open());
+rehearsals!(redis_8_8_secured, Redis88, Site::secured());
+rehearsals!(valkey_9_1_secured, Valkey91, Site::secured());
