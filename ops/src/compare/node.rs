@@ -97,9 +97,9 @@ impl Node {
     async fn log_in(&mut self, address: &Address) -> Result<(), Trouble> {
         let password = address.password.as_deref().unwrap_or_default();
         let reply = match &address.user {
-            Some(user) => self.call(&[b"AUTH", &user[..], password]).await?,
+            Some(user) => self.call(&[&b"AUTH"[..], user, password]).await?,
             None if password.is_empty() => return Ok(()),
-            None => self.call(&[b"AUTH", password]).await?,
+            None => self.call(&[&b"AUTH"[..], password]).await?,
         };
         match reply {
             // One password may be given for both sides, of which only one has any.

@@ -25,7 +25,7 @@ pub async fn ask(scrape: &mut Scrape, client: &mut Client, info: &Fields<'_>) ->
     for primary in primaries.items().iter().take(SERIES_MAX) {
         let Some(name) = primary.field("name") else { continue };
         for subcommand in ["CKQUORUM", "SENTINELS", "REPLICAS"] {
-            client.queue(&[b"SENTINEL", subcommand.as_bytes(), name.bytes()]);
+            client.queue(&[&b"SENTINEL"[..], subcommand.as_bytes(), name.bytes()]);
         }
         let quorum = scrape.reply(client, "sentinel|ckquorum").await?;
         let sentinels = scrape.reply(client, "sentinel|sentinels").await?;
