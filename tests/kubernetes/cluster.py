@@ -103,7 +103,12 @@ def outage():
         pod.create(ip)
     until("the replica misses its primary", lambda: "Currently unable to failover" in behind.latest_log())
     late.create()
-    assert settled() == [[successor, replaced], [late, behind], [heir, emptied]]
+    first, second, third = settled()
+    assert [first, third] == [[successor, replaced], [heir, emptied]]
+    # A primary stays marked as failing for a while after its return. Its replica may win an election then, but only with its data.
+    if second != [late, behind]:
+        log = behind.latest_log()
+        assert "sync: Finished with success" in log[: log.index("Starting a failover election")]
     writer.check(may_lose=unsafe)
 
 
