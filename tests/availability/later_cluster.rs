@@ -168,16 +168,18 @@ fn addresses_for_clients_are_exchanged_with_valkey_only() {
     let options = ["--cluster-announce-client-ipv4", "127.0.0.4", "--cluster-announce-client-ipv6", "::1"];
     let options =
         [&options[..], &["--cluster-announce-client-port", "4660", "--cluster-announce-client-tls-port", "258"]].concat();
-    for [owner, viewer] in [[VALKEY, ONE], [ONE, VALKEY]] {
-        let (owner, viewer, redis) =
-            (patient(owner, &options), patient(viewer, &[]), patient(Program::Later(Later::Redis88), &[]));
-        let nodes = [&owner, &viewer, &redis];
-        gather(&nodes[..if owner.program == ONE { 3 } else { 2 }]);
+    // Redis 8.8 never joins Valkey here, which would take one of Redis's extensions for an address.
+    let later_redis = Some(Program::Later(Later::Redis88));
+    for (owner, viewer, redis) in [(VALKEY, ONE, None), (ONE, VALKEY, None), (ONE, ONE, later_redis)] {
+        let (owner, viewer, redis) = (patient(owner, &options), patient(viewer, &[]), redis.map(|redis| patient(redis, &[])));
+        gather(&[&owner, &viewer].into_iter().chain(&redis).collect::<Vec<_>>());
         wait_until("the address is known", || addresses(&viewer, &id(&owner)) == ["127.0.0.4:4660"; 4]);
         ok(&mut viewer.client(), "CLUSTER SAVECONFIG");
         let file = std::fs::read_to_string(viewer.dir.path().join("nodes.conf")).expect("its file");
         assert!(file.contains("client-ipv6=::1") && file.contains("client-tls-port=258"), "{file}");
-        assert!(!redis.log().contains("unknown extension"), "{}", redis.log());
+        if let Some(log) = redis.map(|redis| redis.log()) {
+            assert!(!log.contains("unknown extension"), "{log}");
+        }
     }
 }
 
