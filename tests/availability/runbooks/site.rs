@@ -4,7 +4,7 @@
 
 use crate::harness::certificates::Certificates;
 use crate::harness::following::FOLLOWING;
-use crate::harness::sentinels::{NAME, PASSWORD, hurry, with_password};
+use crate::harness::sentinels::{NAME, PASSWORD, hurry, monitoring, with_password};
 use crate::harness::{Program, Server, free_port, ok};
 use std::path::Path;
 use std::sync::Mutex;
@@ -48,11 +48,8 @@ impl Site {
 
     /// The file of a Sentinel that monitors `primary`, and is too patient to fail over by itself.
     pub fn sentinel_file(&self, primary: &Server) -> String {
-        let mut text = format!(
-            "sentinel monitor {NAME} 127.0.0.1 {} 2\nsentinel down-after-milliseconds {NAME} 30000\n\
-             sentinel failover-timeout {NAME} 15000\n",
-            self.announced_port(primary)
-        );
+        let mut text = monitoring(self.announced_port(primary), 2);
+        text += &format!("sentinel down-after-milliseconds {NAME} 30000\nsentinel failover-timeout {NAME} 15000\n");
         if self.certificates.is_some() {
             text += &format!("requirepass {PASSWORD}\nsentinel auth-pass {NAME} {PASSWORD}\n");
         }
