@@ -1,4 +1,4 @@
-"""The chart against a real Kubernetes API server.  api_server.py KVCORE
+"""The chart against a real Kubernetes API server.
 
 No controller runs, so the test itself asks for a pod of each template.
 """
@@ -7,68 +7,14 @@ import base64
 import json
 import ssl
 import subprocess
-import sys
 import urllib.error
 import urllib.request
 
-import yaml
+from chart import HELM, PASSWORD, ROOT, helm, isolate, render, run, step, until
+from templates import ALL_OPTIONS, ARCHITECTURES, VARIANTS
 
-from chart import CHART, PASSWORD, TOOLS, helm, isolate, render, run, step, until
-
+TOOLS = ROOT / "target/kubernetes/bin"
 SERVER, TOKEN = "https://127.0.0.1:6443", "token-of-the-test"
-ARCHITECTURES = ["standalone", "replication", "cluster"]
-PEERS = [{"namespaceSelector": {"matchLabels": {"team": "a"}}}, {"ipBlock": {"cidr": "10.1.0.0/16"}}]
-TEXTS = {"example.com/text": "true"}
-ALL_OPTIONS = {
-    "image": {"repository": "example.com/kvcore", "tag": "1", "pullSecrets": ["pull"]},
-    "replication": {"pods": 5, "fencing": True},
-    "cluster": {"shards": 4, "replicasPerShard": 2},
-    "tls": {"enabled": True},
-    "config": 'maxmemory-policy allkeys-lru\n  # a: "{{ comment }}"',
-    "cores": 4,
-    "resources": {"limits": {"cpu": 4, "memory": 2 << 30}},
-    "persistence": {"size": "1Ti", "storageClass": "fast"},
-    "service": {"type": "LoadBalancer", "annotations": TEXTS},
-    "serviceMonitor": {"enabled": True, "labels": TEXTS},
-    "networkPolicy": {"enabled": True, "clients": PEERS, "scrapers": PEERS},
-    "podSecurityContext": {"runAsUser": 1000680000, "runAsGroup": None},
-    "seccompProfile": "profiles/kvcore.json",
-    "podLabels": TEXTS,
-    "podAnnotations": TEXTS,
-    "nodeSelector": TEXTS,
-    "tolerations": [{"key": "store", "operator": "Exists"}],
-    "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}},
-    "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "ScheduleAnyway"}],
-    "priorityClassName": "system-cluster-critical",
-}
-OWN_SECRETS = {
-    "fullnameOverride": "other",
-    "auth": {"existingSecret": "mine", "existingSecretPasswordKey": "word"},
-    "tls": {"enabled": True, "existingSecret": "issued", "authClients": False},
-    "serviceMonitor": {"enabled": True},
-}
-NO_OPTIONS = {"auth": {"enabled": False}, "persistence": {"enabled": False}, "resources": None, "disruptionBudget": {"enabled": False}}
-# Values, and a part of the error that they get.
-NONSENSE = [
-    ({"architecture": "sentinel"}, "architecture"),
-    ({"replicas": 3}, "replicas"),
-    ({"replication": {"pods": 2}}, "pods"),
-    ({"replication": {"primaryName": "my master"}}, "primaryName"),
-    ({"replication": {"downAfterMilliseconds": "5s"}}, "downAfterMilliseconds"),
-    ({"cluster": {"shards": 2}}, "shards"),
-    ({"cluster": {"replicasPerShard": -1}}, "replicasPerShard"),
-    ({"maxmemoryPercent": 100}, "maxmemoryPercent"),
-    ({"resources": {"limits": {"memory": "512m"}}}, "memory"),
-    ({"persistence": {"size": "large"}}, "size"),
-    ({"podSecurityContext": {"runAsUser": 0}}, "runAsUser"),
-    ({"seccompProfile": "/etc/profile.json"}, "seccompProfile"),
-    ({"networkPolicy": {"clients": [{}]}}, "clients"),
-    ({"fullnameOverride": "Redis"}, "cannot name the pods"),
-    ({"auth": {"password": "a", "existingSecret": "b"}}, "not both"),
-    ({"auth": {"password": "a", "enabled": False}}, "auth.enabled is false"),
-    ({"tls": {"existingSecret": "a"}}, "tls.enabled is false"),
-    ({"config": "hz 10\n  ReplicaOf a 1"}, "directive replicaof"),
-]
 RESOURCES = {"NetworkPolicy": "networkpolicies"}
 
 
@@ -160,16 +106,12 @@ def pod_of(objects):
 def check_rendered():
     create_namespace("strict")
     for architecture in ARCHITECTURES:
-        for values in [{}, ALL_OPTIONS, OWN_SECRETS, NO_OPTIONS]:
+        for values in VARIANTS:
             objects = render({**values, "architecture": architecture}, "--namespace", "strict")
             for thing in objects.values():
                 assert (why := refusal("strict", thing)) == "", why
             pod = pod_of(objects)
             assert (why := refusal("strict", pod)) == "", why
-            for (kind, _), thing in objects.items():
-                selector = thing.get("spec", {}).get("podSelector" if kind == "NetworkPolicy" else "selector")
-                if selector and kind != "ServiceMonitor":
-                    assert selector.get("matchLabels", selector).items() <= pod["metadata"]["labels"].items(), kind
     # The server does make both checks.
     assert "unknown field" in refusal("strict", {**pod, "unknown": 1})
     del pod["spec"]["securityContext"]
@@ -197,16 +139,10 @@ def check_release(architecture):
     assert changed[:2] == (PASSWORD, tls) and changed[2] != pods
     other = {"cluster": {"replicasPerShard": 1}} if architecture == "cluster" else {"architecture": "cluster"}
     assert "cannot become" in apply("upgrade", **other).stderr
-    run(TOOLS / "helm", "uninstall", "redis", "--namespace", architecture)
+    run(HELM, "uninstall", "redis", "--namespace", architecture)
 
 
 home, generated = isolate(), []
-version = run(sys.argv[1], "--version")
-assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] in version, f"Chart.yaml is not for {version}"
-step("nonsense is refused")
-for values, error in NONSENSE:
-    done = helm("template", values)
-    assert done.returncode != 0 and error in done.stderr, (values, done.stderr)
 try:
     step("the servers start")
     start_servers()

@@ -13,7 +13,7 @@ import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "conf/kubernetes"
-TOOLS = ROOT / "target/kubernetes/bin"
+HELM = ROOT / "target/helm/bin/helm"
 # Syntax of the shell, of YAML, of templates and of redis.conf.
 PASSWORD = "a \"b\" 'c' $HOME `d` \\x41 {{ e }} #f: é"
 STARTED = time.monotonic()
@@ -40,7 +40,7 @@ def run(*command, **options):
 
 
 def helm(action, values, *options, release="redis"):
-    command = [TOOLS / "helm", *action.split(), release, CHART, "--values", "-", *options]
+    command = [HELM, *action.split(), release, CHART, "--values", "-", *options]
     return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True)
 
 

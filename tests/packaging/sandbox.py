@@ -3,7 +3,9 @@
 A test runs as process 1 of new namespaces, in a new cgroup. So it can use the usual ports, and leaves no process or mount behind.
 """
 
+import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -51,6 +53,31 @@ def steps(subject, *functions):
         began = time.monotonic()
         function(subject)
         print(f"ok {function.__name__} ({time.monotonic() - began:.0f} s)", flush=True)
+
+
+def read_by_the_compiler(context):
+    """The files that a build of the project in this folder needs."""
+    manifest = json.loads(run("cargo", "metadata", "--quiet", "--no-deps", "--offline", "--format-version=1", "--manifest-path", context / "Cargo.toml"))
+    needed = [Path(target["src_path"]) for package in manifest["packages"] for target in package["targets"]]
+    for source in (path for package in manifest["packages"] for path in Path(package["manifest_path"]).parent.glob("src/**/*.rs")):
+        code = source.read_text().partition("#[cfg(test)]\nmod tests {")[0]
+        needed += [source.parent / path for path in re.findall(r'include_(?:str|bytes)!\("(.*?)"\)', code)]
+    assert len(needed) > 10, needed
+    return [*needed, context / "Cargo.lock"]
+
+
+def bad_variables(secrets):
+    """Variables that the image refuses, each with a part of the message. The folder `secrets` has a file `empty`."""
+    return [
+        ({"REDIS_REPLICATION_MODE": "master"}, "set REDIS_PASSWORD"),
+        ({"ALLOW_EMPTY_PASSWORD": "no"}, "set REDIS_PASSWORD"),
+        ({"ALLOW_EMPTY_PASSWORD": "perhaps"}, "must be yes or no"),
+        ({"REDIS_REPLICATION_MODE": "boss", "ALLOW_EMPTY_PASSWORD": "yes"}, "must be master, slave or replica"),
+        ({"REDIS_REPLICATION_MODE": "slave", "ALLOW_EMPTY_PASSWORD": "yes"}, "needs REDIS_MASTER_HOST"),
+        ({"REDIS_PASSWORD_FILE": f"{secrets}/missing"}, f"REDIS_PASSWORD_FILE: {secrets}/missing is empty or cannot be read"),
+        ({"REDIS_MASTER_PASSWORD_FILE": f"{secrets}/empty"}, f"REDIS_MASTER_PASSWORD_FILE: {secrets}/empty is empty"),
+        ({"REDIS_PORT": "1\nbind 192.0.2.1"}, "REDIS_PORT must be a port number"),
+    ]
 
 
 def isolated(test):

@@ -1,22 +1,12 @@
-//! The Debian package and the container image, made from the program under test. The tests are the programs in `tests/packaging`.
+//! The files of the Debian package and of the container image. `tests/deployment` builds and runs both.
 
-use crate::harness::kvcore_path;
 use std::path::Path;
 use std::process::Command;
 
-fn run(test: &str) {
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/packaging").join(test);
-    let output = Command::new(program).arg(kvcore_path()).output().expect("python3 is installed");
+#[test]
+fn the_files_fit_together_and_refuse_bad_settings() {
+    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/packaging/files");
+    let output = Command::new(program).output().expect("python3 is installed");
     let text = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "tests/packaging/{test}: {}", String::from_utf8_lossy(&text));
-}
-
-#[test]
-fn the_package_is_installed_upgraded_and_removed_without_loss() {
-    run("deb");
-}
-
-#[test]
-fn the_image_runs_as_those_of_redis_do() {
-    run("image");
+    assert!(output.status.success(), "tests/packaging/files: {}", String::from_utf8_lossy(&text));
 }

@@ -1,0 +1,81 @@
+# shellcheck shell=bash
+# What tests/run and tests/deployment share: installing programs, and finding out what this machine lacks. Paths are relative to
+# the project's root.
+PATH="$PATH:/usr/sbin:/sbin"
+
+has() { command -v "$1" >/dev/null; }
+
+# Installs the packages of PROGRAM:PACKAGE[,PACKAGE]... if it may; those that they recommend only with recommends=yes.
+# Only what is missing: Debian's npm conflicts with a Node.js from elsewhere. Stops and disables the services that Debian starts for
+# Prometheus.
+install() {
+    local need name missing=()
+    for need in "$@"; do
+        has "${need%:*}" || mapfile -t -O ${#missing[@]} missing < <(tr , '\n' <<<"${need#*:}")
+    done
+    if [ ${#missing[@]} = 0 ] || [ "$(id -u)" != 0 ] || ! has apt-get; then return 0; fi
+    apt-get update -qq
+    apt-get install -y -qq -o "APT::Install-Recommends=${recommends:-no}" "${missing[@]}"
+    for name in "${missing[@]}"; do
+        if [[ $name != prometheus* ]]; then
+            continue
+        elif [ -d /run/systemd/system ]; then
+            systemctl disable --now "$name"
+        elif [ -x "/etc/init.d/$name" ]; then
+            invoke-rc.d "$name" stop
+            update-rc.d "$name" disable
+        fi
+    done
+}
+
+# The number of CPUs that this process may use, within the quota of its container.
+cpus() {
+    local count quota period
+    count=$(nproc)
+    read -r quota period < <(cat /sys/fs/cgroup/{cpu.max,cpu/cpu.cfs_quota_us,cpu/cpu.cfs_period_us} 2>/dev/null | xargs)
+    if [[ $quota =~ ^[0-9]+$ ]] && ((quota / period < count)); then count=$((quota / period)); fi
+    echo $((count > 0 ? count : 1))
+}
+
+# Prints why this machine does not meet a need, or nothing if it does.
+lack() {
+    local why
+    case $1 in
+        namespaces)
+            if ! has ip || ! has iptables; then
+                echo "ip or iptables is not installed (apt-get install iproute2 iptables)"
+            elif ! why=$(unshare --net --mount sh -ec 'test -w /run || { echo "/run is not writable"; exit 1; }
+                    ip link add bridge0 type bridge; ip link add port0 type veth peer name port1; iptables -A INPUT -j DROP' 2>&1); then
+                echo "network namespaces cannot be set up, which takes root ($why)"
+            fi ;;
+        mount) why=$(unshare --mount mount -t tmpfs tmpfs /tmp 2>&1) || echo "a tmpfs cannot be mounted, which takes root ($why)" ;;
+        later)
+            for why in redis-7.4 redis-8.8 valkey-9.1; do
+                [ -x "target/later/$why/bin/redis-server" ] || echo "there is no target/later/$why/bin/redis-server (install micromamba)"
+            done ;;
+        io_uring) # Where io_uring_setup is allowed, it refuses these arguments with EFAULT.
+            python3 -c 'import ctypes; ctypes.CDLL(None, use_errno=True).syscall(425, 1, None); exit(ctypes.get_errno() != 14)' ||
+                echo "io_uring is not available" ;;
+        helm) [ -x target/helm/bin/helm ] || echo "there is no target/helm/bin/helm (install micromamba)" ;;
+        api_server)
+            for why in kube-apiserver etcd; do
+                [ -x "target/kubernetes/bin/$why" ] || echo "there is no target/kubernetes/bin/$why (install micromamba)"
+            done ;;
+        haproxy) has haproxy || echo "haproxy is not installed (apt-get install haproxy)" ;;
+        prometheus)
+            { has prometheus && has promtool && has prometheus-redis-exporter; } ||
+                echo "Prometheus or redis_exporter is not installed (apt-get install prometheus prometheus-redis-exporter)" ;;
+        packaging)
+            for why in mmdebstrap dh lintian systemd-nspawn buildah podman crun pgrep ip; do
+                has "$why" || echo "$why is not installed (tests/deployment installs it as root)"
+            done
+            [ -w "$(findmnt --first-only --noheadings --types cgroup2 --output TARGET)" ] || echo "there is no writable cgroup2 hierarchy"
+            why=$(unshare --cgroup --mount --net --pid --fork --mount-proc mount -t sysfs sysfs /sys 2>&1) ||
+                echo "containers cannot be started, which takes root ($why)" ;;
+        chromium) has chromium || echo "chromium is not installed (apt-get install chromium)" ;;
+        ss) has ss || echo "ss is not installed (apt-get install iproute2)" ;;
+        python) python3 -c 'import ensurepip' 2>/dev/null || echo "python3 with venv is not installed (apt-get install python3-venv)" ;;
+        node) { has node && has npm; } || echo "node or npm is not installed (apt-get install nodejs npm)" ;;
+        *) echo "$0: unknown need $1" >&2; return 1 ;;
+    esac
+}
