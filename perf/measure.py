@@ -9,6 +9,7 @@ import json
 import os
 import pathlib
 import platform
+import re
 import shutil
 import socket
 import statistics
@@ -41,6 +42,20 @@ def free_port():
 def resp(*args):
     parts = [a if isinstance(a, bytes) else str(a).encode() for a in args]
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(p), p) for p in parts)
+
+
+def cpu_seconds(pid):
+    """The CPU time of a process so far, with that of its threads that have ended."""
+    # Linux's number for the clock, as clock_getcpuclockid computes it.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def wait(what, condition, seconds=120):
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit(f"waited {seconds} s in vain for {what}")
+        time.sleep(0.005)
 
 
 class Server:
@@ -90,11 +105,21 @@ class Server:
 
     def cpu_seconds(self):
         """CPU time of all threads so far."""
-        total = 0
-        for task in os.listdir(f"/proc/{self.process.pid}/task"):
-            with open(f"/proc/{self.process.pid}/task/{task}/schedstat") as f:
-                total += int(f.read().split()[0])
-        return total / 1e9
+        return cpu_seconds(self.process.pid)
+
+    def threads(self):
+        """The id, the name and the CPU seconds so far of each thread."""
+        found = []
+        for task in pathlib.Path(f"/proc/{self.process.pid}/task").iterdir():
+            # A thread may end while the threads are listed.
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                found.append((int(task.name), (task / "comm").read_text().strip(), int((task / "schedstat").read_text().split()[0]) / 1e9))
+        return found
+
+    def info(self, section, name):
+        """A field of INFO, or "" if there is none."""
+        found = re.search(rf"^{name}:(.*)\r$", self.command("INFO", section).decode(errors="replace"), re.M)
+        return found[1] if found else ""
 
     def resident_bytes(self):
         with open(f"/proc/{self.process.pid}/status") as f:
@@ -274,11 +299,38 @@ def machine():
                 redis=output_of("redis-server", "--version"))
 
 
-def keep(name, results):
-    """Writes results, with the machine and the command line, to perf/results/."""
+class Table:
+    """A table in Markdown, printed row by row. `keep` stores its text, and perf/table prints that again."""
+
+    printed = []
+
+    def __init__(self, title, first, names, *headings):
+        """`first`: the heading of the first column; `names`: the cells of that column, for its width."""
+        self.widths = [max(map(len, [first, *names])), *(max(len(heading), 6) for heading in headings)]
+        self.write(f"\n{title}\n")
+        self.row(first, *headings)
+        self.write("|" + "|".join(["-" * (self.widths[0] + 2), *("-" * (width + 1) + ":" for width in self.widths[1:])]) + "|")
+
+    def row(self, name, *cells):
+        """A float is printed with two decimals, and an integer with commas."""
+        texts = [f"{cell:.2f}" if isinstance(cell, float) else f"{cell:,}" if isinstance(cell, int) else cell for cell in cells]
+        self.write("| " + " | ".join([name.ljust(self.widths[0]), *map(str.rjust, texts, self.widths[1:])]) + " |")
+
+    def write(self, line):
+        self.printed.append(line)
+        print(line, flush=True)
+
+
+def keep(name, results, is_dated=True):
+    """Writes results, with the machine, the command line and the tables, to perf/results/. Returns the path: NAME.json, or with
+    `is_dated` NAME-DATE-TIME.json."""
     RESULTS.mkdir(parents=True, exist_ok=True)
     now = datetime.datetime.now(datetime.timezone.utc)
-    path = RESULTS / f"{name}-{now:%Y%m%d-%H%M%S}.json"
-    record = dict(program=name, arguments=sys.argv[1:], time=now.isoformat(timespec="seconds"), machine=machine(), results=results)
+    path = RESULTS / (f"{name}-{now:%Y%m%d-%H%M%S}.json" if is_dated else f"{name}.json")
+    # The record names no path of the host.
+    arguments = [re.sub(r"[^\s=]*/", "", word) for word in sys.argv[1:]]
+    record = dict(program=name, arguments=arguments, time=now.isoformat(timespec="seconds"), machine=machine(), results=results)
+    record |= dict(tables=Table.printed) if Table.printed else {}
     path.write_text(json.dumps(record, indent=1) + "\n")
     print(f"\nraw numbers: {path.relative_to(ROOT)}")
+    return path
