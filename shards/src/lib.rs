@@ -6,6 +6,7 @@
 //! Where to look: a command lives in [`family`], its description's form in [`command`], what a handler may do in [`exec`],
 //! the keys themselves in [`keyspace`], and what a key can hold in [`value`].
 
+mod bytewise;
 pub mod codec;
 pub mod command;
 pub mod effects;
@@ -31,6 +32,7 @@ pub mod split;
 pub mod table;
 pub mod undo;
 pub mod value;
+pub mod vector;
 pub mod version;
 pub mod words;
 

@@ -3,6 +3,8 @@
 pub const SLOTS: u16 = 16384;
 
 use crate::ShardId;
+use crc_fast::CrcAlgorithm;
+
 /// One of the 16384 hash slots of Redis Cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SlotId(pub u16);
@@ -116,8 +118,17 @@ fn has_brace(key: &[u8]) -> bool {
     in_word || chunks.remainder().contains(&b'{')
 }
 
-/// CRC16/XMODEM (polynomial 0x1021, as the cluster specification gives it), eight bytes a step.
+/// From this length on, carry-less multiplication is faster than tables.
+const FOLDED_MIN: usize = 64;
+
+/// CRC16/XMODEM (polynomial 0x1021, as the cluster specification gives it).
+#[inline]
 pub fn crc16(bytes: &[u8]) -> u16 {
+    if bytes.len() < FOLDED_MIN { crc16_by_tables(bytes) } else { crc_fast::checksum(CrcAlgorithm::Crc16Xmodem, bytes) as u16 }
+}
+
+/// The same without vector instructions, eight bytes a step.
+pub fn crc16_by_tables(bytes: &[u8]) -> u16 {
     let mut crc = 0u16;
     let mut chunks = bytes.chunks_exact(8);
     for chunk in &mut chunks {
@@ -131,7 +142,15 @@ pub fn crc16(bytes: &[u8]) -> u16 {
             ^ TABLES[1][usize::from(chunk[6])]
             ^ TABLES[0][usize::from(chunk[7])];
     }
-    for &byte in chunks.remainder() {
+    let mut rest = chunks.remainder();
+    if let [a, b, c, d, behind @ ..] = rest {
+        crc = TABLES[3][usize::from(a ^ (crc >> 8) as u8)]
+            ^ TABLES[2][usize::from(b ^ crc as u8)]
+            ^ TABLES[1][usize::from(*c)]
+            ^ TABLES[0][usize::from(*d)];
+        rest = behind;
+    }
+    for &byte in rest {
         crc = crc << 8 ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)];
     }
     crc
@@ -203,11 +222,11 @@ mod tests {
     }
 
     #[test]
-    fn sliced_and_bytewise_agree() {
-        let bytes: Vec<u8> = (0..100u32).map(|i| (i * 37 % 251) as u8).collect();
+    fn folded_sliced_and_bytewise_agree() {
+        let bytes: Vec<u8> = (0..600u32).map(|i| (i * 37 % 251) as u8).collect();
         for len in 0..bytes.len() {
             let plain = bytes[..len].iter().fold(0u16, |crc, &b| crc << 8 ^ TABLES[0][usize::from((crc >> 8) as u8 ^ b)]);
-            assert_eq!(crc16(&bytes[..len]), plain);
+            assert_eq!((crc16(&bytes[..len]), crc16_by_tables(&bytes[..len])), (plain, plain));
         }
     }
 

@@ -1,4 +1,6 @@
 //! BITOP: strings combined bit by bit.
+//!
+//! The result is made a block at a time, so that each source is read from memory once and the result is written once.
 
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
@@ -8,6 +10,11 @@ use crate::keyspace::{Expiry, NewValue};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::value::Object;
+use crate::vector::Level;
+use crate::vector::bits::{self, Logic};
+
+/// Bytes of a block: few enough that the reads of all sources overlap.
+const BLOCK: usize = 2 << 10;
 
 pub static BITOP: ShardCommand = Command {
     spec: Spec {
@@ -33,7 +40,7 @@ pub static BITOP: ShardCommand = Command {
     run: bitop,
 };
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Operation {
     And,
     Or,
@@ -81,49 +88,68 @@ impl Operation {
 
 fn bitop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let operation = Operation::parse(a)?;
-    // `twice`: bits that more than one string has, for ONE.
-    let (mut first, mut result, mut twice) = (Vec::new(), Vec::new(), Vec::new());
-    let mut digits = itoa::Buffer::new();
-    for (index, source) in a.from(3).iter().enumerate() {
-        let bytes = match x.get(&x.key(source)) {
-            None => &[],
-            Some(value) => string_bytes(value, &mut digits)?,
-        };
-        if operation == Operation::One {
-            let mut both = result.clone();
-            combine(&mut both, bytes, Operation::And);
-            combine(&mut twice, &both, Operation::Or);
-            combine(&mut result, bytes, Operation::Or);
-        } else if operation.is_new() && index == 0 {
-            first.extend_from_slice(bytes);
-        } else if index == 0 {
-            result.extend_from_slice(bytes);
-        } else {
-            combine(&mut result, bytes, if operation.is_new() { Operation::Or } else { operation });
-        }
+    let (keys, mut digits) = (a.from(3), vec![itoa::Buffer::new(); a.len() - 3]);
+    for key in keys.iter() {
+        x.get(&x.key(key)).map(|value| string_bytes(value, &mut digits[0])).transpose()?;
     }
-    match operation {
-        Operation::Not => invert(&mut result),
-        Operation::Diff => {
-            // As long as the longest string, whichever that is.
-            result.resize(result.len().max(first.len()), 0);
-            invert(&mut result);
-            combine(&mut result, &first, Operation::And);
-        }
-        Operation::Diff1 => {
-            first.resize(result.len().max(first.len()), 0);
-            invert(&mut first);
-            combine(&mut result, &first, Operation::And);
-        }
-        Operation::AndOr => combine(&mut result, &first, Operation::And),
-        Operation::One => {
-            invert(&mut twice);
-            combine(&mut result, &twice, Operation::And);
-        }
-        Operation::And | Operation::Or | Operation::Xor => {}
-    }
+    let read = |(key, digits)| x.looked_up(&x.key(key)).map_or(Ok(&[][..]), |value| string_bytes(value, digits));
+    let sources = keys.iter().zip(&mut digits).map(read).collect::<Result<Vec<_>, Error>>()?;
+    let result = combine_all(operation, sources);
     store(x, a, result, operation, r);
     Ok(())
+}
+
+/// The result, which is as long as the longest source. Shorter sources are extended with zeros.
+fn combine_all(operation: Operation, mut others: Vec<&[u8]>) -> Vec<u8> {
+    let lens = others.iter().map(|source| source.len());
+    let len = lens.clone().max().unwrap_or(0);
+    let zeros_from = if operation == Operation::And { lens.min().unwrap_or(0) } else { len };
+    let (first, mut result, mut scratch) = (others.remove(0), Vec::with_capacity(len), Vec::new());
+    for start in (0..zeros_from).step_by(BLOCK) {
+        let end = zeros_from.min(start + BLOCK);
+        others.retain(|source| source.len() > start);
+        result.extend_from_slice(&first[start.min(first.len())..end.min(first.len())]);
+        result.resize(end, 0);
+        let blocks = others.iter().map(|source| &source[start..end.min(source.len())]);
+        combine_block(operation, &mut result[start..], blocks, &mut scratch);
+    }
+    result.resize(len, 0);
+    result
+}
+
+/// Turns a block of the first source into that of the result. The blocks of the others may be shorter, except for AND.
+fn combine_block<'a>(operation: Operation, block: &mut [u8], others: impl Iterator<Item = &'a [u8]>, scratch: &mut Vec<u8>) {
+    let apply = |logic, to: &mut [u8], from: &[u8]| bits::combine(Level::new(), logic, &mut to[..from.len()], from);
+    match operation {
+        Operation::And => others.for_each(|other| apply(Logic::And, block, other)),
+        Operation::Or => others.for_each(|other| apply(Logic::Or, block, other)),
+        Operation::Xor => others.for_each(|other| apply(Logic::Xor, block, other)),
+        Operation::Diff => others.for_each(|other| apply(Logic::Clear, block, other)),
+        Operation::Not => invert(block),
+        Operation::Diff1 | Operation::AndOr => {
+            scratch.clear();
+            scratch.resize(block.len(), 0);
+            others.for_each(|other| apply(Logic::Or, scratch, other));
+            if operation == Operation::Diff1 {
+                invert(block);
+            }
+            apply(Logic::And, block, scratch);
+        }
+        Operation::One => {
+            scratch.clear();
+            scratch.resize(2 * block.len(), 0);
+            // `twice`: bits that more than one source has.
+            let (twice, both) = scratch.split_at_mut(block.len());
+            for other in others {
+                let both = &mut both[..other.len()];
+                both.copy_from_slice(other);
+                apply(Logic::And, both, &block[..other.len()]);
+                apply(Logic::Or, twice, both);
+                apply(Logic::Or, block, other);
+            }
+            apply(Logic::Clear, block, twice);
+        }
+    }
 }
 
 fn invert(bytes: &mut [u8]) {
@@ -149,20 +175,40 @@ fn store(x: &mut Exec<'_>, a: Args<'_>, result: Vec<u8>, operation: Operation, r
     r.integer(len as i64);
 }
 
-/// Combines `result` with `bytes`. The shorter of both is extended with zeros.
-fn combine(result: &mut Vec<u8>, bytes: &[u8], operation: Operation) {
-    if result.len() < bytes.len() {
-        result.resize(bytes.len(), 0);
-    }
-    let (common, rest) = result.split_at_mut(bytes.len());
-    let pairs = common.iter_mut().zip(bytes);
-    match operation {
-        Operation::And => {
-            pairs.for_each(|(to, from)| *to &= from);
-            rest.fill(0);
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::Random;
+
+    fn byte_of(operation: Operation, first: u8, others: &[u8]) -> u8 {
+        let any = others.iter().fold(0, |any, byte| any | byte);
+        let is_once = |bit: &u8| others.iter().chain([&first]).filter(|byte| *byte & bit != 0).count() == 1;
+        match operation {
+            Operation::And => others.iter().fold(first, |all, byte| all & byte),
+            Operation::Or => first | any,
+            Operation::Xor => others.iter().fold(first, |odd, byte| odd ^ byte),
+            Operation::Not => !first,
+            Operation::Diff => first & !any,
+            Operation::Diff1 => !first & any,
+            Operation::AndOr => first & any,
+            Operation::One => (0..8).map(|bit| 1 << bit).filter(is_once).sum(),
         }
-        Operation::Or => pairs.for_each(|(to, from)| *to |= from),
-        Operation::Xor => pairs.for_each(|(to, from)| *to ^= from),
-        _ => unreachable!("the others are made of these"),
+    }
+
+    #[test]
+    fn sources_may_end_anywhere_in_a_block() {
+        use Operation::*;
+        let mut random = Random::new(1);
+        for lens in [[BLOCK + 70, 2 * BLOCK + 1, BLOCK + 3], [2 * BLOCK, 5, BLOCK], [0, BLOCK + 1, 100], [BLOCK + 9, 0, 0]] {
+            let sources = lens.map(|len| (0..len).map(|_| random.next() as u8).collect::<Vec<u8>>());
+            for operation in [And, Or, Xor, Not, Diff, Diff1, AndOr, One] {
+                let sources: Vec<&[u8]> = sources.iter().map(Vec::as_slice).take(if operation == Not { 1 } else { 3 }).collect();
+                let expected = (0..sources.iter().map(|source| source.len()).max().unwrap()).map(|at| {
+                    let bytes: Vec<u8> = sources.iter().map(|source| source.get(at).copied().unwrap_or(0)).collect();
+                    byte_of(operation, bytes[0], &bytes[1..])
+                });
+                assert!(combine_all(operation, sources.clone()).into_iter().eq(expected), "{operation:?} {lens:?}");
+            }
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! BITCOUNT and BITPOS: counting and finding bits, eight bytes at a time.
+//! BITCOUNT and BITPOS: counting and finding bits.
 
 use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
@@ -7,6 +7,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::family::string::{clip_to, string_bytes};
 use crate::number::parse_i64;
 use crate::reply::Reply;
+use crate::vector::{Level, bits};
 
 pub static BITCOUNT: ShardCommand = Command {
     spec: Spec {
@@ -198,13 +199,7 @@ impl Unit {
 /// Set bits from bit `first` to bit `last`, which lie within `bytes`.
 fn count_ones(bytes: &[u8], first: usize, last: usize) -> u64 {
     let edges = (bytes[first / 8] & !(0xFF >> (first % 8))).count_ones() + (bytes[last / 8] & (0x7F >> (last % 8))).count_ones();
-    popcount(&bytes[first / 8..=last / 8]) - u64::from(edges)
-}
-
-fn popcount(bytes: &[u8]) -> u64 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    let ones = |word: &[u8; 8]| u64::from(u64::from_ne_bytes(*word).count_ones());
-    words.iter().map(ones).sum::<u64>() + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
+    bits::count_ones(Level::new(), &bytes[first / 8..=last / 8]) - u64::from(edges)
 }
 
 /// The first bit from `first` to `last`, which lie within `bytes`, that is `bit`.
@@ -223,8 +218,5 @@ fn find_bit(bytes: &[u8], first: usize, last: usize, bit: bool) -> Option<usize>
 
 /// The first byte that has a bit equal to `bit`.
 fn find_byte(bytes: &[u8], bit: bool) -> Option<usize> {
-    let skipped = if bit { 0 } else { 0xFF };
-    let (words, _) = bytes.as_chunks::<8>();
-    let start = words.iter().position(|word| *word != [skipped; 8]).unwrap_or(words.len()) * 8;
-    bytes[start..].iter().position(|&byte| byte != skipped).map(|at| start + at)
+    bits::find_other(Level::new(), bytes, if bit { 0 } else { 0xFF })
 }

@@ -1,6 +1,5 @@
 //! PFDEBUG and PFSELFTEST: showing and testing the representation of HyperLogLogs.
 
-use super::estimate::REGISTERS;
 use super::estimate::{estimate, place};
 use super::open_or_make;
 use super::sketch::{self, HEADER, Run, Runs};
@@ -8,6 +7,7 @@ use crate::command::{AclCategory, Arg, ArgKind, Args, Command, Flags, Group, Key
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
+use crate::vector::registers::REGISTERS;
 
 pub static PFDEBUG: ShardCommand = Command {
     spec: Spec {

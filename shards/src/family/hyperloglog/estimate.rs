@@ -2,10 +2,8 @@
 //!
 //! The results must be exactly those of redis-server, as values with registers and counts are exchanged with it.
 
-/// Number of registers.
-pub const REGISTERS: usize = 1 << 14;
-/// The rank of each register.
-pub type Registers = [u8; REGISTERS];
+use crate::vector::Level;
+use crate::vector::registers::{self, RANKS, REGISTERS, Registers};
 
 /// Bits of the hash that choose the register.
 const REGISTER_BITS: u32 = REGISTERS.trailing_zeros();
@@ -40,15 +38,11 @@ fn murmur_64a(bytes: &[u8], seed: u64) -> u64 {
 }
 
 /// How many registers have each rank. (Six bits hold more ranks than there are; a value made by hand may contain those.)
-pub struct Histogram(pub [u64; 64]);
+pub struct Histogram(pub [u64; RANKS]);
 
 impl Histogram {
     pub fn of_registers(registers: &Registers) -> Self {
-        let mut histogram = Histogram([0; 64]);
-        for &rank in registers {
-            histogram.0[usize::from(rank) & 63] += 1;
-        }
-        histogram
+        Histogram(registers::histogram(Level::new(), registers))
     }
 }
 

@@ -15,7 +15,8 @@ use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::{Key, Value, ValueMut};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
-use estimate::{Histogram, REGISTERS, Registers, estimate, place};
+use crate::vector::registers::{REGISTERS, Registers};
+use estimate::{Histogram, estimate, place};
 
 pub static COMMANDS: &[&ShardCommand] = &[&PFADD, &PFCOUNT, &PFMERGE, &debug::PFDEBUG, &debug::PFSELFTEST];
 
@@ -131,10 +132,8 @@ fn pfmerge(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if any_dense {
         sketch::make_dense(value)?;
     }
-    for (register, &rank) in registers.iter().enumerate().filter(|&(_, &rank)| rank > 0) {
-        // The destination was one of the sources, so that it is known to be valid.
-        sketch::raise(value, register, rank, sparse_max)?;
-    }
+    // The destination was one of the sources, so that it is known to be valid, and has no higher ranks.
+    sketch::raise_all(value, &registers, sparse_max)?;
     sketch::forget_count(value);
     x.changed(&key);
     x.event(NotifyFlags::STRING, "pfadd", &key);

@@ -15,15 +15,17 @@
 //! A value begins sparse and becomes dense when a rank exceeds 32 or the value `hll-sparse-max-bytes`. The bytes come from
 //! clients (a value can be SET), so nothing in them is trusted beyond [`check`].
 
-use super::estimate::{Histogram, REGISTERS, Registers};
+use super::estimate::Histogram;
 use crate::error::Error;
+use crate::vector::registers::{self, PackedRegisters, RANKS, REGISTERS, Registers};
+use crate::vector::{Level, bits};
 
 pub const HEADER: usize = 16;
 const ENCODING: usize = 4;
 const COUNT: usize = 8;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-const DENSE_LEN: usize = HEADER + REGISTERS * 6 / 8;
+const DENSE_LEN: usize = HEADER + size_of::<PackedRegisters>();
 
 /// A new value: sparse, all registers in one run, its count known to be 0.
 pub const EMPTY: [u8; HEADER + 2] = *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7F\xFF";
@@ -109,20 +111,13 @@ impl Iterator for Runs<'_> {
     }
 }
 
-/// Calls `visit` with each group of four dense registers, which takes three bytes.
-fn for_each_four(value: &[u8], mut visit: impl FnMut(usize, [u8; 4])) {
-    let (groups, _) = value[HEADER..].as_chunks::<3>();
-    for (index, &[a, b, c]) in groups.iter().enumerate() {
-        visit(index * 4, [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2]);
-    }
-}
-
 pub fn histogram(value: &[u8]) -> Result<Histogram, Error> {
-    let mut histogram = Histogram([0; 64]);
     if is_dense(value) {
-        for_each_four(value, |_, ranks| ranks.iter().for_each(|&rank| histogram.0[usize::from(rank)] += 1));
-        return Ok(histogram);
+        let mut registers = Box::new([0; REGISTERS]);
+        merge_into(value, &mut registers)?;
+        return Ok(Histogram::of_registers(&registers));
     }
+    let mut histogram = Histogram([0; RANKS]);
     let mut covered = 0;
     for run in Runs::new(&value[HEADER..]) {
         histogram.0[usize::from(run.rank)] += run.len as u64;
@@ -134,16 +129,16 @@ pub fn histogram(value: &[u8]) -> Result<Histogram, Error> {
 /// Raises each register to the value's rank, where that is larger.
 pub fn merge_into(value: &[u8], registers: &mut Registers) -> Result<(), Error> {
     if is_dense(value) {
-        for_each_four(value, |first, ranks| {
-            for (register, rank) in registers[first..].iter_mut().zip(ranks) {
-                *register = rank.max(*register);
-            }
-        });
+        registers::merge(Level::new(), value[HEADER..].try_into().map_err(|_| NOT_A_SKETCH)?, registers);
         return Ok(());
     }
     let mut first = 0;
     for run in Runs::new(&value[HEADER..]) {
-        if run.rank > 0 {
+        if run.rank > 0 && run.len == 1 {
+            // Nearly all runs of a rank; a loop would cost more than the work.
+            let register = registers.get_mut(first).ok_or(CORRUPTED)?;
+            *register = run.rank.max(*register);
+        } else if run.rank > 0 {
             let covered = registers.get_mut(first..first + run.len).ok_or(CORRUPTED)?;
             covered.iter_mut().for_each(|register| *register = run.rank.max(*register));
         }
@@ -157,7 +152,22 @@ pub fn merge_into(value: &[u8], registers: &mut Registers) -> Result<(), Error> 
 /// Raises one register to `rank`; false if it had that rank or a higher one.
 pub fn raise(value: &mut Vec<u8>, register: usize, rank: u8, sparse_max: usize) -> Result<bool, Error> {
     debug_assert!(register < REGISTERS && rank < 64);
-    if is_dense(value) { Ok(raise_dense(value, register, rank)) } else { raise_sparse(value, register, rank, sparse_max) }
+    if is_dense(value) {
+        return Ok(raise_dense(value, register, rank));
+    }
+    raise_sparse(value, &mut Place::start(), register, rank, sparse_max)
+}
+
+/// Raises every register to its rank in `registers`, none of which may be lower than the value's. The bytes are those that
+/// [`raise`] would give for one register after the other.
+pub fn raise_all(value: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Result<(), Error> {
+    let (mut place, mut next) = (Place::start(), 0);
+    while !is_dense(value) {
+        let Some(zeros) = bits::find_other(Level::new(), &registers[next..], 0) else { return Ok(()) };
+        raise_sparse(value, &mut place, next + zeros, registers[next + zeros], sparse_max)?;
+        next += zeros + 1;
+    }
+    pack(registers, value)
 }
 
 /// Turns a sparse value into a dense one; false if it was dense. The remembered count stays.
@@ -167,14 +177,17 @@ pub fn make_dense(value: &mut Vec<u8>) -> Result<bool, Error> {
     }
     let mut registers = Box::new([0; REGISTERS]);
     merge_into(value, &mut registers)?;
-    let mut dense = Vec::with_capacity(DENSE_LEN);
-    dense.extend_from_slice(&value[..HEADER]);
+    let mut dense = vec![0; DENSE_LEN];
+    dense[..HEADER].copy_from_slice(&value[..HEADER]);
     dense[ENCODING] = DENSE;
-    for [a, b, c, d] in registers.as_chunks::<4>().0 {
-        dense.extend_from_slice(&[a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]);
-    }
+    pack(&registers, &mut dense)?;
     *value = dense;
     Ok(true)
+}
+
+fn pack(registers: &Registers, dense: &mut [u8]) -> Result<(), Error> {
+    registers::pack(Level::new(), registers, (&mut dense[HEADER..]).try_into().map_err(|_| NOT_A_SKETCH)?);
+    Ok(())
 }
 
 fn raise_dense(value: &mut [u8], register: usize, rank: u8) -> bool {
@@ -193,22 +206,63 @@ fn raise_dense(value: &mut [u8], register: usize, rank: u8) -> bool {
     true
 }
 
-fn raise_sparse(value: &mut Vec<u8>, register: usize, rank: u8, sparse_max: usize) -> Result<bool, Error> {
+/// Where a run of a sparse value begins.
+#[derive(Clone, Copy)]
+struct Place {
+    /// The position of its code in the value.
+    at: usize,
+    /// Its first register.
+    first: usize,
+}
+
+impl Place {
+    fn start() -> Place {
+        Place { at: HEADER, first: 0 }
+    }
+}
+
+/// Finds the run that covers `register`, searching from `before` on. Leaves `before` at the run before that one, if there is any.
+fn find_run(value: &[u8], before: &mut Place, register: usize) -> Option<(Place, Run)> {
+    if Runs::new(&value[before.at..]).next().is_none_or(|run| register < before.first + run.len) {
+        *before = Place::start();
+    }
+    let mut place = *before;
+    loop {
+        let codes = value.get(place.at..).filter(|codes| !codes.is_empty())?;
+        if let Some((len, last_len)) = codes.first_chunk().and_then(eight_runs).filter(|(len, _)| place.first + len <= register) {
+            *before = Place { at: place.at + 7, first: place.first + len - last_len };
+            place = Place { at: place.at + 8, first: place.first + len };
+            continue;
+        }
+        for run in Runs::new(codes).take(8) {
+            if register < place.first + run.len {
+                return Some((place, run));
+            }
+            *before = place;
+            place = Place { at: place.at + run.size, first: place.first + run.len };
+        }
+    }
+}
+
+/// The registers that eight codes of one byte cover, and those of the last alone. `None`: one of the codes has two bytes.
+fn eight_runs(codes: &[u8; 8]) -> Option<(usize, usize)> {
+    const EACH: u64 = u64::MAX / 255;
+    const PAIRS: u64 = u64::MAX / 65_535;
+    let word = u64::from_le_bytes(*codes);
+    let ranks = (word >> 7) & EACH;
+    let lens = (word & ((EACH * 0x3F) ^ (ranks * 0x3C))) + EACH;
+    // The product gathers the sum of all pairs in the top one.
+    let sum = ((lens & (PAIRS * 0xFF)) + ((lens >> 8) & (PAIRS * 0xFF))).wrapping_mul(PAIRS) >> 48;
+    ((word >> 6) & EACH & !ranks == 0).then_some((sum as usize, (lens >> 56) as usize))
+}
+
+/// `before` is where the search begins. It is left at a run that the change has not moved, for the next, higher register.
+fn raise_sparse(value: &mut Vec<u8>, before: &mut Place, register: usize, rank: u8, sparse_max: usize) -> Result<bool, Error> {
     if rank > SPARSE_RANK_MAX {
         make_dense(value)?;
         return Ok(raise_dense(value, register, rank));
     }
-    let (mut at, mut first, mut before) = (HEADER, 0, HEADER);
-    let found = Runs::new(&value[HEADER..]).find(|run| {
-        if register < first + run.len {
-            return true;
-        }
-        before = at;
-        at += run.size;
-        first += run.len;
-        false
-    });
-    let run = found.ok_or(CORRUPTED)?;
+    let (Place { at, first }, run) = find_run(value, before, register).ok_or(CORRUPTED)?;
     if run.rank >= rank {
         return Ok(false);
     }
@@ -222,7 +276,7 @@ fn raise_sparse(value: &mut Vec<u8>, register: usize, rank: u8, sparse_max: usiz
     }
     let end = (at + run.size).min(value.len());
     value.splice(at..end, codes.bytes[..codes.len].iter().copied());
-    join_runs(value, before);
+    join_runs(value, before.at);
     forget_count(value);
     Ok(true)
 }
@@ -269,5 +323,53 @@ fn join_runs(value: &mut Vec<u8>, mut at: usize) {
         } else {
             at += run.size;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::Random;
+
+    #[test]
+    fn raising_all_registers_gives_the_bytes_of_raising_each() {
+        let mut random = Random::new(1);
+        for round in 0..200 {
+            // Few ranks in a narrow range of registers make runs that are split and joined.
+            let (width, ranks) = ([20, 60, 300, REGISTERS as u64][round % 4], [2, 3, 34][round % 3]);
+            let sparse_max = [3000, 60][round / 100];
+            let (mut all, mut registers) = (EMPTY.to_vec(), Box::new([0; REGISTERS]));
+            for turn in 0..80 {
+                let (register, rank) = (REGISTERS - 1 - random.below(width) as usize, 1 + random.below(ranks) as u8);
+                registers[register] = rank.max(registers[register]);
+                if turn < 30 {
+                    raise(&mut all, register, rank, sparse_max).unwrap();
+                }
+            }
+            let mut each = all.clone();
+            for (register, &rank) in registers.iter().enumerate().filter(|(_, rank)| **rank > 0) {
+                raise(&mut each, register, rank, sparse_max).unwrap();
+            }
+            raise_all(&mut all, &registers, sparse_max).unwrap();
+            assert!(all == each, "round {round}");
+        }
+    }
+
+    #[test]
+    fn skipping_eight_runs_at_once_finds_the_same_run() {
+        let (mut random, mut value) = (Random::new(1), EMPTY.to_vec());
+        for _ in 0..600 {
+            raise(&mut value, random.below(REGISTERS as u64) as usize, 1 + random.below(32) as u8, 3000).unwrap();
+        }
+        let (mut at, mut first, mut last) = (HEADER, 0, (HEADER, 0));
+        for run in Runs::new(&value[HEADER..]) {
+            for register in [first, first + run.len - 1] {
+                let mut before = Place::start();
+                let (place, found) = find_run(&value, &mut before, register).unwrap();
+                assert_eq!((place.at, place.first, found, (before.at, before.first)), (at, first, run, last));
+            }
+            (last, at, first) = ((at, first), at + run.size, first + run.len);
+        }
+        assert!(first == REGISTERS && find_run(&value[..value.len() / 2], &mut Place::start(), REGISTERS - 1).is_none());
     }
 }
