@@ -3,10 +3,13 @@
 mod long_double;
 mod natural;
 mod shortest;
+mod text;
 
 use crate::{Change, Version};
 pub use long_double::LongDouble;
-use long_double::{Format, Ratio};
+use long_double::{Format, Ratio, fraction_text, round_shift};
+use text::Decimal;
+pub use text::Text;
 
 /// A canonical decimal i64: no sign `+`, no leading zeros, no spaces.
 #[inline]
@@ -101,75 +104,108 @@ fn double(mantissa: u64, exponent: i32) -> f64 {
     f64::from_bits(biased << FRACTION_BITS | (mantissa & ((1 << FRACTION_BITS) - 1)))
 }
 
+/// A double other than NaN as an integer of the same order. The two zeros have one key.
+#[inline]
+pub fn sort_key(value: f64) -> u64 {
+    let bits = (value + 0.0).to_bits();
+    if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
+}
+
 /// A double as files have it.
 pub fn write_f64(out: &mut Vec<u8>, value: f64) {
     write_double(out, value, Version::BASE);
 }
 
-/// A double as a version of Redis shows it: the shortest form or `%.17g`, `inf`, `-inf`, `nan`.
+/// Appends [`double_text`].
 pub fn write_double(out: &mut Vec<u8>, value: f64, version: Version) {
+    out.extend_from_slice(&double_text(value, version));
+}
+
+/// A double as a version of Redis shows it: the shortest form or `%.17g`, `inf`, `-inf`, `nan`.
+pub fn double_text(value: f64, version: Version) -> Text {
     const EXACT_MAX: f64 = (1u64 << 52) as f64;
     const INTEGER_MAX: f64 = (1u64 << 62) as f64;
     let is_shortest = version.has(Change::ShortestDoubles);
     let is_small = value.abs() < EXACT_MAX || (is_shortest && value.abs() <= INTEGER_MAX);
     if value.is_nan() {
-        out.extend_from_slice(b"nan");
+        Text::new(b"nan")
     } else if value.is_infinite() {
-        out.extend_from_slice(if value > 0.0 { b"inf" } else { b"-inf" });
-    } else if value.fract() == 0.0 && is_small && (value != 0.0 || value.is_sign_positive()) {
-        out.extend_from_slice(itoa::Buffer::new().format(value as i64).as_bytes());
-    } else if is_shortest && value != 0.0 {
-        shortest::write(out, value);
+        Text::new(if value > 0.0 { b"inf" } else { b"-inf" })
+    } else if value == 0.0 {
+        Text::new(if value.is_sign_positive() { b"0" } else { b"-0" })
+    } else if is_small && value as i64 as f64 == value {
+        Text::new(itoa::Buffer::new().format(value as i64).as_bytes())
+    } else if is_shortest {
+        shortest::text(value)
     } else {
-        write_g17(out, value);
+        g17_text(value)
     }
 }
 
 /// A score as DEBUG DIGEST takes it. Unlike in replies, a round integer may have an exponent.
 pub fn write_digested(out: &mut Vec<u8>, value: f64, version: Version) {
     if version.has(Change::ShortestDoubles) && value.is_finite() && value != 0.0 {
-        shortest::write(out, value);
+        out.extend_from_slice(&shortest::text(value));
     } else {
         write_f64(out, value);
     }
 }
 
-/// printf's `%.17g` of a finite number: 17 significant digits without trailing zeros; with an exponent below 10^-4 and from
-/// 10^17 on.
-pub fn write_g17(out: &mut Vec<u8>, value: f64) {
-    use std::io::Write;
-    debug_assert!(value.is_finite());
-    let mut scientific = [0u8; 32]; // "-d.dddddddddddddddde-ddd"
-    let mut rest = &mut scientific[..];
-    write!(rest, "{:.16e}", value.abs()).expect("17 digits and an exponent fit");
-    let written = 32 - rest.len();
-    let text = &scientific[..written];
-    let mark = text.iter().position(|&byte| byte == b'e').expect("the format has an exponent");
-    let exponent = parse_i64(&text[mark + 1..]).expect("the exponent is an integer");
-    let mut digits = [text[0]; 17];
-    digits[1..].copy_from_slice(&text[2..mark]);
-    if value.is_sign_negative() {
-        out.push(b'-');
+/// A longitude or latitude as printf's `%.17f` has it, without trailing zeros; zero has no sign.
+pub fn degrees_text(degrees: f64) -> Text {
+    let (mantissa, exponent) = parts(degrees);
+    debug_assert!(exponent < 0, "degrees are far below 2^52");
+    fraction_text(degrees < 0.0, mantissa, exponent.unsigned_abs())
+}
+
+/// `count / 10,000` with four decimals.
+pub fn ten_thousandths_text(count: u64) -> Text {
+    let mut text = Text::new(itoa::Buffer::new().format(count / 10_000).as_bytes());
+    text.push(b".");
+    text.push(&[1000, 100, 10, 1].map(|unit| b'0' + (count / unit % 10) as u8));
+    text
+}
+
+/// The magnitude of a finite double as `mantissa · 2^exponent`.
+fn parts(value: f64) -> (u64, i32) {
+    let (biased, fraction) = ((value.abs().to_bits() >> 52) as i32, value.to_bits() & ((1 << 52) - 1));
+    (if biased == 0 { fraction } else { fraction | 1 << 52 }, biased.max(1) - 1075)
+}
+
+/// printf's `%.17g` of a finite number other than 0: 17 significant digits without trailing zeros; with an exponent below 10^-4
+/// and from 10^17 on.
+fn g17_text(value: f64) -> Text {
+    let (digits, scale) = seventeen_digits(value).unwrap_or_else(|| seventeen_digits_of_any(value));
+    let (decimal, mut text) = (Decimal::new(digits, scale), Text::sign(value < 0.0));
+    if (-4..17).contains(&decimal.exponent()) {
+        decimal.write_plain(&mut text);
+    } else {
+        decimal.write_scientific(2, &mut text);
     }
-    let (before, zeros, after) = match exponent {
-        0..17 => (&digits[..=exponent as usize], 0, &digits[exponent as usize + 1..]),
-        -4..0 => (&b"0"[..], exponent.unsigned_abs() as usize - 1, &digits[..]),
-        _ => (&digits[..1], 0, &digits[1..]),
-    };
-    out.extend_from_slice(before);
-    if let Some(last) = after.iter().rposition(|&digit| digit != b'0') {
-        out.push(b'.');
-        out.extend(std::iter::repeat_n(b'0', zeros));
-        out.extend_from_slice(&after[..=last]);
+    text
+}
+
+/// `(digits, scale)` such that `digits · 10^scale` is the magnitude rounded to 17 digits. `None`: it is not between 2^-16 and
+/// 2^52, where the exact product fits 128 bits.
+fn seventeen_digits(value: f64) -> Option<(u64, i32)> {
+    let (mantissa, exponent) = parts(value);
+    if !(-68..0).contains(&exponent) {
+        return None;
     }
-    if !(-4..17).contains(&exponent) {
-        let size = exponent.unsigned_abs();
-        out.extend_from_slice(if exponent < 0 { b"e-" } else { b"e+" });
-        if size < 10 {
-            out.push(b'0');
-        }
-        out.extend_from_slice(itoa::Buffer::new().format(size).as_bytes());
-    }
+    // 1233 / 2^12 is log10(2), closely enough for these exponents. The product has 17 or 18 digits before the point.
+    let decimals = (16 - (((exponent + 52) * 1233) >> 12)) as u32;
+    let times_ten_to = |power: u32| u128::from(mantissa) * (u128::from(5u64.pow(power)) << power);
+    let decimals = decimals - u32::from(times_ten_to(decimals) >> -exponent >= 10u128.pow(17));
+    Some((round_shift(times_ten_to(decimals), exponent.unsigned_abs(), false) as u64, -(decimals as i32)))
+}
+
+/// The same for any finite number, by the standard library's long arithmetic.
+#[cold]
+fn seventeen_digits_of_any(value: f64) -> (u64, i32) {
+    let text = format!("{:.16e}", value.abs());
+    let (digits, exponent) = text.split_once('e').expect("the format has an exponent");
+    let digits = digits.bytes().filter(u8::is_ascii_digit).fold(0, |number, digit| 10 * number + u64::from(digit - b'0'));
+    (digits, exponent.parse::<i32>().expect("the exponent is an integer") - 16)
 }
 
 #[cfg(test)]
@@ -269,5 +305,26 @@ mod tests {
             write_f64(&mut out, value);
             assert_eq!(String::from_utf8(out).unwrap(), want);
         }
+    }
+
+    #[test]
+    fn integer_arithmetic_gives_the_digits_of_the_standard_library() {
+        let mut random = crate::random::Random::new(1);
+        for _ in 0..30_000 {
+            // Few bits make ties; the neighbours of powers of ten make carries.
+            let any = (random.next() >> random.below(64) | 1) as f64 / 2f64.powi(random.below(90) as i32);
+            let near_ten = f64::from_bits(10f64.powi(random.below(24) as i32 - 6).to_bits() + random.below(5) - 2);
+            for value in [any, -any, near_ten] {
+                if let Some(found) = seventeen_digits(value) {
+                    assert_eq!(found, seventeen_digits_of_any(value), "{value:e}");
+                }
+                if value.abs() <= 180.0 {
+                    let text = format!("{value:.17}");
+                    let text = text.trim_end_matches('0').trim_end_matches('.');
+                    assert_eq!(&*degrees_text(value), if text == "-0" { "0" } else { text }.as_bytes(), "{value:e}");
+                }
+            }
+        }
+        assert_eq!((&*degrees_text(-0.0), &*ten_thousandths_text(120_034)), (&b"0"[..], &b"12.0034"[..]));
     }
 }

@@ -8,6 +8,7 @@
 //! and errors, of which a reply never has many.
 
 use crate::Version;
+use crate::bytewise::{SHORT_MAX, copy_short};
 use crate::error::Error;
 use crate::number;
 
@@ -118,10 +119,30 @@ impl<'a> Reply<'a> {
 
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        if self.bulk_header(bytes.len()) {
+        if bytes.len() <= SHORT_MAX {
+            if self.admits(bytes.len()) {
+                self.short_bulk(bytes);
+            }
+        } else if self.bulk_header(bytes.len()) {
             self.out.extend_from_slice(bytes);
             self.out.extend_from_slice(b"\r\n");
         }
+    }
+
+    /// Most elements of collections are short. Here they cost one check of the capacity and no call.
+    #[inline(always)]
+    fn short_bulk(&mut self, bytes: &[u8]) {
+        const ROOM: usize = SHORT_MAX + "$32\r\n\r\n".len() + 1;
+        let (start, len) = (self.out.len(), bytes.len());
+        self.out.extend_from_slice(&[b'$'; ROOM]);
+        let room = &mut self.out[start..][..ROOM];
+        // With one digit, the second overwrites the first.
+        let text = 4 + usize::from(len >= 10);
+        room[1] = b'0' + len as u8 / 10;
+        room[text - 3..text].copy_from_slice(&[b'0' + len as u8 % 10, b'\r', b'\n']);
+        copy_short(bytes, &mut room[text..]);
+        room[text + len..][..2].copy_from_slice(b"\r\n");
+        self.out.truncate(start + text + len + 2);
     }
 
     /// Begins a bulk string of `len` bytes. False: it exceeds the limit.
@@ -184,9 +205,7 @@ impl<'a> Reply<'a> {
 
     /// A double: `,` in RESP3, a bulk string in RESP2.
     pub fn double(&mut self, value: f64) {
-        let mut text = Vec::with_capacity(24);
-        number::write_double(&mut text, value, self.version);
-        self.double_text(&text);
+        self.double_text(&number::double_text(value, self.version));
     }
 
     /// A double that is formatted already.
@@ -313,6 +332,16 @@ mod tests {
                 (0..1000).for_each(|_| write(&mut reply));
                 assert!(reply.is_dropped() && reply.out.is_empty(), "{kind} {resp3}");
             }
+        }
+    }
+
+    #[test]
+    fn bulk_strings_of_every_short_length() {
+        let text = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+        for len in 0..text.len() {
+            let mut out = b"+".to_vec();
+            Reply::new(&mut out, false).bulk(&text.as_bytes()[..len]);
+            assert_eq!(out, format!("+${len}\r\n{}\r\n", &text[..len]).as_bytes());
         }
     }
 }

@@ -6,6 +6,7 @@
 //! arise.
 
 use super::natural::Natural;
+use super::text::{Decimal, Text};
 
 /// Longest text that is read as a number.
 const TEXT_MAX: usize = 5 * 1024 - 1;
@@ -133,21 +134,18 @@ impl LongDouble {
 
     /// printf's `%.17Lf` without trailing zeros, nor a point at the end; zero has no sign.
     pub fn write(self, out: &mut Vec<u8>) {
-        let start = out.len();
-        if self.negative {
-            out.push(b'-');
-        }
+        let sign = Text::sign(self.negative);
         match self.magnitude {
-            Magnitude::Infinite => out.extend_from_slice(b"inf"),
+            Magnitude::Infinite => out.extend(sign.iter().chain(b"inf")),
             Magnitude::Finite { mantissa, exponent } if exponent >= 0 => {
                 let mut natural = Natural::from(mantissa);
                 natural.shift_left(exponent as usize);
+                out.extend_from_slice(&sign);
                 natural.write(out);
             }
-            Magnitude::Finite { mantissa, exponent } => write_fraction(mantissa, exponent.unsigned_abs(), out),
-        }
-        if out[start..] == *b"-0" {
-            out.remove(start);
+            Magnitude::Finite { mantissa, exponent } => {
+                out.extend_from_slice(&fraction_text(self.negative, mantissa, exponent.unsigned_abs()));
+            }
         }
     }
 }
@@ -168,28 +166,25 @@ impl From<i64> for LongDouble {
     }
 }
 
-/// mantissa · 2^-shift in decimal, rounded to [`DECIMALS`].
-fn write_fraction(mantissa: u64, shift: u32, out: &mut Vec<u8>) {
-    const UNIT: u128 = 10u128.pow(DECIMALS as u32);
+/// mantissa · 2^-shift in decimal, rounded to [`DECIMALS`], without trailing zeros; zero has no sign. `shift` is not 0.
+pub(super) fn fraction_text(is_negative: bool, mantissa: u64, shift: u32) -> Text {
+    const UNIT: u64 = 10u64.pow(DECIMALS as u32);
+    let whole = mantissa.checked_shr(shift).unwrap_or(0);
+    let fraction = mantissa - whole.checked_shl(shift).unwrap_or(0);
     // 64 bits times 57: below 2^121, so from a shift of 122 on the result is under one half.
-    let exact = u128::from(mantissa) * UNIT;
-    let scaled = if shift >= 122 { 0 } else { round_shift(exact, shift, false) };
-    let mut digits = itoa::Buffer::new();
-    out.extend_from_slice(digits.format(scaled / UNIT).as_bytes());
-    let decimals = digits.format(scaled % UNIT).as_bytes();
-    if decimals != b"0" {
-        out.push(b'.');
-        out.extend(std::iter::repeat_n(b'0', DECIMALS - decimals.len()));
-        out.extend_from_slice(decimals);
-        while out.last() == Some(&b'0') {
-            out.pop();
-        }
+    let decimals = if shift >= 122 { 0 } else { round_shift(u128::from(fraction) * u128::from(UNIT), shift, false) as u64 };
+    let (whole, decimals) = if decimals == UNIT { (whole + 1, 0) } else { (whole, decimals) };
+    let mut text = Text::sign(is_negative && (whole, decimals) != (0, 0));
+    text.push(itoa::Buffer::new().format(whole).as_bytes());
+    if decimals > 0 {
+        Decimal::new(decimals, -(DECIMALS as i32)).write_decimals(&mut text);
     }
+    text
 }
 
 /// `value` without its last `shift` bits (1 to 127), rounded to nearest, ties to even; `inexact` says that something
 /// smaller than its last bit has been dropped from it before.
-fn round_shift(value: u128, shift: u32, inexact: bool) -> u128 {
+pub(super) fn round_shift(value: u128, shift: u32, inexact: bool) -> u128 {
     let (kept, rest, half) = (value >> shift, value & ((1 << shift) - 1), 1 << (shift - 1));
     let up = rest > half || rest == half && (inexact || kept & 1 == 1);
     kept + u128::from(up)
@@ -247,12 +242,13 @@ impl Ratio {
 }
 
 fn parse_decimal(text: &[u8]) -> Option<Ratio> {
-    /// Ten to this power, and any number of as many digits, fits 64 bits.
+    /// Ten to this power, and any number of as many digits, fits 64 bits. Twice as many digits fit 128 bits; a stored sum has
+    /// up to 17 decimals.
     const SMALL: i64 = 19;
     let (digits, exponent) = split_exponent(text, b'e')?;
-    let (mut low, mut significant) = (0u64, 0);
+    let (mut low, mut significant) = (0u128, 0);
     let places = for_each_digit(digits, 10, |digit| {
-        low = low.wrapping_mul(10).wrapping_add(u64::from(digit));
+        low = low.wrapping_mul(10).wrapping_add(u128::from(digit));
         significant += i64::from(significant > 0 || digit > 0);
     })?;
     let exponent = exponent.saturating_sub(places);
@@ -263,10 +259,11 @@ fn parse_decimal(text: &[u8]) -> Option<Ratio> {
         return None;
     }
     let size = exponent.unsigned_abs() as u32;
-    if significant <= SMALL && exponent.abs() <= SMALL {
-        let power = 10u64.pow(size);
-        let product = Ratio { mantissa: u128::from(low) * u128::from(power), exponent: 0, inexact: false };
-        return Some(if exponent >= 0 { product } else { divide_small(low, power) });
+    if significant <= SMALL && (0..=SMALL).contains(&exponent) {
+        return Some(Ratio { mantissa: low * u128::from(10u64.pow(size)), exponent: 0, inexact: false });
+    }
+    if significant <= 2 * SMALL && (-SMALL..0).contains(&exponent) {
+        return Some(divide_small(low, 10u64.pow(size)));
     }
     let (mut numerator, mut chunk, mut unit) = (Natural::default(), 0, 1);
     for_each_digit(digits, 10, |digit| {
@@ -283,14 +280,14 @@ fn parse_decimal(text: &[u8]) -> Option<Ratio> {
 }
 
 /// The quotient of two numbers that are not zero, to at least 126 bits.
-fn divide_small(numerator: u64, denominator: u64) -> Ratio {
+fn divide_small(numerator: u128, denominator: u64) -> Ratio {
     let (up, down) = (numerator.leading_zeros(), denominator.leading_zeros());
-    let (numerator, denominator) = (u128::from(numerator << up) << 63, u128::from(denominator << down));
-    // The denominator's top bit is bit 63, so both digits of the quotient fit 64 bits.
+    let (numerator, denominator) = (numerator << up, u128::from(denominator << down));
+    // Both top bits are set, so that `high` has 64 or 65 bits.
     let (high, rest) = (numerator / denominator, numerator % denominator);
-    let (low, rest) = ((rest << 64) / denominator, (rest << 64) % denominator);
-    let exponent = i64::from(down) - i64::from(up) - 127;
-    Ratio { mantissa: high << 64 | low, exponent, inexact: rest > 0 }
+    let (low, rest) = ((rest << 62) / denominator, (rest << 62) % denominator);
+    let exponent = i64::from(down) - i64::from(up) - 62;
+    Ratio { mantissa: high << 62 | low, exponent, inexact: rest > 0 }
 }
 
 /// The quotient of two numbers that are not zero, with a few bits more than a mantissa needs.
@@ -385,5 +382,15 @@ mod tests {
         assert!(infinite.is_infinite() && infinite.checked_add(LongDouble::ZERO).is_none());
         let most = LongDouble::parse(b"1.1e4932").unwrap();
         assert!(most.checked_add(most).is_none());
+    }
+
+    #[test]
+    fn short_texts_are_read_as_long_arithmetic_reads_them() {
+        let mut random = crate::random::Random::new(1);
+        for _ in 0..3000 {
+            let (whole, decimals) = (random.next() >> random.below(64), random.below(20) as usize);
+            let text = format!("{whole}.{}", &format!("{:020}", random.next() >> random.below(64))[20 - decimals..]);
+            assert_eq!(LongDouble::parse(text.as_bytes()), LongDouble::parse(format!("{text}{:040}", 0).as_bytes()), "{text}");
+        }
     }
 }

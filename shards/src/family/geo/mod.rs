@@ -12,7 +12,7 @@ use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, ArgsBuf, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::number::parse_f64;
+use crate::number::{degrees_text, parse_f64, ten_thousandths_text};
 use crate::reply::Reply;
 use crate::value::SortedSet;
 use crate::value::sorted_set::AddOptions;
@@ -236,9 +236,7 @@ fn parse_unit(text: &[u8]) -> Result<f64, Error> {
 
 /// Four decimals, always as a bulk string.
 fn write_distance(r: &mut Reply<'_>, distance: f64) {
-    const SCALE: u64 = 10_000;
-    let scaled = (distance * SCALE as f64).round_ties_even() as u64;
-    r.bulk(format!("{}.{:04}", scaled / SCALE, scaled % SCALE).as_bytes());
+    r.bulk(&ten_thousandths_text((distance * 10_000.0).round_ties_even() as u64));
 }
 
 fn write_position(r: &mut Reply<'_>, position: Position) {
@@ -246,17 +244,8 @@ fn write_position(r: &mut Reply<'_>, position: Position) {
     for degrees in [position.longitude, position.latitude] {
         if r.version.has(Change::ShortestCoordinates) {
             r.double(degrees);
-            continue;
-        }
-        let text = format!("{degrees:.17}");
-        let text = text.trim_end_matches('0').trim_end_matches('.');
-        let text = if text == "-0" { "0" } else { text };
-        if r.resp3 {
-            r.out.push(b',');
-            r.out.extend_from_slice(text.as_bytes());
-            r.out.extend_from_slice(b"\r\n");
         } else {
-            r.bulk(text.as_bytes());
+            r.double_text(&degrees_text(degrees));
         }
     }
 }
