@@ -11,12 +11,13 @@
 //! A push writes into the gap at its side. When that is used up, the elements slide inside the buffer if enough is free at the
 //! other side, and otherwise move to a somewhat larger buffer: a chunk has little slack, at a few copies per byte.
 //!
-//! A chunk that is not in use can be made compact ([`front`](super::front)); it must be opened before it is edited.
+//! A chunk that is not in use can be made compact ([`front`](super::front)); it must be opened before a push or a pop.
 
 use super::front;
 use super::item::{Encoded, Item};
 use super::list_entry::{entry_size, first, last, offset, write_entry};
 use super::thin::{Thin, fill_class};
+use std::ops::Range;
 
 /// A run of elements. The buffer's tag is the end of the elements in it. Invariant: `start..end` is `count` whole elements.
 /// If compact, `start` is COMPACT, the buffer their compact form, and the tag the bytes they take when expanded.
@@ -85,19 +86,74 @@ impl Chunk {
     /// The elements; if compact, expanded into `scratch`.
     #[inline]
     pub fn read<'a>(&'a self, scratch: &'a mut Vec<u8>) -> &'a [u8] {
-        self.read_first(self.count(), scratch)
-    }
-
-    /// The first `count` elements, or more; if compact, expanded into `scratch`.
-    #[inline]
-    pub fn read_first<'a>(&'a self, count: usize, scratch: &'a mut Vec<u8>) -> &'a [u8] {
         if !self.is_compact() {
             return self.entries();
         }
-        scratch.clear();
-        scratch.reserve(self.used());
-        front::expand(self.buffer.bytes(), count, scratch);
+        self.expand(0..self.count(), scratch);
         scratch
+    }
+
+    /// Replaces `out` by the elements with these numbers of a compact chunk.
+    pub fn expand(&self, elements: Range<usize>, out: &mut Vec<u8>) {
+        /// Room for elements above the average size, and for copies of a fixed size.
+        const SPARE: usize = 64;
+        debug_assert!(self.is_compact());
+        out.clear();
+        out.reserve(self.used() * elements.len() / self.count() + SPARE);
+        front::expand(self.buffer.bytes(), elements, out);
+    }
+
+    /// False if no element has the encoding `item`. Much faster than a walk over the elements.
+    pub fn may_contain(&self, item: &[u8]) -> bool {
+        if self.is_compact() {
+            front::contains(self.buffer.bytes(), item)
+        } else {
+            memchr::memmem::find(self.entries(), item).is_some()
+        }
+    }
+
+    /// Replaces `removed` elements from number `index` on by `item`, and leaves no slack. False, and nothing is changed, unless
+    /// `admits` accepts the resulting bytes and number of elements.
+    pub fn splice(&mut self, index: usize, removed: usize, item: &Encoded<'_>, admits: impl Fn(usize, usize) -> bool) -> bool {
+        let (size, count) = (entry_size(item.size()), self.count() + 1 - removed);
+        let admits = |used: usize| admits(used, count) && u32::try_from(used).is_ok();
+        if self.is_compact() {
+            let edit = front::edit(self.buffer.bytes(), index, removed, &item.to_vec());
+            let used = self.used() - edit.removed_bytes + size;
+            if !admits(used) {
+                return false;
+            }
+            self.resize_range(edit.range, edit.codes.len()).copy_from_slice(&edit.codes);
+            self.buffer.set_tag(used as u32);
+            self.count = count as u32;
+            if !front::is_worth(used, self.buffer.len()) {
+                self.open();
+            }
+            return true;
+        }
+        let from = offset(self.entries(), self.count(), index);
+        let to = from + offset(&self.entries()[from..], self.count() - index, removed);
+        let used = self.used() - (to - from) + size;
+        if !admits(used) {
+            return false;
+        }
+        self.shrink();
+        write_entry(item, self.resize_range(from..to, size));
+        self.buffer.set_tag(used as u32);
+        self.count = count as u32;
+        true
+    }
+
+    /// Makes a range of the buffer `len` bytes long by moving the bytes behind it, and returns it.
+    fn resize_range(&mut self, range: Range<usize>, len: usize) -> &mut [u8] {
+        let old = self.buffer.len();
+        let new = old - range.len() + len;
+        if new != old {
+            self.buffer.resize(new.max(old) as u32);
+            self.buffer.bytes_mut().copy_within(range.end..old, range.start + len);
+            self.buffer.resize(new as u32);
+        }
+        &mut self.buffer.bytes_mut()[range.start..][..len]
     }
 
     /// Makes the chunk compact if that saves a quarter.
@@ -193,7 +249,7 @@ impl Chunk {
 
     /// Frees the unused capacity.
     pub fn shrink(&mut self) {
-        if !self.is_compact() {
+        if !self.is_compact() && self.used() < self.buffer.len() {
             self.relocate(self.used(), 0);
         }
     }

@@ -53,7 +53,27 @@ pub enum Item<'a> {
     Int(i64),
 }
 
+/// Only [canonical](Item::canonical) items are equal whenever their byte strings are.
+impl std::hash::Hash for Item<'_> {
+    #[inline]
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        match *self {
+            Item::Bytes(bytes) => state.write(bytes),
+            Item::Int(int) => state.write_i64(int),
+        }
+    }
+}
+
 impl<'a> Item<'a> {
+    /// The item as an integer, if it is one. Tables keep integers as their digits.
+    #[inline]
+    pub fn canonical(self) -> Self {
+        match self {
+            Item::Bytes(bytes) => parse_int(bytes).map_or(self, Item::Int),
+            Item::Int(_) => self,
+        }
+    }
+
     /// Length as a byte string.
     #[inline]
     pub fn len(self) -> usize {
@@ -265,6 +285,11 @@ impl<'a> Encoded<'a> {
         // Usually zero or one byte, so not worth a function call.
         self.head[from..self.head_len as usize].iter().for_each(|byte| out.push(*byte));
         out.extend_from_slice(self.tail);
+    }
+
+    /// The whole encoding.
+    pub fn to_vec(&self) -> Vec<u8> {
+        [&self.head[..self.head_len as usize], self.tail].concat()
     }
 
     /// Bytes of the encoding.

@@ -5,10 +5,11 @@
 //! Pushing and popping touch one chunk at the end. An index is found by skipping whole chunks from the nearer end, whose counts
 //! are adjacent in the ring. A chunk grows while it is an end of the list, and frees its unused capacity when it no longer is.
 //!
-//! Chunks that are two or more away from both ends are kept in a compact form if that saves enough. To read one it is expanded
-//! into a temporary buffer. When a compact chunk becomes an end of the list it is expanded permanently.
+//! Chunks that are two or more away from both ends are kept in a compact form if that saves enough. A reader expands the elements
+//! that it wants into a temporary buffer. When a compact chunk becomes an end of the list it is expanded permanently.
 
 mod edit;
+mod search;
 mod walk;
 
 use std::collections::VecDeque;
@@ -189,9 +190,12 @@ impl List {
         let place = self.place(self.resolve(index)?);
         let chunk = self.chunk(place.chunk);
         let mut scratch = Vec::new();
-        let entries = chunk.read_first(place.within + 1, &mut scratch);
-        let count = if chunk.is_compact() { place.within + 1 } else { chunk.count() };
-        let (item, _) = first(&entries[offset(entries, count, place.within)..])?;
+        let (item, _) = first(if chunk.is_compact() {
+            chunk.expand(place.within..place.within + 1, &mut scratch);
+            &scratch
+        } else {
+            &chunk.entries()[offset(chunk.entries(), chunk.count(), place.within)..]
+        })?;
         Some(f(item))
     }
 

@@ -5,10 +5,9 @@ use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::number::parse_i64;
 use crate::reply::{Aggregate, Reply};
 use crate::settings::NotifyFlags;
-use crate::value::item::Item;
+use crate::value::chunk::End;
 
 const READ: Spec = Spec {
     group: Group::List,
@@ -126,7 +125,6 @@ struct Search {
 
 fn lpos(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let search = search_options(x, a)?;
-    let sought = parse_i64(a.at(2)).map_or(Item::Bytes(a.at(2)), Item::Int);
     let Some(list) = x.list(&x.key(a.at(1)))? else {
         if search.count.is_some() {
             r.array(0)
@@ -142,19 +140,16 @@ fn lpos(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         Some(0) => usize::MAX,
         Some(count) => count,
     };
-    let mut walk = if search.backwards { list.range_rev(0, compared) } else { list.range(0, compared) };
-    let (mut skipped, mut found, mut passed) = (0, 0, 0);
-    while found < wanted
-        && let Some(item) = walk.next()
-    {
-        if item == sought && skipped < search.skipped {
+    let (mut skipped, mut found) = (0, 0);
+    list.find(a.at(2), if search.backwards { End::Back } else { End::Front }, compared, |index| {
+        if skipped < search.skipped {
             skipped += 1;
-        } else if item == sought {
-            r.integer(if search.backwards { list.len() - 1 - passed } else { passed } as i64);
+        } else {
+            r.integer(index as i64);
             found += 1;
         }
-        passed += 1;
-    }
+        found < wanted
+    });
     if search.count.is_some() {
         r.finish(header, Aggregate::Array, found);
     } else if found == 0 {

@@ -1,14 +1,16 @@
 //! Edits in the middle of a list: LSET, LINSERT, LREM.
 //!
 //! Owns how chunks stay within the limits: one that becomes too large is halved, and neighbours that together fill less than
-//! three quarters of a chunk after a removal are joined. An edit rebuilds its chunk, and LINSERT and LREM walk to it.
+//! three quarters of a chunk after a removal are joined. LSET and LINSERT change their chunk in place, also a compact one;
+//! LREM rebuilds the chunks that have its value.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::super::chunk::Chunk;
+use super::super::chunk::{Chunk, End};
 use super::super::item::Encoded;
 use super::super::list_entry::{entry_size, first, offset, write_entry};
+use super::search::Needle;
 use super::{List, ListLimit, Place, Repr, Ring};
 
 impl List {
@@ -32,7 +34,7 @@ impl List {
 
     /// Removes elements equal to `value`: the first `count`, the last `-count`, or all if 0. Returns how many there were.
     pub fn remove(&mut self, count: i64, value: &[u8], limit: ListLimit) -> usize {
-        let value = Encoded::new(value);
+        let mut needle = Needle::new(value);
         let wanted = if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
         let (mut left, mut scratch) = (wanted, Vec::new());
         for step in 0..self.chunks() {
@@ -41,12 +43,15 @@ impl List {
             }
             let index = if count < 0 { self.chunks() - 1 - step } else { step };
             let chunk = self.chunk_mut(index);
+            if !needle.may_be_in(chunk) {
+                continue;
+            }
             let entries = chunk.read(&mut scratch);
-            let found = matches(entries, &value).count();
+            let found = matches(entries, &needle.value).count();
             if found > 0 {
                 let taken = found.min(left);
                 let kept_first = if count < 0 { found - taken } else { 0 };
-                let rest = without(entries, &value, kept_first..kept_first + taken);
+                let rest = without(entries, &needle.value, kept_first..kept_first + taken);
                 let rest_count = chunk.count() - taken;
                 chunk.set(&rest, rest_count);
                 self.compress(index);
@@ -61,42 +66,28 @@ impl List {
     }
 
     fn search(&self, value: &[u8]) -> Option<Place> {
-        let (value, mut scratch) = (Encoded::new(value), Vec::new());
-        (0..self.chunks()).find_map(|chunk| {
-            let within = matches(self.chunk(chunk).read(&mut scratch), &value).next()?;
-            Some(Place { chunk, within })
-        })
+        let mut found = None;
+        self.find(value, End::Front, usize::MAX, |index| {
+            found = Some(self.place(index));
+            false
+        });
+        found
     }
 
     /// Replaces `removed` elements from `place` on (in its chunk) by `bytes`.
     fn splice(&mut self, place: Place, removed: usize, bytes: &[u8], limit: ListLimit) -> bool {
         let item = Encoded::new(bytes);
-        let size = entry_size(item.size());
         let chunk = self.chunk_mut(place.chunk);
-        let mut scratch = Vec::new();
-        let old = chunk.read(&mut scratch);
-        let from = offset(old, chunk.count(), place.within);
-        let to = from + offset(&old[from..], chunk.count() - place.within, removed);
-        if u32::try_from(old.len() - (to - from) + size).is_err() {
-            return false;
-        }
-        let mut entries = Vec::with_capacity(old.len() + size);
-        entries.extend_from_slice(&old[..from]);
-        entries.resize(from + size, 0);
-        write_entry(&item, &mut entries[from..]);
-        entries.extend_from_slice(&old[to..]);
-        let count = chunk.count() + 1 - removed;
-        let fits = limit.admits(entries.len(), count);
-        if fits {
-            chunk.set(&entries, count);
+        let mut pieces = None;
+        if !chunk.splice(place.within, removed, &item, |bytes, items| limit.admits(bytes, items)) {
+            let Some(entries) = spliced(chunk, place.within, removed, &item) else { return false };
+            pieces = Some(halves(&entries, chunk.count() + 1 - removed, limit));
         }
         if let Repr::Many(ring) = &mut self.0 {
             ring.len = ring.len + 1 - removed;
         }
-        if fits {
-            self.compress(place.chunk);
-        } else {
-            self.replace_chunk(place.chunk, halves(&entries, count, limit));
+        if let Some(pieces) = pieces {
+            self.replace_chunk(place.chunk, pieces);
         }
         true
     }
@@ -140,6 +131,21 @@ impl List {
         ring.chunks = joined;
         self.settle();
     }
+}
+
+/// A copy of a chunk's entries with `item` in the place of `removed` elements from number `index` on; `None` above 4 GiB.
+fn spliced(chunk: &Chunk, index: usize, removed: usize, item: &Encoded<'_>) -> Option<Vec<u8>> {
+    let (size, mut scratch) = (entry_size(item.size()), Vec::new());
+    let old = chunk.read(&mut scratch);
+    let from = offset(old, chunk.count(), index);
+    let to = from + offset(&old[from..], chunk.count() - index, removed);
+    u32::try_from(old.len() - (to - from) + size).ok()?;
+    let mut entries = Vec::with_capacity(old.len() + size);
+    entries.extend_from_slice(&old[..from]);
+    entries.resize(from + size, 0);
+    write_entry(item, &mut entries[from..]);
+    entries.extend_from_slice(&old[to..]);
+    Some(entries)
 }
 
 /// Numbers of the elements equal to `value`.

@@ -1,4 +1,4 @@
-//! Iteration over the elements of a list in both directions: for LRANGE, LPOS, and writing a list to a file.
+//! Iteration over the elements of a list in both directions: for LRANGE, SORT, and writing a list to a file.
 
 use super::super::chunk::End;
 use super::super::item::Item;
@@ -30,12 +30,7 @@ impl List {
         let mut walk = Walk { list: self, from, chunk: 0, plain: &[], expanded: Vec::new(), at: 0, end: 0, left };
         if left > 0 {
             let place = self.place(start);
-            walk.enter(place.chunk);
-            let (data, count) = (walk.data(), self.chunk(place.chunk).count());
-            match from {
-                End::Front => walk.at = offset(data, count, place.within),
-                End::Back => walk.end = offset(data, count, place.within + 1),
-            }
+            walk.enter(place.chunk, Some(place.within));
         }
         walk
     }
@@ -68,26 +63,17 @@ impl Walk<'_> {
         if self.left == 0 {
             return None;
         }
-        self.left -= 1;
         if self.at == self.end {
-            self.enter(match self.from {
-                End::Front => self.chunk + 1,
-                End::Back => self.chunk.saturating_sub(1),
-            });
+            self.enter(if self.from == End::Front { self.chunk + 1 } else { self.chunk.saturating_sub(1) }, None);
         }
-        let (at, end) = (self.at, self.end);
+        self.left -= 1;
+        let rest = &(if self.plain.is_empty() { &self.expanded } else { self.plain })[self.at..self.end];
+        let (item, size) = if self.from == End::Front { first(rest)? } else { last(rest)? };
         match self.from {
-            End::Front => {
-                let (_, size) = first(&self.data()[at..end])?;
-                self.at += size;
-            }
-            End::Back => {
-                let (_, size) = last(&self.data()[at..end])?;
-                self.end -= size;
-            }
+            End::Front => self.at += size,
+            End::Back => self.end -= size,
         }
-        let start = if self.from == End::Front { at } else { self.end };
-        Item::decode(&self.data()[start..end]).map(|(item, _)| item)
+        Some(item)
     }
 
     /// Calls `f` with each element.
@@ -98,21 +84,24 @@ impl Walk<'_> {
         }
     }
 
-    #[inline]
-    fn data(&self) -> &[u8] {
-        if self.plain.is_empty() { &self.expanded } else { self.plain }
-    }
-
+    /// Goes to a chunk's element number `start`; `None`: to its first element in the direction of the walk. Of a compact chunk
+    /// only the elements that the walk will visit are expanded.
     #[cold]
-    fn enter(&mut self, index: usize) {
+    fn enter(&mut self, index: usize, start: Option<usize>) {
         let chunk = self.list.chunk(index);
-        self.chunk = index;
-        self.plain = if chunk.is_compact() {
-            chunk.read(&mut self.expanded);
-            &[]
-        } else {
-            chunk.entries()
+        let ahead = match self.from {
+            End::Front => start.unwrap_or(0)..chunk.count(),
+            End::Back => 0..start.map_or(chunk.count(), |start| start + 1),
         };
-        (self.at, self.end) = (0, self.data().len());
+        self.chunk = index;
+        if chunk.is_compact() {
+            let len = ahead.len().min(self.left);
+            let first = if self.from == End::Front { ahead.start } else { ahead.end - len };
+            chunk.expand(first..first + len, &mut self.expanded);
+            (self.plain, self.at, self.end) = (&[], 0, self.expanded.len());
+        } else {
+            self.plain = chunk.entries();
+            (self.at, self.end) = (offset(self.plain, chunk.count(), ahead.start), offset(self.plain, chunk.count(), ahead.end));
+        }
     }
 }
