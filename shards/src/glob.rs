@@ -11,6 +11,8 @@
 //! Cost: O(pattern × text) at worst, no recursion and no allocation. Every element but `*` takes exactly one byte, so
 //! on a mismatch only the latest `*` needs to take one byte more; earlier ones can never help.
 
+use crate::bytewise::common_prefix;
+
 /// Maximum number of star runs that a match may use before the end of the pattern.
 const STARS_MAX: usize = 1000;
 
@@ -18,28 +20,43 @@ const STARS_MAX: usize = 1000;
 #[inline]
 pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     // Most patterns begin with plain bytes, and most texts differ there.
-    let mut plain = plain_beginning(pattern).zip(text);
-    (nocase || plain.all(|(wanted, found)| wanted == found)) && matches_all(pattern, text, nocase)
+    if nocase {
+        return matches_from(0, pattern, text, true);
+    }
+    let same = common_prefix(pattern, text);
+    let differs_plainly = pattern.get(same).is_some_and(|byte| !is_special(*byte));
+    let plain = plain_beginning(&pattern[..same]).count();
+    (plain < same || !differs_plainly) && matches_from(plain, pattern, text, false)
 }
 
 /// The bytes of a pattern before its first special one: every text that matches begins with them.
 #[inline]
 pub fn plain_beginning(pattern: &[u8]) -> impl Iterator<Item = &u8> {
-    pattern.iter().take_while(|byte| !matches!(byte, b'*' | b'?' | b'[' | b'\\'))
+    pattern.iter().take_while(|byte| !is_special(**byte))
 }
 
-fn matches_all(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
+#[inline]
+fn is_special(byte: u8) -> bool {
+    matches!(byte, b'*' | b'?' | b'[' | b'\\')
+}
+
+/// The first `start` bytes of both are known to be plain and equal.
+fn matches_from(start: usize, pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }
-    let (mut p, mut t) = (0, 0);
+    let (mut p, mut t) = (start, start);
     // The position in the pattern after the latest star, and the first byte of the text that this star does not match yet.
     let mut retry: Option<(usize, usize)> = None;
     let mut stars = 0;
     while t < text.len() {
         if pattern.get(p) == Some(&b'*') {
             p += pattern[p..].iter().take_while(|byte| **byte == b'*').count();
-            stars += usize::from(p < pattern.len());
+            if p == pattern.len() {
+                // A final star takes all that is left.
+                return true;
+            }
+            stars += 1;
             if stars > STARS_MAX {
                 return false;
             }
@@ -52,8 +69,6 @@ fn matches_all(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
             continue;
         }
         match retry {
-            // A final star takes all that is left.
-            Some((after, _)) if after == pattern.len() => return true,
             Some((after, from)) => {
                 p = after;
                 t = from + 1;

@@ -10,7 +10,7 @@ use super::slot::{Partition, SlotId};
 use crate::ShardId;
 use crate::codec::rdb::{PRODUCERS_VERSION, RELEASED_VERSION, TIMED_VERSION};
 use crate::random::Random;
-use crate::table::{Cursor, Place, PointerTable, Table, prefetch_target};
+use crate::table::{Cursor, Place, PointerTable, Table};
 use crate::value::Hash;
 use crate::value::timed::Timed;
 use ahash::RandomState;
@@ -110,7 +110,7 @@ pub enum Expiry {
 }
 
 /// Entries that a cut examines between two checks of its budget.
-const CUT_STEP: usize = 16;
+const CUT_STEP: usize = 32;
 
 /// Index entry of a hash with expiring fields: its earliest field expiry (milliseconds since 1970), and the place of its key.
 pub(crate) type Listed = (i64, Place);
@@ -485,23 +485,20 @@ impl Db {
             self.cut.write_slice(entry.expect("an entry is written before it is removed"));
         }
         let CutState { mark, cut: Some(cut) } = &mut self.cut else { return };
-        let mut found = Vec::with_capacity(2 * CUT_STEP);
         while let Some(cursor) = cut.cursor
             && cut.unfinished().is_none()
             && want > 0
             && cut.waiting_bytes() < bytes
         {
             let step = want.min(CUT_STEP);
-            // All entries of the step are prefetched before the first is read, as each is a cache miss.
-            cut.cursor = self.table.scan_ahead(cursor, step, &mut found);
-            for entry in found.drain(..).filter(|entry| entry.mark() != *mark) {
-                if cut.is_large(entry) {
+            cut.cursor = self.table.scan(cursor, step, &mut |entry| {
+                if entry.mark() != *mark && cut.is_large(entry) {
                     cut.begin(entry);
-                    continue;
+                } else if entry.mark() != *mark {
+                    entry.set_mark(*mark);
+                    cut.write(entry);
                 }
-                entry.set_mark(*mark);
-                cut.write(entry);
-            }
+            });
             want -= step;
         }
         cut.take(out, done);
@@ -625,8 +622,6 @@ impl Db {
     ) -> Option<Cursor> {
         let (first, last) = self.hasher.slot_positions(slot);
         let cursor = if (first..=last).contains(&cursor.position) { cursor } else { Cursor { position: first, order: 0 } };
-        // Every key is read to find its slot: let the cache misses overlap.
-        self.table.words().scan_below(cursor, want, last, &mut prefetch_target);
         let next = self.table.scan_below(cursor, want, last, &mut |entry| {
             if SlotId::of_key(entry.key()) == slot {
                 visit(entry);

@@ -112,6 +112,8 @@ pub struct Table {
     depth: u8,
     /// How many top bits of the position are the same for all elements, as outer tables have used them already.
     base: u8,
+    /// Chunks of all pages, without those of inner tables.
+    chunks: u32,
     len: usize,
     /// What [`Table::random`] needs of pages that have become tables of their own. `None`: there are none.
     inner: Option<Box<Inner>>,
@@ -157,9 +159,18 @@ impl Table {
         Self::with_base(0)
     }
 
+    /// A table with the pages that `len` elements will need, so that adding them seldom grows or splits one.
+    pub fn with_capacity(len: usize) -> Self {
+        let depth = len.div_ceil(PAGE_MAX).next_power_of_two().ilog2().min(DEPTH_MAX.into()) as u8;
+        let pages = (0..1 << depth).map(|_| Node { page: Page::with_capacity(len >> depth), depth, nested: None });
+        let pages: Vec<Node> = pages.collect();
+        let chunks = pages[0].page.chunks() << depth;
+        Table { directory: (0..1 << depth).collect(), pages, depth, base: 0, chunks, len: 0, inner: None }
+    }
+
     fn with_base(base: u8) -> Self {
         let root = Node { page: Page::default(), depth: 0, nested: None };
-        Table { directory: vec![0], pages: vec![root], depth: 0, base, len: 0, inner: None }
+        Table { directory: vec![0], pages: vec![root], depth: 0, base, chunks: 0, len: 0, inner: None }
     }
 
     pub fn len(&self) -> usize {
@@ -173,11 +184,10 @@ impl Table {
     /// Heap bytes of the table itself, without the elements.
     pub fn bytes(&self) -> usize {
         let own = self.directory.capacity() * 4 + self.pages.capacity() * size_of::<Node>();
-        own + self
-            .pages
-            .iter()
-            .map(|n| n.page.bytes() + n.nested.as_ref().map_or(0, |t| size_of::<Table>() + t.bytes()))
-            .sum::<usize>()
+        let inner =
+            self.inner.iter().flat_map(|inner| &inner.pages).filter_map(|&page| self.pages.get(page as usize)?.nested.as_ref());
+        own + self.chunks as usize * size_of::<chunk::Chunk>()
+            + inner.map(|table| size_of::<Table>() + table.bytes()).sum::<usize>()
     }
 
     #[inline]
@@ -251,13 +261,16 @@ impl Table {
                 return;
             }
             if !node.page.is_full() {
+                self.chunks -= node.page.chunks();
                 node.page.insert(place, payload);
+                self.chunks += node.page.chunks();
                 self.len += 1;
                 return;
             }
             if node.depth == DEPTH_MAX {
                 let mut nested = Table::with_base(self.base + DEPTH_MAX);
-                nested.len = node.page.len();
+                (nested.len, nested.chunks) = (node.page.len(), node.page.chunks());
+                self.chunks -= nested.chunks;
                 nested.pages[0].page = std::mem::take(&mut node.page);
                 let inner = self.inner.get_or_insert_default();
                 inner.pages.push(index as u32);
@@ -281,7 +294,12 @@ impl Table {
                 }
                 payload
             }
-            None => node.page.find(place, is).map(|at| node.page.remove(at)),
+            None => node.page.find(place, is).map(|at| {
+                self.chunks -= node.page.chunks();
+                let payload = node.page.remove(at);
+                self.chunks += node.page.chunks();
+                payload
+            }),
         };
         self.len -= usize::from(payload.is_some());
         payload
@@ -295,6 +313,7 @@ impl Table {
         }
         let bit = 63 - u32::from(self.base + depth);
         let (low, high) = self.pages[index].page.split(|payload| position_of(payload) >> bit & 1 == 1);
+        self.chunks = self.chunks + low.chunks() + high.chunks() - self.pages[index].page.chunks();
         self.pages[index] = Node { page: low, depth: depth + 1, nested: None };
         let upper = self.pages.len() as u32;
         self.pages.push(Node { page: high, depth: depth + 1, nested: None });
@@ -305,38 +324,26 @@ impl Table {
         self.directory[start + run / 2..start + run].fill(upper);
     }
 
-    /// Visits every element.
-    pub fn for_each(&self, visit: &mut dyn FnMut(u64)) {
-        for node in &self.pages {
-            match &node.nested {
-                Some(nested) => nested.for_each(visit),
-                None => node.page.for_each(&mut *visit),
-            }
-        }
+    /// Visits every element, in the order of [`Table::iter`].
+    #[inline]
+    pub fn for_each(&self, visit: &mut impl FnMut(u64)) {
+        self.leaves().for_each(|page| page.iter().for_each(&mut *visit));
     }
 
     /// Every element, in an order that depends only on the sequence of insertions and removals.
     pub fn iter(&self) -> impl Iterator<Item = u64> + '_ {
-        let mut stack = vec![(self, 0usize, 0usize)];
+        self.leaves().flat_map(Page::iter)
+    }
+
+    /// The pages that hold elements, with those of inner tables in their place.
+    fn leaves(&self) -> impl Iterator<Item = &Page> {
+        let (mut nodes, mut outer) = (self.pages.iter(), Vec::new());
         std::iter::from_fn(move || {
             loop {
-                let (table, page, slot) = stack.last_mut()?;
-                let Some(node) = table.pages.get(*page) else {
-                    stack.pop();
-                    continue;
-                };
-                if let (Some(nested), 0) = (&node.nested, *slot) {
-                    *page += 1;
-                    stack.push((nested, 0, 0));
-                    continue;
-                }
-                if *slot >= node.page.slots() {
-                    (*page, *slot) = (*page + 1, 0);
-                    continue;
-                }
-                *slot += 1;
-                if let Some(payload) = node.page.slot(*slot - 1) {
-                    return Some(payload);
+                match nodes.next() {
+                    None => nodes = outer.pop()?,
+                    Some(Node { nested: Some(nested), .. }) => outer.push(std::mem::replace(&mut nodes, nested.pages.iter())),
+                    Some(node) => return Some(&node.page),
                 }
             }
         })
@@ -401,7 +408,7 @@ impl Table {
                 let len = node.nested.as_ref().map_or(node.page.len(), |nested| nested.len);
                 add((entry >> (u32::from(self.depth) - bits)) as u64, len);
             } else {
-                node.page.for_each(|payload| add(prefix_of(payload), 1));
+                node.page.iter().for_each(|payload| add(prefix_of(payload), 1));
             }
             // Skip the other directory entries of this page.
             let run = 1usize << (self.depth - node.depth);
@@ -479,6 +486,7 @@ impl Table {
                 None => node.page.drain_some(left, &mut take_one),
             };
             if emptied {
+                self.chunks -= node.page.chunks();
                 self.pages.pop();
             }
         }
@@ -496,12 +504,14 @@ impl Table {
                 nested.check_invariants(position_of);
                 len += nested.len;
             }
-            node.page.for_each(|payload| assert_eq!(self.index_of(position_of(payload)), index, "an element in a wrong page"));
+            node.page
+                .iter()
+                .for_each(|payload| assert_eq!(self.index_of(position_of(payload)), index, "an element in a wrong page"));
             len += node.page.len();
             let entries = self.directory.iter().filter(|&&page| page as usize == index).count();
             assert_eq!(entries, 1 << (self.depth - node.depth));
         }
-        assert_eq!(len, self.len);
+        assert_eq!((len, self.chunks), (self.len, self.pages.iter().map(|node| node.page.chunks()).sum()));
         let tables = self.pages.iter().filter_map(|node| node.nested.as_ref());
         assert_eq!(self.inner.as_ref().map_or(0, |inner| inner.len), tables.map(|table| table.len).sum());
     }
@@ -625,5 +635,19 @@ mod tests {
             .for_each(|payload| _ = table.remove(place(payload), |other| other == payload));
         table.check_invariants(&|payload| place(payload).position);
         assert!((0..1000).all(|_| table.random(&mut random).unwrap() % 4 == 3));
+    }
+
+    #[test]
+    fn a_table_with_a_capacity_takes_more_or_fewer_elements_and_wastes_little() {
+        for (capacity, count) in [(0, 20), (10, 5), (768, 768), (769, 769), (5000, 5000), (5000, 3), (1000, 4000)] {
+            let (mut sized, mut grown) = (Table::with_capacity(capacity), Table::new());
+            for table in [&mut sized, &mut grown] {
+                (1..=count as u64)
+                    .for_each(|number| table.insert(of_hash(8 * number), 8 * number, |payload| of_hash(payload).position));
+                table.check_invariants(&|payload| of_hash(payload).position);
+                assert_eq!(table.iter().count(), count);
+            }
+            assert!(capacity > count || sized.bytes() <= grown.bytes() * 9 / 8, "{capacity}");
+        }
     }
 }

@@ -5,7 +5,7 @@
 //! is full goes to a later chunk, and each chunk that it passes counts it. Removal decrements these counts, so that there are no
 //! tombstones.
 
-use super::chunk::{Chunk, SLOTS};
+use super::chunk::{Chunk, Matches, SLOTS};
 use super::{PAYLOAD, Place};
 
 /// Chunk counts a page grows through: exactly the allocator's size classes (4 per doubling), so that nothing is wasted.
@@ -54,8 +54,8 @@ impl Page {
         self.len as usize
     }
 
-    pub fn bytes(&self) -> usize {
-        size_of_val(&*self.chunks)
+    pub fn chunks(&self) -> u32 {
+        self.chunks.len() as u32
     }
 
     pub fn slots(&self) -> usize {
@@ -205,10 +205,9 @@ impl Page {
         self.len == 0
     }
 
-    pub fn for_each(&self, mut visit: impl FnMut(u64)) {
-        for chunk in &self.chunks {
-            chunk.occupied().for_each(|slot| visit(chunk.word(slot) & PAYLOAD));
-        }
+    /// Every payload, in the order of the slots.
+    pub fn iter(&self) -> Payloads<'_> {
+        Payloads { chunk: &Chunk::EMPTY, slots: Chunk::EMPTY.occupied(), rest: &self.chunks }
     }
 
     /// The payload in the `index`-th slot (of [`Page::slots`]), if there is one.
@@ -264,6 +263,29 @@ impl Page {
         }
         assert_eq!(seen, self.len());
         assert_eq!(self.chunks.len(), STEPS[usize::from(self.step)]);
+    }
+}
+
+/// The payloads of a page.
+pub struct Payloads<'a> {
+    chunk: &'a Chunk,
+    /// The slots of `chunk` that are still to come.
+    slots: Matches,
+    rest: &'a [Chunk],
+}
+
+impl Iterator for Payloads<'_> {
+    type Item = u64;
+
+    #[inline]
+    fn next(&mut self) -> Option<u64> {
+        loop {
+            if let Some(slot) = self.slots.next() {
+                return Some(self.chunk.word(slot) & PAYLOAD);
+            }
+            (self.chunk, self.rest) = self.rest.split_first()?;
+            self.slots = self.chunk.occupied();
+        }
     }
 }
 

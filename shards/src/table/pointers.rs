@@ -47,6 +47,11 @@ impl<P: Pointer> Default for PointerTable<P> {
 }
 
 impl<P: Pointer> PointerTable<P> {
+    /// See [`Table::with_capacity`].
+    pub fn with_capacity(len: usize) -> Self {
+        PointerTable { words: Table::with_capacity(len), owns: PhantomData }
+    }
+
     /// The plain table, for prefetching.
     #[inline]
     pub fn words(&self) -> &Table {
@@ -108,13 +113,16 @@ impl<P: Pointer> PointerTable<P> {
         self.words.random(random).map(|payload| unsafe { P::borrow(payload) })
     }
 
-    /// Visits every element.
-    pub fn for_each<'a>(&'a self, visit: &mut dyn FnMut(P::Ref<'a>)) {
+    /// Visits every element. Its memory has been prefetched.
+    #[inline]
+    pub fn for_each<'a>(&'a self, visit: &mut impl FnMut(P::Ref<'a>)) {
         // SAFETY: the word is this table's, which is borrowed for 'a.
-        self.words.for_each(&mut |payload| visit(unsafe { P::borrow(payload) }));
+        let mut delay = Delay::new(|payload| visit(unsafe { P::borrow(payload) }));
+        self.words.for_each(&mut |payload| delay.push(payload));
+        delay.finish();
     }
 
-    /// Every element. One small allocation; [`PointerTable::for_each`] has none.
+    /// Every element, in the same order, without prefetching.
     pub fn iter(&self) -> impl Iterator<Item = P::Ref<'_>> + '_ {
         // SAFETY: the word is this table's, which is borrowed as long as the handle.
         self.words.iter().map(|payload| unsafe { P::borrow(payload) })
@@ -134,7 +142,10 @@ impl<P: Pointer> PointerTable<P> {
         visit: &mut impl FnMut(P::Ref<'a>),
     ) -> Option<Cursor> {
         // SAFETY: the word is this table's, which is borrowed for 'a.
-        self.words.scan_below(cursor, want, last, &mut |payload| visit(unsafe { P::borrow(payload) }))
+        let mut delay = Delay::new(|payload| visit(unsafe { P::borrow(payload) }));
+        let next = self.words.scan_below(cursor, want, last, &mut |payload| delay.push(payload));
+        delay.finish();
+        next
     }
 
     /// Counts elements by the first bits of their positions; see [`Table::count_by_prefix`].
@@ -166,15 +177,6 @@ impl<P: Pointer> PointerTable<P> {
         })
     }
 
-    /// As [`PointerTable::scan`], but appends the elements to `found` and prefetches their memory.
-    pub fn scan_ahead<'a>(&'a self, cursor: Cursor, want: usize, found: &mut Vec<P::Ref<'a>>) -> Option<Cursor> {
-        self.words.scan(cursor, want, &mut |payload| {
-            prefetch_target(payload);
-            // SAFETY: the word is this table's, which is borrowed for 'a.
-            found.push(unsafe { P::borrow(payload) });
-        })
-    }
-
     /// Removes all elements of some pages; see [`Table::drain_some`].
     pub fn drain_some(&mut self, budget: usize, take: &mut dyn FnMut(P)) -> bool {
         // SAFETY: the word has just left the table, and no handle can have outlived the exclusive borrow.
@@ -185,6 +187,37 @@ impl<P: Pointer> PointerTable<P> {
     pub fn check_invariants(&self, position_of: &dyn Fn(P::Ref<'_>) -> u64) {
         // SAFETY: the word is this table's, and the handle ends with the call.
         self.words.check_invariants(&|payload| position_of(unsafe { P::borrow(payload) }));
+    }
+}
+
+/// How many elements are prefetched ahead of the one that is visited.
+const AHEAD: usize = 16;
+
+/// Visits payloads in their order, each some time after prefetching its memory. Elements are spread over the heap, and a walk
+/// would otherwise wait for one cache miss after the other.
+struct Delay<F> {
+    visit: F,
+    ring: [u64; AHEAD],
+    pushed: usize,
+}
+
+impl<F: FnMut(u64)> Delay<F> {
+    fn new(visit: F) -> Self {
+        Delay { visit, ring: [0; AHEAD], pushed: 0 }
+    }
+
+    #[inline(always)]
+    fn push(&mut self, payload: u64) {
+        prefetch_target(payload);
+        let oldest = std::mem::replace(&mut self.ring[self.pushed % AHEAD], payload);
+        self.pushed += 1;
+        if self.pushed > AHEAD {
+            (self.visit)(oldest);
+        }
+    }
+
+    fn finish(mut self) {
+        (self.pushed.saturating_sub(AHEAD)..self.pushed).for_each(|number| (self.visit)(self.ring[number % AHEAD]));
     }
 }
 

@@ -15,6 +15,7 @@
 //! So a set's member of 11 bytes takes 16 bytes and its share of the table, 10 to 12 bytes. A block's size follows from its
 //! head and is stored nowhere; a value that is replaced by one of the same rounded size is overwritten in place.
 
+use super::item::Item;
 use crate::random::Random;
 use crate::table::{Cursor, Place, Pointer, PointerTable, Table};
 use ahash::RandomState;
@@ -22,6 +23,11 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
+
+/// Most candidates of [`Members::sieve`].
+pub const BATCH: usize = 64;
+/// Fewer members are likely to be in the cache after their first use, and searching twice in order to prefetch them would not pay.
+const UNCACHED_MIN: usize = 4096;
 
 /// Members without an order. With `VALUED` each has a value: these are the fields of a hash.
 pub struct Members<const VALUED: bool> {
@@ -33,7 +39,12 @@ pub struct Members<const VALUED: bool> {
 
 impl<const VALUED: bool> Members<VALUED> {
     pub fn new(hasher: RandomState) -> Self {
-        Members { table: PointerTable::default(), hasher, block_bytes: 0 }
+        Members::with_capacity(0, hasher)
+    }
+
+    /// Without members, but with a table for `len` of them.
+    pub fn with_capacity(len: usize, hasher: RandomState) -> Self {
+        Members { table: PointerTable::with_capacity(len), hasher, block_bytes: 0 }
     }
 
     pub fn len(&self) -> usize {
@@ -58,6 +69,23 @@ impl<const VALUED: bool> Members<VALUED> {
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
         self.table.get(self.place(member), |block| block.member() == member).is_some()
+    }
+
+    /// Keeps those of at most [`BATCH`] candidates whose presence here equals `is_present`. The cache misses of their lookups overlap.
+    pub fn sieve(&self, candidates: &mut Vec<Item<'_>>, is_present: bool) {
+        let mut places = [Place::of_hash(0); BATCH];
+        for (place, candidate) in places.iter_mut().zip(&*candidates) {
+            *place = candidate.with_bytes(|member| self.place(member));
+            self.table().prefetch(*place);
+        }
+        if self.len() >= UNCACHED_MIN {
+            places[..candidates.len()].iter().for_each(|&place| self.table().prefetch_payload(place));
+        }
+        let mut places = places.into_iter();
+        candidates.retain(|candidate| {
+            let place = places.next().expect("a batch has at most BATCH candidates");
+            candidate.with_bytes(|member| self.table.get(place, |block| block.member() == member)).is_some() == is_present
+        });
     }
 
     /// The table, for prefetching. [`KeyHasher::member`](crate::keyspace::KeyHasher::member) computes the places of members.
@@ -140,14 +168,14 @@ impl<const VALUED: bool> Members<VALUED> {
 
     /// Visits every member with its value.
     #[inline]
-    pub fn for_each(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
+    pub fn for_each<'a>(&'a self, visit: &mut impl FnMut(&'a [u8], &'a [u8])) {
         self.table.for_each(&mut |block| {
             let (member, value) = block.parts();
             visit(member, value);
         });
     }
 
-    /// Every member with its value. One small allocation; [`Members::for_each`] has none.
+    /// Every member with its value. Unlike [`Members::for_each`] it does not prefetch them.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> + '_ {
         self.table.iter().map(Block::parts)
     }
@@ -245,7 +273,7 @@ impl Members<true> {
 
 impl<const VALUED: bool> Clone for Members<VALUED> {
     fn clone(&self) -> Self {
-        let mut copy = Members::new(self.hasher.clone());
+        let mut copy = Members::with_capacity(self.len(), self.hasher.clone());
         self.table.for_each(&mut |block| {
             let (member, value) = block.parts();
             copy.add(copy.place(member), member, value, block.time());

@@ -5,13 +5,13 @@ use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, 
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::elements::bulk_item;
-use crate::keyspace::{Expiry, NewValue, OwnedEntry, Value};
+use crate::keyspace::{Expiry, NewValue, Value};
 use crate::number::parse_i64;
 use crate::reply::{Aggregate, Reply};
 use crate::settings::NotifyFlags;
 use crate::value::Object;
 use crate::value::item::Item;
-use crate::value::set::{Set, difference, difference_set, intersect, union};
+use crate::value::set::{Set, SetLimits, difference, difference_set, intersect, union};
 
 pub static SINTER: ShardCommand = Command {
     spec: Spec {
@@ -59,12 +59,13 @@ pub static SINTERSTORE: ShardCommand = Command {
 };
 
 fn sinterstore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let (limits, mut result) = (limits(x), Set::new());
+    let (limits, mut result) = (limits(x), Vec::new());
     let sets = read_sets(x, a.from(2))?;
     intersect_all(sets, &mut |member| {
-        result.add_item(member, &limits);
+        result.push(member);
         true
     });
+    let result = Set::of(&result, &limits);
     store(x, a.at(1), result, "sinterstore", r);
     Ok(())
 }
@@ -114,7 +115,7 @@ fn sintercard(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
 }
 
 /// Visits the common members of sets of which some may be missing, until `visit` returns false.
-fn intersect_all(sets: Vec<Option<&Set>>, visit: &mut dyn FnMut(Item<'_>) -> bool) {
+fn intersect_all<'a>(sets: Vec<Option<&'a Set>>, visit: &mut dyn FnMut(Item<'a>) -> bool) {
     if let Some(mut sets) = sets.into_iter().collect::<Option<Vec<_>>>() {
         intersect(&mut sets, visit);
     }
@@ -138,11 +139,15 @@ pub static SUNION: ShardCommand = Command {
 };
 
 fn sunion(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let result = union_of(x, a.from(1))?;
-    r.set(result.len());
-    result.for_each(&mut |member| bulk_item(r, member));
-    // A large result is freed in slices, like any other value.
-    x.shard.trash.discard(OwnedEntry::new(b"", NewValue::Object(Object::Set(result)), None));
+    let limits = limits(x);
+    let members = union_of(x, a.from(1), &limits)?;
+    r.set(members.len());
+    if Set::needs_table(&members, &limits) {
+        members.into_iter().for_each(|member| bulk_item(r, member));
+    } else {
+        // The reply has the order of the small forms: integers ascend.
+        Set::of(&members, &limits).for_each(&mut |member| bulk_item(r, member));
+    }
     Ok(())
 }
 
@@ -163,15 +168,15 @@ pub static SUNIONSTORE: ShardCommand = Command {
 };
 
 fn sunionstore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let result = union_of(x, a.from(2))?;
+    let limits = limits(x);
+    let result = Set::of(&union_of(x, a.from(2), &limits)?, &limits);
     store(x, a.at(1), result, "sunionstore", r);
     Ok(())
 }
 
-fn union_of(x: &mut Exec<'_>, keys: Args<'_>) -> Result<Set, Error> {
-    let limits = limits(x);
+fn union_of<'x>(x: &'x mut Exec<'_>, keys: Args<'_>, limits: &SetLimits) -> Result<Vec<Item<'x>>, Error> {
     let sets: Vec<&Set> = read_sets(x, keys)?.into_iter().flatten().collect();
-    Ok(union(&sets, &limits))
+    Ok(union(&sets, limits))
 }
 
 pub static SDIFF: ShardCommand = Command {

@@ -4,7 +4,7 @@ use super::source::Source;
 use crate::command::Args;
 use crate::error::Error;
 use crate::exec::Exec;
-use crate::number::{parse_f64, parse_i64};
+use crate::number::{parse_f64, parse_i64, sort_key};
 use crate::value::item::Item;
 use ahash::RandomState;
 use hashbrown::HashMap;
@@ -139,37 +139,32 @@ impl<'a> Request<'a> {
     }
 
     /// The result in order.
-    pub fn result(&self, x: &Exec<'_>) -> Vec<(f64, Vec<u8>)> {
+    pub fn result<'s>(&self, x: &'s Exec<'_>) -> Vec<(f64, Item<'s>)> {
         let sources = self.sources(x);
         let mut result = match self.operation {
             Operation::Union => self.unite(&sources, x.shard.hasher.state().clone()),
             Operation::Intersection => {
                 let mut result = Vec::new();
                 self.intersect(&sources, |member, score| {
-                    result.push((score, member.to_vec()));
+                    result.push((score, member));
                     true
                 });
                 result
             }
             Operation::Difference => subtract(&sources),
         };
-        // No score is NaN, and the two zeros are one score.
-        result.sort_unstable_by(|a, b| a.0.partial_cmp(&b.0).unwrap_or(Ordering::Equal).then_with(|| a.1.cmp(&b.1)));
+        result.sort_unstable_by(|a, b| sort_key(a.0).cmp(&sort_key(b.0)).then_with(|| by_member(a.1, b.1)));
         result
     }
 
-    fn unite(&self, sources: &[(Source<'_>, f64)], hasher: RandomState) -> Vec<(f64, Vec<u8>)> {
-        let largest = sources.iter().map(|(source, _)| source.len()).max().unwrap_or(0);
-        let mut scores: HashMap<Vec<u8>, f64, RandomState> = HashMap::with_capacity_and_hasher(largest, hasher);
+    fn unite<'s>(&self, sources: &[(Source<'s>, f64)], hasher: RandomState) -> Vec<(f64, Item<'s>)> {
+        // The two largest inputs come last. Together they are at most twice as large as the result.
+        let capacity = sources.iter().rev().take(2).map(|(source, _)| source.len()).sum();
+        let mut scores: HashMap<Item<'s>, f64, RandomState> = HashMap::with_capacity_and_hasher(capacity, hasher);
         for (source, weight) in sources {
             source.for_each(|member, score| {
                 let score = number(self.aggregate.weigh(score, *weight));
-                member.with_bytes(|member| match scores.get_mut(member) {
-                    Some(old) => *old = self.aggregate.join(*old, score),
-                    None => {
-                        scores.insert(member.to_vec(), score);
-                    }
-                });
+                scores.entry(member.canonical()).and_modify(|old| *old = self.aggregate.join(*old, score)).or_insert(score);
                 true
             });
         }
@@ -177,7 +172,7 @@ impl<'a> Request<'a> {
     }
 
     /// Visits the members that all inputs have, until `visit` returns false.
-    pub fn intersect(&self, sources: &[(Source<'_>, f64)], mut visit: impl FnMut(Item<'_>, f64) -> bool) {
+    pub fn intersect<'s>(&self, sources: &[(Source<'s>, f64)], mut visit: impl FnMut(Item<'s>, f64) -> bool) {
         let Some(((smallest, first_weight), others)) = sources.split_first() else { return };
         smallest.for_each(|member, score| {
             let joined = member.with_bytes(|bytes| {
@@ -190,14 +185,20 @@ impl<'a> Request<'a> {
     }
 }
 
+/// The order of members with the same score. Not inlined, so that the comparison of scores is.
+#[inline(never)]
+fn by_member(a: Item<'_>, b: Item<'_>) -> Ordering {
+    a.with_bytes(|a| b.with_bytes(|b| a.cmp(b)))
+}
+
 /// The members of the first input that no other one has.
-fn subtract(sources: &[(Source<'_>, f64)]) -> Vec<(f64, Vec<u8>)> {
+fn subtract<'s>(sources: &[(Source<'s>, f64)]) -> Vec<(f64, Item<'s>)> {
     let Some(((first, _), others)) = sources.split_first() else { return Vec::new() };
     let mut result = Vec::new();
     first.for_each(|member, score| {
         member.with_bytes(|bytes| {
             if others.iter().all(|(source, _)| source.score(bytes).is_none()) {
-                result.push((score, bytes.to_vec()));
+                result.push((score, member));
             }
         });
         true

@@ -8,7 +8,6 @@ use crate::error::CommandResult;
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
 use crate::value::SortedSet;
-use crate::value::item::Item;
 
 const NUMBER_OF_KEYS: Arg = Arg::new("numkeys", ArgKind::Integer);
 const KEYS: Arg = Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE);
@@ -106,7 +105,7 @@ fn combine(x: &mut Exec<'_>, a: Args<'_>, operation: Operation, r: &mut Reply<'_
     let request = Request::parse(x, a, 1, operation, Use::Reply)?;
     let result = request.result(x);
     write_header(r, result.len(), request.with_scores);
-    result.iter().for_each(|(score, member)| write_entry(r, Item::Bytes(member), *score, request.with_scores));
+    result.iter().for_each(|(score, member)| write_entry(r, *member, *score, request.with_scores));
     Ok(())
 }
 
@@ -214,7 +213,7 @@ fn combine_and_store(
     let longest = result.iter().map(|(_, member)| member.len()).max().unwrap_or(0);
     let mut set = SortedSet::sized(result.len(), longest, &limits);
     for (score, member) in result {
-        set.push_last(&member, score, &limits);
+        member.with_bytes(|member| set.push_last(member, score, &limits));
     }
     store_result(x, &x.key(a.at(1)), set, event, r);
     Ok(())

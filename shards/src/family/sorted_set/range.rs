@@ -280,8 +280,13 @@ fn zrangestore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
         let ranks = query.ranks(set);
         indexes = (!query.bounds.is_reproducible(set)).then(|| as_indexes(&ranks));
         result = SortedSet::sized(ranks.len(), 0, &limits);
-        for (member, score) in set.range(ranks, query.direction) {
-            member.with_bytes(|member| result.insert(member, score, &limits));
+        // Appending is fastest. A small result is built in the query's order: it loses the sign of -0 until it becomes large.
+        let direction = if result.is_large() { Direction::Ascending } else { query.direction };
+        for (member, score) in set.range(ranks, direction) {
+            member.with_bytes(|member| match direction {
+                Direction::Ascending => result.push_last(member, score, &limits),
+                Direction::Descending => _ = result.insert(member, score, &limits),
+            });
         }
     }
     store_result(x, &target, result, "zrangestore", r);

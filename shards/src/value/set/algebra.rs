@@ -4,24 +4,49 @@
 
 use super::{Set, SetLimits};
 use crate::value::item::Item;
+use crate::value::member::BATCH;
+use hashbrown::HashSet;
 
 /// Visits the members that all of `sets` have until `visit` returns false. Reorders `sets`: walks through the smallest, and looks
 /// its members up in the others in ascending order of size. O(smallest × sets).
-pub fn intersect(sets: &mut [&Set], visit: &mut dyn FnMut(Item<'_>) -> bool) {
+pub fn intersect<'a>(sets: &mut [&'a Set], visit: &mut dyn FnMut(Item<'a>) -> bool) {
     sets.sort_by_key(|set| set.len());
-    let Some((smallest, others)) = sets.split_first() else { return };
-    for member in smallest.iter() {
-        if others.iter().all(|other| other.contains_item(member)) && !visit(member) {
+    let Some((&smallest, others)) = sets.split_first() else { return };
+    sieve(smallest, others, true, visit);
+}
+
+/// Visits the members of `from` whose presence in each of `others` equals `is_present`, until `visit` returns false.
+fn sieve<'a>(from: &'a Set, others: &[&Set], is_present: bool, visit: &mut dyn FnMut(Item<'a>) -> bool) {
+    let (mut members, mut batch) = (from.iter(), Vec::with_capacity(from.len().min(BATCH)));
+    for _ in 0..from.len().div_ceil(BATCH) {
+        members.by_ref().take(BATCH).for_each(|member| batch.push(member));
+        for other in others {
+            other.sieve(&mut batch, is_present);
+            if batch.is_empty() {
+                break;
+            }
+        }
+        if !batch.drain(..).all(&mut *visit) {
             return;
         }
     }
 }
 
-/// The members that any of `sets` has. O(all members).
-pub fn union(sets: &[&Set], limits: &SetLimits) -> Set {
-    let mut all = Set::new();
+/// The members that any of `sets` has, in the order of their first occurrence. O(all members).
+pub fn union<'a>(sets: &[&'a Set], limits: &SetLimits) -> Vec<Item<'a>> {
+    /// Up to so many sets, asking the earlier ones for a member is faster than keeping a table of the members seen.
+    const ASKED_MAX: usize = 3;
+    let largest = sets.iter().map(|set| set.len()).max().unwrap_or(0);
+    let mut all = Vec::with_capacity(largest);
+    if sets.len() <= ASKED_MAX {
+        for (index, set) in sets.iter().enumerate() {
+            ask_others(set, &sets[..index], &mut |member| all.push(member));
+        }
+        return all;
+    }
+    let mut seen = HashSet::with_capacity_and_hasher(largest, limits.hasher.clone());
     for set in sets {
-        set.for_each(&mut |member| _ = all.add_item(member, limits));
+        set.for_each(&mut |member| all.extend(seen.insert(member.canonical()).then_some(member)));
     }
     all
 }
@@ -33,7 +58,7 @@ pub fn difference(from: &Set, others: &mut [&Set], limits: &SetLimits, visit: &m
         return;
     }
     if is_better_asked(from, others) {
-        ask_others(from, others, visit);
+        ask_others(from, largest_first(others), visit);
     } else {
         what_is_left(from, others, limits).for_each(visit);
     }
@@ -41,15 +66,15 @@ pub fn difference(from: &Set, others: &mut [&Set], limits: &SetLimits, visit: &m
 
 /// The difference as a set, with the encoding that redis-server would choose. It depends on removed members too.
 pub fn difference_set(from: &Set, others: &mut [&Set], limits: &SetLimits) -> Set {
-    let mut result = Set::new();
     if contains_itself(from, others) {
-        return result;
+        return Set::new();
     }
     if !is_better_asked(from, others) {
         return what_is_left(from, others, limits);
     }
-    ask_others(from, others, &mut |member| _ = result.add_item(member, limits));
-    result
+    let mut members = Vec::new();
+    ask_others(from, largest_first(others), &mut |member| members.push(member));
+    Set::of(&members, limits)
 }
 
 fn contains_itself(from: &Set, others: &[&Set]) -> bool {
@@ -62,18 +87,22 @@ fn is_better_asked(from: &Set, others: &[&Set]) -> bool {
     by_asking <= from.len() + others.iter().map(|other| other.len()).sum::<usize>()
 }
 
-fn ask_others(from: &Set, others: &mut [&Set], visit: &mut dyn FnMut(Item<'_>)) {
-    // The largest first: it is the likeliest to have the member.
-    others.sort_by_key(|other| std::cmp::Reverse(other.len()));
-    from.for_each(&mut |member| {
-        if !others.iter().any(|other| other.contains_item(member)) {
-            visit(member);
-        }
+/// The largest set is the likeliest to have a member.
+fn largest_first<'s, 'a>(sets: &'s mut [&'a Set]) -> &'s [&'a Set] {
+    sets.sort_by_key(|set| std::cmp::Reverse(set.len()));
+    sets
+}
+
+/// Visits the members of `from` that none of `others` has.
+fn ask_others<'a>(from: &'a Set, others: &[&Set], visit: &mut dyn FnMut(Item<'a>)) {
+    sieve(from, others, false, &mut |member| {
+        visit(member);
+        true
     });
 }
 
 fn what_is_left(from: &Set, others: &[&Set], limits: &SetLimits) -> Set {
-    let mut left = union(&[from], limits);
+    let mut left = Set::of(&union(&[from], limits), limits);
     for other in others {
         if left.is_empty() {
             break;
@@ -114,7 +143,15 @@ mod tests {
             let refs: Vec<&Set> = sets.iter().collect();
             let everything: Model = models.iter().flatten().cloned().collect();
 
-            prop_assert_eq!(union(&refs, &limits).iter().map(text).collect::<Model>(), everything.clone());
+            let all = union(&refs, &limits);
+            prop_assert_eq!((all.len(), all.iter().copied().map(text).collect::<Model>()), (everything.len(), everything.clone()));
+            for limits in [&limits, &SetLimits { intset_entries: 80, hasher: limits.hasher.clone() }] {
+                let (at_once, mut one_by_one) = (Set::of(&all, limits), Set::new());
+                sets.iter().flat_map(Set::iter).for_each(|member| _ = one_by_one.add_item(member, limits));
+                at_once.check_invariants();
+                prop_assert_eq!(std::mem::discriminant(&at_once), std::mem::discriminant(&one_by_one));
+                prop_assert!(at_once.len() == all.len() && (at_once.table().is_some() || at_once.iter().eq(one_by_one.iter())));
+            }
 
             let mut common = Model::new();
             intersect(&mut refs.clone(), &mut |member| common.insert(text(member)));

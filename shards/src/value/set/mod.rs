@@ -61,6 +61,22 @@ impl Set {
         Set::Ints(IntSet::new())
     }
 
+    /// The set that adding these distinct members in their order would give.
+    pub fn of(members: &[Item<'_>], limits: &SetLimits) -> Self {
+        let mut set = match Set::needs_table(members, limits) {
+            true => Set::Table(Box::new(Members::with_capacity(members.len(), limits.hasher.clone()))),
+            false => Set::new(),
+        };
+        members.iter().for_each(|&member| _ = set.add_item(member, limits));
+        set
+    }
+
+    /// Whether these distinct members are too many for the other forms, which unlike a table have an order.
+    pub fn needs_table(members: &[Item<'_>], limits: &SetLimits) -> bool {
+        let is_text = |member: &Item<'_>| matches!(member.canonical(), Item::Bytes(_));
+        members.len() > PACKED_ENTRIES_MAX && (members.len() > limits.intset_entries || members.iter().any(is_text))
+    }
+
     pub fn len(&self) -> usize {
         match self {
             Set::Ints(ints) => ints.len(),
@@ -113,6 +129,14 @@ impl Set {
         }
     }
 
+    /// Keeps those of at most [`BATCH`](super::member::BATCH) candidates whose presence in this set equals `is_present`.
+    fn sieve(&self, candidates: &mut Vec<Item<'_>>, is_present: bool) {
+        match self {
+            Set::Table(members) => members.sieve(candidates, is_present),
+            Set::Ints(_) | Set::Packed(_) => candidates.retain(|&member| self.contains_item(member) == is_present),
+        }
+    }
+
     /// True if the member is new.
     #[inline]
     pub fn add(&mut self, member: &[u8], limits: &SetLimits) -> bool {
@@ -159,7 +183,7 @@ impl Set {
 
     /// Visits every member; integers ascend.
     #[inline]
-    pub fn for_each(&self, visit: &mut dyn FnMut(Item<'_>)) {
+    pub fn for_each<'a>(&'a self, visit: &mut dyn FnMut(Item<'a>)) {
         match self {
             Set::Ints(ints) => ints.iter().for_each(|int| visit(Item::Int(int))),
             Set::Packed(packed) => packed.iter().for_each(visit),
@@ -262,7 +286,7 @@ impl Set {
     }
 
     fn convert_to_table(&mut self, limits: &SetLimits) {
-        let mut members = Members::new(limits.hasher.clone());
+        let mut members = Members::with_capacity(self.len(), limits.hasher.clone());
         self.for_each(&mut |item| _ = item.with_bytes(|member| members.put(member, b"")));
         *self = Set::Table(Box::new(members));
     }

@@ -93,7 +93,7 @@ impl SortedSet {
     /// An empty set in the form that a set of `entries` members has, the longest of `longest` bytes.
     pub fn sized(entries: usize, longest: usize, limits: &Limits) -> Self {
         if entries > limits.entries || longest > limits.value {
-            SortedSet(Form::Tree(Box::new(Tree::new(limits.hasher.clone()))))
+            SortedSet(Form::Tree(Box::new(Tree::with_capacity(entries, limits.hasher.clone()))))
         } else {
             SortedSet::new()
         }
@@ -198,7 +198,9 @@ impl SortedSet {
     pub fn push_last(&mut self, member: &[u8], score: f64, limits: &Limits) {
         self.make_room(member, limits);
         match &mut self.0 {
-            Form::Packed(packed) => small::insert(packed, member, score),
+            Form::Packed(packed) => {
+                assert!(small::append(packed, Item::Bytes(member), score), "a small sorted set is far below 4 GiB")
+            }
             Form::Tree(tree) => tree.push_last(member, score),
         }
     }
@@ -215,7 +217,7 @@ impl SortedSet {
     /// Converts the set to the large form.
     pub fn make_large(&mut self, hasher: &RandomState) {
         if let Form::Packed(packed) = &self.0 {
-            let mut tree = Tree::new(hasher.clone());
+            let mut tree = Tree::with_capacity(self.len(), hasher.clone());
             small::pairs(packed).for_each(|(member, score)| member.with_bytes(|member| tree.push_last(member, score)));
             self.0 = Form::Tree(Box::new(tree));
         }

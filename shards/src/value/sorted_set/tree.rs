@@ -4,6 +4,7 @@
 //! where those parts are equal, which at a million members is the difference between one cache miss a level and a dozen.
 
 use super::bounds::{LexRange, ScoreRange};
+use crate::number::sort_key;
 use crate::random::Random;
 use crate::table::{Cursor, Place, Pointer, PointerTable, Table};
 use crate::value::bptree::{self, BPlusTree};
@@ -42,9 +43,7 @@ const KEY_BITS_LEFT_OUT: u32 = 16;
 /// A score as an integer of the same order, without its lowest bits. The two zeros have one key.
 #[inline]
 fn key_of(score: f64) -> u64 {
-    let bits = (score + 0.0).to_bits();
-    let key = if bits >> 63 == 1 { !bits } else { bits | 1 << 63 };
-    key >> KEY_BITS_LEFT_OUT
+    sort_key(score) >> KEY_BITS_LEFT_OUT
 }
 
 impl Ranked {
@@ -137,8 +136,9 @@ impl DoubleEndedIterator for Ranks<'_> {
 }
 
 impl Tree {
-    pub fn new(hasher: RandomState) -> Self {
-        Tree { table: PointerTable::default(), order: BPlusTree::new(), hasher, block_bytes: 0 }
+    /// Without members, but with a table for `len` of them.
+    pub fn with_capacity(len: usize, hasher: RandomState) -> Self {
+        Tree { table: PointerTable::with_capacity(len), order: BPlusTree::new(), hasher, block_bytes: 0 }
     }
 
     pub fn len(&self) -> usize {
@@ -324,7 +324,7 @@ impl Tree {
 
 impl Clone for Tree {
     fn clone(&self) -> Self {
-        let mut copy = Tree::new(self.hasher.clone());
+        let mut copy = Tree::with_capacity(self.len(), self.hasher.clone());
         for block in self.ranks(0..self.len()) {
             copy.push_last(block.member(), block.score());
         }
