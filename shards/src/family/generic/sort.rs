@@ -4,6 +4,7 @@
 //! keys are on other shards, the node has them lent to this shard before the command runs (see [`DynamicKeys`]).
 
 use crate::Change;
+use crate::bytewise::copy_short;
 use crate::command::InvalidKeys;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, DynamicKeys, Flags, Group, KeyAccess, KeySpec, KeyUse, Spec,
@@ -12,7 +13,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::slot::SlotId;
 use crate::keyspace::{Expiry, Key, NewValue, Value};
-use crate::number::{parse_f64, parse_i64};
+use crate::number::{parse_f64, parse_i64, sort_key};
 use crate::partial_sort::partial_sort;
 use crate::reply::Reply;
 use crate::settings::Replica;
@@ -282,6 +283,20 @@ enum Weights {
     Texts(Texts, Vec<bool>),
 }
 
+impl Weights {
+    /// An integer that orders two elements as their weights do, unless both have the same.
+    fn key(&self, elements: &Texts, index: usize) -> u64 {
+        let text = match self {
+            Weights::Numbers(numbers) => return sort_key(numbers[index]),
+            Weights::Elements => elements.get(index),
+            Weights::Texts(texts, _) => texts.get(index),
+        };
+        let mut first = [0; 8];
+        copy_short(&text[..text.len().min(8)], &mut first);
+        u64::from_be_bytes(first)
+    }
+}
+
 fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let mut plan = Plan::parse(x.spec, x.settings(), x.reads_all_keys, a)?;
     let (key, may_block, mut elements) = (x.key(a.at(1)), x.may_block, Texts::default());
@@ -320,11 +335,15 @@ fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         if plan.by.is_some() && range.len() < order.len() {
             partial_sort(&mut order, range.clone(), &compare);
         } else {
-            let stable = |a: &u32, b: &u32| compare(a, b).then(a.cmp(b));
-            if range.end < order.len() {
-                order.select_nth_unstable_by(range.end, stable);
+            // Most comparisons are decided by the keys, without reading the weights.
+            let key = |index: u32| weights.key(&elements, index as usize) ^ if plan.descending { u64::MAX } else { 0 };
+            let mut keyed: Vec<(u64, u32)> = order.iter().map(|&index| (key(index), index)).collect();
+            let stable = |a: &(u64, u32), b: &(u64, u32)| a.0.cmp(&b.0).then_with(|| compare(&a.1, &b.1).then(a.1.cmp(&b.1)));
+            if range.end < keyed.len() {
+                keyed.select_nth_unstable_by(range.end, stable);
             }
-            order[..range.end].sort_unstable_by(stable);
+            keyed[..range.end].sort_unstable_by(stable);
+            order.iter_mut().zip(keyed).for_each(|(place, (_, index))| *place = index);
         }
     }
     let chosen = &order[range];
@@ -396,6 +415,9 @@ const NO_SCORE: Error = Error::Text("ERR One or more scores can't be converted i
 
 /// A number as C's strtod reads it: it ends with the first NUL, spaces before it are allowed, and nothing at all is 0.
 fn parse_weight(text: &[u8]) -> Result<f64, Error> {
+    if let Some(int) = parse_i64(text) {
+        return Ok(int as f64);
+    }
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     if text.is_empty() {
         return Ok(0.0);

@@ -1,4 +1,8 @@
-//! LCS: the longest common subsequence of two strings, by the classic table of prefix lengths.
+//! LCS: the longest common subsequence of two strings, by the table of prefix lengths.
+//!
+//! Neighbours in a row of that table differ by 0 or 1, so a row is kept as bits, and one addition computes 64 cells of the next
+//! (Crochemore, Iliopoulos, Pinzon and Reid, "A fast and practical bit-vector algorithm for the longest common subsequence
+//! problem", 2001).
 
 use super::string_bytes;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
@@ -139,32 +143,35 @@ struct Run {
     len: usize,
 }
 
-/// Lengths of the longest common subsequences of every pair of prefixes: row i, column j for i bytes of one string and j of
-/// the other, row and column 0 being zero.
+/// Lengths of the longest common subsequences of every pair of prefixes.
 struct LenTable<'a> {
     first: &'a [u8],
     second: &'a [u8],
-    cells: Vec<u32>,
+    /// A row (see [`Columns`]) for each prefix of the longer string, from the empty one on.
+    rows: Vec<u64>,
+    /// Words of a row.
+    words: usize,
 }
 
 impl<'a> LenTable<'a> {
     /// `None` when there is not enough memory for it.
     fn new(first: &'a [u8], second: &'a [u8]) -> Option<Self> {
-        let width = second.len() + 1;
-        let mut cells = Vec::new();
-        cells.try_reserve_exact(width * (first.len() + 1)).ok()?;
-        cells.resize(width * (first.len() + 1), 0);
-        let mut rows = cells.chunks_exact_mut(width);
-        let mut above = rows.next()?;
-        for (&byte, row) in first.iter().zip(rows) {
-            fill_row(byte, second, above, row);
-            above = row;
+        let (shorter, longer) = by_len(first, second);
+        let (columns, mut rows) = (Columns::new(shorter), Vec::new());
+        let mut row = columns.first_row();
+        rows.try_reserve_exact(row.len() * (longer.len() + 1)).ok()?;
+        rows.extend_from_slice(&row);
+        for &byte in longer {
+            columns.advance(&mut row, byte);
+            rows.extend_from_slice(&row);
         }
-        Some(LenTable { first, second, cells })
+        Some(LenTable { first, second, rows, words: row.len() })
     }
 
+    /// The length for `i` bytes of the first string and `j` of the second.
     fn at(&self, i: usize, j: usize) -> u32 {
-        self.cells[i * (self.second.len() + 1) + j]
+        let (column, row) = if self.first.len() <= self.second.len() { (i, j) } else { (j, i) };
+        len_in(&self.rows[row * self.words..][..self.words], column)
     }
 
     fn len(&self) -> u32 {
@@ -190,21 +197,76 @@ impl<'a> LenTable<'a> {
     }
 }
 
-/// One row of a [`LenTable`] from the one above it; its column 0 stays zero.
-fn fill_row(byte: u8, second: &[u8], above: &[u32], row: &mut [u32]) {
-    let mut left = 0;
-    for ((cell, pair), &other) in row[1..].iter_mut().zip(above.windows(2)).zip(second) {
-        left = if byte == other { pair[0] + 1 } else { left.max(pair[1]) };
-        *cell = left;
+/// The bytes of the shorter string as the columns of a table. In a row, a bit is clear if the length grows at its column.
+struct Columns {
+    /// For each byte value, a row's worth of bits: the columns that have this value.
+    masks: Vec<u64>,
+    words: usize,
+}
+
+impl Columns {
+    fn new(bytes: &[u8]) -> Columns {
+        let words = bytes.len().div_ceil(64);
+        let mut masks = vec![0; 256 * words];
+        bytes.iter().enumerate().for_each(|(at, &byte)| masks[usize::from(byte) * words + at / 64] |= 1 << (at % 64));
+        Columns { masks, words }
+    }
+
+    /// The row of the empty prefix.
+    fn first_row(&self) -> Vec<u64> {
+        vec![u64::MAX; self.words]
+    }
+
+    /// Turns a row into that of the prefix that is longer by `byte`.
+    fn advance(&self, row: &mut [u64], byte: u8) {
+        let mut carry = 0;
+        for (word, mask) in row.iter_mut().zip(&self.masks[usize::from(byte) * self.words..]) {
+            let sum = u128::from(*word) + u128::from(*word & mask) + carry;
+            (*word, carry) = (sum as u64 | (*word & !mask), sum >> 64);
+        }
     }
 }
 
-/// The length alone, in two rows.
+/// The length in a row after `columns` columns.
+fn len_in(row: &[u64], columns: usize) -> u32 {
+    let last = row.get(columns / 64).map_or(0, |word| !word & ((1 << (columns % 64)) - 1));
+    row[..columns / 64].iter().map(|word| word.count_zeros()).sum::<u32>() + last.count_ones()
+}
+
+/// The shorter string, and the longer one.
+fn by_len<'a>(first: &'a [u8], second: &'a [u8]) -> (&'a [u8], &'a [u8]) {
+    if first.len() <= second.len() { (first, second) } else { (second, first) }
+}
+
+/// The length alone, in one row.
 fn common_len(first: &[u8], second: &[u8]) -> u32 {
-    let (mut above, mut row) = (vec![0; second.len() + 1], vec![0; second.len() + 1]);
-    for &byte in first {
-        fill_row(byte, second, &above, &mut row);
-        std::mem::swap(&mut above, &mut row);
+    let (shorter, longer) = by_len(first, second);
+    let columns = Columns::new(shorter);
+    let mut row = columns.first_row();
+    longer.iter().for_each(|&byte| columns.advance(&mut row, byte));
+    len_in(&row, shorter.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::Random;
+
+    #[test]
+    fn rows_of_bits_hold_the_classic_table() {
+        let mut random = Random::new(1);
+        for (rows, columns) in [(0, 0), (0, 5), (5, 0), (1, 1), (64, 64), (63, 130), (200, 128), (129, 129)] {
+            for alphabet in [1, 2, 20] {
+                let [first, second] =
+                    [rows, columns].map(|len| (0..len).map(|_| random.below(alphabet) as u8).collect::<Vec<_>>());
+                let (table, mut cells) = (LenTable::new(&first, &second).unwrap(), vec![vec![0; columns + 1]; rows + 1]);
+                for (i, j) in (0..rows).flat_map(|i| (0..columns).map(move |j| (i, j))) {
+                    cells[i + 1][j + 1] =
+                        if first[i] == second[j] { cells[i][j] + 1 } else { cells[i][j + 1].max(cells[i + 1][j]) };
+                    assert_eq!(table.at(i + 1, j + 1), cells[i + 1][j + 1]);
+                }
+                assert_eq!([table.len(), common_len(&first, &second)], [cells[rows][columns]; 2]);
+            }
+        }
     }
-    above[second.len()]
 }
