@@ -21,6 +21,8 @@ const END: u8 = 0xFF;
 const COUNT_UNKNOWN: u16 = u16::MAX;
 /// Longest decimal form of an i64.
 const INT_DIGITS_MAX: usize = 20;
+/// Bytes that a writer allocates at first: enough for most small values.
+const FIRST_CAPACITY: usize = 512;
 
 /// A listpack being written into its own buffer.
 pub struct Writer {
@@ -30,7 +32,9 @@ pub struct Writer {
 
 impl Default for Writer {
     fn default() -> Self {
-        Writer { bytes: vec![0; HEADER], count: 0 }
+        let mut bytes = Vec::with_capacity(FIRST_CAPACITY);
+        bytes.extend_from_slice(&[0; HEADER]);
+        Writer { bytes, count: 0 }
     }
 }
 
@@ -83,8 +87,10 @@ impl Writer {
 
     fn end_entry(&mut self, start: usize) {
         let len = self.bytes.len() - start;
-        let (back, width) = backward_len(len);
-        self.bytes.extend_from_slice(&back[..width]);
+        match backward_len(len) {
+            (back, 1) => self.bytes.push(back[0]),
+            (back, width) => self.bytes.extend_from_slice(&back[..width]),
+        }
         self.count += 1;
     }
 

@@ -9,6 +9,8 @@
 //! The format leaves it to the compressor which matches it finds. This one only considers the last position with the same three
 //! bytes, which it keeps in a hash table.
 
+use crate::bytewise::common_prefix;
+
 const LITERALS_MAX: usize = 32;
 const MATCH_MIN: usize = 3;
 const MATCH_MAX: usize = 264;
@@ -21,46 +23,73 @@ const CLAIM_TRUSTED: usize = 8;
 
 /// Appends the compressed form of `data` to `out` if it has fewer than `limit` bytes; else leaves `out` as it was.
 pub fn compress(data: &[u8], limit: usize, out: &mut Vec<u8>) -> bool {
-    let start = out.len();
     let bits = (usize::BITS - data.len().leading_zeros()).clamp(6, 14);
-    // For each hash of three bytes the position after its last occurrence; 0: none.
-    let mut places = vec![0u32; 1 << bits];
-    let (mut at, mut literals) = (0, 0);
-    while at + MATCH_MIN <= data.len() {
-        let three = u32::from_le_bytes([data[at], data[at + 1], data[at + 2], 0]);
-        let slot = (three.wrapping_mul(0x9E37_79B1) >> (32 - bits)) as usize;
-        let before = places[slot] as usize;
-        places[slot] = (at + 1) as u32;
-        let from = before.wrapping_sub(1);
-        if before == 0 || at - from > OFFSET_MAX || data[from..from + MATCH_MIN] != data[at..at + MATCH_MIN] {
-            at += 1;
-            continue;
-        }
-        let longest = MATCH_MAX.min(data.len() - at);
-        let len = (MATCH_MIN..longest).find(|&i| data[from + i] != data[at + i]).unwrap_or(longest);
-        put_literals(&data[literals..at], out);
+    // Most strings are short, and allocating their table would take as long as compressing them.
+    match bits {
+        ..=8 => compress_with(&mut [0; 1 << 8][..1 << bits], data, limit, out),
+        9..=10 => compress_with(&mut [0; 1 << 10][..1 << bits], data, limit, out),
+        _ => compress_with(&mut vec![0; 1 << bits], data, limit, out),
+    }
+}
+
+/// `places` has the position of the last occurrence for each hash of three bytes. Its length is a power of two, and it starts as
+/// zeros: an unused slot stands for the first position, whose bytes have another hash and so do not match.
+fn compress_with(places: &mut [u32], data: &[u8], limit: usize, out: &mut Vec<u8>) -> bool {
+    let (start, mut literals) = (out.len(), 0);
+    while let Some((at, from)) = next_match(places, data, literals.max(1)) {
+        let len = common_prefix(&data[from..], &data[at..data.len().min(at + MATCH_MAX)]);
+        put_literals(&data[literals..], at - literals, out);
         put_match(len, at - from - 1, out);
+        literals = at + len;
         if out.len() - start >= limit {
             break;
         }
-        at += len;
-        literals = at;
     }
-    put_literals(&data[literals..], out);
-    if out.len() - start >= limit {
+    let rest = data.len() - literals;
+    if out.len() - start + rest + rest.div_ceil(LITERALS_MAX) >= limit {
         out.truncate(start);
         return false;
     }
+    put_literals(&data[literals..], rest, out);
     true
 }
 
-fn put_literals(literals: &[u8], out: &mut Vec<u8>) {
-    for run in literals.chunks(LITERALS_MAX) {
+/// The first position from `start` on whose three bytes have occurred before, and where they have. Enters the positions that it
+/// passes into `places`.
+#[inline(always)]
+fn next_match(places: &mut [u32], data: &[u8], start: usize) -> Option<(usize, usize)> {
+    let shift = u32::BITS - places.len().trailing_zeros();
+    let [first, second, rest @ ..] = data.get(start..)? else { return None };
+    let mut three = u32::from_le_bytes([0, *first, *second, 0]);
+    for (at, &third) in (start..).zip(rest) {
+        three = three >> 8 | u32::from(third) << 16;
+        let slot = &mut places[(three.wrapping_mul(0x9E37_79B1) >> shift) as usize];
+        let from = std::mem::replace(slot, at as u32) as usize;
+        // `from` is before `at`, so that it has a fourth byte.
+        if u32::from_le_bytes(*data.get(from..from + 4)?.first_chunk()?) & 0xFF_FFFF == three && at - from <= OFFSET_MAX {
+            return Some((at, from));
+        }
+    }
+    None
+}
+
+/// Appends the first `len` bytes of `data`.
+#[inline(always)]
+fn put_literals(data: &[u8], len: usize, out: &mut Vec<u8>) {
+    if let Some(run) = data.first_chunk::<LITERALS_MAX>().filter(|_| len <= LITERALS_MAX) {
+        // A copy of a fixed size, and no branch on whether there are literals: that is unpredictable.
+        let end = out.len() + len + usize::from(len > 0);
+        out.push((len as u8).wrapping_sub(1));
+        out.extend_from_slice(run);
+        return out.truncate(end);
+    }
+    for run in data[..len].chunks(LITERALS_MAX) {
         out.push((run.len() - 1) as u8);
         out.extend_from_slice(run);
     }
 }
 
+#[inline(always)]
 fn put_match(len: usize, offset: usize, out: &mut Vec<u8>) {
     let (len, high) = (len - 2, (offset >> 8) as u8);
     if len < 7 {
@@ -186,6 +215,41 @@ mod tests {
         assert_eq!(decompress(&[1, b'a', b'b'], 1), None, "too long");
         assert_eq!(decompress(&[0, b'a'], usize::MAX), None, "an impossible length");
         assert_eq!(decompress(&[0, b'a', 0xE0, 255, 0], 265), Some(vec![b'a'; 265]));
+    }
+
+    /// The compressor as its description reads.
+    fn compress_plainly(data: &[u8]) -> Vec<u8> {
+        let bits = (usize::BITS - data.len().leading_zeros()).clamp(6, 14);
+        let (mut places, mut out, mut at, mut literals) = (vec![None; 1 << bits], Vec::new(), 0, 0);
+        while at + MATCH_MIN <= data.len() {
+            let three = u32::from_le_bytes([data[at], data[at + 1], data[at + 2], 0]);
+            let from = places[(three.wrapping_mul(0x9E37_79B1) >> (32 - bits)) as usize].replace(at);
+            let equal = |from: usize| data[from..].iter().zip(&data[at..]).take(MATCH_MAX).take_while(|(a, b)| a == b).count();
+            match from.filter(|&from| at - from <= OFFSET_MAX && equal(from) >= MATCH_MIN) {
+                Some(from) => {
+                    put_literals(&data[literals..at], at - literals, &mut out);
+                    put_match(equal(from), at - from - 1, &mut out);
+                    at += equal(from);
+                    literals = at;
+                }
+                None => at += 1,
+            }
+        }
+        put_literals(&data[literals..], data.len() - literals, &mut out);
+        out
+    }
+
+    #[test]
+    fn the_bytes_are_those_of_the_plain_compressor() {
+        let mut random = crate::random::Random::new(1);
+        for len in (0..300).chain([1023, 1024, 5000, 40_000]) {
+            for alphabet in [1, 2, 6, 20, 256] {
+                let data: Vec<u8> = (0..len).map(|_| random.below(alphabet) as u8).collect();
+                let (plain, mut out) = (compress_plainly(&data), Vec::new());
+                assert!(!compress(&data, plain.len(), &mut out) && compress(&data, plain.len() + 1, &mut out));
+                assert!(out == plain, "{len} bytes of {alphabet}");
+            }
+        }
     }
 
     proptest! {

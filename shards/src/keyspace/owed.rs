@@ -25,6 +25,8 @@ pub struct CutForm {
 const ENCODED_ELEMENTS_MAX: usize = 1000;
 /// The same for one of more bytes.
 const ENCODED_BYTES_MAX: usize = 128 << 10;
+/// Most bytes for which a cut makes room ahead of its records.
+const RESERVED_MAX: usize = 64 << 10;
 
 /// A large stream as it was at the instant of the cut. The copy shares its memory with the key's value until that changes.
 pub struct StreamRecord {
@@ -219,6 +221,8 @@ impl Cut {
     pub(super) fn take(&mut self, out: &mut Vec<u8>, step: &mut CutStep) {
         if out.is_empty() {
             std::mem::swap(out, &mut self.records);
+            // The next records are likely to be as many.
+            self.records.reserve(out.len().min(RESERVED_MAX) / 8 * 9);
         } else {
             out.append(&mut self.records);
         }

@@ -37,6 +37,10 @@ const WAITING_PART: usize = 64;
 const WAITING_BYTES_MIN: usize = 256 << 10;
 /// Polling interval while the coordinator's queue is full.
 const COORDINATOR_LOOK: Duration = Duration::from_millis(1);
+/// A core that has run no command for so many nanoseconds has no clients for which its cut would have to make way.
+const QUIET_NANOS: u64 = 5_000_000;
+/// Most bytes that such a core queues for the coordinator: enough to go on encoding while the coordinator syncs the file.
+const QUIET_QUEUED_BYTES_MAX: usize = 4 << 20;
 
 #[cfg(test)]
 thread_local! {
@@ -57,6 +61,10 @@ pub struct CutStream {
     reload: Option<Reloading>,
     /// There is more to write, but not before this moment of the core's clock, nanoseconds.
     rests_until: Option<u64>,
+    /// The core's count of commands at the last slice.
+    commands: u64,
+    /// The moment from which the core counts as quiet unless that count changes; the core's clock, nanoseconds.
+    quiet_from: u64,
 }
 
 /// A callback that runs once, while one core holds all shards. If it returns a number, the shards stay claimed during that [last
@@ -121,9 +129,9 @@ impl Engine {
         self.core.shard.as_ref().is_some_and(|shard| shard.is_cutting())
     }
 
-    /// Writes a slice of this shard's cut, if one is in progress and a slice is due; true if there is more to do at once. The
-    /// core then pauses the cut for as long as the slice took, for the sake of its clients and other users of its CPU: a save
-    /// that used the whole CPU would finish sooner, but clients would wait milliseconds to be scheduled.
+    /// Writes a slice of this shard's cut, if one is in progress and a slice is due; true if there is more to do at once. A core
+    /// that is serving commands then pauses the cut for as long as the slice took, for the sake of its clients and other users of
+    /// its CPU: a save that used the whole CPU would finish sooner, but clients would wait milliseconds to be scheduled.
     pub fn continue_snapshot(&mut self) -> bool {
         if !self.is_cutting() {
             self.durability.snapshot.rests_until = None;
@@ -134,11 +142,16 @@ impl Engine {
         if self.durability.snapshot.rests_until.is_some_and(|until| began < until) && !self.durability.snapshot.is_full {
             return false;
         }
-        let more = self.write_slice();
+        let commands = self.core.counters.commands_processed;
+        if std::mem::replace(&mut self.durability.snapshot.commands, commands) != commands {
+            self.durability.snapshot.quiet_from = began + QUIET_NANOS;
+        }
+        let is_quiet = began >= self.durability.snapshot.quiet_from;
+        let more = self.write_slice(is_quiet);
         let ended = self.clock.nanos();
-        self.durability.snapshot.rests_until = more.then_some(ended + (ended - began));
+        self.durability.snapshot.rests_until = more.then_some(if is_quiet { ended } else { ended + (ended - began) });
         self.watch_waiting_records();
-        more && self.durability.snapshot.is_full
+        more && (is_quiet || self.durability.snapshot.is_full)
     }
 
     /// The longest that the core may sleep before its cut needs attention, if there is a limit.
@@ -149,7 +162,7 @@ impl Engine {
         self.durability.snapshot.rests_until.map(|until| Duration::from_nanos(until.saturating_sub(self.clock.nanos())))
     }
 
-    fn write_slice(&mut self) -> bool {
+    fn write_slice(&mut self, is_quiet: bool) -> bool {
         let stream = &mut self.durability.snapshot;
         stream.waits = false;
         let Some(shard) = self.core.shard.as_mut().filter(|shard| shard.is_cutting()) else { return false };
@@ -161,7 +174,9 @@ impl Engine {
             persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
             return !ended;
         };
-        if persistence.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX {
+        // Without writes, the memory that records may take in the shard is free for the queue.
+        let spare = if is_quiet { persistence.waiting_bytes_max.load(Ordering::Relaxed).min(QUIET_QUEUED_BYTES_MAX) } else { 0 };
+        if persistence.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX.max(spare) {
             stream.waits = true;
             return false;
         }

@@ -157,13 +157,11 @@ pub fn write_string(bytes: &[u8], compression: Compression, out: &mut Vec<u8>) {
 pub(super) struct Encoder<'a> {
     out: &'a mut Vec<u8>,
     compression: Compression,
-    /// Buffer for compressed data, as its length is written first.
-    scratch: Vec<u8>,
 }
 
 impl<'a> Encoder<'a> {
     pub fn new(out: &'a mut Vec<u8>, compression: Compression) -> Self {
-        Encoder { out, compression, scratch: Vec::new() }
+        Encoder { out, compression }
     }
 
     fn length(&mut self, len: usize) {
@@ -185,12 +183,14 @@ impl<'a> Encoder<'a> {
             return;
         }
         if self.compression == Compression::Lzf && bytes.len() >= COMPRESS_MIN {
-            self.scratch.clear();
-            if lzf::compress(bytes, bytes.len() - COMPRESS_GAIN_MIN + 1, &mut self.scratch) {
+            let start = self.out.len();
+            if lzf::compress(bytes, bytes.len() - COMPRESS_GAIN_MIN + 1, self.out) {
+                // The head holds the compressed length, so it is written last and then moved to the front.
+                let compressed = self.out.len() - start;
                 self.out.push(STRING_LZF);
-                self.length(self.scratch.len());
+                self.length(compressed);
                 self.length(bytes.len());
-                self.out.extend_from_slice(&self.scratch);
+                self.out[start..].rotate_left(compressed);
                 return;
             }
         }
