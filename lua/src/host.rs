@@ -45,6 +45,7 @@ pub(crate) enum Turn {
     Fail,
     Load { source: *const [u8] },
     Forget { function: c_int },
+    Dump { function: c_int },
 }
 
 /// Why the interpreter has stopped, and what its host is to do before the script goes on.

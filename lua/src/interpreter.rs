@@ -1,5 +1,6 @@
 //! One interpreter: compiles scripts, runs one at a time, and stops when the script needs its host.
 
+use crate::calls::{self, CallSite};
 use crate::functions::Function;
 use crate::host::{
     Callable, CallableKind, Host, KILLED, LOADS_TOO_LONG, Options, Step, Turn, Way, allocate, begin_slices, end_slices, suspend,
@@ -122,6 +123,13 @@ impl Interpreter {
     pub fn prepare(&mut self, digest: &Digest, source: &[u8]) -> Result<Callable, String> {
         let known = self.scripts.get(digest).copied();
         known.map_or_else(|| self.compile(digest, source), Ok)
+    }
+
+    /// All places where a script calls a command. `None`: they cannot be told without running it.
+    pub fn call_sites(&mut self, script: Callable) -> Option<Vec<CallSite>> {
+        self.host().out.clear();
+        self.resume(Turn::Dump { function: script.reference });
+        calls::call_sites(&std::mem::take(&mut self.host().out))
     }
 
     #[cold]
@@ -348,6 +356,7 @@ unsafe extern "C-unwind" fn serve(lua: *mut lua_State) -> c_int {
                 Turn::Fail => write_error(lua, host),
                 Turn::Load { source } => functions::load(lua, host, &*source),
                 Turn::Forget { function } => luaL_unref(lua, LUA_REGISTRYINDEX, function),
+                Turn::Dump { function } => dump(lua, host, function),
                 Turn::GoOn => {}
             }
             clean_up(lua, host);
@@ -388,6 +397,22 @@ unsafe fn compile(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
         } else {
             (*host).compiled = Some(Callable { reference: luaL_ref(lua, LUA_REGISTRYINDEX), kind: CallableKind::Script });
         }
+    }
+}
+
+/// Writes a function's bytecode to the host's output.
+unsafe fn dump(lua: *mut lua_State, host: *mut Host, function: c_int) {
+    unsafe extern "C-unwind" fn append(_: *mut lua_State, bytes: *const c_void, len: usize, host: *mut c_void) -> c_int {
+        if len > 0 {
+            // SAFETY: Lua passes `len` readable bytes, and the host that it was given below.
+            unsafe { (*host.cast::<Host>()).out.extend_from_slice(std::slice::from_raw_parts(bytes.cast(), len)) };
+        }
+        0
+    }
+    // SAFETY: as for `serve`. Dumping allocates nothing in Lua, and so raises no error.
+    unsafe {
+        lua_rawgeti_(lua, LUA_REGISTRYINDEX, function);
+        lua_dump_(lua, append, host.cast());
     }
 }
 

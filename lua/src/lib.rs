@@ -19,6 +19,7 @@
 //! nothing that needs to be dropped across a Lua call that can raise an error, which includes any call that allocates. Buffers
 //! that have to outlive such calls belong to the `Host`.
 
+mod calls;
 mod convert;
 mod functions;
 mod host;
@@ -29,6 +30,7 @@ mod sandbox;
 mod shebang;
 mod stack;
 
+pub use calls::CallSite;
 pub use functions::{Function, is_name};
 pub use host::{Callable, Log, Options, Step};
 pub use interpreter::{Digest, Interpreter, Start, digest_of_hex};
