@@ -24,6 +24,8 @@ use crate::table::Cursor;
 const LRU_BASE: u64 = 1 << 40;
 /// The score of all keys under policies that evict random keys.
 const RANDOM_SCORE: u64 = 1;
+/// Keys of a sample whose entries are fetched at once.
+const DRAWN_TOGETHER: usize = 16;
 /// Words of the table that one step of a search for keys with an expiry passes.
 const WALK_WORDS: usize = 32;
 /// A search for keys with an expiry ends after this many words if it has found any.
@@ -160,15 +162,20 @@ fn score(settings: &Settings, entry: Entry<'_>, now: i64) -> u64 {
 /// an expiry may be evicted, the search goes from one random place of the table onwards: passing other keys costs almost nothing,
 /// and neighbours in the table are as good as random, as it is in the order of hashes.
 fn sample(db: &Db, random: &mut Random, policy: EvictionPolicy, wanted: usize, visit: &mut dyn FnMut(Entry<'_>)) {
-    let draws = if policy.volatile_only() { 1 } else { wanted };
-    for _ in 0..draws {
-        let Some(entry) = db.random(random) else { return };
-        if policy.volatile_only() {
-            let place = db.hasher().key(entry.key()).place;
-            walk_volatile(db, Cursor { position: place.position, order: place.order }, wanted, visit);
-        } else {
-            visit(entry);
-        }
+    if db.is_empty() {
+        return;
+    }
+    if policy.volatile_only() {
+        let Some(place) = db.random(random).map(|entry| db.hasher().key(entry.key()).place) else { return };
+        return walk_volatile(db, Cursor { position: place.position, order: place.order }, wanted, visit);
+    }
+    // The entries are drawn first and read together, so that their cache misses overlap.
+    let mut drawn = [None; DRAWN_TOGETHER];
+    for first in (0..wanted).step_by(DRAWN_TOGETHER) {
+        let drawn = &mut drawn[..DRAWN_TOGETHER.min(wanted - first)];
+        drawn.fill_with(|| db.random(random));
+        std::hint::black_box(drawn.iter().flatten().fold(0, |sum, entry| sum ^ entry.access()));
+        drawn.iter().flatten().for_each(|entry| visit(*entry));
     }
 }
 
