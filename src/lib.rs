@@ -9,6 +9,8 @@ mod commands;
 mod config;
 mod coordinator;
 mod core;
+#[cfg(any(test, feature = "predict"))]
+mod coroutines;
 mod dispatch;
 mod exchange;
 #[cfg(all(feature = "fuzz", not(test)))]
@@ -17,6 +19,8 @@ mod node;
 mod observe;
 mod peers;
 mod persistence;
+#[cfg(any(test, feature = "predict"))]
+pub mod prediction;
 pub mod protocol;
 mod reactor;
 mod replication;

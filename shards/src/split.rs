@@ -69,7 +69,7 @@ impl Division<'_> {
         match spec.split {
             Split::PerKey { name, step, keys } => self.per_key(args, name, step, keys),
             Split::By(divide) => divide(self, args),
-            Split::Values => {
+            Split::Values | Split::Moves => {
                 let written = uses.iter().filter(|used| !used.access.has(KeyAccess::RO));
                 let mut names: Vec<&[u8]> = written.map(|used| args.at(used.index)).collect();
                 names.sort_unstable();

@@ -4,7 +4,7 @@
 use super::help;
 use crate::core::Core;
 use crate::core::client::{ReplyMode, Special};
-use crate::core::command::{Action, Call, Gather, NodeCommand};
+use crate::core::command::{Action, Call, Gather, Needs, NodeCommand};
 use crate::core::pubsub::Kind;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
@@ -217,7 +217,7 @@ pub static SPUBLISH: NodeCommand = Command {
 };
 
 fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, Error> {
-    if !c.in_exec && !c.connection().link.reorder.is_empty() && !c.client().special.has(Special::LOADER) {
+    if !c.in_exec && c.connection().link.awaits_other_than_publish() && !c.client().special.has(Special::LOADER) {
         // Subscribers may rely on the client's earlier writes on other cores: those must have run and, with `always`, be on disk.
         return Ok(Action::NotYet);
     }
@@ -243,7 +243,8 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
     }
     let (channel, message): (Box<[u8]>, Box<[u8]>) = (channel.into(), message.into());
     let job = move |core: &mut Core| core.publish(&until, shard, &channel, &message);
-    Ok(Action::Gather(Gather::all(job, sum_of).on(cores)))
+    let waits = c.client().is_subscribed() || c.client().special.has(Special::LOADER) || c.connection().link.awaits_enough();
+    Ok(Action::Gather(Gather::all(job, sum_of).on(cores).needing(if waits { Needs::Nothing } else { Needs::Subscribers })))
 }
 
 fn sum_of(_: &mut Core, _: ConnectionId, parts: Vec<usize>, r: &mut Reply<'_>) -> Result<(), Error> {

@@ -3,11 +3,12 @@
 //! These handlers only change the state of the transaction: the gate queues commands, the dispatcher runs the queue.
 
 use crate::core::client::Special;
-use crate::core::command::{Action, Call, Gather, NodeCommand};
+use crate::core::command::{Action, Call, Gather, Needs, NodeCommand};
 use crate::exchange::ConnectionId;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, KeyAccess};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Error, Flags, Group, KeySpec, Reply, Route, ShardId, Spec};
+use std::sync::Arc;
 
 pub static COMMANDS: &[&NodeCommand] = &[&MULTI, &EXEC, &DISCARD, &WATCH, &UNWATCH];
 
@@ -132,23 +133,25 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     cores.sort_unstable();
     cores.dedup();
     let _written_by_finish = r;
+    let needed = Arc::new((id, keys));
+    // An acknowledged MSET may still be in flight to these cores; its changes must be applied before the WATCH.
+    let needs = Needs::Keys(needed.clone());
     let job = move |core: &mut crate::core::Core| {
         let (own, now) = (core.id, core.now);
-        let shard = core.shard.as_mut().expect("the job waits for the shard");
-        for key in &keys {
+        let shard = core.shard.as_mut().ok_or_else(|| core.node.busy_error_of(own))?;
+        for key in &needed.1 {
             if shard.hasher.shard_of(SlotId::of_key(key)) == own {
                 #[cfg(test)]
                 crate::core::witness::tell(crate::core::witness::Event::Watched { client: id, db, key, now });
                 shard.watch_key(id, db, key, now);
             }
         }
-    };
-    let finish = |_: &mut crate::core::Core, _: ConnectionId, _: Vec<()>, reply: &mut Reply<'_>| {
-        reply.ok();
         Ok(())
     };
-    // An acknowledged MSET may still be in flight to these cores; its changes must be applied before the WATCH.
-    Ok(Action::Gather(Gather::all(job, finish).on(cores).requiring_whole_shard()))
+    let finish = |_: &mut crate::core::Core, _: ConnectionId, parts: Vec<Result<(), Error>>, reply: &mut Reply<'_>| {
+        parts.into_iter().collect::<Result<(), Error>>().map(|()| reply.ok())
+    };
+    Ok(Action::Gather(Gather::all(job, finish).on(cores).needing(needs)))
 }
 
 pub static UNWATCH: NodeCommand = Command {

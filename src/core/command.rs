@@ -14,6 +14,7 @@ use crate::exchange::durability::Mark;
 use crate::exchange::peers::{MovedKeys, Question, Transfer};
 use crate::replication::primary::request::Request;
 use kvshard::command::Command;
+use kvshard::keyspace::ClientId;
 use kvshard::{Args, Effects, Error, Reply, ShardId};
 use std::any::Any;
 use std::sync::Arc;
@@ -137,12 +138,26 @@ pub enum AsksPeers {
 }
 
 /// What a core waits for before it runs its job.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Needs {
+    /// Only the connections that are moving to the core, like `AllKeys`.
     Nothing,
+    /// The job delivers a message to subscribers, which never move. It runs at once, so it precedes all that its client's later
+    /// commands cause, and the client does not wait for it.
+    Subscribers,
+    /// Wait for the earlier work on these keys, and of this client. The job uses nothing but the shard, and does not get that if a
+    /// busy script holds it.
+    Keys(Arc<(ClientId, Vec<Box<[u8]>>)>),
     /// Wait until neither the shard nor any of its keys is lent. The shard then holds the results of all answered operations. A
     /// busy script ends the wait, and the job runs without the shard.
     AllKeys,
+}
+
+impl Needs {
+    /// Whether the job may look at the core's connections, so that none must move between cores meanwhile.
+    pub fn pins_connections(&self) -> bool {
+        matches!(self, Needs::Nothing | Needs::AllKeys)
+    }
 }
 
 /// When the requesting core runs its own part of a job.
@@ -226,6 +241,11 @@ impl Gather {
 
     pub fn on(mut self, cores: Vec<ShardId>) -> Gather {
         self.on = On::Cores(cores);
+        self
+    }
+
+    pub fn needing(mut self, needs: Needs) -> Gather {
+        self.needs = needs;
         self
     }
 

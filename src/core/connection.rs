@@ -148,6 +148,12 @@ impl Connection {
         self.stall == Stall::Operation && self.client.last_command.is_some_and(ends_soon)
     }
 
+    /// Whether the rest of the turn is likely to add to the output: messages, or the reply to a request that has arrived in part.
+    pub fn expects_more_output(&self) -> bool {
+        let listens = self.client.is_subscribed() || self.client.special.has(Special::MONITOR);
+        listens || (self.stall == Stall::None && self.link.pending_input() > 0)
+    }
+
     /// Whether the output is to wait for replies of other cores, to leave with them in one send.
     pub fn holds_output(&mut self) -> bool {
         let awaits_long = self.may_wait_long();

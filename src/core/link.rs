@@ -63,6 +63,10 @@ pub struct Link {
     pub out: Vec<u8>,
     /// Replies that wait for those of other cores, which are due before them.
     pub reorder: Reorder,
+    /// The place in `reorder` of the latest PUBLISH that went to other cores.
+    pub published: Option<Place>,
+    /// The same for a script that was sent to its shard, and for which the connection does not wait.
+    pub sent_script: Option<Place>,
     /// `(position, len)`: the first `len` bytes of `out` wait until the log is durable up to `position`. `None`: no output waits.
     pub held: Option<(u64, usize)>,
     /// With `sentinel-fencing`: replies to writes may be pending, and must not be sent once the lease has expired.
@@ -138,6 +142,8 @@ impl Link {
             input_ended: false,
             out: Vec::new(),
             reorder: Reorder::default(),
+            published: None,
+            sent_script: None,
             held: None,
             held_until: None,
             sending: 0,
@@ -171,8 +177,9 @@ impl Link {
     /// Makes room for `more` bytes of input.
     #[inline]
     pub fn reserve_input(&mut self, more: usize) {
-        if self.query.capacity() - self.query.len() < more {
-            self.backlog.grow(&mut self.query, more);
+        match self.backlog.is_set() {
+            true => self.backlog.reserve(&mut self.query, more),
+            false => self.query.reserve(more),
         }
     }
 
@@ -214,6 +221,16 @@ impl Link {
     #[inline]
     pub fn awaits_enough(&self) -> bool {
         self.reorder.len() >= usize::from(self.awaited_max)
+    }
+
+    #[inline]
+    pub fn awaits_sent_script(&self) -> bool {
+        !self.reorder.is_empty() && self.sent_script.is_some_and(|place| !self.reorder.has_passed(place))
+    }
+
+    /// Whether replies are awaited to anything but a run of PUBLISH commands.
+    pub fn awaits_other_than_publish(&self) -> bool {
+        !self.reorder.is_empty() && self.published != Some(self.reorder.youngest())
     }
 
     /// Delivers the reply for a reserved place; false if CLIENT REPLY has suppressed it.

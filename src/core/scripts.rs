@@ -4,13 +4,15 @@
 //! script that one core has loaded exists on all when the reply leaves.
 
 use super::Core;
+use super::registry::{Plan, Registry, Run};
 use crate::config::Config;
 use crate::exchange::functions::{Functions, Library, NewestFunctions, Reach};
 use crate::observe::clock::Moment;
 use crate::observe::log;
 use hashbrown::HashMap;
-use kvscript::{Callable, Digest, Interpreter, JsonSettings, Options, ScriptFlags, Shebang};
-use kvshard::Error;
+use kvscript::{CallSite, Callable, Digest, Interpreter, JsonSettings, Options, ScriptFlags, Shebang};
+use kvshard::command::AclCategory;
+use kvshard::{Error, Flags, Group};
 use sha1::{Digest as _, Sha1};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -35,6 +37,8 @@ pub struct Script {
     pub name: String,
     pub text: Arc<[u8]>,
     pub flags: ScriptFlags,
+    /// See [`Program::is_confined`].
+    is_confined: bool,
     /// Bytes of the shebang, which is not compiled.
     skipped: usize,
     reach: Arc<Reach>,
@@ -54,7 +58,16 @@ impl Script {
         let shebang = Shebang::of_script(text).map_err(|error| Error::Owned(format!("ERR {error}")))?;
         let digest = Sha1::digest(text).into();
         let (name, reach) = (hex::encode(digest), Reach::of(text));
-        Ok(Script { digest, name, text: text.into(), flags: shebang.flags, skipped: shebang.len, reach, usage: Arc::default() })
+        Ok(Script {
+            digest,
+            name,
+            text: text.into(),
+            flags: shebang.flags,
+            is_confined: false,
+            skipped: shebang.len,
+            reach,
+            usage: Arc::default(),
+        })
     }
 
     fn bytes(&self) -> usize {
@@ -98,6 +111,12 @@ impl Program {
 
     pub fn is_function(&self) -> bool {
         matches!(self, Program::Function { .. })
+    }
+
+    /// Whether the code is proven to use no keys but its declared ones, and nothing else of the node. Such a script never has to
+    /// be rolled back for what it asks, so it can travel like a command.
+    pub fn is_confined(&self) -> bool {
+        matches!(self, Program::Script(script) if script.is_confined)
     }
 
     /// See [`Reach::needs_all`].
@@ -228,6 +247,24 @@ fn compile(script: &Script, interpreter: &mut Interpreter) -> Result<Callable, E
     compiled.map_err(|error| Error::Owned(format!("ERR Error compiling script (new function): {error}")))
 }
 
+fn uses_only_declared_keys(CallSite { command, are_keys }: &CallSite, registry: &Registry) -> bool {
+    let Some(command) = registry.by_word(command).filter(|command| command.subcommands.is_empty()) else { return false };
+    let spec = command.spec;
+    match (&command.run, command.plan) {
+        _ if spec.dynamic_keys.is_some() || spec.spans_databases => false,
+        (Run::Shard(_), Plan::OneKey(at)) => at.checked_sub(1).and_then(|at| are_keys.get(at)) == Some(&true),
+        (Run::Shard(_), Plan::Keys) => are_keys.iter().all(|is_key| *is_key),
+        // TIME, which rate limiters ask for.
+        (Run::Node(_), _) => {
+            spec.group == Group::Server
+                && spec.flags.has(Flags::FAST)
+                && !spec.acl.any(AclCategory::ADMIN.with(AclCategory::DANGEROUS))
+                && spec.arity == 1
+        }
+        _ => false,
+    }
+}
+
 /// Finds a function in an interpreter, which loads the library at its first use.
 fn load_function(library: &Library, at: usize, interpreter: &mut Interpreter) -> Result<Callable, Error> {
     let name = &library.functions[at].name;
@@ -279,16 +316,24 @@ impl Scripts {
 
     /// Finds or adds the script with this text. A new script is compiled before it is shared. `stays`: never evict it (SCRIPT
     /// LOAD).
-    pub fn of_text(&mut self, cache: &ScriptCache, text: &[u8], stays: bool, seed: u64) -> Result<Arc<Script>, Error> {
+    pub fn of_text(
+        &mut self,
+        (cache, registry): (&ScriptCache, &Registry),
+        text: &[u8],
+        stays: bool,
+        seed: u64,
+    ) -> Result<Arc<Script>, Error> {
         let digest = Sha1::digest(text).into();
         if let Some(script) = self.find(cache, &digest) {
             return Ok(if stays { cache.add(script, true) } else { script });
         }
-        let script = Script::new(text)?;
+        let mut script = Script::new(text)?;
         let mut interpreter = self.interpreter(seed)?;
         let compiled = compile(&script, &mut interpreter);
+        let sites = compiled.as_ref().ok().and_then(|compiled| interpreter.call_sites(*compiled));
         self.give_back(interpreter);
         compiled?;
+        script.is_confined = sites.is_some_and(|sites| sites.iter().all(|site| uses_only_declared_keys(site, registry)));
         let script = cache.add(Arc::new(script), stays);
         self.remember(cache, &script);
         Ok(script)
@@ -435,7 +480,7 @@ impl Core {
     /// Finds or adds the script with this text. `stays`: never evict it (SCRIPT LOAD).
     pub fn script_of(&mut self, text: &[u8], stays: bool) -> Result<Arc<Script>, Error> {
         let seed = self.scratch.random.next();
-        self.scripts.of_text(&self.node.scripts, text, stays, seed)
+        self.scripts.of_text((&self.node.scripts, &self.node.registry), text, stays, seed)
     }
 }
 
@@ -453,22 +498,45 @@ pub fn log_line(level: kvscript::Log, text: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::simulation::node::REGISTRY;
+
+    #[test]
+    fn a_script_is_confined_if_all_its_commands_use_only_declared_keys() {
+        let (cache, mut scripts) = (ScriptCache::default(), Scripts::new(&Config::default()));
+        for (call, is_confined) in [
+            ("'SET', KEYS[1], ARGV[1]", true),
+            ("'rename', KEYS[1], KEYS[2]", true),
+            ("'time'", true),
+            ("'set', ARGV[1], KEYS[1]", false),
+            ("'del', KEYS[1], unpack(ARGV)", false),
+            ("'move', KEYS[1], 1", false),
+            ("'sort', KEYS[1], 'by', 'w*'", false),
+            ("'dbsize'", false),
+            ("'select', 1", false),
+            ("'lastsave'", false),
+            ("'publish', KEYS[1], KEYS[1]", false),
+            ("'no such command', KEYS[1]", false),
+        ] {
+            let script = scripts.of_text((&cache, &REGISTRY), format!("redis.call({call})").as_bytes(), false, 1).unwrap();
+            assert_eq!(script.is_confined, is_confined, "{call}");
+        }
+    }
 
     #[test]
     fn scripts_are_the_nodes() {
         let (cache, mut one, mut other) =
             (ScriptCache::default(), Scripts::new(&Config::default()), Scripts::new(&Config::default()));
-        let script = one.of_text(&cache, b"return 1", true, 1).expect("it compiles");
+        let script = one.of_text((&cache, &REGISTRY), b"return 1", true, 1).expect("it compiles");
         assert_eq!(script.name, "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert!(other.find(&cache, &script.digest).is_some());
         for number in 0..EVALS_MAX + 10 {
-            one.of_text(&cache, format!("return {number} + 1").as_bytes(), false, 1).expect("it compiles");
+            one.of_text((&cache, &REGISTRY), format!("return {number} + 1").as_bytes(), false, 1).expect("it compiles");
         }
         assert_eq!((cache.size().0, cache.evicted.load(Ordering::Relaxed)), (EVALS_MAX + 1, 10));
         assert!(other.find(&cache, &script.digest).is_some(), "what was loaded stays");
         cache.flush();
         assert!(other.find(&cache, &script.digest).is_none() && one.find(&cache, &script.digest).is_none());
-        let error = one.of_text(&cache, b"return (", false, 1).err().map(|error| error.text().into_owned());
+        let error = one.of_text((&cache, &REGISTRY), b"return (", false, 1).err().map(|error| error.text().into_owned());
         assert!(error.is_some_and(|error| error.starts_with("ERR Error compiling script (new function): user_script:1:")));
     }
 
@@ -494,7 +562,9 @@ mod tests {
     fn the_least_recently_used_script_is_evicted_on_all_cores() {
         let (cache, mut one, mut other) =
             (ScriptCache::default(), Scripts::new(&Config::default()), Scripts::new(&Config::default()));
-        let eval = |core: &mut Scripts, text: &str| core.of_text(&cache, text.as_bytes(), false, 1).expect("it compiles").digest;
+        let eval = |core: &mut Scripts, text: &str| {
+            core.of_text((&cache, &REGISTRY), text.as_bytes(), false, 1).expect("it compiles").digest
+        };
         let (hot, cold) = (eval(&mut one, "return 'hot'"), eval(&mut one, "return 'cold'"));
         for number in 0..2 * EVALS_MAX {
             eval(&mut other, &format!("return {number}"));

@@ -102,8 +102,8 @@ pub struct PerCore {
     pub tracking_clients: AtomicUsize,
     /// Batches of keyspace events sent to the core so far; see [`EventOrder`](super::pubsub::EventOrder).
     pub events_sent: AtomicU64,
-    /// Changes since the start.
-    pub dirty: AtomicU64,
+    /// Changes since the start. Every write adds to it, so other cores must not read anything else in its cache line.
+    pub dirty: CachePadded<AtomicU64>,
     /// Keys, as of the last tenth of a second.
     pub keys: AtomicUsize,
     /// Memory of all of this core's clients, and of the largest evictable one, bytes. Maintained while `maxmemory-clients` is
@@ -204,8 +204,13 @@ impl PerCore {
 
     /// Publishes this core's best eviction score and its number of evictable keys.
     pub fn publish_candidate(&self, score: u64, evictable: usize) {
-        self.candidate_score.store(score, Ordering::Relaxed);
-        self.evictable.store(evictable, Ordering::Relaxed);
+        // Every evicting core reads these, so they are written only when they have changed: the number by a sixty-fourth.
+        if self.candidate_score.load(Ordering::Relaxed) != score {
+            self.candidate_score.store(score, Ordering::Relaxed);
+        }
+        if self.evictable.load(Ordering::Relaxed).abs_diff(evictable) > evictable / 64 {
+            self.evictable.store(evictable, Ordering::Relaxed);
+        }
     }
 }
 

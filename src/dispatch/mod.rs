@@ -18,6 +18,7 @@ mod under_way;
 use crate::core::Core;
 use crate::observe::clock::Clock;
 use mesh::Mesh;
+use mesh::slice::Slice;
 use request::gate::NodeSpecial;
 use txn::locks::Locks;
 use txn::participant::{Participant, Queued};
@@ -27,6 +28,7 @@ pub struct Engine {
     pub mesh: Mesh,
     pub clock: Clock,
     pub background: background::Background,
+    pub slice: Slice,
     requests: request::Requests,
     stalled: request::stalled::Stalled,
     blocked: request::blocking::BlockedClients,
@@ -58,6 +60,7 @@ impl Engine {
     pub fn new(core: Core, mesh: Mesh) -> Self {
         Engine {
             locks: Locks::new(core.scratch.hasher.clone()),
+            slice: Slice::new(core.node.cores),
             core,
             mesh,
             clock: Clock::new(),

@@ -161,7 +161,12 @@ pub struct ClusterQuestion {
     pub known: cluster::requests::Known,
 }
 
-impl ToPeers {}
+impl ToPeers {
+    /// Whether somebody may be waiting for the message to be handled. The others can wait a moment for more of their kind.
+    pub fn is_urgent(&self) -> bool {
+        !matches!(self, ToPeers::Feed { .. } | ToPeers::Broadcast { .. })
+    }
+}
 
 /// The arguments of MIGRATE.
 pub struct MovedKeys {
@@ -313,20 +318,37 @@ pub struct Mailbox {
     bell: OnceLock<UnixStream>,
     /// The thread sleeps, or is about to: a sender has to write to `bell`.
     asleep: AtomicBool,
+    /// It wakes up soon by itself, so that holds only for urgent messages.
+    rests: AtomicBool,
+    /// An urgent message has come since the thread last woke up.
+    has_urgent: AtomicBool,
 }
 
 impl Mailbox {
     pub fn new() -> (Mailbox, Receiver<ToPeers>) {
         let (queue, received) = crossbeam_channel::unbounded();
-        (Mailbox { queue, bell: OnceLock::new(), asleep: AtomicBool::new(false) }, received)
+        (
+            Mailbox {
+                queue,
+                bell: OnceLock::new(),
+                asleep: AtomicBool::new(false),
+                rests: AtomicBool::new(false),
+                has_urgent: AtomicBool::new(false),
+            },
+            received,
+        )
     }
 
     pub fn tell(&self, message: ToPeers) {
         // The receiver is gone only when the node ends.
-        let _gone = self.queue.send(message);
+        let (is_urgent, _gone) = (message.is_urgent(), self.queue.send(message));
+        if is_urgent {
+            self.has_urgent.store(true, Ordering::Release);
+        }
         // Pairs with the fence in `sleep`: either the sleeper sees the message, or this sees that it sleeps.
         fence(Ordering::SeqCst);
-        if self.asleep.load(Ordering::Relaxed)
+        if self.asleep.load(Ordering::Acquire)
+            && (is_urgent || !self.rests.load(Ordering::Relaxed))
             && self.asleep.swap(false, Ordering::Relaxed)
             && let Some(mut bell) = self.bell.get()
         {
@@ -339,14 +361,18 @@ impl Mailbox {
         let _only_one = self.bell.set(bell);
     }
 
-    /// Called by the executor before it sleeps. It has to check the queue once more afterwards, as a message may have come just before.
-    pub fn sleep(&self) {
-        self.asleep.store(true, Ordering::Relaxed);
+    /// Called by the executor before it sleeps. `rests`: it sets a timer. False: an urgent message has come. Without a
+    /// timer it has to check the queue once more afterwards, as another message may have come just before.
+    pub fn sleep(&self, rests: bool) -> bool {
+        self.rests.store(rests, Ordering::Relaxed);
+        self.asleep.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
+        !self.has_urgent.load(Ordering::Relaxed)
     }
 
     /// Called by the executor when it has woken up: nobody needs to write to the bell.
     pub fn awake(&self) {
+        self.has_urgent.swap(false, Ordering::AcqRel);
         self.asleep.store(false, Ordering::Relaxed);
     }
 }

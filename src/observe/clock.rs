@@ -35,10 +35,15 @@ impl Clock {
     /// Nanoseconds since this clock was made.
     #[inline]
     pub fn nanos(&self) -> u64 {
-        #[cfg(test)]
+        #[cfg(any(test, feature = "predict"))]
         if simulated::is_on() {
             return simulated::tick().saturating_sub(simulated::BEGINNING).as_nanos() as u64;
         }
+        self.real_nanos()
+    }
+
+    #[inline]
+    fn real_nanos(&self) -> u64 {
         #[cfg(target_arch = "x86_64")]
         if let Some(counter) = &self.counter {
             return counter.nanos();
@@ -50,7 +55,7 @@ impl Clock {
 #[cfg(target_arch = "x86_64")]
 impl Counter {
     fn calibrated() -> Option<Self> {
-        #[cfg(test)]
+        #[cfg(any(test, feature = "predict"))]
         if simulated::is_on() {
             return None;
         }
@@ -94,7 +99,7 @@ fn counter_is_steady() -> bool {
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     real: Instant,
-    #[cfg(test)]
+    #[cfg(any(test, feature = "predict"))]
     simulated: Option<Duration>,
 }
 
@@ -102,13 +107,13 @@ impl Moment {
     pub fn now() -> Moment {
         Moment {
             real: Instant::now(),
-            #[cfg(test)]
+            #[cfg(any(test, feature = "predict"))]
             simulated: simulated::is_on().then(simulated::now),
         }
     }
 
     pub fn elapsed(self) -> Duration {
-        #[cfg(test)]
+        #[cfg(any(test, feature = "predict"))]
         if let Some(began) = self.simulated {
             return simulated::now().saturating_sub(began);
         }
@@ -136,7 +141,7 @@ pub fn wall_micros() -> i64 {
 }
 
 fn since_1970() -> Duration {
-    #[cfg(test)]
+    #[cfg(any(test, feature = "predict"))]
     if simulated::is_on() {
         return simulated::now();
     }
@@ -145,7 +150,7 @@ fn since_1970() -> Duration {
 
 /// The CPU time of the calling thread so far, nanoseconds.
 pub fn thread_cpu_nanos() -> u64 {
-    #[cfg(test)]
+    #[cfg(any(test, feature = "predict"))]
     if simulated::is_on() {
         return simulated::WORKED.get().as_nanos() as u64;
     }
@@ -156,7 +161,7 @@ pub fn thread_cpu_nanos() -> u64 {
 }
 
 /// The time of a simulated node, advanced by the simulation. Each test thread has its own.
-#[cfg(test)]
+#[cfg(any(test, feature = "predict"))]
 pub mod simulated {
     use super::*;
     use std::cell::Cell;
@@ -170,8 +175,12 @@ pub mod simulated {
     /// The start time of a simulation, since 1970.
     pub const BEGINNING: Duration = Duration::from_secs(1_800_000_000);
 
+    static REAL: std::sync::OnceLock<Clock> = std::sync::OnceLock::new();
+
     thread_local! {
         static NOW: Cell<Option<Duration>> = const { Cell::new(None) };
+        /// See [`run`]: the real time at which it was `NOW`.
+        static RUNS_SINCE: Cell<Option<u64>> = const { Cell::new(None) };
         /// The argument of [`preempt_one_in`], and the time that threads have lost since.
         static PREEMPTED: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
         /// The CPU time of the simulated thread that runs.
@@ -181,6 +190,17 @@ pub mod simulated {
     /// Sets the simulated time since 1970. `None` switches back to the system's clocks.
     pub fn set(now: Option<Duration>) {
         NOW.set(now);
+        RUNS_SINCE.set(None);
+    }
+
+    /// Prepares [`run`]. Call this while the simulated time is off.
+    pub fn calibrate() {
+        REAL.get_or_init(Clock::new);
+    }
+
+    /// Makes the simulated time advance with the real time, until the next [`set`].
+    pub fn run() {
+        RUNS_SINCE.set(REAL.get().map(Clock::real_nanos));
     }
 
     pub fn is_on() -> bool {
@@ -188,17 +208,22 @@ pub mod simulated {
     }
 
     pub fn now() -> Duration {
-        NOW.get().expect("asked for while the simulation is on")
+        let passed = RUNS_SINCE.get().zip(REAL.get()).map_or(0, |(since, real)| real.real_nanos().saturating_sub(since));
+        NOW.get().expect("asked for while the simulation is on") + Duration::from_nanos(passed)
     }
 
     /// Makes [`Clock`] jump ahead at one in so many `reads`, as if the thread had lost its CPU; 0: never. The time of day does not
     /// jump, so that the oracle can hold the shards to it.
+    #[cfg(test)]
     pub fn preempt_one_in(reads: u64) {
         PREEMPTED.set((reads, Duration::ZERO));
     }
 
     /// Reads the steady clock, which advances the time slightly.
     pub fn tick() -> Duration {
+        if RUNS_SINCE.get().is_some() {
+            return now();
+        }
         let now = now() + LOOK;
         NOW.set(Some(now));
         let (reads, mut lost) = PREEMPTED.get();

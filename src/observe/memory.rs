@@ -110,17 +110,33 @@ impl Uncounted {
         }
     }
 
-    /// Reserves `more` bytes in a buffer. If this stands for the buffer, the growth is announced first: another core may look at the
-    /// memory while both the old and the new allocation exist, and would evict as much.
-    #[cold]
-    pub fn grow(&mut self, buffer: &mut Vec<u8>, more: usize) {
-        if self.0 == 0 {
-            return buffer.reserve(more);
-        }
-        self.set(3 * (buffer.capacity() + more));
-        buffer.reserve(more);
-        self.set(buffer.capacity());
+    /// Whether this stands for any memory.
+    pub fn is_set(&self) -> bool {
+        self.0 > 0
     }
+
+    /// Reserves `more` elements in a buffer, for whose growth this stands too.
+    #[inline]
+    pub fn reserve<T>(&mut self, buffer: &mut Vec<T>, more: usize) {
+        if buffer.capacity() - buffer.len() < more {
+            self.grow(buffer, more);
+        }
+    }
+
+    /// The growth is announced first: another core may look at the memory at any moment, and would evict as much.
+    #[cold]
+    fn grow<T>(&mut self, buffer: &mut Vec<T>, more: usize) {
+        let others = self.0.saturating_sub(allocated(buffer));
+        self.set(others + 3 * (buffer.capacity() + more) * size_of::<T>());
+        buffer.reserve(more);
+        self.set(others + allocated(buffer));
+    }
+}
+
+/// What a buffer adds to [`used`], bytes.
+#[inline]
+pub fn allocated<T>(buffer: &Vec<T>) -> usize {
+    class_size(buffer.capacity() * size_of::<T>()) as usize
 }
 
 impl Drop for Uncounted {

@@ -19,7 +19,7 @@ use crate::replication::history::ReplId;
 use crate::sentinel::Sentinel;
 use crate::system::{limits, process};
 use crossbeam_channel::Receiver;
-use futures_lite::AsyncReadExt;
+use futures_lite::{AsyncReadExt, future};
 use kvshard::random::Random;
 use std::cell::RefCell;
 use std::os::fd::OwnedFd;
@@ -34,9 +34,10 @@ const TICK: Duration = Duration::from_millis(100);
 /// Maximum interval between a Sentinel's ticks. Each interval is random, so that Sentinels do not ask for votes at the same
 /// moment.
 const SENTINEL_TICK_MS: u64 = 100;
-/// After a turn with at least so many messages the executor expects more: it sleeps for [`GATHER`] instead of being woken for each.
-const BUSY_MESSAGES: usize = 8;
-const GATHER: Duration = Duration::from_micros(500);
+/// A busy stream is sent in batches: after a round the thread rests so many times as long as the round has taken, up to
+/// [`REST_MAX`]. Only what is urgent ends the rest.
+const REST_PER_WORK: u64 = 16;
+pub const REST_MAX: Duration = Duration::from_millis(1);
 /// How long the node stays on the bus after SHUTDOWN FAILOVER, to vote for its successor and to store the result; and how often
 /// it checks whether that is done.
 const SUCCESSION: Duration = Duration::from_secs(2);
@@ -163,10 +164,11 @@ async fn serve(
     let mailbox = node.replication.mailbox();
     let failed = |error| format!("the bell of the queue: {error}");
     let mut bell = tasks::stream_of(bell.into()).map_err(failed)?;
+    let (mut last_round, mut cpu_nanos) = (clock::Moment::now(), clock::thread_cpu_nanos());
     loop {
-        let mut count = 0;
+        let mut has_stream = false;
         for message in first.take().into_iter().chain(messages.try_iter()) {
-            count += 1;
+            has_stream |= !message.is_urgent();
             match message {
                 ToPeers::Exit => return Ok(()),
                 ToPeers::Sleep(pause) => thread::sleep(pause),
@@ -174,13 +176,21 @@ async fn serve(
             }
         }
         is_empty();
-        if count >= BUSY_MESSAGES {
-            tasks::sleep(GATHER).await;
-            continue;
-        }
-        mailbox.sleep();
-        if messages.is_empty() {
-            bell.read(&mut [0; 64]).await.map_err(failed)?;
+        let before = std::mem::replace(&mut cpu_nanos, clock::thread_cpu_nanos());
+        let rest = Duration::from_nanos(REST_PER_WORK * (cpu_nanos - before)).min(REST_MAX);
+        // After a longer pause the stream is not busy, and a timer would only be one more wake.
+        let rests = has_stream && std::mem::replace(&mut last_round, clock::Moment::now()).elapsed() < 2 * rest;
+        if mailbox.sleep(rests) && (rests || messages.is_empty()) {
+            let rung = async { bell.read(&mut [0; 64]).await.map(drop) };
+            let rested = async {
+                if rests {
+                    tasks::sleep(rest).await
+                } else {
+                    future::pending().await
+                }
+                Ok(())
+            };
+            future::or(rung, rested).await.map_err(failed)?;
         }
         mailbox.awake();
     }

@@ -33,12 +33,12 @@ pub struct Received {
 
 impl Received {
     /// A buffer of a simulated kernel.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "predict"))]
     pub fn simulated(id: u16, len: u32) -> Received {
         Received { id, len }
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "predict"))]
     pub fn id(&self) -> u16 {
         self.id
     }

@@ -2,7 +2,9 @@
 //!
 //! Owns the ring and the accepts on the listening sockets; the engine owns everything else. A turn takes completions, exchanges
 //! messages with other cores, writes the log, sends answers and output, then submits and sleeps until something happens.
+//! A long turn is cut into slices ([`mail`]).
 
+mod mail;
 mod tls;
 
 use super::coalesce::Coalescer;
@@ -16,7 +18,6 @@ use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
 use crate::dispatch::background::lifecycle::TOO_MANY_CLIENTS;
 use crate::dispatch::mesh::message::Adopted;
-use crate::dispatch::request::input::TURN_NANOS_MAX;
 use crate::dispatch::request::prefetch::READS_MAX;
 use crate::exchange::ConnectionId;
 use crate::observe::{clock, log};
@@ -150,49 +151,9 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// Posts this core's requests and handles its mail, as long as that lets its clients go on. True if the turn's time is up
-    /// before that ends.
-    fn exchange(&mut self) -> bool {
-        let mut turn_ends = None;
-        loop {
-            self.engine.close_groups();
-            if self.engine.mesh.has_outgoing() && self.engine.mesh.may_post_early() {
-                self.engine.mesh.post_requests();
-                self.rouse_sleepers();
-            }
-            if !(self.engine.read_mail() | self.engine.resume_connections()) {
-                return false;
-            }
-            let now = self.engine.clock.nanos();
-            if now > *turn_ends.get_or_insert(now + TURN_NANOS_MAX) {
-                return true;
-            }
-        }
-    }
-
-    /// Sees to it that the sleeping cores' new messages are handled: by this thread if possible, otherwise by waking them.
-    fn rouse_sleepers(&mut self) {
-        while let Some(sleeper) = self.engine.mesh.next_sleeper() {
-            let visited =
-                self.engine.wants_to_visit(sleeper).then(|| self.idle.visit(sleeper.core, |host| visit(&mut self.ring, host)));
-            self.engine.core.counters.mesh.visits += u64::from(visited.flatten().is_some());
-            if visited.flatten() != Some(Visited::Done) {
-                self.engine.mesh.wake_of(sleeper.core).into_iter().for_each(|wake| self.ring.wake(wake));
-            }
-        }
-    }
-
     /// Flushes the log, mail to other cores and connections' output.
     fn end_turn(&mut self) {
-        self.engine.close_groups();
-        self.engine.tell_caches();
-        if self.engine.core.log.is_on() || !self.engine.core.log.is_idle(true) {
-            self.serve_log(false);
-        }
-        self.engine.publish_candidate();
-        self.engine.send_feed();
-        // A client that has its reply may go to another core at once, and must come behind what this core has sent there.
-        self.engine.post_all();
+        self.post(self.engine.has_turns_due_at_once());
         self.flush_output();
         self.close_connections();
         if self.engine.core.io.has(Io::Move) {
@@ -201,7 +162,7 @@ impl<K: Kernel> Runtime<K> {
         if self.engine.mesh.has_outgoing() {
             self.engine.post_all();
         }
-        self.rouse_sleepers();
+        self.rouse_sleepers(false);
     }
 
     /// Performs the log's pending writes and syncs, directly or through the ring.
@@ -259,7 +220,7 @@ impl<K: Kernel> Runtime<K> {
             completions.extend(std::iter::from_fn(|| self.ring.next_completion()).take(READS_MAX));
             // These clients may have seen a part of a transaction on another shard. Its part for this shard is in the mailbox.
             if !completions.is_empty() {
-                self.engine.read_mail();
+                self.read_mail();
             }
             match completions.len() {
                 0 => break,
@@ -269,7 +230,12 @@ impl<K: Kernel> Runtime<K> {
                     Some((ConnectionId(token.index()), self.ring.bytes(received)))
                 })),
             }
-            completions.drain(..).for_each(|completion| self.complete(completion));
+            for (nth, completion) in completions.drain(..).enumerate() {
+                if nth > 0 && self.engine.is_slice_over() {
+                    self.serve_others();
+                }
+                self.complete(completion);
+            }
         }
         self.completions = completions;
     }
@@ -430,7 +396,7 @@ impl<K: Kernel> Runtime<K> {
                 if link.lacks_long() && !link.closing && !has_tls {
                     let len = self.ring.recv_now(link.fd, &mut link.query, IN_PLACE_BYTES_MAX);
                     // The client may have sent these bytes after the mail was read.
-                    self.engine.read_mail();
+                    self.read_mail();
                     self.engine.receive_in_place(index, len);
                 }
                 self.engine.core.io.push(Io::Receive, index);
@@ -447,6 +413,9 @@ impl<K: Kernel> Runtime<K> {
 
     /// Sends the connections' pending output, with at most one send in flight per connection.
     fn flush_output(&mut self) {
+        // Those who wait for a reply come first. Their next requests then arrive while messages go to many subscribers, and share
+        // the next turn's sends.
+        self.flush_replies();
         let hold = self.engine.hold();
         // A connection that could send only part of its output is queued again, so that it starts waiting for whatever holds back
         // the rest.
@@ -643,7 +612,7 @@ impl<K: Kernel> Runtime<K> {
         let until = self.engine.clock.nanos() + LAST_MAIL_NANOS;
         let mut is_quiet = false;
         while node.shutdown.quiet() < node.cores && self.engine.clock.nanos() < until {
-            self.engine.read_mail();
+            self.read_last_mail();
             self.serve_log(true);
             self.engine.post_all();
             self.engine.mesh.wake_sleepers();
@@ -654,7 +623,7 @@ impl<K: Kernel> Runtime<K> {
             self.ring.submit_and_wait(Some(Duration::from_micros(100)))?;
             self.complete_output();
         }
-        self.engine.read_mail();
+        self.read_last_mail();
         Ok(())
     }
 
@@ -691,27 +660,6 @@ impl<K: Kernel> Runtime<K> {
         self.ring.submit();
         Ok(())
     }
-}
-
-/// How a visit has left a sleeping core.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Visited {
-    Done,
-    /// The core has to wake up.
-    LeftWork,
-}
-
-/// Does the turn of a sleeping core's engine, without its connections.
-fn visit(ring: &mut impl Kernel, host: &mut Engine) -> Visited {
-    host.read_mail_as_visitor();
-    while let Some(operation) = host.next_direct_write() {
-        perform(ring, host, operation);
-    }
-    let is_done = host.end_visit();
-    while let Some(sleeper) = host.mesh.next_sleeper() {
-        host.mesh.wake_of(sleeper.core).into_iter().for_each(|wake| ring.wake(wake));
-    }
-    if is_done { Visited::Done } else { Visited::LeftWork }
 }
 
 /// Starts an operation of an engine's log.

@@ -23,7 +23,7 @@ struct Target {
     alive: AtomicBool,
     eventfd: OwnedFd,
     /// Whether a wake is pending. Used by the simulated kernel, which has no ring.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "predict"))]
     rung: AtomicBool,
 }
 
@@ -41,7 +41,7 @@ impl Wake {
                 ring_fd,
                 alive: AtomicBool::new(true),
                 eventfd,
-                #[cfg(test)]
+                #[cfg(any(test, feature = "predict"))]
                 rung: AtomicBool::new(false),
             }),
         })
@@ -49,7 +49,7 @@ impl Wake {
 
     /// Wakes the ring from a thread that has none: the signal thread, glommio's executor, a test. One system call.
     pub fn wake_from_outside(&self) {
-        #[cfg(test)]
+        #[cfg(any(test, feature = "predict"))]
         self.target.rung.store(true, Ordering::SeqCst);
         let one = 1u64.to_ne_bytes();
         // SAFETY: `one` is 8 readable bytes, and the eventfd is open as long as `target` lives. The result is of no
@@ -58,18 +58,18 @@ impl Wake {
     }
 
     /// A handle that wakes a simulated core.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "predict"))]
     pub fn simulated() -> Wake {
         Wake::new(None).expect("a descriptor")
     }
 
     /// Whether the simulated core was woken since it last ran.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "predict"))]
     pub fn is_rung(&self) -> bool {
         self.target.rung.load(Ordering::SeqCst)
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "predict"))]
     pub fn take_rung(&self) -> bool {
         self.target.rung.swap(false, Ordering::SeqCst)
     }

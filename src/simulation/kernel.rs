@@ -6,7 +6,7 @@
 use super::disk::{Disk, Inode, inode};
 use super::network::Network;
 use super::random::Random;
-use super::threads::{Wait, pause};
+use crate::coroutines::{Wait, pause};
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
 use crate::reactor::{Completion, Errno, Kernel, Received, Token, Wake};
@@ -512,7 +512,9 @@ impl Kernel for SimulatedKernel {
         target.wake_from_outside();
     }
 
-    fn submit(&mut self) {}
+    fn submit(&mut self) {
+        pause(Wait::Turn);
+    }
 
     fn submit_and_coalesce(&mut self, timeout: Option<Duration>, _completions: u32, _within: Duration) -> io::Result<()> {
         let is_writing = self.world.borrow().is_writing(self.core) || self.world.borrow().has_completions(self.core);

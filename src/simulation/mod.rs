@@ -1,7 +1,7 @@
 //! Deterministic simulation of a whole node in one thread, from one seed: its cores, their mesh, the coordinator, the log and
 //! recovery, along with the events and faults around them.
 //!
-//! The node's production code runs, each thread as a coroutine ([`threads`]). The simulation decides which thread runs next,
+//! The node's production code runs, each thread as a [coroutine](crate::coroutines). The simulation decides which thread runs next,
 //! which bytes arrive, when disk operations complete, and what time it is ([`kernel`], [`disk`]). Clients send random commands
 //! ([`client`], [`speech`]). An [`oracle`] knows the correct replies, and the [`history`] knows which writes a crash may lose.
 //!
@@ -34,7 +34,6 @@ mod scripts;
 mod session;
 mod speech;
 mod state;
-mod threads;
 mod tls;
 mod traffic;
 mod watch;
@@ -42,6 +41,7 @@ mod watch;
 use crate::config::Config;
 use crate::config::values::AppendFsync;
 use crate::core::witness;
+use crate::coroutines::{self, Wait};
 use crate::observe::{clock, story};
 use crate::wait;
 use client::Client;
@@ -58,7 +58,6 @@ use state::State;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
-use threads::Wait;
 
 /// How long a client may wait for a reply that is due, in simulated time.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -112,9 +111,9 @@ enum End {
 
 impl Simulation {
     fn new(plan: Plan) -> Simulation {
-        threads::have_own_folder();
+        coroutines::have_own_folder();
         clock::simulated::set(Some(clock::simulated::BEGINNING));
-        wait::simulated::set(Some(|until| threads::pause(Wait::Change(until))));
+        wait::simulated::set(Some(|until| coroutines::pause(Wait::Change(until))));
         let world = Rc::new(RefCell::new(World::new(plan.seed, PORT)));
         let mut config = config(&mut world.borrow_mut());
         crate::dispatch::durability::snapshot::SIMULATED_SLICE_WEIGHT.set(plan.has_extras.then_some(0));

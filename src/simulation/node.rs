@@ -4,15 +4,15 @@ use super::kernel::{SimulatedKernel, World};
 use super::network::{Event, Way};
 use super::oracle::command_of;
 use super::random::Random;
-use super::threads::{self, Thread, Wait, pause};
 use crate::commands;
 use crate::config::{Config, Mode};
-use crate::coordinator::Coordinator;
 use crate::core::Core;
 use crate::core::registry::Registry;
 use crate::core::session::Session;
 use crate::core::shared::Node;
 use crate::core::witness;
+use crate::coroutines::node::{Started, Surroundings, listen, start};
+use crate::coroutines::{self, Thread, Wait, pause};
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::{Mailbox, Mesh};
 use crate::exchange::coordinator::{Order, ToCores};
@@ -26,10 +26,7 @@ use crate::peers::Peers;
 use crate::peers::transport::{Ends, Owner};
 use crate::persistence::disk::FileLayer;
 use crate::reactor::Wake;
-use crate::reactor::idle::IdleEngines;
-use crate::reactor::listener::{self, ListenOptions};
-use crate::reactor::listening::Listening;
-use crate::reactor::runtime::{Access, Entrance, Runtime};
+use crate::reactor::runtime::{Access, Entrance};
 use crate::replication::history::ReplId;
 use crate::wait;
 use crossbeam_channel::{Receiver, TryRecvError};
@@ -80,7 +77,7 @@ impl Life {
     pub fn begin(world: &Rc<RefCell<World>>, config: Config, cores: usize) -> Life {
         let (folder, first_actor) = (world.borrow().disk.root(), ACTORS * usize::from(world.borrow().port - 1));
         let folder = Rc::new(File::open(folder).expect("a folder"));
-        threads::enter(&folder);
+        coroutines::enter(&folder);
         world.borrow_mut().begin(cores);
         let seeds = [(); 4].map(|()| world.borrow_mut().random.next());
         let (to_coordinator, orders) = crossbeam_channel::unbounded();
@@ -88,39 +85,15 @@ impl Life {
         let (mode, registry) = (Mode::Standalone, REGISTRY.clone());
         let mut node = new_node(mode, config, None, cores, registry, to_coordinator, replication);
         node.tls = world.borrow().tls.clone();
-        let (node, mut entrances) = (Arc::new(node), entrances(&mut world.borrow_mut()));
-        let wakes: Vec<Wake> = (0..cores).map(|_| Wake::simulated()).collect();
-        let (mailboxes, idle): (Arc<[Mailbox]>, _) = (wakes.iter().cloned().map(Mailbox::new).collect(), IdleEngines::new(cores));
-        let (barrier, passed) = crossbeam_channel::bounded(0);
-        let (hasher, mut inboxes, mut threads) = (KeyHasher::new(seeds, node.partition), Vec::new(), Vec::new());
-        for id in ShardId::all(cores) {
-            let (to_core, inbox) = crossbeam_channel::unbounded();
-            inboxes.push(to_core);
-            let (node, hasher, world, entrances) = (node.clone(), hasher.clone(), world.clone(), std::mem::take(&mut entrances));
-            let (passed, mesh, idle) = (passed.clone(), Mesh::new(id, mailboxes.clone()), idle.clone());
-            threads.push(Thread::new(move || {
-                let _dropped = crate::wait::receive(&passed);
-                let engine = Engine::new(Core::new(id, &node, hasher, seeds[0], inbox), mesh);
-                let ran = Runtime::new(SimulatedKernel::new(id.index(), world), engine, idle, entrances).run();
-                ran.expect("the simulated kernel refuses nothing");
-                node.shutdown.request();
-            }));
-        }
-        let to_cores = |inboxes: Vec<_>| {
-            let mailboxes = mailboxes.clone();
-            ToCores::new(inboxes, Arc::new(move |core: ShardId| mailboxes[core].ring_from_outside()))
+        let (node, entrances, outside) = (Arc::new(node), entrances(&mut world.borrow_mut()), world.clone());
+        let surroundings = Surroundings {
+            kernel: |core: ShardId| SimulatedKernel::new(core.index(), world.clone()),
+            disk: SlowDisk { world: world.clone() },
+            peers: move |node, to_cores| run_peers(node, &to_peers, to_cores, &outside),
+            entrances,
+            seeds,
         };
-        let (of_node, to_all, outside) = (node.clone(), to_cores(inboxes.clone()), world.clone());
-        threads.push(Thread::new(move || {
-            let _dropped = crate::wait::receive(&passed);
-            run_peers(of_node, &to_peers, to_all, &outside)
-        }));
-        let (of_node, to_all) = (node.clone(), to_cores(inboxes.clone()));
-        threads.push(Thread::new(move || of_node.worker.run(&to_all)));
-        let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores(inboxes), aof: None };
-        let (mut disk, failure) = (SlowDisk { world: world.clone() }, Rc::new(RefCell::new(None)));
-        let why = failure.clone();
-        threads.push(Thread::new(move || *why.borrow_mut() = coordinator.run(&mut disk, barrier, || {}).err()));
+        let Started { threads, wakes, failure } = start(&node, orders, surroundings);
         let (worked, has_sent_scripts) = (vec![(Duration::ZERO, false); cores], vec![false; cores]);
         Life {
             node,
@@ -189,7 +162,7 @@ impl Life {
             WORKED.set(self.worked[thread].0);
         } else {
             // Cores open no files.
-            threads::enter(&self.folder);
+            coroutines::enter(&self.folder);
         }
         let oracle = if self.is_witnessed { None } else { witness::set(None) };
         story::acts(Some(self.first_actor + thread));
@@ -238,12 +211,6 @@ impl Life {
 /// Opens the node's listening sockets in the current folder. A second Unix socket stands for `tls-port`.
 fn entrances(world: &mut World) -> Vec<Entrance> {
     // A socket's path shows in CLIENT LIST, so it must be the same in every run.
-    let listen = |path: &str| {
-        let _none_yet = std::fs::remove_file(path);
-        let unix_socket = Some(Path::new(path));
-        let options = ListenOptions { bind: &[], port: 0, backlog: 1, mark: 0, unix_socket, unix_socket_mode: 0o700 };
-        Arc::new(Listening::new(0, listener::listen(&options, &mut |_| {}).expect("a socket")))
-    };
     let secure = world.tls.get().map(|_| listen("tls-socket"));
     world.tls_listener = secure.as_ref().map(|secure| secure.listeners()[0].fd());
     let secure = secure.map(|secure| Entrance::new(secure, Access::Tls));
@@ -269,7 +236,7 @@ pub fn lone_engine() -> (Engine, Receiver<ToPeers>) {
 impl Drop for Life {
     /// Simulates killing the process.
     fn drop(&mut self) {
-        threads::enter(&self.folder);
+        coroutines::enter(&self.folder);
         let oracle = witness::set(None);
         self.threads.clear();
         witness::set(oracle);

@@ -412,6 +412,7 @@ impl Grammar {
         // The node remembers which scripts needed all shards. Vary the text, so that it also sees unknown scripts.
         let text = if random.chance(50) { format!("{text} -- {}", random.below(1000)) } else { text };
         let (name, text) = match &self.extras {
+            _ if random.chance(30) => ("EVAL", unrolled(&keys, &words)),
             Some(extras) if !words.iter().any(is_flush) => extras.call(random, text),
             _ => ("EVAL", text),
         };
@@ -460,6 +461,22 @@ impl Grammar {
 
 pub fn is_key(word: &[u8]) -> bool {
     KEYS.iter().any(|key| key.as_bytes() == word)
+}
+
+/// A script that does what [`SCRIPT`] does with these `words`, and whose text shows its commands and which keys they use.
+fn unrolled(keys: &[Vec<u8>], words: &[Vec<u8>]) -> String {
+    let (mut text, mut arguments) = (format!("{SHEBANG}\nlocal replies = {{}}\n"), Vec::new());
+    for (at, word) in words.iter().enumerate() {
+        match keys.iter().position(|key| key == word) {
+            _ if word == b"|" => {
+                text += &format!("replies[#replies + 1] = redis.pcall({})\n", std::mem::take(&mut arguments).join(", "))
+            }
+            _ if arguments.is_empty() => arguments.push(format!("'{}'", word.escape_ascii())),
+            Some(key) => arguments.push(format!("KEYS[{}]", key + 1)),
+            None => arguments.push(format!("ARGV[{}]", at + 1)),
+        }
+    }
+    text + "return replies"
 }
 
 /// The commands that a script runs.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// The node's modules, from the top: a module may import from its own row and from those below, never from above.
 const LAYERS: &[&[&str]] = &[
-    &["main", "lib", "fuzz", "node", "system"],
+    &["main", "lib", "fuzz", "node", "system", "prediction", "coroutines"],
     &["reactor"],
     &["dispatch"],
     &["commands"],
@@ -79,6 +79,7 @@ const UNSAFE_FILES: &[&str] = &[
     "shards/src/value/sorted_set/tree.rs",
     "shards/src/value/thin.rs",
     "src/commands/info/node.rs",
+    "src/coroutines/mod.rs",
     "src/observe/clock.rs",
     "src/observe/cpu.rs",
     "src/observe/crash.rs",
@@ -96,7 +97,6 @@ const UNSAFE_FILES: &[&str] = &[
     "src/reactor/ring_tests.rs",
     "src/reactor/syscalls.rs",
     "src/reactor/wake.rs",
-    "src/simulation/threads.rs",
     "src/system/limits.rs",
     "src/system/process.rs",
     "src/system/scheduling.rs",

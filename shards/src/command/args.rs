@@ -49,6 +49,12 @@ impl<'a> Args<'a> {
         last.1.saturating_sub(first.0) as usize
     }
 
+    /// The bytes up to the end of the last argument, and the arguments' ranges in them: for a copy in one piece.
+    #[inline]
+    pub fn packed(&self) -> (&'a [u8], &'a [(u32, u32)]) {
+        (&self.bytes[..self.ranges.last().map_or(0, |last| last.1 as usize)], self.ranges)
+    }
+
     /// The argument at `index`, or `None` past the end.
     #[inline]
     pub fn get(&self, index: usize) -> Option<&'a [u8]> {

@@ -248,6 +248,8 @@ impl PerKey {
 pub enum Split {
     /// The whole new value of each changed key is written.
     Values,
+    /// As `Values`. The new value is the one that the first key had, so it may be large however short the command is.
+    Moves,
     /// Each shard gets the command `name` with its own keys, each followed by its `step - 1` arguments. These groups make up all
     /// arguments after the command's name.
     PerKey { name: &'static [u8], step: usize, keys: SplitKeys },

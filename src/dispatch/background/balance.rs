@@ -1,8 +1,8 @@
 //! Which core serves which connections.
 //!
 //! One core serves a few connections best: the next request is ready when it has answered the last, whereas two cores would each
-//! sleep and be woken for every request. So cores are filled one after the other, and an overloaded core hands half of its busy
-//! connections to a lightly loaded one.
+//! sleep and be woken for every request. So cores are filled one after the other, and a full core hands busy connections to the
+//! one with the least load, as many as should make their loads equal.
 //!
 //! A connection moves only while it has nothing in flight and no gathering (a query to several cores) is running: each core
 //! reports its own connections, so one that moved meanwhile would be missed or counted twice.
@@ -11,26 +11,67 @@ use crate::core::connection::{Connection, Stall};
 use crate::core::io_queue::Io;
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::message::Request;
+use crate::dispatch::request::input::TURN_NANOS_MAX;
 use crate::exchange::ConnectionId;
 use crate::observe::clock::thread_cpu_nanos;
 use kvshard::ShardId;
 use std::sync::atomic::Ordering;
 
-/// Load in percent from which a core gives connections away, and (`TAKES_PERCENT`) below which it accepts them.
-pub const FULL_PERCENT: u64 = 90;
+/// Load in percent from which a core gives connections away, and (`TAKES_PERCENT`) below which it gets new ones.
+const FULL_PERCENT: u64 = 90;
 const TAKES_PERCENT: u64 = 50;
-/// Minimum interval over which load is measured.
+/// How much lower the load of a core must be to which a full one gives connections, percentage points.
+const GAP_PERCENT: u64 = 12;
+/// Minimum interval over which load is measured; and (`SHIFTING_NANOS`) after connections have moved. A burst must not spread
+/// connections, but a lasting load should reach all cores soon.
 const MEASURED_NANOS: u64 = 50_000_000;
+const SHIFTING_NANOS: u64 = 10_000_000;
 /// Maximum number of connections given away at once.
-const GIVEN_MAX: usize = 256;
+const GIVEN_MAX: usize = 1024;
 
-/// A core's load measurements since `began`.
+/// A core's load measurements since `began`. Times are nanoseconds on the core's clock.
 #[derive(Default)]
 pub struct Load {
     began: u64,
     cpu_at_begin: u64,
-    /// Time that the core has slept, nanoseconds.
+    /// Time that the core has slept.
     pub slept: u64,
+    /// The result of the last measurement.
+    percent: u64,
+    /// Connections have come from another core, or gone to one, since the last measurement.
+    is_shifting: bool,
+    /// The connection of the latest input, and until when the core counts as having several clients.
+    last_input: Option<ConnectionId>,
+    several_until: u64,
+}
+
+impl Load {
+    #[inline]
+    pub fn note_input(&mut self, index: ConnectionId, now: u64) {
+        if self.last_input.replace(index) != Some(index) {
+            self.several_until = now + TURN_NANOS_MAX;
+        }
+    }
+
+    /// Whether input has come from more than one connection within the length of a turn.
+    pub fn has_several_clients(&self, now: u64) -> bool {
+        now < self.several_until
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.percent >= FULL_PERCENT
+    }
+
+    #[inline]
+    pub fn is_shifting(&self) -> bool {
+        self.is_shifting
+    }
+}
+
+/// How many of its `busy` connections a core with the load `own` gives to one with `other`, so that both have the same.
+fn share_to_give(busy: usize, own: u64, other: u64) -> usize {
+    let share = (busy as u64 * (own - other) + own) / (2 * own);
+    (share as usize).min(busy.saturating_sub(1)).min(GIVEN_MAX)
 }
 
 impl Engine {
@@ -43,38 +84,48 @@ impl Engine {
         first.or_else(fewest).map_or(ShardId::FIRST, |(core, _)| core)
     }
 
+    pub fn is_mostly_awake(&self, core: ShardId) -> bool {
+        self.core.node.per_core[core].load_percent.load(Ordering::Relaxed) >= TAKES_PERCENT
+    }
+
     /// Publishes this core's load, and gives connections away if it is too high.
     pub fn balance(&mut self) {
-        let now = self.clock.nanos();
-        let passed = now - self.background.load.began;
-        if self.core.node.cores == 1 || passed < MEASURED_NANOS {
+        let (now, load) = (self.clock.nanos(), &mut self.background.load);
+        let passed = now - load.began;
+        if self.core.node.cores == 1 || passed < if load.is_shifting { SHIFTING_NANOS } else { MEASURED_NANOS } {
             return;
         }
         let cpu = thread_cpu_nanos();
         // Load is CPU time over CPU time plus sleep: time during which other threads had the CPU does not count.
-        let worked = cpu - self.background.load.cpu_at_begin;
-        let percent = worked * 100 / (worked + self.background.load.slept).max(1);
-        self.background.load = Load { began: now, cpu_at_begin: cpu, slept: 0 };
+        let worked = cpu - load.cpu_at_begin;
+        let percent = worked * 100 / (worked + load.slept).max(1);
+        *load = Load { began: now, cpu_at_begin: cpu, slept: 0, percent, is_shifting: false, ..*load };
         self.core.node.per_core[self.core.id].load_percent.store(percent, Ordering::Relaxed);
         if percent >= FULL_PERCENT {
-            self.give_connections_away(passed);
+            self.give_connections_away(percent, passed);
         }
     }
 
-    /// Gives half of the busy connections to the core with the least to do.
+    /// Gives busy connections to the core with the least to do.
     #[cold]
-    fn give_connections_away(&mut self, passed_nanos: u64) {
+    fn give_connections_away(&mut self, own: u64, passed_nanos: u64) {
         let others = self.core.node.each_core().filter(|&(core, _)| core != self.core.id);
         let loads = others.map(|(core, figures)| (figures.load_percent.load(Ordering::Relaxed), core));
-        let Some((_, to)) = loads.min().filter(|&(load, _)| load < TAKES_PERCENT) else { return };
+        let Some((other, to)) = loads.min().filter(|&(load, _)| load + GAP_PERCENT <= own) else { return };
         let busy_since = self.core.now - (passed_nanos / 1_000_000) as i64;
         let may_stall = |index, stall| stall == Stall::None || self.stalled.waits_for_turn(index);
-        let connections =
-            self.core.connections.iter().filter(|(_, connection)| connection.link.last_interaction_ms >= busy_since);
-        let busy = connections.filter(|&(index, connection)| connection.may_move() && may_stall(index, connection.stall));
-        // The first connection stays, so a core never gives away its only busy connection.
-        let given: Vec<_> = busy.skip(1).step_by(2).take(GIVEN_MAX).map(|(index, _)| index).collect();
-        given.into_iter().for_each(|index| self.core.begin_move(index, to));
+        let busy = || self.core.connections.iter().filter(|(_, connection)| connection.link.last_interaction_ms >= busy_since);
+        let movable = busy().filter(|&(index, connection)| connection.may_move() && may_stall(index, connection.stall));
+        let movable: Vec<_> = movable.map(|(index, _)| index).collect();
+        let count = share_to_give(busy().count(), own, other).min(movable.len());
+        if count == 0 {
+            return;
+        }
+        // Until the other core has measured again, further full cores must not choose it too.
+        self.core.node.per_core[to].load_percent.store(own, Ordering::Relaxed);
+        self.background.load.is_shifting = true;
+        // Evenly spaced, because neighbours often belong to one application.
+        (1..=count).for_each(|nth| self.core.begin_move(movable[nth * movable.len() / count - 1], to));
     }
 
     /// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.
@@ -121,6 +172,14 @@ impl Engine {
         self.mesh.request(to, Request::Arrive(Some(Box::new(connection))));
     }
 
+    /// Begins a short measurement of the load, unless one is under way: the time before new connections came says nothing.
+    fn measure_anew(&mut self) {
+        let load = &mut self.background.load;
+        if !load.is_shifting {
+            *load = Load { began: self.clock.nanos(), cpu_at_begin: thread_cpu_nanos(), slept: 0, is_shifting: true, ..*load };
+        }
+    }
+
     /// Takes over a connection from another core; `None` if the move was cancelled.
     pub fn arrive(&mut self, connection: Option<Box<Connection>>) {
         if let Some(mut connection) = connection {
@@ -128,6 +187,7 @@ impl Engine {
             (connection.generation, connection.link.active_in) = (self.next_generation, 0);
             let index = self.core.add_connection(*connection);
             self.stay(index);
+            self.measure_anew();
         }
         if self.core.node.per_core[self.core.id].arriving.fetch_sub(1, Ordering::SeqCst) == 1 {
             self.run_jobs_after_arrivals();
@@ -151,6 +211,16 @@ mod tests {
         engine.core.begin_move(index, ShardId::FIRST);
         engine.move_connections();
         engine.core.connections.get(index).map(|connection| connection.stall)
+    }
+
+    #[test]
+    fn a_full_core_gives_away_what_makes_the_loads_equal_and_keeps_a_connection() {
+        assert_eq!(share_to_give(32, 100, 0), 16);
+        assert_eq!(share_to_give(32, 100, 50), 8);
+        assert_eq!(share_to_give(2, 100, 0), 1);
+        assert_eq!(share_to_give(1, 100, 0), 0);
+        assert_eq!(share_to_give(4, 100, 88), 0);
+        assert_eq!(share_to_give(100_000, 100, 0), GIVEN_MAX);
     }
 
     /// On another core the position might never come, and the client would get no more replies.

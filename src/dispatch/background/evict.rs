@@ -30,6 +30,10 @@ const FREE_BUDGET: usize = 1000;
 const KEYS_A_LOOK: u64 = 16;
 /// With several cores, an excess of up to this many bytes is tolerated, so that no core is woken for every key.
 const LEFT_BYTES_MAX: u64 = 2 << 10;
+/// In a full cache, each of several cores adds this part of its share of `maxmemory` before it evicts again, up to so many bytes.
+/// Looking at the other cores costs as much as evicting a key.
+const ALLOWED_PER_LIMIT: u64 = 512;
+const ALLOWED_BYTES_MAX: u64 = 16 << 10;
 /// Memory that cores may owe when a command is admitted, bytes.
 const OWED_BYTES_MAX: u64 = 256 << 10;
 /// Under a random policy, the most bytes that one randomly chosen core has to free. Larger amounts are divided among all cores.
@@ -98,9 +102,11 @@ impl Engine {
         let room = if free.is_some() { Room::Enough } else { self.evict() };
         let evicts = self.core.config.maxmemory_policy != MaxmemoryPolicy::NoEviction;
         let bytes = match room {
-            Room::Enough | Room::Coming if cores > 1 && !self.is_much_owed() => {
-                (free.unwrap_or(0) / cores).max(if evicts { LEFT_BYTES_MAX } else { 0 })
-            }
+            Room::Enough | Room::Coming if cores > 1 && !self.is_much_owed() => (free.unwrap_or(0) / cores).max(if evicts {
+                (limit / cores / ALLOWED_PER_LIMIT).clamp(LEFT_BYTES_MAX, ALLOWED_BYTES_MAX)
+            } else {
+                0
+            }),
             _ => 0,
         };
         let until_nanos = if bytes > 0 { self.last_stamp + ALLOWANCE_NANOS } else { 0 };
@@ -201,7 +207,11 @@ impl Engine {
                 self.ask_core(core, due);
                 break Room::Coming;
             }
-            if self.evict_here(due, limit_nanos) == Stopped::Stuck {
+            // Meanwhile no other core must evict for the same excess.
+            self.core.node.evictions.owed_bytes.fetch_add(due, Ordering::Relaxed);
+            let stopped = self.evict_here(due, limit_nanos);
+            self.core.node.evictions.owed_bytes.fetch_sub(due, Ordering::Relaxed);
+            if stopped == Stopped::Stuck {
                 self.ask_core(core, due);
                 break Room::Coming;
             }
@@ -231,7 +241,7 @@ impl Engine {
     /// Evicts keys of this core until `bytes` are freed, another core has a better candidate, or the time limit is reached.
     fn evict_here(&mut self, bytes: u64, limit_nanos: u64) -> Stopped {
         let (began, before, mut evicted) = (self.clock.nanos(), memory::of_this_thread(), 0u64);
-        let mut stopped = Stopped::Done;
+        let (mut stopped, mut best) = (Stopped::Done, 0);
         let left = || bytes.saturating_add_signed(memory::of_this_thread() - before);
         while left() > 0 {
             // Values evicted or deleted earlier count only once they are freed.
@@ -244,8 +254,10 @@ impl Engine {
             if frees {
                 continue;
             }
-            let others = self.core.node.each_core().filter(|&(core, _)| core != self.core.id);
-            let best = others.map(|(_, other)| other.candidate().0).max().unwrap_or(0);
+            if evicted.is_multiple_of(KEYS_A_LOOK) {
+                let others = self.core.node.each_core().filter(|&(core, _)| core != self.core.id);
+                best = others.map(|(_, other)| other.candidate().0).max().unwrap_or(0);
+            }
             let Some(shard) = &mut self.core.shard else { break };
             let score = shard.best_score(self.core.now);
             if score == 0 || score < best {
@@ -264,7 +276,7 @@ impl Engine {
         // Freeing a slice of a large value counts as progress too.
         let progress = evicted.max(1);
         self.core.node.evictions.keys.fetch_add(progress, Ordering::Relaxed);
-        self.background.evictions_seen += progress;
+        self.background.evicted += progress;
         stopped
     }
 
@@ -275,13 +287,18 @@ impl Engine {
         full.map(|shard| shard.trash.free_some(FREE_BUDGET)).is_some()
     }
 
-    /// The core with the best eviction candidate. Ties are broken at random, weighted by the number of keys.
+    /// The core with the best eviction candidate. This core wins a tie, as it need not ask anybody. Other ties, and all
+    /// under a random policy, are broken at random, weighted by the number of keys.
     fn best_core(&mut self) -> Option<ShardId> {
         let cores = &self.core.node.per_core;
         if let Some(shard) = &mut self.core.shard {
             let frees = !shard.trash.is_empty() || !self.core.scratch.trash.is_empty();
             let score = if frees { NOT_LOOKED } else { shard.best_score(self.core.now) };
             cores[self.core.id].publish_candidate(score, shard.evictable());
+            let is_random = shard.settings.maxmemory_policy.is_random();
+            if score > 0 && !is_random && cores.iter().all(|other| other.candidate().0 <= score) {
+                return Some(self.core.id);
+            }
         }
         let (mut best, mut keys, mut chosen) = (0, 0, None);
         for (core, published) in cores.iter().enumerate() {
@@ -363,7 +380,7 @@ impl Engine {
         asked_bytes(self) > 0
     }
 
-    /// Samples this core's share of candidates for `evictions` evictions on other cores.
+    /// Samples this core's share of candidates for `evictions` evictions on all cores. Its own evictions have sampled already.
     #[cold]
     fn draw_share(&mut self, evictions: u64) {
         let Some(shard) = &mut self.core.shard else { return };
@@ -371,7 +388,10 @@ impl Engine {
         let keys = cores.iter().map(|core| core.candidate().1 as u64).sum::<u64>().max(1);
         // Round the fractional part up or down at random.
         let draws = (evictions * shard.evictable() as u64 + shard.random.below(keys)) / keys;
-        for _ in 0..draws.min(DRAWS_A_TURN) {
+        // What it has sampled beyond its share counts for later evictions.
+        let credit = self.background.evicted;
+        self.background.evicted = credit.saturating_sub(draws).min(DRAWS_A_TURN);
+        for _ in 0..draws.saturating_sub(credit).min(DRAWS_A_TURN) {
             shard.draw_candidates(self.core.now);
         }
     }

@@ -170,6 +170,7 @@ impl Engine {
         self.core.counters.turns += 1;
         self.is_turn_due = false;
         self.core.now = wall_ms();
+        self.begin_slice();
         self.look_at_node();
         self.time_out_blocked();
         self.send_away();
@@ -180,6 +181,9 @@ impl Engine {
             self.look_at_replication();
         }
         self.run_later_jobs();
+        if self.background.load.is_shifting() {
+            self.balance();
+        }
         let retried = self.retry_operations() | self.go_on_with_script();
         self.resume_stalled();
         self.go_on_dropping();
@@ -357,15 +361,26 @@ impl Engine {
             || self.mesh.has_outgoing()
             || self.has_groups_due()
             || !self.operations.yielded.is_empty()
+            || self.operations.has_granted()
             || !self.operations.own_answers.is_empty()
     }
 
-    /// Resumes the connections whose stall has ended. True if there were any.
+    /// Whether commands are ready to run on this core.
+    pub fn has_turns_due_at_once(&self) -> bool {
+        self.operations.has_granted() || self.stalled.has_resumed() || self.mesh.has_received()
+    }
+
+    /// Resumes the connections whose stall has ended, while the slice lasts. True if there were any.
     pub fn resume_connections(&mut self) -> bool {
         if !self.stalled.has_resumed() {
             return false;
         }
-        self.stalled.take_resumed().into_iter().for_each(|index| self.continue_input(index));
+        for _ in 0..self.stalled.resumed() {
+            self.stalled.next_resumed().into_iter().for_each(|index| self.continue_input(index));
+            if self.is_slice_over() {
+                break;
+            }
+        }
         // Other waits are polled every millisecond; memory that other cores are freeing is worth polling for without a pause.
         self.is_turn_due |= self.is_much_owed();
         true

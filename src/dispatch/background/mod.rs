@@ -16,6 +16,8 @@ pub struct Background {
     /// last admitted while other cores still had memory to free.
     evictions_seen: u64,
     admitted_at: u64,
+    /// This core's evictions that its share of the sampling has not been set against.
+    evicted: u64,
     /// When the files of TLS were last looked at; milliseconds since 1970.
     certificates_seen_ms: i64,
     /// When this core last saw loading begin or end; milliseconds since 1970.

@@ -203,17 +203,22 @@ impl Engine {
         }
     }
 
-    /// The cluster error, if any, for a command from any core that is about to run on this core's shard.
+    /// The cluster error, if any, for the commands of a client of any core that are about to run on this core's shard.
     #[cold]
-    pub fn refusal_of_slot(&mut self, session: Session, command: &'static Registered, args: Args<'_>) -> Option<Error> {
+    pub fn refusal_of_slot<'a>(
+        &self,
+        session: Session,
+        mut commands: impl Iterator<Item = (&'static Registered, Args<'a>)> + Clone,
+    ) -> Option<Error> {
         let (map, shard) = (self.core.slots()?, self.core.shard.as_deref()?);
         if session.is_loader {
             return None;
         }
-        let refusal =
-            Needed::of(&self.core.config, session, [(command, args)].into_iter()).refusal(map, exists(shard, self.core.now));
+        let refusal = Needed::of(&self.core.config, session, commands.clone()).refusal(map, exists(shard, self.core.now));
         // A read that was admitted before the slot left sees the data as it was then.
-        refusal.filter(|error| *error != NOT_YET || command.flags().has(Flags::WRITE) || command.is_script())
+        refusal.filter(|error| {
+            *error != NOT_YET || commands.any(|(command, _)| command.flags().has(Flags::WRITE) || command.is_script())
+        })
     }
 
     /// The cluster error, if any, for an operation that holds all its keys. `exists` tests whether one of them exists in a

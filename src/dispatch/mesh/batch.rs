@@ -6,7 +6,7 @@ use crate::core::session::Session;
 use crate::core::tracking::Invalidation;
 use crate::dispatch::request::keys::KeyHint;
 use crate::exchange::ConnectionId;
-use crate::observe::memory::Uncounted;
+use crate::observe::memory::{Uncounted, allocated};
 use crate::observe::slowlog::SlowEntry;
 use bytes::Bytes;
 use kvshard::command::ArgsBuf;
@@ -31,6 +31,7 @@ pub struct Arena {
     /// The commands that have stayed in their own buffers, and the bytes of those.
     long: Vec<ArgsBuf>,
     long_bytes: usize,
+    memory: Uncounted,
 }
 
 /// One command's place in an [`Arena`]. Without ranges, `base` is its position among the long commands.
@@ -52,6 +53,8 @@ impl Arena {
     pub fn extend(&mut self, span: &mut Span, arg: &[u8]) {
         // A command is shorter than 4 GiB (`REQUEST_BYTES_MAX`); the arena need not be.
         let start = (self.bytes.len() - span.base) as u32;
+        self.memory.reserve(&mut self.bytes, arg.len());
+        self.memory.reserve(&mut self.ranges, 1);
         self.bytes.extend_from_slice(arg);
         self.ranges.push((start, (self.bytes.len() - span.base) as u32));
         span.ranges.1 += 1;
@@ -62,10 +65,15 @@ impl Arena {
         if let Some(owner) = args.owner() {
             self.long.push(args.to_buf());
             self.long_bytes += owner.len();
+            self.memory.set(self.capacity());
             return Span { base: self.long.len() - 1, ranges: (0, 0) };
         }
-        let mut span = self.begin();
-        args.iter().for_each(|arg| self.extend(&mut span, arg));
+        let (mut span, (bytes, ranges)) = (self.begin(), args.packed());
+        self.memory.reserve(&mut self.bytes, bytes.len());
+        self.memory.reserve(&mut self.ranges, ranges.len());
+        self.bytes.extend_from_slice(bytes);
+        self.ranges.extend_from_slice(ranges);
+        span.ranges.1 += ranges.len() as u32;
         span
     }
 
@@ -77,9 +85,15 @@ impl Arena {
         Args::new(&self.bytes[span.base..], &self.ranges[span.ranges.0 as usize..span.ranges.1 as usize])
     }
 
+    /// Bytes in use.
+    #[cfg(any(test, feature = "predict"))]
+    pub fn len(&self) -> usize {
+        self.bytes.len() + size_of_val(&self.ranges[..])
+    }
+
     /// Bytes allocated.
     pub fn capacity(&self) -> usize {
-        self.bytes.capacity() + self.ranges.capacity() * size_of::<(u32, u32)>() + self.long_bytes
+        allocated(&self.bytes) + allocated(&self.ranges) + self.long_bytes
     }
 
     pub fn clear(&mut self) {
@@ -87,6 +101,7 @@ impl Arena {
         self.ranges.clear();
         self.long.clear();
         self.long_bytes = 0;
+        self.memory.set(self.capacity());
     }
 }
 
@@ -97,15 +112,20 @@ pub struct Item {
     pub session: Session,
     pub command: &'static Registered,
     pub may_block: bool,
+    /// The command is a script, and its client's later commands wait for it.
+    pub may_restart: bool,
     /// The first key's argument index and table position, if the sender has computed them.
     pub key: Option<KeyHint>,
 }
 
-/// The commands that one core sends another in one turn. The batch returns to its sender with the replies.
+/// The commands that one core sends another in one slice. The batch returns to its sender with the replies.
 #[derive(Default)]
 pub struct Batch {
     pub args: Arena,
     pub items: Vec<(Item, Span)>,
+    /// How many of the items have been run or queued, and how long that has taken, nanoseconds.
+    pub done: usize,
+    pub nanos: u64,
     /// Replies to the commands that did not have to wait.
     pub replies: Replies,
     /// What the batch counts against the sender's [`Mesh::is_full`](super::Mesh::is_full), bytes.
@@ -127,29 +147,28 @@ impl Batch {
     #[inline]
     pub fn push(&mut self, item: Item, args: Args<'_>) {
         self.has_scripts |= item.command.is_script();
+        self.memory.reserve(&mut self.items, 1);
         self.items.push((item, self.args.push(args)));
-        self.count_memory();
     }
 
-    /// Keeps the batch's memory from causing evictions. Call this after it has grown.
+    /// Keeps the batch's memory from causing evictions. Call this after its replies have grown.
     #[inline]
     pub fn count_memory(&mut self) {
-        self.memory.set(self.capacity());
+        self.memory.set(self.capacity() - self.args.capacity());
     }
 }
 
 impl Reusable for Batch {
     #[inline]
     fn capacity(&self) -> usize {
-        let replies = self.replies.bytes.capacity() + self.replies.items.capacity() * size_of::<ReplyItem>();
-        self.args.capacity() + self.items.capacity() * size_of::<(Item, Span)>() + replies
+        self.args.capacity() + allocated(&self.items) + allocated(&self.replies.bytes) + allocated(&self.replies.items)
     }
 
     fn clear(&mut self) {
         self.args.clear();
         self.items.clear();
         self.replies.clear();
-        (self.weight, self.has_scripts) = (0, false);
+        (self.weight, self.has_scripts, self.done, self.nanos) = (0, false, 0, 0);
         self.count_memory();
     }
 }

@@ -9,6 +9,8 @@ use crate::dispatch::txn::pause::PauseId;
 use crate::dispatch::txn::pieces::Pieces;
 use crate::dispatch::txn::{Acquire, Grant, Release};
 use crate::observe::slowlog::SlowEntry;
+#[cfg(any(test, feature = "predict"))]
+use crate::wait::simulated::Transfer;
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::waiters::Waiter;
@@ -82,6 +84,7 @@ impl Request {
     pub fn is_for_shard(&self) -> bool {
         use Request::*;
         matches!(self, Batch(_) | Pieces(_) | Acquire(_) | Release(_) | Consumed(_) | Unwait(_) | Unwatch(_) | MakeRoom)
+            || matches!(self, Job { needs: Needs::Keys(_), .. })
     }
 }
 
@@ -104,7 +107,40 @@ impl Message {
         }
     }
 
-    /// The number of commands in the message.
+    /// Whether the message takes little time, whatever the commands are that it is about.
+    pub fn is_light(&self) -> bool {
+        self.is_routine() && self.commands() == 0
+    }
+
+    /// About how much memory comes with the message from its sender's caches, including its share of the mailbox.
+    #[cfg(any(test, feature = "predict"))]
+    pub fn transfer(&self) -> Transfer {
+        use crate::dispatch::txn::{Lent, Returned, Scope};
+        let of_replies = |replies: &Replies| replies.bytes.len() + size_of_val(&replies.items[..]);
+        let (lines, streamed_bytes) = match self {
+            Message::Request(Request::Batch(batch)) => (3, batch.weight),
+            Message::Answer(Answer::Batch(batch)) => (2, of_replies(&batch.replies)),
+            Message::Answer(Answer::Replies(replies)) => (2, of_replies(replies)),
+            Message::Request(Request::Pieces(pieces)) => (3, size_of_val(&pieces.list[..]) + pieces.args.len()),
+            Message::Answer(Answer::Pieces(pieces)) => (2, size_of_val(&pieces.list[..]) + pieces.replies.len()),
+            Message::Request(Request::Acquire(acquire)) => match &acquire.scope {
+                Scope::Keys { keys, .. } => (1, size_of_val(&keys[..])),
+                Scope::Shard => (0, 0),
+            },
+            Message::Answer(Answer::Granted(grant)) => match &grant.lent {
+                Lent::Entries { entries, .. } => (1 + entries.len(), 0),
+                Lent::Shard(_) => (0, size_of::<kvshard::Shard>()),
+            },
+            Message::Request(Request::Release(release)) => match &release.returned {
+                Returned::Entries(returned) => (1 + returned.entries.len(), size_of_val(&returned.changed[..])),
+                Returned::Shard { .. } | Returned::Nothing => (0, 0),
+            },
+            _ => (0, 0),
+        };
+        Transfer { lines: 2 + lines, streamed_bytes }
+    }
+
+    /// The number of commands that the message brings to a shard.
     pub fn commands(&self) -> usize {
         match self {
             Message::Request(Request::Batch(batch)) => batch.items.len(),

@@ -13,10 +13,13 @@
 pub mod batch;
 pub mod message;
 mod remote;
+pub mod slice;
 mod visit;
 
 use crate::core::counters::MeshCounters;
 use crate::reactor::Wake;
+#[cfg(any(test, feature = "predict"))]
+use crate::wait::simulated::{Transfer, transfer};
 use batch::{Batch, Item, Pool};
 use kvshard::{Args, ShardId};
 use message::{Answer, Message, Request};
@@ -78,6 +81,8 @@ pub struct Mesh {
     mailboxes: Arc<[Mailbox]>,
     /// Messages that were taken from the mailbox and are not handled yet.
     received: Queue,
+    /// How many messages were ever taken from the mailbox.
+    taken: u64,
     /// Messages to be posted, with their targets.
     requests: Vec<(ShardId, Message)>,
     answers: Vec<(ShardId, Message)>,
@@ -90,6 +95,8 @@ pub struct Mesh {
     open_batches: Vec<ShardId>,
     spare: Pool<Batch>,
     in_flight_bytes: usize,
+    /// Commands for other shards, in batches and groups, that have come since the last post.
+    unposted_commands: usize,
     /// Targets whose mailboxes had [`QUEUED_MAX`] messages when they were last looked at.
     congested: Vec<ShardId>,
     sleepers: Vec<Sleeper>,
@@ -119,6 +126,7 @@ impl Mesh {
             peers: mailboxes.iter().map(|_| Peer::default()).collect(),
             mailboxes,
             received: Queue::new(),
+            taken: 0,
             requests: Vec::new(),
             answers: Vec::new(),
             is_ordered: false,
@@ -126,6 +134,7 @@ impl Mesh {
             open_batches: Vec::new(),
             spare: Pool::default(),
             in_flight_bytes: 0,
+            unposted_commands: 0,
             congested: Vec::new(),
             sleepers: Vec::new(),
             counters: MeshCounters::default(),
@@ -144,6 +153,7 @@ impl Mesh {
         batch.push(item, args);
         batch.weight += weight(args);
         self.reserve(weight(args));
+        self.count_unposted(1);
     }
 
     /// Queues a request, after the commands already batched for `target`, which may be this core.
@@ -152,6 +162,22 @@ impl Mesh {
         self.is_ordered |= matches!(request, Request::Pieces(_) | Request::Acquire(_));
         self.is_revealing |= !request.is_for_shard();
         self.requests.push((target, Message::Request(request)));
+    }
+
+    /// Makes the next post atomic, as if it had parts of a transaction: what follows from one of its messages on any core comes
+    /// after all of them.
+    pub fn post_atomically(&mut self) {
+        self.is_ordered = true;
+    }
+
+    #[inline]
+    pub fn count_unposted(&mut self, commands: usize) {
+        self.unposted_commands += commands;
+    }
+
+    #[inline]
+    pub fn unposted_commands(&self) -> usize {
+        self.unposted_commands
     }
 
     pub fn answer(&mut self, target: ShardId, answer: Answer) {
@@ -178,6 +204,7 @@ impl Mesh {
 
     /// Like [`Mesh::post_all`], without the answers.
     pub fn post_requests(&mut self) {
+        self.unposted_commands = 0;
         while let Some(target) = self.open_batches.pop() {
             self.end_batch(target);
         }
@@ -185,6 +212,8 @@ impl Mesh {
             return;
         }
         self.requests.sort_by_key(|(target, _)| *target);
+        #[cfg(any(test, feature = "predict"))]
+        transfer(|| Transfer { lines: 2 * self.requests.chunk_by(|one, next| one.0 == next.0).count(), streamed_bytes: 0 });
         self.counters.messages += self.requests.iter().filter(|(target, _)| *target != self.own).count() as u64;
         let (mut messages, mut locked, first) = (self.requests.drain(..).peekable(), Vec::new(), self.sleepers.len());
         while let Some(&(core, _)) = messages.peek() {
@@ -212,6 +241,12 @@ impl Mesh {
 
     pub fn next_sleeper(&mut self) -> Option<Sleeper> {
         self.sleepers.pop()
+    }
+
+    /// Like [`Mesh::next_sleeper`], for a sleeper that `fits`. That is also told whether there are other sleepers.
+    pub fn next_sleeper_if(&mut self, fits: impl Fn(Sleeper, bool) -> bool) -> Option<Sleeper> {
+        let at = self.sleepers.iter().rposition(|sleeper| fits(*sleeper, self.sleepers.len() > 1))?;
+        Some(self.sleepers.swap_remove(at))
     }
 
     /// The handle that wakes a sleeping core; `None` if it is awake, or somebody else is waking it.
@@ -312,22 +347,39 @@ impl Mesh {
 
     // ---- receiving ----
 
-    /// Takes all messages that are in the mailbox now, for [`Mesh::next_if`].
+    /// Takes all messages that are in the mailbox now, for [`Mesh::next_if`]. Returns their end, for [`Mesh::has_handled`].
     #[inline]
-    pub fn receive(&mut self) {
+    pub fn receive(&mut self) -> u64 {
         let mailbox = &self.mailboxes[self.own];
         if mailbox.queued.load(Ordering::Acquire) > 0 {
             let mut queue = mailbox.lock();
+            self.taken += queue.len() as u64;
             self.received.append(&mut queue);
             queue.shrink_to(QUEUED_MAX / 16);
             mailbox.queued.store(0, Ordering::Relaxed);
         }
+        self.taken
+    }
+
+    /// Whether all messages up to an end that [`Mesh::receive`] has returned are handled.
+    #[inline]
+    pub fn has_handled(&self, end: u64) -> bool {
+        self.taken - self.received.len() as u64 >= end
+    }
+
+    /// Makes a message that is handled only in part the next one again.
+    pub fn put_back(&mut self, from: ShardId, message: Message) {
+        self.received.push_front((from, message));
     }
 
     /// The next received message with its sender, if it `fits`.
     #[inline]
     pub fn next_if(&mut self, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
         self.received.front().filter(|(_, message)| fits(message))?;
+        #[cfg(any(test, feature = "predict"))]
+        transfer(|| {
+            self.received.front().filter(|(from, _)| *from != self.own).map_or_else(Transfer::default, |(_, it)| it.transfer())
+        });
         self.received.pop_front()
     }
 
@@ -339,6 +391,8 @@ impl Mesh {
     /// Whether any incoming message is waiting.
     #[inline]
     pub fn has_mail(&self) -> bool {
+        #[cfg(any(test, feature = "predict"))]
+        transfer(Transfer::default);
         self.has_received() || self.mailboxes[self.own].queued.load(Ordering::Acquire) > 0
     }
 

@@ -4,7 +4,7 @@ use super::batch::{Batch, Item, News, Origin, Replies};
 use super::message::{Answer, Job, Message, OperationId, Request};
 use crate::cluster::slot_map::NOT_YET;
 use crate::config::values::AppendFsync;
-use crate::core::connection::Stall;
+use crate::core::connection::{GroupKind, Stall};
 use crate::core::link::LONG_REPLY;
 use crate::dispatch::Engine;
 use crate::dispatch::request::blocking::new_waiter;
@@ -12,38 +12,101 @@ use crate::dispatch::request::execute::{Counted, Execution};
 use crate::dispatch::request::keys;
 use crate::dispatch::txn::operations::Caller;
 use crate::dispatch::txn::participant::Work;
+use crate::reactor::Wake;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, Error, Reply, ShardId};
 use std::sync::Arc;
 
 impl Engine {
-    /// Handles all messages that have arrived, and this core's answers to itself. True if there were any.
+    /// Takes the messages that have arrived, for [`Engine::read_mail`]. Returns their end; `None`: there are none.
     #[inline]
-    pub fn read_mail(&mut self) -> bool {
-        let has_mail = self.mesh.has_mail() || !self.operations.own_answers.is_empty();
-        if has_mail {
-            self.read_messages(|_| true);
-            while let Some(answer) = self.operations.own_answers.pop_front() {
-                self.answer(self.core.id, answer);
-            }
-            self.resume_awaiting();
-        }
-        has_mail
+    pub fn collect_mail(&mut self) -> Option<u64> {
+        (self.mesh.has_mail() || !self.operations.own_answers.is_empty()).then(|| self.mesh.receive())
     }
 
-    /// Handles the messages that have arrived, up to the first that does not `fit`.
-    pub(super) fn read_messages(&mut self, fits: impl Fn(&Message) -> bool) {
-        self.mesh.receive();
+    /// Handles the messages up to `end`, and this core's answers to itself. False: the slice is over before that.
+    pub fn read_mail(&mut self, end: u64) -> bool {
+        self.read_messages(end, |_| true);
+        self.read_own_answers();
+        self.mesh.has_handled(end)
+    }
+
+    /// Handles the messages at the head of the mailbox that [take little time](Message::is_light). Whoever waits for them gets the
+    /// answer with the end of this slice.
+    pub fn read_light_mail(&mut self) {
+        if let Some(end) = self.collect_mail() {
+            self.begin_slice();
+            self.read_messages(end, Message::is_light);
+            self.read_own_answers();
+        }
+    }
+
+    fn read_own_answers(&mut self) {
+        while let Some(answer) = self.operations.own_answers.pop_front() {
+            self.answer(self.core.id, answer);
+        }
+        self.resume_awaiting();
+    }
+
+    /// Handles the messages up to `end`, or up to the first that does not `fit`, while the slice lasts.
+    pub(super) fn read_messages(&mut self, end: u64, fits: impl Fn(&Message) -> bool) {
         // The senders may have used a newer slot map.
         self.follow_slots();
-        while let Some((from, message)) = self.mesh.next_if(&fits) {
+        while !self.mesh.has_handled(end)
+            && let Some((from, message)) = self.mesh.next_if(&fits)
+        {
             self.is_turn_due |= !message.is_routine();
             match message {
                 Message::Request(request) => self.request(from, request),
                 Message::Answer(answer) => self.answer(from, answer),
             }
+            if self.is_slice_over() {
+                break;
+            }
         }
         self.serve_left();
+    }
+
+    /// Begins a [slice](super::slice).
+    #[inline]
+    pub fn begin_slice(&mut self) {
+        self.last_stamp = self.clock.nanos();
+        self.slice.begin(self.last_stamp);
+    }
+
+    /// Whether the slice was over when the last command ended.
+    #[inline]
+    pub fn is_slice_over(&self) -> bool {
+        self.slice.is_over(self.last_stamp)
+    }
+
+    /// Like [`Engine::is_slice_over`], by the clock.
+    pub fn is_slice_over_now(&self) -> bool {
+        self.slice.is_over(self.clock.nanos())
+    }
+
+    /// Notes how long it has taken to write the log and to post at the end of a slice, nanoseconds.
+    pub fn note_slice_overhead(&mut self, nanos: u64) {
+        self.slice.note_overhead(nanos);
+    }
+
+    /// Posts the requests so far if they are expected to take a slice, amid a client's input.
+    #[inline]
+    pub fn post_if_worthwhile(&mut self) {
+        if self.slice.is_filled_by(self.slice.command.of(self.mesh.unposted_commands())) && self.mesh.may_post_early() {
+            self.post_amid_input();
+        }
+    }
+
+    #[inline(never)]
+    fn post_amid_input(&mut self) {
+        self.close_group(GroupKind::Pieces);
+        if self.mesh.may_post_early() {
+            self.mesh.post_requests();
+            while let Some(core) = self.next_to_wake(true) {
+                self.mesh.wake_of(core).into_iter().for_each(Wake::wake_from_outside);
+            }
+        }
     }
 
     /// Posts all messages. Call this after the log was written and the replication stream was fed.
@@ -54,7 +117,10 @@ impl Engine {
 
     /// Whether nothing that this core has begun is still under way between the cores.
     pub fn has_finished_work(&self) -> bool {
-        self.hops_outstanding == 0 && !self.mesh.has_outgoing() && !self.durability.holding.has_releases()
+        self.hops_outstanding == 0
+            && !self.mesh.has_outgoing()
+            && !self.durability.holding.has_releases()
+            && !self.operations.has_granted()
     }
 
     /// Does what the loop of a node with one core does, until nothing more happens.
@@ -63,7 +129,9 @@ impl Engine {
         loop {
             let has_retried = self.retry_operations();
             self.post_all();
-            if !(has_retried | self.read_mail() | self.resume_connections()) {
+            self.begin_slice();
+            let has_mail = self.collect_mail().map(|end| self.read_mail(end)).is_some();
+            if !(has_retried | has_mail | self.run_granted_operations() | self.resume_connections()) {
                 return;
             }
         }
@@ -85,7 +153,7 @@ impl Engine {
                 self.after_job();
             }
             Request::Unwait(client) => self.with_shard_or_later(move |shard| shard.waiters.remove(client)),
-            Request::Unwatch(client) => self.with_shard_or_later(move |shard| shard.watch.unwatch(client)),
+            Request::Unwatch(client) => self.unwatch_here(client),
             Request::MakeRoom => {
                 let _later_turns_go_on = self.continue_eviction();
             }
@@ -105,19 +173,21 @@ impl Engine {
             core.shard.iter_mut().for_each(|shard| act(shard));
             Box::new(())
         });
-        self.queue_work(Work::Job { operation: OperationId::nobody(self.core.id), position: 0, job });
+        self.queue_work(Work::Job { operation: OperationId::nobody(self.core.id), position: 0, job, locks: Some(Vec::new()) });
     }
 
-    /// Runs or queues a batch's commands, and returns it to core `from`.
+    /// Runs or queues a batch's commands, and returns it to core `from`. If they take longer than a slice, the replies so far go
+    /// ahead, and the batch stays the next message.
     fn run_batch(&mut self, from: ShardId, mut batch: Box<Batch>) {
-        let Batch { args, items, replies, .. } = &mut *batch;
-        if let Some(shard) = self.core.shard.as_deref().filter(|_| items.len() > 1) {
+        let Batch { args, items, replies, done, .. } = &mut *batch;
+        if let Some(shard) = self.core.shard.as_deref().filter(|_| items.len() > 1 && *done == 0) {
             let keyed = || items.iter().filter_map(|(item, _)| Some((item.session.db as usize, item.key?.without_name())));
             keyed().for_each(|(db, key)| shard.dbs[db].prefetch(&key));
             keyed().for_each(|(db, key)| shard.dbs[db].prefetch_entry(&key));
         }
         self.begin_commands();
-        for (item, span) in items.iter() {
+        let began = self.last_stamp;
+        for (item, span) in &items[*done..] {
             let (args, start) = (args.args(*span), replies.len());
             if !self.is_ahead_of(from) && !self.has_to_queue(item.session.client, item.command, args) {
                 self.run_item(item, args, replies);
@@ -127,9 +197,19 @@ impl Engine {
                 self.queue_work(Work::Command { item: *item, args: args.to_buf() });
             }
             self.mesh.produced(from, replies.len() - start);
+            *done += 1;
+            if self.slice.is_filled_by(self.last_stamp - began) {
+                break;
+            }
+        }
+        batch.nanos += self.last_stamp - began;
+        self.attach_invalidations(from, &mut batch.replies);
+        if batch.done < batch.items.len() {
+            let replies = Box::new(std::mem::take(&mut batch.replies));
+            self.mesh.put_back(from, Message::Request(Request::Batch(batch)));
+            return self.answer_when_durable(from, Answer::Replies(replies));
         }
         batch.count_memory();
-        self.attach_invalidations(from, &mut batch.replies);
         self.answer_when_durable(from, Answer::Batch(batch));
     }
 
@@ -158,9 +238,9 @@ impl Engine {
             return self.refuse_item(item, &error, replies);
         }
         if self.may_be_elsewhere(item.command, item.key)
-            && let Some(error) = self.refusal_of_slot(item.session, item.command, args)
+            && let Some(error) = self.refusal_of_slot(item.session, [(item.command, args)].into_iter())
         {
-            if error == NOT_YET && item.command.is_script() {
+            if error == NOT_YET && item.may_restart {
                 // The pause before a handover lets scripts pass that only read. An operation can wait for the outcome.
                 return self.begin_on_all(Caller::elsewhere(item.origin, item.session), item.command, args);
             }
@@ -230,6 +310,7 @@ impl Engine {
     fn answer(&mut self, from: ShardId, answer: Answer) {
         match answer {
             Answer::Batch(mut batch) => {
+                self.slice.command.note(batch.nanos, batch.items.len());
                 self.take_replies(from, &mut batch.replies);
                 self.mesh.reuse(batch);
             }

@@ -3,25 +3,31 @@
 //! Waking a core and waiting for its answer costs more than dozens of commands, and under light load most cores sleep most of the
 //! time. A visitor reads the sleeper's mailbox and writes its log exactly as the sleeper would, so a visit adds no rule to the
 //! protocol. It leaves alone what needs the sleeper's own thread (Lua, jobs, sockets, the ring), and wakes the sleeper for that.
-//! A sleeper that wakes meanwhile waits until the visit is over.
+//! A sleeper that wakes meanwhile waits until the visit is over, so a visit lasts one [slice](super::slice).
 
 use super::Sleeper;
 use super::message::Message;
+use super::slice::SLICE_NANOS_MIN;
 use crate::config::values::AppendFsync;
 use crate::dispatch::Engine;
-use crate::dispatch::background::balance::FULL_PERCENT;
 use crate::dispatch::txn::participant::Queued;
 use crate::observe::clock::wall_ms;
+use kvshard::ShardId;
 use std::sync::atomic::Ordering;
 
-/// A core without time to spare wakes another one for this many commands, as the two then work side by side.
-const WORTH_WAKING: usize = 64;
-
 impl Engine {
-    /// Whether this core would rather handle a sleeper's new messages than wake it.
-    pub fn wants_to_visit(&self, sleeper: Sleeper) -> bool {
-        let is_full = || self.core.node.per_core[self.core.id].load_percent.load(Ordering::Relaxed) >= FULL_PERCENT;
-        sleeper.may_visit && !(sleeper.commands >= WORTH_WAKING && is_full())
+    /// The next sleeper with new messages that is to be woken, and not visited. `has_work`: this core has more to do at once.
+    ///
+    /// A wake pays only if this core can do something else meanwhile, and if the messages take longer than the wake does or this
+    /// core has no time to spare.
+    pub fn next_to_wake(&mut self, has_work: bool) -> Option<ShardId> {
+        let (command, has_clients) = (self.slice.command, self.background.load.has_several_clients(self.last_stamp));
+        let is_full = has_work && self.background.load.is_full();
+        let is_worth_it = |sleeper: Sleeper, has_others: bool| {
+            let is_long = command.of(sleeper.commands) >= SLICE_NANOS_MIN;
+            !sleeper.may_visit || (is_long && (has_work || has_clients || has_others)) || (is_full && !has_others)
+        };
+        self.mesh.next_sleeper_if(is_worth_it).map(|sleeper| sleeper.core)
     }
 
     /// Whether other cores may visit this one during the sleep that it is about to begin.
@@ -38,7 +44,9 @@ impl Engine {
         self.look_at_node();
         // An allowance goes by the counter of one thread.
         let own = std::mem::take(&mut self.background.allowance);
-        self.read_messages(Message::suits_visitor);
+        self.begin_slice();
+        let end = self.mesh.receive();
+        self.read_messages(end, Message::suits_visitor);
         self.background.allowance = own;
         self.tell_caches();
     }

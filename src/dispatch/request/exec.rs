@@ -8,14 +8,17 @@ use crate::core::client::{Special, Transaction};
 use crate::core::connection::GroupKind;
 use crate::core::registry::Registered;
 use crate::dispatch::Engine;
-use crate::dispatch::mesh::message::Request;
+use crate::dispatch::mesh::message::{Job, OperationId, Request};
 use crate::dispatch::txn::block::Block;
 use crate::dispatch::txn::group::Member;
+use crate::dispatch::txn::locks::LockId;
 use crate::dispatch::txn::operations::Caller;
+use crate::dispatch::txn::participant::Work;
 use crate::exchange::ConnectionId;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, Error, Reply, ShardId};
+use std::sync::Arc;
 
 impl Engine {
     /// Takes the connection out of MULTI, and returns its queue and watches.
@@ -120,10 +123,21 @@ impl Engine {
 
     pub fn unwatch_on(&mut self, shard: ShardId, client: ClientId) {
         if shard == self.core.id {
-            self.with_shard_or_later(move |shard| shard.watch.unwatch(client));
+            self.unwatch_here(client);
         } else {
             self.mesh.request(shard, Request::Unwatch(client));
         }
+    }
+
+    /// Removes a client's watches from this core's shard, after a WATCH of that client that still waits for its keys.
+    pub fn unwatch_here(&mut self, client: ClientId) {
+        let lock = LockId::of_client(client);
+        let is_free = self.locks.are_free([lock].into_iter()) || self.participant.is_frozen();
+        if let Some(shard) = self.core.shard.as_mut().filter(|_| is_free) {
+            return shard.watch.unwatch(client);
+        }
+        let job: Job = Arc::new(move |core| Box::new(core.shard.iter_mut().for_each(|shard| shard.watch.unwatch(client))));
+        self.queue_work(Work::Job { operation: OperationId::nobody(self.core.id), position: 0, job, locks: Some(vec![lock]) });
     }
 
     /// Refuses EXEC itself and discards the queued commands.

@@ -5,8 +5,10 @@ use crate::core::command::{AsksPeers, Finish, Gather, Needs, On, OwnPart, Part};
 use crate::core::connection::Stall;
 use crate::core::registry::Registered;
 use crate::dispatch::Engine;
+use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::{Answer, Job, OperationId, Request};
 use crate::dispatch::txn::lending::Lending;
+use crate::dispatch::txn::locks::LockId;
 use crate::dispatch::txn::operations::{Caller, Operation};
 use crate::dispatch::txn::participant::Work;
 use crate::exchange::ConnectionId;
@@ -23,6 +25,8 @@ pub struct Gathering {
     finish: Finish,
     outlives_client: bool,
     is_deferred: bool,
+    /// See [`Needs::pins_connections`].
+    pins_connections: bool,
     /// The operation whose block contains this command, if any.
     parent: Option<OperationId>,
     command: &'static Registered,
@@ -42,8 +46,12 @@ pub struct Measured<'a> {
 
 impl Engine {
     pub fn gather(&mut self, index: ConnectionId, gather: Gather, measured: Measured<'_>, parent: Option<OperationId>) {
-        let caller = self.caller(index);
-        if parent.is_none() {
+        let mut caller = self.caller(index);
+        if parent.is_none() && gather.needs == Needs::Subscribers {
+            let origin = self.reserve_reply(index);
+            self.core.connections[index].link.published = Some(origin.place);
+            caller = Caller::member(origin, caller.session);
+        } else if parent.is_none() {
             self.core.connections[index].stall = Stall::Operation;
         }
         self.gather_for(caller, gather, measured, parent);
@@ -67,12 +75,27 @@ impl Engine {
         };
         let (args, due) = (args.to_buf(), cores.len() + usize::from(asks_peers));
         let may_wait = parent.is_none_or(|id| self.operations.lending_ref(id).is_some_and(Lending::holds_nothing));
-        let needs = if may_wait { gather.needs } else { Needs::Nothing };
+        let needs = if may_wait || gather.needs == Needs::Subscribers { gather.needs } else { Needs::Nothing };
+        let pins_connections = needs.pins_connections();
         let Gather { finish, outlives_client, is_deferred, .. } = gather;
-        let gathering =
-            Gathering { caller, due, parts, finish, outlives_client, is_deferred, parent, command, args, nanos, job_nanos: 0 };
+        let gathering = Gathering {
+            caller,
+            due,
+            parts,
+            finish,
+            outlives_client,
+            is_deferred,
+            pins_connections,
+            parent,
+            command,
+            args,
+            nanos,
+            job_nanos: 0,
+        };
         let id = self.operations.add(self.core.id, Operation::Gathering(Box::new(gathering)));
-        self.core.node.gatherings.fetch_add(1, Ordering::SeqCst);
+        if pins_connections {
+            self.core.node.gatherings.fetch_add(1, Ordering::SeqCst);
+        }
         if due == 0 {
             return self.end_gathering(id);
         }
@@ -85,8 +108,11 @@ impl Engine {
         }
         self.hops_outstanding += cores.len();
         for (position, &core) in cores.iter().enumerate().filter(|&(_, &core)| core != self.core.id) {
-            let request = Request::Job { operation: id, position, needs, job: gather.job.clone() };
+            let request = Request::Job { operation: id, position, needs: needs.clone(), job: gather.job.clone() };
             self.mesh.request(core, request);
+            if needs == Needs::Subscribers {
+                self.mesh.post_atomically();
+            }
         }
         if gather.own_part == OwnPart::Together {
             self.send_feed();
@@ -118,13 +144,18 @@ impl Engine {
     }
 
     pub fn run_job_or_queue(&mut self, operation: OperationId, position: usize, needs: Needs, job: Job) {
-        if self.core.node.per_core[self.core.id].arriving.load(Ordering::SeqCst) > 0 {
+        if needs.pins_connections() && self.core.node.per_core[self.core.id].arriving.load(Ordering::SeqCst) > 0 {
             return self.requests.awaiting_arrivals.push((operation, position, needs, job));
         }
-        if needs == Needs::AllKeys && !self.locks.is_quiet() && !self.participant.is_frozen() && !self.shard_is_busy() {
-            self.queue_work(Work::Job { operation, position, job });
-        } else {
-            self.run_job(operation, position, &job);
+        let may_wait = !self.locks.is_quiet() && !self.participant.is_frozen() && !self.shard_is_busy();
+        match needs {
+            Needs::AllKeys if may_wait => self.queue_work(Work::Job { operation, position, job, locks: None }),
+            Needs::Keys(needed) if may_wait => {
+                let (client, keys) = &*needed;
+                let locks = keys.iter().map(|key| self.locks.id(key)).chain([LockId::of_client(*client)]);
+                self.queue_work(Work::Job { operation, position, job, locks: Some(locks.collect()) });
+            }
+            _ => self.run_job(operation, position, &job),
         }
     }
 
@@ -179,7 +210,9 @@ impl Engine {
 
     fn end_gathering(&mut self, id: OperationId) {
         let Some(Operation::Gathering(gathering)) = self.operations.remove(id) else { return };
-        self.core.node.gatherings.fetch_sub(1, Ordering::SeqCst);
+        if gathering.pins_connections {
+            self.core.node.gatherings.fetch_sub(1, Ordering::SeqCst);
+        }
         let Gathering { caller, parts, finish, outlives_client, is_deferred, parent, command, args, nanos, job_nanos, .. } =
             *gathering;
         let began = self.clock.nanos();
@@ -217,6 +250,11 @@ impl Engine {
         }
         if is_deferred {
             self.answer_when_in_force(caller, out);
+        } else if let Some(origin) = caller.origin {
+            let mut replies = Replies::default();
+            replies.bytes = out;
+            replies.end(origin, None);
+            self.take_replies(origin.core, &mut replies);
         } else if self.is_alive(caller) {
             self.core.connections[caller.index].stall = Stall::None;
             self.stalled.resume(caller.index);

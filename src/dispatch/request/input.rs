@@ -95,6 +95,7 @@ impl Engine {
     pub fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
         let connection = &mut self.core.connections[index];
         connection.link.last_interaction_ms = self.core.now;
+        self.background.load.note_input(index, self.last_stamp);
         connection.link.total_net_in += bytes.len() as u64;
         self.core.counters.net_input_bytes += bytes.len() as u64;
         self.core.counters.reads_processed += 1;
@@ -143,7 +144,7 @@ impl Engine {
         match connection.stall {
             Stall::None => return,
             Stall::Blocked | Stall::Paused => {}
-            _ => connection.link.backlog.set(connection.link.query.capacity()),
+            _ => connection.link.backlog.set(crate::observe::memory::allocated(&connection.link.query)),
         }
         let pending = connection.link.pending_input();
         if pending as u64 > self.core.config.client_query_buffer_limit {
@@ -245,6 +246,7 @@ impl Engine {
                     true => self.command(index, parcel.command, args, parcel.key, &mut pipeline.uses),
                     false => self.command_in_cluster(index, parcel.command, args, parcel.key, &mut pipeline.uses),
                 };
+                self.post_if_worthwhile();
                 let Some(connection) = self.core.connections.get_mut(index) else {
                     self.requests.pipeline = pipeline;
                     return input.len();

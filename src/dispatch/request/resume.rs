@@ -77,7 +77,7 @@ impl Engine {
         let commands = &lending.block.commands;
         if self.core.slots().is_some() && lending.blocked_claim.is_none() {
             let commands = commands.iter().map(|(command, args)| (*command, args.args()));
-            match self.refusal_of_slots(lending.caller.session, commands, |db, key| lending.has_entry(db, key)) {
+            match self.refusal_of_slots(lending.caller.session, commands, |db, key| lending.value(db, key).is_some()) {
                 Some(NOT_YET) => return Standing::Paused,
                 Some(error) => return Standing::Elsewhere(error),
                 None => {}

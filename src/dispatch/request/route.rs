@@ -7,9 +7,11 @@ use crate::core::connection::{GroupKind, Joined};
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::Wanted;
 use crate::dispatch::Engine;
+use crate::dispatch::txn::large_move;
 use crate::dispatch::txn::locks::LockId;
 use crate::exchange::ConnectionId;
 use kvshard::command::{AclCategory, KeyUse};
+use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::settings::NotifyFlags;
 use kvshard::{Args, Flags, Group, ShardId};
@@ -77,15 +79,18 @@ impl Engine {
                 false => return Route::Local,
             },
             Target::Node if command.flags().has(Flags::RUNS_QUEUE) && client.in_multi() => self.route_exec(index, joined, uses),
-            Target::Node if joined.is_none() || is_harmless(command) => Route::Node,
+            Target::Node if is_harmless(command) => Route::Node,
+            // SCRIPT FLUSH must not overtake a script that is on its way.
+            Target::Node if joined.is_none() && !self.core.connections[index].link.awaits_sent_script() => Route::Node,
             Target::Node => Route::Wait(WaitsFor::Replies),
+            Target::One(shard) if joined.is_none() && !self.keeps_order(client, command.flags().has(Flags::WRITE)) => {
+                Route::Remote(shard)
+            }
             _ => {
                 let shape = self.shape_of(command, args, target);
                 let kind = self.kind_for(client, shape);
                 match target {
-                    Target::One(shard) if joined.is_none() && (kind.is_none() || !self.orders_events(shape)) => {
-                        Route::Remote(shard)
-                    }
+                    Target::One(shard) if joined.is_none() && kind.is_none() => Route::Remote(shard),
                     _ => self.behind(joined, shape, kind),
                 }
             }
@@ -108,6 +113,16 @@ impl Engine {
         // Only the client's own core knows what a restricted user may do, and only while the script is no mere item of a batch.
         let is_restricted = connection.client.special.has(Special::RESTRICTED);
         let target = match keys::target(command, args, &self.core.scratch.hasher, own, uses) {
+            Target::One(shard)
+                if wanted.program.is_confined()
+                    && !is_restricted
+                    && joined.is_none()
+                    && shard != own
+                    && !self.keeps_order(&connection.client, !wanted.is_read_only)
+                    && (needs_shard || self.is_worth_waking(shard)) =>
+            {
+                return self.within_limits(index, Route::Remote(shard));
+            }
             _ if !is_sole && wanted.program.needs_all() => Target::AllShards,
             Target::One(shard)
                 if shard == own && joined.is_none() && !self.has_to_queue(connection.client.id(), command, args) =>
@@ -124,6 +139,12 @@ impl Engine {
             (None, Target::One(shard)) if !is_restricted => self.send_script(index, joined, shard),
             (kind, _) => self.within_limits(index, self.behind(joined, shape, kind)),
         }
+    }
+
+    /// Whether a script is better sent to its shard than run here on borrowed keys. A visitor cannot run Lua, so a sleeping core
+    /// would have to wake up.
+    fn is_worth_waking(&self, shard: ShardId) -> bool {
+        self.background.load.is_full() || self.is_mostly_awake(shard)
     }
 
     /// The route of a script that goes to the only shard of its keys. It waits for earlier replies: if that shard's core reruns it
@@ -157,7 +178,7 @@ impl Engine {
             Target::AllShards if is_global => Some(GroupKind::Survey),
             Target::AllShards => Some(GroupKind::AllShards),
             Target::One(_) if keys::is_about_all(command, args) => None,
-            Target::Several if !spec.pieces.is_some_and(|per_key| per_key.fits(args)) => Some(GroupKind::Keys),
+            Target::Several if !spec.pieces.is_some_and(|per_key| per_key.fits(args)) => Some(self.kind_that_borrows(command)),
             Target::One(_) | Target::Several | Target::Node => Some(GroupKind::Pieces),
         };
         Shape { target, kind, writes }
@@ -182,7 +203,9 @@ impl Engine {
             fills += usize::from(flags.has(Flags::WRITE) && command.spec.acl.any(FILLS));
             kind = kind.max(match target {
                 _ if needs_all => GroupKind::AllShards,
-                Target::Several if !command.spec.pieces.is_some_and(|per_key| per_key.fits(args)) => GroupKind::Keys,
+                Target::Several if !command.spec.pieces.is_some_and(|per_key| per_key.fits(args)) => {
+                    self.kind_that_borrows(command)
+                }
                 _ => GroupKind::Pieces,
             });
         }
@@ -192,6 +215,12 @@ impl Engine {
         }
         let several = if kind == GroupKind::AllShards { Target::AllShards } else { Target::Several };
         Shape { target: if is_own { Target::One(own) } else { several }, kind: (!is_solo).then_some(kind), writes }
+    }
+
+    /// The kind of group for a command that needs keys of several shards together. One that may turn out to
+    /// [move a large value](crate::dispatch::txn::large_move) has to be able to ask again.
+    fn kind_that_borrows(&self, command: &Registered) -> GroupKind {
+        if large_move::may_move(command) && self.has_segments() { GroupKind::Scripts } else { GroupKind::Keys }
     }
 
     /// Whether a transaction on this core's shard need not wait for a lock or for a save.
@@ -204,25 +233,35 @@ impl Engine {
     /// The kind of group that a client's work joins. `None`: it needs checks that are made for one transaction at a time.
     fn kind_for(&self, client: &Client, shape: Shape) -> Option<GroupKind> {
         let (node, kind) = (&self.core.node, shape.kind?);
+        let kind = if self.orders_events(shape.writes) { kind.max(GroupKind::Keys) } else { kind };
         let is_solo = node.cores == 1
-            // Slots may move while it waits.
-            || (self.core.slots().is_some() && kind != GroupKind::Survey)
+            || (self.core.slots().is_some() && !self.may_group_in_cluster(client, kind))
             // It has to get BUSY without failing or delaying others.
             || node.long_scripts.load(Ordering::Relaxed) > 0
             // Its reply has to wait for its client's own invalidations.
             || (shape.writes && client.tracking.is_some())
             // Monitors are shown a script when it starts, and a pause lets those pass that do not write.
             || ((self.special.monitored || self.special.paused.is_some()) && kind >= GroupKind::Scripts);
-        (!is_solo).then(|| if self.orders_events(shape) { kind.max(GroupKind::Keys) } else { kind })
+        (!is_solo).then_some(kind)
+    }
+
+    /// Slots may move while a group waits. A transaction in one slot has all its pieces on one shard, which checks the slot again.
+    fn may_group_in_cluster(&self, client: &Client, kind: GroupKind) -> bool {
+        let is_in_one_slot = !self.core.config.cluster_allow_cross_slot && !client.session.imports;
+        kind == GroupKind::Survey || (kind == GroupKind::Pieces && is_in_one_slot) || client.id() == ClientId::PRIMARY
+    }
+
+    /// Whether a command on one other shard needs a place in the order of transactions. The primary's commands do: a reader must
+    /// not see one of them without the earlier ones, whatever their keys are.
+    fn keeps_order(&self, client: &Client, writes: bool) -> bool {
+        client.id() == ClientId::PRIMARY || self.orders_events(writes)
     }
 
     /// Whether work causes keyspace events. These have to come in the order of the commands and of their keys, which only the
     /// coordinator knows.
-    fn orders_events(&self, shape: Shape) -> bool {
+    fn orders_events(&self, writes: bool) -> bool {
         let notify = self.core.scratch.settings.notify;
-        shape.writes
-            && notify.any(NotifyFlags::OF_WRITES)
-            && notify.any(NotifyFlags(NotifyFlags::KEYSPACE.0 | NotifyFlags::KEYEVENT.0))
+        writes && notify.any(NotifyFlags::OF_WRITES) && notify.any(NotifyFlags(NotifyFlags::KEYSPACE.0 | NotifyFlags::KEYEVENT.0))
     }
 
     /// The route of work that must not overtake its connection's unanswered transaction, if there is one.
@@ -231,7 +270,7 @@ impl Engine {
             (None, None) => Route::Solo(shape.target),
             (None, Some(kind)) => Route::Group(kind),
             (Some(joined), Some(kind)) if joined.kind.includes(kind) && self.groups.is_open(joined) => Route::Group(joined.kind),
-            (Some(joined), Some(kind)) if !joined.kind.may_retry() && !self.orders_events(shape) => Route::Group(kind),
+            (Some(joined), Some(kind)) if !joined.kind.may_retry() && !self.orders_events(shape.writes) => Route::Group(kind),
             (Some(_), _) => Route::Wait(WaitsFor::Replies),
         }
     }

@@ -4,6 +4,7 @@ use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
 use crate::dispatch::Engine;
 use crate::exchange::ConnectionId;
+use std::collections::VecDeque;
 
 /// What a connection's next command waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,7 +41,7 @@ pub struct Stalled {
     /// In the order in which they stalled.
     waiting: Vec<(ConnectionId, WaitsFor)>,
     /// Connections whose stall has ended, whatever its cause, and whose input has not been looked at since.
-    resumed: Vec<ConnectionId>,
+    resumed: VecDeque<ConnectionId>,
 }
 
 impl Stalled {
@@ -51,15 +52,20 @@ impl Stalled {
 
     /// Lets a connection go on with its input later in this turn, or in the next.
     pub fn resume(&mut self, index: ConnectionId) {
-        self.resumed.push(index);
+        self.resumed.push_back(index);
     }
 
     pub fn has_resumed(&self) -> bool {
         !self.resumed.is_empty()
     }
 
-    pub fn take_resumed(&mut self) -> Vec<ConnectionId> {
-        std::mem::take(&mut self.resumed)
+    /// How many connections may go on.
+    pub fn resumed(&self) -> usize {
+        self.resumed.len()
+    }
+
+    pub fn next_resumed(&mut self) -> Option<ConnectionId> {
+        self.resumed.pop_front()
     }
 
     /// Removes a connection that has closed or moved to another core.

@@ -96,7 +96,9 @@ impl Engine {
         script: Option<Wanted>,
     ) {
         match route {
-            Route::Remote(shard) => self.send(index, shard, command, args, key),
+            Route::Remote(shard) => {
+                self.send(index, shard, (command, args), key, script.is_some_and(|script| script.program.is_confined()))
+            }
             Route::Group(kind @ (GroupKind::Pieces | GroupKind::Survey)) => {
                 self.join_split(index, kind, false, [(command, args, key)].into_iter())
             }
@@ -168,19 +170,31 @@ impl Engine {
         }
     }
 
-    /// Sends a command to another core's shard, or queues it on this core's.
+    /// Sends a command to another core's shard, or queues it on this core's. `is_confined`: it is a script that keeps its place in
+    /// the order.
     #[inline]
-    fn send(&mut self, index: ConnectionId, shard: ShardId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
+    fn send(
+        &mut self,
+        index: ConnectionId,
+        shard: ShardId,
+        (command, args): (&'static Registered, Args<'_>),
+        key: Option<KeyHint>,
+        is_confined: bool,
+    ) {
         let (session, is_own) = (self.core.connections[index].client.session, shard == self.core.id);
         if is_own && self.is_refused_as_busy(session) {
             return self.refuse(index, Some(command), &self.busy_error());
         }
         let (origin, may_block) = (self.reserve_reply(index), command.flags().has(Flags::BLOCKING) && !session.is_loader);
         // The client's later commands must not overtake one that may lose its place in the order, or that a save delays.
-        if may_block || command.is_script() || keys::is_about_all(command, args) || (is_own && self.is_cutting()) {
+        let may_restart = command.is_script() && !is_confined;
+        if is_confined {
+            self.core.connections[index].link.sent_script = Some(origin.place);
+        }
+        if may_block || may_restart || keys::is_about_all(command, args) || (is_own && self.is_cutting()) {
             self.core.connections[index].stall = Stall::AwaitingBlock(origin.place);
         }
-        self.send_item(shard, Item { origin, session, command, may_block, key }, args);
+        self.send_item(shard, Item { origin, session, command, may_block, may_restart, key }, args);
     }
 
     #[inline]

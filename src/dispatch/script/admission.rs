@@ -191,21 +191,26 @@ impl Engine {
         if may_span || *rules.slot.get_or_insert(slot) == slot { Ok(()) } else { Err(CROSS_SLOT) }
     }
 
-    /// Whether a script that holds all shards must restart because this command can only be logged in new segments: see
+    /// Whether a script that holds all shards must restart because this command is to be logged in new segments: see
     /// [`Block::flushes`].
     pub(super) fn needs_segments(
         &mut self,
         block: &Block,
-        has_written: bool,
+        rules: &Rules,
         command: &'static Registered,
         args: Args<'_>,
     ) -> Result<bool, Error> {
         let is_logged = block.segments.is_some() || !block.has_all_shards() || !self.has_segments();
-        if is_logged || !self.flushes(command, args) {
+        if is_logged {
             return Ok(false);
         }
         // Earlier writes can't be rolled back.
-        if has_written || block.is_exec { Err(UNNAMED_FLUSH) } else { Ok(true) }
+        let may_restart = !(rules.has_written || rules.has_published || block.is_exec);
+        match self.flushes(command, args) {
+            true if may_restart => Ok(true),
+            true => Err(UNNAMED_FLUSH),
+            false => Ok(may_restart && self.script_moves_large(block, rules.session.db as usize, command, args)),
+        }
     }
 
     /// Whether the script's user may run the command.

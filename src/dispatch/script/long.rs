@@ -47,7 +47,7 @@ impl Engine {
         mut running: Running,
         progress: Progress,
     ) {
-        let ticket = self.locks.claim();
+        let ticket = self.claim_for_script();
         // The script's invalidations so far are sent now, although it may still be rolled back.
         if let (Some(undo), Some(shard)) = (&running.undo, &mut self.core.shard) {
             undo.disown_changes(shard);

@@ -8,7 +8,7 @@
 //! script that does not hold all of the node's keys copies each value before changing it ([`Undo`]). If it needs a key that it
 //! does not hold, it is rolled back and runs again with all shards. Its [`Reach`](crate::exchange::functions::Reach) is marked, so
 //! later runs go straight to the shard of its keys, or start with all shards. Cost: with several cores, a copy of each changed
-//! value, and one extra run for each such script.
+//! value, and one extra run for each such script. A [confined](Program::is_confined) script on the shard of its keys pays nothing.
 //!
 //! A script that uses up its time slice, or waits for other cores, continues as an operation that holds whole shards: see
 //! [`long`].
@@ -61,6 +61,9 @@ const SLICE_NANOS: u64 = 1_000_000;
 const SCRIPTS_CLIENT: ClientId = ClientId(u64::MAX - 2);
 
 const NOT_FROM_SCRIPTS: Error = Error::Text("ERR This Redis command is not allowed from script");
+
+/// A confined script cannot get this error, unless the proof is wrong.
+const UNDECLARED: Error = Error::Text("ERR Script attempted to access a key that was not declared");
 
 /// A script that has begun.
 pub struct Running {
@@ -154,7 +157,7 @@ impl Engine {
     ) -> Option<Vec<u8>> {
         let mut block = Block::new(Vec::new(), false);
         let is_one_of_several = self.core.node.cores > 1;
-        if is_one_of_several && wanted.as_ref().is_ok_and(|wanted| wanted.program.needs_all()) {
+        if is_one_of_several && wanted.as_ref().is_ok_and(|wanted| wanted.program.needs_all() && !wanted.program.is_confined()) {
             self.begin_on_all(caller, command, args);
             return None;
         }
@@ -163,7 +166,8 @@ impl Engine {
             Err(error) => return Some(self.refuse_script(caller, (command, args), &error)),
         };
         running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
-        running.undo = (is_one_of_several || !self.locks.is_quiet()).then(Undo::default);
+        let is_confined = running.program.is_confined();
+        running.undo = (!is_confined && (is_one_of_several || !self.locks.is_quiet())).then(Undo::default);
         let shard = self.core.shard.as_mut().expect("the script is queued otherwise");
         shard.effects.begin();
         running.tentative.stats = shard.stats;
@@ -173,7 +177,7 @@ impl Engine {
                 self.show_held_messages(block.undurable);
                 Some(reply)
             }
-            progress @ (Progress::Slice | Progress::Asks(_)) if !self.locks.has_keys() => {
+            progress @ (Progress::Slice | Progress::Asks(_)) if is_confined || !self.locks.has_keys() => {
                 self.take_away(caller, (command, args.to_buf()), block, running, progress);
                 None
             }
@@ -353,10 +357,18 @@ impl Engine {
         let found = self.core.node.registry.find(args);
         let admitted = self.refusal_in_script(found, args, rules).and_then(|command| {
             self.allowed_in_script(rules, command, args)?;
+            if program.is_confined() && !are_declared(command, args, declared) {
+                return Err(UNDECLARED);
+            }
             match undo.as_mut().map_or(AtHand::Yes, |undo| self.keep_for_undo(block, undo, rules, declared, (command, args))) {
                 AtHand::Yes => self.check_slots(block, rules, command, args)?,
                 AtHand::NotNow => return Ok(None),
                 AtHand::OnItsShard => {
+                    program.reach().needs_shard.store(true, Ordering::Relaxed);
+                    return Ok(None);
+                }
+                // On its shard it needs no copy of the value.
+                AtHand::Never if program.is_confined() && self.are_on_one_shard(declared) => {
                     program.reach().needs_shard.store(true, Ordering::Relaxed);
                     return Ok(None);
                 }
@@ -365,7 +377,7 @@ impl Engine {
                     return Ok(None);
                 }
             }
-            Ok((!self.needs_segments(block, rules.has_written || rules.has_published, command, args)?).then_some(command))
+            Ok((!self.needs_segments(block, rules, command, args)?).then_some(command))
         });
         let command = match admitted {
             Ok(None) => return Some(Progress::Leaves),
@@ -408,6 +420,11 @@ impl Engine {
         }
         undo.iter().for_each(|_| tentative.count(Some(command), Some(self.last_stamp - began), reply));
         None
+    }
+
+    fn are_on_one_shard(&self, keys: Args<'_>) -> bool {
+        let shard_of = |key: &[u8]| self.core.scratch.hasher.shard_of(SlotId::of_key(key));
+        keys.iter().all(|key| shard_of(key) == shard_of(keys.at(0)))
     }
 
     fn show_unshown(&mut self, tentative: &mut Tentative) {
@@ -522,7 +539,7 @@ impl Engine {
             is_long && is_last && self.special.paused.is_none() && self.is_alive(caller) && !self.is_restricted(caller.index);
         match keys::target(command, args, &self.core.scratch.hasher, self.core.id, &mut Vec::new()) {
             Target::One(shard) if may_send => {
-                self.send_item(shard, Item { origin, session, command, may_block: false, key: None }, args)
+                self.send_item(shard, Item { origin, session, command, may_block: false, may_restart: true, key: None }, args)
             }
             _ => {
                 members.kind = GroupKind::AllShards;
@@ -636,6 +653,17 @@ impl Engine {
                 true
             }
         }
+    }
+}
+
+/// Whether a command of a confined script uses none but its `declared` keys. Few declared keys are compared with each call's.
+fn are_declared(command: &Registered, args: Args<'_>, declared: Args<'_>) -> bool {
+    const COMPARED_MAX: usize = 8;
+    let is_declared = |key: &[u8]| declared.iter().any(|other| other == key);
+    match command.plan {
+        _ if declared.len() > COMPARED_MAX => true,
+        Plan::OneKey(at) => is_declared(args.at(at)),
+        _ => args.from(1).iter().all(is_declared),
     }
 }
 

@@ -18,6 +18,7 @@ use crate::dispatch::script::Running;
 use crate::exchange::durability::{Segment, Undurable};
 use kvshard::command::ArgsBuf;
 use kvshard::effects::Hidden;
+use kvshard::keyspace::Value;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{DbKey, Wait};
 use kvshard::shard::Event;
@@ -219,6 +220,13 @@ impl Block {
     pub fn only_shard<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>) -> &'a mut Shard {
         debug_assert!(!self.has_all_shards());
         self.shard_of(own, b"")
+    }
+
+    /// The value of a key, if the block has all shards.
+    pub fn value_in_shards(&self, db: usize, key: &[u8]) -> Option<Value<'_>> {
+        let Workplace::Shards(shards) = &self.place else { return None };
+        let key = shards[0].hasher.key(key);
+        shards[shards[0].hasher.shard_of(key.slot)].dbs[db].value(&key)
     }
 
     pub fn has_all_shards(&self) -> bool {

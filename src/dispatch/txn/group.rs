@@ -1,7 +1,7 @@
-//! Groups: the transactions that a core's connections begin in one turn take their place in the order together.
+//! Groups: the transactions that a core's connections begin in one slice take their place in the order together.
 //!
 //! A core has one open group of each [`GroupKind`]. A transaction joins it, and reserves the place of its reply; its connection
-//! does not wait. The groups are closed and posted after the turn's input has been read. One that needs all shards stays open
+//! does not wait. The groups are closed and posted at the end of the slice, or once they are expected to take one. One that needs all shards stays open
 //! while the previous one waits for them.
 //!
 //! A connection's commands keep their order. While one of its transactions is unanswered, its later commands join a group too, or
@@ -132,6 +132,7 @@ impl Engine {
             unreachable!("this kind runs in pieces")
         };
         let weight = commands.clone().map(|(_, args, _)| mesh::weight(args)).sum();
+        self.mesh.count_unposted(commands.clone().count());
         let writes = split::writes(commands.clone().map(|(command, ..)| command));
         let origin = caller.origin.expect("a member has a place");
         split.add((origin, caller.session), (is_exec, writes), commands, (&self.core.scratch.hasher, spare_shares));
@@ -145,6 +146,9 @@ impl Engine {
 
     /// Adds a connection's transaction to the open group of a kind that borrows its keys.
     pub fn join_members(&mut self, index: ConnectionId, kind: GroupKind, mut member: Member) {
+        if self.fills_slice(index, kind) {
+            self.close_group(kind);
+        }
         member.caller = self.join(index, kind);
         let Open::Members(members) = self.groups.open[kind as usize].get_or_insert_with(|| Open::Members(Members::new(kind)))
         else {
@@ -159,6 +163,17 @@ impl Engine {
         if members.queue.len() >= MEMBERS_MAX || members.weight >= BYTES_MAX {
             self.close_group(kind);
         }
+    }
+
+    /// Whether the open group of a kind that borrows keys should take no further transaction of this connection. A group holds all
+    /// its keys until its last member has run, and other cores' groups may wait for any of them.
+    fn fills_slice(&self, index: ConnectionId, kind: GroupKind) -> bool {
+        let Some(Open::Members(members)) = &self.groups.open[kind as usize] else { return false };
+        let has_joined = |joined: Joined| joined.kind == kind && self.groups.is_open(joined);
+        kind != GroupKind::AllShards
+            && self.slice.is_filled_by(self.slice.transaction.of(members.queue.len()))
+            // A later group could overtake one that is posted again.
+            && !(kind.may_retry() && self.core.connections[index].joined.is_some_and(has_joined))
     }
 
     fn join(&mut self, index: ConnectionId, kind: GroupKind) -> Caller {
@@ -192,7 +207,7 @@ impl Engine {
             && !(matches!(kind, GroupKind::Survey | GroupKind::AllShards) && self.operations.awaits_shards_for(kind))
     }
 
-    pub(super) fn close_group(&mut self, kind: GroupKind) {
+    pub fn close_group(&mut self, kind: GroupKind) {
         let Some(open) = self.groups.open[kind as usize].take() else { return };
         self.groups.closed[kind as usize] = self.groups.closed[kind as usize].wrapping_add(1);
         self.core.counters.mesh.groups += 1;

@@ -26,7 +26,7 @@ use hashbrown::HashSet;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::{Wait, Waiter, Waiters};
-use kvshard::keyspace::{ClientId, KeyName};
+use kvshard::keyspace::{ClientId, KeyName, Value};
 use kvshard::{Args, Error, Shard, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -87,11 +87,13 @@ impl Lending {
         matches!(&self.needs[..], [(_, Scope::Keys { keys, .. })] if keys.is_empty())
     }
 
-    /// Whether a key exists. The operation must have all its grants, and not have begun to run.
-    pub fn has_entry(&self, db: usize, key: &[u8]) -> bool {
-        self.grants.iter().any(|grant| match &grant.lent {
-            Lent::Entries { entries, .. } => entries.iter().any(|(of, entry)| *of == db && entry.key() == key),
-            Lent::Shard(shard) => shard.dbs[db].contains(&shard.hasher.key(key)),
+    /// The value of a key. The operation must have all its grants, and not have begun to run.
+    pub fn value(&self, db: usize, key: &[u8]) -> Option<Value<'_>> {
+        self.grants.iter().find_map(|grant| match &grant.lent {
+            Lent::Entries { entries, .. } => {
+                entries.iter().find(|(of, entry)| *of == db && entry.key() == key).map(|(_, entry)| entry.value())
+            }
+            Lent::Shard(shard) => shard.dbs[db].value(&shard.hasher.key(key)),
         })
     }
 
@@ -226,12 +228,15 @@ impl Engine {
         lending.is_refused |= grant.is_none();
         lending.grants.extend(grant);
         let (is_complete, is_refused) = (lending.due == 0, lending.is_refused);
+        let holds_shards = matches!(lending.needs[0].1, Scope::Shard);
         if is_refused {
             self.return_grants(id);
         }
         match (is_complete, is_refused) {
             (false, _) => {}
-            (true, false) => self.all_granted(id),
+            // Every other core waits for an operation that holds all shards.
+            (true, false) if holds_shards => self.all_granted(id),
+            (true, false) => self.operations.granted.push_back(id),
             (true, true) => self.all_returned(id),
         }
     }
@@ -251,13 +256,26 @@ impl Engine {
         self.operations.retries.push(id);
     }
 
+    /// Runs operations that have their keys, while the slice lasts. True if there were any. They do not run as their grants arrive,
+    /// because other cores' requests for this shard's keys would wait behind all of them.
+    pub fn run_granted_operations(&mut self) -> bool {
+        let has_granted = self.operations.has_granted();
+        while let Some(id) = self.operations.granted.pop_front() {
+            self.all_granted(id);
+            if self.is_slice_over() {
+                break;
+            }
+        }
+        has_granted
+    }
+
     /// The operation holds all that it needs.
     fn all_granted(&mut self, id: OperationId) {
         let standing = self.standing_of(id);
         if standing == Standing::Paused {
             self.return_grants(id);
             self.operations.retries.push(id);
-        } else if self.has_its_segments(id) {
+        } else if !(standing == Standing::Run && self.restarts_for_large_move(id)) && self.has_its_segments(id) {
             self.prepare_block(id);
             self.admit_block(id, standing);
             self.continue_block(id);

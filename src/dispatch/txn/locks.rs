@@ -161,9 +161,9 @@ impl<W> Locks<W> {
         self.ready.extend((blockers == 0).then_some(ticket));
     }
 
-    /// Locks the whole shard, ahead of the backlog. Panics if anything is locked.
+    /// Locks the whole shard, ahead of all that is not granted yet. Keys that are held stay held. Panics if the shard is claimed.
     pub fn claim(&mut self) -> Ticket {
-        assert!(self.claim.is_none() && self.queues.is_empty(), "the shard is in place, with all of its keys");
+        assert!(self.claim.is_none(), "the shard is in place");
         *self.claim.insert(Ticket(self.requests.insert(Request { keys: Vec::new(), blockers: 0, work: None })))
     }
 

@@ -18,6 +18,7 @@ pub mod block;
 pub mod commit;
 pub mod effects;
 pub mod group;
+pub mod large_move;
 pub mod lending;
 pub mod locks;
 pub mod long_value;

@@ -23,6 +23,8 @@ pub struct Operations {
     begun: u64,
     /// Operations that were refused their locks and will request them again.
     pub(super) retries: Vec<OperationId>,
+    /// Operations that have been granted their keys, and wait for this core's time, in the order of their last grants.
+    pub(super) granted: VecDeque<OperationId>,
     /// Groups that have used their share of a turn, and go on in the next one.
     pub yielded: Vec<OperationId>,
     /// Empty shards for operations to work in.
@@ -117,6 +119,11 @@ impl Operations {
             Operation::Lending(lending) => lending.kind() == Some(kind) && lending.awaits_answers(),
             _ => false,
         })
+    }
+
+    #[inline]
+    pub fn has_granted(&self) -> bool {
+        !self.granted.is_empty()
     }
 
     /// Whether any operation is waiting to retry its lock requests.

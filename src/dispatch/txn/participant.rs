@@ -40,8 +40,17 @@ pub fn backoff_nanos(attempt: u32) -> u64 {
 
 /// What a shard does once it has the locks.
 pub enum Work {
-    Command { item: Item, args: ArgsBuf },
-    Job { operation: OperationId, position: usize, job: Job },
+    Command {
+        item: Item,
+        args: ArgsBuf,
+    },
+    /// `locks`: `None` for the whole shard.
+    Job {
+        operation: OperationId,
+        position: usize,
+        job: Job,
+        locks: Option<Vec<LockId>>,
+    },
     Pieces(Box<Pieces>),
     Acquire(Box<Acquire>),
 }
@@ -62,9 +71,19 @@ pub struct Participant {
     withdrawn: Vec<(u64, u32, Work)>,
     /// The last save (before shutdown) during which the shard stays claimed although it is back in place, and the claim.
     frozen: Option<(u32, Ticket)>,
+    /// Set while a script has the shard although others hold some of its keys: what those have released meanwhile.
+    returned_early: Option<Vec<EarlyRelease>>,
     /// [`Engine::grant_locks`] is running. Work that it starts may release locks, and must not start it again.
     is_granting: bool,
     runs_late: bool,
+}
+
+/// A [`Release`] that is logged, and waits for the shard.
+struct EarlyRelease {
+    ticket: Ticket,
+    returned: Returned,
+    confirm: Option<OperationId>,
+    is_only_copy: bool,
 }
 
 impl Participant {
@@ -131,9 +150,7 @@ impl Engine {
                 let keys = keys::keys(item.command, args.args()).into_iter().map(|key| self.locks.id(key));
                 Wanted::Keys(keys.chain([LockId::of_client(item.session.client)]).collect())
             }
-            // A job that nobody waits for only needs the shard to be in place.
-            Work::Job { operation, .. } if operation.is_nobody() => Wanted::Keys(Vec::new()),
-            Work::Job { .. } => Wanted::Shard,
+            Work::Job { locks, .. } => locks.clone().map_or(Wanted::Shard, Wanted::Keys),
             Work::Pieces(pieces) => pieces.wanted(&self.locks),
             Work::Acquire(acquire) => match &acquire.scope {
                 Scope::Keys { keys, .. } => Wanted::Keys(keys.iter().map(|key| self.locks.id(key)).collect()),
@@ -185,7 +202,7 @@ impl Engine {
                 self.participant.runs_late = false;
                 self.send_replies(item.origin.core, replies);
             }
-            Work::Job { operation, position, job } => {
+            Work::Job { operation, position, job, .. } => {
                 self.locks.release(ticket);
                 self.run_job(operation, position, &job);
             }
@@ -237,6 +254,9 @@ impl Engine {
     }
 
     pub fn retry_postponed(&mut self) {
+        if self.participant.returned_early.is_some() {
+            return;
+        }
         let is_granting = std::mem::replace(&mut self.participant.is_granting, true);
         for (ticket, work) in std::mem::take(&mut self.participant.postponed) {
             self.run_granted(ticket, work);
@@ -290,7 +310,7 @@ impl Engine {
                     self.refuse_item(&item, &error, &mut replies);
                     self.send_replies(item.origin.core, replies);
                 }
-                Work::Job { operation, position, job } => self.run_job(operation, position, &job),
+                Work::Job { operation, position, job, .. } => self.run_job(operation, position, &job),
                 Work::Pieces(pieces) => self.refuse_pieces(pieces, error.clone()),
                 Work::Acquire(acquire) => self.refuse_acquire(&acquire),
             }
@@ -337,6 +357,12 @@ impl Engine {
         shard
     }
 
+    /// Claims the shard for a script that has begun on it. The script must not use keys that others hold.
+    pub fn claim_for_script(&mut self) -> Ticket {
+        self.participant.returned_early = self.locks.has_keys().then(Vec::new);
+        self.locks.claim()
+    }
+
     fn lend_shard(&mut self) -> Lent {
         let mut shard = self.take_shard();
         // The borrower may be this core, and may fix a place in the stream before the turn ends.
@@ -359,12 +385,20 @@ impl Engine {
             self.core.log.switch(segment, self.core.config.aof_timestamp_enabled);
         }
         record.iter().for_each(|record| self.log_record(record));
-        let may_tend = matches!(returned, Returned::Shard { freeze: None, .. });
-        self.put_back(ticket, returned);
-        if let Some(operation) = confirm {
+        let (may_tend, is_only_copy) =
+            (matches!(returned, Returned::Shard { freeze: None, .. }), record.is_some_and(|record| record.is_only_copy()));
+        let release = EarlyRelease { ticket, returned, confirm, is_only_copy };
+        if let Some(waiting) = self.participant.returned_early.as_mut().filter(|_| !may_tend) {
+            return waiting.push(release);
+        }
+        for EarlyRelease { ticket, returned, confirm, is_only_copy } in
+            [release].into_iter().chain(self.participant.returned_early.take().into_iter().flatten())
+        {
+            self.put_back(ticket, returned);
+            let Some(operation) = confirm else { continue };
             self.tell_caches();
             let (to, answer) = (operation.core, Answer::Confirmed { operation });
-            match record.is_some_and(|record| record.is_only_copy()) {
+            match is_only_copy {
                 true => self.answer_when_written(to, answer),
                 false => self.answer_when_durable(to, answer),
             }
@@ -409,7 +443,7 @@ impl Engine {
             self.locks.withdraw(|queued| matches!(queued.work, Work::Job { .. })).into_iter().map(|(_, queued)| queued.work);
         let withdrawn = self.participant.withdrawn.extract_if(.., |(.., work)| matches!(work, Work::Job { .. }));
         for work in queued.chain(withdrawn.map(|(.., work)| work)).collect::<Vec<_>>() {
-            if let Work::Job { operation, position, job } = work {
+            if let Work::Job { operation, position, job, .. } = work {
                 self.run_job(operation, position, &job);
             }
         }

@@ -15,13 +15,13 @@ use crate::dispatch::mesh::batch::{Arena, Reusable, Span};
 use crate::dispatch::mesh::message::{Answer, OperationId};
 use crate::dispatch::request::execute::{Counted, Execution};
 use crate::dispatch::request::keys::KeyHint;
-use crate::observe::memory::Uncounted;
+use crate::observe::memory::{Uncounted, allocated};
 use bytes::Bytes;
 use kvshard::command::key_uses;
 use kvshard::keyspace::serve::IsLocked;
 use kvshard::settings::Replica;
 use kvshard::shard::{Event, READ_ONLY};
-use kvshard::{Args, Effects, Error, Flags, ShardId};
+use kvshard::{Args, Effects, Error, Flags, Reply, ShardId};
 
 /// Short in tests, so that the simulated node has such replies.
 const SHARED_REPLIES_MIN: usize = if cfg!(test) { 24 } else { 128 << 10 };
@@ -32,6 +32,8 @@ pub struct Pieces {
     pub terms: Terms,
     pub args: Arena,
     pub list: Vec<Piece>,
+    /// The keys of the pieces that have several, with their databases. The shard prefetches them all at once.
+    pub keys: Vec<(u32, KeyHint)>,
     pub replies: Vec<u8>,
     /// Takes the place of `replies` if these are very long, so that the clients' output can share them.
     pub long_replies: Bytes,
@@ -39,6 +41,8 @@ pub struct Pieces {
     pub refusal: Option<Error>,
     /// The share is a barrier that has given up; nothing has run.
     pub is_withdrawn: bool,
+    /// How long the pieces have taken together.
+    pub nanos: u64,
     /// Set if the shard keeps the keys locked until a [`Release`](super::Release).
     pub held: Option<Held>,
     memory: Uncounted,
@@ -96,6 +100,8 @@ pub struct Done {
     /// The number of keys in the database, before a piece that reads all of it.
     pub keys: usize,
     pub is_refused: bool,
+    /// Another node has the slot of the piece's transaction. The reply of its first piece is the error that says so.
+    pub is_redirected: bool,
     /// The reply exceeded the client's output limit.
     pub overflowed: bool,
 }
@@ -142,25 +148,32 @@ impl Pieces {
         !self.terms.is_atomic_write && self.list.iter().all(|piece| !piece.session.is_loader)
     }
 
-    /// Keeps the share's memory from causing evictions. Call this after it has grown.
     #[inline]
-    pub fn count_memory(&mut self) {
-        self.memory.set(self.capacity());
+    pub fn push(&mut self, piece: Piece) {
+        self.memory.reserve(&mut self.list, 1);
+        self.list.push(piece);
+    }
+
+    /// Keeps the share's memory from causing evictions. Call this after its replies have grown.
+    #[inline]
+    fn count_memory(&mut self) {
+        self.memory.set(self.capacity() - self.args.capacity());
     }
 }
 
 impl Reusable for Pieces {
     #[inline]
     fn capacity(&self) -> usize {
-        self.args.capacity() + self.list.capacity() * size_of::<Piece>() + self.replies.capacity() + self.long_replies.len()
+        self.args.capacity() + allocated(&self.list) + allocated(&self.keys) + allocated(&self.replies) + self.long_replies.len()
     }
 
     fn clear(&mut self) {
         self.args.clear();
         self.list.clear();
+        self.keys.clear();
         self.replies.clear();
         self.long_replies = Bytes::new();
-        (self.refusal, self.is_withdrawn, self.held) = (None, false, None);
+        (self.refusal, self.is_withdrawn, self.held, self.nanos) = (None, false, None, 0);
         self.count_memory();
     }
 }
@@ -203,11 +216,12 @@ impl Engine {
         let shard = self.core.shard.as_deref().expect("an unclaimed shard is in place");
         let is_read_only = shard.settings.replica != Replica::No && pieces.terms.replica_read_only;
         pieces.refusal = self.core.is_loading().then_some(LOADING).or(is_read_only.then_some(READ_ONLY));
-        let keyed = || pieces.list.iter().filter_map(|piece| Some((piece.session.db as usize, piece.key?.without_name())));
+        let only_keys = pieces.list.iter().filter_map(|piece| Some((piece.session.db, piece.key?)));
+        let keyed = || only_keys.clone().chain(pieces.keys.iter().copied()).map(|(db, key)| (db as usize, key.without_name()));
         keyed().for_each(|(db, key)| shard.dbs[db].prefetch(&key));
         keyed().for_each(|(db, key)| shard.dbs[db].prefetch_entry(&key));
         self.last_stamp = self.clock.nanos();
-        let (mut first, mut client_began) = (0, 0);
+        let (began, mut first, mut client_began) = (self.last_stamp, 0, 0);
         while let Some(&Piece { member, session, .. }) = pieces.list.get(first) {
             let end = first + pieces.list[first..].iter().take_while(|piece| piece.member == member).count();
             if first > 0 && pieces.list[first - 1].session.client != session.client {
@@ -216,6 +230,7 @@ impl Engine {
             self.run_member(&mut pieces, first..end, client_began);
             first = end;
         }
+        pieces.nanos = self.last_stamp - began;
         pieces.held.iter_mut().for_each(|held| held.effects.end());
         self.core.counters.mesh.bytes += pieces.replies.len() as u64;
         if pieces.replies.len() >= SHARED_REPLIES_MIN {
@@ -231,6 +246,9 @@ impl Engine {
         if pieces.refusal.is_some() && !session.is_loader && (writes || self.core.is_loading()) {
             let done = Done { reply_end: pieces.replies.len(), is_refused: true, ..Done::default() };
             return pieces.list[range].iter_mut().for_each(|piece| piece.done = done);
+        }
+        if self.core.slots().is_some() && self.redirect_member(pieces, range.clone()) {
+            return;
         }
         let (last, is_grouped) = (range.end - 1, pieces.held.is_none() && range.len() > 1);
         self.core.shard.iter_mut().filter(|_| is_grouped).for_each(|shard| shard.effects.begin());
@@ -251,6 +269,20 @@ impl Engine {
             pieces.list[last].done.served_effects = (held.effects.len() - before) as u32;
         }
         held.events.extend(self.core.shard.iter_mut().flat_map(|shard| shard.take_events()));
+    }
+
+    /// In a cluster, answers a transaction whose slot has moved since it was admitted. False: it may run.
+    fn redirect_member(&mut self, pieces: &mut Pieces, range: std::ops::Range<usize>) -> bool {
+        let list = &pieces.list[range.clone()];
+        if !list.iter().any(|piece| self.may_be_elsewhere(piece.command, piece.key)) {
+            return false;
+        }
+        let commands = list.iter().map(|piece| (piece.command, pieces.args.args(piece.span)));
+        let Some(error) = self.refusal_of_slot(list[0].session, commands) else { return false };
+        Reply::new(&mut pieces.replies, false).error(&error);
+        let done = Done { reply_end: pieces.replies.len(), is_redirected: true, ..Done::default() };
+        pieces.list[range].iter_mut().for_each(|piece| piece.done = done);
+        true
     }
 
     fn run_piece(&mut self, pieces: &mut Pieces, at: usize, client_began: usize) {

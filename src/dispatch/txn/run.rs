@@ -99,7 +99,7 @@ impl Engine {
     /// locks beyond that; the rest of another one asks anew.
     fn run_members(&mut self, caller: &mut Caller, block: &mut Block, id: OperationId) -> Progress {
         self.begin_commands();
-        let turn_ends = self.last_stamp + TURN_NANOS_MAX;
+        let (turn_ends, mut began) = (self.last_stamp + TURN_NANOS_MAX, self.last_stamp);
         while self.run_block(caller, block, Some(id)) {
             if block.script.is_some() || block.members.is_none() {
                 return Progress::Ended;
@@ -107,6 +107,7 @@ impl Engine {
             let served = self.serve_in_block(block);
             block.events = block.take_events(&mut self.core.shard);
             let (members, is_late) = (block.members.as_mut().expect("looked at above"), self.last_stamp > turn_ends);
+            self.slice.transaction.note(self.last_stamp - std::mem::replace(&mut began, self.last_stamp), 1);
             members.served.extend(served);
             members.replies.push(caller.origin.expect("a member has a place"), &mut block.out);
             if members.queue.is_empty() || (is_late && members.kind != GroupKind::Keys) {

@@ -24,8 +24,7 @@ use crate::observe::clock::wall_ms;
 use bytes::Bytes;
 use kvshard::command::{ArgsBuf, KeyUse, Merge};
 use kvshard::effects::Effect;
-use kvshard::keyspace::KeyHasher;
-use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::{Key, KeyHasher};
 use kvshard::{Args, Effects, Flags, Reply, ShardId};
 use std::ops::Range;
 
@@ -33,6 +32,8 @@ use std::ops::Range;
 /// this factor.
 const SHARED_PART_MIN: usize = if cfg!(test) { 7 } else { 16 << 10 };
 const SHARED_RATIO_MAX: usize = 16;
+/// More prefetched keys would push each other out of the cache.
+const PREFETCHED_MAX: usize = 512;
 
 /// A group of transactions in pieces, from its first command until all shards have answered.
 #[derive(Default)]
@@ -103,14 +104,17 @@ impl Split {
             match (target, command.spec.pieces) {
                 (Target::Several, Some(per_key)) => {
                     for at in (1..args.len()).step_by(per_key.step) {
-                        let share = self.share_for(hasher.shard_of(SlotId::of_key(args.at(at))), pool);
+                        let Key { slot, place, .. } = hasher.key(args.at(at));
+                        let share = self.share_for(hasher.shard_of(slot), pool);
+                        if share.keys.len() < PREFETCHED_MAX {
+                            share.keys.push((session.db, KeyHint { at: 0, slot, place }));
+                        }
                         if share.list.last().is_none_or(|last| last.step != step) {
                             let span = share.args.push(args.slice(0, 1));
-                            share.list.push(piece(span));
+                            share.push(piece(span));
                         }
                         let span = &mut share.list.last_mut().expect("just looked at").span;
                         args.slice(at, at + per_key.step).iter().for_each(|arg| share.args.extend(span, arg));
-                        share.count_memory();
                     }
                 }
                 (Target::One(_) | Target::AllShards, _) => {
@@ -120,8 +124,7 @@ impl Split {
                     for shard in shards.map(ShardId::at) {
                         let share = self.share_for(shard, pool);
                         let span = share.args.push(args);
-                        share.list.push(piece(span));
-                        share.count_memory();
+                        share.push(piece(span));
                     }
                 }
                 (Target::Several | Target::Node, _) => unreachable!("routed here because it falls into pieces"),
@@ -323,6 +326,7 @@ impl Engine {
         let Some(Operation::Split(split)) = self.operations.get(id) else {
             unreachable!("a group lives until all have answered")
         };
+        self.slice.command.note(share.nanos, share.len());
         split.shares[usize::from(split.positions[from] - 1)].1 = Some(share);
         split.due -= 1;
         if split.due == 0 {
@@ -362,7 +366,7 @@ impl Engine {
         let mut merger =
             Merger { split, readers, involved: Vec::new(), parts: Vec::new(), shared: Vec::new(), stream, served: Vec::new() };
         for member in &split.members {
-            let (start, mut news, mut refusal) = (replies.bytes.len(), News::default(), None);
+            let (start, mut news, mut refusal, mut redirect) = (replies.bytes.len(), News::default(), None, None);
             if member.is_exec {
                 Reply::new(&mut replies.bytes, false).array(member.steps.len());
             }
@@ -373,12 +377,17 @@ impl Engine {
                 merger.write_effects(step);
                 let refused = merger.pieces().find(|reader| reader.piece().done.is_refused);
                 refusal = refusal.or(refused.and_then(|reader| reader.share.refusal.as_ref()));
+                redirect =
+                    redirect.or(merger.pieces().find(|reader| reader.piece().done.is_redirected).map(|reader| reader.reply));
                 news.overflowed |= merger.pieces().any(|reader| reader.piece().done.overflowed);
                 let (begins, shared) = (replies.bytes.len(), merger.shared.len());
-                if refusal.is_none() && !news.overflowed {
+                if refusal.is_some() || redirect.is_some() {
+                    continue;
+                }
+                if !news.overflowed {
                     merger.write_reply(step, &mut self.core.scratch, &mut Reply::new(&mut replies.bytes, member.session.resp3));
                 }
-                if refusal.is_none() && !self.core.is_loading() {
+                if !self.core.is_loading() {
                     let shared_bytes = merger.shared[shared..].iter().map(|(_, part)| part.len()).sum();
                     self.count_step(&merger, step, member, &replies.bytes[begins..], shared_bytes);
                 }
@@ -387,11 +396,15 @@ impl Engine {
                 stream.end();
                 merger.served.drain(..).for_each(|effect| stream.push_effect(effect));
             }
-            news.shared = merger.shared.drain(..).filter(|_| refusal.is_none()).map(|(at, part)| (at - start, part)).collect();
-            if let Some(error) = refusal {
+            news.shared = merger.shared.drain(..).map(|(at, part)| (at - start, part)).collect();
+            if refusal.is_some() || redirect.is_some() {
                 replies.bytes.truncate(start);
-                let error = if member.is_exec { &gate::exec_abort(error) } else { error };
-                Reply::new(&mut replies.bytes, false).error(error);
+                news.shared.clear();
+                match refusal {
+                    Some(error) if member.is_exec => Reply::new(&mut replies.bytes, false).error(&gate::exec_abort(error)),
+                    Some(error) => Reply::new(&mut replies.bytes, false).error(error),
+                    None => replies.bytes.extend_from_slice(redirect.unwrap_or_default()),
+                }
                 self.core.counters.commands[split.steps[member.steps.start].command.index].rejected += u64::from(!member.is_exec);
                 self.core.counters.error_reply(&replies.bytes[start..]);
             }

@@ -148,6 +148,7 @@ pub static RENAME: ShardCommand = Command {
             KeySpec::one(2, KeyAccess::OW.with(KeyAccess::UPDATE)),
         ],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("newkey", ArgKind::Key(1))],
+        split: Split::Moves,
         ..Spec::DEFAULT
     },
     run: rename,
@@ -173,6 +174,7 @@ pub static RENAMENX: ShardCommand = Command {
         ],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("newkey", ArgKind::Key(1))],
         history: &[("3.2.0", "The same name twice is no error any more.")],
+        split: Split::Moves,
         ..Spec::DEFAULT
     },
     run: renamenx,
@@ -250,6 +252,7 @@ pub static COPY: ShardCommand = Command {
             Arg::new("replace", ArgKind::PureToken).token("REPLACE").flags(ArgFlags::OPTIONAL),
         ],
         databases: Databases::AlsoAfter { token: "db", from: 3 },
+        split: Split::Moves,
         ..Spec::DEFAULT
     },
     run: copy,

@@ -1,6 +1,8 @@
-//! Threads of a simulated node: coroutines, which take turns on one real thread.
+//! Threads as coroutines, which take turns on one real thread: for the simulated node, and for the node in virtual time.
 //!
-//! A thread runs until it has to wait. The simulation picks the next thread, so a seed reproduces the exact interleaving.
+//! A thread runs until it has to wait. The caller picks the next thread, so a seed can reproduce the exact interleaving.
+
+pub mod node;
 
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};

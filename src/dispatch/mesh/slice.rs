@@ -1,0 +1,107 @@
+//! Time slices: how long a core keeps work for others to itself.
+//!
+//! Messages, log writes and sends are cheaper in batches, but while a core collects a batch, the other cores and its clients wait
+//! for it. One rule settles this: **nothing is held back for longer than a slice**, and work that is expected to take a slice is
+//! not held back at all. So a hundred GETs travel together, and each SORT of a long list travels alone.
+//!
+//! The expectation is the recent average of this core's commands on other shards. A wrong one costs a slice: batches, visits and
+//! the queue of granted transactions are also cut by the time that they really take.
+//!
+//! Knows nothing of what the work is. All times are nanoseconds on the core's clock.
+
+use crate::dispatch::request::input::TURN_NANOS_MAX;
+
+/// The shortest slice: about the time from waking a core until it works. Short in tests, so that the simulated node has slices.
+pub const SLICE_NANOS_MIN: u64 = if cfg!(test) { 400 } else { 30_000 };
+/// A slice lasts so many times as long as it takes to end one. Many cores and a log thus lengthen it, and their share stays small.
+const WORK_PER_OVERHEAD: u64 = 12;
+
+/// An exponential moving average of durations.
+#[derive(Clone, Copy, Default)]
+pub struct Average(u64);
+
+impl Average {
+    /// Notes that `count` pieces of work have taken `nanos` together.
+    #[inline]
+    pub fn note(&mut self, nanos: u64, count: usize) {
+        // A thread that has lost its CPU must not make cheap work look expensive for long.
+        let each = (nanos / count.max(1) as u64).min(4 * self.0 + SLICE_NANOS_MIN / 32);
+        self.0 = (3 * self.0 + each) / 4;
+    }
+
+    /// The expected duration of `count` pieces of work.
+    #[inline]
+    pub fn of(self, count: usize) -> u64 {
+        self.0 * count as u64
+    }
+}
+
+pub struct Slice {
+    /// The length of a slice, and the least that it may be.
+    nanos: u64,
+    nanos_min: u64,
+    ends_at: u64,
+    /// What it takes to write the log and to post at the end of a slice.
+    overhead: Average,
+    /// What a command that this core has sent takes on its shard.
+    pub command: Average,
+    /// What a transaction takes here, once it has borrowed its keys.
+    pub transaction: Average,
+}
+
+impl Slice {
+    /// With one core only clients wait, and they can wait for a turn.
+    pub fn new(cores: usize) -> Slice {
+        let (nanos, none) = (if cores == 1 { TURN_NANOS_MAX } else { SLICE_NANOS_MIN }, Average::default());
+        Slice { nanos, nanos_min: nanos, ends_at: 0, overhead: none, command: none, transaction: none }
+    }
+
+    #[inline]
+    pub fn begin(&mut self, now: u64) {
+        self.ends_at = now + self.nanos;
+    }
+
+    #[inline]
+    pub fn is_over(&self, now: u64) -> bool {
+        now >= self.ends_at
+    }
+
+    /// Whether work of this duration is as long as a slice.
+    #[inline]
+    pub fn is_filled_by(&self, nanos: u64) -> bool {
+        nanos >= self.nanos
+    }
+
+    /// Notes how long it has taken to write the log and to post.
+    pub fn note_overhead(&mut self, nanos: u64) {
+        self.overhead.note(nanos, 1);
+        self.nanos = (WORK_PER_OVERHEAD * self.overhead.of(1)).clamp(self.nanos_min, TURN_NANOS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_average_follows_a_new_workload_and_shrugs_off_one_outlier() {
+        let mut average = Average::default();
+        (0..30).for_each(|_| average.note(6400, 64));
+        assert!((90..=100).contains(&average.of(1)));
+        average.note(4_000_000, 1);
+        assert!(average.of(1) < 200);
+        (0..30).for_each(|_| average.note(80_000, 1));
+        assert!((70_000..=80_000).contains(&average.of(1)));
+    }
+
+    #[test]
+    fn a_slice_grows_with_what_it_costs_to_end_one_up_to_a_turn() {
+        let mut slice = Slice::new(2);
+        assert!(slice.is_filled_by(SLICE_NANOS_MIN));
+        (0..40).for_each(|_| slice.note_overhead(10_000));
+        assert!(!slice.is_filled_by(100_000) && slice.is_filled_by(120_000));
+        (0..40).for_each(|_| slice.note_overhead(10 * TURN_NANOS_MAX));
+        slice.begin(5);
+        assert!(!slice.is_over(TURN_NANOS_MAX) && slice.is_over(TURN_NANOS_MAX + 5));
+    }
+}

@@ -1,0 +1,139 @@
+//! A core's exchange with the other cores: reading mail, posting, waking and visiting, in [slices](crate::dispatch::mesh::slice).
+//!
+//! When a slice is over the core does what it does at the end of a turn, so that nobody waits for the rest of its input: it writes
+//! the log, posts, and sends the replies that are complete.
+
+use super::{OUTPUTS_MAX, Runtime, perform};
+use crate::core::io_queue::Io;
+use crate::dispatch::Engine;
+use crate::reactor::Kernel;
+
+/// How a visit has left a sleeping core.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Visited {
+    Done,
+    /// The core has to wake up.
+    LeftWork,
+}
+
+impl<K: Kernel> Runtime<K> {
+    /// Posts this core's requests and handles its mail, as long as that lets its clients go on. True if the slice is over before
+    /// that ends.
+    pub(super) fn exchange(&mut self) -> bool {
+        loop {
+            self.engine.close_groups();
+            if self.engine.mesh.has_outgoing() && self.engine.mesh.may_post_early() {
+                self.engine.mesh.post_requests();
+                self.rouse_sleepers(self.engine.has_turns_due_at_once() || self.engine.mesh.has_mail());
+            }
+            if !(self.read_mail() | self.engine.run_granted_operations() | self.engine.resume_connections()) {
+                return false;
+            }
+            if self.engine.is_slice_over_now() {
+                self.engine.read_light_mail();
+                return true;
+            }
+        }
+    }
+
+    /// Handles all messages that have arrived. True if there were any.
+    #[inline]
+    pub(super) fn read_mail(&mut self) -> bool {
+        let Some(end) = self.engine.collect_mail() else { return false };
+        while !self.engine.read_mail(end) {
+            self.end_slice();
+        }
+        true
+    }
+
+    /// Like [`Runtime::read_mail`], at shutdown: nothing is sent meanwhile.
+    pub(super) fn read_last_mail(&mut self) {
+        let end = self.engine.mesh.receive();
+        while !self.engine.read_mail(end) | self.engine.run_granted_operations() {
+            self.engine.begin_slice();
+        }
+    }
+
+    /// Ends a slice amid a turn's input, and does the work that has come from other cores meanwhile.
+    pub(super) fn serve_others(&mut self) {
+        self.end_slice();
+        if (self.read_mail() | self.engine.run_granted_operations()) && self.engine.is_slice_over() {
+            self.end_slice();
+        }
+    }
+
+    #[inline(never)]
+    fn end_slice(&mut self) {
+        self.engine.read_light_mail();
+        self.post(true);
+        self.flush_replies();
+        self.rouse_sleepers(true);
+        self.ring.submit();
+        self.engine.begin_slice();
+    }
+
+    /// Writes the log and posts all messages. Wakes the cores that are worth it, so that they work while this one sends its output.
+    /// `has_work`: this core has more to do at once.
+    pub(super) fn post(&mut self, has_work: bool) {
+        self.engine.close_groups();
+        self.engine.tell_caches();
+        let began = has_work.then(|| self.engine.clock.nanos());
+        if self.engine.core.log.is_on() || !self.engine.core.log.is_idle(true) {
+            self.serve_log(false);
+        }
+        self.engine.publish_candidate();
+        self.engine.send_feed();
+        // A client that has its reply may go to another core at once, and must come behind what this core has sent there.
+        self.engine.post_all();
+        began.into_iter().for_each(|began| self.engine.note_slice_overhead(self.engine.clock.nanos() - began));
+        self.wake_sleepers(has_work);
+    }
+
+    /// Sends the output of the connections that are not about to get more in this turn.
+    pub(super) fn flush_replies(&mut self) {
+        let (hold, core) = (self.engine.hold(), &mut self.engine.core);
+        let mut due = core.io.take(Io::Flush);
+        due.extract_if(.., |index| core.connections.get(*index).is_some_and(|connection| connection.expects_more_output()))
+            .for_each(|index| core.io.push(Io::Flush, index));
+        for indices in due.chunks(OUTPUTS_MAX) {
+            indices.iter().for_each(|&index| self.flush_connection(index, hold));
+            self.send_outputs();
+        }
+    }
+
+    /// Wakes the sleepers with new messages that this core is not going to visit.
+    fn wake_sleepers(&mut self, has_work: bool) {
+        let mut has_woken = false;
+        while let Some(core) = self.engine.next_to_wake(has_work) {
+            has_woken |= self.engine.mesh.wake_of(core).map(|wake| self.ring.wake(wake)).is_some();
+        }
+        if has_woken && (has_work || self.engine.core.io.has(Io::Flush)) {
+            self.ring.submit();
+        }
+    }
+
+    /// Sees to it that the sleeping cores' new messages are handled: by this thread, or by waking them.
+    pub(super) fn rouse_sleepers(&mut self, has_work: bool) {
+        self.wake_sleepers(has_work);
+        while let Some(sleeper) = self.engine.mesh.next_sleeper() {
+            let visited = self.idle.visit(sleeper.core, |host| visit(&mut self.ring, host));
+            self.engine.core.counters.mesh.visits += u64::from(visited.is_some());
+            if visited != Some(Visited::Done) {
+                self.engine.mesh.wake_of(sleeper.core).into_iter().for_each(|wake| self.ring.wake(wake));
+            }
+        }
+    }
+}
+
+/// Does a slice of a sleeping core's engine, without its connections.
+fn visit(ring: &mut impl Kernel, host: &mut Engine) -> Visited {
+    host.read_mail_as_visitor();
+    while let Some(operation) = host.next_direct_write() {
+        perform(ring, host, operation);
+    }
+    let is_done = host.end_visit();
+    while let Some(sleeper) = host.mesh.next_sleeper() {
+        host.mesh.wake_of(sleeper.core).into_iter().for_each(|wake| ring.wake(wake));
+    }
+    if is_done { Visited::Done } else { Visited::LeftWork }
+}
