@@ -14,6 +14,7 @@
 use crate::config::Config;
 use crate::config::structures::os_reason;
 use crate::exchange::durability::Segment;
+use crate::exchange::persistence::Settled;
 use crate::observe::log;
 use crate::persistence::disk::{FileLayer, create_directory, owner_writes};
 use crate::persistence::manifest::{BaseFormat, Entry, Manifest, StoreError, store};
@@ -189,11 +190,12 @@ impl Aof {
         reopened.collect()
     }
 
-    /// Total size in bytes of all files except the last `segments`, which the appending cores count themselves.
-    pub fn settled_bytes(&self, segments: usize) -> u64 {
+    /// All files except the last `segments`, which the appending cores count themselves.
+    pub fn settled(&self, segments: usize) -> Settled {
         let entries: Vec<&Entry> = self.manifest.load_order().collect();
-        let settled = entries.len().saturating_sub(segments);
-        entries[..settled].iter().filter_map(|entry| fs::metadata(self.path(entry)).ok()).map(|file| file.len()).sum()
+        let files = entries.len().saturating_sub(segments);
+        let sizes = entries[..files].iter().filter_map(|entry| fs::metadata(self.path(entry)).ok()).map(|file| file.len());
+        Settled { files, bytes: sizes.sum() }
     }
 
     /// The path of the next base file.

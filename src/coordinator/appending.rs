@@ -31,10 +31,10 @@ impl Coordinator {
         let persistence = &self.node.persistence;
         persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
         let appended: u64 = segments.iter().map(|segment| segment.bytes.get()).sum();
-        let settled = aof.settled_bytes(cores);
+        let settled = aof.settled(cores);
         {
             let mut status = persistence.aof();
-            (status.settled_bytes, status.base_bytes) = (settled, settled + appended);
+            (status.settled, status.base_bytes) = (settled, settled.bytes + appended);
         }
         persistence.is_founded.store(true, Ordering::Release);
         persistence.logging.store(true, Ordering::Release);
@@ -82,9 +82,9 @@ impl Coordinator {
         }
         let aof = self.aof();
         let opened = aof.make_directory(disk).and_then(|()| aof.open_segments(disk, cores, why));
-        let settled = aof.settled_bytes(cores);
+        let settled = aof.settled(cores);
         match &opened {
-            Ok(_) => self.node.persistence.aof().settled_bytes = settled,
+            Ok(_) => self.node.persistence.aof().settled = settled,
             Err(error) => log::warning(&error.to_string()),
         }
         self.to_cores.tell(core, ToCore::Segments(opened.map_err(|error| error.to_string())));
@@ -113,7 +113,7 @@ impl Coordinator {
         if !disable_gc {
             aof.remove_history(disk);
         }
-        let settled = aof.settled_bytes(cores);
+        let settled = aof.settled(cores);
         // With appending off, no segments follow the base.
         if first_kept < i64::MAX {
             self.node.persistence.first_kept.store(first_kept, Ordering::Release);
@@ -121,7 +121,7 @@ impl Coordinator {
         let mut status = self.node.persistence.aof();
         // Stays false if the log is about to be disabled and restarted: nothing may rely on the log until then.
         self.node.persistence.is_founded.store(!status.begins_anew, Ordering::Release);
-        (status.settled_bytes, status.base_bytes) = (settled, settled);
+        (status.settled, status.base_bytes) = (settled, settled.bytes);
         Ok(())
     }
 

@@ -570,7 +570,7 @@ impl Node {
     /// Bytes of the append-only file.
     pub fn aof_bytes(&self) -> u64 {
         let appended: u64 = self.per_core.iter().map(|core| core.log_bytes.load(Ordering::Relaxed)).sum();
-        self.persistence.aof().settled_bytes + appended
+        self.persistence.aof().settled.bytes + appended
     }
 
     /// Changes since the last successful save.

@@ -161,10 +161,16 @@ pub struct AofStatus {
     pub consecutive_failures: u64,
     /// Milliseconds since 1970 of the last attempt.
     pub last_try_ms: i64,
-    /// Bytes of all files that are not appended to any more.
-    pub settled_bytes: u64,
+    pub settled: Settled,
     /// Total size in bytes after the last rewrite, or at startup.
     pub base_bytes: u64,
+}
+
+/// The append-only files that are not appended to any more.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Settled {
+    pub files: usize,
+    pub bytes: u64,
 }
 
 impl RdbStatus {

@@ -306,6 +306,27 @@ fn no_write_slips_into_a_slot_that_is_given_up_as_empty() {
     }
 }
 
+/// Transactions of a pipeline travel together, so their slot can change hands while they are under way.
+#[test]
+fn a_pipelined_transaction_runs_whole_or_is_redirected_whole() {
+    let clustered = Clustered::with(&[Program::Kvcore { cores: 3 }; 3], 0, &[]);
+    let (from, to) = (&clustered.nodes[0], id(&clustered.nodes[1]));
+    let (mut client, mut admin) = (from.client(), from.client());
+    let slots: BTreeMap<i64, u64> = (0..90).map(|tag| (admin.run(&format!("CLUSTER KEYSLOT {tag}")).integer(), tag)).collect();
+    for (slot, tag) in slots.range(..5000) {
+        let transaction = format!("MULTI\r\nINCR {{{tag}}}a\r\nDEL {{{tag}}}a {{{tag}}}b\r\nEXEC\r\n");
+        client.send_raw(transaction.repeat(100).as_bytes());
+        ok(&mut admin, &format!("CLUSTER SETSLOT {slot} MIGRATING {to}"));
+        for _ in 0..100 {
+            match [(); 4].map(|()| client.reply()) {
+                [.., Value::Array(replies)] => assert_eq!(replies, [Value::Integer(1), Value::Integer(1)]),
+                [.., refusal] => assert!(["ASK", "EXECABORT"].iter().any(|code| refusal.text().starts_with(code)), "{refusal}"),
+            }
+        }
+        assert_eq!(admin.run(&format!("CLUSTER COUNTKEYSINSLOT {slot}")).integer(), 0);
+    }
+}
+
 #[test]
 fn slots_reopen_after_a_refusal_in_a_transaction_and_without_a_client() {
     let node = lone(KVCORE, &SINGLE);

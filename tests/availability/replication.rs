@@ -2,6 +2,7 @@
 //! through generated commands of all kinds, cut links, gaps, restarts and kills on either side.
 
 use crate::generated::{Check, Gen, Step, any, command};
+use crate::harness::busy::{Busy, key_of};
 use crate::harness::following::{
     ONE, REDIS, THREE, TWO, caught_up, check_expiries, check_offsets, check_same, field_of, keep_all,
 };
@@ -110,6 +111,31 @@ fn a_whole_data_set_arrives() {
             check_same(&primary, &all);
             all.iter().for_each(|replica| check_expiries(&primary, replica));
         }
+    }
+}
+
+/// The keys are on different cores of the replica, and are always written in the same order.
+#[test]
+fn a_replica_shows_no_write_without_the_earlier_ones() {
+    let (primary, replica) = (Server::following(ONE, &[]), Server::following(THREE, &["--spread-connections", "yes"]));
+    let keys = [2, 1, 0].map(|core| key_of(core, 3, "count"));
+    let mut writer = primary.client();
+    keys.iter().for_each(|key| _ = writer.command(&["SET", key, "0"]));
+    replica.follow(primary.port);
+    replica.linked();
+    let mut readers: Vec<Client> = (0..3).map(|_| replica.client()).collect();
+    let writes: Vec<Vec<&str>> = keys.iter().cycle().take(30).map(|key| vec!["INCR", key]).collect();
+    let read: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    for round in 0..30 {
+        let busy = Busy::reading(&primary, &replica, (round % 3, 3));
+        readers.iter_mut().for_each(|reader| reader.send(&read));
+        writer.pipeline(&writes);
+        readers.iter_mut().for_each(|reader| (0..20).for_each(|_| reader.send(&read)));
+        for reply in readers.iter_mut().flat_map(|reader| (0..21).map(|_| reader.reply())) {
+            let counts: Vec<u64> = reply.items().iter().map(|count| count.text().parse().expect("a number")).collect();
+            assert!(counts.is_sorted_by(|a, b| a >= b) && counts[0] - counts[2] <= 1, "{counts:?}");
+        }
+        busy.ends();
     }
 }
 

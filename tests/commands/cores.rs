@@ -18,7 +18,7 @@ fn cores_with_connections(client: &mut Client, cores: usize) -> usize {
 #[test]
 fn a_pipeline_evicts_no_more_than_it_adds() {
     let value = "v".repeat(4096);
-    for (cores, writes) in [(1, "SET"), (2, "SET"), (4, "SET"), (4, "MSET")] {
+    for (cores, writes) in [(1, "SET"), (2, "SET"), (8, "SET"), (4, "MSET")] {
         let server = Server::kvcore(cores, &["--maxmemory-policy", "allkeys-lru"]);
         let mut client = server.client();
         (0..800).for_each(|key| assert_eq!(client.command(&["SET", &format!("old:{key}"), &value]), Value::ok()));
@@ -31,7 +31,7 @@ fn a_pipeline_evicts_no_more_than_it_adds() {
             .collect();
         assert!(client.pipeline(&commands).iter().all(|reply| *reply == Value::ok()));
         let left = client.run("DBSIZE").integer();
-        assert!(left > 700, "{writes} at --cores {cores} has left {left} keys");
+        assert!(left > 760, "{writes} at --cores {cores} has left {left} keys");
     }
 }
 

@@ -17,6 +17,7 @@ mod keyspace;
 mod long_strings;
 mod newer;
 mod observation;
+mod pipelined;
 mod scripts;
 mod serializability;
 mod tracking;

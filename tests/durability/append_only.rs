@@ -3,6 +3,7 @@
 //! acknowledged under `always`, nothing torn under any policy.
 
 use crate::generated::{Check, Gen, Step, any, command};
+use crate::harness::busy::key_of;
 use crate::harness::following::{check_same, keep_all};
 use crate::harness::{
     self, Client, Ends, Program, Random, Server, SmallDisk, Value, copied, encode, ok, seed, setting, wait_until,
@@ -70,6 +71,36 @@ fn a_huge_value_is_in_the_log_when_it_is_acknowledged() {
         drop(server);
         assert_eq!(Server::redis(&options).digest(), digest);
     }
+}
+
+#[test]
+fn a_large_value_that_moves_to_another_core_is_not_logged_again() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let server = Server::kvcore(2, &options(folder.path(), "always"));
+    let (mut client, [here, there]) = (server.client(), [0, 1].map(|core| key_of(core, 2, "set")));
+    for part in 0..50 {
+        let members: String = (0..1000).map(|member| format!(" member:{part}:{member}")).collect();
+        assert_eq!(client.run(&format!("SADD {here}{members}")).integer(), 1000);
+    }
+    let rename = "return redis.call('rename', KEYS[1], KEYS[2])";
+    let ways = [
+        vec![command!["RENAME", &*here, &*there]],
+        vec![command!["MULTI"], command!["RENAMENX", &*there, &*here], command!["SET", "version", "2"], command!["EXEC"]],
+        vec![command!["EVAL", rename, "2", &*here, &*there]],
+        vec![command!["SADD", &*there, "before"], command!["COPY", &*there, &*here], command!["SADD", &*here, "after"]],
+    ];
+    for (way, commands) in ways.iter().enumerate() {
+        let before = bytes_in(&folder.path().join("appendonlydir"));
+        assert!(!client.pipeline(commands).iter().any(Value::is_error), "way {way}");
+        let added = bytes_in(&folder.path().join("appendonlydir")) - before;
+        assert!(added < 2000, "way {way} has logged {added} bytes");
+    }
+    assert_eq!([&there, &here].map(|key| client.command(&["SCARD", key]).integer()), [50_001, 50_002]);
+    (0..36).for_each(|_| {
+        [(&here, &there), (&there, &here)].iter().for_each(|(from, to)| ok(&mut client, &format!("RENAME {from} {to}")))
+    });
+    assert!(folder.path().join("appendonlydir").read_dir().expect("a directory").count() < 140, "the files are not limited");
+    check_loads(&server, "always");
 }
 
 /// A transaction's effects are logged twice at most, however many segments take part.

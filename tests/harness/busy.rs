@@ -30,6 +30,14 @@ impl Busy {
         busy
     }
 
+    /// A core of a replica, for the time of one slow command.
+    pub fn reading(primary: &Server, replica: &Server, core: (usize, usize)) -> Busy {
+        let mut busy = Busy { client: replica.client(), ..Busy::prepared(primary, core) };
+        super::following::caught_up(primary, &[replica]);
+        busy.begin(1);
+        busy
+    }
+
     /// Sets the values, but sends no slow command yet.
     pub fn prepared(server: &Server, (core, cores): (usize, usize)) -> Busy {
         let mut client = server.client();

@@ -271,7 +271,7 @@ pub fn persistence(f: &Figures, text: &mut String) {
         "module_fork_in_progress" => 0,
         "module_fork_last_cow_size" => 0,
     );
-    let (settled, base) = (aof.settled_bytes, aof.base_bytes);
+    let (settled, base) = (aof.settled.bytes, aof.base_bytes);
     drop(aof);
     if f.config.appendonly {
         let sum = |figure: fn(&PerCore) -> &AtomicU64| -> u64 {

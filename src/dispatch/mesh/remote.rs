@@ -394,7 +394,7 @@ mod tests {
         let origin = engine.reserve_reply(index);
         engine.send_item(
             ShardId::FIRST,
-            Item { origin, session: engine.caller(index).session, command, may_block: false, key: None },
+            Item { origin, session: engine.caller(index).session, command, may_block: false, may_restart: false, key: None },
             args.args(),
         );
         let is_answered = |engine: &mut Engine| {

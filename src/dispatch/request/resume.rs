@@ -200,7 +200,7 @@ mod tests {
             place: connection.link.reorder.await_reply(),
         };
         let session = connection.client.session;
-        let item = Item { origin, session, command, may_block: false, key: None };
+        let item = Item { origin, session, command, may_block: false, may_restart: false, key: None };
         node.persistence.close_for_another(Phase::Loading);
         engine.look_at_node();
         assert_eq!(engine.refusal_of(&item), Some(crate::commands::persistence::LOADING));

@@ -20,6 +20,8 @@ use kvshard::{Args, ShardId};
 /// The [`Value::weight`] from which writing a value takes longer than creating segments. Light in tests, so that the simulated node
 /// has such values.
 const WEIGHT_MIN: usize = if cfg!(test) { 4 } else { 16 << 10 };
+/// With so many sets of segments, values are written again. The log then grows, until a rewrite replaces the files.
+const SETS_MAX: usize = 64;
 
 /// Whether a command gives the value of its first key to its second key.
 pub fn may_move(command: &Registered) -> bool {
@@ -36,6 +38,7 @@ impl Engine {
             && value_of(args.at(1)).is_some_and(|value| value.weight() >= WEIGHT_MIN)
             // The coordinator creates no segments until the save has ended.
             && self.core.node.persistence.may_save().is_ok()
+            && self.core.node.persistence.aof().settled.files < SETS_MAX * self.core.node.cores
     }
 
     /// Like [`Engine::moves_large`], for the next command of a script that holds all shards.
