@@ -169,8 +169,8 @@ impl Engine {
     pub fn turn(&mut self) -> bool {
         self.core.counters.turns += 1;
         self.is_turn_due = false;
-        self.core.now = wall_ms();
         self.begin_slice();
+        self.slice.begin_replies(self.last_stamp);
         self.look_at_node();
         self.time_out_blocked();
         self.send_away();

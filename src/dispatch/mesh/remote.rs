@@ -12,6 +12,7 @@ use crate::dispatch::request::execute::{Counted, Execution};
 use crate::dispatch::request::keys;
 use crate::dispatch::txn::operations::Caller;
 use crate::dispatch::txn::participant::Work;
+use crate::observe::clock::wall_ms;
 use crate::reactor::Wake;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, Error, Reply, ShardId};
@@ -67,9 +68,10 @@ impl Engine {
         self.serve_left();
     }
 
-    /// Begins a [slice](super::slice).
+    /// Begins a [slice](super::slice), and reads the time by which its commands go.
     #[inline]
     pub fn begin_slice(&mut self) {
+        self.core.now = wall_ms();
         self.last_stamp = self.clock.nanos();
         self.slice.begin(self.last_stamp);
     }
@@ -78,11 +80,6 @@ impl Engine {
     #[inline]
     pub fn is_slice_over(&self) -> bool {
         self.slice.is_over(self.last_stamp)
-    }
-
-    /// Like [`Engine::is_slice_over`], by the clock.
-    pub fn is_slice_over_now(&self) -> bool {
-        self.slice.is_over(self.clock.nanos())
     }
 
     /// Notes how long it has taken to write the log and to post at the end of a slice, nanoseconds.
@@ -394,7 +391,7 @@ mod tests {
         let origin = engine.reserve_reply(index);
         engine.send_item(
             ShardId::FIRST,
-            Item { origin, session: engine.caller(index).session, command, may_block: false, may_restart: false, key: None },
+            Item { origin, session: engine.caller(index).session, command, may_block: false, may_restart: true, key: None },
             args.args(),
         );
         let is_answered = |engine: &mut Engine| {

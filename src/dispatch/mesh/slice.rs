@@ -1,8 +1,9 @@
 //! Time slices: how long a core keeps work for others to itself.
 //!
-//! Messages, log writes and sends are cheaper in batches, but while a core collects a batch, the other cores and its clients wait
-//! for it. One rule settles this: **nothing is held back for longer than a slice**, and work that is expected to take a slice is
-//! not held back at all. So a hundred GETs travel together, and each SORT of a long list travels alone.
+//! Messages and log writes are cheaper in batches, but while a core collects a batch, the other cores wait for it. One rule settles
+//! this: **no message is held back for longer than a slice**, and work that is expected to take a slice is not held back at all. So
+//! a hundred GETs travel together, and each SORT of a long list travels alone. Replies to clients, which cost much more to send,
+//! wait for several slices while the core has other work.
 //!
 //! The expectation is the recent average of this core's commands on other shards. A wrong one costs a slice: batches, visits and
 //! the queue of granted transactions are also cut by the time that they really take.
@@ -11,10 +12,13 @@
 
 use crate::dispatch::request::input::TURN_NANOS_MAX;
 
-/// The shortest slice: about the time from waking a core until it works. Short in tests, so that the simulated node has slices.
-pub const SLICE_NANOS_MIN: u64 = if cfg!(test) { 400 } else { 30_000 };
+/// The shortest slice: somewhat more than the time from waking a core until it works. Short in tests, so that the simulated node has slices.
+pub const SLICE_NANOS_MIN: u64 = if cfg!(test) { 400 } else { 50_000 };
 /// A slice lasts so many times as long as it takes to end one. Many cores and a log thus lengthen it, and their share stays small.
 const WORK_PER_OVERHEAD: u64 = 12;
+/// For how many slices a busy core collects replies. The first send of a batch wakes the client or the network card, and costs
+/// several times as much as the others.
+const SLICES_PER_FLUSH: u64 = 6;
 
 /// An exponential moving average of durations.
 #[derive(Clone, Copy, Default)]
@@ -41,6 +45,7 @@ pub struct Slice {
     nanos: u64,
     nanos_min: u64,
     ends_at: u64,
+    flushes_at: u64,
     /// What it takes to write the log and to post at the end of a slice.
     overhead: Average,
     /// What a command that this core has sent takes on its shard.
@@ -53,7 +58,7 @@ impl Slice {
     /// With one core only clients wait, and they can wait for a turn.
     pub fn new(cores: usize) -> Slice {
         let (nanos, none) = (if cores == 1 { TURN_NANOS_MAX } else { SLICE_NANOS_MIN }, Average::default());
-        Slice { nanos, nanos_min: nanos, ends_at: 0, overhead: none, command: none, transaction: none }
+        Slice { nanos, nanos_min: nanos, ends_at: 0, flushes_at: 0, overhead: none, command: none, transaction: none }
     }
 
     #[inline]
@@ -64,6 +69,17 @@ impl Slice {
     #[inline]
     pub fn is_over(&self, now: u64) -> bool {
         now >= self.ends_at
+    }
+
+    /// Notes that the core begins to collect replies.
+    #[inline]
+    pub fn begin_replies(&mut self, now: u64) {
+        self.flushes_at = now + (SLICES_PER_FLUSH * self.nanos).min(TURN_NANOS_MAX);
+    }
+
+    #[inline]
+    pub fn are_replies_due(&self, now: u64) -> bool {
+        now >= self.flushes_at
     }
 
     /// Whether work of this duration is as long as a slice.
@@ -103,5 +119,7 @@ mod tests {
         (0..40).for_each(|_| slice.note_overhead(10 * TURN_NANOS_MAX));
         slice.begin(5);
         assert!(!slice.is_over(TURN_NANOS_MAX) && slice.is_over(TURN_NANOS_MAX + 5));
+        slice.begin_replies(5);
+        assert!(!slice.are_replies_due(TURN_NANOS_MAX) && slice.are_replies_due(TURN_NANOS_MAX + 5));
     }
 }

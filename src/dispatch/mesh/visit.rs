@@ -11,7 +11,6 @@ use super::slice::SLICE_NANOS_MIN;
 use crate::config::values::AppendFsync;
 use crate::dispatch::Engine;
 use crate::dispatch::txn::participant::Queued;
-use crate::observe::clock::wall_ms;
 use kvshard::ShardId;
 use std::sync::atomic::Ordering;
 
@@ -40,11 +39,10 @@ impl Engine {
     }
 
     pub fn read_mail_as_visitor(&mut self) {
-        self.core.now = wall_ms();
+        self.begin_slice();
         self.look_at_node();
         // An allowance goes by the counter of one thread.
         let own = std::mem::take(&mut self.background.allowance);
-        self.begin_slice();
         let end = self.mesh.receive();
         self.read_messages(end, Message::suits_visitor);
         self.background.allowance = own;

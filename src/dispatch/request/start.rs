@@ -97,7 +97,10 @@ impl Engine {
     ) {
         match route {
             Route::Remote(shard) => {
-                self.send(index, shard, (command, args), key, script.is_some_and(|script| script.program.is_confined()))
+                // The pause before a slot's handover lets a script pass that only reads. It then has to wait at the shard.
+                let is_confined = script
+                    .is_some_and(|script| script.program.is_confined() && !(script.is_read_only && self.core.slots().is_some()));
+                self.send(index, shard, (command, args), key, is_confined)
             }
             Route::Group(kind @ (GroupKind::Pieces | GroupKind::Survey)) => {
                 self.join_split(index, kind, false, [(command, args, key)].into_iter())

@@ -1,11 +1,12 @@
 //! A core's exchange with the other cores: reading mail, posting, waking and visiting, in [slices](crate::dispatch::mesh::slice).
 //!
 //! When a slice is over the core does what it does at the end of a turn, so that nobody waits for the rest of its input: it writes
-//! the log, posts, and sends the replies that are complete.
+//! the log, posts, and every few slices sends the replies that are complete.
 
 use super::{OUTPUTS_MAX, Runtime, perform};
 use crate::core::io_queue::Io;
 use crate::dispatch::Engine;
+use crate::observe::clock::wall_ms;
 use crate::reactor::Kernel;
 
 /// How a visit has left a sleeping core.
@@ -17,7 +18,7 @@ enum Visited {
 }
 
 impl<K: Kernel> Runtime<K> {
-    /// Posts this core's requests and handles its mail, as long as that lets its clients go on. True if the slice is over before
+    /// Posts this core's requests and handles its mail, as long as that lets its clients go on. True if replies are due before
     /// that ends.
     pub(super) fn exchange(&mut self) -> bool {
         loop {
@@ -29,9 +30,12 @@ impl<K: Kernel> Runtime<K> {
             if !(self.read_mail() | self.engine.run_granted_operations() | self.engine.resume_connections()) {
                 return false;
             }
-            if self.engine.is_slice_over_now() {
+            let now = self.engine.clock.nanos();
+            if self.engine.slice.are_replies_due(now) {
                 self.engine.read_light_mail();
                 return true;
+            } else if self.engine.slice.is_over(now) {
+                self.end_slice();
             }
         }
     }
@@ -66,7 +70,11 @@ impl<K: Kernel> Runtime<K> {
     fn end_slice(&mut self) {
         self.engine.read_light_mail();
         self.post(true);
-        self.flush_replies();
+        let now = self.engine.clock.nanos();
+        if self.engine.slice.are_replies_due(now) {
+            self.flush_replies();
+            self.engine.slice.begin_replies(now);
+        }
         self.rouse_sleepers(true);
         self.ring.submit();
         self.engine.begin_slice();
@@ -109,6 +117,8 @@ impl<K: Kernel> Runtime<K> {
         }
         if has_woken && (has_work || self.engine.core.io.has(Io::Flush)) {
             self.ring.submit();
+            // The woken thread may have taken this one's CPU.
+            self.engine.core.now = wall_ms();
         }
     }
 
