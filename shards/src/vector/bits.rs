@@ -74,14 +74,40 @@ pub fn combine(level: Level, logic: Logic, to: &mut [u8], from: &[u8]) {
 #[inline(always)]
 fn combine_steps<S: Simd>(simd: S, logic: Logic, to: &mut [[u8; STEP]], from: &[[u8; STEP]]) {
     for (to, from) in to.iter_mut().zip(from) {
-        let (old, from) = (u8x64::from_slice(simd, to), u8x64::from_slice(simd, from));
-        let new = match logic {
-            Logic::And => old & from,
-            Logic::Or => old | from,
-            Logic::Xor => old ^ from,
-            Logic::Clear => old & !from,
-        };
-        new.store_slice(to);
+        combine_step(simd, logic, to, from).store_slice(to);
+    }
+}
+
+/// Appends what [`combine`] would make of `first`, in one pass. Both must have the same length.
+pub fn append_combined(level: Level, logic: Logic, first: &[u8], second: &[u8], out: &mut Vec<u8>) {
+    assert_eq!(first.len(), second.len());
+    let ((first, first_rest), (second, second_rest)) = (first.as_chunks(), second.as_chunks());
+    dispatch!(level, simd => match logic {
+        Logic::And => append_steps(simd, Logic::And, first, second, out),
+        Logic::Or => append_steps(simd, Logic::Or, first, second, out),
+        Logic::Xor => append_steps(simd, Logic::Xor, first, second, out),
+        Logic::Clear => append_steps(simd, Logic::Clear, first, second, out),
+    });
+    let start = out.len();
+    out.extend_from_slice(first_rest);
+    scalar::combine(logic, &mut out[start..], second_rest);
+}
+
+#[inline(always)]
+fn append_steps<S: Simd>(simd: S, logic: Logic, first: &[[u8; STEP]], second: &[[u8; STEP]], out: &mut Vec<u8>) {
+    for (first, second) in first.iter().zip(second) {
+        out.extend_from_slice(&combine_step(simd, logic, first, second).to_array());
+    }
+}
+
+#[inline(always)]
+fn combine_step<S: Simd>(simd: S, logic: Logic, first: &[u8; STEP], second: &[u8; STEP]) -> u8x64<S> {
+    let (first, second) = (u8x64::from_slice(simd, first), u8x64::from_slice(simd, second));
+    match logic {
+        Logic::And => first & second,
+        Logic::Or => first | second,
+        Logic::Xor => first ^ second,
+        Logic::Clear => first & !second,
     }
 }
 
@@ -157,9 +183,11 @@ mod tests {
             for logic in [Logic::And, Logic::Or, Logic::Xor, Logic::Clear] {
                 for len in [0, 1, 63, 64, 65, 128, 300] {
                     let (mut vector, mut plain, from) = (noise(1, len), noise(1, len), noise(2, len));
+                    let mut appended = vec![7];
+                    append_combined(level, logic, &vector, &from, &mut appended);
                     combine(level, logic, &mut vector, &from);
                     scalar::combine(logic, &mut plain, &from);
-                    assert_eq!(vector, plain, "{name} {logic:?} {len}");
+                    assert!(vector == plain && appended[1..] == plain, "{name} {logic:?} {len}");
                 }
             }
         }

@@ -80,6 +80,17 @@ impl Operation {
         }
     }
 
+    /// How each further source changes the result so far, if the operation is that simple.
+    fn logic(self) -> Option<Logic> {
+        match self {
+            Operation::And => Some(Logic::And),
+            Operation::Or => Some(Logic::Or),
+            Operation::Xor => Some(Logic::Xor),
+            Operation::Diff => Some(Logic::Clear),
+            Operation::Not | Operation::Diff1 | Operation::AndOr | Operation::One => None,
+        }
+    }
+
     /// Whether the operation is unknown to older servers.
     fn is_new(self) -> bool {
         matches!(self, Operation::Diff | Operation::Diff1 | Operation::AndOr | Operation::One)
@@ -108,9 +119,16 @@ fn combine_all(operation: Operation, mut others: Vec<&[u8]>) -> Vec<u8> {
     for start in (0..zeros_from).step_by(BLOCK) {
         let end = zeros_from.min(start + BLOCK);
         others.retain(|source| source.len() > start);
-        result.extend_from_slice(&first[start.min(first.len())..end.min(first.len())]);
+        let head = &first[start.min(first.len())..end.min(first.len())];
+        let mut blocks = others.iter().map(|source| &source[start..end.min(source.len())]).peekable();
+        if let Some(logic) = operation.logic()
+            && let Some(second) = blocks.next_if(|second| second.len() == head.len())
+        {
+            bits::append_combined(Level::new(), logic, head, second, &mut result);
+        } else {
+            result.extend_from_slice(head);
+        }
         result.resize(end, 0);
-        let blocks = others.iter().map(|source| &source[start..end.min(source.len())]);
         combine_block(operation, &mut result[start..], blocks, &mut scratch);
     }
     result.resize(len, 0);
@@ -120,11 +138,11 @@ fn combine_all(operation: Operation, mut others: Vec<&[u8]>) -> Vec<u8> {
 /// Turns a block of the first source into that of the result. The blocks of the others may be shorter, except for AND.
 fn combine_block<'a>(operation: Operation, block: &mut [u8], others: impl Iterator<Item = &'a [u8]>, scratch: &mut Vec<u8>) {
     let apply = |logic, to: &mut [u8], from: &[u8]| bits::combine(Level::new(), logic, &mut to[..from.len()], from);
+    if let Some(logic) = operation.logic() {
+        return others.for_each(|other| apply(logic, block, other));
+    }
     match operation {
-        Operation::And => others.for_each(|other| apply(Logic::And, block, other)),
-        Operation::Or => others.for_each(|other| apply(Logic::Or, block, other)),
-        Operation::Xor => others.for_each(|other| apply(Logic::Xor, block, other)),
-        Operation::Diff => others.for_each(|other| apply(Logic::Clear, block, other)),
+        Operation::And | Operation::Or | Operation::Xor | Operation::Diff => unreachable!("these have a logic"),
         Operation::Not => invert(block),
         Operation::Diff1 | Operation::AndOr => {
             scratch.clear();
