@@ -54,6 +54,7 @@ impl Bench {
             reads_all_keys: true,
             caches: None,
             first_key: None,
+            prefetched: &[],
             reply_max: usize::MAX,
             may_share: false,
         };

@@ -39,6 +39,7 @@ fn run(shard: &mut Shard, command: &'static ShardCommand, args: &ArgsBuf, first_
         reads_all_keys: true,
         caches: None,
         first_key,
+        prefetched: &[],
         reply_max: usize::MAX,
         may_share: false,
     };

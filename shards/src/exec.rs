@@ -59,6 +59,8 @@ pub struct Exec<'s> {
     pub reads_all_keys: bool,
     /// See [`Request::may_share`](crate::Request::may_share).
     pub may_share: bool,
+    /// See [`Request::prefetched`](crate::Request::prefetched).
+    pub(crate) prefetched: &'s [Key<'static>],
     /// See [`Args::owner`].
     owner: Option<&'s Bytes>,
     hint: Option<Key<'s>>,
@@ -174,6 +176,7 @@ impl<'s> Exec<'s> {
             reads_all_keys: true,
             may_share: false,
             owner: None,
+            prefetched: &[],
             hint: None,
             filled: None,
             routed: RoutedKeys::default(),
@@ -307,6 +310,13 @@ impl<'s> Exec<'s> {
             Some(hint) if std::ptr::eq(hint.bytes, bytes) => Key { bytes, ..hint },
             _ => self.shard.hasher.key(bytes),
         }
+    }
+
+    /// Like [`Exec::key`], for a key whose hash is known.
+    #[inline]
+    pub(crate) fn hashed_key<'k>(&self, bytes: &'k [u8], hashed: Key<'_>) -> Key<'k> {
+        debug_assert!(self.key(bytes).slot == hashed.slot, "the hash of another key");
+        Key { bytes, ..hashed }
     }
 
     pub fn database(&mut self) -> &mut Db {

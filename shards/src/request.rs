@@ -27,6 +27,9 @@ pub struct Request<'a> {
     pub caches: Option<ShardId>,
     /// The command's first key with its hash, if the caller has computed it already.
     pub first_key: Option<Key<'a>>,
+    /// The hashes of the command's first keys, in order and without names, if the caller has computed them and has prefetched
+    /// their entries.
+    pub prefetched: &'a [Key<'static>],
     /// Longest reply in bytes; `usize::MAX`: no limit. See [`Outcome::overflowed`].
     pub reply_max: usize,
     /// The caller can handle [`Outcome::is_shared`].
@@ -49,6 +52,7 @@ impl Shard {
         let mut exec =
             Exec::new(self, &request.command.spec, request.db, request.now, request.client).with_hint(request.first_key);
         exec = exec.with_owner(request.args.owner());
+        exec.prefetched = request.prefetched;
         exec.may_share = request.may_share;
         exec.may_block = request.may_block;
         exec.no_touch = request.no_touch;

@@ -83,6 +83,7 @@ impl Session {
             reads_all_keys,
             caches,
             first_key: None,
+            prefetched: &[],
             reply_max: usize::MAX,
             may_share: false,
         }

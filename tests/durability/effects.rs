@@ -171,6 +171,7 @@ impl Tested {
             reads_all_keys: true,
             caches: None,
             first_key: None,
+            prefetched: &[],
             reply_max: usize::MAX,
             may_share: false,
         };

@@ -63,6 +63,7 @@ impl Session {
             reads_all_keys: true,
             caches: None,
             first_key: None,
+            prefetched: &[],
             reply_max: self.reply_max,
             may_share: false,
         };

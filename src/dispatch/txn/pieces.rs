@@ -18,10 +18,11 @@ use crate::dispatch::request::keys::KeyHint;
 use crate::observe::memory::{Uncounted, allocated};
 use bytes::Bytes;
 use kvshard::command::key_uses;
+use kvshard::keyspace::Key;
 use kvshard::keyspace::serve::IsLocked;
 use kvshard::settings::Replica;
 use kvshard::shard::{Event, READ_ONLY};
-use kvshard::{Args, Effects, Error, Flags, Reply, ShardId};
+use kvshard::{Args, Effects, Error, Flags, Reply, Request, ShardId};
 
 /// Short in tests, so that the simulated node has such replies.
 const SHARED_REPLIES_MIN: usize = if cfg!(test) { 24 } else { 128 << 10 };
@@ -32,8 +33,8 @@ pub struct Pieces {
     pub terms: Terms,
     pub args: Arena,
     pub list: Vec<Piece>,
-    /// The keys of the pieces that have several, with their databases. The shard prefetches them all at once.
-    pub keys: Vec<(u32, KeyHint)>,
+    /// The hashes of the keys of the pieces that can have several, without names. The shard prefetches them all at once.
+    pub keys: Vec<Key<'static>>,
     pub replies: Vec<u8>,
     /// Takes the place of `replies` if these are very long, so that the clients' output can share them.
     pub long_replies: Bytes,
@@ -79,6 +80,8 @@ pub struct Piece {
     pub command: &'static Registered,
     pub session: Session,
     pub key: Option<KeyHint>,
+    /// Its part of [`Pieces::keys`], which may lack the last of its keys.
+    pub keys: (u16, u16),
     pub span: Span,
     /// The transaction within the group, and the command within all commands of the group.
     pub member: u32,
@@ -154,6 +157,15 @@ impl Pieces {
         self.list.push(piece);
     }
 
+    /// Calls `visit` with the database and the hash of each key that is hashed already.
+    #[inline]
+    fn each_key(&self, mut visit: impl FnMut(usize, &Key<'_>)) {
+        for piece in &self.list {
+            piece.key.iter().for_each(|key| visit(piece.session.db as usize, &key.without_name()));
+            self.keys[piece.keys.0.into()..piece.keys.1.into()].iter().for_each(|key| visit(piece.session.db as usize, key));
+        }
+    }
+
     /// Keeps the share's memory from causing evictions. Call this after its replies have grown.
     #[inline]
     fn count_memory(&mut self) {
@@ -216,10 +228,8 @@ impl Engine {
         let shard = self.core.shard.as_deref().expect("an unclaimed shard is in place");
         let is_read_only = shard.settings.replica != Replica::No && pieces.terms.replica_read_only;
         pieces.refusal = self.core.is_loading().then_some(LOADING).or(is_read_only.then_some(READ_ONLY));
-        let only_keys = pieces.list.iter().filter_map(|piece| Some((piece.session.db, piece.key?)));
-        let keyed = || only_keys.clone().chain(pieces.keys.iter().copied()).map(|(db, key)| (db as usize, key.without_name()));
-        keyed().for_each(|(db, key)| shard.dbs[db].prefetch(&key));
-        keyed().for_each(|(db, key)| shard.dbs[db].prefetch_entry(&key));
+        pieces.each_key(|db, key| shard.dbs[db].prefetch(key));
+        pieces.each_key(|db, key| shard.dbs[db].prefetch_entry(key));
         self.last_stamp = self.clock.nanos();
         let (began, mut first, mut client_began) = (self.last_stamp, 0, 0);
         while let Some(&Piece { member, session, .. }) = pieces.list.get(first) {
@@ -286,8 +296,9 @@ impl Engine {
     }
 
     fn run_piece(&mut self, pieces: &mut Pieces, at: usize, client_began: usize) {
-        let Pieces { terms, args, list, replies, held, .. } = pieces;
-        let Piece { command, session, key, span, writes, .. } = list[at];
+        let Pieces { terms, args, list, keys: hashed, replies, held, .. } = pieces;
+        let Piece { command, session, key, keys: (from, to), span, writes, .. } = list[at];
+        let prefetched = &hashed[from.into()..to.into()];
         let (core, args) = (&mut self.core, args.args(span));
         let shard = core.shard.as_deref_mut().expect("an unclaimed shard is in place");
         let keys = if terms.is_barrier { shard.dbs[session.db as usize].len() } else { 0 };
@@ -301,7 +312,9 @@ impl Engine {
             shard.settings.replica = Replica::Writable;
         }
         let outcome = match merge::is_needed(command, args, core.id, keys) {
-            true => run.run(terms.now, &mut core.counters, replies, |request, out| shard.execute(request, out)),
+            true => run.run(terms.now, &mut core.counters, replies, |request, out| {
+                shard.execute(Request { prefetched, ..request }, out)
+            }),
             false => Default::default(),
         };
         shard.settings.replica = role;

@@ -95,7 +95,7 @@ impl Split {
         for (command, args, key) in commands {
             let key = key.or_else(|| keys::only_key(command, args, hasher));
             let (step, first) = (self.steps.len() as u32, self.order.len());
-            let piece = |span| Piece { command, session, key, span, member, step, writes, done: Done::default() };
+            let piece = |span| Piece { command, session, key, keys: (0, 0), span, member, step, writes, done: Done::default() };
             let target = match (key, command.spec.pieces) {
                 (Some(key), _) => Target::One(hasher.shard_of(key.slot)),
                 (None, Some(per_key)) if per_key.fits(args) => Target::Several,
@@ -106,14 +106,15 @@ impl Split {
                     for at in (1..args.len()).step_by(per_key.step) {
                         let Key { slot, place, .. } = hasher.key(args.at(at));
                         let share = self.share_for(hasher.shard_of(slot), pool);
-                        if share.keys.len() < PREFETCHED_MAX {
-                            share.keys.push((session.db, KeyHint { at: 0, slot, place }));
-                        }
                         if share.list.last().is_none_or(|last| last.step != step) {
-                            let span = share.args.push(args.slice(0, 1));
-                            share.push(piece(span));
+                            let (span, hashed) = (share.args.push(args.slice(0, 1)), share.keys.len() as u16);
+                            share.push(Piece { keys: (hashed, hashed), ..piece(span) });
                         }
-                        let span = &mut share.list.last_mut().expect("just looked at").span;
+                        let Piece { span, keys, .. } = share.list.last_mut().expect("just looked at");
+                        if share.keys.len() < PREFETCHED_MAX {
+                            share.keys.push(Key { bytes: &[], slot, place });
+                            keys.1 += 1;
+                        }
                         args.slice(at, at + per_key.step).iter().for_each(|arg| share.args.extend(span, arg));
                     }
                 }

@@ -60,7 +60,7 @@ pub static MGET: ShardCommand = Command {
 fn mget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     r.array(a.len() - 1);
     for first in (1..a.len()).step_by(PREFETCHED) {
-        for key in prefetched(x, a.slice(first, first + PREFETCHED), 1) {
+        for key in prefetched(x, a, first, 1) {
             match x.get(&key) {
                 Some(value) if is_string(value) => write_string(value, r)?,
                 _ => r.null(),

@@ -182,13 +182,15 @@ fn checked_len(x: &Exec<'_>, len: usize, added: usize) -> Result<usize, Error> {
 /// How many keys are prefetched together: enough for their cache misses to overlap.
 const PREFETCHED: usize = 16;
 
-/// Every `step`-th argument as a key, at most [`PREFETCHED`]. Prefetches their entries.
-fn prefetched<'k>(x: &mut Exec<'_>, batch: Args<'k>, step: usize) -> impl Iterator<Item = Key<'k>> + use<'k> {
-    let mut keys = [None; PREFETCHED];
-    for (slot, bytes) in keys.iter_mut().zip(batch.iter().step_by(step)) {
-        *slot = Some(x.key(bytes));
+/// Every `step`-th argument from `first` on as a key, at most [`PREFETCHED`]. Prefetches their entries, unless the caller has.
+fn prefetched<'k>(x: &mut Exec<'_>, a: Args<'k>, first: usize, step: usize) -> impl Iterator<Item = Key<'k>> + use<'k> {
+    let (mut keys, hashed) = ([None; PREFETCHED], x.prefetched.get((first - 1) / step..).unwrap_or_default());
+    for (nth, (slot, at)) in keys.iter_mut().zip((first..a.len()).step_by(step)).enumerate() {
+        *slot = Some(hashed.get(nth).map_or_else(|| x.key(a.at(at)), |hashed| x.hashed_key(a.at(at), *hashed)));
     }
-    x.database().prefetch_all(keys.iter().flatten());
+    if hashed.is_empty() {
+        x.database().prefetch_all(keys.iter().flatten());
+    }
     keys.into_iter().flatten()
 }
 

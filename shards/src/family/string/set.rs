@@ -327,9 +327,8 @@ fn mset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 
 fn set_pairs(x: &mut Exec<'_>, a: Args<'_>) {
     for first in (1..a.len()).step_by(2 * PREFETCHED) {
-        let batch = a.slice(first, first + 2 * PREFETCHED);
-        for (pair, key) in prefetched(x, batch, 2).enumerate() {
-            set_to(x, &key, batch.at(2 * pair + 1), Expiry::Clear);
+        for (pair, key) in prefetched(x, a, first, 2).enumerate() {
+            set_to(x, &key, a.at(first + 2 * pair + 1), Expiry::Clear);
         }
     }
 }
