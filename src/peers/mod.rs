@@ -186,7 +186,7 @@ impl<T: Transport> Peers<T> {
         match message {
             ToPeers::Feed { done, .. } => {
                 self.node.replication.queued_bytes.fetch_sub(done.bytes_len(), Ordering::Relaxed);
-                self.machine.feed(&done);
+                self.machine.feed(done);
             }
             ToPeers::Cut { for_replicas, standing } => self.cut(for_replicas, &standing),
             ToPeers::Snapshot(step) => self.snapshot(step),

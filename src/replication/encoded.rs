@@ -56,6 +56,14 @@ impl Encoded {
         self.last_db = next.last_db;
     }
 
+    /// Like [`Encoded::write_to`], without a copy: the SELECT, which may be empty, and these bytes.
+    pub fn into_stream(self, selected: &mut Option<usize>) -> [Rope; 2] {
+        let mut head = Vec::new();
+        select(self.first_db, selected, &mut head);
+        *selected = Some(self.last_db);
+        [head.into(), self.bytes]
+    }
+
     /// Appends these bytes to a stream, with a SELECT first if needed. `selected`: the stream's current database; `None`: none
     /// yet.
     pub fn write_to(&self, selected: &mut Option<usize>, out: &mut Rope) {

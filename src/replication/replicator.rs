@@ -17,7 +17,7 @@ use super::primary;
 use super::primary::request::{About, Request};
 use crate::observe::log::Level;
 use crate::protocol::Args;
-use kvshard::rope::Rope;
+use kvshard::rope::{Piece, Rope};
 use std::collections::VecDeque;
 
 /// The reply to a REPLICAOF that names the current primary.
@@ -78,7 +78,7 @@ pub struct Replicator {
     outputs: Vec<endpoint::Output>,
     // ---- what the shards have done ----
     /// Commands for the stream that [`Replicator::stream_on`] has not appended yet.
-    fed: Rope,
+    fed: Vec<Rope>,
     /// The database that is selected at the stream's end; `None`: the next command needs a SELECT.
     selected: Option<usize>,
     /// The offset after the shards' last command. PINGs and the like may follow, which no client waits for.
@@ -115,7 +115,7 @@ impl Replicator {
         Replicator {
             endpoint,
             outputs: Vec::new(),
-            fed: Rope::default(),
+            fed: Vec::new(),
             selected: None,
             written: Offset(0),
             applying: Applying::default(),
@@ -194,8 +194,8 @@ impl Replicator {
     // ---- what the shards have done ----
 
     /// Shards have executed these commands. They join the stream with the next [`Replicator::stream_on`].
-    pub fn feed(&mut self, done: &Encoded) {
-        done.write_to(&mut self.selected, &mut self.fed);
+    pub fn feed(&mut self, done: Encoded) {
+        self.fed.extend(done.into_stream(&mut self.selected));
     }
 
     /// Appends the commands fed so far to the stream. False: there were none.
@@ -204,7 +204,7 @@ impl Replicator {
             return false;
         }
         let mut fed = std::mem::take(&mut self.fed);
-        self.act(now, out, |endpoint, said| fed.pieces().for_each(|piece| endpoint.append(now, piece, said)));
+        self.act(now, out, |endpoint, said| endpoint.append(now, fed.iter().flat_map(Rope::pieces), said));
         fed.clear();
         self.fed = fed;
         self.written = self.endpoint.offset();
@@ -246,7 +246,7 @@ impl Replicator {
     pub fn order_replicas(&mut self, now: i64, words: &[&[u8]], out: &mut Vec<Output>) {
         let mut bytes = Vec::new();
         kvshard::effects::write_command(&mut bytes, words.iter().copied());
-        self.act(now, out, |endpoint, said| endpoint.append(now, &bytes, said));
+        self.act(now, out, |endpoint, said| endpoint.append(now, [Piece::from(&bytes)].into_iter(), said));
     }
 
     /// Handles FAILOVER. An error is the reply's text without its code.
@@ -725,7 +725,7 @@ mod tests {
         node.switched(0, Mode { feeds: true, is_replica: false }, &mut out);
         node.snapshot_begun(0, &mut out);
         node.step_replicas(0, primary::Input::SnapshotDone { file_bytes: 0 }, &mut out);
-        node.feed(&Encoded::command(0, ArgsBuf::from_slices(&[b"FLUSHALL"]).args()).expect("a command"));
+        node.feed(Encoded::command(0, ArgsBuf::from_slices(&[b"FLUSHALL"]).args()).expect("a command"));
         node.stream_on(0, &mut out);
         node.fail_over(0, Ask::Begin { target: None, force: false, timeout_ms: None }, &mut out).expect("granted");
         node.endpoint_mut().writes_are_paused();

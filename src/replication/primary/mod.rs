@@ -135,13 +135,19 @@ impl Primary {
     /// Appends bytes to the stream: whole commands. After MULTI, its EXEC follows before any other event. Ignored while there is no
     /// backlog.
     pub fn append<'a>(&mut self, now: i64, bytes: impl Into<Piece<'a>>, out: &mut Vec<Output>) {
+        self.append_all(now, [bytes.into()].into_iter(), out);
+    }
+
+    /// Like [`Primary::append`], for several pieces that are sent together.
+    pub fn append_all<'a>(&mut self, now: i64, pieces: impl Iterator<Item = Piece<'a>>, out: &mut Vec<Output>) {
         let Some(backlog) = &mut self.backlog else { return };
-        let Piece { bytes, shared } = bytes.into();
-        match shared {
-            Some(block) => backlog.append_block(block.clone()),
-            None => backlog.append(bytes),
+        for Piece { bytes, shared } in pieces {
+            match shared {
+                Some(block) => backlog.append_block(block.clone()),
+                None => backlog.append(bytes),
+            }
+            self.history.advance(bytes.len() as u64);
         }
-        self.history.advance(bytes.len() as u64);
         self.pump_all(now, out);
         self.close_over_limit(now, out);
         self.trim();

@@ -154,7 +154,7 @@ impl Host {
         }
         effects.end();
         if self.mode.feeds {
-            self.machine.feed(&Encoded::groups(&effects).expect("an effect"));
+            self.machine.feed(Encoded::groups(&effects).expect("an effect"));
             self.machine.stream_on(now, out);
         }
     }
