@@ -137,8 +137,10 @@ fn written(chosen: Vec<&'static Section>, wanted: Wanted, key_sizes: KeySizes) -
 /// Appends `name:value` lines: `lines!(text, "name" => value, …)`; values implement `Display`.
 macro_rules! lines {
     ($text:expr, $($name:literal => $value:expr,)*) => { $(
+        $text.push_str(concat!($name, ":"));
         // Writing to a string cannot fail.
-        let _infallible = std::fmt::Write::write_fmt($text, format_args!("{}:{}\r\n", $name, $value));
+        let _infallible = std::fmt::Write::write_fmt($text, format_args!("{}", $value));
+        $text.push_str("\r\n");
     )* };
 }
 use lines;

@@ -15,16 +15,19 @@ use crate::replication::primary::facts::ReplicaFacts;
 use std::ffi::CStr;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, LazyLock, PoisonError};
 
 const SECONDS_PER_DAY: u64 = 24 * 3600;
 /// Redis's LRU clock counts seconds in 24 bits.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
 
+static EXECUTABLE: LazyLock<String> =
+    LazyLock::new(|| std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default());
+static OPERATING_SYSTEM: LazyLock<String> = LazyLock::new(operating_system);
+
 pub fn server(f: &Figures, text: &mut String) {
     let config = &f.config;
     let uptime = f.node.started.elapsed().as_secs();
-    let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
     let config_file = f.node.config_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
     text.push_str("# Server\r\n");
     lines!(text,
@@ -33,7 +36,7 @@ pub fn server(f: &Figures, text: &mut String) {
         "redis_git_dirty" => 0,
         "redis_build_id" => "0000000000000000",
         "redis_mode" => f.node.mode.name(),
-        "os" => operating_system(),
+        "os" => *OPERATING_SYSTEM,
         "arch_bits" => usize::BITS,
         "monotonic_clock" => clock::source(),
         "multiplexing_api" => match f.node.cores_on_epoll.load(Ordering::Relaxed) {
@@ -53,7 +56,7 @@ pub fn server(f: &Figures, text: &mut String) {
         "hz" => config.hz,
         "configured_hz" => config.hz,
         "lru_clock" => (f.now / 1000) & LRU_CLOCK_MASK,
-        "executable" => executable,
+        "executable" => *EXECUTABLE,
         "config_file" => config_file,
         "io_threads_active" => 0,
         "availability_zone" => directive(f, "availability-zone").replace(['\r', '\n'], " "),
