@@ -3,7 +3,7 @@
 //!
 //! Most of these races last microseconds. A core that is kept busy by slow ordinary commands makes them likely.
 
-use crate::harness::busy::{Busy, key_of};
+use crate::harness::busy::{Busy, key_of, slow_read};
 use crate::harness::following::{ONE, REDIS, THREE, TWO, check_same};
 use crate::harness::{self, Client, PATIENCE, Server, Value, encode, ok, wait_until, words};
 use std::io::{Read, Write};
@@ -482,9 +482,7 @@ fn clients_move_to_cores_with_time() {
     const CLIENTS: usize = 6;
     let server = Server::kvcore(2, &["--spread-connections", "no"]);
     let mut asks = server.client();
-    let slow = key_of(0, 2, "slow");
-    ok(&mut asks, &format!("SET {slow} {}", "ab".repeat(300)));
-    let slow = words(&format!("LCS {slow} {slow} LEN"));
+    let slow = slow_read(&mut asks, &key_of(0, 2, "slow"), 150);
     let mut clients: Vec<Client> = (0..CLIENTS).map(|_| server.client()).collect();
     let mut ids: Vec<String> = clients.iter_mut().map(|client| client.run("CLIENT ID").integer().to_string()).collect();
     ids.push(asks.run("CLIENT ID").integer().to_string());

@@ -75,8 +75,8 @@ fn a_huge_value_is_in_the_log_when_it_is_acknowledged() {
 
 #[test]
 fn a_large_value_that_moves_to_another_core_is_not_logged_again() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::kvcore(2, &options(folder.path(), "always"));
+    let server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always", "--enable-debug-command", "yes"]);
+    let files = server.dir.path().join("appendonlydir");
     let (mut client, [here, there]) = (server.client(), [0, 1].map(|core| key_of(core, 2, "set")));
     for part in 0..50 {
         let members: String = (0..1000).map(|member| format!(" member:{part}:{member}")).collect();
@@ -90,16 +90,16 @@ fn a_large_value_that_moves_to_another_core_is_not_logged_again() {
         vec![command!["SADD", &*there, "before"], command!["COPY", &*there, &*here], command!["SADD", &*here, "after"]],
     ];
     for (way, commands) in ways.iter().enumerate() {
-        let before = bytes_in(&folder.path().join("appendonlydir"));
+        let before = bytes_in(&files);
         assert!(!client.pipeline(commands).iter().any(Value::is_error), "way {way}");
-        let added = bytes_in(&folder.path().join("appendonlydir")) - before;
+        let added = bytes_in(&files) - before;
         assert!(added < 2000, "way {way} has logged {added} bytes");
     }
     assert_eq!([&there, &here].map(|key| client.command(&["SCARD", key]).integer()), [50_001, 50_002]);
     (0..36).for_each(|_| {
         [(&here, &there), (&there, &here)].iter().for_each(|(from, to)| ok(&mut client, &format!("RENAME {from} {to}")))
     });
-    assert!(folder.path().join("appendonlydir").read_dir().expect("a directory").count() < 140, "the files are not limited");
+    assert!(files.read_dir().expect("a directory").count() < 140, "the files are not limited");
     check_loads(&server, "always");
 }
 

@@ -1,6 +1,6 @@
 //! Keeps a core busy with slow ordinary commands, so that races that last microseconds become likely.
 
-use super::{Client, Server};
+use super::{Client, Server, words};
 use kvshard::keyspace::slot::SlotId;
 use std::time::Duration;
 
@@ -10,10 +10,16 @@ pub fn key_of(core: usize, cores: usize, prefix: &str) -> String {
     (0..).map(|number| format!("{prefix}{number}")).find(belongs).expect("every core has keys")
 }
 
+/// Sets `key`, and returns a command that reads it in a time that grows with the square of `size`.
+pub fn slow_read(client: &mut Client, key: &str, size: usize) -> Vec<Vec<u8>> {
+    client.command(&["SADD", key, &"a".repeat(8 * size)]);
+    words(&format!("SSCAN {key} 0 MATCH *{}b", "?a".repeat(size)))
+}
+
 /// Keeps a core busy for some hundred milliseconds.
 pub struct Busy {
     client: Client,
-    tag: String,
+    slow: Vec<Vec<u8>>,
     commands: usize,
 }
 
@@ -41,16 +47,12 @@ impl Busy {
     /// Sets the values, but sends no slow command yet.
     pub fn prepared(server: &Server, (core, cores): (usize, usize)) -> Busy {
         let mut client = server.client();
-        let tag = key_of(core, cores, "busy");
-        for (name, text) in [("x", "ab"), ("y", "ba")] {
-            client.command(&["SETNX", &format!("{{{tag}}}{name}"), &text.repeat(3000)]);
-        }
-        Busy { client, tag, commands: 0 }
+        let slow = slow_read(&mut client, &key_of(core, cores, "busy"), 1500);
+        Busy { client, slow, commands: 0 }
     }
 
     pub fn begin(&mut self, commands: usize) {
-        let tag = &self.tag;
-        (0..commands).for_each(|_| self.client.send(&["LCS", &format!("{{{tag}}}x"), &format!("{{{tag}}}y"), "LEN"]));
+        (0..commands).for_each(|_| self.client.send(&self.slow));
         self.commands += commands;
     }
 
