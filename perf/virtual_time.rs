@@ -1,15 +1,18 @@
-//! Runs nodes in virtual time, for `perf/predict`. Prints the measured costs, then a line for each experiment that it reads:
+//! Runs a node in virtual time, for `perf/predict`.
 //!
 //! ```text
-//! in   CORES CONNECTIONS WINDOWS WINDOW_MS DATA_FILE BATCHES_FILE [file] [replica] [spread]
-//! out  for each window, separated by semicolons: batches a second, each core's load, the peers thread's load
+//! virtual_time FOLDER
+//!     measures this machine's costs, and prints them as NAME=NANOSECONDS
+//! virtual_time FOLDER CORES CONNECTIONS WINDOWS WINDOW_MS DATA_FILE BATCHES_FILE [file] [replica] [spread] NAME=NANOSECONDS...
+//!     prints a line for each window: batches a second, messages for a batch, the share of charged costs, the peers thread's load,
+//!     each core's load
 //! ```
 //!
-//! The batches are in the format of `perf/load.c`. The only argument is a folder for temporary files.
+//! FOLDER must be empty. The batches are in the format of `perf/load.c`.
 
 use kvcore::prediction::{Costs, Experiment, run};
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 #[global_allocator]
@@ -25,9 +28,8 @@ fn batches(mut bytes: &[u8]) -> Vec<Vec<u8>> {
     std::iter::from_fn(next).collect()
 }
 
-fn experiment(line: &str, folder: &Path) -> Result<Experiment, Box<dyn Error>> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let [cores, connections, windows, window_ms, data, file, flags @ ..] = &words[..] else { return Err("too few words".into()) };
+fn experiment(words: &[&str], folder: &Path) -> Result<Experiment, Box<dyn Error>> {
+    let [cores, connections, windows, window_ms, data, file, flags @ ..] = words else { return Err("too few words".into()) };
     Ok(Experiment {
         cores: cores.parse()?,
         folder: folder.to_owned(),
@@ -43,17 +45,22 @@ fn experiment(line: &str, folder: &Path) -> Result<Experiment, Box<dyn Error>> {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let folder = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: virtual_time FOLDER")?);
-    let costs = Costs::measure(&folder)?;
-    println!("{costs:.3?}");
-    for (number, line) in std::io::stdin().lines().enumerate() {
-        let folder = folder.join(format!("node-{number}"));
-        std::fs::create_dir(&folder)?;
-        let windows = run(experiment(&line?, &folder)?, costs)?.into_iter().map(|window| {
-            let loads: Vec<String> = window.loads.iter().map(|load| format!("{load:.3}")).collect();
-            format!("{:.1} {}", window.batches_a_second, loads.join(" "))
-        });
-        println!("{}", windows.collect::<Vec<_>>().join(";"));
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let (folder, words) = words.split_first().ok_or("usage: see perf/virtual_time.rs")?;
+    if words.is_empty() {
+        Costs::measure(Path::new(folder))?.fields().iter().for_each(|(name, nanos)| println!("{name}={nanos:.3}"));
+        return Ok(());
+    }
+    let mut costs = Costs::default();
+    for (name, nanos) in costs.fields() {
+        let given = words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
+        *nanos = given.ok_or(format!("the cost {name} is missing"))?.parse()?;
+    }
+    for mut window in run(experiment(words, Path::new(folder))?, costs)? {
+        window.loads.rotate_right(1);
+        let loads: Vec<String> = window.loads.iter().map(|load| format!("{load:.3}")).collect();
+        println!("{:.1} {:.2} {:.3} {}", window.batches_a_second, window.messages, window.charged, loads.join(" "));
     }
     Ok(())
 }

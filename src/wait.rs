@@ -85,6 +85,8 @@ pub mod simulated {
     /// Memory that a thread is about to use, and that another thread has written last.
     #[derive(Default)]
     pub struct Transfer {
+        /// Messages that bring it.
+        pub messages: u64,
         /// Cache lines that are fetched one by one.
         pub lines: usize,
         /// Bytes that are read in a row.

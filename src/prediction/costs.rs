@@ -39,6 +39,23 @@ pub struct Costs {
 }
 
 impl Costs {
+    /// The costs with their names.
+    pub fn fields(&mut self) -> [(&'static str, &mut f64); 11] {
+        [
+            ("send", &mut self.send),
+            ("send_byte", &mut self.send_byte),
+            ("receive", &mut self.receive),
+            ("receive_byte", &mut self.receive_byte),
+            ("write", &mut self.write),
+            ("write_byte", &mut self.write_byte),
+            ("wake", &mut self.wake),
+            ("wake_delay", &mut self.wake_delay),
+            ("sleep", &mut self.sleep),
+            ("line", &mut self.line),
+            ("streamed_byte", &mut self.streamed_byte),
+        ]
+    }
+
     /// Takes about a second. `folder` gets a temporary file.
     ///
     /// # Errors

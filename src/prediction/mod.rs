@@ -37,7 +37,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How far a thread may be ahead of another one when it touches a mailbox. Each switch of threads cools the CPU's caches.
-const LEAD_MAX: Duration = Duration::from_micros(2);
+const LEAD_MAX: Duration = Duration::from_micros(20);
 /// How often a core looks whether a visit is over, and another thread whether it has a message.
 const CORE_POLL: Duration = Duration::from_micros(1);
 const POLL: Duration = Duration::from_micros(500);
@@ -69,15 +69,22 @@ pub struct Window {
     pub batches_a_second: f64,
     /// The share of the time that each core has worked, and last that of the peers thread.
     pub loads: Vec<f64>,
+    /// Messages between cores for each batch.
+    pub messages: f64,
+    /// The share of all threads' work that stands for the kernel and for cache lines of other cores. The rest is their code.
+    pub charged: f64,
 }
 
 thread_local! {
     /// The costs, and the time up to which the running thread is the earliest.
     static COSTS: Cell<Costs> = Cell::new(Costs::default());
+    /// The nanoseconds that were charged so far, and the messages that were read.
+    static TOTALS: Cell<(f64, u64)> = const { Cell::new((0.0, 0)) };
     static HORIZON: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Runs an experiment on the calling thread, which gets a working directory of its own.
+/// Runs an experiment on the calling thread, which gets a working directory of its own. A build that cannot unwind leaves the
+/// node in memory, so a process should run only one.
 ///
 /// # Errors
 /// The folder cannot be opened, or the node does not start or does not answer.
@@ -90,7 +97,13 @@ pub fn run(experiment: Experiment, costs: Costs) -> io::Result<Vec<Window>> {
     clock::set(Some(clock::BEGINNING));
     wait::set(Some(|until| pause(Wait::Change(until))));
     wait::set_transfer(Some(transfer));
-    let windows = Machine::start(&experiment).measure(experiment);
+    let mut machine = Machine::start(&experiment);
+    let windows = machine.measure(experiment);
+    if cfg!(panic = "abort") {
+        std::mem::forget(machine);
+    } else {
+        drop(machine);
+    }
     wait::set_transfer(None);
     wait::set(None);
     clock::set(None);
@@ -99,6 +112,7 @@ pub fn run(experiment: Experiment, costs: Costs) -> io::Result<Vec<Window>> {
 
 /// Adds to the running thread's clock.
 fn charge(nanos: f64) {
+    TOTALS.set((TOTALS.get().0 + nanos, TOTALS.get().1));
     clock::set(Some(clock::now() + Duration::from_nanos(nanos as u64)));
     clock::run();
 }
@@ -118,8 +132,9 @@ fn yield_if_ahead() {
     }
 }
 
-fn transfer(Transfer { lines, streamed_bytes }: Transfer) {
+fn transfer(Transfer { messages, lines, streamed_bytes }: Transfer) {
     if lines > 0 {
+        TOTALS.set((TOTALS.get().0, TOTALS.get().1 + messages));
         let costs = COSTS.get();
         charge(lines as f64 * costs.line + streamed_bytes as f64 * costs.streamed_byte);
     }
@@ -165,7 +180,7 @@ impl Machine {
         Machine { node, timelines, network, now }
     }
 
-    fn measure(mut self, experiment: Experiment) -> io::Result<Vec<Window>> {
+    fn measure(&mut self, experiment: Experiment) -> io::Result<Vec<Window>> {
         self.run_until(Network::is_listening)?;
         let data = [&experiment.data[..], b"PING\r\n"].concat();
         self.connect(Batches::once(data), 1);
@@ -188,12 +203,16 @@ impl Machine {
     }
 
     fn window(&mut self, length: Duration) -> Window {
-        let (before, answered) = (self.timelines.clone(), self.network.borrow().answered);
+        let (before, answered, (charged, messages)) = (self.timelines.clone(), self.network.borrow().answered, TOTALS.get());
         self.run_for(length);
+        let batches = (self.network.borrow().answered - answered) as f64;
         let threads = self.timelines.iter().zip(before).take(self.node.wakes.len() + 1);
+        let loads: Vec<f64> = threads.map(|(after, before)| (after.worked - before.worked).div_duration_f64(length)).collect();
         Window {
-            batches_a_second: (self.network.borrow().answered - answered) as f64 / length.as_secs_f64(),
-            loads: threads.map(|(after, before)| (after.worked - before.worked).div_duration_f64(length)).collect(),
+            batches_a_second: batches / length.as_secs_f64(),
+            messages: (TOTALS.get().1 - messages) as f64 / batches,
+            charged: (TOTALS.get().0 - charged) / (loads.iter().sum::<f64>() * length.as_nanos() as f64),
+            loads,
         }
     }
 

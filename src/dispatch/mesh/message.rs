@@ -93,6 +93,8 @@ impl Message {
     pub fn suits_visitor(&self) -> bool {
         match self {
             Message::Request(Request::Batch(batch)) => !batch.has_scripts,
+            // The sleeper still has to send the message, but the publisher gets its reply without waiting for that.
+            Message::Request(Request::Job { needs: Needs::Subscribers, .. }) => true,
             Message::Request(request) => request.is_for_shard(),
             Message::Answer(_) => false,
         }
@@ -137,7 +139,7 @@ impl Message {
             },
             _ => (0, 0),
         };
-        Transfer { lines: 2 + lines, streamed_bytes }
+        Transfer { messages: 1, lines: 2 + lines, streamed_bytes }
     }
 
     /// The number of commands that the message brings to a shard.

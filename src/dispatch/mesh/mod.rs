@@ -97,6 +97,8 @@ pub struct Mesh {
     in_flight_bytes: usize,
     /// Commands for other shards, in batches and groups, that have come since the last post.
     unposted_commands: usize,
+    /// How often another core's mailbox was locked for a post, since [`Mesh::take_posts`].
+    posts: usize,
     /// Targets whose mailboxes had [`QUEUED_MAX`] messages when they were last looked at.
     congested: Vec<ShardId>,
     sleepers: Vec<Sleeper>,
@@ -135,6 +137,7 @@ impl Mesh {
             spare: Pool::default(),
             in_flight_bytes: 0,
             unposted_commands: 0,
+            posts: 0,
             congested: Vec::new(),
             sleepers: Vec::new(),
             counters: MeshCounters::default(),
@@ -213,7 +216,7 @@ impl Mesh {
         }
         self.requests.sort_by_key(|(target, _)| *target);
         #[cfg(any(test, feature = "predict"))]
-        transfer(|| Transfer { lines: 2 * self.requests.chunk_by(|one, next| one.0 == next.0).count(), streamed_bytes: 0 });
+        transfer(|| Transfer { lines: 2 * self.requests.chunk_by(|one, next| one.0 == next.0).count(), ..Transfer::default() });
         self.counters.messages += self.requests.iter().filter(|(target, _)| *target != self.own).count() as u64;
         let (mut messages, mut locked, first) = (self.requests.drain(..).peekable(), Vec::new(), self.sleepers.len());
         while let Some(&(core, _)) = messages.peek() {
@@ -228,6 +231,7 @@ impl Mesh {
             if queue.len() >= QUEUED_MAX && !self.congested.contains(&core) {
                 self.congested.push(core);
             }
+            self.posts += usize::from(core != self.own);
             self.sleepers.extend((core != self.own).then_some(sleeper));
             locked.extend(self.is_ordered.then_some(queue));
         }
@@ -237,6 +241,11 @@ impl Mesh {
         fence(Ordering::SeqCst);
         let is_awake = |sleeper: &mut Sleeper| !self.mailboxes[sleeper.core].asleep.load(Ordering::Relaxed);
         self.sleepers.extract_if(first.., is_awake).for_each(drop);
+    }
+
+    /// To how many other cores this one has posted since the last call. A core counts for each post.
+    pub fn take_posts(&mut self) -> usize {
+        std::mem::take(&mut self.posts)
     }
 
     pub fn next_sleeper(&mut self) -> Option<Sleeper> {

@@ -82,11 +82,6 @@ impl Engine {
         self.slice.is_over(self.last_stamp)
     }
 
-    /// Notes how long it has taken to write the log and to post at the end of a slice, nanoseconds.
-    pub fn note_slice_overhead(&mut self, nanos: u64) {
-        self.slice.note_overhead(nanos);
-    }
-
     /// Posts the requests so far if they are expected to take a slice, amid a client's input.
     #[inline]
     pub fn post_if_worthwhile(&mut self) {

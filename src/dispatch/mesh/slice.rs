@@ -16,6 +16,8 @@ use crate::dispatch::request::input::TURN_NANOS_MAX;
 pub const SLICE_NANOS_MIN: u64 = if cfg!(test) { 400 } else { 50_000 };
 /// A slice lasts so many times as long as it takes to end one. Many cores and a log thus lengthen it, and their share stays small.
 const WORK_PER_OVERHEAD: u64 = 12;
+/// What a post to one mailbox costs besides the time that it takes: the receiver's misses of its cache, and the same for the answer.
+const MAILBOX_NANOS: u64 = if cfg!(test) { 10 } else { 2_000 };
 /// For how many slices a busy core collects replies. The first send of a batch wakes the client or the network card, and costs
 /// several times as much as the others.
 const SLICES_PER_FLUSH: u64 = 6;
@@ -88,9 +90,9 @@ impl Slice {
         nanos >= self.nanos
     }
 
-    /// Notes how long it has taken to write the log and to post.
-    pub fn note_overhead(&mut self, nanos: u64) {
-        self.overhead.note(nanos, 1);
+    /// Notes how long it has taken to write the log and to post, and to how many mailboxes the core has posted in this slice.
+    pub fn note_overhead(&mut self, nanos: u64, mailboxes: usize) {
+        self.overhead.note(nanos + MAILBOX_NANOS * mailboxes as u64, 1);
         self.nanos = (WORK_PER_OVERHEAD * self.overhead.of(1)).clamp(self.nanos_min, TURN_NANOS_MAX);
     }
 }
@@ -114,9 +116,9 @@ mod tests {
     fn a_slice_grows_with_what_it_costs_to_end_one_up_to_a_turn() {
         let mut slice = Slice::new(2);
         assert!(slice.is_filled_by(SLICE_NANOS_MIN));
-        (0..40).for_each(|_| slice.note_overhead(10_000));
+        (0..40).for_each(|_| slice.note_overhead(10_000 - 30 * MAILBOX_NANOS, 30));
         assert!(!slice.is_filled_by(100_000) && slice.is_filled_by(120_000));
-        (0..40).for_each(|_| slice.note_overhead(10 * TURN_NANOS_MAX));
+        (0..40).for_each(|_| slice.note_overhead(10 * TURN_NANOS_MAX, 0));
         slice.begin(5);
         assert!(!slice.is_over(TURN_NANOS_MAX) && slice.is_over(TURN_NANOS_MAX + 5));
         slice.begin_replies(5);

@@ -93,7 +93,10 @@ impl<K: Kernel> Runtime<K> {
         self.engine.send_feed();
         // A client that has its reply may go to another core at once, and must come behind what this core has sent there.
         self.engine.post_all();
-        began.into_iter().for_each(|began| self.engine.note_slice_overhead(self.engine.clock.nanos() - began));
+        let posts = self.engine.mesh.take_posts();
+        if let Some(began) = began {
+            self.engine.slice.note_overhead(self.engine.clock.nanos() - began, posts);
+        }
         self.wake_sleepers(has_work);
     }
 
