@@ -142,7 +142,12 @@ impl Endpoint {
     }
 
     /// Appends commands of the shards to the node's stream. Ignored while the node is a replica.
-    pub fn append<'a>(&mut self, now: i64, pieces: impl Iterator<Item = Piece<'a>>, out: &mut Vec<Output>) {
+    pub fn append<'a>(&mut self, now: i64, bytes: impl Into<Piece<'a>>, out: &mut Vec<Output>) {
+        self.append_all(now, [bytes.into()].into_iter(), out);
+    }
+
+    /// Like [`Endpoint::append`], for several pieces that are sent together.
+    pub fn append_all<'a>(&mut self, now: i64, pieces: impl Iterator<Item = Piece<'a>>, out: &mut Vec<Output>) {
         if !self.is_replica() {
             self.with_primary(out, |primary, out| primary.append_all(now, pieces, out));
         }

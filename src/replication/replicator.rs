@@ -17,7 +17,7 @@ use super::primary;
 use super::primary::request::{About, Request};
 use crate::observe::log::Level;
 use crate::protocol::Args;
-use kvshard::rope::{Piece, Rope};
+use kvshard::rope::Rope;
 use std::collections::VecDeque;
 
 /// The reply to a REPLICAOF that names the current primary.
@@ -204,7 +204,7 @@ impl Replicator {
             return false;
         }
         let mut fed = std::mem::take(&mut self.fed);
-        self.act(now, out, |endpoint, said| endpoint.append(now, fed.iter().flat_map(Rope::pieces), said));
+        self.act(now, out, |endpoint, said| endpoint.append_all(now, fed.iter().flat_map(Rope::pieces), said));
         fed.clear();
         self.fed = fed;
         self.written = self.endpoint.offset();
@@ -246,7 +246,7 @@ impl Replicator {
     pub fn order_replicas(&mut self, now: i64, words: &[&[u8]], out: &mut Vec<Output>) {
         let mut bytes = Vec::new();
         kvshard::effects::write_command(&mut bytes, words.iter().copied());
-        self.act(now, out, |endpoint, said| endpoint.append(now, [Piece::from(&bytes)].into_iter(), said));
+        self.act(now, out, |endpoint, said| endpoint.append(now, &bytes, said));
     }
 
     /// Handles FAILOVER. An error is the reply's text without its code.

@@ -136,7 +136,10 @@ impl Engine {
         if let Some(shard) = self.core.shard.as_mut().filter(|_| is_free) {
             return shard.watch.unwatch(client);
         }
-        let job: Job = Arc::new(move |core| Box::new(core.shard.iter_mut().for_each(|shard| shard.watch.unwatch(client))));
+        let job: Job = Arc::new(move |core| {
+            core.shard.iter_mut().for_each(|shard| shard.watch.unwatch(client));
+            Box::new(())
+        });
         self.queue_work(Work::Job { operation: OperationId::nobody(self.core.id), position: 0, job, locks: Some(vec![lock]) });
     }
 
