@@ -1,6 +1,6 @@
 //! Commands that do not wait for their client's earlier ones, and keep their order all the same: scripts, PUBLISH and WATCH.
 
-use crate::harness::busy::key_of;
+use crate::harness::busy::{key_of, slow_read};
 use crate::harness::{Client, Server, Value, ok, words};
 
 const SPREAD: [&str; 2] = ["--spread-connections", "yes"];
@@ -34,6 +34,24 @@ fn scripts_and_commands_of_a_pipeline_run_in_order() {
             assert_eq!([0, 2, 4].map(|at| replies[at].text()), ["a", "abc", "de"], "at --cores {cores}");
             assert!(replies[6].text().starts_with("NOSCRIPT"), "{}", replies[6]);
         });
+    }
+}
+
+/// Such a pipeline's commands for the client's own core wait until the others are sent.
+#[test]
+fn a_pipeline_of_long_commands_keeps_the_order_of_each_key() {
+    let server = Server::kvcore(2, &[]);
+    let mut client = server.client();
+    let slow = [0, 1].map(|core| slow_read(&mut client, &key_of(core, 2, "slow"), 60));
+    let [here, there] = [0, 1].map(|core| key_of(core, 2, "count"));
+    let counting = [format!("INCR {here}"), format!("INCR {there}"), format!("EVAL return(redis.call('incr',KEYS[1])) 1 {here}")];
+    for round in 0..40 {
+        let mut commands: Vec<_> = slow.iter().rev().cycle().take(12).cloned().collect();
+        commands.extend(counting.iter().map(|line| line.split(' ').map(|word| word.as_bytes().to_vec()).collect()));
+        commands.push(words(&format!("MGET {here} {there}")));
+        let replies = client.pipeline(&commands);
+        assert_eq!(replies[12..15], [2 * round + 1, round + 1, 2 * round + 2].map(Value::Integer));
+        assert_eq!(replies[15].items(), [2 * round + 2, round + 1].map(|count| Value::bulk(count.to_string())));
     }
 }
 

@@ -90,8 +90,9 @@ impl Engine {
         }
     }
 
+    /// Posts the requests so far, and wakes the cores that are worth it.
     #[inline(never)]
-    fn post_amid_input(&mut self) {
+    pub fn post_amid_input(&mut self) {
         self.close_group(GroupKind::Pieces);
         if self.mesh.may_post_early() {
             self.mesh.post_requests();

@@ -228,6 +228,16 @@ impl Engine {
 
     /// Runs the commands at the beginning of `input`. Returns the number of bytes consumed. `owner`: see [`Args::owner`].
     fn consume(&mut self, index: ConnectionId, input: &[u8], owner: Option<&Bytes>) -> usize {
+        let used = self.start_all(index, input, owner);
+        if self.requests.put_off > 0 {
+            self.run_put_off();
+        }
+        used
+    }
+
+    /// [`Engine::consume`], which may leave commands in the shard's queue.
+    #[inline]
+    fn start_all(&mut self, index: ConnectionId, input: &[u8], owner: Option<&Bytes>) -> usize {
         let mut used = 0;
         let mut pipeline = std::mem::take(&mut self.requests.pipeline);
         // A command answered before the client sent this input may have changed the slot map, even within this turn.

@@ -27,6 +27,8 @@ use crate::protocol;
 pub struct Requests {
     parse_args: protocol::Args,
     pipeline: input::Pipeline,
+    /// How many commands of the input that is being read wait in the shard's queue for its end.
+    put_off: usize,
     /// Replies of the node are written here before they go to their connection.
     reply: Vec<u8>,
     /// When the warning about an HTTP client was last logged, milliseconds since 1970.

@@ -253,7 +253,7 @@ impl Engine {
 
     /// Whether a command on one other shard needs a place in the order of transactions. The primary's commands do: a reader must
     /// not see one of them without the earlier ones, whatever their keys are.
-    fn keeps_order(&self, client: &Client, writes: bool) -> bool {
+    pub(super) fn keeps_order(&self, client: &Client, writes: bool) -> bool {
         client.id() == ClientId::PRIMARY || self.orders_events(writes)
     }
 

@@ -1,6 +1,7 @@
 //! Starts an admitted command on its [`Route`].
 
 use super::execute::{Counted, Execution};
+use super::input::TURN_NANOS_MAX;
 use super::keys::{self, KeyHint, Target};
 use super::route::Route;
 use crate::config::values::AppendFsync;
@@ -16,6 +17,9 @@ use crate::dispatch::txn::participant::Work;
 use crate::exchange::ConnectionId;
 use kvshard::command::KeyUse;
 use kvshard::{Args, Flags, ShardId};
+
+/// Commands are long if so few of them fill a slice. For shorter ones the way through the queue would cost more than it gains.
+const LONG_COMMANDS_A_SLICE: usize = 4;
 
 impl Engine {
     /// Runs an admitted command, here or elsewhere. False: it was not started, and must be retried later.
@@ -46,10 +50,39 @@ impl Engine {
             }
             Route::Node => {}
             _ if command.flags().has(Flags::RUNS_QUEUE) => self.exec(index, route, command, args),
+            Route::Local | Route::Remote(_) if self.is_put_off(index, route, command, key) => {
+                self.requests.put_off += 1;
+                self.without_granting(|engine| engine.send(index, engine.core.id, (command, args), key, false));
+            }
             Route::Local => self.run_here(index, command, args, key),
             _ => self.start_elsewhere(index, route, (command, args), key, None),
         }
         true
+    }
+
+    /// Whether a command for this core's shard waits in its queue until the rest of the client's input is routed. In a pipeline of
+    /// long commands, the other cores would otherwise get their next command only when this core has run one of its own.
+    #[inline]
+    fn is_put_off(&self, index: ConnectionId, route: Route, command: &Registered, key: Option<KeyHint>) -> bool {
+        let (expected, connection) = (self.slice.command, &self.core.connections[index]);
+        self.slice.is_filled_by(expected.of(LONG_COMMANDS_A_SLICE))
+            && (route == Route::Local || route == Route::Remote(self.core.id))
+            && expected.of(self.requests.put_off) < TURN_NANOS_MAX
+            && key.is_some()
+            && !command.flags().has(Flags::BLOCKING)
+            && !connection.link.reorder.is_empty()
+            && !connection.client.session.is_loader
+            && !self.keeps_order(&connection.client, true)
+    }
+
+    /// Runs the commands that were [put off](Engine::is_put_off), after the other cores have got theirs.
+    #[cold]
+    pub(super) fn run_put_off(&mut self) {
+        self.requests.put_off = 0;
+        if self.mesh.may_post_early() {
+            self.post_amid_input();
+        }
+        self.grant_locks();
     }
 
     fn start_script(

@@ -176,7 +176,7 @@ impl Engine {
     }
 
     /// Runs all work whose locks have become free.
-    pub(super) fn grant_locks(&mut self) {
+    pub fn grant_locks(&mut self) {
         if std::mem::replace(&mut self.participant.is_granting, true) {
             return;
         }
@@ -184,6 +184,13 @@ impl Engine {
             self.run_granted(ticket, queued.work);
         }
         self.participant.is_granting = false;
+    }
+
+    /// Calls `queue`. The work that it queues waits for the next [`Engine::grant_locks`], and so does all later work.
+    pub fn without_granting(&mut self, queue: impl FnOnce(&mut Engine)) {
+        let is_granting = std::mem::replace(&mut self.participant.is_granting, true);
+        queue(self);
+        self.participant.is_granting = is_granting;
     }
 
     fn run_granted(&mut self, ticket: Ticket, work: Work) {
