@@ -138,10 +138,14 @@ fn tag_of(core: u16) -> String {
     (0..).map(|number| number.to_string()).find(|tag| SlotId::of_key(tag.as_bytes()).0 % 2 == core).expect("half of all tags")
 }
 
-/// Sets the limit to what is in use now.
+/// Sets the limit to the memory that counts against it now.
 fn limit_to_now(client: &mut Client) {
     wait_until("what was deleted is freed", || client.info("memory", "lazyfree_pending_objects") == "0");
-    let mut read = || client.info("memory", "used_memory").parse::<u64>().expect("a number");
+    let mut read = || {
+        let text = client.run("INFO memory").text();
+        let number = |name| harness::clusters::field(&text, name).parse::<u64>().expect("a number");
+        number("used_memory") - number("mem_not_counted_for_evict")
+    };
     // Buffers of what was sent before come free a moment later.
     let mut used = read();
     loop {
