@@ -9,6 +9,9 @@ use kvshard::settings::{Names, Removal};
 use kvshard::{Args, Shard, ShardId};
 use std::cell::{Cell, RefCell};
 
+/// A running script, by its client and its core. The scripts of one pipeline may run on several cores at once.
+pub type ScriptId = (ClientId, ShardId);
+
 /// The entry of [`Event::Turn`]'s `under_way` for scripts of other cores' clients that have become operations.
 pub const SENT_SCRIPTS: &str = "scripts of other cores' clients";
 
@@ -44,16 +47,17 @@ pub enum Event<'a> {
     },
     /// A script starts or resumes running commands, or (`rests`) stops. Events in between belong to the script.
     ScriptTurn {
-        client: ClientId,
+        script: ScriptId,
         rests: bool,
     },
     /// A script is aborted, to be restarted. `undone`: its changes were rolled back.
     ScriptBreaksOff {
-        client: ClientId,
+        script: ScriptId,
         undone: bool,
     },
     /// A script has ended.
     Script {
+        core: ShardId,
         session: Session,
         args: Args<'a>,
     },
@@ -178,9 +182,9 @@ pub fn runs(session: Session, command: &'static ShardCommand, args: Args<'_>, no
 pub struct TurnGuard(Option<Event<'static>>);
 
 impl TurnGuard {
-    pub fn script(client: ClientId) -> TurnGuard {
-        tell(Event::ScriptTurn { client, rests: false });
-        TurnGuard(Some(Event::ScriptTurn { client, rests: true }))
+    pub fn script(script: ScriptId) -> TurnGuard {
+        tell(Event::ScriptTurn { script, rests: false });
+        TurnGuard(Some(Event::ScriptTurn { script, rests: true }))
     }
 
     pub fn block(client: ClientId) -> TurnGuard {

@@ -20,7 +20,7 @@ use super::{extras, families, scan};
 use crate::config::Config;
 use crate::core::session::Session;
 use crate::core::shared::shard_settings;
-use crate::core::witness::{Event, ExpiredFields};
+use crate::core::witness::{Event, ExpiredFields, ScriptId};
 use crate::dispatch::request::keys;
 use crate::observe::{clock, story};
 use kvshard::command::ArgsBuf;
@@ -79,9 +79,9 @@ pub struct Oracle {
     in_pieces: BTreeMap<(u64, u32), pieces::InPieces>,
     order: Order,
     /// The client whose script's commands are being run.
-    in_turn: Option<ClientId>,
+    in_turn: Option<ScriptId>,
     /// The steps of unfinished scripts, buffered until each script ends.
-    of_scripts: Vec<(ClientId, Step)>,
+    of_scripts: Vec<(ScriptId, Step)>,
     /// The keyspace events that clients get.
     notifies: NotifyFlags,
     /// Whether the oracle has yet to learn which data set the node loaded at its start.
@@ -279,7 +279,8 @@ impl Oracle {
         self.check_time(&event);
         match event {
             Event::Command { session, command, args, now, .. } if self.in_turn.is_some() => {
-                self.of_scripts.push((session.client, Step::Command { session, command, args: args.to_buf(), now }));
+                let script = self.in_turn.expect("just looked at");
+                self.of_scripts.push((script, Step::Command { session, command, args: args.to_buf(), now }));
             }
             Event::Command { args, .. } if scan::is_call(args) => {}
             Event::Command { session, command, args, now, again } => {
@@ -290,7 +291,7 @@ impl Oracle {
             }
             Event::Piece { operation, step, shard, now } => self.run_piece((operation, step), shard, now),
             Event::SplitEnds { operation, is_void } => self.end_split(operation, is_void),
-            Event::Script { session, args } => self.script_has_ended(session, args),
+            Event::Script { core, session, args } => self.script_has_ended(core, session, args),
             Event::Busy { core, is_busy } => self.script_errors.set_busy(core, is_busy, self.channels.moment),
             Event::Kill => self.script_errors.kill(self.channels.moment),
             Event::Libraries { session, args } => self.change_libraries(session, args),
@@ -327,16 +328,16 @@ impl Oracle {
             Event::BlockTurn { client, rests: true } => return self.resting_blocks.extend(self.blocks.remove_entry(&client)),
             Event::BlockTurn { client, rests: false } => return self.blocks.extend(self.resting_blocks.remove_entry(&client)),
             Event::Removed { why, db, key } => match self.in_turn {
-                Some(client) => self.of_scripts.push((client, Step::Removed(why, db, key.into()))),
+                Some(script) => self.of_scripts.push((script, Step::Removed(why, db, key.into()))),
                 None => self.is_removed(why, db, key),
             },
             Event::FieldsRemoved(fields) => match self.in_turn {
-                Some(client) => self.of_scripts.push((client, Step::FieldsRemoved(fields))),
+                Some(script) => self.of_scripts.push((script, Step::FieldsRemoved(fields))),
                 None => self.fields_are_removed(fields),
             },
-            Event::ScriptTurn { client, rests } => self.in_turn = (!rests).then_some(client),
-            Event::ScriptBreaksOff { client, undone: true } => self.of_scripts.retain(|(of, ..)| *of != client),
-            Event::ScriptBreaksOff { client, undone: false } => _ = self.take_over_script(client),
+            Event::ScriptTurn { script, rests } => self.in_turn = (!rests).then_some(script),
+            Event::ScriptBreaksOff { script, undone: true } => self.of_scripts.retain(|(of, ..)| *of != script),
+            Event::ScriptBreaksOff { script, undone: false } => _ = self.take_over_script(script),
             Event::Lent { core, ticket, entries } => self.memory.lent(core, ticket, entries),
             Event::Turn { core, under_way, shard } => {
                 // The first turn since the clients have come to rest.
@@ -521,14 +522,14 @@ impl Oracle {
 
     /// Applies a script's buffered steps as one group, which survives a crash entirely or not at all. Returns its commands'
     /// replies, and the index of its last effect in the history.
-    fn take_over_script(&mut self, client: ClientId) -> (Vec<Vec<u8>>, Option<usize>) {
+    fn take_over_script(&mut self, script @ (client, _): ScriptId) -> (Vec<Vec<u8>>, Option<usize>) {
         let is_alone = !self.blocks.contains_key(&client);
         if is_alone {
             self.groups += 1;
             self.blocks.insert(client, self.groups);
         }
         let (mut replies, mut last) = (Vec::new(), None);
-        let steps: Vec<_> = self.of_scripts.extract_if(.., |(of, _)| *of == client).collect();
+        let steps: Vec<_> = self.of_scripts.extract_if(.., |(of, _)| *of == script).collect();
         for (_, step) in steps {
             match step {
                 Step::Removed(why, db, key) => self.is_removed(why, db, &key),
@@ -547,9 +548,9 @@ impl Oracle {
     }
 
     /// Checks that a finished script ran the commands it was given, applies them, and records its expected reply.
-    fn script_has_ended(&mut self, session: Session, args: Args<'_>) {
+    fn script_has_ended(&mut self, core: kvshard::ShardId, session: Session, args: Args<'_>) {
         let (client, wanted) = (session.client, speech::commands_of_script(args));
-        let steps = self.of_scripts.iter().filter(|(of, _)| *of == client);
+        let steps = self.of_scripts.iter().filter(|(of, _)| *of == (client, core));
         let ran = steps.filter_map(|(_, step)| if let Step::Command { args, .. } = step { Some(args.args()) } else { None });
         let ran: Vec<Vec<&[u8]>> = ran.map(|args| args.iter().collect()).collect();
         let is_killable = ran.iter().all(|args| !command_of(args[0]).spec.flags.has(Flags::WRITE));
@@ -562,9 +563,9 @@ impl Oracle {
             self.faults.push(format!("client {} has run a function that does not exist", client.0));
         }
         let is_unsure = self.of_scripts.iter().any(|(of, step)| {
-            matches!(step, Step::Command { session, command, args, .. } if *of == client && self.is_unsure(command, session.db as usize, args.args()))
+            matches!(step, Step::Command { session, command, args, .. } if *of == (client, core) && self.is_unsure(command, session.db as usize, args.args()))
         });
-        let (replies, effect) = self.take_over_script(client);
+        let (replies, effect) = self.take_over_script((client, core));
         let head = format!("*{}\r\n", replies.len()).into_bytes();
         let replies = replies.iter().flat_map(|reply| speech::as_of_script(reply, session.resp3));
         let reply = if is_whole { head.into_iter().chain(replies).collect() } else { Vec::new() };

@@ -289,7 +289,7 @@ impl Engine {
         #[cfg(test)]
         if !caller.session.is_loader {
             use crate::core::witness::{Event, tell};
-            tell(Event::Script { session: caller.session, args });
+            tell(Event::Script { core: self.core.id, session: caller.session, args });
         }
         self.show_unshown(&mut running.tentative);
         self.keep_slow_of(caller, running.tentative.take_slow());
@@ -313,7 +313,7 @@ impl Engine {
     /// Runs a script until it ends or has to wait. `args`: the arguments of the calling command (EVAL, FCALL, ...).
     fn drive(&mut self, block: &mut Block, running: &mut Running, args: Args<'_>) -> Progress {
         #[cfg(test)]
-        let _turn = crate::core::witness::TurnGuard::script(running.rules.session.client);
+        let _turn = crate::core::witness::TurnGuard::script((running.rules.session.client, self.core.id));
         block.now.get_or_insert(self.core.now);
         let until = *running.until_nanos.get_or_insert_with(|| self.clock.nanos() + SLICE_NANOS);
         let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);
@@ -360,23 +360,12 @@ impl Engine {
             if program.is_confined() && !are_declared(command, args, declared) {
                 return Err(UNDECLARED);
             }
-            match undo.as_mut().map_or(AtHand::Yes, |undo| self.keep_for_undo(block, undo, rules, declared, (command, args))) {
-                AtHand::Yes => self.check_slots(block, rules, command, args)?,
-                AtHand::NotNow => return Ok(None),
-                AtHand::OnItsShard => {
-                    program.reach().needs_shard.store(true, Ordering::Relaxed);
-                    return Ok(None);
-                }
-                // On its shard it needs no copy of the value.
-                AtHand::Never if program.is_confined() && self.are_on_one_shard(declared) => {
-                    program.reach().needs_shard.store(true, Ordering::Relaxed);
-                    return Ok(None);
-                }
-                AtHand::Never => {
-                    program.reach().needs_all.store(true, Ordering::Relaxed);
-                    return Ok(None);
-                }
+            let at_hand =
+                undo.as_mut().map_or(AtHand::Yes, |undo| self.keep_for_undo(block, undo, rules, declared, (command, args)));
+            if !self.goes_on(at_hand, program, declared) {
+                return Ok(None);
             }
+            self.check_slots(block, rules, command, args)?;
             Ok((!self.needs_segments(block, rules, command, args)?).then_some(command))
         });
         let command = match admitted {
@@ -420,6 +409,20 @@ impl Engine {
         }
         undo.iter().for_each(|_| tentative.count(Some(command), Some(self.last_stamp - began), reply));
         None
+    }
+
+    /// Whether a script has what its next command needs. If not, notes where its later runs have to begin.
+    fn goes_on(&self, at_hand: AtHand, program: &Program, declared: Args<'_>) -> bool {
+        let needs = match at_hand {
+            AtHand::Yes => return true,
+            AtHand::NotNow => return false,
+            AtHand::OnItsShard => &program.reach().needs_shard,
+            // On its shard it needs no copy of the value.
+            AtHand::Never if program.is_confined() && self.are_on_one_shard(declared) => &program.reach().needs_shard,
+            AtHand::Never => &program.reach().needs_all,
+        };
+        needs.store(true, Ordering::Relaxed);
+        false
     }
 
     fn are_on_one_shard(&self, keys: Args<'_>) -> bool {
@@ -673,7 +676,7 @@ impl Running {
         #[cfg(test)]
         {
             use crate::core::witness::{Event, tell};
-            tell(Event::ScriptBreaksOff { client: self.rules.session.client, undone: self.undo.is_some() });
+            tell(Event::ScriptBreaksOff { script: (self.rules.session.client, core.id), undone: self.undo.is_some() });
         }
         let (Some(undo), own) = (self.undo.take(), &mut core.shard) else { return };
         self.tentative.take_back(&mut core.counters);
