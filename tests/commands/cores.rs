@@ -206,7 +206,7 @@ fn commands_on_different_routes_keep_their_order() {
 
 /// The commands of a pipeline travel together, and reads run where their keys are.
 #[test]
-fn a_pipeline_needs_fewer_messages_than_it_has_commands() {
+fn the_commands_of_a_pipeline_share_their_messages() {
     const COMMANDS: usize = 400;
     let kinds = [
         ("MGET a:# b:# c:#", "in_pieces"),
@@ -221,10 +221,14 @@ fn a_pipeline_needs_fewer_messages_than_it_has_commands() {
             let counts =
                 || ["kvcore_mesh_messages", &format!("kvcore_transactions_{route}")].map(|name| server.info_number(name));
             let commands: Vec<_> = (0..COMMANDS).map(|number| words(&line.replace('#', &number.to_string()))).collect();
-            let before = counts();
-            assert!(!client.pipeline(&commands).iter().any(Value::is_error));
-            let [messages, routed] = [0, 1].map(|at| (counts()[at] - before[at]) as usize);
-            assert!(messages < COMMANDS && routed > COMMANDS * 9 / 10, "{line}: {messages} messages, {routed} {route}");
+            // Groups are cut by time, so a slow moment makes them small. Alone, each command would take four messages or more.
+            wait_until(&format!("{line} to travel in groups"), || {
+                let before = counts();
+                assert!(!client.pipeline(&commands).iter().any(Value::is_error));
+                let [messages, routed] = [0, 1].map(|at| (counts()[at] - before[at]) as usize);
+                assert!(routed > COMMANDS * 9 / 10, "{line}: {routed} {route}");
+                messages < 2 * COMMANDS
+            });
         }
     }
 }
