@@ -243,9 +243,10 @@ impl Mesh {
         self.sleepers.extract_if(first.., is_awake).for_each(drop);
     }
 
-    /// To how many other cores this one has posted since the last call. A core counts for each post.
+    /// To how many other cores this one has posted since the last call. An estimate: posts are counted, up to the number of
+    /// other cores. Further posts to the same cores must not lengthen the slice, as a longer slice would have even more of them.
     pub fn take_posts(&mut self) -> usize {
-        std::mem::take(&mut self.posts)
+        std::mem::take(&mut self.posts).min(self.peers.len() - 1)
     }
 
     pub fn next_sleeper(&mut self) -> Option<Sleeper> {
