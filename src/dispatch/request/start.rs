@@ -50,7 +50,7 @@ impl Engine {
             }
             Route::Node => {}
             _ if command.flags().has(Flags::RUNS_QUEUE) => self.exec(index, route, command, args),
-            Route::Local | Route::Remote(_) if self.is_put_off(index, route, command, key) => {
+            Route::Local | Route::Remote(_) if self.is_put_off(index, route, command, args) => {
                 self.requests.put_off += 1;
                 self.without_granting(|engine| engine.send(index, engine.core.id, (command, args), key, false));
             }
@@ -63,12 +63,12 @@ impl Engine {
     /// Whether a command for this core's shard waits in its queue until the rest of the client's input is routed. In a pipeline of
     /// long commands, the other cores would otherwise get their next command only when this core has run one of its own.
     #[inline]
-    fn is_put_off(&self, index: ConnectionId, route: Route, command: &Registered, key: Option<KeyHint>) -> bool {
+    fn is_put_off(&self, index: ConnectionId, route: Route, command: &'static Registered, args: Args<'_>) -> bool {
         let (expected, connection) = (self.slice.command, &self.core.connections[index]);
         self.slice.is_filled_by(expected.of(LONG_COMMANDS_A_SLICE))
             && (route == Route::Local || route == Route::Remote(self.core.id))
             && expected.of(self.requests.put_off) < TURN_NANOS_MAX
-            && key.is_some()
+            && !keys::is_about_all(command, args)
             && !command.flags().has(Flags::BLOCKING)
             && !connection.link.reorder.is_empty()
             && !connection.client.session.is_loader
