@@ -3,7 +3,7 @@
 //! Messages and log writes are cheaper in batches, but while a core collects a batch, the other cores wait for it. One rule settles
 //! this: **no message is held back for longer than a slice**, and work that is expected to take a slice is not held back at all. So
 //! a hundred GETs travel together, and each SORT of a long list travels alone. Replies to clients, which cost much more to send,
-//! wait for several slices while the core has other work.
+//! wait for up to a millisecond while the core has other work.
 //!
 //! The expectation is the recent average of this core's commands on other shards. A wrong one costs a slice: batches, visits and
 //! the queue of granted transactions are also cut by the time that they really take.
@@ -18,9 +18,9 @@ pub const SLICE_NANOS_MIN: u64 = if cfg!(test) { 400 } else { 50_000 };
 const WORK_PER_OVERHEAD: u64 = 12;
 /// What a post to one mailbox costs besides the time that it takes: the receiver's misses of its cache, and the same for the answer.
 const MAILBOX_NANOS: u64 = if cfg!(test) { 10 } else { 2_000 };
-/// For how many slices a busy core collects replies. The first send of a batch wakes the client or the network card, and costs
-/// several times as much as the others.
-const SLICES_PER_FLUSH: u64 = 6;
+/// For how long a busy core collects replies. The first send of a batch wakes the client or the network card, and costs several
+/// times as much as the others. Short in tests, so that the simulated node sends amid its input.
+const REPLIES_NANOS: u64 = if cfg!(test) { 6 * SLICE_NANOS_MIN } else { TURN_NANOS_MAX };
 
 /// An exponential moving average of durations.
 #[derive(Clone, Copy, Default)]
@@ -76,7 +76,7 @@ impl Slice {
     /// Notes that the core begins to collect replies.
     #[inline]
     pub fn begin_replies(&mut self, now: u64) {
-        self.flushes_at = now + (SLICES_PER_FLUSH * self.nanos).min(TURN_NANOS_MAX);
+        self.flushes_at = now + REPLIES_NANOS;
     }
 
     #[inline]
@@ -122,6 +122,6 @@ mod tests {
         slice.begin(5);
         assert!(!slice.is_over(TURN_NANOS_MAX) && slice.is_over(TURN_NANOS_MAX + 5));
         slice.begin_replies(5);
-        assert!(!slice.are_replies_due(TURN_NANOS_MAX) && slice.are_replies_due(TURN_NANOS_MAX + 5));
+        assert!(!slice.are_replies_due(REPLIES_NANOS) && slice.are_replies_due(REPLIES_NANOS + 5));
     }
 }

@@ -1,7 +1,7 @@
 //! A core's exchange with the other cores: reading mail, posting, waking and visiting, in [slices](crate::dispatch::mesh::slice).
 //!
 //! When a slice is over the core does what it does at the end of a turn, so that nobody waits for the rest of its input: it writes
-//! the log, posts, and every few slices sends the replies that are complete.
+//! the log, posts, and sends the complete replies if they are due.
 
 use super::{OUTPUTS_MAX, Runtime, perform};
 use crate::core::io_queue::Io;
