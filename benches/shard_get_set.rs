@@ -95,8 +95,8 @@ fn get_and_set(criterion: &mut Criterion) {
                 let at = next();
                 for batch in requests[at..at + PER_ITERATION].chunks(BATCH) {
                     let places: [Key<'_>; BATCH] = std::array::from_fn(|index| shard.hasher.key(batch[index].args().at(1)));
-                    places.iter().for_each(|key| shard.dbs[0].prefetch(key));
-                    places.iter().for_each(|key| shard.dbs[0].prefetch_entry(key));
+                    places.iter().for_each(|key| shard.dbs()[0].prefetch(key));
+                    places.iter().for_each(|key| shard.dbs()[0].prefetch_entry(key));
                     for (args, key) in batch.iter().zip(places) {
                         run(&mut shard, run_as, args, Some(key), &mut out);
                     }

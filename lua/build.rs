@@ -14,7 +14,7 @@
 //! | CVE-2024-31449 | `bit.tohex` | the library is in Rust |
 //! | CVE-2024-46981 | finalizers that run when the state is closed | scripts cannot make userdata: there is no `newproxy` |
 //! | CVE-2025-46817 | an overflow in `unpack` | replaced (`libraries/tables.rs`) |
-//! | CVE-2025-46818 | changed metatables and environments | the metatable of strings is read-only; `getfenv` and `setfenv` are off by default |
+//! | CVE-2025-46818 | changed metatables and environments | the metatable of strings is read-only; `setfenv` lasts for one run (`environments.rs`) |
 //! | CVE-2025-46819 | an overflow at 2^30 signs in a long bracket | patched, below |
 //! | CVE-2025-49844 | the parser's chunk name is freed too early | patched, below |
 

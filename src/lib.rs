@@ -37,6 +37,7 @@ use std::io::{BufWriter, Read};
 use std::process::ExitCode;
 
 use config::command_line::{Exit, Invocation, invocation};
+use config::image::Environment;
 use persistence::check_aof;
 use system::{output, process};
 
@@ -56,7 +57,8 @@ pub fn run() -> ExitCode {
         let mut text = Vec::new();
         std::io::stdin().read_to_end(&mut text).map(|_| text)
     };
-    match invocation(&arguments, read_input) {
+    let environment = Environment { variables: std::env::vars_os().collect(), root: "/".into() };
+    match invocation(&arguments, &environment, read_input) {
         Ok(Invocation::CheckSystem(role)) => {
             let (report, fits) = system::check(&system::Machine::this(), role);
             output::print(&report, u8::from(!fits))
@@ -70,7 +72,10 @@ pub fn run() -> ExitCode {
             let is_good = persistence::check_rdb::check_rdb(&file, observe::clock::wall_ms(), &mut out).unwrap_or(false);
             ExitCode::from(u8::from(!is_good))
         }
-        Ok(Invocation::Compare(options)) => kvops::compare::run(&options, tls::for_comparing),
+        Ok(Invocation::Compare(options)) => {
+            let (has_name, canonical) = (kvshard::types::is_extension, kvshard::family::generic::canonical_payload);
+            kvops::compare::run(&options, kvops::compare::Extensions { has_name, canonical }, tls::for_comparing)
+        }
         Ok(Invocation::Script(words)) => {
             let error = process::become_script(&words);
             output::print_error(&format!("{} can't be run: {error}", words.first().unwrap_or(&OsString::new()).display()));

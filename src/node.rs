@@ -12,7 +12,7 @@ use crate::cluster;
 use crate::cluster::node::CorePorts;
 use crate::commands;
 use crate::config::command_line::Launch;
-use crate::config::load::{Declaration, LoadError};
+use crate::config::load::LoadError;
 use crate::config::structures::os_reason;
 use crate::config::{Config, Mode};
 use crate::coordinator::Coordinator;
@@ -30,13 +30,13 @@ use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
 use crate::exchange::worker::Worker;
 use crate::observe::clock::Moment;
-use crate::observe::{clock, crash, greeting, log, memory};
+use crate::observe::{clock, crash, greeting, log, memory, supervisor};
 use crate::peers;
 use crate::peers::cluster::Member;
 use crate::peers::executor::{Bus, Executor};
 use crate::reactor::backend::Backend;
 use crate::reactor::disk::RingDisk;
-use crate::reactor::idle::IdleEngines;
+use crate::reactor::idle::IdleHosts;
 use crate::reactor::listener::{self, ListenError, ListenOptions, Listener};
 use crate::reactor::listening::Listening;
 use crate::reactor::runtime::{Access, Entrance, Runtime};
@@ -92,11 +92,11 @@ struct Prepared {
 
 /// Does the setup that may fail before there is a log, then opens the log. An error is a message for the user.
 fn prepare(launch: &mut Launch) -> Result<Prepared, String> {
+    let dir = &launch.config.dir.0;
+    std::env::set_current_dir(dir).map_err(|error| format!("Can't chdir to '{}': {error}", dir.display()))?;
+    let registry = named_commands(launch).map_err(|error| error.to_string())?;
     let config = &mut launch.config;
-    std::env::set_current_dir(&config.dir.0).map_err(|error| format!("Can't chdir to '{}': {error}", config.dir.0.display()))?;
-    let registry = named_commands(launch.mode, &launch.declared.renamed_commands).map_err(|error| error.to_string())?;
-    let users =
-        users::declared(&registry, config, &launch.declared.users, Unknown::Refused).map_err(|error| error.to_string())?;
+    let users = users::declared(&registry, config, &launch.declared, Unknown::Refused).map_err(|error| error.to_string())?;
     let of_sentinel = match launch.mode {
         Mode::Standalone | Mode::Cluster => config.embeds_sentinel().then(|| config.of_embedded_sentinel()),
         Mode::Sentinel => Some(config.clone()),
@@ -122,9 +122,9 @@ fn prepare(launch: &mut Launch) -> Result<Prepared, String> {
 }
 
 /// Builds the command registry and applies the `rename-command` lines.
-fn named_commands(mode: Mode, renamed: &[Declaration]) -> Result<Registry, LoadError> {
-    let mut registry = commands::registry(mode);
-    for line in renamed {
+fn named_commands(launch: &Launch) -> Result<Registry, LoadError> {
+    let mut registry = commands::registry_in(launch.mode, launch.config.redis_version);
+    for line in &launch.declared.renamed_commands {
         let [from, to] = &line.words[..] else { return Err(LoadError::at(&line.place, "wrong number of arguments")) };
         registry.rename(from, to).map_err(|error| match error {
             RenameError::NoSuchCommand => LoadError::at(&line.place, "No such command in rename-command"),
@@ -136,16 +136,20 @@ fn named_commands(mode: Mode, renamed: &[Declaration]) -> Result<Registry, LoadE
 
 fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Result<(), String> {
     let Launch { mode, config, config_file, cores, coordinator_cpu, notices, declared, .. } = launch;
-    greeting::begin(cores);
+    greeting::begin(cores, config.redis_version);
     notices.iter().for_each(|notice| log::warning(notice));
     users::tell_disabled(&users);
-    let users = users::or_of_file(users, &config, &declared.users)?;
+    let users = users::or_of_file(users, &config, &declared)?;
+    users::check_default(&users, &config, &declared)?;
     let mut config = limits::fit_clients(config, cores)?;
     limits::raise_soft_limits();
     if config.disable_thp {
         process::disable_huge_pages();
     }
     process::block_signals();
+    if supervisor::is_service() {
+        Thread::start_plain("supervisor".to_owned(), None, || supervisor::send_queued())?;
+    }
     let backend = Backend::choose(&config)?;
     let of_memory = container::memory_warning(config.maxmemory).filter(|_| mode.has_data());
     listener::backlog_warning(config.tcp_backlog).into_iter().chain(of_memory).for_each(|warning| log::warning(&warning));
@@ -160,9 +164,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     start_resolver(cpus.own)?;
     let (own, beside) = if mode.has_data() { (None, sentinel) } else { (sentinel, None) };
     let embedded = beside
-        .map(|sentinel| {
-            Embedded::start(sentinel, &config, &declared.users, config_file.clone(), backend.clone(), tls.clone(), &cpus)
-        })
+        .map(|sentinel| Embedded::start(sentinel, &config, &declared, config_file.clone(), backend.clone(), tls.clone(), &cpus))
         .transpose()?;
     let files = [write_pidfile(&config), socket_file(&config)];
     greeting::show_place(mode, &config);
@@ -221,7 +223,7 @@ fn listen_options(config: &Config) -> ListenOptions<'_> {
 
 /// Loads the node's cluster state from nodes.conf and opens the listening sockets of the cluster bus.
 fn open_bus(config: &Config, cores: usize, core_ports: Option<CorePorts>) -> Result<Bus, String> {
-    let member = Member::configured(clock::wall_ms(), config, cores, core_ports)?;
+    let member = Member::configured(clock::wall_ms(), process::random_words()[0], config, cores, core_ports)?;
     let port = cluster::bus_port(config);
     let options = ListenOptions { port, unix_socket: None, ..listen_options(config) };
     let listeners = listen(&options).map_err(|_| format!("Failed listening on port {port} (cluster), aborting."))?;
@@ -386,7 +388,7 @@ pub fn new_node(
 /// The resources that a core's thread receives after it has created its ring.
 struct Assignment {
     mesh: Mesh,
-    idle: IdleEngines,
+    idle: IdleHosts,
     entrances: Vec<Entrance>,
 }
 
@@ -492,7 +494,7 @@ fn run_cores(
         inboxes.push(to_core);
         mailboxes.push(Mailbox::new(wake));
     }
-    let (mailboxes, idle): (Arc<[Mailbox]>, _) = (mailboxes.into(), IdleEngines::new(node.cores));
+    let (mailboxes, idle): (Arc<[Mailbox]>, _) = (mailboxes.into(), IdleHosts::new(node.cores));
     node.startup_memory.store(memory::used(), Ordering::Relaxed);
     if let Some(sentinel) = &peers.sentinel {
         // A client may ask before the Sentinel's thread has published anything.
@@ -503,7 +505,7 @@ fn run_cores(
     let [(begin_peers, peers_begin), (begin_coordinator, coordinator_begins)] = [(); 2].map(|()| crossbeam_channel::bounded(1));
     let peers = peers.start(node.clone(), backend.clone(), to_cores.clone(), cpus.own, peers_begin)?;
     start_worker(node.clone(), to_cores.clone(), cpus.own)?;
-    let coordinator = Coordinator { node: node.clone(), orders, to_cores: to_cores.clone(), aof: None };
+    let coordinator = Coordinator::new(node.clone(), orders, to_cores.clone());
     let (coordinator, barrier) = start_coordinator(coordinator, backend, cpus.own, coordinator_begins)?;
     started(to_cores)?;
     if !node.is_embedded() {

@@ -1,18 +1,29 @@
 # docs/kubernetes.md explains how these work together. values.schema.json refuses unknown names and impossible values.
 
+# For "condition: kvcore.enabled" in a chart that depends on this one.
+enabled: true
+
 # standalone, replication or cluster. It cannot change after the installation.
 architecture: standalone
 
-# The name of the StatefulSet, the Service and the Secret. Empty: the release's name.
+# The name of the StatefulSet, the Service and the Secret. Empty: the release's name, followed by nameOverride or, in a dependency,
+# by the chart's name or alias.
 fullnameOverride: ""
+nameOverride: ""
 clusterDomain: cluster.local
+# Labels for all objects but the volumes' claims.
+commonLabels: {}
 
 image:
+  # Replaces the registry in the repository's name. global.imageRegistry prevails over it.
+  registry: ""
   repository: kvcore
   # Empty: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
+# Added to image.pullSecrets, as is global.imagePullSecrets.
+imagePullSecrets: []
 
 replication:
   # Each pod is a node with a Sentinel inside. The quorum is a majority of them.
@@ -36,11 +47,22 @@ auth:
   password: ""
   existingSecret: ""
   existingSecretPasswordKey: redis-password
+  # Users by name, each with `permissions` and a `password`. Without the latter it is in usersExistingSecret, under `passwordKey` or
+  # the user's name.
+  aclUsers: {}
+  usersExistingSecret: ""
 
 tls:
   enabled: false
-  # A Secret with tls.crt, tls.key and ca.crt. Empty: an authority and a certificate are generated, and kept across upgrades.
+  # Empty: an authority and a certificate are generated, and kept across upgrades.
   existingSecret: ""
+  # The keys in that Secret. A standalone node needs no authority if authClients is false.
+  serverPublicKey: tls.crt
+  serverKey: tls.key
+  caPublicKey: ca.crt
+  # Another Secret, or a ConfigMap, that has caPublicKey.
+  caSecret: ""
+  caConfigMap: ""
   # Whether clients must show a certificate.
   authClients: true
 
@@ -62,16 +84,53 @@ persistence:
   # true: a volume for each pod, with an append-only file. false: a restarted node has no data of its own.
   enabled: true
   size: 8Gi
-  # Empty: the default class.
+  # Empty: global.storageClass, global.defaultStorageClass or the default class.
   storageClass: ""
+  accessModes: [ReadWriteOnce]
+  labels: {}
+  annotations: {}
+  # For a standalone node: a claim to use instead of a new one.
+  existingClaim: ""
+  # The data's directory within the volume.
+  subPath: ""
 
 service:
   type: ClusterIP
+  port: 6379
   annotations: {}
+  # Also nodePort, clusterIP, loadBalancerClass, loadBalancerSourceRanges and appProtocol.
+
+# The Service NAME-primary, for clients without Sentinel support. It takes the same values as `service`.
+primaryService:
+  enabled: false
+  type: ClusterIP
+  port: 6379
+  annotations: {}
+  # With replication it leads to this many pods of HAProxy, 2.2 or later.
+  proxies: 2
+  maxConnections: 10000
+  image:
+    registry: ""
+    repository: haproxy
+    tag: "3.2"
+  resources:
+    requests:
+      cpu: 100m
+      memory: 128Mi
+
+serviceAccount:
+  create: false
+  # Empty: the chart's name if it creates the account, else the namespace's default account.
+  name: ""
+  annotations: {}
+  # kvcore needs no token. A sidecar may.
+  automount: false
 
 serviceMonitor:
   enabled: false
   interval: 30s
+  # With TLS, a name in the certificate. Empty: NAME.NAMESPACE.svc.
+  serverName: ""
   labels: {}
 
 networkPolicy:
@@ -91,6 +150,8 @@ podSecurityContext:
   runAsGroup: 1001
   fsGroup: 1001
   fsGroupChangePolicy: OnRootMismatch
+# Fields that replace those of the node's container: no privileges, no capabilities and a read-only root.
+securityContext: {}
 
 # A profile that allows io_uring, as a path in the kubelet's seccomp directory. Empty: the runtime's default, and so epoll.
 seccompProfile: ""
@@ -100,6 +161,16 @@ minReadySeconds: 30
 # A primary tries to hand over for half of this time. The rest is for the shutdown.
 terminationGracePeriodSeconds: 90
 
+# Further parts of the nodes' pods, in the form of Kubernetes. Their containers may mount the volume `data`.
+extraContainers: []
+extraInitContainers: []
+extraVolumes: []
+# These three are for the node's container. A value in `env` is a text, or an object with valueFrom.
+extraVolumeMounts: []
+env: {}
+envFrom: []
+
+workloadAnnotations: {}
 podLabels: {}
 podAnnotations: {}
 nodeSelector: {}
@@ -108,3 +179,4 @@ tolerations: []
 affinity: {}
 topologySpreadConstraints: []
 priorityClassName: ""
+runtimeClassName: ""

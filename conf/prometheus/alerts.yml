@@ -29,7 +29,10 @@ groups:
       - alert: KvcoreMemoryNearLimit
         expr: |-
           redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
-          and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"}
+          and on (job, instance) (
+            redis_instance_info{maxmemory_policy="noeviction"}
+            or redis_instance_info{maxmemory_policy=~"volatile-.*"} unless on (job, instance) redis_db_keys_expiring > 0
+          )
         for: 5m
         labels:
           severity: warning

@@ -26,6 +26,9 @@ pub fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
+/// What Lua calls the text of a library.
+pub(crate) const CHUNK_NAME: &CStr = c"@user_function";
+
 pub(crate) const BAD_NAME: &str =
     "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
@@ -73,7 +76,7 @@ pub(crate) unsafe fn load(lua: *mut lua_State, host: *mut Host, source: &[u8]) {
         lua_replace(lua, LUA_GLOBALSINDEX);
         show(lua, host, (*host).library_api);
         let is_text = !source.starts_with(&LUA_SIGNATURE[..1]);
-        if !is_text || luaL_loadbuffer(lua, source.as_ptr().cast(), source.len(), c"@user_function".as_ptr()) != LUA_OK {
+        if !is_text || luaL_loadbuffer(lua, source.as_ptr().cast(), source.len(), CHUNK_NAME.as_ptr()) != LUA_OK {
             let why = if is_text { bytes(lua, -1).unwrap_or_default() } else { b"unexpected symbol near 'char(27)'" };
             (*host).out.extend_from_slice(b"Error compiling function: ");
             (*host).out.extend_from_slice(why);

@@ -81,7 +81,7 @@ pub struct Options {
     pub memory_max: usize,
     /// `redis-version`.
     pub version: Version,
-    /// `lua-enable-deprecated-api`.
+    /// `lua-enable-deprecated-api`: what `setfenv` does to the functions of a library lasts.
     pub has_deprecated_api: bool,
 }
 
@@ -131,6 +131,9 @@ pub(crate) struct Host {
     pub random: u64,
     /// What `redis.set_repl` has set: 1 for files, 2 for replicas.
     pub replicates: u8,
+    /// The registry reference of the table of [`environments`](crate::environments), and whether that has entries.
+    pub environments: c_int,
+    pub has_changed_environments: bool,
     /// Registry references of the interpreter's own functions: the loop over its tasks, and the error handler.
     pub serve: c_int,
     pub describe_error: c_int,
@@ -180,6 +183,8 @@ impl Host {
             works: 0,
             random: seed,
             replicates: 3,
+            environments: LUA_REFNIL,
+            has_changed_environments: false,
             serve: LUA_REFNIL,
             describe_error: LUA_REFNIL,
             globals: LUA_REFNIL,

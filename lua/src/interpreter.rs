@@ -372,6 +372,9 @@ unsafe fn clean_up(lua: *mut lua_State, host: *mut Host) {
         end_slices(lua, host);
         (*host).runs = false;
         lua_settop(lua, 0);
+        if std::mem::take(&mut (*host).has_changed_environments) {
+            crate::environments::restore(lua, host);
+        }
         // The collector allocates when it shrinks Lua's string table, and that must not fail for the limit.
         let memory_max = std::mem::replace(&mut (*host).memory_max, NO_LIMIT);
         // Collect in small steps: Lua's own collection starts late and does much at once.

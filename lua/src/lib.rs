@@ -21,6 +21,7 @@
 
 mod calls;
 mod convert;
+mod environments;
 mod functions;
 mod host;
 mod interpreter;

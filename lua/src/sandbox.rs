@@ -6,7 +6,7 @@
 use crate::host::{Host, check_depth, count_steps, end_if_killed};
 use crate::libraries::{LIBRARIES, patterns, tables};
 use crate::stack::{bytes, raise, set_function};
-use crate::{functions, redis, stack};
+use crate::{environments, functions, redis, stack};
 use mlua_sys::*;
 use std::ffi::{CStr, c_int};
 
@@ -19,8 +19,6 @@ const OPENERS: [(&CStr, lua_CFunction); 5] =
     [(c"", luaopen_base), (c"table", luaopen_table), (c"string", luaopen_string), (c"math", luaopen_math), (c"os", luaopen_os)];
 /// Globals of Lua that scripts do not get. `newproxy` could run code when the interpreter collects its garbage.
 const REMOVED: &[&CStr] = &[c"dofile", c"loadfile", c"print", c"newproxy"];
-/// Globals that scripts get only with `lua-enable-deprecated-api`.
-const DEPRECATED: &[&CStr] = &[c"getfenv", c"setfenv"];
 
 /// Fills a new state.
 ///
@@ -35,11 +33,15 @@ pub(crate) unsafe fn open(lua: *mut lua_State, host: *mut Host) {
             lua_call(lua, 1, 0);
         }
         lua_pushvalue(lua, LUA_GLOBALSINDEX);
-        for name in REMOVED.iter().chain(DEPRECATED.iter().filter(|_| !(*host).options.has_deprecated_api)) {
+        for name in REMOVED {
             lua_pushnil(lua);
             lua_setfield(lua, -2, name.as_ptr());
         }
         replace_functions(lua);
+        if !(*host).options.has_deprecated_api {
+            environments::open(lua, host);
+            wrap(lua, c"setfenv", environments::setfenv);
+        }
         for (name, push_table) in LIBRARIES {
             push_table(lua);
             lua_setfield(lua, -2, name.as_ptr());
@@ -154,7 +156,7 @@ unsafe fn in_table(lua: *mut lua_State, table: &CStr, functions: &[(&CStr, lua_C
 }
 
 /// Calls the function that `wrap` has replaced, with the same arguments. None of these functions has upvalues of its own.
-unsafe fn call_wrapped(lua: *mut lua_State) -> c_int {
+pub(crate) unsafe fn call_wrapped(lua: *mut lua_State) -> c_int {
     // SAFETY: called from a function that `wrap` has made, by Lua.
     unsafe {
         let wrapped = lua_tocfunction(lua, lua_upvalueindex(1)).expect("only functions of the libraries are wrapped");

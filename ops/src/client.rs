@@ -40,6 +40,11 @@ impl Value {
         if let Value::Integer(number) = self { number.to_string().into() } else { String::from_utf8_lossy(self.bytes()) }
     }
 
+    /// Whether this is the error of a command that the server lacks, or that `rename-command` has taken away.
+    pub fn is_unknown_command(&self) -> bool {
+        matches!(self, Value::Error(error) if error.starts_with("ERR unknown command"))
+    }
+
     /// An array's elements; none for any other reply.
     pub fn items(&self) -> &[Value] {
         if let Value::Array(items) = self { items } else { &[] }

@@ -4,4 +4,5 @@
 
 pub mod client;
 pub mod compare;
+mod info;
 pub mod monitor;

@@ -64,8 +64,8 @@ pub struct Exec<'s> {
     /// See [`Args::owner`].
     owner: Option<&'s Bytes>,
     hint: Option<Key<'s>>,
-    /// While a blocked client is served: the key that has received elements. Otherwise `None`.
-    filled: Option<&'s [u8]>,
+    /// While a blocked client is served: those of its keys that have received elements, sorted. Otherwise `None`.
+    filled: Option<&'s [Box<[u8]>]>,
     routed: RoutedKeys,
     outcome: Outcome,
     effect: EffectText,
@@ -223,8 +223,8 @@ impl<'s> Exec<'s> {
         }
     }
 
-    /// Says that the command of a blocked client runs because the key `filled` has received elements.
-    pub(crate) fn serving(mut self, filled: &'s [u8]) -> Self {
+    /// Says that the command of a blocked client runs because the keys `filled`, which are sorted, have received elements.
+    pub(crate) fn serving(mut self, filled: &'s [Box<[u8]>]) -> Self {
         self.filled = Some(filled);
         self
     }
@@ -234,12 +234,18 @@ impl<'s> Exec<'s> {
     pub(crate) fn run(mut self, handler: ShardHandler, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         self.routed = RoutedKeys::of(self.spec, args);
         reply.version = self.shard.settings.version;
+        if let Some(feed) = &mut self.shard.feed {
+            feed.begin_command();
+        }
         if !self.shard.journals.is_empty() && Journals::can_follow(self.spec) {
             self.run_with_journals(handler, args, reply);
         } else if self.shard.effects.enabled {
             self.run_with_effects(handler, args, reply);
         } else {
             self.handle(handler, args, reply);
+        }
+        if let Some(feed) = &mut self.shard.feed {
+            feed.end_command(&self.shard.dbs);
         }
         self.outcome
     }
@@ -319,7 +325,7 @@ impl<'s> Exec<'s> {
         Key { bytes, ..hashed }
     }
 
-    pub fn database(&mut self) -> &mut Db {
+    pub(crate) fn database(&mut self) -> &mut Db {
         &mut self.shard.dbs[self.db]
     }
 
@@ -424,10 +430,10 @@ impl<'s> Exec<'s> {
         }
     }
 
-    /// Counts a hit or a miss and records the access, for a command that then changes the value. Does nothing when a blocked
-    /// client is served, as its first attempt was already counted.
+    /// Counts a hit or a miss and records the access, for a command that then changes the value. Before
+    /// [`Change::BlockedRunsAgain`] only the first attempt of a blocked client counts.
     pub fn count_reading(&mut self, key: &Key<'_>) {
-        if !self.is_served() {
+        if !self.is_served() || self.has(Change::BlockedRunsAgain) {
             self.get(key);
         }
     }
@@ -708,7 +714,7 @@ impl<'s> Exec<'s> {
             Replica::ReadOnly => false,
             Replica::Writable => writes,
             // A writing command runs during the pause only if it began before the pause.
-            Replica::No => writes || !(self.settings().paused || self.settings().import_mode),
+            Replica::No => writes || !(self.settings().keeps_expired || self.settings().import_mode),
         }
     }
 

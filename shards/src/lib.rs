@@ -4,7 +4,7 @@
 //! sources: `now` and seeds are arguments, so every run can be replayed.
 //!
 //! Where to look: a command lives in [`family`], its description's form in [`command`], what a handler may do in [`exec`],
-//! the keys themselves in [`keyspace`], and what a key can hold in [`value`].
+//! the keys themselves in [`keyspace`], and what a key can hold in [`value`] and [`types`].
 
 mod bytewise;
 pub mod codec;
@@ -26,10 +26,12 @@ pub mod reply;
 pub mod request;
 pub mod rope;
 pub(crate) mod routed;
+pub mod serve;
 pub mod settings;
 pub mod shard;
 pub mod split;
 pub mod table;
+pub mod types;
 pub mod undo;
 pub mod value;
 pub mod vector;

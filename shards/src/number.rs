@@ -176,12 +176,8 @@ fn parts(value: f64) -> (u64, i32) {
 /// and from 10^17 on.
 fn g17_text(value: f64) -> Text {
     let (digits, scale) = seventeen_digits(value).unwrap_or_else(|| seventeen_digits_of_any(value));
-    let (decimal, mut text) = (Decimal::new(digits, scale), Text::sign(value < 0.0));
-    if (-4..17).contains(&decimal.exponent()) {
-        decimal.write_plain(&mut text);
-    } else {
-        decimal.write_scientific(2, &mut text);
-    }
+    let mut text = Text::sign(value < 0.0);
+    Decimal::new(digits, scale).write_general(&mut text);
     text
 }
 

@@ -44,8 +44,8 @@ pub struct Settings {
     /// A writable replica removes those keys itself whose expiry its own clients have set. See also
     /// [`ClientId::PRIMARY`](crate::keyspace::ClientId::PRIMARY).
     pub replica: Replica,
-    /// CLIENT PAUSE stops writes: expired keys are hidden, but not removed.
-    pub paused: bool,
+    /// Expired keys are hidden, but not removed: writes are paused, or would have to wait for a disk that has failed.
+    pub keeps_expired: bool,
     pub sanitize_dump_payload: bool,
     /// Large values are always freed in slices. These settings only choose whether replicas and the append-only file get DEL or
     /// UNLINK.
@@ -101,7 +101,7 @@ impl Default for Settings {
             active_expire: true,
             loading: false,
             replica: Replica::No,
-            paused: false,
+            keeps_expired: false,
             sanitize_dump_payload: false,
             lazyfree_lazy_expire: false,
             lazyfree_lazy_eviction: false,
@@ -194,6 +194,7 @@ impl NotifyFlags {
     pub const NEW: Self = Self(1 << 14); // n (excluded from A)
     pub const OVERWRITTEN: Self = Self(1 << 15); // o (excluded from A)
     pub const TYPE_CHANGED: Self = Self(1 << 16); // c (excluded from A)
+    pub const ARRAY: Self = Self(1 << 17); // a
 
     pub fn any(self, other: Self) -> bool {
         self.0 & other.0 != 0

@@ -3,13 +3,14 @@
 use crate::effects::Effects;
 use crate::error::Error;
 use crate::keyspace::departing::Departing;
+use crate::keyspace::feed::{Feed, FeedEvent, Follower};
 use crate::keyspace::journal::Journals;
 use crate::keyspace::pool::Pool;
 use crate::keyspace::slot::SlotId;
 use crate::keyspace::tracking::Tracking;
 use crate::keyspace::waiters::{Awaited, Waiters};
 use crate::keyspace::watch::Watch;
-use crate::keyspace::{ClientId, Db, Key, KeyHasher, KeyName, OwnedEntry, Value, access};
+use crate::keyspace::{ClientId, Db, Expiry, Key, KeyHasher, KeyName, NewValue, NewerForm, OwnedEntry, Value, access};
 use crate::random::Random;
 use crate::settings::{EvictionPolicy, NotifyFlags, Removal, Settings};
 use crate::value::fitting::Schemas;
@@ -17,7 +18,8 @@ use crate::value::{Fields, Object};
 
 /// One core's part of the keyspace. `Send`, because a core lends its shard to another core for commands on the whole keyspace.
 pub struct Shard {
-    pub dbs: Vec<Db>,
+    /// Private to this crate, so that every change of a key reaches the feed.
+    pub(crate) dbs: Vec<Db>,
     pub hasher: KeyHasher,
     pub settings: Settings,
     pub stats: Stats,
@@ -48,6 +50,8 @@ pub struct Shard {
     /// The databases of a second data set that is being loaded and then replaces `dbs`. Clients do not see it before. `None`: no
     /// such load is under way.
     pub(crate) beside: Option<Vec<Db>>,
+    /// `None`: nobody follows the changes.
+    pub(crate) feed: Option<Box<Feed>>,
 }
 
 /// Counters since the start or the last CONFIG RESETSTAT.
@@ -147,6 +151,50 @@ impl Shard {
             departing: None,
             journals: Journals::default(),
             beside: None,
+            feed: None,
+        }
+    }
+
+    /// The databases, by number.
+    #[inline]
+    pub fn dbs(&self) -> &[Db] {
+        &self.dbs
+    }
+
+    /// Removes and returns the forms that keys have taken since the last call, at most one for each database: the database, the
+    /// form and the key.
+    pub fn take_newer_forms(&mut self) -> Vec<(usize, NewerForm, Box<[u8]>)> {
+        let dbs = self.dbs.iter_mut().enumerate();
+        dbs.filter_map(|(number, db)| db.first_newer.take().map(|(form, key)| (number, form, key))).collect()
+    }
+
+    /// Adds a string unless the key exists, for DEBUG POPULATE. Signals the change, but has no effect and no keyspace event.
+    pub fn populate(&mut self, db: usize, name: &[u8], value: &[u8], now: i64) {
+        let (key, access) = (self.hasher.key(name), self.fresh_access(now));
+        if !self.dbs[db].contains(&key) {
+            let replaced = self.dbs[db].set(&key, NewValue::Bytes(value), Expiry::Clear, access);
+            debug_assert!(replaced.is_none(), "the key is new");
+            self.signal_changed(db, name, None);
+        }
+    }
+
+    /// Sends all further changes to `follower`, instead of an earlier one; see [`feed`](crate::keyspace::feed). `None` ends the feed.
+    pub fn set_follower(&mut self, follower: Option<Follower>) {
+        self.feed = follower.map(|follower| Box::new(Feed::new(follower)));
+    }
+
+    /// Reports a changed key to the feed alone. [`Shard::record`] includes this.
+    #[inline]
+    pub(crate) fn feed_key(&mut self, db: usize, key: &[u8]) {
+        if let Some(feed) = &mut self.feed {
+            feed.key_changed(db, &self.dbs[db], key);
+        }
+    }
+
+    /// Reports to the feed that whole databases are about to change.
+    pub(crate) fn feed_databases(&mut self, event: FeedEvent<'_>) {
+        if let Some(feed) = &mut self.feed {
+            feed.before_databases_change(&self.dbs, event);
         }
     }
 
@@ -173,7 +221,8 @@ impl Shard {
     pub(crate) fn signal_changed(&mut self, db: usize, key: &[u8], by: Option<ClientId>) {
         self.tracking.changed(&self.hasher, key, by);
         // Journals exist only where keys depart or are recorded.
-        if !self.watch.is_empty() || !self.waiters.is_empty() || self.departing.is_some() || self.recorded.is_some() {
+        let is_recorded = self.departing.is_some() || self.recorded.is_some() || self.feed.is_some();
+        if !self.watch.is_empty() || !self.waiters.is_empty() || is_recorded {
             self.tell_watchers(db, key);
         }
     }
@@ -198,7 +247,9 @@ impl Shard {
         self.record(db, key, kind);
     }
 
+    /// Passes a changed key to all that keep track of changes: the feed, journals, slot export, and the recording.
     pub(crate) fn record(&mut self, db: usize, key: &[u8], kind: ChangeKind) {
+        self.feed_key(db, key);
         self.journals.changed(db, key);
         if let Some(departing) = &mut self.departing {
             departing.note(db, key);
@@ -241,6 +292,13 @@ impl Shard {
     pub fn take_over(&mut self, worked_in: &mut Shard) {
         self.stats.add(&std::mem::take(&mut worked_in.stats));
         self.trash.take_over(&mut worked_in.trash);
+    }
+
+    /// Takes an entry out of its database for an entry transfer, without signalling a change. The caller brings it back with
+    /// [`Shard::install`], and reports what has happened to it with [`Shard::changed_elsewhere`].
+    #[inline]
+    pub fn take_entry(&mut self, db: usize, key: &Key<'_>) -> Option<OwnedEntry> {
+        self.dbs[db].take(key)
     }
 
     /// Puts an entry that was lent into its database, without signalling a change.

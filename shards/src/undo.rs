@@ -5,7 +5,6 @@
 //! run. Values too large to copy cheaply are refused.
 
 use crate::command::{Args, Flags, KeyAccess, KeyUse, Spec};
-use crate::family::generic::copy_of;
 use crate::keyspace::OwnedEntry;
 use crate::keyspace::waiters::{DbKey, Sought};
 use crate::keyspace::watch::Mark;
@@ -41,7 +40,7 @@ impl Undo {
             return false;
         }
         let copy = entry.map(|entry| {
-            let mut copy = copy_of(entry.value(), name, entry.expiry());
+            let mut copy = entry.value().to_entry(name, entry.expiry());
             copy.set_access(entry.access());
             copy.set_expires_here(entry.expires_here());
             copy
@@ -62,7 +61,12 @@ impl Undo {
     /// Restores all keys. For WATCH they count as unchanged.
     pub fn take_back(self, shard: &mut Shard) {
         self.disown_changes(shard);
-        for ((db, name), before) in self.kept {
+        let mut kept: Vec<_> = self.kept.into_iter().collect();
+        if shard.feed.is_some() {
+            // The order of the events must not depend on that of a hash map.
+            kept.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        }
+        for ((db, name), before) in kept {
             let key = shard.hasher.key(&name);
             shard.watch.restore(db, &name, before.watchers);
             shard.journals.changed(db, &name);
@@ -71,6 +75,7 @@ impl Undo {
                 None => shard.dbs[db].take(&key),
             };
             now.into_iter().for_each(|entry| shard.trash.discard(entry));
+            shard.feed_key(db, &name);
         }
     }
 }

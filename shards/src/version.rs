@@ -9,8 +9,10 @@ use std::fmt;
 pub struct Version(pub u8, pub u8, pub u8);
 
 impl Version {
-    /// The version whose files, tools and log lines kvcore matches.
+    /// The oldest version that kvcore matches, and that of the files which it writes.
     pub const BASE: Version = Version(7, 0, 15);
+    /// The default of `redis-version`.
+    pub const DEFAULT: Version = Version(7, 4, 0);
 
     /// Reads `major.minor.patch`.
     pub fn parse(text: &[u8]) -> Option<Version> {
@@ -63,7 +65,7 @@ changes! {
         TracksScriptReads,
         /// Scripts may call blocking commands, which answer at once.
         BlockingInScripts,
-        /// A blocked command runs again when its key is filled: it is checked and counted then.
+        /// A blocked command runs again when its key is filled: it is checked and counted then, and looks at all its keys.
         BlockedRunsAgain,
         /// A timeout that ends beyond the range of the clock is refused.
         TimeoutsInRange,
@@ -83,8 +85,6 @@ changes! {
         UnifiedAclErrors,
         /// Entries of ACL LOG have ids and times.
         AclLogIds,
-        /// COMMAND GETKEYS ignores incomplete key specifications.
-        ExactGetKeys,
         /// OBJECT ENCODING calls small lists and sets `listpack`.
         ListpackEncodings,
         /// CLIENT LIST shows `lib-name` and `lib-ver` even if they are empty.
@@ -97,6 +97,14 @@ changes! {
         LuaErrorTexts,
         /// Patterns of SENTINEL CONFIG GET match `loglevel`, and the error for a wrong form names several parameters.
         SentinelConfigForms,
+        /// Command tips send changes of a node's settings to all nodes, and no longer divide MSETNX.
+        RoutingTips,
+        /// COMMAND DOCS has `display_text`, other names and forms of some arguments, and further deprecated commands.
+        RevisedDocs,
+        /// COMMAND GETKEYS takes a command without arguments.
+        GetKeysOfBareCommand,
+        /// CLUSTER SLOTS and CLUSTER SHARDS are answered during a load.
+        SlotsWhileLoading,
     }
     (7, 4) => {
         /// ACL LOAD keeps the connections of users that still exist.
@@ -115,6 +123,10 @@ changes! {
         ClusterScriptErrors,
         /// A group's `lag` and `entries-read` allow for trimmed and deleted entries.
         StreamLag,
+        /// WAIT has the flag and the ACL category `blocking`.
+        WaitIsBlocking,
+        /// The key specification of SINTERSTORE says that the destination is overwritten.
+        IntersectionOverwrites,
     }
     (8, 0) => {
         /// Coordinates have the form of other doubles instead of 17 decimals.
@@ -123,10 +135,16 @@ changes! {
         UnbalancedNamesPlus,
         /// `redis.acl_check_cmd` refuses a wrong number of arguments.
         AclCheckMindsArity,
+        /// HTTL and HPTTL have the tip `nondeterministic_output`.
+        FieldTtlTips,
+        /// INFO shows the section `threads` unasked.
+        ThreadsSection,
     }
     (8, 6) => {
         /// XINFO STREAM always shows the fields about producers.
         StreamProducerFields,
+        /// INFO shows the section `hotkeys` unasked.
+        HotKeysSection,
     }
     (8, 8) => {
         /// SORT takes no score that is empty or begins with a space.
@@ -137,6 +155,14 @@ changes! {
         UnknownWithoutArguments,
         /// XINFO STREAM FULL shows `nacked-count`.
         StreamNackedCount,
+        /// The subcommands of CLUSTER that show nodes are answered during a load.
+        NodesWhileLoading,
+        /// Subscriptions are refused above `maxmemory`.
+        SubscribingNeedsMemory,
+        /// INFO commandstats counts each command's entries in the slow log.
+        SlowCallsByCommand,
+        /// ACL CAT lists the categories of extension types, such as `array`.
+        ExtensionCategories,
     }
 }
 

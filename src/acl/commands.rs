@@ -3,8 +3,8 @@
 //! Rules refer to a command by its original name, regardless of `rename-command`. A command's number is its index in the node's
 //! registry.
 
-use kvshard::Spec;
 use kvshard::command::AclCategory;
+use kvshard::{Change, Spec, Version};
 use std::collections::BTreeMap;
 
 /// Some of the node's commands: a bit for each.
@@ -53,7 +53,7 @@ pub struct Commands {
     /// Subcommands by the number of their container.
     subcommands: Vec<Vec<usize>>,
     /// In the order in which ACL CAT lists them.
-    pub categories: Vec<Category>,
+    categories: Vec<Category>,
     pub all: CommandSet,
     pub none: CommandSet,
     /// Commands whose keys depend on the data (SORT).
@@ -75,17 +75,17 @@ impl Commands {
         for (command, spec) in specs.iter().enumerate() {
             container_of(spec).into_iter().for_each(|container| subcommands[container].push(command));
         }
-        let of_commands: Vec<(AclCategory, Option<usize>)> =
-            specs.iter().map(|spec| (spec.acl_categories(), container_of(spec))).collect();
-        let category = |&(category, name): &(AclCategory, &'static str)| {
-            let members = set_of(&|command, _| of_commands[command].0.has(category));
+        let of_commands: Vec<(Vec<&str>, Option<usize>)> =
+            specs.iter().map(|spec| (spec.acl_names().collect(), container_of(spec))).collect();
+        let category = |name: &'static str| {
+            let members = set_of(&|command, _| of_commands[command].0.contains(&name));
             let covered = set_of(&|command, _| {
                 members.has(command) || of_commands[command].1.is_some_and(|container| members.has(container))
             });
             Category { name, members, covered }
         };
         Commands {
-            categories: AclCategory::NAMES.iter().map(category).collect(),
+            categories: kvshard::types::acl_categories().map(category).collect(),
             all: set_of(&|_, _| true),
             none: set_of(&|_, _| false),
             with_dynamic_keys: set_of(&|_, spec| spec.dynamic_keys.is_some()),
@@ -102,6 +102,12 @@ impl Commands {
 
     pub fn category(&self, name: &[u8]) -> Option<&Category> {
         self.categories.iter().find(|category| category.name.as_bytes().eq_ignore_ascii_case(name))
+    }
+
+    /// The categories that a version of Redis names in its replies. Rules may use all.
+    pub fn categories_in(&self, version: Version) -> impl Iterator<Item = &Category> {
+        let is_classic = |category: &Category| AclCategory::NAMES.iter().any(|(_, name)| *name == category.name);
+        self.categories.iter().filter(move |category| version.has(Change::ExtensionCategories) || is_classic(category))
     }
 
     /// Commands and subcommands with their numbers, by name: a container comes before its subcommands.

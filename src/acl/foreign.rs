@@ -3,11 +3,10 @@
 //! A rule about one of them changes no permission here. It is kept as it was given, so that a file of users loads, and still means
 //! the same when it goes back. Any other unknown name is a typing error.
 
-const CATEGORIES: &str = "array bloom cms cuckoo json search tdigest timeseries topk";
+const CATEGORIES: &str = "bloom cms cuckoo json search tdigest timeseries topk";
 
 /// A common beginning, and the rest of each name.
 const COMMANDS: &[(&str, &str)] = &[
-    ("ar", "count del delrange get getrange grep info insert lastitems len mget mset next op ring scan seek set"),
     ("v", "add card dim emb getattr info ismember links randmember range rem setattr sim"),
     (
         "json.",

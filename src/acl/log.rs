@@ -18,6 +18,8 @@ pub enum Reason {
     Database,
     /// A wrong password, or no such user.
     Auth,
+    /// A client's certificate names no user that is on (`tls-auth-clients-user`).
+    Certificate,
 }
 
 impl Reason {
@@ -28,6 +30,7 @@ impl Reason {
             Reason::Channel => "channel",
             Reason::Database => "database",
             Reason::Auth => "auth",
+            Reason::Certificate => "tls-cert",
         }
     }
 }
@@ -102,7 +105,7 @@ pub struct Log {
     entries: VecDeque<Entry>,
     next_id: u64,
     /// Refusals by [`Reason`] since the start or CONFIG RESETSTAT.
-    pub counts: [u64; 5],
+    pub counts: [u64; 6],
 }
 
 impl Log {

@@ -273,7 +273,7 @@ impl Selector {
         told.begin_with(!adds, commands);
         // The selector's commands, except those that the categories chosen so far cover.
         let mut left = self.commands.clone();
-        let mut categories: Vec<_> = commands.categories.iter().collect();
+        let mut categories: Vec<_> = commands.categories_in(Version::BASE).collect();
         loop {
             let fits = |at: &usize| {
                 let members = &categories[*at].members;

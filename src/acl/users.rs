@@ -30,12 +30,14 @@ pub struct Users {
     unknown: Unknown,
     /// How many databases the node has.
     databases: u32,
+    /// A password that the default user gets whenever users are loaded from a file. `None`: the file decides.
+    pinned_password: Option<Arc<[u8]>>,
 }
 
 impl Users {
     /// Creates a set with only the default user, who may do everything. `password` is `requirepass`; empty means none.
     pub fn new(commands: Arc<Commands>, password: &[u8], unknown: Unknown) -> Users {
-        let mut users = Users { commands, by_name: Default::default(), next_id: 1, unknown, databases: 1 };
+        let mut users = Users { commands, by_name: Default::default(), next_id: 1, unknown, databases: 1, pinned_password: None };
         users.add_default();
         users.set_default_password(password);
         users
@@ -55,6 +57,15 @@ impl Users {
     pub fn set_default_password(&mut self, password: &[u8]) {
         let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
         self.set(DEFAULT, &[b"resetpass", &rule], false).expect("good rules");
+    }
+
+    /// Gives the default user this password, now and after each [`Users::loaded`].
+    pub fn pin_default_password(&mut self, password: &[u8]) {
+        self.pinned_password = Some(password.into());
+        // A user who has the password may have a second one, during a rotation.
+        if self.default_user().needs_no_password || !self.default_user().admits(password) {
+            self.set_default_password(password);
+        }
     }
 
     pub fn commands(&self) -> &Commands {
@@ -151,6 +162,9 @@ impl Users {
         }
         if users.get(DEFAULT).is_none() {
             users.add_default();
+        }
+        if let Some(password) = &self.pinned_password {
+            users.pin_default_password(password);
         }
         for old in self.iter().filter(|old| version.has(Change::AclLoadKeepsClients) || *old.name == *DEFAULT) {
             if let Some(new) = users.get(&old.name) {

@@ -3,13 +3,14 @@
 //!
 //! The source drives the migration with CLUSTER SYNCSLOTS, and serves the slots until the end.
 
-use super::Cluster;
 use super::departure::{Job, NO_SUCH_MIGRATION, Outcome, forget_old};
 use super::node::NodeId;
-use super::requests::{KEYS_ARE_BEING_REMOVED, Question, ranges_named};
+use super::requests::{KEYS_ARE_BEING_REMOVED, Known, Question, ranges_named};
 use super::slots::SlotSet;
 use super::topology::NodeKey;
+use super::{Cluster, Output};
 use crate::observe::log::Level;
+use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Reply};
@@ -32,7 +33,7 @@ impl Cluster {
         let slots: SlotSet = ranges_named(args, 5 + usize::from(is_end))?.into_iter().collect();
         let at = self.arrivals.iter().position(|job| job.name == name && job.outcome.is_none());
         match (args.at(2).to_ascii_lowercase().as_slice(), at) {
-            (b"begin", _) => self.begin_arrival(source, name, slots, question.known.count_in_slot)?,
+            (b"begin", _) => self.begin_arrival(source, name, slots, question.known)?,
             (b"keep", Some(at)) => self.arrivals[at].heard_ms = self.now,
             // In a minority partition this node cannot know whether the source has been replaced. The source retries.
             (b"end", Some(_)) if !self.health.is_up => return Err(Error::Text("CLUSTERDOWN The cluster is down")),
@@ -47,7 +48,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn begin_arrival(&mut self, source: NodeKey, name: NodeId, slots: SlotSet, keys: usize) -> Result<(), Error> {
+    fn begin_arrival(&mut self, source: NodeKey, name: NodeId, slots: SlotSet, known: &Known) -> Result<(), Error> {
         if self.is_replica() {
             return Err(Error::Text("ERR Slot migration can only be used on primary nodes."));
         }
@@ -58,17 +59,24 @@ impl Cluster {
             // The import was requested on this node and then cancelled.
             return Err(Error::Text(NO_SUCH_MIGRATION));
         }
-        if keys > 0 {
+        let source_id = self.topology.get(source).id;
+        // A node sends one migration at a time, so it has given up any earlier one.
+        let is_replaced = |job: &Job| job.outcome.is_none() && (job.other == source_id || job.overlaps(&slots).is_some());
+        if let Some(at) = self.arrivals.iter().position(is_replaced) {
+            self.cut_arrival_off(at, "The source node has begun another migration");
+            return Err(Error::Text(KEYS_ARE_BEING_REMOVED));
+        }
+        if known.count_in_slot > 0 {
             // Left over from an attempt during which one of the nodes stopped.
             self.drop_keys(slots.iter().collect());
             return Err(Error::Text(KEYS_ARE_BEING_REMOVED));
         }
         self.topology.importing.extend(slots.iter().map(|slot| (slot, source)));
-        let source_id = self.topology.get(source).id;
         self.log(Level::Notice, format!("Slots{slots:?} are coming from node {source_id}."));
         let asked = self.wanted.take_if(|job| job.name == name);
         let created_ms = asked.map_or(self.now, |job| job.created_ms);
-        self.arrivals.push(Job { created_ms, started_ms: self.now, ..Job::new(self.now, name, source_id, slots) });
+        let (started_ms, client) = (self.now, known.client);
+        self.arrivals.push(Job { created_ms, started_ms, client, ..Job::new(self.now, name, source_id, slots) });
         forget_old(&mut self.arrivals);
         // After a restart the node must know which keys belong to an unfinished import.
         self.must_sync = true;
@@ -117,6 +125,17 @@ impl Cluster {
         self.changed();
     }
 
+    /// Aborts an import, and closes its connection: keys that are still on their way must not get into a later import.
+    fn cut_arrival_off(&mut self, at: usize, why: &str) {
+        self.out.extend(self.arrivals[at].client.map(Output::CloseClient));
+        self.drop_arrival(at, Outcome::Failed, why);
+    }
+
+    /// Aborts the import whose connection has ended. Its source keeps the slots, also if it repeats END on another connection.
+    pub fn source_has_left(&mut self, client: ClientId) {
+        self.fail_arrivals(|_, job| job.client == Some(client), "The connection to the source node was lost");
+    }
+
     /// Aborts the running imports that `is_chosen` selects.
     fn fail_arrivals(&mut self, is_chosen: impl Fn(&Cluster, &Job) -> bool, why: &str) {
         while let Some(at) = self.arrivals.iter().position(|job| job.outcome.is_none() && is_chosen(self, job)) {
@@ -144,12 +163,12 @@ impl Cluster {
     pub(super) fn watch_arrivals(&mut self) {
         let is_over = |job: &Job| job.outcome.is_none() && self.now - job.heard_ms > SILENCE_MAX_MS;
         if let Some(at) = self.arrivals.iter().position(is_over) {
-            self.drop_arrival(at, Outcome::Failed, "The source node does not respond");
+            self.cut_arrival_off(at, "The source node does not respond");
         }
     }
 }
 
-fn epoch_named(args: Args<'_>, at: usize) -> Result<u64, Error> {
+pub(super) fn epoch_named(args: Args<'_>, at: usize) -> Result<u64, Error> {
     let epoch = args.iter().nth(at).and_then(parse_i64);
     epoch.and_then(|epoch| u64::try_from(epoch).ok()).ok_or(Error::Syntax)
 }

@@ -1,6 +1,6 @@
 //! Heartbeats: nodes use PING and PONG to check each other's liveness and to gossip about membership.
 
-use super::node::{Flags, Node, NodeId, Place};
+use super::node::{Flags, Node, NodeAddress, NodeId};
 use super::packet::{Body, Extensions, Gossip, Head, Kind};
 use super::topology::NodeKey;
 use super::{Cluster, Output, random_id};
@@ -201,7 +201,7 @@ impl Cluster {
     }
 
     /// Adds a node under a temporary random id until its real id is known.
-    pub(super) fn begin_handshake(&mut self, place: Place, flags: Flags) {
+    pub(super) fn begin_handshake(&mut self, place: NodeAddress, flags: Flags) {
         let id = random_id(&mut self.random);
         let node = Node { place, ..Node::new(self.now, id, flags) };
         self.topology.add(node);
@@ -229,7 +229,7 @@ impl Cluster {
         } else if self.topology.get(node).id != name {
             let known = self.topology.get_mut(node);
             known.flags.set(Flags::NO_ADDRESS, true);
-            known.place = Place::default();
+            known.place = NodeAddress::default();
             let text = format!("PONG contains mismatching sender ID: {name} answers for {}", known.id);
             self.log(Level::Debug, text);
             self.drop_link(connection);
@@ -252,7 +252,7 @@ impl Cluster {
     }
 
     /// Gives a node another address, also for the replication link if it is this node's primary.
-    fn set_place(&mut self, key: NodeKey, place: Place) {
+    fn set_place(&mut self, key: NodeKey, place: NodeAddress) {
         self.topology.get(key).link.into_iter().for_each(|link| self.drop_link(link));
         let node = self.topology.get_mut(key);
         node.place = place;
@@ -318,7 +318,7 @@ fn about(node: &Node) -> Gossip {
 }
 
 /// The sender's address: the IP that it announces, or else the IP from which it connected.
-fn seen_place(head: &Head, peer_ip: &str) -> Place {
+fn seen_place(head: &Head, peer_ip: &str) -> NodeAddress {
     let mut place = head.place.clone();
     if place.ip.is_empty() {
         peer_ip.clone_into(&mut place.ip);

@@ -5,6 +5,7 @@ use super::packet::{Body, Head, Kind};
 use super::slots::{self, SlotSet};
 use super::topology::NodeKey;
 use super::{Cluster, Output};
+use crate::observe::events;
 use crate::observe::log::Level;
 use kvshard::keyspace::slot::SlotId;
 
@@ -114,6 +115,9 @@ impl Cluster {
                     lost.extend((owner == Some(own)).then_some(slot));
                     self.topology.assign(slot, Some(sender));
                     has_gained = true;
+                    if let Some(former) = owner.filter(|owner| self.topology.get(*owner).slots.is_empty()) {
+                        self.tell_replaced(former, sender);
+                    }
                 }
             }
         }
@@ -121,6 +125,13 @@ impl Cluster {
             self.changed();
         }
         self.adapt_to_loss(sender, claimed.len(), lost_by_shard, lost);
+    }
+
+    /// `former` has lost its last slot to `new`, by a failover or at the end of a resharding.
+    fn tell_replaced(&mut self, former: NodeKey, new: NodeKey) {
+        let name = |key| if key == self.topology.own_key() { "this node".to_owned() } else { self.topology.get(key).address() };
+        let text = format!("The node {} has taken over the slots of {}.", name(new), name(former));
+        self.out.push(Output::Event(events::Kind::Change, text));
     }
 
     /// Called after `new` may have taken slots from this node or its primary. If it took the last one, this node becomes its
@@ -176,6 +187,7 @@ impl Cluster {
         self.out.push(Output::Follow(Some(self.address_of(primary, self.config.tls_replication))));
         self.manual.reset(&mut self.out);
         self.give_up_arrivals("This node has become a replica");
+        (self.abandoned, self.dropped) = Default::default();
         self.changed();
     }
 

@@ -12,7 +12,7 @@
 //! reads it as part of the host name; it corrects its own line at once, but other lines only when it hears from those nodes.
 //! Other nodes resend their shard ids anyway. Their lines have the addresses that they announce for clients, as in Valkey.
 
-use super::node::{Flags, Node, NodeId, Place};
+use super::node::{Flags, Node, NodeAddress, NodeId};
 use super::slots::{self, SlotSet};
 use super::topology::{NodeKey, Topology};
 use crate::config::load::BUS_PORT_DISTANCE;
@@ -207,14 +207,14 @@ fn read_node(now: i64, words: &[&str]) -> Result<Line, String> {
     Ok(line)
 }
 
-fn read_place(text: &str) -> Result<Place, String> {
+fn read_place(text: &str) -> Result<NodeAddress, String> {
     let wrong = || format!("'{text}' is no address");
     let (ip, ports) = text.rsplit_once(':').ok_or_else(wrong)?;
     let (port, bus_port) = ports.split_once('@').map_or((ports, None), |(port, bus_port)| (port, Some(bus_port)));
     let number = |text: &str| text.parse::<u16>().map_err(|_| wrong());
     let port = number(port)?;
     let bus_port = bus_port.map_or(Ok(port.saturating_add(BUS_PORT_DISTANCE)), number)?;
-    Ok(Place { ip: ip.to_owned(), port, bus_port, second_port: 0 })
+    Ok(NodeAddress { ip: ip.to_owned(), port, bus_port, second_port: 0 })
 }
 
 fn read_slot(text: &str, word: &str) -> Result<u16, String> {

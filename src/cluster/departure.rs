@@ -7,7 +7,8 @@
 //! CLUSTER SYNCSLOTS BEGIN ───────────────────────────────────────────────────▶  takes keys of the slots, and serves nobody
 //! all keys; then those that have changed meanwhile, until these are few ──────▶
 //! no client may write; the last changes ──────────────────────────────────────▶
-//! whoever wants the slots waits; CLUSTER SYNCSLOTS END ───────────────────────▶  claims the slots with that epoch, and serves them
+//! whoever wants the slots waits, and others go on; the replies ◀───────────────
+//! CLUSTER SYNCSLOTS END ──────────────────────────────────────────────────────▶  claims the slots with that epoch, and serves them
 //! clients are sent there ◀───────────────────────────────────────────────── +OK
 //! ```
 //!
@@ -32,7 +33,7 @@ use std::sync::Arc;
 
 /// Writes are paused for the final copy once every core has at most this many keys left.
 const FEW_KEYS: usize = 200;
-/// Longest write pause for copying the last changes.
+/// Longest time from the beginning of the write pause until the target has the last changes.
 const PAUSE_MAX_MS: i64 = 2000;
 /// How long the target has to reply.
 const PATIENCE_MS: i64 = 30_000;
@@ -91,6 +92,8 @@ pub(super) struct Job {
     /// `None` while the migration is queued or running.
     pub outcome: Option<Outcome>,
     pub message: String,
+    /// On the target: the connection that brings the keys.
+    pub client: Option<ClientId>,
 }
 
 impl Job {
@@ -106,6 +109,7 @@ impl Job {
             heard_ms: now,
             outcome: None,
             message: String::new(),
+            client: None,
         }
     }
 
@@ -132,8 +136,10 @@ enum Step {
     Copies,
     /// Waiting for the write pause to take effect.
     Pauses,
-    /// Writes are paused, and the last changes are being copied.
+    /// Writes are paused, and the last changes are being sent. That does not wait for the target.
     Drains,
+    /// The slots are closed, and other writes go on. The target has yet to confirm the last changes.
+    Confirms,
     /// The target has all data and is told to take over.
     Ends,
 }
@@ -210,13 +216,23 @@ impl Departures {
 
     /// The slots being handed over, which this node does not serve until the outcome is known.
     pub fn closed(&self) -> Option<&SlotSet> {
-        self.way.as_ref().filter(|way| way.step == Step::Ends)?;
+        self.way.as_ref().filter(|way| matches!(way.step, Step::Confirms | Step::Ends))?;
         self.current().map(|job| &job.slots)
+    }
+
+    /// Whether END has been sent, after which the migration can't be called off.
+    pub fn has_sent_end(&self) -> bool {
+        self.way.as_ref().is_some_and(|way| way.step == Step::Ends)
+    }
+
+    /// The migration that is under way.
+    pub fn running(&self) -> Option<&Job> {
+        self.way.as_ref().and(self.current())
     }
 
     /// Whether the target's epoch is final. This node's config epoch must then stay below it.
     pub fn is_ending(&self) -> bool {
-        self.way.as_ref().is_some_and(|way| matches!(way.step, Step::Pauses | Step::Drains | Step::Ends))
+        self.way.as_ref().is_some_and(|way| !matches!(way.step, Step::Begins | Step::Copies))
     }
 
     fn current(&self) -> Option<&Job> {
@@ -251,7 +267,7 @@ impl Departures {
             (None, None | Some(Step::Begins)) => ["connecting"; 2],
             (None, Some(Step::Copies)) => ["snapshotting", "send-bulk-and-stream"],
             (None, Some(Step::Pauses)) => ["waiting-to-pause", "handoff-prep"],
-            (None, Some(Step::Drains | Step::Ends)) => ["failover-paused", "handoff"],
+            (None, Some(Step::Drains | Step::Confirms | Step::Ends)) => ["failover-paused", "handoff"],
         }
     }
 }
@@ -363,7 +379,7 @@ impl Cluster {
             job.end(now, Outcome::Cancelled, why);
             cancelled += 1;
         }
-        if self.departures.closed().is_none() && self.departures.current().is_some_and(is_chosen) {
+        if !self.departures.has_sent_end() && self.departures.current().is_some_and(is_chosen) {
             self.end_departure(Outcome::Cancelled, why);
             cancelled += 1;
         }
@@ -446,7 +462,7 @@ impl Cluster {
             _ if to.is_none_or(|to| self.topology.get(to).flags.any(Flags::FAILED)) => {
                 self.end_departure(Outcome::Failed, "The target node has failed");
             }
-            Step::Pauses | Step::Drains if passed_ms > PAUSE_MAX_MS => {
+            Step::Pauses | Step::Drains | Step::Confirms if passed_ms > PAUSE_MAX_MS => {
                 self.end_departure(Outcome::Failed, "The last changes took too long");
             }
             _ if self.now - self.departures.current().map_or(0, |job| job.heard_ms) > PATIENCE_MS => {
@@ -496,6 +512,8 @@ impl Cluster {
             epoch,
             reclaim_epoch: 0,
         });
+        // The replicas are told with the next map.
+        self.is_map_old = true;
         let Some(job) = self.departures.current_mut() else { return };
         (job.started_ms, job.updated_ms, job.heard_ms) = (now, now, now);
         let text = format!("Slots{} begin to move to node {}.", ranges_text(&job.slots.ranges()), job.other);
@@ -541,6 +559,7 @@ impl Cluster {
                 Step::Begins if way.awaited.is_empty() => self.order("BEGIN"),
                 Step::Begins => {}
                 Step::Copies | Step::Pauses | Step::Drains => self.order("KEEP"),
+                Step::Confirms => {}
                 Step::Ends => self.order("END"),
             }
         }
@@ -626,6 +645,7 @@ impl Cluster {
                 self.out.push(Output::Export(None, Export::Begin(slots)));
             }
             Step::Ends => self.end_departure(Outcome::Success, ""),
+            Step::Confirms => self.conclude_departure(),
             Step::Copies | Step::Pauses | Step::Drains => {}
         }
     }
@@ -644,9 +664,11 @@ impl Cluster {
         let source = &mut way.cores[core];
         let was_still = source.asked.take() == Some(true);
         (source.left, source.is_empty) = (left, was_still && replies == 0 && left == 0);
+        let drains = way.step == Step::Drains && !source.is_empty;
         if replies > 0 {
             self.send_to_target(commands, Awaited::Keys(core, replies));
-        } else if way.step == Step::Drains && !source.is_empty {
+        }
+        if drains {
             self.ask_for_keys(core);
         }
         self.conclude_departure();
@@ -654,7 +676,7 @@ impl Cluster {
     }
 
     fn keys_were_taken(&mut self, core: ShardId) {
-        if self.departures.way.as_ref().is_some_and(|way| way.step != Step::Pauses) {
+        if self.departures.way.as_ref().is_some_and(|way| way.step == Step::Copies) {
             self.ask_for_keys(core);
         }
         self.conclude_departure();
@@ -678,20 +700,27 @@ impl Cluster {
                 self.out.push(Output::PauseWrites(true));
             }
             Step::Drains if way.cores.iter().all(|core| core.is_empty) => self.close_slots(),
+            Step::Confirms if way.awaited.is_empty() => self.send_end(),
             _ => {}
         }
     }
 
-    /// Stops serving the slots and sends END, unless another node has got them since the last tick: its writes would be lost.
     fn close_slots(&mut self) {
+        self.departures.way.iter_mut().for_each(|way| way.step = Step::Confirms);
+        // The next map makes clients of these slots wait. It takes effect before writes resume.
+        self.is_map_old = true;
+        self.out.push(Output::PauseWrites(false));
+        self.conclude_departure();
+    }
+
+    /// Sends END, unless another node has got the slots since the last tick: its writes would be lost.
+    fn send_end(&mut self) {
         if !self.has_departing_slots() {
             return self.end_departure(Outcome::Failed, SLOTS_LOST);
         }
         let Some(way) = &mut self.departures.way else { return };
+        assert!(way.cores.iter().all(|core| core.is_empty), "the target has all keys before it gets the slots");
         (way.step, way.since_ms, way.kept_ms) = (Step::Ends, self.now, self.now);
-        // The next map makes clients of these slots wait. It takes effect before writes resume.
-        self.is_map_old = true;
-        self.out.push(Output::PauseWrites(false));
         self.order("END");
     }
 
@@ -699,7 +728,8 @@ impl Cluster {
     pub(super) fn departure_is_paused(&mut self) {
         let Some(way) = self.departures.way.as_mut().filter(|way| way.step == Step::Pauses) else { return };
         way.step = Step::Drains;
-        let (now, idle) = (self.now, way.idle());
+        let idle: Vec<ShardId> = ShardId::all(way.cores.len()).filter(|core| way.cores[*core].asked.is_none()).collect();
+        let now = self.now;
         self.departures.current_mut().into_iter().for_each(|job| job.paused_ms = now);
         idle.into_iter().for_each(|core| self.ask_for_keys(core));
     }

@@ -12,6 +12,7 @@ use super::node::NodeId;
 use super::packet::{Body, Head, Kind, Packet};
 use super::topology::NodeKey;
 use super::{Cluster, Output};
+use crate::observe::events;
 use crate::observe::log::Level;
 use kvshard::keyspace::ClientId;
 use std::collections::BTreeSet;
@@ -273,6 +274,8 @@ impl Cluster {
         let Some(old) = self.topology.own().primary else { return };
         self.topology.promote(own);
         self.out.push(Output::Follow(None));
+        let text = format!("Failover: this node has taken over the slots of {}.", self.topology.get(old).address());
+        self.out.push(Output::Event(events::Kind::Change, text));
         let slots: Vec<_> = self.topology.get(old).slots.iter().collect();
         slots.into_iter().for_each(|slot| self.topology.assign(slot, Some(own)));
         self.inherit_transits();

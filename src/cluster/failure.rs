@@ -5,10 +5,11 @@
 //! majority of the primaries has reported a node, it has *failed* (FAIL), and the first node to see that majority broadcasts the
 //! failure.
 
-use super::Cluster;
 use super::node::{Flags, NodeId};
 use super::packet::{Body, Head, Kind};
 use super::topology::NodeKey;
+use super::{Cluster, Output};
+use crate::observe::events;
 use crate::observe::log::Level;
 
 /// A primary's failure report is valid for this many node timeouts.
@@ -117,6 +118,7 @@ impl Cluster {
         node.flags.set(Flags::SUSPECTED, false);
         node.flags.set(Flags::FAILED, true);
         node.failed_ms = now;
+        self.out.push(Output::Event(events::Kind::Trouble, format!("The node {} has failed.", node.address())));
         self.changed();
     }
 
@@ -153,6 +155,7 @@ impl Cluster {
                 true => return,
             };
             node.flags.set(Flags::FAILED, false);
+            self.out.push(Output::Event(events::Kind::Success, format!("The node {} answers again.", node.address())));
             self.log(Level::Notice, text);
             self.changed();
         }

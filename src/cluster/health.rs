@@ -1,7 +1,8 @@
 //! The cluster state (ok or fail) as this node sees it. While the cluster is down, the node refuses clients.
 
-use super::Cluster;
 use super::node::Flags;
+use super::{Cluster, Output};
+use crate::observe::events::Kind;
 use crate::observe::log::Level;
 use kvshard::keyspace::slot::SLOTS;
 
@@ -55,6 +56,9 @@ impl Cluster {
         let is_early = is_up && is_primary && now - self.health.minority_ms < rejoin_ms;
         if is_up != self.health.is_up && !is_early {
             self.log(Level::Warning, format!("Cluster state changed: {}", if is_up { "ok" } else { "fail" }));
+            let (kind, text) =
+                if is_up { (Kind::Success, "The cluster is up.") } else { (Kind::Trouble, "The cluster has gone down.") };
+            self.out.push(Output::Event(kind, text.to_owned()));
             (self.health.is_up, self.is_map_old) = (is_up, true);
         }
     }

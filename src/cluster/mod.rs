@@ -41,6 +41,7 @@ mod upstream;
 
 use crate::config::Config;
 use crate::config::load::BUS_PORT_DISTANCE;
+use crate::observe::events;
 use crate::observe::log::Level;
 use crate::replication::link::Address;
 use crate::sentinel::{Action, LONGEST_MS};
@@ -54,7 +55,7 @@ use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::random::Random;
 use manual::Manual;
-use node::{CorePorts, Flags, Node, NodeId, Place};
+use node::{CorePorts, Flags, Node, NodeAddress, NodeId};
 use packet::{Body, Head, Kind, Malformed, Packet};
 use slot_map::SlotMap;
 use slots::SlotSet;
@@ -94,10 +95,14 @@ pub enum Output {
     },
     /// Delete the keys of these slots, which belong to another node.
     DropKeys(Vec<SlotId>),
+    /// Close a client's connection.
+    CloseClient(ClientId),
     /// All keys are to be removed.
     DropAllKeys,
     /// Ask a core (`None`: all cores) for keys to migrate to another node. Pass the result to [`Cluster::exported`].
     Export(Option<ShardId>, Export),
+    /// For the list of the last events.
+    Event(events::Kind, String),
     Log(Level, String),
 }
 
@@ -159,7 +164,7 @@ pub struct Cluster {
     /// Incoming atomic slot migrations, both running and finished.
     arrivals: Vec<Job>,
     /// Slots that were being imported when the process stopped, or that were migrated away atomically. Their keys are deleted
-    /// right after loading at startup.
+    /// right after loading at startup. On a replica: its primary's [disposable](Cluster::disposable) slots.
     abandoned: SlotSet,
     /// Other nodes' slots whose keys the cores were told to delete. That takes many turns, so some keys may still be there.
     dropped: SlotSet,
@@ -317,7 +322,7 @@ impl Cluster {
         } else {
             place.ip.clone()
         };
-        let place = Place { ip, ..place };
+        let place = NodeAddress { ip, ..place };
         let hostname = String::from_utf8_lossy(&config.cluster_announce_hostname).into_owned();
         own.human_name = String::from_utf8_lossy(&config.cluster_announce_human_nodename).into_owned();
         own.for_clients = ClientAddress::configured(&config);
@@ -343,7 +348,7 @@ impl Cluster {
         (self.now, self.is_open, self.health.is_due) = (now, true, true);
         self.begin_alone();
         let own = self.topology.own_key();
-        let abandoned = std::mem::take(&mut self.abandoned);
+        let abandoned = if self.is_replica() { SlotSet::default() } else { std::mem::take(&mut self.abandoned) };
         let abandoned: SlotSet = abandoned.iter().filter(|slot| self.topology.owner(*slot) != Some(own)).collect();
         if !abandoned.is_empty() {
             self.topology.importing.retain(|slot, _| !abandoned.contains(*slot));
@@ -714,19 +719,16 @@ impl Cluster {
 
     /// Marks nodes.conf, the slot map and the cluster state as out of date.
     fn changed(&mut self) {
-        if self.is_open {
+        if self.is_open && !self.is_replica() {
             (self.abandoned, self.dropped) = (self.still_gone(&self.abandoned), self.still_gone(&self.dropped));
         }
         (self.is_unsaved, self.is_map_old, self.health.is_due) = (true, true, true);
     }
 
-    /// The slots among `slots` that have not returned to this node. None on a replica, whose keys are its primary's.
+    /// The slots among `slots` that have not returned to this node.
     fn still_gone(&self, slots: &SlotSet) -> SlotSet {
         let is_elsewhere = |slot| self.topology.owner(slot).is_some_and(|owner| owner != self.topology.own_key());
-        slots
-            .iter()
-            .filter(|slot| !self.is_replica() && is_elsewhere(*slot) && !self.topology.importing.contains_key(slot))
-            .collect()
+        slots.iter().filter(|slot| is_elsewhere(*slot) && !self.topology.importing.contains_key(slot)).collect()
     }
 
     /// Has the cores delete the keys of slots that this node has lost.
@@ -762,12 +764,12 @@ fn random_id(random: &mut Random) -> NodeId {
 
 /// The address that this node announces. The IP is empty unless `cluster-announce-ip` is set: other nodes take it from the
 /// connection.
-fn own_place(config: &Config) -> Place {
+fn own_place(config: &Config) -> NodeAddress {
     let first = |ports: [u16; 2]| ports.into_iter().find(|port| *port != 0).unwrap_or_default();
     let (plain, tls) =
         (first([config.cluster_announce_port, config.port]), first([config.cluster_announce_tls_port, config.tls_port]));
     let (port, second_port) = if config.tls_cluster { (tls, plain) } else { (plain, tls) };
-    Place {
+    NodeAddress {
         ip: String::from_utf8_lossy(&config.cluster_announce_ip).into_owned(),
         port,
         bus_port: first([config.cluster_announce_bus_port, bus_port(config)]),

@@ -120,7 +120,7 @@ impl fmt::Display for Flags {
 
 /// Where a node listens.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Place {
+pub struct NodeAddress {
     /// An IP address, or the value of `cluster-announce-ip`. Empty if unknown.
     pub ip: String,
     /// For clients that are like the bus: with TLS if `tls-cluster` is on.
@@ -130,7 +130,7 @@ pub struct Place {
     pub second_port: u16,
 }
 
-impl Place {
+impl NodeAddress {
     pub fn port_with(&self, has_tls: bool, config: &Config) -> u16 {
         if has_tls == config.tls_cluster { self.port } else { self.second_port }
     }
@@ -186,7 +186,7 @@ pub struct Node {
     /// When the node was added to the topology.
     pub known_since_ms: i64,
     pub flags: Flags,
-    pub place: Place,
+    pub place: NodeAddress,
     pub for_clients: ClientAddress,
     /// `cluster-announce-hostname`; empty: none.
     pub hostname: String,
@@ -235,7 +235,7 @@ impl Node {
             id,
             known_since_ms: now,
             flags,
-            place: Place::default(),
+            place: NodeAddress::default(),
             for_clients: ClientAddress::default(),
             hostname: String::new(),
             human_name: String::new(),
@@ -260,6 +260,11 @@ impl Node {
             inbound: None,
             reports: BTreeMap::new(),
         }
+    }
+
+    /// The node's address, for people.
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.place.ip, self.place.port)
     }
 
     /// The node's label in log lines: its id, and its human-readable name if set.

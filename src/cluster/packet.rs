@@ -23,7 +23,7 @@
 //! For any input, parsing fails only with [`Malformed`] and never allocates more than the input's length.
 
 use super::client_address::ClientAddress;
-use super::node::{CorePorts, Flags, ID_BYTES, NodeId, Place};
+use super::node::{CorePorts, Flags, ID_BYTES, NodeAddress, NodeId};
 use super::slots::{SET_BYTES, SlotSet};
 
 pub const HEAD_BYTES: usize = 2256;
@@ -100,7 +100,7 @@ pub struct Head {
     /// `None`: the sender is a primary.
     pub primary: Option<NodeId>,
     /// Its `ip` is empty unless `cluster-announce-ip` is set.
-    pub place: Place,
+    pub place: NodeAddress,
     pub flags: Flags,
     /// The cluster works, as the sender sees it.
     pub is_up: bool,
@@ -134,7 +134,7 @@ pub struct Gossip {
     pub node: NodeId,
     pub ping_sent_s: u32,
     pub pong_received_s: u32,
-    pub place: Place,
+    pub place: NodeAddress,
     pub flags: Flags,
 }
 
@@ -203,8 +203,8 @@ fn text_of(field: &[u8]) -> String {
     if is_plain { String::from_utf8_lossy(text).into_owned() } else { String::new() }
 }
 
-fn place_at(bytes: &[u8], ip: usize, port: usize, bus_port: usize, second_port: usize) -> Place {
-    Place {
+fn place_at(bytes: &[u8], ip: usize, port: usize, bus_port: usize, second_port: usize) -> NodeAddress {
+    NodeAddress {
         ip: text_of(&bytes[ip..ip + IP_BYTES]),
         port: u16_at(bytes, port),
         bus_port: u16_at(bytes, bus_port),
@@ -309,7 +309,7 @@ impl Packet {
     }
 }
 
-fn ip_field(place: &Place) -> &[u8] {
+fn ip_field(place: &NodeAddress) -> &[u8] {
     let ip = place.ip.as_bytes();
     &ip[..ip.len().min(IP_BYTES - 1)]
 }
@@ -444,8 +444,8 @@ mod tests {
     use kvshard::keyspace::slot::SlotId;
     use kvshard::random::Random;
 
-    fn place(port: u16) -> Place {
-        Place { ip: "10.1.2.3".to_owned(), port, bus_port: port + 10000, second_port: 0 }
+    fn place(port: u16) -> NodeAddress {
+        NodeAddress { ip: "10.1.2.3".to_owned(), port, bus_port: port + 10000, second_port: 0 }
     }
 
     fn packets() -> Vec<Packet> {

@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use super::client_address::Reach;
-use super::node::{Flags, NodeId, Place};
+use super::node::{Flags, NodeAddress, NodeId};
 use super::topology::NodeKey;
 use super::{Output, random_id};
 use crate::config::load::BUS_PORT_DISTANCE;
@@ -33,10 +33,12 @@ pub struct Known {
     /// This node's IP address as the client sees it; empty for a Unix socket.
     pub own_ip: String,
     pub reach: Reach,
+    /// The client that asks.
+    pub client: Option<kvshard::keyspace::ClientId>,
 }
 
 /// Handles one subcommand.
-pub type Request = fn(&mut Cluster, &Question<'_>, &mut Reply<'_>) -> Result<(), Error>;
+pub type ClusterHandler = fn(&mut Cluster, &Question<'_>, &mut Reply<'_>) -> Result<(), Error>;
 
 /// A slot that an argument names.
 pub fn slot(word: &[u8]) -> Result<SlotId, Error> {
@@ -89,7 +91,7 @@ fn without_timeout(args: Args<'_>) -> Result<Args<'_>, Error> {
 impl Cluster {
     /// Handles a client's request. [`Output::Save`] precedes every output that tells other nodes of the change, and must be
     /// carried out before the client gets its reply.
-    pub fn ask(&mut self, now: i64, request: Request, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
+    pub fn ask(&mut self, now: i64, request: ClusterHandler, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         self.now = now;
         // A node does not know its IP until another node connects to it. Clients need the IP to reach the core ports, so use the
         // one the client sees.
@@ -141,7 +143,7 @@ impl Cluster {
             let address = [args.at(2), b":", args.at(3)].concat();
             return Err(Error::repeating("ERR Invalid node address specified: ", &address, ""));
         };
-        let place = Place { ip: ip.to_string(), port, bus_port, second_port: 0 };
+        let place = NodeAddress { ip: ip.to_string(), port, bus_port, second_port: 0 };
         // A handshake with this address may already be in progress.
         if !self.topology.iter().any(|(_, node)| node.is_in_handshake() && node.place == place) {
             self.begin_handshake(place, Flags::HANDSHAKE.with(Flags::MEET));

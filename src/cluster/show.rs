@@ -14,7 +14,7 @@ use kvshard::{Error, Reply};
 use std::fmt::Write;
 
 /// Slots that clients find at one port.
-struct Part {
+struct PortRange {
     /// `None`: at the port of the whole node.
     core: Option<usize>,
     /// Slot ranges as (first, last).
@@ -54,7 +54,7 @@ impl Cluster {
     fn lines_by_core(&self, key: NodeKey, asked: usize, reach: Reach) -> Vec<String> {
         let (node, is_own) = (self.topology.get(key), key == self.topology.own_key());
         let parts = self.parts(key);
-        let lines = parts.into_iter().map(|Part { core, slots }| {
+        let lines = parts.into_iter().map(|PortRange { core, slots }| {
             let mut flags = node.flags;
             flags.set(Flags::MYSELF, is_own && core.is_none_or(|core| core == asked));
             let (id, ip) = (node.id.of_core(core.unwrap_or(0)), &node.ip_for(reach.family));
@@ -66,12 +66,13 @@ impl Cluster {
     }
 
     /// A node's slots, split by core if its cores have their own ports.
-    fn parts(&self, key: NodeKey) -> Vec<Part> {
+    fn parts(&self, key: NodeKey) -> Vec<PortRange> {
         let node = self.topology.get(key);
         let Some(ports) = node.core_ports.filter(|_| !node.slots.is_empty()) else {
-            return vec![Part { core: None, slots: node.slots.ranges() }];
+            return vec![PortRange { core: None, slots: node.slots.ranges() }];
         };
-        let mut parts: Vec<Part> = (0..ports.cores).map(|core| Part { core: Some(core.into()), slots: Vec::new() }).collect();
+        let mut parts: Vec<PortRange> =
+            (0..ports.cores).map(|core| PortRange { core: Some(core.into()), slots: Vec::new() }).collect();
         for (first, last, core) in slots::runs(node.slots.iter().map(|slot| (slot, ports.core_of(slot)))) {
             parts[core].slots.push((first, last));
         }
@@ -132,10 +133,10 @@ impl Cluster {
 
     pub fn shards(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let primaries = self.topology.iter().filter(|(_, node)| node.is_primary());
-        let shards: Vec<(NodeKey, Part)> =
+        let shards: Vec<(NodeKey, PortRange)> =
             primaries.flat_map(|(key, _)| self.parts(key).into_iter().map(move |part| (key, part))).collect();
         r.array(shards.len());
-        for (key, Part { core, slots }) in shards {
+        for (key, PortRange { core, slots }) in shards {
             r.map(2);
             r.bulk(b"slots");
             r.array(2 * slots.len());

@@ -62,7 +62,7 @@ struct Endpoint {
 
 /// The properties of a command and its client that affect routing.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Wanted {
+pub struct SlotAccess {
     pub writes: bool,
     /// The command addresses a shard channel, not keys.
     pub is_channel: bool,
@@ -206,7 +206,7 @@ impl SlotMap {
         self.shard != NOBODY && self.owners[usize::from(slot.0)] == self.shard
     }
 
-    pub fn verdict(&self, slot: SlotId, wanted: Wanted) -> Verdict {
+    pub fn verdict(&self, slot: SlotId, wanted: SlotAccess) -> Verdict {
         if self.is_plain(slot) {
             return Verdict::Serve;
         }
@@ -246,7 +246,15 @@ impl SlotMap {
         Verdict::Refuse(Error::Owned(self.elsewhere("MOVED", slot, owner, wanted.reach)))
     }
 
-    fn refusal_when_down(&self, wanted: Wanted) -> Option<Error> {
+    /// The error for a key of this node's shard. If the shard has no slots, it is that for a key of another one.
+    pub fn refusal_in_shard(&self, wanted: SlotAccess) -> Option<Error> {
+        let first_of =
+            |is_meant: &dyn Fn(Index) -> bool| self.owners.iter().position(|&owner| owner != NOBODY && is_meant(owner));
+        let slot = first_of(&|owner| owner == self.shard).or_else(|| first_of(&|_| true)).unwrap_or(0);
+        if let Verdict::Refuse(error) = self.verdict(SlotId(slot as u16), wanted) { Some(error) } else { None }
+    }
+
+    fn refusal_when_down(&self, wanted: SlotAccess) -> Option<Error> {
         let is_allowed = if wanted.is_channel { self.channels_when_down } else { self.reads_when_down };
         match (self.is_up, is_allowed) {
             (true, _) => None,
@@ -257,7 +265,7 @@ impl SlotMap {
     }
 
     /// The error with which to unblock a client that is blocked on keys of this slot; `None`: it may stay blocked.
-    pub fn refusal_to_wait(&self, slot: SlotId, wanted: Wanted) -> Option<Error> {
+    pub fn refusal_to_wait(&self, slot: SlotId, wanted: SlotAccess) -> Option<Error> {
         let owner = self.owners[usize::from(slot.0)];
         let may_read = wanted.reads_replica && !wanted.writes && owner == self.shard;
         match owner {

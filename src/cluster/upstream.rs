@@ -1,13 +1,16 @@
-//! The CLUSTER commands that a replica finds in the stream of a Valkey primary, or of a kvcore primary that shuts down.
+//! The CLUSTER commands that a replica finds in the stream of a Valkey primary, or of a kvcore primary.
 //!
 //! Valkey tells its replicas which slots are moving, so that a migration survives a failover. The replica only notes this, and acts
-//! on it when it takes over. Until then the bus alone decides who owns a slot, since the stream may be ahead of it or far behind.
+//! on it when it takes over. Until then only claims with epochs decide who owns a slot, since the stream may be ahead of the bus or far
+//! behind.
 //!
 //! None of these commands fails: one that names an unknown node, or that this version does not know, changes nothing.
 
 use super::Cluster;
+use super::arrival::epoch_named;
 use super::node::NodeId;
 use super::requests::{Question, ranges_named, slot};
+use super::slots::SlotSet;
 use crate::observe::log::Level;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Error, Reply};
@@ -47,11 +50,24 @@ impl Cluster {
     }
 
     /// `SYNCSLOTS ESTABLISH SOURCE <node> NAME <job> SLOTSRANGE <first> <last> …` and `SYNCSLOTS FINISH STATE <state> NAME <job> …`
-    /// enclose an atomic import. The other forms, and those of Redis, only report progress.
+    /// enclose an atomic import of Valkey's. `SYNCSLOTS DISPOSABLE <first> <last> …` has all [disposable](Cluster::disposable) slots
+    /// of a kvcore, and `SYNCSLOTS CLAIM <node> <epoch> <first> <last> …` has its [claim](Cluster::claim). The other forms, and those of Redis, only report progress.
     pub fn note_sync_slots(&mut self, question: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let args = question.args;
         let [from, job] = [4, 6].map(|at| args.get(at).and_then(NodeId::parse));
-        if let Some((from, job)) = from.zip(job).filter(|_| args.is(2, "establish") && args.len() > 8) {
+        if args.len() > 2 && args.is(2, "disposable") {
+            // After a promotion the rest of the stream is still applied.
+            let slots: SlotSet = ranges_named(args, 3).unwrap_or_default().into_iter().collect();
+            if self.is_replica() && slots != self.abandoned {
+                (self.abandoned, self.is_unsaved) = (slots, true);
+            }
+        } else if args.len() > 4 && args.is(2, "claim") {
+            if let (Some(node), Ok(epoch), Ok(slots)) = (NodeId::parse(args.at(3)), epoch_named(args, 4), ranges_named(args, 5))
+                && self.primary_id() == Some(node)
+            {
+                self.take_update(node, epoch, &slots.into_iter().collect());
+            }
+        } else if let Some((from, job)) = from.zip(job).filter(|_| args.is(2, "establish") && args.len() > 8) {
             let slots = ranges_named(args, 8).unwrap_or_default();
             self.inherited.extend(slots.into_iter().map(|slot| (slot, Transit::Copying { from, job })));
         } else if let Some(ended) = job.filter(|_| args.is(2, "finish")) {
@@ -66,6 +82,24 @@ impl Cluster {
         }
         r.ok();
         Ok(())
+    }
+
+    /// The slots whose keys a replica must delete if it takes over without getting these slots, because the keys are a partial or an
+    /// outdated copy. Keys of other foreign slots stay: MIGRATE may have brought them, and they exist nowhere else.
+    pub fn disposable(&self) -> SlotSet {
+        let running = self.arrivals.iter().filter(|job| job.outcome.is_none()).chain(self.departures.running());
+        running.flat_map(|job| job.slots.iter()).chain(self.abandoned.iter()).chain(self.dropped.iter()).collect()
+    }
+
+    /// This node's config epoch and slots. After an import they go into the stream ahead of any write to the new slots: if the
+    /// node dies before the bus has told its replica, the replica would take over without them, and nobody would serve them.
+    pub fn claim(&self) -> (u64, &SlotSet) {
+        (self.topology.own().config_epoch, &self.topology.own().slots)
+    }
+
+    /// On a replica that has loaded a new data set: its primary announces the disposable slots anew.
+    pub fn forget_disposable(&mut self) {
+        self.is_unsaved |= !std::mem::take(&mut self.abandoned).is_empty();
     }
 
     /// `FAILOVER FORCE REPLICAID <node>`: the primary is shutting down, and has chosen its successor. All replicas get this.
@@ -96,7 +130,7 @@ impl Cluster {
     /// Continues the former primary's migrations. Called when this node has got that primary's slots.
     pub(super) fn inherit_transits(&mut self) {
         let own = self.topology.own_key();
-        let mut half_copied: Vec<SlotId> = Vec::new();
+        let mut half_copied: Vec<SlotId> = self.still_gone(&self.abandoned).iter().collect();
         for (slot, transit) in std::mem::take(&mut self.inherited) {
             let owner = self.topology.owner(slot);
             // The other node may have been replaced too.

@@ -13,7 +13,7 @@ use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::ConnectionId;
 use crate::observe::log;
 use crate::system::process::random_hex;
-use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
+use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::number::parse_i64;
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 use std::fs;
@@ -54,7 +54,7 @@ pub static CAT: NodeCommand = Command {
         complexity: "O(1), as there is a fixed number of them",
         arity: -2,
         flags: OPEN,
-        args: &[Arg::new("categoryname", ArgKind::String).flags(ArgFlags::OPTIONAL)],
+        args: &[Arg::new("categoryname", ArgKind::String).renamed("category").flags(ArgFlags::OPTIONAL)],
         ..SPEC
     },
     run: cat,
@@ -63,7 +63,7 @@ pub static CAT: NodeCommand = Command {
 fn cat(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let commands = c.core.users().commands();
     let names: Vec<&str> = match c.args.get(2) {
-        None => commands.categories.iter().map(|category| category.name).collect(),
+        None => commands.categories_in(c.core.config.redis_version).map(|category| category.name).collect(),
         Some(_) if c.args.len() > 3 => return Err(wrong_form(c.args)),
         Some(name) => {
             let shown = &name[..name.len().min(128)];
@@ -87,6 +87,7 @@ pub static SETUSER: NodeCommand = Command {
         history: &[("6.2.0", "Patterns of channels."), ("7.0.0", "Selectors, and separate permissions to read and write keys.")],
         is_secret: Some(|_, index| index > 1),
         names_users: true,
+        revisions: Revision::FOR_ALL_NODES,
         ..SPEC
     },
     run: set_user,
@@ -127,6 +128,7 @@ pub static DELUSER: NodeCommand = Command {
         flags: ADMIN,
         args: &[USERNAME.flags(ArgFlags::MULTIPLE)],
         names_users: true,
+        revisions: Revision::FOR_ALL_NODES,
         ..SPEC
     },
     run: delete_users,
@@ -284,6 +286,7 @@ pub static LOG: NodeCommand = Command {
             ArgKind::OneOf(&[Arg::new("count", ArgKind::Integer), Arg::new("reset", ArgKind::PureToken).token("RESET")]),
         )
         .flags(ArgFlags::OPTIONAL)],
+        history: &[("7.2.0", "Entries have ids and times.")],
         ..SPEC
     },
     run: show_log,
@@ -406,6 +409,7 @@ pub static SAVE: NodeCommand = Command {
         complexity: OF_ALL_USERS,
         arity: 2,
         flags: ADMIN,
+        revisions: Revision::FOR_ALL_NODES,
         ..SPEC
     },
     run: save,

@@ -5,7 +5,7 @@
 
 use super::help::{container, write_help, wrong_form};
 use crate::cluster::Cluster;
-use crate::cluster::requests::{Known, Request, ranges_named, slot};
+use crate::cluster::requests::{ClusterHandler, Known, ranges_named, slot};
 use crate::cluster::slot_map::Closed;
 use crate::core::Core;
 use crate::core::client::Special;
@@ -13,11 +13,11 @@ use crate::core::command::{Action, Call, Gather, NodeCommand, NodeHandler};
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::{ClusterQuestion, Question};
 use crate::peers::transport::ip_of;
-use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
+use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{ClientId, KeyName};
 use kvshard::number::parse_i64;
-use kvshard::{Error, Flags, Group, Reply, Route, ShardId, Spec};
+use kvshard::{Change, Error, Flags, Group, Reply, Route, ShardId, Spec};
 
 pub static COMMANDS: &[&NodeCommand] = &[
     &ASKING,
@@ -113,12 +113,13 @@ static READWRITE: NodeCommand = Command {
     run: |c, r| set_reads_replica(c, r, false),
 };
 
-/// Also allowed outside a cluster, for clients that a replica would otherwise redirect to its primary.
+/// Also allowed outside a cluster, for clients that a replica would otherwise redirect to its primary. Other clients get
+/// Redis's error there, but their choice is kept: some send it before CLIENT CAPA, and ignore the reply.
 fn set_reads_replica(c: &mut Call<'_>, r: &mut Reply<'_>, reads: bool) -> Result<Action, Error> {
+    c.client().session.reads_replica = reads;
     if !c.client().follows_redirects {
         of_cluster(c)?;
     }
-    c.client().session.reads_replica = reads;
     r.ok();
     Ok(Action::Done)
 }
@@ -144,32 +145,36 @@ const fn subcommand(name: &'static str, arity: i16, flags: Flags, summary: &'sta
     Command { spec: Spec { name, arity, flags, summary, ..SPEC }, run }
 }
 
+const WHILE_LOADING: &[(Change, Revision)] = &[(Change::NodesWhileLoading, Revision::Gains(Flags::LOADING))];
+
 /// Base spec of a subcommand without arguments whose reply differs between nodes.
-const VIEW: Spec = Spec { arity: 2, flags: SHOWING, tips: VARYING, ..SPEC };
+const VIEW: Spec = Spec { arity: 2, flags: SHOWING, tips: VARYING, revisions: WHILE_LOADING, ..SPEC };
 
 const fn view(name: &'static str, summary: &'static str, run: NodeHandler) -> NodeCommand {
     Command { spec: Spec { name, summary, ..VIEW }, run }
 }
 
 /// Base spec of a subcommand that reports on another node.
-const ABOUT_NODE: Spec = Spec { arity: 3, flags: Flags::ADMIN.with(Flags::STALE), tips: VARYING, args: NODE, ..SPEC };
+const ABOUT_NODE: Spec =
+    Spec { arity: 3, flags: Flags::ADMIN.with(Flags::STALE), tips: VARYING, args: NODE, revisions: WHILE_LOADING, ..SPEC };
 
-fn question(c: &mut Call<'_>, request: Request) -> Result<ClusterQuestion, Error> {
+fn question(c: &mut Call<'_>, request: ClusterHandler) -> Result<ClusterQuestion, Error> {
     of_cluster(c)?;
     let asked_core = Some(c.core.id).filter(|_| c.connection().link.is_direct);
     let (own_ip, reach) = (ip_of(&c.connection().link.local), c.client().session.reach);
-    let known = Known { asked_core: asked_core.map(ShardId::index), own_ip, reach, ..Known::default() };
+    let known =
+        Known { asked_core: asked_core.map(ShardId::index), own_ip, reach, client: Some(c.client().id()), ..Known::default() };
     Ok(ClusterQuestion { request, args: c.args.to_buf(), resp3: c.client().session.resp3, known })
 }
 
 /// Passes a command that does not depend on keys to the state machine.
-pub(super) fn tell(c: &mut Call<'_>, request: Request) -> Result<Action, Error> {
+pub(super) fn tell(c: &mut Call<'_>, request: ClusterHandler) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::of_peers(Question::Cluster(question(c, request)?))))
 }
 
 /// Handles a command that is not a client's. From the primary's stream it goes to the state machine; in an append-only file it
 /// is out of date.
-fn tell_if_of_primary(c: &mut Call<'_>, request: Request, r: &mut Reply<'_>) -> Result<Action, Error> {
+fn tell_if_of_primary(c: &mut Call<'_>, request: ClusterHandler, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.client().id() == ClientId::PRIMARY && c.core.slots().is_some() {
         return tell(c, request);
     }
@@ -180,7 +185,7 @@ fn tell_if_of_primary(c: &mut Call<'_>, request: Request, r: &mut Reply<'_>) -> 
 /// Like `tell`, for a command that is refused if there are keys in `slot` or, without one, in the node. Slots of this node are
 /// closed from before the count until after the decision. All cores close them before any counts, as a core may write to
 /// another's shard.
-fn ask_with_keys(c: &mut Call<'_>, request: Request, slot: Option<SlotId>) -> Result<Action, Error> {
+fn ask_with_keys(c: &mut Call<'_>, request: ClusterHandler, slot: Option<SlotId>) -> Result<Action, Error> {
     let asking = count_and_ask(question(c, request)?, slot);
     // An importing slot is not this node's to give up.
     if slot.zip(c.core.slots()).is_some_and(|(slot, map)| map.is_importing(slot)) {
@@ -210,7 +215,10 @@ static INFO: NodeCommand = view("cluster|info", "Shows whether the cluster works
 
 static NODES: NodeCommand = view("cluster|nodes", "Shows the nodes as this one sees them.", |c, _| tell(c, Cluster::nodes));
 
-static MYID: NodeCommand = subcommand("cluster|myid", 2, SHOWING, "Tells the name of this node.", |c, _| tell(c, Cluster::my_id));
+static MYID: NodeCommand = Command {
+    spec: Spec { name: "cluster|myid", summary: "Tells the name of this node.", tips: &[], ..VIEW },
+    run: |c, _| tell(c, Cluster::my_id),
+};
 
 static MYSHARDID: NodeCommand = Command {
     spec: Spec {
@@ -229,6 +237,7 @@ static SLOTS: NodeCommand = Command {
         complexity: "O(N) where N is the total number of Cluster nodes",
         history: &[("4.0.0", "Nodes' names."), ("7.0.0", "What else is known of a node's host.")],
         deprecated: Some(("7.0.0", "`CLUSTER SHARDS`")),
+        revisions: &[(Change::SlotsWhileLoading, Revision::Gains(Flags::LOADING))],
         ..VIEW
     },
     run: |c, _| tell(c, Cluster::slots),
@@ -240,6 +249,7 @@ static SHARDS: NodeCommand = Command {
         since: "7.0.0",
         summary: "Tells which nodes have the same data, and which slots that is.",
         complexity: "O(N) where N is the total number of cluster nodes",
+        revisions: &[(Change::SlotsWhileLoading, Revision::Gains(Flags::LOADING))],
         ..VIEW
     },
     run: |c, _| tell(c, Cluster::shards),
@@ -291,6 +301,7 @@ static KEYSLOT: NodeCommand = Command {
         arity: 3,
         flags: SHOWING,
         args: &[Arg::new("key", ArgKind::String)],
+        revisions: WHILE_LOADING,
         ..SPEC
     },
     run: |c, r| {
@@ -318,8 +329,8 @@ static COUNTKEYSINSLOT: NodeCommand = Command {
             Ok(())
         };
         let db = c.client().db();
-        let count = move |core: &mut Core| core.shard.as_ref().map_or(0, |shard| shard.dbs[db].count_in_slot(slot));
-        let owner = c.core.scratch.hasher.shard_of(slot);
+        let count = move |core: &mut Core| core.shard.as_ref().map_or(0, |shard| shard.dbs()[db].count_in_slot(slot));
+        let owner = c.core.hasher.shard_of(slot);
         Ok(Action::Gather(Gather::all(count, finish).on(vec![owner]).requiring_whole_shard()))
     },
 };
@@ -345,13 +356,13 @@ fn keys_in_slot(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(Error::Text("ERR Invalid slot or number of keys"));
     };
     let db = c.client().db();
-    let find = move |core: &mut Core| core.shard.as_ref().map_or_else(Vec::new, |shard| shard.dbs[db].keys_in_slot(slot, most));
+    let find = move |core: &mut Core| core.shard.as_ref().map_or_else(Vec::new, |shard| shard.dbs()[db].keys_in_slot(slot, most));
     let finish = |_: &mut Core, _: ConnectionId, keys: Vec<Vec<KeyName>>, r: &mut Reply<'_>| {
         r.array(keys.iter().map(Vec::len).sum());
         keys.iter().flatten().for_each(|key| r.bulk(key));
         Ok(())
     };
-    let owner = c.core.scratch.hasher.shard_of(slot);
+    let owner = c.core.hasher.shard_of(slot);
     Ok(Action::Gather(Gather::all(find, finish).on(vec![owner]).requiring_whole_shard()))
 }
 
@@ -364,6 +375,7 @@ const RANGE_ARGS: &[Arg] = &[Arg::new(
     "start-slot_end-slot",
     ArgKind::Block(&[Arg::new("start-slot", ArgKind::Integer), Arg::new("end-slot", ArgKind::Integer)]),
 )
+.renamed("range")
 .flags(ArgFlags::MULTIPLE)];
 
 const fn slots(
@@ -410,9 +422,9 @@ static SETSLOT: NodeCommand = Command {
             Arg::new(
                 "subcommand",
                 ArgKind::OneOf(&[
-                    Arg::new("node-id", ArgKind::String).token("IMPORTING"),
-                    Arg::new("node-id", ArgKind::String).token("MIGRATING"),
-                    Arg::new("node-id", ArgKind::String).token("NODE"),
+                    Arg::new("node-id", ArgKind::String).qualified("importing").token("IMPORTING"),
+                    Arg::new("node-id", ArgKind::String).qualified("migrating").token("MIGRATING"),
+                    Arg::new("node-id", ArgKind::String).qualified("node").token("NODE"),
                     Arg::new("stable", ArgKind::PureToken).token("STABLE"),
                 ]),
             ),
@@ -452,7 +464,7 @@ static MIGRATESLOTS: NodeCommand = Command {
                     ArgKind::Block(&[Arg::new("start-slot", ArgKind::Integer), Arg::new("end-slot", ArgKind::Integer)]),
                 )
                 .flags(ArgFlags::MULTIPLE),
-                Arg::new("node-id", ArgKind::String).token("NODE"),
+                Arg::new("node-id", ArgKind::String).qualified("node").token("NODE"),
             ]),
         )
         .flags(ArgFlags::MULTIPLE)],
@@ -527,6 +539,7 @@ static SYNCSLOTS: NodeCommand = Command {
         complexity: "O(N) where N is the number of slots",
         arity: -2,
         flags: CHANGING,
+        tips: VARYING,
         ..SPEC
     },
     run: sync_slots,
@@ -566,7 +579,7 @@ static MEET: NodeCommand = Command {
         args: &[
             Arg::new("ip", ArgKind::String),
             Arg::new("port", ArgKind::Integer),
-            Arg::new("cluster_bus_port", ArgKind::Integer).flags(ArgFlags::OPTIONAL).since("4.0.0"),
+            Arg::new("cluster_bus_port", ArgKind::Integer).renamed("cluster-bus-port").flags(ArgFlags::OPTIONAL).since("4.0.0"),
         ],
         history: &[("4.0.0", "Argument `cluster_bus_port`.")],
         ..SPEC
@@ -645,6 +658,7 @@ static RESET: NodeCommand = Command {
                 Arg::new("soft", ArgKind::PureToken).token("SOFT"),
             ]),
         )
+        .renamed("reset-type")
         .flags(ArgFlags::OPTIONAL)],
         ..SPEC
     },
@@ -654,7 +668,13 @@ static RESET: NodeCommand = Command {
 };
 
 static BUMPEPOCH: NodeCommand = Command {
-    spec: Spec { name: "cluster|bumpepoch", summary: "Gives this node the highest epoch.", flags: CHANGING, ..VIEW },
+    spec: Spec {
+        name: "cluster|bumpepoch",
+        summary: "Gives this node the highest epoch.",
+        flags: CHANGING,
+        revisions: &[],
+        ..VIEW
+    },
     run: |c, _| tell(c, Cluster::bump),
 };
 

@@ -48,24 +48,23 @@ pub static CLUSTERSCAN: NodeCommand = Command {
 
 /// Keys that a call examines at most, whatever COUNT says.
 const COUNT_MAX: usize = 10_000;
-const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
 /// The contents of a cursor, apart from its slot.
-enum Place {
+enum CursorState {
     Beginning,
     /// A table layout, and a [`SlotScan`] position that is valid for that layout.
     Within(String, u64),
 }
 
-fn parse_cursor(cursor: &[u8]) -> Result<Place, Error> {
+fn parse_cursor(cursor: &[u8]) -> Result<CursorState, Error> {
     let place = || {
         let (layout, rest) = std::str::from_utf8(cursor).ok()?.split_once("-{")?;
         let (tag, number) = rest.split_once("}-")?;
         let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let number = parse_u64(number.as_bytes()).filter(|_| is_word(layout) && is_word(tag))?;
-        Some(Place::Within(layout.to_owned(), number))
+        Some(CursorState::Within(layout.to_owned(), number))
     };
-    if cursor == b"0" { Ok(Place::Beginning) } else { place().ok_or(Error::Text("ERR Invalid cursor")) }
+    if cursor == b"0" { Ok(CursorState::Beginning) } else { place().ok_or(Error::Text("ERR Invalid cursor")) }
 }
 
 /// Extracts the SLOT option. The remaining arguments are those of SCAN.
@@ -85,14 +84,6 @@ fn parse_slot(args: Args<'_>) -> Result<(Option<SlotId>, ArgsBuf), Error> {
     Ok((wanted, others))
 }
 
-/// The slot that contains all keys matching a pattern. `None`: they may be in several slots.
-fn slot_of_pattern(pattern: &[u8]) -> Option<SlotId> {
-    let plain = pattern.iter().position(|byte| b"*?[\\".contains(byte)).map_or(pattern, |end| &pattern[..end]);
-    let tag = plain.iter().position(|byte| *byte == b'{').map(|open| &plain[open + 1..]);
-    let has_tag = tag.and_then(|tag| tag.iter().position(|byte| *byte == b'}')).is_some_and(|len| len > 0);
-    (has_tag || plain.len() == pattern.len()).then(|| SlotId::of_key(plain))
-}
-
 fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     of_cluster(c)?;
     if c.in_exec {
@@ -102,25 +93,27 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let (place, at) = (parse_cursor(c.args.at(1))?, SlotId::of_key(c.args.at(1)));
     let (wanted, others) = parse_slot(c.args)?;
     let options = ScanOptions::parse(others.args(), 2, Scanned::Keys)?;
-    if let Some(name) = options.type_name.filter(|name| !TYPES.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))) {
+    if let Some(name) =
+        options.type_name.filter(|name| !kvshard::types::names().any(|known| name.eq_ignore_ascii_case(known.as_bytes())))
+    {
         return Err(Error::repeating("ERR unknown type name '", name, "'"));
     }
-    if matches!(place, Place::Within(..)) && wanted.is_some_and(|wanted| wanted != at) {
+    if matches!(place, CursorState::Within(..)) && wanted.is_some_and(|wanted| wanted != at) {
         return Err(Error::Text("ERR Cursor slot mismatch with SLOT argument"));
     }
-    let matched = options.pattern.and_then(slot_of_pattern);
+    let matched = options.only_slot();
     if wanted.zip(matched).is_some_and(|(wanted, matched)| wanted != matched) {
         return Ok(answer(r, THE_END, &[]));
     }
     let only = wanted.or(matched);
-    let Place::Within(layout, number) = place else {
+    let CursorState::Within(layout, number) = place else {
         return Ok(answer(r, &beginning_of(only.unwrap_or(SlotId(0))), &[]));
     };
     if let Some(only) = only.filter(|only| *only != at) {
         let next = if at < only { beginning_of(only) } else { THE_END.to_owned() };
         return Ok(answer(r, &next, &[]));
     }
-    let hasher = &c.core.scratch.hasher;
+    let hasher = &c.core.hasher;
     let own_layout = format!("{:x}", hasher.layout());
     let from = if layout == own_layout { number } else { 0 };
     let cores = if only.is_some() { vec![hasher.shard_of(at)] } else { ShardId::all(c.core.node.cores).collect() };
@@ -203,28 +196,10 @@ mod tests {
     }
 
     #[test]
-    fn patterns_of_one_slot() {
-        let of = |key: &str| Some(SlotId::of_key(key.as_bytes()));
-        for (pattern, want) in [
-            ("{a}*", of("a")),
-            ("x{a}?[b]", of("a")),
-            ("plain", of("plain")),
-            ("{}a", of("{}a")),
-            ("*{a}", None),
-            ("{a*}", None),
-            ("{}{a}*", None),
-            ("{a\\}", None),
-            ("user:*", None),
-        ] {
-            assert_eq!(slot_of_pattern(pattern.as_bytes()), want, "{pattern}");
-        }
-    }
-
-    #[test]
     fn cursors_are_read() {
         let read = |cursor: &str| match parse_cursor(cursor.as_bytes()) {
-            Ok(Place::Beginning) => "beginning".to_owned(),
-            Ok(Place::Within(layout, number)) => format!("{layout} {number}"),
+            Ok(CursorState::Beginning) => "beginning".to_owned(),
+            Ok(CursorState::Within(layout, number)) => format!("{layout} {number}"),
             Err(error) => error.text().into_owned(),
         };
         assert_eq!([read("0"), read("0-{06S}-0"), read("9a-{06S}-77")], ["beginning", "0 0", "9a 77"]);

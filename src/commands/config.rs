@@ -13,7 +13,7 @@ use crate::core::shared::{Node, log_level};
 use crate::observe::{crash, log};
 use crate::system::{limits, oom_score};
 use crate::tls;
-use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
+use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::env;
 use std::sync::Arc;
@@ -46,7 +46,10 @@ pub static CONFIG_GET: NodeCommand = Command {
         complexity: "O(N) in the number of directives",
         arity: -3,
         flags: FLAGS,
-        args: &[Arg::new("parameter", ArgKind::Block(&[Arg::new("parameter", ArgKind::String)])).flags(ArgFlags::MULTIPLE)],
+        args: &[
+            Arg::new("parameter", ArgKind::Block(&[Arg::new("parameter", ArgKind::String)])).flags(ArgFlags::MULTIPLE).old_form(),
+            Arg::new("parameter", ArgKind::String).flags(ArgFlags::MULTIPLE).new_form(),
+        ],
         history: &[("7.0.0", "Several patterns in one call.")],
         route: Route::Node,
         ..Spec::DEFAULT
@@ -79,6 +82,7 @@ pub static CONFIG_SET: NodeCommand = Command {
             "parameter_value",
             ArgKind::Block(&[Arg::new("parameter", ArgKind::String), Arg::new("value", ArgKind::String)]),
         )
+        .renamed("data")
         .flags(ArgFlags::MULTIPLE)],
         history: &[("7.0.0", "Several directives in one call.")],
         is_secret: Some(|args, index| index >= 3 && index % 2 == 1 && Config::is_sensitive(args.at(index - 1))),
@@ -180,6 +184,7 @@ pub static CONFIG_REWRITE: NodeCommand = Command {
         arity: 2,
         flags: FLAGS,
         route: Route::Node,
+        revisions: Revision::FOR_ALL_NODES,
         ..Spec::DEFAULT
     },
     run: rewrite_file,
@@ -214,6 +219,7 @@ pub static CONFIG_RESETSTAT: NodeCommand = Command {
         arity: 2,
         flags: FLAGS,
         route: Route::Node,
+        revisions: Revision::FOR_ALL_NODES,
         ..Spec::DEFAULT
     },
     run: reset_statistics,

@@ -1,11 +1,11 @@
 //! Commands about the connection itself: PING, ECHO, SELECT, QUIT, AUTH, HELLO, RESET.
 
-use super::client::list::line;
 use super::client::settings::name_from;
 use crate::acl::{Context, Entry, Reason};
 use crate::core::client::{ReplyMode, Special};
+use crate::core::client_line::line;
 use crate::core::command::{Action, Call, NodeCommand};
-use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Databases};
+use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Databases, Revision};
 use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec};
 
 pub static COMMANDS: &[&NodeCommand] = &[&PING, &ECHO, &SELECT, &QUIT, &AUTH, &HELLO, &RESET];
@@ -117,6 +117,7 @@ pub static QUIT: NodeCommand = Command {
             .with(Flags::SUBSCRIBED),
         acl: AclCategory::CONNECTION,
         route: Route::Node,
+        revisions: &[(Change::RevisedDocs, Revision::Deprecated("7.2.0", "closing the connection"))],
         ..Spec::DEFAULT
     },
     run: quit,
@@ -194,6 +195,7 @@ pub static HELLO: NodeCommand = Command {
                     "username_password",
                     ArgKind::Block(&[Arg::new("username", ArgKind::String), Arg::new("password", ArgKind::String)]),
                 )
+                .renamed("auth")
                 .token("AUTH")
                 .flags(ArgFlags::OPTIONAL),
                 Arg::new("clientname", ArgKind::String).token("SETNAME").flags(ArgFlags::OPTIONAL),

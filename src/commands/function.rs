@@ -4,7 +4,7 @@ use super::help;
 use super::script::{FLUSH_MODE, KEYS, NUMKEYS, READS, REST, RUNS, check_key_count};
 use crate::core::Core;
 use crate::core::command::{Action, Call, NodeCommand, ScriptCommand};
-use crate::core::scripts::{KEYS_AT, NO_FUNCTION, Program, Wanted};
+use crate::core::scripts::{KEYS_AT, NO_FUNCTION, Program, ScriptCall, Scripts};
 use crate::core::shared::busy_error;
 use crate::exchange::functions::{Functions, Library};
 use kvshard::codec::rdb::{PayloadError, libraries_payload, read_payload};
@@ -35,7 +35,7 @@ const COMPLEXITY: &str = "Depends on the function that is executed.";
 
 pub static FCALL: ScriptCommand = Command {
     spec: Spec { name: "fcall", since: "7.0.0", summary: "Calls a function.", complexity: COMPLEXITY, args: CALLED, ..RUNS },
-    run: |c, a| wanted(c, a, false),
+    run: |c, s, a| wanted(c, s, a, false),
 };
 
 pub static FCALL_RO: ScriptCommand = Command {
@@ -46,13 +46,13 @@ pub static FCALL_RO: ScriptCommand = Command {
         args: CALLED,
         ..READS
     },
-    run: |c, a| wanted(c, a, true),
+    run: |c, s, a| wanted(c, s, a, true),
 };
 
-fn wanted(core: &mut Core, args: Args<'_>, is_read_only: bool) -> Result<Wanted, Error> {
-    let (library, at) = core.scripts.function(&core.node.functions, args.at(1)).ok_or(NO_FUNCTION)?;
+fn wanted(core: &mut Core, scripts: &mut Scripts, args: Args<'_>, is_read_only: bool) -> Result<ScriptCall, Error> {
+    let (library, at) = scripts.function(&core.node.functions, args.at(1)).ok_or(NO_FUNCTION)?;
     let keys = parse_i64(args.at(KEYS_AT - 1)).ok_or(Error::Text("ERR Bad number of keys provided"))?;
-    Ok(Wanted { program: Program::Function { library, at }, keys: check_key_count(args, keys)?, is_read_only })
+    Ok(ScriptCall { program: Program::Function { library, at }, keys: check_key_count(args, keys)?, is_read_only })
 }
 
 /// For `..SPEC` in an item; name, summary, arity and flags are always written out.
@@ -83,8 +83,8 @@ fn change(c: &mut Call<'_>, change: impl FnOnce(&mut Functions) -> Result<(), Er
 
 fn load_library(c: &mut Call<'_>, code: &[u8]) -> Result<Arc<Library>, Error> {
     let most_ms = if c.client().session.is_loader { u128::MAX } else { LOAD_MS_MAX };
-    let seed = c.core.scratch.random.next();
-    c.core.scripts.load_library(&c.core.node.functions, code, seed, most_ms).map(Arc::new)
+    let seed = c.core.random.next();
+    c.scripts.load_library(&c.core.node.functions, code, seed, most_ms).map(Arc::new)
 }
 
 pub static FUNCTION_LOAD: NodeCommand = Command {

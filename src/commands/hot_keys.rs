@@ -5,7 +5,7 @@ use super::help::{container, write_help};
 use crate::cluster::requests;
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
-use crate::core::hot_keys::{Heaviest, HotKeys, Sums, Wanted};
+use crate::core::hot_keys::{Heaviest, HotKeys, HotKeysOptions, Sums};
 use crate::observe::cpu::CpuTime;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::slot::{SLOTS, SlotId};
@@ -60,6 +60,7 @@ static START: NodeCommand = Command {
             .token("SLOTS")
             .flags(ArgFlags::OPTIONAL),
         ],
+        tips: &["request_policy:special"],
         ..SPEC
     },
     run: start,
@@ -69,12 +70,12 @@ fn number(word: &[u8], bounds: RangeInclusive<i64>, refusal: &'static str) -> Re
     parse_i64(word).filter(|number| bounds.contains(number)).ok_or(Error::Text(refusal))
 }
 
-fn parse(core: &Core, args: Args<'_>) -> Result<Wanted, Error> {
+fn parse(core: &Core, args: Args<'_>) -> Result<HotKeysOptions, Error> {
     if args.len() < 4 || !args.is(2, "metrics") {
         return Err(Error::Text("ERR METRICS parameter is required"));
     }
     let metrics = number(args.at(3), 1..=2, "ERR METRICS count must be > 0 and <= 2")? as usize;
-    let mut wanted = Wanted { by_time: false, by_bytes: false, shown: 10, duration_ms: 0, sample: 1, slots: None };
+    let mut wanted = HotKeysOptions { by_time: false, by_bytes: false, shown: 10, duration_ms: 0, sample: 1, slots: None };
     let named = args.slice(4, 4 + metrics);
     for word in named.iter() {
         let (chosen, refusal) = match word.to_ascii_lowercase().as_slice() {
@@ -148,7 +149,7 @@ fn start(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let (wanted, now) = (parse(c.core, c.args)?, c.core.now);
     *c.core.node.hot_keys_cpu.lock().unwrap_or_else(PoisonError::into_inner) = CpuTime::of(libc::RUSAGE_SELF);
     let job = move |core: &mut Core| {
-        let random = core.scratch.random.clone();
+        let random = core.random.clone();
         core.hot_keys = Some(Box::new(HotKeys::begin(wanted.clone(), now, random)));
         core.choose_notable();
     };
@@ -156,7 +157,13 @@ fn start(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 }
 
 static STOP: NodeCommand = Command {
-    spec: Spec { name: "hotkeys|stop", summary: "Ends the counting; what was counted stays.", arity: 2, ..SPEC },
+    spec: Spec {
+        name: "hotkeys|stop",
+        summary: "Ends the counting; what was counted stays.",
+        arity: 2,
+        tips: &["request_policy:special"],
+        ..SPEC
+    },
     run: stop,
 };
 
@@ -175,8 +182,16 @@ fn stop(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     Ok(Action::Gather(Gather::all_ok(job)))
 }
 
-static RESET: NodeCommand =
-    Command { spec: Spec { name: "hotkeys|reset", summary: "Forgets what was counted.", arity: 2, ..SPEC }, run: reset };
+static RESET: NodeCommand = Command {
+    spec: Spec {
+        name: "hotkeys|reset",
+        summary: "Forgets what was counted.",
+        arity: 2,
+        tips: &["request_policy:special"],
+        ..SPEC
+    },
+    run: reset,
+};
 
 fn reset(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.core.hot_keys.as_ref().is_some_and(|keys| keys.is_counting()) {
@@ -191,7 +206,7 @@ static GET: NodeCommand = Command {
         summary: "Shows the keys whose commands have taken most time and most bytes.",
         complexity: "O(N) with N keys that are remembered",
         arity: 2,
-        tips: &["nondeterministic_output"],
+        tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
         ..SPEC
     },
     run: get,
@@ -274,7 +289,7 @@ fn write(core: &Core, parts: &[HotKeys], r: &mut Reply<'_>) {
 }
 
 /// Writes the tracked slots, consecutive ones as a range.
-fn write_slots(core: &Core, wanted: &Wanted, r: &mut Reply<'_>) {
+fn write_slots(core: &Core, wanted: &HotKeysOptions, r: &mut Reply<'_>) {
     let here = || (0..SLOTS).filter(|slot| is_here(core, SlotId(*slot))).collect();
     let slots: Vec<u16> = wanted.slots.as_ref().map_or_else(here, |slots| slots.to_vec());
     let ranges: Vec<&[u16]> = slots.chunk_by(|one, next| one + 1 == *next).collect();

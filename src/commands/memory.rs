@@ -36,7 +36,7 @@ pub static MEMORY: NodeCommand = Command {
 };
 
 /// One core's part of the figures.
-struct Part {
+struct CoreFigures {
     /// Heap bytes of connections.
     clients: usize,
     connections: usize,
@@ -44,8 +44,8 @@ struct Part {
     databases: Vec<(usize, usize)>,
 }
 
-fn part(core: &mut Core) -> Part {
-    Part {
+fn part(core: &mut Core) -> CoreFigures {
+    CoreFigures {
         clients: core.clients().map(|(_, connection)| connection.memory()).sum(),
         connections: core.clients().count(),
         databases: core.keyspace_facts().databases.iter().map(|db| (db.keys, db.table_bytes)).collect(),
@@ -68,7 +68,7 @@ struct Usage {
 }
 
 impl Usage {
-    fn new(core: &Core, parts: &[Part]) -> Usage {
+    fn new(core: &Core, parts: &[CoreFigures]) -> Usage {
         let used = memory::used();
         let peak = core.node.peak_memory.note(used, core.now);
         let mut databases = vec![(0, 0); core.config.database_count() as usize];

@@ -18,6 +18,14 @@ const TIMEOUT_MS: i64 = 1000;
 
 const MOVED: KeyAccess = KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::DELETE);
 
+const AUTH2: Arg = Arg::new(
+    "username_password",
+    ArgKind::Block(&[Arg::new("username", ArgKind::String), Arg::new("password", ArgKind::String)]),
+)
+.renamed("auth2")
+.token("AUTH2")
+.since("6.0.0");
+
 static MIGRATE: NodeCommand = Command {
     spec: Spec {
         name: "migrate",
@@ -39,8 +47,12 @@ static MIGRATE: NodeCommand = Command {
             Arg::new("port", ArgKind::Integer),
             Arg::new(
                 "key_or_empty_string",
-                ArgKind::OneOf(&[Arg::new("key", ArgKind::Key(0)), Arg::new("empty_string", ArgKind::PureToken).token("")]),
-            ),
+                ArgKind::OneOf(&[
+                    Arg::new("key", ArgKind::Key(0)),
+                    Arg::new("empty_string", ArgKind::PureToken).renamed("empty-string").token(""),
+                ]),
+            )
+            .renamed("key-selector"),
             Arg::new("destination-db", ArgKind::Integer),
             Arg::new("timeout", ArgKind::Integer),
             Arg::new("copy", ArgKind::PureToken).token("COPY").flags(ArgFlags::OPTIONAL).since("3.0.0"),
@@ -48,18 +60,18 @@ static MIGRATE: NodeCommand = Command {
             Arg::new(
                 "authentication",
                 ArgKind::OneOf(&[
-                    Arg::new("password", ArgKind::String).token("AUTH").flags(ArgFlags::OPTIONAL).since("4.0.7"),
-                    Arg::new(
-                        "username_password",
-                        ArgKind::Block(&[Arg::new("username", ArgKind::String), Arg::new("password", ArgKind::String)]),
-                    )
-                    .token("AUTH2")
-                    .flags(ArgFlags::OPTIONAL)
-                    .since("6.0.0"),
+                    Arg::new("password", ArgKind::String).token("AUTH").flags(ArgFlags::OPTIONAL).since("4.0.7").old_form(),
+                    Arg::new("password", ArgKind::String).qualified("auth").token("AUTH").since("4.0.7").new_form(),
+                    AUTH2.flags(ArgFlags::OPTIONAL).old_form(),
+                    AUTH2.new_form(),
                 ]),
             )
             .flags(ArgFlags::OPTIONAL),
-            Arg::new("key", ArgKind::Key(1)).token("KEYS").flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)).since("3.0.6"),
+            Arg::new("key", ArgKind::Key(1))
+                .qualified("keys")
+                .token("KEYS")
+                .flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE))
+                .since("3.0.6"),
         ],
         history: &[
             ("3.0.0", "Options `COPY` and `REPLACE`."),

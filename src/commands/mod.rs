@@ -5,10 +5,17 @@
 use crate::config::Mode;
 use crate::core::command::NodeCommand;
 use crate::core::registry::Registry;
+use kvshard::Version;
 
 /// All commands of a process of this mode, the shards' and the node's, under their own names.
+pub fn registry_in(mode: Mode, version: Version) -> Registry {
+    Registry::new(mode, version, commands(), script::SCRIPT_COMMANDS)
+}
+
+/// As [`registry_in`], in the default version.
+#[cfg(any(test, feature = "predict"))]
 pub fn registry(mode: Mode) -> Registry {
-    Registry::new(mode, commands(), script::SCRIPT_COMMANDS)
+    registry_in(mode, Version::DEFAULT)
 }
 
 /// All node commands.

@@ -68,7 +68,9 @@ pub static MODULE_LOADEX: NodeCommand = Command {
                 .flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE).with(ArgFlags::MULTIPLE_TOKEN)),
             Arg::new("args", ArgKind::Block(&[Arg::new("arg", ArgKind::String)]))
                 .token("ARGS")
-                .flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)),
+                .flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE))
+                .old_form(),
+            Arg::new("args", ArgKind::String).token("ARGS").flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)).new_form(),
         ],
         ..SPEC
     },

@@ -9,7 +9,7 @@ use crate::core::pubsub::Kind;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::ToPeers;
 use crate::sentinel::hello::HELLO_CHANNEL;
-use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, KeyAccess};
+use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, KeyAccess, Revision};
 use kvshard::{Change, Error, Flags, Group, KeySpec, Reply, Route, Spec};
 
 pub static COMMANDS: &[&NodeCommand] = &[
@@ -34,6 +34,7 @@ pub static COMMANDS: &[&NodeCommand] = &[
 const SPEC: Spec = Spec { group: Group::PubSub, route: Route::Node, ..Spec::DEFAULT };
 
 const SUBSCRIBING: Flags = Flags::PUBSUB.with(Flags::NOSCRIPT).with(Flags::LOADING).with(Flags::STALE).with(Flags::SUBSCRIBED);
+const NEEDS_MEMORY: &[(Change, Revision)] = &[(Change::SubscribingNeedsMemory, Revision::Gains(Flags::DENYOOM))];
 const PUBLISHING: Flags = Flags::PUBSUB.with(Flags::LOADING).with(Flags::STALE).with(Flags::FAST).with(Flags::MAY_REPLICATE);
 const ASKING: Flags = Flags::PUBSUB.with(Flags::LOADING).with(Flags::STALE);
 
@@ -49,6 +50,7 @@ pub static SUBSCRIBE: NodeCommand = Command {
         flags: SUBSCRIBING.with(Flags::SENTINEL),
         channels: Channels::All,
         args: &[Arg::new("channel", ArgKind::String).flags(ArgFlags::MULTIPLE)],
+        revisions: NEEDS_MEMORY,
         ..SPEC
     },
     run: |c, r| subscribe(c, r, Kind::Channel),
@@ -63,7 +65,11 @@ pub static PSUBSCRIBE: NodeCommand = Command {
         arity: -2,
         flags: SUBSCRIBING.with(Flags::SENTINEL),
         channels: Channels::Patterns,
-        args: &[Arg::new("pattern", ArgKind::Block(&[Arg::new("pattern", ArgKind::Pattern)])).flags(ArgFlags::MULTIPLE)],
+        args: &[
+            Arg::new("pattern", ArgKind::Block(&[Arg::new("pattern", ArgKind::Pattern)])).flags(ArgFlags::MULTIPLE).old_form(),
+            Arg::new("pattern", ArgKind::Pattern).flags(ArgFlags::MULTIPLE).new_form(),
+        ],
+        revisions: NEEDS_MEMORY,
         ..SPEC
     },
     run: |c, r| subscribe(c, r, Kind::Pattern),
@@ -80,6 +86,7 @@ pub static SSUBSCRIBE: NodeCommand = Command {
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::NOT_KEY)],
         channels: Channels::All,
         args: &[Arg::new("shardchannel", ArgKind::String).flags(ArgFlags::MULTIPLE)],
+        revisions: NEEDS_MEMORY,
         ..SPEC
     },
     run: |c, r| subscribe(c, r, Kind::ShardChannel),
@@ -89,6 +96,7 @@ fn subscribe(c: &mut Call<'_>, r: &mut Reply<'_>, kind: Kind) -> Result<Action, 
     if c.in_exec && kind == Kind::ShardChannel {
         return Err(Error::Text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
+    c.core.node.per_core[c.core.id].expect_subscribers(c.core.now);
     for name in c.args.from(1).iter() {
         c.core.subscribe(kind, name, c.connection);
         confirm(c, r, kind.words().0, kind, Some(name));
@@ -233,18 +241,36 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
         let db = c.core.connections[c.connection].client.db();
         c.core.feed_command(db, c.args, c.effects.as_deref_mut());
     }
-    let cores = c.core.subscribing_cores();
-    let until = c.core.until_shown();
+    let (mut cores, unread) = (c.core.subscribing_cores(), cores_to_read(c));
+    let until = c.until_shown();
     // While its connection waits for a job, the publisher's own message is held back: see `Core::push_message`.
     let holds_own = !c.in_exec && c.client().is_subscribed() && c.core.config.has(Change::ReplyBeforeOwnMessage);
-    if !holds_own && cores.iter().all(|&core| core == c.core.id) {
+    if !holds_own && unread.is_empty() && cores.iter().all(|&core| core == c.core.id) {
         r.integer(c.core.publish(&until, shard, channel, message) as i64);
         return Ok(Action::Done);
     }
     let (channel, message): (Box<[u8]>, Box<[u8]>) = (channel.into(), message.into());
     let job = move |core: &mut Core| core.publish(&until, shard, &channel, &message);
     let waits = c.client().is_subscribed() || c.client().special.has(Special::LOADER) || c.connection().link.awaits_enough();
-    Ok(Action::Gather(Gather::all(job, sum_of).on(cores).needing(if waits { Needs::Nothing } else { Needs::Subscribers })))
+    let needs = if waits { Needs::Nothing } else { Needs::Subscribers };
+    if unread.is_empty() {
+        return Ok(Action::Gather(Gather::all(job, sum_of).on(cores).needing(needs)));
+    }
+    cores.extend(&unread);
+    cores.sort_unstable();
+    cores.dedup();
+    let deliver = move |_: Vec<()>| Gather::all(job, sum_of).on(cores).needing(needs);
+    Ok(Action::Gather(Gather::all_then(|_| (), deliver).on(unread).needing(Needs::Input)))
+}
+
+/// The other cores that have to read their sockets before a message is published. Some clients do not wait for the reply to
+/// SUBSCRIBE before they publish on another connection. Once is enough for all commands that have arrived together.
+fn cores_to_read(c: &mut Call<'_>) -> Vec<kvshard::ShardId> {
+    let (own, now, link) = (c.core.id, c.core.now, &mut c.core.connections[c.connection].link);
+    if c.in_exec || std::mem::replace(&mut link.ordered_input, link.total_net_in) == link.total_net_in {
+        return Vec::new();
+    }
+    c.core.node.each_core().filter(|(id, core)| *id != own && core.expects_subscribers(now)).map(|(id, _)| id).collect()
 }
 
 fn sum_of(_: &mut Core, _: ConnectionId, parts: Vec<usize>, r: &mut Reply<'_>) -> Result<(), Error> {

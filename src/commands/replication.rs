@@ -10,11 +10,11 @@ use crate::exchange::durability::Mark;
 use crate::exchange::peers::{Disks, Question, ToPeers, Wait};
 use crate::replication::failover::{Ask, NO_FAILOVER};
 use crate::replication::history::signed;
-use crate::replication::primary::request::{About, Answer, Request};
-use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
+use crate::replication::primary::request::{About, Answer, SyncRequest};
+use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::family::blocking::integer_timeout_ms;
 use kvshard::number::parse_i64;
-use kvshard::{Error, Flags, Group, Reply, Route, Spec};
+use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -83,12 +83,12 @@ pub static SYNC: NodeCommand = Command {
 
 fn psync(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let args: Vec<&[u8]> = c.args.iter().skip(1).collect();
-    let request = Request::psync(&args).ok_or(Error::Text("ERR value is not an integer or out of range"))?;
+    let request = SyncRequest::psync(&args).ok_or(Error::Text("ERR value is not an integer or out of range"))?;
     leave(c, request)
 }
 
 fn sync(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    leave(c, Request::Sync)
+    leave(c, SyncRequest::Sync)
 }
 
 /// Changing the role waits until the primary's stream is applied. A command of that stream must not wait for a change of role.
@@ -96,9 +96,9 @@ const IN_STREAM: Error = Error::Text("ERR Command not allowed in a replication s
 
 /// Why the node cannot accept a replica now; the connection then stays a normal client's. The executor for other nodes checks
 /// again, as the answer may have changed when it gets the request.
-fn refusal(core: &Core, about: &About, request: &Request) -> Option<Error> {
+fn refusal(core: &Core, about: &About, request: &SyncRequest) -> Option<Error> {
     let replication = &core.node.replication;
-    let asks_failover = matches!(request, Request::Psync { failover: true, .. });
+    let asks_failover = matches!(request, SyncRequest::Psync { failover: true, .. });
     if asks_failover {
         return (!replication.is_replica()).then_some(Error::Text("ERR PSYNC FAILOVER can't be sent to a master."));
     }
@@ -112,7 +112,7 @@ fn refusal(core: &Core, about: &About, request: &Request) -> Option<Error> {
     lacks_eof.then_some(Error::Text("ERR Filtered replica requires EOF capability"))
 }
 
-fn leave(c: &mut Call<'_>, request: Request) -> Result<Action, Error> {
+fn leave(c: &mut Call<'_>, request: SyncRequest) -> Result<Action, Error> {
     let client = c.client();
     if client.special.has(Special::LOADER) {
         return Err(IN_STREAM);
@@ -250,7 +250,10 @@ pub static WAIT: NodeCommand = Command {
         tips: &["request_policy:all_shards", "response_policy:agg_min"],
         args: &[Arg::new("numreplicas", ArgKind::Integer), Arg::new("timeout", ArgKind::Integer)],
         route: Route::Node,
-        blocks_unflagged: true,
+        revisions: &[
+            (Change::BlockingInScripts, Revision::Loses(Flags::NOSCRIPT)),
+            (Change::WaitIsBlocking, Revision::Gains(Flags::BLOCKING)),
+        ],
         ..Spec::DEFAULT
     },
     run: wait,

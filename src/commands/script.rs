@@ -5,7 +5,7 @@
 use super::{function, help};
 use crate::core::Core;
 use crate::core::command::{Action, Call, NodeCommand, ScriptCommand};
-use crate::core::scripts::{KEYS_AT, NO_SCRIPT, Program, Script, Wanted};
+use crate::core::scripts::{KEYS_AT, NO_SCRIPT, Program, Script, ScriptCall, Scripts};
 use kvscript::digest_of_hex;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, KeyAccess};
 use kvshard::number::parse_i64;
@@ -29,6 +29,7 @@ pub(super) const FLUSH_MODE: Arg = Arg::new(
     "async",
     ArgKind::OneOf(&[Arg::new("async", ArgKind::PureToken).token("ASYNC"), Arg::new("sync", ArgKind::PureToken).token("SYNC")]),
 )
+.renamed("flush-type")
 .flags(ArgFlags::OPTIONAL);
 
 const WRITTEN: KeySpec = KeySpec::count(2, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE));
@@ -56,7 +57,7 @@ const BY_DIGEST: &[Arg] = &[Arg::new("sha1", ArgKind::String), NUMKEYS, KEYS, RE
 
 pub static EVAL: ScriptCommand = Command {
     spec: Spec { name: "eval", since: "2.6.0", summary: "Runs a Lua script.", ..RUNS },
-    run: |c, a| by_text(c, a, false),
+    run: |c, s, a| by_text(c, s, a, false),
 };
 
 pub static EVALSHA: ScriptCommand = Command {
@@ -68,12 +69,12 @@ pub static EVALSHA: ScriptCommand = Command {
         keys: &[WRITTEN],
         ..RUNS
     },
-    run: |c, a| by_digest(c, a, false),
+    run: |c, s, a| by_digest(c, s, a, false),
 };
 
 pub static EVAL_RO: ScriptCommand = Command {
     spec: Spec { name: "eval_ro", summary: "Runs a Lua script that may not write.", ..READS },
-    run: |c, a| by_text(c, a, true),
+    run: |c, s, a| by_text(c, s, a, true),
 };
 
 pub static EVALSHA_RO: ScriptCommand = Command {
@@ -84,7 +85,7 @@ pub static EVALSHA_RO: ScriptCommand = Command {
         keys: &[READ],
         ..READS
     },
-    run: |c, a| by_digest(c, a, true),
+    run: |c, s, a| by_digest(c, s, a, true),
 };
 
 /// How many of the arguments are keys.
@@ -99,16 +100,21 @@ pub(super) fn check_key_count(args: Args<'_>, keys: i64) -> Result<usize, Error>
     usize::try_from(keys).map_err(|_| Error::Text("ERR Number of keys can't be negative"))
 }
 
-fn by_text(core: &mut Core, args: Args<'_>, is_read_only: bool) -> Result<Wanted, Error> {
-    let keys = count_keys(args)?;
-    Ok(Wanted { program: Program::Script(core.script_of(args.at(1), false)?), keys, is_read_only })
+/// Finds or adds the script with this text. `stays`: never evict it (SCRIPT LOAD).
+fn script_of(core: &mut Core, scripts: &mut Scripts, text: &[u8], stays: bool) -> Result<Arc<Script>, Error> {
+    scripts.of_text((&core.node.scripts, &core.node.registry), text, stays, core.random.next())
 }
 
-fn by_digest(core: &mut Core, args: Args<'_>, is_read_only: bool) -> Result<Wanted, Error> {
+fn by_text(core: &mut Core, scripts: &mut Scripts, args: Args<'_>, is_read_only: bool) -> Result<ScriptCall, Error> {
+    let keys = count_keys(args)?;
+    Ok(ScriptCall { program: Program::Script(script_of(core, scripts, args.at(1), false)?), keys, is_read_only })
+}
+
+fn by_digest(core: &mut Core, scripts: &mut Scripts, args: Args<'_>, is_read_only: bool) -> Result<ScriptCall, Error> {
     let digest = digest_of_hex(args.at(1)).ok_or(NO_SCRIPT)?;
     let keys = count_keys(args)?;
-    let script = core.scripts.find(&core.node.scripts, &digest).ok_or(NO_SCRIPT)?;
-    Ok(Wanted { program: Program::Script(script), keys, is_read_only })
+    let script = scripts.find(&core.node.scripts, &digest).ok_or(NO_SCRIPT)?;
+    Ok(ScriptCall { program: Program::Script(script), keys, is_read_only })
 }
 
 /// For `..SPEC` in an item; name, summary, arity and flags are always written out.
@@ -139,7 +145,7 @@ pub static SCRIPT_LOAD: NodeCommand = Command {
         ..SPEC
     },
     run: |c, r| {
-        let script = c.core.script_of(c.args.at(2), true)?;
+        let script = script_of(c.core, c.scripts, c.args.at(2), true)?;
         r.bulk(script.name.as_bytes());
         Ok(Action::Done)
     },

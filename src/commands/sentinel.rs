@@ -7,7 +7,7 @@ use super::help::{container, write_help};
 use super::{pubsub, replication};
 use crate::core::command::{Action, Call, NodeCommand, NodeHandler};
 use crate::exchange::peers::ToPeers;
-use crate::sentinel::{Request, Sentinel};
+use crate::sentinel::{Sentinel, SentinelHandler};
 use kvshard::command::Command;
 use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
 
@@ -45,7 +45,7 @@ pub static COMMANDS: &[&NodeCommand] = &[
 const ONLY_HERE: Flags = Flags::SENTINEL.with(Flags::ONLY_SENTINEL);
 
 /// Has the Sentinel handle the command.
-fn ask(c: &mut Call<'_>, request: Request) -> Result<Action, Error> {
+fn ask(c: &mut Call<'_>, request: SentinelHandler) -> Result<Action, Error> {
     let (args, resp3, asker) = (c.args.to_buf(), c.client().session.resp3, c.asker());
     c.core.node.replication.tell(ToPeers::AskSentinel { request, args, resp3, asker });
     Ok(Action::Await)

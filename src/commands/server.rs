@@ -28,7 +28,7 @@ pub static TIME: NodeCommand = Command {
 
 fn time(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let micros = match c.core.config.has(kvshard::Change::TimeStandsInBlocks) {
-        true => *c.core.block_micros.get_or_insert_with(clock::wall_micros),
+        true => *c.told_micros.get_or_insert_with(clock::wall_micros),
         false => clock::wall_micros(),
     };
     r.array(2);
@@ -119,6 +119,7 @@ pub static SHUTDOWN: NodeCommand = Command {
                     Arg::new("save", ArgKind::PureToken).token("SAVE"),
                 ]),
             )
+            .renamed("save-selector")
             .flags(ArgFlags::OPTIONAL),
             Arg::new("now", ArgKind::PureToken).token("NOW").flags(ArgFlags::OPTIONAL).since("7.0.0"),
             Arg::new("force", ArgKind::PureToken).token("FORCE").flags(ArgFlags::OPTIONAL).since("7.0.0"),

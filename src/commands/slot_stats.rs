@@ -60,7 +60,7 @@ const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "networ
 type Figures = [u64; METRICS.len()];
 
 /// Which slots are shown, and in which order.
-struct Wanted {
+struct Selection {
     first: u16,
     last: u16,
     /// Index into [`METRICS`]. `None`: sort by slot number.
@@ -69,19 +69,19 @@ struct Wanted {
     most: usize,
 }
 
-impl Wanted {
-    fn parse(args: Args<'_>, shown: usize) -> Result<Wanted, Error> {
-        let all = Wanted { first: 0, last: SLOTS - 1, order_by: None, is_ascending: false, most: usize::from(SLOTS) };
+impl Selection {
+    fn parse(args: Args<'_>, shown: usize) -> Result<Selection, Error> {
+        let all = Selection { first: 0, last: SLOTS - 1, order_by: None, is_ascending: false, most: usize::from(SLOTS) };
         if args.is(2, "slotsrange") && args.len() == 5 {
             let (first, last) = range(args.at(3), args.at(4))?;
-            return Ok(Wanted { first, last, ..all });
+            return Ok(Selection { first, last, ..all });
         }
         if !args.is(2, "orderby") {
             return Err(wrong_form(args));
         }
         let metric = METRICS[..shown].iter().position(|metric| args.is(3, metric));
         let metric = metric.ok_or(Error::Text("ERR Unrecognized sort metric for ORDERBY."))?;
-        let (mut wanted, mut at, mut limits, mut orders) = (Wanted { order_by: Some(metric), ..all }, 4, 0, 0);
+        let (mut wanted, mut at, mut limits, mut orders) = (Selection { order_by: Some(metric), ..all }, 4, 0, 0);
         while at < args.len() {
             if args.is(at, "limit") && at + 1 < args.len() {
                 let most = parse_i64(args.at(at + 1)).ok_or(Error::NotInteger)?;
@@ -105,7 +105,7 @@ impl Wanted {
 fn slot_stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     of_cluster(c)?;
     let shown = if c.core.config.cluster_slot_stats_enabled.are_on() { METRICS.len() } else { 1 };
-    let wanted = Wanted::parse(c.args, shown)?;
+    let wanted = Selection::parse(c.args, shown)?;
     let range = slots::all().skip(wanted.first.into()).take(usize::from(wanted.last - wanted.first) + 1);
     let range: Vec<SlotId> = range.collect();
     let first = wanted.first;

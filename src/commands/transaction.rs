@@ -128,7 +128,7 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
             watched.push((db, key.clone()));
         }
     }
-    let hasher = &c.core.scratch.hasher;
+    let hasher = &c.core.hasher;
     let mut cores: Vec<ShardId> = keys.iter().map(|key| hasher.shard_of(SlotId::of_key(key))).collect();
     cores.sort_unstable();
     cores.dedup();

@@ -4,6 +4,8 @@
 //! After `--check-aof`, or if the program is called redis-check-aof or redis-check-rdb, they are that tool's. Anything else is in
 //! redis-server's form: a first word without a dash is the file, `-` in first or last place reads standard input, and
 //! `--directive value…` makes a line that is read after both. With `--sentinel`, or called redis-sentinel, the process is a Sentinel.
+//! Each of these names may also begin with `valkey-`.
+//!
 //! Nothing here prints or exits: [`invocation`] returns a [`Launch`], a check to run, or an [`Exit`].
 
 use std::ffi::{OsStr, OsString};
@@ -13,13 +15,15 @@ use std::path::{Path, PathBuf};
 
 use clap::FromArgMatches;
 use kvops::compare;
+use kvshard::Version;
 
 use super::availability;
 use super::flags::{self, Document};
+use super::image::{Environment, Image};
 use super::load::{Declared, LoadError, Loaded, Sources, load};
 use super::structures::os_reason;
 use super::table::Config;
-use super::{Mode, REDIS_VERSION, words};
+use super::{Mode, words};
 use crate::system::{Role, process};
 use crate::wait;
 
@@ -78,9 +82,13 @@ impl From<LoadError> for Exit {
 }
 
 /// Reads the arguments (the first is the program's name). `input` reads standard input and is called only for `-`.
-pub fn invocation(arguments: &[OsString], input: impl FnOnce() -> std::io::Result<Vec<u8>>) -> Result<Invocation, Exit> {
+pub fn invocation(
+    arguments: &[OsString],
+    environment: &Environment,
+    input: impl FnOnce() -> std::io::Result<Vec<u8>>,
+) -> Result<Invocation, Exit> {
     let name = arguments.first().map(|name| Path::new(name).file_name().unwrap_or(name)).unwrap_or(OsStr::new("kvcore"));
-    let name = name.to_string_lossy();
+    let name = name.to_string_lossy().replace("valkey-", "redis-");
     let rest = arguments.get(1..).unwrap_or_default();
     if let [first, words @ ..] = rest
         && first == process::SCRIPT
@@ -102,24 +110,45 @@ pub fn invocation(arguments: &[OsString], input: impl FnOnce() -> std::io::Resul
         return Ok(Invocation::CheckAof { program: OsString::from("kvcore --check-aof"), arguments: rest.to_vec() });
     }
     if rest.first().is_some_and(|first| is_switch(first)) {
-        return switches(rest);
+        return switches(&name, rest);
     }
-    let mut line = ServerLine::read(rest);
+    let launch = server(name.contains("redis-sentinel"), rest, environment, input)?;
+    Ok(Invocation::Serve(Box::new(launch)))
+}
+
+/// Reads arguments in redis-server's form, and all that they name.
+fn server(
+    is_called_sentinel: bool,
+    arguments: &[OsString],
+    environment: &Environment,
+    input: impl FnOnce() -> std::io::Result<Vec<u8>>,
+) -> Result<Launch, Exit> {
+    let mut image = environment.image();
+    let flags = image.as_mut().map_or(Ok(Vec::new()), Image::extra_flags)?;
+    let mut line = ServerLine::read(&flags).followed_by(ServerLine::read(arguments))?;
+    let is_sentinel = is_called_sentinel
+        || flags.iter().chain(arguments).any(|argument| argument == "--sentinel")
+        || (arguments.is_empty() && image.as_ref().is_some_and(Image::describes_sentinel));
+    if let Some(image) = image.as_mut().filter(|_| is_sentinel && line.file.is_none()) {
+        line.file = Some(image.sentinel_file()?);
+    }
     let input = match line.reads_input {
         true => Some(input().map_err(|error| Exit::refused(format!("Can't read standard input: {error}")))?),
         false => None,
     };
     let file = line.file.take().map(|file| std::path::absolute(&file).unwrap_or(file));
-    let overrides = (!rest.is_empty()).then_some(&line.overrides[..]);
-    let is_sentinel = name.contains("redis-sentinel") || rest.iter().any(|argument| argument == "--sentinel");
     let mode = if is_sentinel { Mode::Sentinel } else { Mode::Standalone };
-    let loaded = load(&Sources { mode, file: file.as_deref(), input: input.as_deref(), overrides })?;
+    let sources = Sources { mode, file: file.as_deref(), input: input.as_deref(), overrides: Some(&line.overrides) };
+    let (loaded, notices) = match image {
+        Some(image) => image.load(&sources)?,
+        None => (load(&sources)?, environment.switched_off()),
+    };
     if is_sentinel || loaded.config.embeds_sentinel() {
         check_state_file(file.as_deref()).map_err(Exit::refused)?;
     }
     match availability::refusal(&loaded) {
         Some(reason) => Err(Exit::refused(reason)),
-        None => Ok(Invocation::Serve(Box::new(launch(loaded, file)))),
+        None => Ok(launch(loaded, file, notices)),
     }
 }
 
@@ -149,9 +178,9 @@ fn check_state_file(file: Option<&Path>) -> Result<(), String> {
         .map_err(|error| format!("Sentinel config file {} is not writable: {}. Exiting...", file.display(), os_reason(&error)))
 }
 
-fn launch(loaded: Loaded, config_file: Option<PathBuf>) -> Launch {
+fn launch(loaded: Loaded, config_file: Option<PathBuf>, mut notices: Vec<String>) -> Launch {
     let usable = wait::threads();
-    let mut notices = availability::notices(&loaded);
+    notices.extend(availability::notices(&loaded));
     let Loaded { mode, config, declared, .. } = loaded;
     let mode = if mode.has_data() && config.cluster_enabled { Mode::Cluster } else { mode };
     let cores = if config.cores == 0 { usable } else { config.cores };
@@ -166,7 +195,7 @@ fn launch(loaded: Loaded, config_file: Option<PathBuf>) -> Launch {
 fn check_rdb(arguments: &[OsString]) -> Result<Invocation, Exit> {
     match arguments {
         [_, switch] if switch == "-v" || switch == "--version" => {
-            Err(Exit { code: 0, message: format!("redis-check-rdb {REDIS_VERSION}") })
+            Err(Exit { code: 0, message: format!("redis-check-rdb {}", Version::DEFAULT) })
         }
         [_, file] => Ok(Invocation::CheckRdb(file.clone())),
         _ => {
@@ -176,10 +205,15 @@ fn check_rdb(arguments: &[OsString]) -> Result<Invocation, Exit> {
     }
 }
 
-/// The version in the shape of redis-server's line.
-pub fn version_line() -> String {
-    let bits = usize::BITS;
-    format!("kvcore server v={} (Redis {REDIS_VERSION} compatible) bits={bits} malloc=mimalloc", env!("CARGO_PKG_VERSION"))
+/// The version in the shape of redis-server's line. Whoever calls the program by one of Redis's names takes the number after `v=`
+/// for a version of Redis.
+fn version_line(program: &str) -> String {
+    let (own, reported, bits) = (env!("CARGO_PKG_VERSION"), Version::DEFAULT, usize::BITS);
+    if ["redis-", "valkey-"].iter().any(|name| program.contains(name)) {
+        format!("Redis server v={reported} sha=00000000:0 malloc=mimalloc bits={bits} build=0 (kvcore {own})")
+    } else {
+        format!("kvcore server v={own} (Redis {reported} compatible) bits={bits} malloc=mimalloc")
+    }
 }
 
 fn is_switch(argument: &OsStr) -> bool {
@@ -189,13 +223,13 @@ fn is_switch(argument: &OsStr) -> bool {
         || argument.as_bytes().strip_prefix(b"--").is_some_and(is_tool)
 }
 
-fn switches(arguments: &[OsString]) -> Result<Invocation, Exit> {
+fn switches(program: &str, arguments: &[OsString]) -> Result<Invocation, Exit> {
     let matches = flags::command()
         .try_get_matches_from(std::iter::once(OsStr::new("kvcore")).chain(arguments.iter().map(OsString::as_os_str)));
     let refused = |error: clap::Error| Exit { code: error.exit_code() as u8, message: error.render().to_string() };
     let matches = matches.map_err(refused)?;
     if matches.get_flag("version") {
-        return Err(Exit { code: 0, message: version_line() });
+        return Err(Exit { code: 0, message: version_line(program) });
     }
     if let Some(&document) = matches.get_one::<Document>("generate") {
         return Err(Exit { code: 0, message: flags::generate(document) });
@@ -263,6 +297,15 @@ impl ServerLine {
         line
     }
 
+    /// Joins the image's extra flags with the arguments, which count after them.
+    fn followed_by(self, later: ServerLine) -> Result<ServerLine, Exit> {
+        if self.file.is_some() && later.file.is_some() {
+            return Err(Exit::refused("The arguments and the extra flags in a variable both name a configuration file."));
+        }
+        let overrides = if self.overrides.is_empty() { later.overrides } else { [self.overrides, later.overrides].join(&b'\n') };
+        Ok(ServerLine { file: later.file.or(self.file), reads_input: self.reads_input || later.reads_input, overrides })
+    }
+
     fn directive(&mut self, name: &[u8]) {
         if !self.overrides.is_empty() {
             self.overrides.push(b'\n');
@@ -300,14 +343,14 @@ mod tests {
     }
 
     fn serve(words: &[&str]) -> Launch {
-        match invocation(&arguments(words), || Ok(b"timeout 3\nport 1\n".to_vec())) {
+        match invocation(&arguments(words), &Environment::default(), || Ok(b"timeout 3\nport 1\n".to_vec())) {
             Ok(Invocation::Serve(launch)) => *launch,
             other => panic!("{words:?}: {other:?}"),
         }
     }
 
     fn exit(words: &[&str]) -> Exit {
-        invocation(&arguments(words), || Ok(Vec::new())).expect_err("an end")
+        invocation(&arguments(words), &Environment::default(), || Ok(Vec::new())).expect_err("an end")
     }
 
     #[test]
@@ -413,13 +456,17 @@ mod tests {
         for switch in ["-v", "-V", "--version"] {
             let exit = exit(&["kvcore", switch]);
             assert!(exit.code == 0 && exit.message.starts_with("kvcore server v=0."), "{}", exit.message);
-            assert!(exit.message.contains("(Redis 7.0.15 compatible) bits=64"));
+            assert!(exit.message.contains("(Redis 7.4.0 compatible) bits=64"));
+        }
+        for program in ["redis-server", "/usr/bin/redis-sentinel", "valkey-server"] {
+            let line = exit(&[program, "--version"]).message;
+            assert!(line.starts_with(&format!("Redis server v={} sha=", Config::default().redis_version)), "{line}");
         }
         for switch in ["-h", "--help"] {
             let exit = exit(&["kvcore", switch]);
             assert!(exit.code == 0 && exit.message.contains("--check-system"), "{}", exit.message);
         }
-        let check = |words: &[&str]| invocation(&arguments(words), || Ok(Vec::new()));
+        let check = |words: &[&str]| invocation(&arguments(words), &Environment::default(), || Ok(Vec::new()));
         for (words, expected) in [
             (&["kvcore", "--check-aof", "--fix", "x"][..], "kvcore --check-aof"),
             (&["/bin/redis-check-aof", "--fix", "x"], "/bin/redis-check-aof"),
@@ -451,11 +498,15 @@ mod tests {
 
     #[test]
     fn checking_an_rdb_file() {
-        for words in [&["kvcore", "--check-rdb", "dump.rdb"][..], &["/usr/bin/redis-check-rdb", "dump.rdb"]] {
-            let found = invocation(&arguments(words), || Ok(Vec::new()));
+        for words in [
+            &["kvcore", "--check-rdb", "dump.rdb"][..],
+            &["/usr/bin/redis-check-rdb", "dump.rdb"],
+            &["valkey-check-rdb", "dump.rdb"],
+        ] {
+            let found = invocation(&arguments(words), &Environment::default(), || Ok(Vec::new()));
             assert!(matches!(&found, Ok(Invocation::CheckRdb(file)) if file == "dump.rdb"), "{words:?}: {found:?}");
         }
-        let version = Exit { code: 0, message: "redis-check-rdb 7.0.15".into() };
+        let version = Exit { code: 0, message: "redis-check-rdb 7.4.0".into() };
         assert_eq!(exit(&["redis-check-rdb", "--version"]), version);
         for words in [&["redis-check-rdb"][..], &["redis-check-rdb", "a", "b"]] {
             assert_eq!(exit(words), Exit { code: 1, message: "Usage: redis-check-rdb <rdb-file-name>".into() });

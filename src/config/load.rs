@@ -1,4 +1,4 @@
-//! Reading a configuration: file, standard input and the command line's overrides, as one text read line by line.
+//! Reading a configuration: file, standard input and the command line's overrides, line by line.
 //!
 //! This module defines what a line means (comments, quotes, `include`, later lines win) and the error for a bad line, in the form
 //! that redis-server prints. Lines that other modules interpret (users, renamed commands, Sentinel) are kept with their place.
@@ -28,7 +28,7 @@ pub const BUS_PORT_DISTANCE: u16 = 10_000;
 pub const INCLUDE_DEPTH_MAX: usize = 16;
 
 /// Obsolete directives: accepted with one argument, and ignored.
-const RETIRED: &[&str] = &["list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"];
+pub(super) const RETIRED: &[&str] = &["list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"];
 
 /// Directives that declare something instead of setting a value. They may occur any number of times.
 pub(super) const DECLARATIONS: &[&str] = &["include", "rename-command", "user", "loadmodule", "sentinel"];
@@ -37,20 +37,29 @@ const COMMENT_HINT: &str = "Hint: a comment must stand on its own line.";
 
 /// The location of a configuration line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct LineLocation {
     /// Counts from 1; the overrides of the command line count on after the end of the file.
     pub line: usize,
-    /// The line without blanks around it.
+    /// The line without blanks around it. Of a variable's line, only the words before the value, which may be a password.
     pub text: String,
-    /// The included file, if it is not the one the node was started with.
-    pub included_from: Option<PathBuf>,
+    pub origin: Origin,
+}
+
+/// Where a configuration line comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// The file that the node was started with, standard input or the command line.
+    Main,
+    Included(PathBuf),
+    /// The image has made the line from the variable of this name.
+    Variable(String),
 }
 
 /// A line that another module interprets, without the directive's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Declaration {
     pub words: Vec<Vec<u8>>,
-    pub place: Place,
+    pub place: LineLocation,
 }
 
 #[cfg(test)]
@@ -58,7 +67,7 @@ impl Declaration {
     /// Builds a declaration from a line, for tests.
     pub fn of(line: &str) -> Declaration {
         let words = words::split(line.as_bytes()).expect("a good line");
-        Declaration { words, place: Place { line: 1, text: line.to_owned(), included_from: None } }
+        Declaration { words, place: LineLocation { line: 1, text: line.to_owned(), origin: Origin::Main } }
     }
 }
 
@@ -72,7 +81,7 @@ pub struct Loaded {
     pub declared: Declared,
 }
 
-/// The lines that other modules interpret, in the order in which they were read.
+/// What other modules interpret. Lines are in the order in which they were read.
 #[derive(Clone, Debug, Default)]
 pub struct Declared {
     /// `user name rules…`
@@ -83,13 +92,17 @@ pub struct Declared {
     pub modules: Vec<Declaration>,
     /// `sentinel option…`
     pub sentinel: Vec<Declaration>,
+    /// A password that the default user has whatever `users` or an ACL file say. Only the image sets it.
+    pub default_password: Option<Box<[u8]>>,
+    /// The node must not start if clients could act as the default user without a password. Only the image sets it.
+    pub needs_password: bool,
 }
 
 /// Why the configuration cannot be used; printed, it is what goes to standard error before exit code 1.
 #[derive(Debug)]
 pub enum LoadError {
     Line {
-        place: Place,
+        place: LineLocation,
         reason: String,
         hint: Option<String>,
     },
@@ -101,33 +114,38 @@ pub enum LoadError {
         path: PathBuf,
         error: io::Error,
     },
+    /// A sentence about a variable or a path of the image.
+    Image(String),
 }
 
 impl LoadError {
     /// The error for a [`Declaration`] that the module interpreting it finds wrong.
-    pub fn at(place: &Place, reason: impl Into<String>) -> LoadError {
+    pub fn at(place: &LineLocation, reason: impl Into<String>) -> LoadError {
         LoadError::Line { place: place.clone(), reason: reason.into(), hint: None }
     }
 }
 
 impl fmt::Display for LoadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let LoadError::Unreadable { path, error } = self {
-            return write!(f, "Fatal error, can't open config file '{}': {}", path.display(), os_reason(error));
-        }
-        write!(f, "\n*** FATAL CONFIG FILE ERROR (Redis {REDIS_VERSION}) ***\n")?;
+        let heading = format!("\n*** FATAL CONFIG FILE ERROR (Redis {REDIS_VERSION}) ***\n");
         match self {
+            LoadError::Line { place: LineLocation { origin: Origin::Variable(name), text, .. }, reason, .. } => {
+                write!(f, "{name} sets {text}: {reason}")
+            }
             LoadError::Line { place, reason, hint } => {
-                writeln!(f, "Reading the configuration file, at line {}", place.line)?;
+                writeln!(f, "{heading}Reading the configuration file, at line {}", place.line)?;
                 writeln!(f, ">>> '{}'", place.text)?;
                 write!(f, "{reason}")?;
-                if let Some(file) = &place.included_from {
+                if let Origin::Included(file) = &place.origin {
                     write!(f, "\nIn the included file '{}'.", file.display())?;
                 }
                 hint.iter().try_for_each(|hint| write!(f, "\n{hint}"))
             }
-            LoadError::Whole { reason } => write!(f, "{reason}"),
-            LoadError::Unreadable { .. } => Ok(()),
+            LoadError::Whole { reason } => write!(f, "{heading}{reason}"),
+            LoadError::Unreadable { path, error } => {
+                write!(f, "Fatal error, can't open config file '{}': {}", path.display(), os_reason(error))
+            }
+            LoadError::Image(sentence) => f.write_str(sentence),
         }
     }
 }
@@ -147,31 +165,7 @@ pub struct Sources<'a> {
 
 /// Reads `sources` over the defaults.
 pub fn load(sources: &Sources) -> Result<Loaded, LoadError> {
-    let mode = sources.mode;
-    let config = Config::default_of(mode);
-    let mut text = match sources.file {
-        Some(path) => read_files(&config.dir.0, path)?,
-        None => Vec::new(),
-    };
-    text.extend(plain_text(sources.input.unwrap_or_default()));
-    if let Some(overrides) = sources.overrides {
-        text.push(b'\n');
-        text.extend_from_slice(overrides);
-    }
-    let loaded = Loaded { mode, config, mentioned: BTreeSet::new(), declared: Declared::default() };
-    let mut loader = Loader { loaded, include_depth: 0 };
-    loader.read(&text, None)?;
-    loader.loaded.config.settle();
-    if !mode.has_data() {
-        loader.loaded.config.leave_out_data();
-    }
-    if loader.loaded.config.embeds_sentinel() {
-        check_embedded_sentinel(&loader.loaded)?;
-    }
-    if mode.has_data() {
-        check_cluster(&loader.loaded.config).map_err(|reason| LoadError::Whole { reason: reason.to_owned() })?;
-    }
-    Ok(loader.loaded)
+    Loader::of_files(sources)?.finish(sources.overrides)
 }
 
 /// Rejects settings that are invalid in cluster mode (with Redis's messages), and those that are valid only in cluster mode.
@@ -202,7 +196,7 @@ fn check_embedded_sentinel(loaded: &Loaded) -> Result<(), LoadError> {
         return Err(LoadError::Whole { reason });
     }
     // The Sentinel writes its lines to the main file, so the next start would read included ones twice.
-    match declared.sentinel.iter().find(|line| line.place.included_from.is_some()) {
+    match declared.sentinel.iter().find(|line| matches!(line.place.origin, Origin::Included(_))) {
         Some(line) => {
             Err(LoadError::at(&line.place, "The Sentinel writes such lines into the main file: they have to stand there"))
         }
@@ -249,38 +243,95 @@ fn matching_files(pattern: &Path) -> Vec<PathBuf> {
     found
 }
 
-struct Loader {
+/// A configuration whose files have been read, but not yet its overrides. The image sets its variables in between.
+pub(super) struct Loader {
     loaded: Loaded,
     include_depth: usize,
+    /// The paths that `include` lines have named.
+    included: Vec<PathBuf>,
+    /// The number of lines in the file and standard input together.
+    main_lines: usize,
 }
 
 /// Reason and hint of a bad line.
 type BadLine = (String, Option<String>);
 
-fn bad(reason: impl Into<String>) -> BadLine {
-    (reason.into(), None)
-}
-
 impl Loader {
-    fn read(&mut self, text: &[u8], included_from: Option<&Path>) -> Result<(), LoadError> {
+    /// Reads the file and standard input over the defaults.
+    pub fn of_files(sources: &Sources) -> Result<Loader, LoadError> {
+        let (mode, config) = (sources.mode, Config::default_of(sources.mode));
+        let mut text = match sources.file {
+            Some(path) => read_files(&config.dir.0, path)?,
+            None => Vec::new(),
+        };
+        text.extend(plain_text(sources.input.unwrap_or_default()));
+        let loaded = Loaded { mode, config, mentioned: BTreeSet::new(), declared: Declared::default() };
+        let main_lines = text.split(|byte| *byte == b'\n').count();
+        let mut loader = Loader { loaded, include_depth: 0, included: Vec::new(), main_lines };
+        loader.read(&text, &Origin::Main, 1)?;
+        Ok(loader)
+    }
+
+    /// Reads the line of `directive` and `values`, for which `variable` asks.
+    pub fn set(&mut self, variable: &str, directive: &[&[u8]], values: &[&[u8]]) -> Result<(), LoadError> {
+        let text = String::from_utf8_lossy(&directive.join(&b' ')).into_owned();
+        let words: Vec<Vec<u8>> = directive.iter().chain(values).map(|word| word.to_vec()).collect();
+        self.read_words(&words, &LineLocation { line: 1, text, origin: Origin::Variable(variable.to_owned()) })
+    }
+
+    pub fn config(&self) -> &Config {
+        &self.loaded.config
+    }
+
+    pub fn is_mentioned(&self, directive: &str) -> bool {
+        self.loaded.mentioned.contains(directive)
+    }
+
+    pub fn has_included(&self, path: &Path) -> bool {
+        self.included.iter().any(|included| included == path)
+    }
+
+    pub fn sentinel_lines(&mut self) -> &mut [Declaration] {
+        &mut self.loaded.declared.sentinel
+    }
+
+    /// Reads the lines made from the command line, and checks the whole.
+    pub fn finish(mut self, overrides: Option<&[u8]>) -> Result<Loaded, LoadError> {
+        self.read(overrides.unwrap_or_default(), &Origin::Main, self.main_lines + 1)?;
+        self.check_log_file()?;
+        let mut loaded = self.loaded;
+        loaded.config.settle();
+        if !loaded.mode.has_data() {
+            loaded.config.leave_out_data();
+        }
+        if loaded.config.embeds_sentinel() {
+            check_embedded_sentinel(&loaded)?;
+        }
+        if loaded.mode.has_data() {
+            check_cluster(&loaded.config).map_err(|reason| LoadError::Whole { reason: reason.to_owned() })?;
+        }
+        Ok(loaded)
+    }
+
+    fn read(&mut self, text: &[u8], origin: &Origin, first_line: usize) -> Result<(), LoadError> {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = line.trim_ascii();
             if line.is_empty() || line[0] == b'#' {
                 continue;
             }
-            let place = Place {
-                line: index + 1,
+            let place = LineLocation {
+                line: first_line + index,
                 text: String::from_utf8_lossy(line).into_owned(),
-                included_from: included_from.map(Path::to_owned),
+                origin: origin.clone(),
             };
-            self.read_line(line, &place)?;
+            let words = words::split(line).ok_or_else(|| LoadError::at(&place, "Unbalanced quotes in configuration line"))?;
+            self.read_words(&words, &place)?;
         }
-        self.check_log_file()
+        Ok(())
     }
 
-    fn read_line(&mut self, line: &[u8], place: &Place) -> Result<(), LoadError> {
+    fn read_words(&mut self, words: &[Vec<u8>], place: &LineLocation) -> Result<(), LoadError> {
         let fail = |(reason, hint)| LoadError::Line { place: place.clone(), reason, hint };
-        let words = words::split(line).ok_or_else(|| fail(bad("Unbalanced quotes in configuration line")))?;
         let Some((name, words)) = words.split_first() else {
             return Ok(());
         };
@@ -331,16 +382,17 @@ impl Loader {
         Ok(())
     }
 
-    fn include(&mut self, path: &[u8], place: &Place) -> Result<(), LoadError> {
+    fn include(&mut self, path: &[u8], place: &LineLocation) -> Result<(), LoadError> {
         if self.include_depth == INCLUDE_DEPTH_MAX {
             return Err(LoadError::at(place, format!("include files nest deeper than {INCLUDE_DEPTH_MAX}")));
         }
         let path = Path::new(OsStr::from_bytes(path));
         let text = read_files(&self.loaded.config.dir.0, path)?;
+        self.included.push(self.loaded.config.dir.resolve(path));
         self.include_depth += 1;
-        let outcome = self.read(&text, Some(path));
+        let outcome = self.read(&text, &Origin::Included(path.to_owned()), 1);
         self.include_depth -= 1;
-        outcome
+        outcome.and_then(|()| self.check_log_file())
     }
 
     /// Finds out whether the log file can be written while an error can still go to the terminal.

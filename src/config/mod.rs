@@ -6,9 +6,9 @@
 //! reported it. No input from a file or a client can cause a panic here.
 //!
 //! - `table` all directives; `directive` what a row of the table is; `values`, `structures`, `checks` the kinds of values
-//! - `load` files and overrides; `command_line` the arguments; `availability` missing features
+//! - `load` files and overrides; `command_line` the arguments; `image` the container's variables; `availability` missing features
 //! - `change` CONFIG GET and SET; `rewrite` CONFIG REWRITE
-//! - `reference` the tables of `docs/configuration.md`, made from `table` and `meanings.txt`
+//! - `reference` the tables of `docs/configuration.md`, made from `table` and `meanings.txt`, and the chart's list of directives
 
 mod availability;
 mod change;
@@ -16,6 +16,7 @@ mod checks;
 pub mod command_line;
 pub mod directive;
 mod flags;
+pub mod image;
 pub mod load;
 #[cfg(test)]
 mod reference;
@@ -35,7 +36,7 @@ pub use change::{SetContext, SetError};
 pub use kvshard::words;
 pub use table::{CORES_MAX, Config, DIRECTIVES, Directive};
 
-/// The Redis version whose files, tools and log lines kvcore matches. Clients see [`Config::redis_version`] instead.
+/// The Redis version whose files and reports of faults kvcore matches. Clients and `--version` show [`Config::redis_version`] instead.
 pub const REDIS_VERSION: &str = "7.0.15";
 
 /// Least effective value of `maxmemory-clients`, bytes: with less no client could connect to correct it.

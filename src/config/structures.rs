@@ -185,10 +185,10 @@ impl KeyspaceEvents {
     pub const NEW_KEY: u32 = 1 << 13;
     pub const OVERWRITTEN: u32 = 1 << 14;
     pub const TYPE_CHANGED: u32 = 1 << 15;
-    /// Classes of Redis 8.8 that have no events here: arrays, and the four channels that name fields.
-    const ARRAY: u32 = 1 << 16;
+    pub const ARRAY: u32 = 1 << 16;
+    /// The four channels of Redis 8.8 that name fields. They have no events here.
     pub const SUBKEYS: u32 = 0b1111 << 17;
-    /// What the letter A stands for.
+    /// What the letter A stands for in Redis 7.0. These are shown as A, and A includes [`Self::ARRAY`], so they imply that class.
     pub const ALL: u32 = Self::KEYSPACE - 1;
 
     /// Letters and bits in the order they are printed; those from `K` on are printed beside an `A` too.
@@ -218,7 +218,8 @@ impl KeyspaceEvents {
 
     /// Whether any class in `classes` is switched on.
     pub fn any(self, classes: u32) -> bool {
-        self.0 & classes != 0
+        let implied = if self.0 & Self::ALL == Self::ALL { Self::ARRAY } else { 0 };
+        (self.0 | implied) & classes != 0
     }
 }
 

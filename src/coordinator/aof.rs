@@ -20,11 +20,11 @@ use crate::persistence::disk::{FileLayer, create_directory, owner_writes};
 use crate::persistence::manifest::{BaseFormat, Entry, Manifest, StoreError, store};
 use crate::persistence::segment::Line;
 use crate::persistence::spanning::SegmentSeq;
-use std::cell::Cell;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 
 /// The append-only directory of this node.
 pub struct Aof {
@@ -136,6 +136,8 @@ impl Aof {
     pub fn open_segments(&mut self, disk: &mut impl FileLayer, cores: usize, why: &str) -> Result<Vec<Segment>, AofError> {
         let mut next = self.manifest.clone();
         let entries = next.open_segments(&self.stem, self.next_seq, cores).ok_or(AofError::NoMoreNumbers)?.to_vec();
+        let newest = self.manifest.incremental().last().map_or(0, |entry| entry.seq);
+        assert!(entries.iter().all(|entry| entry.seq > newest), "new segments are loaded after all others");
         let opened: Result<Vec<Segment>, AofError> =
             entries.iter().enumerate().map(|(index, entry)| self.make_segment(disk, entry, index, cores, why)).collect();
         let opened = opened.and_then(|segments| {
@@ -168,7 +170,7 @@ impl Aof {
         let made = disk.create(&path).and_then(|file| {
             owner_writes(&file)?;
             let head = Line { core: index, cores }.head();
-            let bytes = Cell::new(head.len() as u64);
+            let bytes = AtomicU64::new(head.len() as u64);
             disk.write(&file, head, 0).1?;
             // Startup refuses to truncate a segment whose core is unknown, and a power failure may tear any segment.
             disk.sync(&file)?;
@@ -185,7 +187,7 @@ impl Aof {
         let last = entries.get(entries.len().checked_sub(cores)?..)?;
         let reopened = last.iter().enumerate().map(|(core, entry)| {
             let head = Line { core, cores }.head();
-            reopen(&self.path(entry), entry.seq, &head).filter(|segment| cores == 1 || segment.bytes.get() == head.len() as u64)
+            reopen(&self.path(entry), entry.seq, &head).filter(|segment| cores == 1 || segment.len() == head.len() as u64)
         });
         reopened.collect()
     }
@@ -209,6 +211,8 @@ impl Aof {
     pub fn replace_base(&mut self, disk: &mut impl FileLayer, format: BaseFormat, first_kept: i64) -> Result<(), AofError> {
         let mut next = self.manifest.clone();
         next.replace_base(&self.stem, format, first_kept).ok_or(AofError::NoMoreNumbers)?;
+        let mut later = self.manifest.incremental().iter().filter(|entry| entry.seq >= first_kept);
+        assert!(later.all(|entry| next.incremental().contains(entry)), "the segments after a base's cut stay");
         self.store(disk, next)
     }
 
@@ -251,7 +255,7 @@ fn reopen(path: &Path, seq: i64, head: &[u8]) -> Option<Segment> {
     let mut file: File = OpenOptions::new().read(true).write(true).open(path).ok()?;
     let mut beginning = vec![0; head.len()];
     file.read_exact(&mut beginning).ok()?;
-    let bytes = Cell::new(file.metadata().ok()?.len());
+    let bytes = AtomicU64::new(file.metadata().ok()?.len());
     (beginning == head).then_some(Segment { file: file.into(), seq: SegmentSeq(seq), bytes })
 }
 

@@ -24,13 +24,10 @@ impl Coordinator {
         let config = self.node.current_config();
         let cores = self.to_cores.cores();
         let mut aof = Aof::new(&config, manifest);
-        let segments = self.first_segments(disk, &mut aof, &config).map_err(|error| match error {
-            SaveError::GivenUp if self.node.shutdown.is_requested() => LoadError::NodeEnds,
-            error => LoadError::Fatal(error.to_string()),
-        })?;
+        let segments = self.first_segments(disk, &mut aof, &config).map_err(|error| LoadError::Fatal(error.to_string()))?;
         let persistence = &self.node.persistence;
         persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
-        let appended: u64 = segments.iter().map(|segment| segment.bytes.get()).sum();
+        let appended: u64 = segments.iter().map(|segment| segment.len()).sum();
         let settled = aof.settled(cores);
         {
             let mut status = persistence.aof();

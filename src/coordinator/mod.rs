@@ -9,6 +9,7 @@ mod appending;
 mod body;
 pub mod loading;
 pub mod snapshot;
+mod stream;
 
 use crate::config::Config;
 use crate::core::shared::Node;
@@ -21,18 +22,26 @@ use crate::wait;
 use aof::Aof;
 use crossbeam_channel::{Receiver, Sender};
 use loading::{LoadError, Loaded};
+use snapshot::SaveError;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub struct Coordinator {
     pub node: Arc<Node>,
-    pub orders: Receiver<Order>,
+    orders: Receiver<Order>,
+    /// Orders that have come during a save, and wait for its end.
+    put_off: VecDeque<Order>,
     pub to_cores: ToCores,
     /// `None` until the append-only directory is first used.
-    pub aof: Option<Aof>,
+    aof: Option<Aof>,
 }
 
 impl Coordinator {
+    pub fn new(node: Arc<Node>, orders: Receiver<Order>, to_cores: ToCores) -> Coordinator {
+        Coordinator { node, orders, put_off: VecDeque::new(), to_cores, aof: None }
+    }
+
     /// Loads the data set, calls `loaded`, then executes orders until shutdown. An error is a message for the user, and stops the
     /// node.
     ///
@@ -56,7 +65,7 @@ impl Coordinator {
             Err(LoadError::NodeEnds) => return Ok(()),
             Err(LoadError::Fatal(message)) => return Err(message),
         }
-        while let Ok(order) = wait::receive(&self.orders) {
+        while let Some(order) = self.put_off.pop_front().or_else(|| wait::receive(&self.orders).ok()) {
             match order {
                 Order::Snapshot(snapshot) => self.save(disk, *snapshot),
                 Order::Reload(reload) => self.reload(reload),
@@ -68,6 +77,18 @@ impl Coordinator {
             }
         }
         Ok(())
+    }
+
+    /// To be called between the steps of a save: creates the segments that clients and the primary's stream wait for. An error ends
+    /// the save.
+    fn attend(&mut self, disk: &mut impl FileLayer) -> Result<(), SaveError> {
+        while let Ok(order) = self.orders.try_recv() {
+            match order {
+                Order::OpenSegments { core, turning_on, why } => self.open_segments(disk, core, turning_on, why),
+                order => self.put_off.push_back(order),
+            }
+        }
+        if self.node.persistence.give_up.load(Ordering::Relaxed) { Err(SaveError::GivenUp) } else { Ok(()) }
     }
 
     /// Runs the startup steps that precede the first order.

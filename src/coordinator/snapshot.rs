@@ -4,11 +4,12 @@ use super::Coordinator;
 use super::aof::{AofError, temporary_base};
 use super::body::Body;
 use crate::config::structures::os_reason;
+use crate::core::shared::Node;
 use crate::exchange::coordinator::{Snapshot, ToCore};
 use crate::exchange::peers::{SnapshotStep, ToPeers};
 use crate::exchange::persistence::{Piece, Saving};
 use crate::observe::clock::{self, Moment};
-use crate::observe::log;
+use crate::observe::{events, log};
 use crate::persistence::disk::FileLayer;
 use crate::wait;
 use crossbeam_channel::RecvTimeoutError;
@@ -28,10 +29,6 @@ const WRITE_BYTES: usize = 256 << 10;
 const SYNC_BYTES: u64 = 4 << 20;
 /// How often a save checks for cancellation while it waits for a piece.
 const LOOK: Duration = Duration::from_millis(20);
-/// Bytes of a snapshot sent to replicas per message, and the maximum in flight.
-const STREAM_BYTES: usize = 64 << 10;
-const STREAM_WINDOW_BYTES: usize = 1 << 20;
-const STREAM_LOOK: Duration = Duration::from_millis(1);
 
 /// Why the save failed.
 #[derive(Debug)]
@@ -81,7 +78,7 @@ impl Coordinator {
     pub(super) fn save(&mut self, disk: &mut impl FileLayer, snapshot: Snapshot) {
         let result = match snapshot.saving {
             Saving::Rewrite { first_kept } => self.write_base(disk, &snapshot, first_kept),
-            Saving::Replicas { streamed: true, .. } => self.stream(&snapshot),
+            Saving::Replicas { streamed: true, .. } => self.stream(disk, &snapshot),
             _ => self.write_rdb(disk, &snapshot),
         };
         // Dropping the receiver makes the cores abandon their cuts.
@@ -92,31 +89,6 @@ impl Coordinator {
             Saving::Rewrite { .. } => self.settle_rewrite(disk, &result),
             _ => self.settle(saving, changes, &result),
         }
-    }
-
-    /// Sends a snapshot to the replicas instead of writing a file.
-    fn stream(&self, snapshot: &Snapshot) -> Result<(), SaveError> {
-        let replication = &self.node.replication;
-        let given_up = || self.node.persistence.give_up.load(Ordering::Relaxed);
-        let send = |buffer: &mut Vec<u8>| {
-            while replication.snapshot_bytes.load(Ordering::Relaxed) > STREAM_WINDOW_BYTES {
-                if given_up() || self.node.shutdown.is_requested() {
-                    return Err(SaveError::GivenUp);
-                }
-                wait::sleep(STREAM_LOOK);
-            }
-            replication.snapshot_bytes.fetch_add(buffer.len(), Ordering::Relaxed);
-            replication.tell(ToPeers::Snapshot(SnapshotStep::Bytes(std::mem::take(buffer))));
-            Ok(())
-        };
-        let mut buffer = Vec::new();
-        let checksum = if self.node.current_config().rdbchecksum { Checksum::On } else { Checksum::Off };
-        let mut body = Body::rdb(checksum, false, snapshot, &mut buffer);
-        collect(snapshot, &mut body, &mut buffer, given_up, self.written(), |buffer| {
-            if buffer.len() < STREAM_BYTES { Ok(()) } else { send(buffer) }
-        })?;
-        body.end(&mut buffer);
-        send(&mut buffer)
     }
 
     fn settle_for_replicas(&self, streamed: bool, path: PathBuf, changes: u64, result: &Result<(), SaveError>) {
@@ -152,25 +124,18 @@ impl Coordinator {
         Ok(SnapshotStep::File { file, bytes })
     }
 
-    fn write_rdb(&self, disk: &mut impl FileLayer, snapshot: &Snapshot) -> Result<(), SaveError> {
+    fn write_rdb(&mut self, disk: &mut impl FileLayer, snapshot: &Snapshot) -> Result<(), SaveError> {
         let temporary = temporary_name(&snapshot.path);
         self.write(disk, snapshot, Target { temporary: &temporary, path: &snapshot.path, form: Form::Rdb })
     }
 
-    pub(super) fn write(&self, disk: &mut impl FileLayer, snapshot: &Snapshot, target: Target<'_>) -> Result<(), SaveError> {
-        let persistence = &self.node.persistence;
-        let checksum = if self.node.current_config().rdbchecksum { Checksum::On } else { Checksum::Off };
-        let given_up = || persistence.give_up.load(Ordering::Relaxed);
-        write(disk, snapshot, target, checksum, given_up, self.written())
+    pub(super) fn write(&mut self, disk: &mut impl FileLayer, snapshot: &Snapshot, target: Target<'_>) -> Result<(), SaveError> {
+        let (node, checksum) = (self.node.clone(), self.checksum());
+        write(disk, snapshot, target, checksum, |disk| self.attend(disk), written(&node))
     }
 
-    /// Returns the callback that updates the counters for each piece consumed.
-    fn written(&self) -> impl Fn(usize, u64) {
-        let persistence = &self.node.persistence;
-        |bytes, keys| {
-            persistence.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            persistence.keys_written.fetch_add(keys, Ordering::Relaxed);
-        }
+    pub(super) fn checksum(&self) -> Checksum {
+        if self.node.current_config().rdbchecksum { Checksum::On } else { Checksum::Off }
     }
 
     /// Writes an empty base, for a node that has no append-only files yet.
@@ -189,7 +154,7 @@ impl Coordinator {
             changes: 0,
             standing: None,
         };
-        self.write(disk, &snapshot, Target { temporary: &temporary_base(), path, form })
+        write(disk, &snapshot, Target { temporary: &temporary_base(), path, form }, self.checksum(), |_| Ok(()), |_, _| {})
     }
 
     fn settle_rewrite(&mut self, disk: &mut impl FileLayer, result: &Result<(), SaveError>) {
@@ -226,12 +191,20 @@ impl Coordinator {
                 persistence.last_save.store(clock::wall_ms() / 1000, Ordering::Relaxed);
                 persistence.saved_changes.store(changes, Ordering::Relaxed);
                 // Any successful save clears the error: no save point is due afterwards, so no background save would clear it.
-                persistence.rdb_failed.store(false, Ordering::Relaxed);
+                if persistence.rdb_failed.swap(false, Ordering::Relaxed) {
+                    events::note(events::Kind::Success, "A save has succeeded again.");
+                }
                 persistence.rdb().consecutive_failures = 0;
                 log::notice("DB saved on disk");
             }
             (Ok(()), None) => {}
-            (Err(error), _) => log::warning(&error.to_string()),
+            (Err(error), _) => {
+                log::warning(&error.to_string());
+                // Only a snapshot for replicas can be without a file, and their events tell of it.
+                if changes.is_some() && !matches!(error, SaveError::GivenUp) {
+                    events::note(events::Kind::Trouble, format!("A save has failed. {error}"));
+                }
+            }
         }
     }
 
@@ -274,8 +247,17 @@ impl Coordinator {
     }
 }
 
+/// Returns the callback that updates the counters for each piece consumed.
+pub(super) fn written(node: &Node) -> impl Fn(usize, u64) {
+    let persistence = &node.persistence;
+    |bytes, keys| {
+        persistence.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        persistence.keys_written.fetch_add(keys, Ordering::Relaxed);
+    }
+}
+
 /// `temp-<pid>.rdb`, beside the file that it becomes.
-fn temporary_name(path: &Path) -> PathBuf {
+pub(super) fn temporary_name(path: &Path) -> PathBuf {
     path.with_file_name(format!("temp-{}.rdb", std::process::id()))
 }
 
@@ -297,13 +279,13 @@ pub(super) enum Form {
     Commands,
 }
 
-/// Writes the file; leaves no file behind on failure.
-fn write(
-    disk: &mut impl FileLayer,
+/// Writes the file; leaves no file behind on failure. `attend`: see [`Coordinator::attend`].
+fn write<D: FileLayer>(
+    disk: &mut D,
     snapshot: &Snapshot,
     target: Target<'_>,
     checksum: Checksum,
-    given_up: impl Fn() -> bool,
+    mut attend: impl FnMut(&mut D) -> Result<(), SaveError>,
     written: impl Fn(usize, u64),
 ) -> Result<(), SaveError> {
     let Target { temporary, path, form } = target;
@@ -313,7 +295,8 @@ fn write(
         Form::Commands => Body::commands(&snapshot.functions, &mut buffer),
         _ => Body::rdb(checksum, form == Form::RdbBase, snapshot, &mut buffer),
     };
-    collect(snapshot, &mut body, &mut buffer, &given_up, written, |buffer| {
+    collect(snapshot, &mut body, &mut buffer, written, |buffer| {
+        attend(output.disk)?;
         std::mem::swap(buffer, &mut output.buffer);
         let written = output.write_if(WRITE_BYTES);
         std::mem::swap(buffer, &mut output.buffer);
@@ -323,18 +306,16 @@ fn write(
     body.end(&mut output.buffer);
     output.write_if(1)?;
     output.sync()?;
-    if given_up() {
-        return Err(SaveError::GivenUp);
-    }
+    attend(output.disk)?;
     output.put_in_place(path)
 }
 
-/// Puts the cores' pieces into the body as they come. `send` may take bytes from the buffer after each.
-fn collect(
+/// Puts the cores' pieces into the body as they come. `send` may take bytes from the buffer, or end the save. It is called after
+/// each piece, and at least once in a [`LOOK`].
+pub(super) fn collect(
     snapshot: &Snapshot,
     body: &mut Body,
     buffer: &mut Vec<u8>,
-    given_up: impl Fn() -> bool,
     written: impl Fn(usize, u64),
     mut send: impl FnMut(&mut Vec<u8>) -> Result<(), SaveError>,
 ) -> Result<(), SaveError> {
@@ -345,25 +326,24 @@ fn collect(
     };
     let (mut cores_left, mut large) = (snapshot.cores, Vec::new());
     while cores_left > 0 {
-        if given_up() {
-            return Err(SaveError::GivenUp);
-        }
         let piece = match wait::receive_within(&snapshot.pieces, LOOK) {
             Ok(piece) => piece,
-            Err(RecvTimeoutError::Timeout) => continue,
+            Err(RecvTimeoutError::Timeout) => {
+                send(buffer)?;
+                continue;
+            }
             Err(RecvTimeoutError::Disconnected) => return Err(SaveError::GivenUp),
         };
         let (bytes, Piece { records, step: CutStep { keys, long, streams, ended } }) = (piece.bytes(), piece);
         body.records(&records, buffer);
         send(buffer)?;
         long.into_iter().try_for_each(|record| body.long(record, buffer, &mut send))?;
-        dawdle(keys_pause(keys, snapshot.key_delay_us), &given_up)?;
+        dawdle(keys_pause(keys, snapshot.key_delay_us), || send(buffer))?;
         written(bytes, keys);
         cores_left -= usize::from(ended);
         large.extend(streams);
     }
     // Large streams are written last: while a core has unconsumed records, its clients' writes may have to wait.
-    let mut send = |buffer: &mut Vec<u8>| if given_up() { Err(SaveError::GivenUp) } else { send(buffer) };
     large.into_iter().try_for_each(|record| body.stream(&record, snapshot.compression, buffer, &mut send))
 }
 
@@ -376,13 +356,11 @@ fn keys_pause(keys: u64, delay_us: i32) -> Duration {
     }
 }
 
-/// Sleeps for `pause`, unless the save is cancelled.
-fn dawdle(pause: Duration, given_up: &impl Fn() -> bool) -> Result<(), SaveError> {
+/// Sleeps for `pause`, unless `go_on` ends the save.
+fn dawdle(pause: Duration, mut go_on: impl FnMut() -> Result<(), SaveError>) -> Result<(), SaveError> {
     let begun = Moment::now();
     while let Some(left) = pause.checked_sub(begun.elapsed()).filter(|left| !left.is_zero()) {
-        if given_up() {
-            return Err(SaveError::GivenUp);
-        }
+        go_on()?;
         wait::sleep(left.min(LOOK));
     }
     Ok(())
@@ -428,10 +406,13 @@ impl<'d, D: FileLayer> Output<'d, D> {
     }
 
     fn sync(&mut self) -> Result<(), SaveError> {
-        self.disk.sync(&self.file).map_err(|error| SaveError::Write("fsync", error))
+        self.disk.sync(&self.file).map_err(|error| SaveError::Write("fsync", error))?;
+        self.synced = self.at;
+        Ok(())
     }
 
     fn put_in_place(mut self, path: &Path) -> Result<(), SaveError> {
+        assert!(self.buffer.is_empty() && self.synced == self.at, "only a file that is whole on disk replaces the last one");
         let moved = self.disk.rename(self.temporary, path);
         moved.map_err(|error| SaveError::Rename { from: self.temporary.to_owned(), to: path.to_owned(), error })?;
         self.is_in_place = true;
@@ -546,7 +527,7 @@ mod tests {
 
     fn write_to(disk: &mut Failing, directory: &Path, keys: usize) -> Result<(), SaveError> {
         let snapshot = snapshot(directory, keys);
-        write(disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::On, || false, |_, _| {})
+        write(disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::On, |_| Ok(()), |_, _| {})
     }
 
     const KEYS: usize = 200_000;
@@ -603,7 +584,7 @@ mod tests {
         for looks in 0..12usize {
             let snapshot = snapshot(directory.path(), 5000);
             let left = Cell::new(looks);
-            let given_up = || left.replace(left.get().saturating_sub(1)) == 0;
+            let given_up = |_: &mut Failing| left.get().checked_sub(1).map(|less| left.set(less)).ok_or(SaveError::GivenUp);
             let mut disk = Failing { fails: 0, operations: 0, errno: 0 };
             let result =
                 write(&mut disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::On, given_up, |_, _| {});
@@ -623,7 +604,7 @@ mod tests {
         snapshot.cores = 3;
         let mut disk = Failing { fails: 0, operations: 0, errno: 0 };
         let result =
-            write(&mut disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::Off, || false, |_, _| {});
+            write(&mut disk, &snapshot, rdb(&temporary_name(&snapshot.path), &snapshot), Checksum::Off, |_| Ok(()), |_, _| {});
         assert!(matches!(result, Err(SaveError::GivenUp)), "{result:?}");
         assert!(names(directory.path()).is_empty());
     }
@@ -635,8 +616,8 @@ mod tests {
         assert_eq!(keys_pause(1000, -10), Duration::from_micros(100));
         assert_eq!(keys_pause(u64::MAX, i32::MIN), Duration::from_micros(u64::MAX >> 31));
         let begun = Moment::now();
-        assert!(matches!(dawdle(Duration::from_secs(60), &|| true), Err(SaveError::GivenUp)));
-        dawdle(Duration::from_millis(30), &|| false).unwrap();
+        assert!(matches!(dawdle(Duration::from_secs(60), || Err(SaveError::GivenUp)), Err(SaveError::GivenUp)));
+        dawdle(Duration::from_millis(30), || Ok(())).unwrap();
         assert!((30..10_000).contains(&begun.elapsed().as_millis()));
     }
 }

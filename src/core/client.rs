@@ -3,7 +3,7 @@
 //! Knows nothing of sockets and bytes. Most clients have no transaction, subscriptions or wait, so these are boxed.
 
 use super::pubsub::Subscriptions;
-use super::reorder::Place;
+use super::reorder::ReplyPlace;
 use super::session::Session;
 use super::tracking::Tracking;
 use crate::acl::{Denied, User, Users};
@@ -34,7 +34,7 @@ pub struct Client {
     pub no_evict: bool,
     pub transaction: Option<Box<Transaction>>,
     /// EXEC has begun and waits for other cores: the connection stays until all of the transaction has run.
-    pub in_block: bool,
+    pub in_transaction: bool,
     pub subscriptions: Option<Box<Subscriptions>>,
     /// The client's next command ends subscriptions, and waits until the core has shown this many held messages in all; see
     /// [`Core::owes_messages`](super::Core::owes_messages).
@@ -125,7 +125,7 @@ pub struct Blocked {
     /// Several cores may answer the client: the one that sets this first does.
     pub claimed: Arc<AtomicBool>,
     /// The reply's place among awaited ones, if the command was sent to another core.
-    pub place: Option<Place>,
+    pub place: Option<ReplyPlace>,
     /// The shards on which the client is registered as a waiter.
     pub shards: Vec<ShardId>,
     pub command: &'static Registered,
@@ -133,7 +133,7 @@ pub struct Blocked {
     pub waiter: Option<Arc<Waiter>>,
     /// The client waits for this node's append-only file, and gets [`NO_LOG_TO_WAIT_FOR`] when that is turned off.
     pub needs_log: bool,
-    /// A key was filled, and an operation that runs the command again is under way.
+    /// A key was filled, and a transaction that runs the command again is under way.
     pub tries_again: bool,
 }
 
@@ -163,7 +163,7 @@ impl Client {
             follows_redirects: false,
             no_evict: false,
             transaction: None,
-            in_block: false,
+            in_transaction: false,
             subscriptions: None,
             owed_messages: None,
             held_messages: None,

@@ -7,12 +7,12 @@ use super::Core;
 use super::client::Client;
 use super::connection::Connection;
 use super::registry::Registered;
-use super::scripts::Wanted;
+use super::scripts::{ScriptCall, Scripts};
 use crate::exchange::Asker;
 use crate::exchange::ConnectionId;
-use crate::exchange::durability::Mark;
+use crate::exchange::durability::{Mark, Until};
 use crate::exchange::peers::{MovedKeys, Question, Transfer};
-use crate::replication::primary::request::Request;
+use crate::replication::primary::request::SyncRequest;
 use kvshard::command::Command;
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, Effects, Error, Reply, ShardId};
@@ -24,19 +24,24 @@ pub type NodeHandler = fn(&mut Call<'_>, &mut Reply<'_>) -> Result<Action, Error
 pub type NodeCommand = Command<NodeHandler>;
 
 /// A command that runs a script; its handler selects the script.
-pub type ScriptCommand = Command<fn(&mut Core, Args<'_>) -> Result<Wanted, Error>>;
+pub type ScriptCommand = Command<fn(&mut Core, &mut Scripts, Args<'_>) -> Result<ScriptCall, Error>>;
 
 /// One call of a node command.
 pub struct Call<'a> {
     pub core: &'a mut Core,
+    pub scripts: &'a mut Scripts,
     /// Index of the caller's connection.
     pub connection: ConnectionId,
     pub args: Args<'a>,
     pub command: &'static Registered,
-    /// The command is part of a block: a transaction that EXEC runs, or a script.
+    /// The command is part of a transaction that EXEC runs, or a script.
     pub in_exec: bool,
     /// The open group of effects of the command's transaction or script. `None`: there is none, or it is in the core's shard.
     pub effects: Option<&'a mut Effects>,
+    /// Until when messages about the command's transaction are held back. `None`: until this core's log is on disk.
+    pub until: Option<Until>,
+    /// What TIME has told in the command's transaction or script, microseconds since 1970. `None`: nothing yet.
+    pub told_micros: Option<i64>,
 }
 
 impl Call<'_> {
@@ -44,6 +49,11 @@ impl Call<'_> {
     pub fn asker(&self) -> Asker {
         let generation = self.core.connections[self.connection].generation;
         Asker { core: self.core.id, index: self.connection, generation }
+    }
+
+    /// When messages about the command may be delivered.
+    pub fn until_shown(&mut self) -> Until {
+        self.until.clone().unwrap_or_else(|| self.core.until_durable())
     }
 
     pub fn connection(&mut self) -> &mut Connection {
@@ -81,14 +91,14 @@ pub enum Action {
     Unwatch,
     /// The reply is complete; close when it is sent.
     Close,
-    /// Run the command once more, in an operation that holds its keys.
+    /// Run the command once more, in a transaction that holds its keys.
     HoldKeys,
-    /// Run the command again in an operation that holds all shards, because it changes node-wide state.
+    /// Run the command again in a transaction that holds all shards, because it changes node-wide state.
     HoldAll,
-    /// Send keys of the operation to another node, and remove them once that node has them.
+    /// Send keys of the transaction to another node, and remove them once that node has them.
     Move(Box<MovedKeys>),
     /// Hand the connection over to replication: the client is a replica.
-    Leave(Box<Request>),
+    Leave(Box<SyncRequest>),
 }
 
 /// The reply to a command that needs a shard, and can't wait for it because its own transaction or script may hold that shard.
@@ -104,7 +114,7 @@ impl Action {
     }
 }
 
-pub type Part = Box<dyn Any + Send>;
+pub type JobResult = Box<dyn Any + Send>;
 
 /// A job for several cores, and the function that makes the reply from their results.
 pub struct Gather {
@@ -114,7 +124,7 @@ pub struct Gather {
     /// What the executor for other nodes has to do before `finish` runs.
     pub asks: AsksPeers,
     pub own_part: OwnPart,
-    pub job: Arc<dyn Fn(&mut Core) -> Part + Send + Sync>,
+    pub job: Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>,
     /// Gets the parts in the order of the cores asked. Not called if the connection has gone, unless `outlives_client`.
     pub finish: Finish,
     /// `finish` must run in any case, because it undoes something that the job has done. It must not use the connection.
@@ -124,7 +134,7 @@ pub struct Gather {
 }
 
 /// Writes the reply, or returns the next gathering to run.
-pub type Finish = Box<dyn FnOnce(&mut Core, ConnectionId, Vec<Part>, &mut Reply<'_>) -> Result<Option<Gather>, Error>>;
+pub type Finish = Box<dyn FnOnce(&mut Core, ConnectionId, Vec<JobResult>, &mut Reply<'_>) -> Result<Option<Gather>, Error>>;
 
 /// What a gathering wants of the executor for other nodes.
 pub enum AsksPeers {
@@ -145,10 +155,12 @@ pub enum Needs {
     /// The job delivers a message to subscribers, which never move. It runs at once, so it precedes all that its client's later
     /// commands cause, and the client does not wait for it.
     Subscribers,
+    /// Wait until the core has read what had arrived on its sockets.
+    Input,
     /// Wait for the earlier work on these keys, and of this client. The job uses nothing but the shard, and does not get that if a
     /// busy script holds it.
     Keys(Arc<(ClientId, Vec<Box<[u8]>>)>),
-    /// Wait until neither the shard nor any of its keys is lent. The shard then holds the results of all answered operations. A
+    /// Wait until neither the shard nor any of its keys is away. The shard then holds the results of all answered transactions. A
     /// busy script ends the wait, and the job runs without the shard.
     AllKeys,
 }
@@ -259,7 +271,7 @@ impl Gather {
     /// the command fails with BUSY or `SHARD_IS_AWAY`.
     pub fn requiring_whole_shard(self) -> Gather {
         let (job, finish) = (self.job, self.finish);
-        let job = Arc::new(move |core: &mut Core| -> Part {
+        let job = Arc::new(move |core: &mut Core| -> JobResult {
             match core.whole_shard() {
                 Some(_) => job(core),
                 None if core.shard_was_busy => Box::new(core.node.busy_error_of(core.id)),
@@ -296,6 +308,6 @@ impl Gather {
     }
 }
 
-fn parts_of<T: 'static>(parts: Vec<Part>) -> Vec<T> {
+fn parts_of<T: 'static>(parts: Vec<JobResult>) -> Vec<T> {
     parts.into_iter().map(|part| *part.downcast::<T>().expect("a job's part has the job's type")).collect()
 }

@@ -5,7 +5,7 @@
 use super::client::{Client, Special};
 use super::link::Link;
 use super::registry::{Registered, Run};
-use super::reorder::Place;
+use super::reorder::ReplyPlace;
 use crate::cluster::client_address::{Family, Reach};
 use crate::replication::primary::request::About;
 use kvshard::keyspace::ClientId;
@@ -15,7 +15,7 @@ use std::os::fd::RawFd;
 /// A briefly stalled connection stops receiving while it has more unconsumed input than this, bytes.
 pub const STALLED_INPUT_MAX: usize = 1 << 20;
 
-/// Output smaller than this waits for the reply of an operation or a script, bytes. Otherwise each of these in a pipeline would
+/// Output smaller than this waits for the reply of a transaction or a script, bytes. Otherwise each of these in a pipeline would
 /// cost a send, and a transaction two.
 const BEFORE_OPERATION_MAX: usize = 2 << 10;
 
@@ -30,33 +30,33 @@ pub struct Connection {
     pub client: Client,
 }
 
-/// How the transactions of a [group](crate::dispatch::txn::group) run. Each kind can run those of the kinds before it, except that
-/// only `AllShards` can run those of `Survey`.
+/// How the transactions of a [group](crate::dispatch::group) run. Each kind can run those of the kinds before it, except that
+/// only `AllShards` can run those of `ScatterRead`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum GroupKind {
-    /// Each shard runs its pieces in place.
-    Pieces,
+    /// Each shard runs its fragments in place.
+    Fragments,
     /// The same for commands that read whole databases.
-    Survey,
-    /// The coordinator borrows the keys.
+    ScatterRead,
+    /// The origin core locks the keys.
     Keys,
     /// The same for scripts, which may turn out to need more.
     Scripts,
-    /// The coordinator borrows all shards.
+    /// The origin core locks all shards.
     AllShards,
 }
 
 impl GroupKind {
-    pub const ALL: [GroupKind; 5] = [Self::Pieces, Self::Survey, Self::Keys, Self::Scripts, Self::AllShards];
+    pub const ALL: [GroupKind; 5] = [Self::Fragments, Self::ScatterRead, Self::Keys, Self::Scripts, Self::AllShards];
 
     /// Whether a group of this kind can run the transactions of another.
     pub fn includes(self, other: GroupKind) -> bool {
-        self == other || self == Self::AllShards || (other < self && ![self, other].contains(&Self::Survey))
+        self == other || self == Self::AllShards || (other < self && ![self, other].contains(&Self::ScatterRead))
     }
 
     /// Whether such a group may lose its place in the order, and be posted again.
     pub fn may_retry(self) -> bool {
-        !matches!(self, Self::Pieces | Self::Keys)
+        !matches!(self, Self::Fragments | Self::Keys)
     }
 }
 
@@ -64,7 +64,7 @@ impl GroupKind {
 #[derive(Clone, Copy)]
 pub struct Joined {
     /// The place of its reply.
-    pub place: Place,
+    pub place: ReplyPlace,
     pub kind: GroupKind,
     /// The number of the group among its core's groups of that kind.
     pub group: u32,
@@ -74,11 +74,11 @@ pub struct Joined {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stall {
     None,
-    /// An operation over several cores is under way; it resumes the connection.
-    Operation,
+    /// A transaction or a gathering is under way; it resumes the connection.
+    Pending,
     /// A blocking command, a script or a command on all keys was sent to another core or parked. Its reply resumes the
     /// connection, unless the client turns out to be blocked.
-    AwaitingBlock(Place),
+    AwaitingBlock(ReplyPlace),
     /// The client is blocked; see [`Client::blocked`].
     Blocked,
     /// CLIENT PAUSE; rechecked as time passes.
@@ -112,9 +112,10 @@ impl Connection {
     pub fn note_sending(&mut self, now: i64) {
         let link = &mut self.link;
         link.last_interaction_ms = now;
-        if link.owes_writes {
-            link.owes_writes =
-                link.queued_bytes() > 0 || !link.out.is_empty() || !link.reorder.is_empty() || self.stall != Stall::None;
+        if link.owes_writes | link.may_have_written {
+            let owes_replies = !link.out.is_empty() || !link.reorder.is_empty() || self.stall != Stall::None;
+            link.owes_writes &= owes_replies || link.queued_bytes() > 0;
+            link.may_have_written &= owes_replies || link.held.is_some();
         }
     }
 
@@ -122,7 +123,8 @@ impl Connection {
     pub fn may_move(&self) -> bool {
         let (link, client) = (&self.link, &self.client);
         let is_free = !link.closing && !link.input_ended && link.fd >= 0 && !link.is_direct && !link.is_handshaking();
-        let has_state = client.transaction.is_some() || client.subscriptions.is_some() || client.about.is_some();
+        let has_state =
+            client.transaction.is_some() || client.subscriptions.is_some() || client.about.is_some() || client.session.imports;
         let is_told_of_changes = client.tracking.is_some() || client.hears_for_others;
         is_free && !has_state && !is_told_of_changes && client.special.0 & (Special::MONITOR | Special::LOADER) == 0
     }
@@ -134,18 +136,18 @@ impl Connection {
 
     /// The client's last command is a script that has not answered yet.
     pub(super) fn awaits_script(&self) -> bool {
-        matches!(self.stall, Stall::Operation | Stall::AwaitingBlock(_))
+        matches!(self.stall, Stall::Pending | Stall::AwaitingBlock(_))
             && self.client.last_command.is_some_and(Registered::is_script)
     }
 
-    /// Whether the client's last command is EXEC or a key command that is running as an operation. Redis would also send nothing
+    /// Whether the client's last command is EXEC or a key command that is running as a transaction. Redis would also send nothing
     /// before it ends.
     fn awaits_keys(&self) -> bool {
         let ends_soon = |command: &Registered| match command.run {
             Run::Shard(_) => !command.flags().has(Flags::BLOCKING),
             _ => command.flags().has(Flags::RUNS_QUEUE),
         };
-        self.stall == Stall::Operation && self.client.last_command.is_some_and(ends_soon)
+        self.stall == Stall::Pending && self.client.last_command.is_some_and(ends_soon)
     }
 
     /// Whether the rest of the turn is likely to add to the output: messages, or the reply to a request that has arrived in part.

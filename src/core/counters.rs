@@ -27,6 +27,7 @@ pub struct Counters {
     /// Commands sent to another core, which has their keys.
     pub hops: u64,
     pub mesh: MeshCounters,
+    pub slow: SlowCalls,
     /// By the registry's index of a command.
     pub commands: Vec<CommandCounters>,
     /// By the first word of the error.
@@ -76,8 +77,25 @@ pub struct CommandCounters {
     pub rejected: u64,
     /// Ran and replied an error.
     pub failed: u64,
+    pub slow: SlowCalls,
     /// Latencies by bucket, allocated at the first use; see [`bucket`].
     pub histogram: Option<Box<[u32; BUCKETS]>>,
+}
+
+/// The calls that have entered the slow log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SlowCalls {
+    pub count: u64,
+    pub micros: u64,
+    pub micros_max: u64,
+}
+
+impl SlowCalls {
+    fn add(&mut self, other: SlowCalls) {
+        self.count += other.count;
+        self.micros += other.micros;
+        self.micros_max = self.micros_max.max(other.micros_max);
+    }
 }
 
 /// How a call of a command came out.
@@ -208,13 +226,20 @@ impl Counters {
         self.errors.retain(|_, count| *count > 0);
     }
 
+    /// A call that took `micros` has entered the slow log.
+    pub fn was_slow(&mut self, command: usize, micros: u64) {
+        let call = SlowCalls { count: 1, micros, micros_max: micros };
+        self.slow.add(call);
+        self.commands[command].slow.add(call);
+    }
+
     /// A shard has run its share of a call that is counted elsewhere.
     pub fn took_part(&mut self, command: usize, nanos: u64) {
         self.commands[command].nanos += nanos;
     }
 
     /// Counts a command's whole reply if it is an error. Each reply comes here once, on the core where it is made: not where commands or
-    /// operations pass it on.
+    /// transactions pass it on.
     pub fn replied(&mut self, reply: &[u8]) {
         if Ending::of_reply(reply) == Ending::Failed {
             self.error_reply(reply);
@@ -251,6 +276,7 @@ impl Counters {
             sampled_cpu_nanos: None,
             hops: self.hops,
             mesh: self.mesh,
+            slow: self.slow,
             commands: Vec::new(),
             errors: self.errors.clone(),
             tracking: self.tracking,
@@ -285,11 +311,13 @@ impl Counters {
         self.turns_nanos += other.turns_nanos;
         self.hops += other.hops;
         self.mesh.add(&other.mesh);
+        self.slow.add(other.slow);
         for (mine, theirs) in self.commands.iter_mut().zip(&other.commands) {
             mine.calls += theirs.calls;
             mine.nanos += theirs.nanos;
             mine.rejected += theirs.rejected;
             mine.failed += theirs.failed;
+            mine.slow.add(theirs.slow);
             if let Some(theirs) = &theirs.histogram {
                 let mine = mine.histogram.get_or_insert_with(|| Box::new([0; BUCKETS]));
                 mine.iter_mut().zip(theirs.iter()).for_each(|(a, b)| *a = a.saturating_add(*b));

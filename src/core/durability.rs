@@ -78,9 +78,9 @@ impl Core {
         until.is_over() || until.core == Some(self.id) || self.node.persistence.aof_error().is_some()
     }
 
-    /// When messages about the running command may be delivered. Inside a multi-shard block, that is when the block is durable.
-    pub fn until_shown(&mut self) -> Until {
-        self.block_until.clone().unwrap_or_else(|| self.until_durable())
+    /// Releases the positions of this core's log up to `durable`. True if any of them was awaited elsewhere.
+    pub fn reach_awaited(&mut self, durable: u64) -> bool {
+        self.awaited_elsewhere.reached(durable)
     }
 
     /// Prepares the log for `appendfsync` changing to `policy`.
@@ -105,6 +105,7 @@ impl Core {
     #[inline]
     pub fn refused_position(&mut self) -> Option<Until> {
         let end = self.log.pending_end().filter(|_| self.log.is_failing() && self.config.appendfsync == AppendFsync::Always)?;
+        self.log.note_dependent();
         Some(self.awaited_elsewhere.position(end).of_core(self.id))
     }
 }
@@ -119,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_subscriber_that_leaves_waits_for_no_later_message() {
-        let core = &mut lone_engine().0.core;
+        let core = &mut lone_engine().0.host.core;
         let index = core.connections.insert(Connection::new(ClientId(1), -1, 1, String::new(), String::new(), false, 0));
         core.subscribe(Kind::Channel, b"news", index);
         let [earlier, later] = [(); 2].map(|()| Undurable::default());

@@ -28,7 +28,7 @@ impl Feed {
 }
 
 impl Core {
-    /// Whether changes go into the replication stream. A core sees a new value as soon as it holds all shards, or is lent its
+    /// Whether changes go into the replication stream. A core sees a new value as soon as it holds all shards, or is granted its
     /// first entry after the switch.
     #[inline]
     pub fn is_feeding(&self) -> bool {
@@ -47,7 +47,7 @@ impl Core {
         }
     }
 
-    /// Like `seal`, for a shard that is out of the core because it is being lent.
+    /// Like `seal`, for a shard that is out of the core because it is leaving.
     pub fn take_effects(&mut self, shard: &mut Shard) {
         let open = shard.effects.split_off_group();
         if self.is_feeding() {

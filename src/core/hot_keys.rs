@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// What HOTKEYS START has asked for.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Wanted {
+pub struct HotKeysOptions {
     pub by_time: bool,
     pub by_bytes: bool,
     /// How many keys the answer shows.
@@ -40,7 +40,7 @@ impl Sums {
 
 #[derive(Clone, Debug)]
 pub struct HotKeys {
-    pub wanted: Wanted,
+    pub wanted: HotKeysOptions,
     /// Milliseconds since 1970.
     pub began_ms: i64,
     /// `None`: counting is still running.
@@ -57,7 +57,7 @@ pub struct HotKeys {
 }
 
 impl HotKeys {
-    pub fn begin(wanted: Wanted, now: i64, random: Random) -> HotKeys {
+    pub fn begin(wanted: HotKeysOptions, now: i64, random: Random) -> HotKeys {
         let sums = Sums::default();
         let (by_time, by_bytes) = Default::default();
         HotKeys { wanted, began_ms: now, ended_ms: None, all: sums, selected: sums, sampled: sums, by_time, by_bytes, random }
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn what_was_asked_for_is_counted() {
-        let wanted = Wanted {
+        let wanted = HotKeysOptions {
             by_time: true,
             by_bytes: false,
             shown: 1,

@@ -3,10 +3,10 @@
 //! Knows nothing of the client's requests. Replies leave in the order of their commands: those of other cores take a place in
 //! `reorder`, and later ones wait behind them. An idle link keeps no buffers.
 
-use super::reorder::{Place, Reorder};
+use super::reorder::{Reorder, ReplyPlace};
 use crate::observe::memory::Uncounted;
 use crate::protocol::Parser;
-use crate::replication::primary::request::Request;
+use crate::replication::primary::request::SyncRequest;
 use bytes::{Buf, Bytes};
 use kvshard::command::SHARED_SLACK;
 use std::collections::VecDeque;
@@ -64,18 +64,22 @@ pub struct Link {
     /// Replies that wait for those of other cores, which are due before them.
     pub reorder: Reorder,
     /// The place in `reorder` of the latest PUBLISH that went to other cores.
-    pub published: Option<Place>,
-    /// The same for a script that was sent to its shard, and for which the connection does not wait.
-    pub sent_script: Option<Place>,
+    pub published: Option<ReplyPlace>,
+    /// `total_net_in` when a PUBLISH last waited for the input of other cores; see [`Needs::Input`](super::command::Needs::Input).
+    pub ordered_input: u64,
+    /// The place of a script that was sent to its shard, and for which the connection does not wait.
+    pub sent_script: Option<ReplyPlace>,
     /// `(position, len)`: the first `len` bytes of `out` wait until the log is durable up to `position`. `None`: no output waits.
     pub held: Option<(u64, usize)>,
     /// With `sentinel-fencing`: replies to writes may be pending, and must not be sent once the lease has expired.
     pub owes_writes: bool,
+    /// A command that may write has begun, and not all replies have left since. Other clients do not wait for a failing disk.
+    pub may_have_written: bool,
     /// A command has run in this turn whose reply is suppressed by CLIENT REPLY, or comes in a later turn. Further output must
     /// wait for the log as that reply would have.
     pub has_absent_reply: bool,
     /// The last of the awaited replies that the output waits for; see [`Link::waits_for_replies`].
-    held_until: Option<Place>,
+    held_until: Option<ReplyPlace>,
     /// Bytes handed to the kernel and not yet sent.
     pub sending: usize,
     /// Output that goes after what is being sent and before `out`. `None` unless the client reads slowly, or gets a long value.
@@ -91,7 +95,7 @@ pub struct Link {
     pub closing: bool,
     pub close_after_output: bool,
     /// Set if the socket is handed over to replication, with this request, when the connection closes.
-    pub leaving: Option<Box<Request>>,
+    pub leaving: Option<Box<SyncRequest>>,
 
     /// The reactor's id of the last load measurement in which this connection was active.
     pub active_in: u32,
@@ -143,6 +147,7 @@ impl Link {
             out: Vec::new(),
             reorder: Reorder::default(),
             published: None,
+            ordered_input: 0,
             sent_script: None,
             held: None,
             held_until: None,
@@ -153,6 +158,7 @@ impl Link {
             flush_wanted: false,
             has_absent_reply: false,
             owes_writes: false,
+            may_have_written: false,
             closing: false,
             close_after_output: false,
             leaving: None,
@@ -235,7 +241,7 @@ impl Link {
 
     /// Delivers the reply for a reserved place; false if CLIENT REPLY has suppressed it.
     #[inline]
-    pub fn fill(&mut self, place: Place, reply: &[u8]) -> bool {
+    pub fn fill(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
         let is_shown = self.reorder.fill(place, reply, &mut self.out);
         // The command may have run on this core, after it was parked or blocked.
         self.has_absent_reply |= !is_shown;
@@ -245,7 +251,7 @@ impl Link {
     /// Takes a reply from another core; false if it is discarded. Long replies lower the limit on awaited replies, so that no
     /// client makes another core produce many of them in a row.
     #[inline]
-    pub fn take_reply(&mut self, place: Place, reply: &[u8]) -> bool {
+    pub fn take_reply(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
         let is_shown = self.fill(place, reply);
         if reply.len() > LONG_REPLY {
             self.awaited_max = (self.awaited_max / 2).max(AWAITED_MIN);
@@ -257,7 +263,7 @@ impl Link {
 
     /// Like [`Link::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position. They are copied if
     /// they have to wait for other replies, or if output `may_be_held` for the disk.
-    pub fn take_shared(&mut self, place: Place, reply: &[u8], shared: Vec<(usize, Bytes)>, may_be_held: bool) -> bool {
+    pub fn take_shared(&mut self, place: ReplyPlace, reply: &[u8], shared: Vec<(usize, Bytes)>, may_be_held: bool) -> bool {
         let mut done = 0;
         let mut up_to = |at: usize| &reply[std::mem::replace(&mut done, at)..at];
         if may_be_held || self.held.is_some() || !self.reorder.is_next(place) {

@@ -22,7 +22,8 @@
 //! detect data that follows lost bytes.
 //!
 //! **Another core's failing disk** stops this log too under `always`, once a transaction has seen changes that the disk refuses
-//! ([`Log::depend_on`]). Recovery would drop such a transaction after a crash, and all that follows it.
+//! ([`Log::depend_on`]). Recovery would drop such a transaction after a crash, and all that follows it. Logs can depend on each
+//! other in turns, many times, so each goes on as soon as the other has written.
 //!
 //! **A failed sync** without `always` is reported only once: the kernel may have dropped the unwritten pages, and the next sync
 //! succeeds. The log then stays in doubt until a rewrite has put the whole data set into a new base.
@@ -35,12 +36,14 @@ use kvshard::Effects;
 use kvshard::effects::Sink;
 use kvshard::rope::Rope;
 use std::collections::VecDeque;
-use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 /// Sync interval of `everysec`, and delay before a failed write or sync is retried, milliseconds.
 const SYNC_MS: i64 = 1000;
 const RETRY_MS: i64 = 1000;
+/// How long a log that is catching up waits for another core's, before it counts as failing again, milliseconds.
+const CATCH_UP_MS: i64 = 100;
 /// A sync that takes longer than this while writes are queued counts as delayed, as in Redis (`aof_delayed_fsync`), milliseconds.
 const DELAYED_MS: i64 = 2000;
 /// Largest chunk buffer that is kept for reuse, bytes.
@@ -49,7 +52,7 @@ const SPARE_BYTES_MAX: usize = 1 << 20;
 #[derive(Default)]
 pub struct Log {
     /// The current segment. `None`: logging is off.
-    segment: Option<Rc<Segment>>,
+    segment: Option<Arc<Segment>>,
     /// Bytes of the present segment, on disk or not.
     appended_bytes: u64,
     /// Encoder for the current segment; its timestamps follow the configuration.
@@ -58,6 +61,10 @@ pub struct Log {
     queue: VecDeque<Chunk>,
     /// What the next chunk depends on: at most one position of each other core's log.
     dependencies: Vec<Until>,
+    /// The newest chunk that another core's log depends on, until it is durable.
+    depended_on: Option<u64>,
+    /// From when on a wait for another core's log is reported as a failure.
+    blocked_at_ms: i64,
     /// The number of the newest chunk.
     last: u64,
     /// Newest chunk that is written (with `always`: on disk). Replies need not wait for chunks up to this one.
@@ -69,7 +76,7 @@ pub struct Log {
     writing: Option<Writing>,
     syncing: Option<Syncing>,
     /// Segments with unsynced data, oldest first, each with the last chunk written to it.
-    unsynced: VecDeque<(Rc<Segment>, u64)>,
+    unsynced: VecDeque<(Arc<Segment>, u64)>,
     /// Last chunk of the earlier segments. Once it is on disk, `SETTLED` is appended to the current segment. `None`: no marker is
     /// due.
     settles_at: Option<u64>,
@@ -105,7 +112,7 @@ impl SyncTimes {
 }
 
 struct Chunk {
-    segment: Rc<Segment>,
+    segment: Arc<Segment>,
     number: u64,
     bytes: Rope,
     /// Positions of other cores' logs that must be on disk before this chunk is written.
@@ -132,8 +139,8 @@ struct Syncing {
 /// An I/O operation that the log needs performed.
 #[derive(Debug)]
 pub enum LogOperation {
-    Write { segment: Rc<Segment>, bytes: Rope, offset: u64, how: How },
-    Sync { segment: Rc<Segment> },
+    Write { segment: Arc<Segment>, bytes: Rope, offset: u64, how: How },
+    Sync { segment: Arc<Segment> },
 }
 
 /// How a write is to be done.
@@ -167,9 +174,9 @@ impl Log {
     /// segment.
     pub fn switch(&mut self, segment: Option<Segment>, timestamps: bool) {
         let before = self.segment().map(|segment| (segment, self.appended_bytes));
-        self.appended_bytes = segment.as_ref().map_or(0, |segment| segment.bytes.get());
+        self.appended_bytes = segment.as_ref().map_or(0, |segment| segment.len());
         self.encoder = SegmentEncoder::new(timestamps);
-        self.segment = segment.map(Rc::new);
+        self.segment = segment.map(Arc::new);
         self.settles_at = None;
         if let Some((before, bytes)) = before.filter(|_| self.is_on() && !self.is_synced()) {
             self.settles_at = Some(self.last);
@@ -223,7 +230,7 @@ impl Log {
         let Some(segment) = &self.segment else { return };
         // Start a new chunk after a failed write or a policy change, so that new data can be told apart from earlier data.
         let closed = self.refused_at.unwrap_or(0).max(self.before_always);
-        let grows = self.queue.back().is_some_and(|chunk| Rc::ptr_eq(&chunk.segment, segment) && chunk.number > closed);
+        let grows = self.queue.back().is_some_and(|chunk| Arc::ptr_eq(&chunk.segment, segment) && chunk.number > closed);
         // New dependencies start a chunk too: the other core may in turn depend on the earlier data.
         if !grows || !self.dependencies.is_empty() {
             self.last += 1;
@@ -247,16 +254,49 @@ impl Log {
         self.dependencies.push(position);
     }
 
-    /// Whether a write is due that has to wait for another core's log. The caller reports it with [`Log::refuse`].
+    /// Appends a command that changes nothing, and returns its position, which is durable only after all that the log depends on.
+    pub fn append_nothing(&mut self) -> Option<u64> {
+        let is_passed = self.refused_at == Some(self.last);
+        self.encode(|encoder, out| encoder.nothing(out.tail()));
+        self.refused_at = if is_passed { Some(self.last) } else { self.refused_at };
+        self.pending_end()
+    }
+
+    /// Whether the disk has refused the latest write.
+    #[inline]
+    pub fn is_refused(&self) -> bool {
+        self.refused_at.is_some()
+    }
+
+    /// Records that another core's log will depend on all that is appended so far.
+    pub fn note_dependent(&mut self) {
+        self.depended_on = Some(self.last);
+    }
+
+    /// Whether other cores' logs may be waiting for this one. Call this whenever more has become durable.
+    pub fn take_dependents(&mut self) -> bool {
+        self.depended_on.take_if(|end| *end <= self.durable).or(self.depended_on).is_some()
+    }
+
+    #[inline]
+    fn awaits_other_log(&self) -> bool {
+        self.queue.front().is_some_and(|chunk| !chunk.dependencies.iter().all(Until::is_over))
+    }
+
+    /// Whether a write is due that has to wait for another core's log. The caller reports it with [`Log::block`].
     #[inline]
     pub fn is_blocked(&self, now_ms: i64) -> bool {
-        let is_early = |chunk: &Chunk| !chunk.dependencies.iter().all(Until::is_over);
-        self.queue.front().is_some_and(is_early) && self.writing.is_none() && now_ms >= self.retry_at_ms
+        self.awaits_other_log() && self.writing.is_none() && now_ms >= self.blocked_at_ms
+    }
+
+    /// Records that the next chunk waits for another core's log, which has failed with `errno`.
+    pub fn block(&mut self, now_ms: i64, errno: i32) -> Completed {
+        self.blocked_at_ms = now_ms + RETRY_MS;
+        self.refuse(errno)
     }
 
     /// Records that the next chunk cannot be written now, for the reason `errno`.
-    pub fn refuse(&mut self, now_ms: i64, errno: i32) -> Completed {
-        self.retry_at_ms = now_ms + RETRY_MS;
+    fn refuse(&mut self, errno: i32) -> Completed {
         // Clients that wrote in this turn are not waiting yet, so their chunks must still hold output.
         self.refused_at.get_or_insert(self.durable);
         Completed::Failed { errno, writing: true }
@@ -337,7 +377,7 @@ impl Log {
     /// Whether the next operation is a write that needs no ring ([`How::AtOnce`]).
     pub fn has_direct_write(&self, policy: AppendFsync) -> bool {
         let Some(next) = self.queue.front() else { return false };
-        let needs_no_sync = self.unsynced.iter().all(|(segment, _)| Rc::ptr_eq(segment, &next.segment));
+        let needs_no_sync = self.unsynced.iter().all(|(segment, _)| Arc::ptr_eq(segment, &next.segment));
         policy != AppendFsync::Always && self.is_prompt(false) && needs_no_sync
     }
 
@@ -358,14 +398,14 @@ impl Log {
             syncing.delayed = true;
             self.delayed_syncs += 1;
         }
-        if self.writing.is_some() || now_ms < self.retry_at_ms {
+        if self.writing.is_some() || now_ms < self.retry_at_ms || self.awaits_other_log() {
             return None;
         }
         let is_from_before = self.queue.front().is_some_and(|chunk| chunk.number <= self.before_always);
         let policy = if is_from_before { AppendFsync::No } else { policy };
         let through = policy == AppendFsync::Always;
         if let Some((segment, until)) = self.unsynced.front().filter(|_| self.syncing.is_none()) {
-            let is_done = self.unsynced.len() > 1 || self.queue.front().is_some_and(|next| !Rc::ptr_eq(&next.segment, segment));
+            let is_done = self.unsynced.len() > 1 || self.queue.front().is_some_and(|next| !Arc::ptr_eq(&next.segment, segment));
             let due = match policy {
                 // This data was written under another policy, and must reach the disk before the next chunk.
                 AppendFsync::Always => true,
@@ -383,7 +423,7 @@ impl Log {
             return None;
         }
         let mut chunk = self.queue.pop_front()?;
-        let (segment, offset, bytes) = (chunk.segment.clone(), chunk.segment.bytes.get(), std::mem::take(&mut chunk.bytes));
+        let (segment, offset, bytes) = (chunk.segment.clone(), chunk.segment.len(), std::mem::take(&mut chunk.bytes));
         self.writing = Some(Writing { chunk, len: bytes.len(), through, began_ms: now_ms });
         let how = match through {
             true => How::Through,
@@ -403,16 +443,19 @@ impl Log {
         if result != Ok(len) {
             // Rewrite the chunk even if only its linked sync failed: the kernel may have dropped the unwritten pages.
             self.queue.push_front(chunk);
-            return self.refuse(now_ms, result.err().unwrap_or(libc::ENOSPC));
+            self.retry_at_ms = now_ms + RETRY_MS;
+            return self.refuse(result.err().unwrap_or(libc::ENOSPC));
         }
         match through {
             true => self.synced = self.synced.max(chunk.number),
-            false => match self.unsynced.back_mut().filter(|(segment, _)| Rc::ptr_eq(segment, &chunk.segment)) {
+            false => match self.unsynced.back_mut().filter(|(segment, _)| Arc::ptr_eq(segment, &chunk.segment)) {
                 Some((_, last)) => *last = chunk.number,
                 None => self.unsynced.push_back((chunk.segment.clone(), chunk.number)),
             },
         }
-        self.refused_at = None;
+        if self.refused_at.take().is_some() || !chunk.dependencies.is_empty() {
+            self.blocked_at_ms = now_ms + CATCH_UP_MS;
+        }
         self.finish(chunk, len);
         self.settle();
         Completed::Progress
@@ -477,13 +520,13 @@ impl Log {
     pub fn abandon(&mut self) {
         self.queue.clear();
         self.unsynced.clear();
-        (self.refused_at, self.doubtful, self.retry_at_ms) = (None, None, 0);
+        (self.refused_at, self.doubtful, self.retry_at_ms, self.blocked_at_ms) = (None, None, 0, 0);
         (self.durable, self.synced) = (self.last, self.last);
     }
 
     /// Records that a chunk has been written, and recycles its buffer.
     fn finish(&mut self, chunk: Chunk, len: usize) {
-        chunk.segment.bytes.update(|bytes| bytes + len as u64);
+        chunk.segment.bytes.store(chunk.segment.len() + len as u64, Ordering::Relaxed);
         self.durable = chunk.number;
         if chunk.bytes.capacity() <= SPARE_BYTES_MAX {
             self.spare = chunk.bytes;
@@ -495,10 +538,9 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::cell::Cell;
 
     fn segment(seq: i64) -> Segment {
-        Segment { file: tempfile::tempfile().expect("a temporary file").into(), seq: SegmentSeq(seq), bytes: Cell::new(0) }
+        Segment { file: tempfile::tempfile().expect("a temporary file").into(), seq: SegmentSeq(seq), bytes: 0.into() }
     }
 
     fn effects(key: &str) -> Effects {
@@ -672,6 +714,27 @@ mod tests {
         assert!(written(&mut log, write).ends_with("DEL $1 a ") && log.is_blocked(0));
         drop(other);
         assert!(!log.is_blocked(0));
+    }
+
+    /// Regression: each dependency cost a second, so a node refused writes for minutes after its disk had room again.
+    #[test]
+    fn a_blocked_log_goes_on_as_soon_as_the_other_has_written() {
+        let (mut log, others) = (Log::default(), [(); 3].map(|()| crate::exchange::durability::Undurable::default()));
+        log.switch(Some(segment(1)), false);
+        for other in &others {
+            log.depend_on(other.until());
+            log.append(0, &mut effects("a"));
+        }
+        log.block(0, libc::ENOSPC);
+        let [first, second, _third] = others;
+        for other in [first, second] {
+            assert!(log.next_operation(0, AppendFsync::Always, false).is_none());
+            drop(other);
+            let write = log.next_operation(0, AppendFsync::Always, false);
+            written(&mut log, write);
+            assert!(!log.is_failing() && !log.is_blocked(0));
+        }
+        assert!(log.is_blocked(CATCH_UP_MS), "readers do not wait long for a disk that still fails");
     }
 
     /// Regression: such a chunk waited for a sync although other cores had already seen its changes. Losing it made recovery drop

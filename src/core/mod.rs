@@ -5,7 +5,9 @@
 
 pub mod affinity;
 pub mod client;
+pub mod client_line;
 pub mod command;
+pub mod conditions;
 pub mod connection;
 pub mod connections;
 pub mod counters;
@@ -15,6 +17,8 @@ pub mod hot_keys;
 pub mod io_queue;
 pub mod link;
 pub mod log;
+mod logging;
+mod output;
 pub mod pubsub;
 pub mod registry;
 pub mod reorder;
@@ -23,6 +27,8 @@ pub mod session;
 pub mod shared;
 pub mod slot_use;
 pub mod spare;
+pub mod stalled;
+pub mod timing;
 pub mod tracking;
 #[cfg(test)]
 pub mod witness;
@@ -36,12 +42,13 @@ use crate::exchange::durability::{Mark, Until};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
 use crate::exchange::slots::NewestSlots;
-use crate::observe::clock::{thread_cpu_nanos, wall_ms};
+use crate::observe::clock::{Clock, thread_cpu_nanos, wall_ms};
 use crate::observe::latency::LatencyMonitor;
 use crate::observe::memory;
 use crate::observe::rates::Rates;
 use crate::observe::slowlog::{REASONS, Reason, SlowLog};
 use client::{Client, NO_LOG_TO_WAIT_FOR, Special};
+use conditions::Conditions;
 use connection::Connection;
 use connections::Connections;
 use counters::Counters;
@@ -51,16 +58,17 @@ use hot_keys::HotKeys;
 use io_queue::IoQueue;
 use kvshard::keyspace::evict::NOT_LOOKED;
 use kvshard::keyspace::slot::SlotId;
-use kvshard::keyspace::waiters::Waiter;
 use kvshard::keyspace::{ClientId, Db, KeyHasher};
+use kvshard::random::Random;
 use kvshard::settings::{NotifyFlags, Replica};
 use kvshard::shard::Stats;
-use kvshard::{Change, Error, Settings, Shard, ShardId};
+use kvshard::{Change, Settings, Shard, ShardId};
 use log::Log;
 use pubsub::{EventOrder, PubSub};
 use shared::Node;
 use slot_use::SlotUse;
 use spare::SpareBuffers;
+use stalled::Stalled;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -72,13 +80,29 @@ pub struct Core {
     users: Arc<Users>,
     pub connections: Connections,
     by_client: HashMap<ClientId, ConnectionId>,
+    /// Connections whose next command waits.
+    pub stalled: Stalled,
+    /// The generation of the latest connection.
+    generation: u32,
+    /// See [`Core::refresh_conditions`]. `has_conditions`: any of them forces every command through the gate's full checks.
+    pub conditions: Conditions,
+    pub has_conditions: bool,
+    /// The role of the node as this core last saw it.
+    is_replica: bool,
+    /// When this core last saw loading begin or end; milliseconds since 1970.
+    loads_since_ms: i64,
+    /// The shard has buffered so many records for a save that writes must wait; counted in `full_shards`.
+    is_cut_full: bool,
+    pub hasher: KeyHasher,
+    /// The settings of a shard that works on this core.
+    pub settings: Settings,
+    pub random: Random,
     /// `None` while another core works on the whole keyspace.
     pub shard: Option<Box<Shard>>,
-    /// An empty shard: the template for operations' scratch shards, and where `whole::run_on_all` gathers one command's keys.
+    /// An empty shard in which a command on all shards gathers its keys. It keeps the statistics and the trash of all scratch shards.
     pub scratch: Box<Shard>,
     pub pubsub: PubSub,
-    pub scripts: scripts::Scripts,
-    pub events: EventOrder,
+    events: EventOrder,
     pub caches: tracking::Caches,
     /// Connections with MONITOR.
     monitors: Vec<ConnectionId>,
@@ -96,19 +120,24 @@ pub struct Core {
     pub latency: LatencyMonitor,
     /// Milliseconds since 1970, as of this turn of the loop; read again within a turn that takes long.
     pub now: i64,
+    pub clock: Clock,
+    /// End of the last measured command, nanoseconds on `clock`.
+    pub last_stamp: u64,
+    /// Once `last_stamp` reaches this value, [`Core::begin_commands`] reads the wall clock again.
+    now_is_old_at: u64,
     pub spare_output: SpareBuffers,
+    /// Short replies are written here before they go to their connection.
+    reply_buffer: Vec<u8>,
     pub io: IoQueue,
     /// Blocked clients, already claimed, to be released (CLIENT UNBLOCK): with an error or as if timed out.
     pub to_unblock: Vec<(ClientId, Option<&'static str>)>,
-    /// Blocked clients of any core whose keys have moved to another node, already claimed, each with the error to reply.
-    pub released: Vec<(Arc<Waiter>, Error)>,
-    /// Keyspace statistics as of the last time the shard was lent.
-    pub lent_facts: KeyspaceFacts,
-    /// Whether operations hold some of the shard's keys. Up to date only while a job runs.
-    pub lends_keys: bool,
+    /// Keyspace statistics as of the last time the shard left.
+    facts_while_away: KeyspaceFacts,
+    /// Whether transactions hold some of the shard's keys. Up to date only while a job runs.
+    has_locked_keys: bool,
     /// When this turn began, a script of any core held this core's shard and had exceeded `busy-reply-threshold`.
-    pub shard_was_busy: bool,
-    /// Statistics were reset while the shard was lent.
+    shard_was_busy: bool,
+    /// Statistics were reset while the shard was away.
     reset_on_return: bool,
     /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.
     pub rates: Rates<5>,
@@ -120,15 +149,12 @@ pub struct Core {
     /// DEBUG PAUSE-CRON: the periodic work is left out.
     pub is_cron_paused: bool,
     /// Changes not yet queued for the replication stream.
-    pub feed: feed::Feed,
+    feed: feed::Feed,
     /// Positions of this log for which messages that have been sent, and other cores' logs, wait.
-    pub awaited_elsewhere: durability::AwaitedElsewhere,
+    awaited_elsewhere: durability::AwaitedElsewhere,
     /// Messages for this core's subscribers and monitors that wait for durability.
     later_messages: durability::LaterMessages,
-    /// Set while a node command runs inside a multi-shard block: until when messages about the block are held back.
-    pub block_until: Option<Until>,
-    /// Set while a node command runs inside a block: what TIME has told in it, microseconds since 1970. `None`: nothing yet.
-    pub block_micros: Option<i64>,
+
     /// Messages from the coordinator.
     inbox: Receiver<ToCore>,
     loading: bool,
@@ -199,9 +225,9 @@ impl DatabaseFacts {
 impl KeyspaceFacts {
     pub fn of(shard: &Shard) -> Self {
         KeyspaceFacts {
-            databases: shard.dbs.iter().map(DatabaseFacts::of).collect(),
+            databases: shard.dbs().iter().map(DatabaseFacts::of).collect(),
             stats: shard.stats,
-            table_bytes: shard.dbs.iter().map(|db| db.table_bytes()).sum(),
+            table_bytes: shard.dbs().iter().map(|db| db.table_bytes()).sum(),
             trash_pending: shard.trash.pending(),
             trash_freed: shard.trash.freed,
             tracked: (shard.tracking.keys(), shard.tracking.items()),
@@ -222,10 +248,20 @@ impl Core {
             users: node.current_users(),
             connections: Default::default(),
             by_client: HashMap::new(),
+            stalled: Stalled::default(),
+            generation: 0,
+            conditions: Conditions::default(),
+            has_conditions: false,
+            is_replica: false,
+            loads_since_ms: 0,
+            is_cut_full: false,
+            hasher: hasher.clone(),
+            settings: settings.clone(),
+            random: Random::new(!seed.wrapping_add(id.0.into())),
             shard: Some(new_shard(2 * u64::from(id.0))),
             scratch: new_shard(2 * u64::from(id.0) + 1),
             pubsub: PubSub::default(),
-            scripts: scripts::Scripts::new(&config),
+
             events: EventOrder::default(),
             caches: Default::default(),
             monitors: Vec::new(),
@@ -237,12 +273,16 @@ impl Core {
             slot_uses: Default::default(),
             latency: LatencyMonitor::default(),
             now: wall_ms(),
+            clock: Clock::new(),
+            last_stamp: 0,
+            now_is_old_at: 0,
             spare_output: SpareBuffers::default(),
+            reply_buffer: Vec::new(),
             io: IoQueue::default(),
             to_unblock: Vec::new(),
-            released: Vec::new(),
-            lent_facts: KeyspaceFacts::default(),
-            lends_keys: false,
+
+            facts_while_away: KeyspaceFacts::default(),
+            has_locked_keys: false,
             shard_was_busy: false,
             reset_on_return: false,
             rates: Rates::new(wall_ms()),
@@ -252,8 +292,7 @@ impl Core {
             feed: Default::default(),
             awaited_elsewhere: Default::default(),
             later_messages: Default::default(),
-            block_until: None,
-            block_micros: None,
+
             inbox,
             slots_are_new: false,
             closed_slots: Vec::new(),
@@ -293,6 +332,22 @@ impl Core {
     /// The next message from the coordinator, if one has arrived.
     pub fn next_message(&self) -> Option<ToCore> {
         self.inbox.try_recv().ok()
+    }
+
+    /// The generation for a connection that is about to be added.
+    pub fn new_generation(&mut self) -> u32 {
+        self.generation = self.generation.wrapping_add(1);
+        self.generation
+    }
+
+    /// Creates a client without a socket, whose replies nobody reads. Returns its index and generation.
+    pub fn add_internal_client(&mut self, id: ClientId) -> (ConnectionId, u32) {
+        let generation = self.new_generation();
+        let mut connection = Connection::new(id, -1, generation, String::new(), String::new(), true, self.now);
+        connection.client.become_loader();
+        // There is no socket whose receive could be armed.
+        connection.link.receiving = true;
+        (self.connections.insert(connection), generation)
     }
 
     pub fn add_connection(&mut self, connection: Connection) -> ConnectionId {
@@ -350,12 +405,17 @@ impl Core {
 
     /// Those of these slots whose keys this core has.
     pub fn own_slots(&self, slots: impl Iterator<Item = SlotId>) -> Vec<SlotId> {
-        slots.filter(|slot| self.scratch.hasher.shard_of(*slot) == self.id).collect()
+        slots.filter(|slot| self.hasher.shard_of(*slot) == self.id).collect()
     }
 
-    /// For jobs: the shard, unless it or any of its keys is lent.
+    /// Tells [`Core::whole_shard`] whether transactions hold any of the shard's keys. Called before a job runs.
+    pub fn note_locked_keys(&mut self, has_locked_keys: bool) {
+        self.has_locked_keys = has_locked_keys;
+    }
+
+    /// For jobs: the shard, unless it or any of its keys is away.
     pub fn whole_shard(&self) -> Option<&Shard> {
-        self.shard.as_deref().filter(|_| !self.lends_keys)
+        self.shard.as_deref().filter(|_| !self.has_locked_keys)
     }
 
     /// How many keys of these slots this core has, in all databases. While keys are away, each of the core's slots counts as one
@@ -408,8 +468,8 @@ impl Core {
 
     /// An empty shard in which keys of several shards can be brought together.
     pub fn new_scratch(&self) -> Box<Shard> {
-        let seed = self.scratch.random.clone().next();
-        Box::new(Shard::new(self.scratch.hasher.clone(), self.scratch.dbs.len(), self.scratch.settings.clone(), seed))
+        let seed = self.random.clone().next();
+        Box::new(Shard::new(self.hasher.clone(), self.config.database_count() as usize, self.settings.clone(), seed))
     }
 
     /// Turns MONITOR on or off for a connection. The caller increments `node.monitors` before turning it on; turning it off
@@ -435,23 +495,28 @@ impl Core {
         }
     }
 
-    /// Current keyspace statistics or, while the shard is lent, those from when it was lent.
+    /// Current keyspace statistics or, while the shard is away, those from when it left.
     pub fn keyspace_facts(&self) -> KeyspaceFacts {
-        self.shard.as_deref().map_or_else(|| self.lent_facts.clone(), KeyspaceFacts::of)
+        self.shard.as_deref().map_or_else(|| self.facts_while_away.clone(), KeyspaceFacts::of)
     }
 
-    /// Saves the statistics of the shard, which is about to be lent.
-    pub fn shard_lent(&mut self, shard: &Shard) {
-        self.lent_facts = KeyspaceFacts::of(shard);
+    /// Saves the statistics of the shard, which is about to leave.
+    pub fn shard_leaves(&mut self, shard: &Shard) {
+        self.remember_facts(KeyspaceFacts::of(shard));
     }
 
-    /// Puts the returned shard back in place, and applies the changes that it missed while it was lent.
+    /// Sets the statistics that this core reports until its shard is back.
+    pub fn remember_facts(&mut self, facts: KeyspaceFacts) {
+        self.facts_while_away = facts;
+    }
+
+    /// Puts the returned shard back in place, and applies the changes that it missed while it was away.
     pub fn shard_returned(&mut self, mut shard: Box<Shard>) {
-        assert!(self.shard.is_none(), "a shard comes back to the core that has lent it");
-        // The role may have changed while the shard was lent, and this core not have noticed: no write may slip in between.
+        assert!(self.shard.is_none(), "a shard comes back to the core that has granted it");
+        // The role may have changed while the shard was away, and this core not have noticed: no write may slip in between.
         let (active_expire, replica) = (shard.settings.active_expire, self.role(&self.config));
-        shard.settings = Settings { active_expire, replica, ..self.scratch.settings.clone() };
-        // While it was lent the log may have been switched on or off, or a load have begun.
+        shard.settings = Settings { active_expire, replica, ..self.settings.clone() };
+        // While it was away the log may have been switched on or off, or a load have begun.
         shard.effects.enabled = self.records_effects();
         if std::mem::take(&mut self.reset_on_return) {
             shard.stats = Stats::default();
@@ -467,7 +532,7 @@ impl Core {
         self.rates = Rates::new(self.now);
         self.slot_uses.reset(|_| true);
         self.scratch.stats = Stats::default();
-        self.lent_facts.stats = Stats::default();
+        self.facts_while_away.stats = Stats::default();
         match &mut self.shard {
             Some(shard) => shard.stats = Stats::default(),
             None => self.reset_on_return = true,
@@ -494,8 +559,9 @@ impl Core {
         }
     }
 
-    /// Updates the periodically sampled statistics; called several times a second.
-    pub fn sample_figures(&mut self) {
+    /// Updates the periodically sampled statistics; called several times a second. `scripts_bytes`: the memory of the
+    /// interpreters.
+    pub fn sample_figures(&mut self, scripts_bytes: usize) {
         if self.hot_keys.as_mut().is_some_and(|keys| keys.end_in_time(self.now)) {
             self.choose_notable();
         }
@@ -504,7 +570,7 @@ impl Core {
         let Counters { commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos, .. } = self.counters;
         self.rates.sample(self.now, [commands_processed, net_input_bytes, net_output_bytes, turns, turns_nanos]);
         let published = &self.node.per_core[self.id];
-        published.scripts_bytes.store(self.scripts.memory() as u64, Ordering::Relaxed);
+        published.scripts_bytes.store(scripts_bytes as u64, Ordering::Relaxed);
         published.log_bytes.store(self.log.bytes(), Ordering::Relaxed);
         published.log_waiting.store(self.log.waiting_bytes() as u64, Ordering::Relaxed);
         published.log_delays.store(self.log.delayed_syncs, Ordering::Relaxed);
@@ -529,11 +595,11 @@ impl Core {
         self.is_feeding() || (self.log.is_on() && !self.loading)
     }
 
-    /// Tells the shards on this core whether clients are paused.
-    pub fn set_paused(&mut self, paused: bool) {
-        self.scratch.settings.paused = paused;
+    /// Tells the shards on this core whether expired keys have to stay.
+    fn set_keeps_expired(&mut self, keeps_expired: bool) {
+        self.settings.keeps_expired = keeps_expired;
         if let Some(shard) = &mut self.shard {
-            shard.settings.paused = paused;
+            shard.settings.keeps_expired = keeps_expired;
         }
     }
 
@@ -550,11 +616,11 @@ impl Core {
             settings.notify = NotifyFlags::default();
         }
         settings.replica = self.role(&config);
-        settings.paused = self.scratch.settings.paused;
+        settings.keeps_expired = self.settings.keeps_expired;
         if let Some(shard) = &mut self.shard {
             shard.settings = Settings { active_expire: shard.settings.active_expire, ..settings.clone() };
         }
-        self.scratch.settings = settings;
+        self.settings = settings;
         let limits = [
             (Reason::Slow, config.slowlog_log_slower_than, config.slowlog_max_len),
             (Reason::LargeRequest, config.commandlog_request_larger_than, config.commandlog_large_request_max_len),

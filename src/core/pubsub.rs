@@ -190,6 +190,13 @@ impl Core {
         }
     }
 
+    /// Puts held messages behind the replies so far, before a command that may end subscriptions or change the protocol.
+    pub fn queue_held_messages(&mut self, index: ConnectionId) {
+        if let Some(held) = self.connections[index].client.held_messages.take() {
+            self.push_to(index, |out| out.extend_from_slice(&held));
+        }
+    }
+
     /// The cores with subscribers, according to the shared subscription counts.
     pub fn subscribing_cores(&self) -> Vec<ShardId> {
         let figures = self.node.per_core.iter().map(|core| core.subscriptions.load(Ordering::SeqCst));
@@ -276,7 +283,7 @@ impl PubSub {
 
 /// Keyspace events on their way to this core's subscribers.
 ///
-/// A key's events come from the core that owns it and from cores that run operations on it, and messages from different cores can
+/// A key's events come from the core that owns it and from cores that run transactions on it, and messages from different cores can
 /// overtake each other. So the publishing core numbers the events for each receiving core before it releases the key, and they
 /// are delivered in that order.
 #[derive(Default)]
@@ -296,6 +303,12 @@ impl EventOrder {
 }
 
 impl Core {
+    /// Whether keyspace events wait for earlier ones.
+    #[cfg(test)]
+    pub fn has_early_events(&self) -> bool {
+        !self.events.is_at_rest()
+    }
+
     /// Whether this core's subscribers hear the event with this number.
     pub fn hears_event(&self, number: u64) -> bool {
         number >= self.events.first_heard

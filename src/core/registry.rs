@@ -7,6 +7,7 @@ use super::command::{NodeCommand, ScriptCommand};
 use crate::acl::{self, Denied, User};
 use crate::config::Mode;
 use kvshard::command::{ArgsBuf, Merge};
+use kvshard::command::{KeyUse, key_uses};
 use kvshard::exec::ShardCommand;
 use kvshard::{Args, Change, Flags, Route, Spec, Version};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use by_name::ByName;
 
 /// A command as the dispatcher sees it.
 pub struct Registered {
+    /// The description in the version that the node reports.
     pub spec: &'static Spec,
     pub run: Run,
     /// Index of its statistics; each subcommand has an index of its own.
@@ -60,14 +62,17 @@ pub enum RenameError {
 }
 
 impl Registry {
-    /// Registers the commands that exist in this mode: the shard commands, plus `node_commands` and `script_commands`.
+    /// Registers the commands that exist in this mode: the shard commands, plus `node_commands` and `script_commands`, as
+    /// `version` describes them.
     pub fn new(
         mode: Mode,
+        version: Version,
         node_commands: impl Iterator<Item = &'static NodeCommand>,
         script_commands: &[&'static ScriptCommand],
     ) -> Self {
         let (mut by_name, mut all) = (ByName::default(), Vec::new());
-        let mut register = |spec, run, subcommands| {
+        let mut register = |spec: &Spec, run, subcommands| {
+            let spec: &'static Spec = Box::leak(Box::new(spec.in_version(version)));
             let registered: &'static Registered =
                 Box::leak(Box::new(Registered { spec, run, index: all.len(), plan: plan(spec), subcommands }));
             all.push(registered);
@@ -161,6 +166,21 @@ impl Registry {
 }
 
 impl Registered {
+    /// All keys of a command.
+    pub fn keys<'a>(&self, args: Args<'a>) -> Vec<&'a [u8]> {
+        self.keys_in(args, &mut Vec::new()).collect()
+    }
+
+    /// Like [`Registered::keys`]. `uses` is scratch space.
+    #[inline]
+    pub fn keys_in<'a>(&self, args: Args<'a>, uses: &mut Vec<KeyUse>) -> impl Iterator<Item = &'a [u8]> {
+        uses.clear();
+        if key_uses(self.spec, args, uses).is_err() {
+            uses.clear();
+        }
+        uses.iter().map(move |used| args.at(used.index))
+    }
+
     /// Whether the command runs a script or a function.
     #[inline]
     pub fn is_script(&self) -> bool {

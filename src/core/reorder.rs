@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 /// The place of one awaited reply.
-pub type Place = u32;
+pub type ReplyPlace = u32;
 
 /// Bytes that a connection may keep allocated for replies that have left.
 const KEPT_BYTES_MAX: usize = 256 << 10;
@@ -14,13 +14,13 @@ const KEPT_BYTES_MAX: usize = 256 << 10;
 #[derive(Default)]
 pub struct Reorder {
     /// The place of `entries[0]`; places count up and wrap.
-    first: Place,
+    first: ReplyPlace,
     entries: VecDeque<Entry>,
     held: Vec<u8>,
     /// Bytes of `held` that have been moved to the output already.
     passed_bytes: usize,
     /// Messages that go out before the reply of a place, and after all replies before that one.
-    messages: VecDeque<(Place, Vec<u8>)>,
+    messages: VecDeque<(ReplyPlace, Vec<u8>)>,
 }
 
 enum Entry {
@@ -51,24 +51,24 @@ impl Reorder {
     }
 
     /// Takes the place for a reply that another core will give.
-    pub fn await_reply(&mut self) -> Place {
+    pub fn await_reply(&mut self) -> ReplyPlace {
         self.entries.push_back(Entry::Awaited);
         self.youngest()
     }
 
     /// The place of the youngest reply that is awaited or held; there is one.
-    pub fn youngest(&self) -> Place {
+    pub fn youngest(&self) -> ReplyPlace {
         debug_assert!(!self.is_empty());
-        self.first.wrapping_add(self.entries.len() as Place - 1)
+        self.first.wrapping_add(self.entries.len() as ReplyPlace - 1)
     }
 
     /// Whether the reply for a reserved place has already been moved to the output.
-    pub fn has_passed(&self, place: Place) -> bool {
+    pub fn has_passed(&self, place: ReplyPlace) -> bool {
         (place.wrapping_sub(self.first) as i32) < 0
     }
 
     /// Whether the reply for `place` is the next to go to the output, and is shown.
-    pub fn is_next(&self, place: Place) -> bool {
+    pub fn is_next(&self, place: ReplyPlace) -> bool {
         place == self.first && matches!(self.entries.front(), Some(Entry::Awaited))
     }
 
@@ -86,7 +86,7 @@ impl Reorder {
 
     /// The buffer for a message that must go out before the reply of `place`, which may take long. `out`: the connection's
     /// output.
-    pub fn message_before<'a>(&'a mut self, place: Place, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
+    pub fn message_before<'a>(&'a mut self, place: ReplyPlace, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
         if place == self.first || self.has_passed(place) {
             return out;
         }
@@ -97,7 +97,7 @@ impl Reorder {
     }
 
     /// The reply for `place` will not be shown.
-    pub fn discard(&mut self, place: Place) {
+    pub fn discard(&mut self, place: ReplyPlace) {
         if let Some(entry) = self.entries.get_mut(place.wrapping_sub(self.first) as usize) {
             *entry = Entry::Unwanted;
         }
@@ -105,12 +105,12 @@ impl Reorder {
 
     /// Stores the reply for `place`, and appends all replies that are now in order to `out`. False if this reply is discarded.
     #[inline]
-    pub(super) fn fill(&mut self, place: Place, reply: &[u8], out: &mut Vec<u8>) -> bool {
+    pub(super) fn fill(&mut self, place: ReplyPlace, reply: &[u8], out: &mut Vec<u8>) -> bool {
         self.fill_with(place, |buffer| buffer.extend_from_slice(reply), out)
     }
 
     /// Like [`Reorder::fill`], for a reply that `write` appends to a buffer.
-    pub(super) fn fill_with(&mut self, place: Place, write: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) -> bool {
+    pub(super) fn fill_with(&mut self, place: ReplyPlace, write: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) -> bool {
         let index = place.wrapping_sub(self.first) as usize;
         let is_wanted = !matches!(self.entries.get(index), Some(Entry::Unwanted));
         let write = |buffer: &mut Vec<u8>| is_wanted.then(|| write(buffer));
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn replies_leave_in_the_order_of_their_commands() {
-        let mut reorder = Reorder { first: Place::MAX, ..Reorder::default() };
+        let mut reorder = Reorder { first: ReplyPlace::MAX, ..Reorder::default() };
         let mut out = Vec::new();
         let a = reorder.await_reply();
         let start = reorder.held().len();

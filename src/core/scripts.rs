@@ -3,7 +3,6 @@
 //! The node has the scripts ([`ScriptCache`]); each core remembers those that it has used, and compiles a script when it first runs it. So EVALSHA takes no lock, and a
 //! script that one core has loaded exists on all when the reply leaves.
 
-use super::Core;
 use super::registry::{Plan, Registry, Run};
 use crate::config::Config;
 use crate::exchange::functions::{Functions, Library, NewestFunctions, Reach};
@@ -57,7 +56,7 @@ impl Script {
     pub fn new(text: &[u8]) -> Result<Script, Error> {
         let shebang = Shebang::of_script(text).map_err(|error| Error::Owned(format!("ERR {error}")))?;
         let digest = Sha1::digest(text).into();
-        let (name, reach) = (hex::encode(digest), Reach::of(text));
+        let (name, reach) = (hex::encode(digest), Arc::default());
         Ok(Script {
             digest,
             name,
@@ -76,7 +75,7 @@ impl Script {
 }
 
 /// What a client wants to run: a script, or a function of a library.
-pub struct Wanted {
+pub struct ScriptCall {
     pub program: Program,
     /// `numkeys`: how many of the following arguments are keys.
     pub keys: usize,
@@ -473,14 +472,6 @@ impl Scripts {
 
     pub fn give_back(&mut self, interpreter: Box<Interpreter>) {
         self.idle.push(interpreter);
-    }
-}
-
-impl Core {
-    /// Finds or adds the script with this text. `stays`: never evict it (SCRIPT LOAD).
-    pub fn script_of(&mut self, text: &[u8], stays: bool) -> Result<Arc<Script>, Error> {
-        let seed = self.scratch.random.next();
-        self.scripts.of_text((&self.node.scripts, &self.node.registry), text, stays, seed)
     }
 }
 

@@ -53,11 +53,6 @@ impl Session {
         is_loader: false,
     };
 
-    /// Whether this is the session of work that no client waits for.
-    pub fn is_nobody(&self) -> bool {
-        self.client == Session::NOBODY.client && !self.is_loader
-    }
-
     /// Bytes of output that the client may leave unread; `usize::MAX`: any number.
     #[inline]
     pub fn output_max(self, limits: &OutputLimits) -> usize {

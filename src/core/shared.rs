@@ -15,7 +15,7 @@ use crate::exchange::worker::Worker;
 use crate::observe::clock::Moment;
 use crate::observe::cpu::CpuTime;
 use crate::observe::slowlog::REASONS;
-use crate::observe::{log, supervisor};
+use crate::observe::{events, log, supervisor};
 use crate::system::oom_score;
 use crossbeam_channel::Sender;
 use crossbeam_utils::CachePadded;
@@ -99,6 +99,8 @@ pub struct PerCore {
     /// Percent of its time that the core has worked lately.
     pub load_percent: AtomicU64,
     pub subscriptions: AtomicUsize,
+    /// When the core last got a connection or a subscription, milliseconds since 1970.
+    newcomer_ms: AtomicI64,
     pub tracking_clients: AtomicUsize,
     /// Batches of keyspace events sent to the core so far; see [`EventOrder`](super::pubsub::EventOrder).
     pub events_sent: AtomicU64,
@@ -152,6 +154,22 @@ pub struct ScriptFacts {
 impl PerCore {
     fn lock_script(&self) -> MutexGuard<'_, Option<ScriptFacts>> {
         self.script.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    /// Notes a new connection or subscription, which a SUBSCRIBE is likely to follow.
+    pub fn expect_subscribers(&self, now_ms: i64) {
+        self.newcomer_ms.store(now_ms, Ordering::Relaxed);
+    }
+
+    /// Whether a SUBSCRIBE may be among the core's unread input.
+    pub fn expects_subscribers(&self, now_ms: i64) -> bool {
+        const EXPECTED_MS: i64 = 1000;
+        (now_ms - self.newcomer_ms.load(Ordering::Relaxed)).abs() < EXPECTED_MS
+    }
+
+    /// Records that the long-running script has written.
+    pub fn script_has_written(&self) {
+        self.lock_script().iter_mut().for_each(|script| script.has_written = true);
     }
 
     pub fn set_script(&self, facts: Option<ScriptFacts>) {
@@ -606,6 +624,12 @@ impl Node {
     pub fn set_replicaof(&self, primary: Option<PrimaryAddress>) {
         let mut config = self.config.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         if config.replicaof != primary {
+            let role = |primary: &Option<PrimaryAddress>| match primary {
+                Some(PrimaryAddress { host, port }) => format!("a replica of {host}:{port}"),
+                None => "a primary".to_owned(),
+            };
+            let change = format!("The node has become {}. It was {}.", role(&primary), role(&config.replicaof));
+            events::note(events::Kind::Change, change);
             *config = Arc::new(Config { replicaof: primary, ..(**config).clone() });
             log::set_role(log_role(self.mode, &config));
             // A failure to set the score has already been logged.
@@ -663,7 +687,7 @@ pub fn shard_settings(config: &Config) -> Settings {
         active_expire: true,
         loading: false,
         replica: Replica::No,
-        paused: false,
+        keeps_expired: false,
         sanitize_dump_payload: true,
         lazyfree_lazy_expire: config.lazyfree_lazy_expire,
         lazyfree_lazy_eviction: config.lazyfree_lazy_eviction,
@@ -696,7 +720,7 @@ fn eviction_policy(policy: MaxmemoryPolicy) -> EvictionPolicy {
 }
 
 fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
-    const PAIRS: [(u32, NotifyFlags); 16] = [
+    const PAIRS: [(u32, NotifyFlags); 17] = [
         (KeyspaceEvents::GENERIC, NotifyFlags::GENERIC),
         (KeyspaceEvents::STRING, NotifyFlags::STRING),
         (KeyspaceEvents::LIST, NotifyFlags::LIST),
@@ -707,6 +731,7 @@ fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
         (KeyspaceEvents::EVICTED, NotifyFlags::EVICTED),
         (KeyspaceEvents::STREAM, NotifyFlags::STREAM),
         (KeyspaceEvents::MODULE, NotifyFlags::MODULE),
+        (KeyspaceEvents::ARRAY, NotifyFlags::ARRAY),
         (KeyspaceEvents::KEYSPACE, NotifyFlags::KEYSPACE),
         (KeyspaceEvents::KEYEVENT, NotifyFlags::KEYEVENT),
         (KeyspaceEvents::KEY_MISS, NotifyFlags::KEY_MISS),

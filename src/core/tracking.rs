@@ -1,7 +1,7 @@
 //! Client-side caching (CLIENT TRACKING): the state kept by the core that serves the clients.
 //!
 //! The keys' shards record which clients have read them ([`kvshard::keyspace::tracking`]).
-//! [`dispatch::invalidate`](crate::dispatch::notify::invalidate) explains how invalidations travel, and why none overtakes the reply that
+//! [`dispatch::invalidate`](crate::dispatch::invalidate) explains how invalidations travel, and why none overtakes the reply that
 //! it invalidates. This module delivers them, on the client's own connection (RESP3) or on that of another client.
 
 use super::Core;
@@ -145,7 +145,7 @@ impl Connection {
     /// reserved place in the output or messages go before that place. A blocked client does once it is being served.
     pub(super) fn awaits_values(&self) -> bool {
         let is_served = |blocked: &Blocked| blocked.tries_again || blocked.claimed.load(Ordering::Acquire);
-        self.stall == Stall::Operation || self.awaits_script() || self.client.blocked.as_deref().is_some_and(is_served)
+        self.stall == Stall::Pending || self.awaits_script() || self.client.blocked.as_deref().is_some_and(is_served)
     }
 }
 
@@ -232,7 +232,7 @@ impl Core {
         }
     }
 
-    /// Passes the BCAST prefixes to the shard, if it is in place. Must be called again when a lent shard returns.
+    /// Passes the BCAST prefixes to the shard, if it is in place. Must be called again when the shard returns.
     pub fn tell_shard_of_caches(&mut self) {
         let Some(shard) = self.shard.as_mut().filter(|_| !self.caches.wanted.is_empty()) else { return };
         let wanted = self.caches.wanted.iter().filter(|(_, (_, prefixes))| !prefixes.is_empty());

@@ -9,8 +9,9 @@ use kvshard::settings::{Names, Removal};
 use kvshard::{Args, Shard, ShardId};
 use std::cell::{Cell, RefCell};
 
-/// A running script, by its client and its core. The scripts of one pipeline may run on several cores at once.
-pub type ScriptId = (ClientId, ShardId);
+/// A running script, by its client and the clock's reading at its start, which no other script shares. Several scripts of one
+/// pipeline may be under way at once, even on one core: one that is suspended on the core's shard, and one on lent keys.
+pub type ScriptId = (ClientId, u64);
 
 /// The entry of [`Event::Turn`]'s `under_way` for scripts of other cores' clients that have become operations.
 pub const SENT_SCRIPTS: &str = "scripts of other cores' clients";
@@ -57,7 +58,7 @@ pub enum Event<'a> {
     },
     /// A script has ended.
     Script {
-        core: ShardId,
+        script: ScriptId,
         session: Session,
         args: Args<'a>,
     },
@@ -76,7 +77,7 @@ pub enum Event<'a> {
     /// A client that has waited for a key is served.
     Served {
         waiter: &'a Waiter,
-        key: &'a [u8],
+        keys: &'a [Box<[u8]>],
         now: i64,
     },
     Watched {

@@ -8,7 +8,7 @@ use crate::dispatch::Engine;
 use crate::dispatch::mesh::{Mailbox, Mesh};
 use crate::exchange::coordinator::{Order, ToCores};
 use crate::persistence::disk::FileLayer;
-use crate::reactor::idle::IdleEngines;
+use crate::reactor::idle::IdleHosts;
 use crate::reactor::listener::{self, ListenOptions};
 use crate::reactor::listening::Listening;
 use crate::reactor::runtime::{Entrance, Runtime};
@@ -49,8 +49,7 @@ pub fn start<K: Kernel + 'static>(
 ) -> Started {
     let Surroundings { kernel, mut disk, peers, mut entrances, seeds } = surroundings;
     let wakes: Vec<Wake> = (0..node.cores).map(|_| Wake::simulated()).collect();
-    let (mailboxes, idle): (Arc<[Mailbox]>, _) =
-        (wakes.iter().cloned().map(Mailbox::new).collect(), IdleEngines::new(node.cores));
+    let (mailboxes, idle): (Arc<[Mailbox]>, _) = (wakes.iter().cloned().map(Mailbox::new).collect(), IdleHosts::new(node.cores));
     let (barrier, passed) = crossbeam_channel::bounded(0);
     let (hasher, mut inboxes, mut threads) = (KeyHasher::new(seeds, node.partition), Vec::new(), Vec::new());
     for id in ShardId::all(node.cores) {
@@ -73,7 +72,7 @@ pub fn start<K: Kernel + 'static>(
     }));
     let (of_node, to_all) = (node.clone(), to_cores.clone());
     threads.push(Thread::new(move || of_node.worker.run(&to_all)));
-    let (coordinator, failure) = (Coordinator { node: node.clone(), orders, to_cores, aof: None }, Rc::new(RefCell::new(None)));
+    let (coordinator, failure) = (Coordinator::new(node.clone(), orders, to_cores), Rc::new(RefCell::new(None)));
     let why = failure.clone();
     threads.push(Thread::new(move || *why.borrow_mut() = coordinator.run(&mut disk, barrier, || {}).err()));
     Started { threads, wakes, failure }

@@ -137,12 +137,14 @@ pub enum ToCore {
     DropKeys(Arc<[SlotId]>),
     /// Remove all keys of the node, because CLUSTER RESET has made a replica a primary. For the first core.
     DropAllKeys,
+    /// Close this client's connection, if the core has it.
+    CloseClient(kvshard::keyspace::ClientId),
     /// Start, continue or stop exporting the keys of slots that migrate to another node.
     Export(Export),
     /// A client's connection that the thread of `metrics-port` has made for a request between these addresses.
     Connect { socket: OwnedFd, peer: SocketAddr, local: SocketAddr },
-    /// Drop `done`, as a sign of life.
-    Ping { done: async_channel::Sender<()> },
+    /// Tell the thread of `metrics-port` what the gate would do with a read and a write. The channel has room for the answer.
+    Probe { answer: async_channel::Sender<kvops::monitor::Admission> },
     /// The configuration was changed by the node itself, not by a client.
     Configure,
     /// A message for a channel's subscribers: a Sentinel event, or a message published on another node of the cluster.

@@ -2,7 +2,8 @@
 
 use crate::persistence::spanning::SegmentSeq;
 use kvshard::ShardId;
-use std::cell::Cell;
+use std::sync::atomic::AtomicU64;
+
 use std::fs::File;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -78,5 +79,12 @@ pub struct Segment {
     pub file: Arc<File>,
     pub seq: SegmentSeq,
     /// Length of the file in bytes, which is the offset of the next write.
-    pub bytes: Cell<u64>,
+    pub bytes: AtomicU64,
+}
+
+impl Segment {
+    /// See [`Segment::bytes`]. Only the thread that has the segment's log changes it.
+    pub fn len(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
 }

@@ -21,6 +21,7 @@ pub struct Library {
 }
 
 /// Which shards a script or a library's functions need.
+#[derive(Default)]
 pub struct Reach {
     /// The code has used undeclared keys of several cores, or changed values too large to copy, so it runs with all shards from
     /// the start.
@@ -28,16 +29,6 @@ pub struct Reach {
     /// The code has used undeclared keys on the shard of its declared ones, or is confined and has changed values too large to
     /// copy, so it is sent to that shard.
     pub needs_shard: AtomicBool,
-    /// The code contains the name of a command that affects all keys (FLUSHALL, FLUSHDB, SWAPDB).
-    pub may_flush: bool,
-}
-
-impl Reach {
-    pub fn of(code: &[u8]) -> Arc<Reach> {
-        let names: [&[u8]; 2] = [b"flush", b"swapdb"];
-        let may_flush = names.iter().any(|name| code.windows(name.len()).any(|part| part.eq_ignore_ascii_case(name)));
-        Arc::new(Reach { needs_all: AtomicBool::new(false), needs_shard: AtomicBool::new(false), may_flush })
-    }
 }
 
 impl Library {
@@ -48,7 +39,7 @@ impl Library {
         let digest = Sha1::digest(code).into();
         let functions = interpreter.load(&digest, &code[shebang.len..], has_time).map_err(failed)?.to_vec();
         let name = shebang.name.unwrap_or_default();
-        Ok(Library { name, code: code.into(), digest, skipped: shebang.len, functions, reach: Reach::of(code) })
+        Ok(Library { name, code: code.into(), digest, skipped: shebang.len, functions, reach: Arc::default() })
     }
 
     /// The code without the shebang, as it is compiled.

@@ -11,7 +11,7 @@ use crate::replication::encoded::Encoded;
 use crate::replication::failover::Ask;
 use crate::replication::history::Standing;
 use crate::replication::link::Address;
-use crate::replication::primary::request::{About, Request};
+use crate::replication::primary::request::{About, SyncRequest};
 use crate::sentinel;
 use crossbeam_channel::{Receiver, Sender};
 use kvshard::ShardId;
@@ -93,11 +93,13 @@ pub enum ToPeers {
     AllKeysDropped,
     /// The slot migrations to this node must fail, for this reason.
     FailImports(&'static str),
+    /// A connection has ended on which another node had begun a slot migration to this one.
+    ImportClosed(kvshard::keyspace::ClientId),
     /// One core's answer to [`ToCore::Export`](super::coordinator::ToCore::Export).
     Exported(Exported),
     /// A client's request to the Sentinel state machine, when this process runs as a Sentinel.
     AskSentinel {
-        request: sentinel::Request,
+        request: sentinel::SentinelHandler,
         args: ArgsBuf,
         /// The client speaks RESP3.
         resp3: bool,
@@ -154,7 +156,7 @@ pub enum Question {
 
 /// A CLUSTER request for the state machine, with the context that the answer may depend on.
 pub struct ClusterQuestion {
-    pub request: cluster::requests::Request,
+    pub request: cluster::requests::ClusterHandler,
     pub args: ArgsBuf,
     /// The client speaks RESP3.
     pub resp3: bool,
@@ -250,12 +252,19 @@ pub struct Disks {
 pub enum SnapshotStep {
     /// More bytes of a snapshot that goes to the replicas without a file (`repl-diskless-sync`).
     Bytes(Vec<u8>),
+    /// Its next bytes, which are in a file, as a replica has no room for them.
+    Spooled {
+        file: Arc<File>,
+        range: std::ops::Range<u64>,
+    },
+    /// The same without a file: they count as the replicas' output.
+    Buffered(Vec<u8>),
     /// The snapshot is complete. The file is passed open, as its name may belong to a later save by now.
     File {
         file: File,
         bytes: u64,
     },
-    /// The snapshot is complete: its last [`SnapshotStep::Bytes`] was sent before.
+    /// The snapshot is complete: its last bytes were sent before.
     Whole,
     Failed,
 }
@@ -267,7 +276,7 @@ pub struct Departed {
     pub client: PeerConnection,
     /// What the client has told about itself by REPLCONF.
     pub about: About,
-    pub request: Request,
+    pub request: SyncRequest,
     /// Bytes already read from the socket after the request.
     pub input: Vec<u8>,
 }

@@ -6,12 +6,14 @@
 use super::Asker;
 use super::phase::{Phase, SharedPhase};
 use crate::observe::clock::Moment;
+use crate::observe::events;
 use crate::persistence::spanning::SegmentSeq;
 use crate::replication::primary::request::Contents;
 use crossbeam_channel::Sender;
 use crossbeam_utils::CachePadded;
 use kvshard::keyspace::NewerForm;
 use kvshard::keyspace::cut::{CutStep, LongRecord};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -51,9 +53,8 @@ pub struct Persistence {
     pub waiting_bytes_max: AtomicUsize,
     /// Number of shards over `waiting_bytes_max`.
     pub full_shards: AtomicUsize,
-    /// Indexed by [`NewerForm`]: whether the server log has warned that older servers cannot read
-    /// such values.
-    pub told_forms: [AtomicBool; NewerForm::COUNT],
+    /// The forms of values of which the server log has warned that older servers cannot read them.
+    told_forms: Mutex<BTreeSet<NewerForm>>,
     pub load: LoadProgress,
     rdb: Mutex<RdbStatus>,
     aof: Mutex<AofStatus>,
@@ -183,6 +184,7 @@ impl RdbStatus {
 
 impl AofStatus {
     pub fn rewrite_failed(&mut self) {
+        events::note(events::Kind::Trouble, "A rewrite of the append-only file has failed.");
         self.last_failed = true;
         self.consecutive_failures += 1;
     }
@@ -262,6 +264,11 @@ impl Persistence {
     /// Whether a failed fsync may have lost data that no base covers yet.
     pub fn has_doubts(&self) -> bool {
         self.doubtful_segment.load(Ordering::Acquire) >= self.first_kept.load(Ordering::Acquire)
+    }
+
+    /// Returns true on the first call for each form: the caller then logs its warning.
+    pub fn is_untold(&self, form: NewerForm) -> bool {
+        self.told_forms.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).insert(form)
     }
 
     pub fn rdb(&self) -> MutexGuard<'_, RdbStatus> {

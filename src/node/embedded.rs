@@ -8,7 +8,7 @@ use super::threads::{Thread, exit_on_error};
 use super::{Cpus, Entrances, PeersThread, new_node, run_cores, users};
 use crate::acl::Unknown;
 use crate::commands;
-use crate::config::load::Declaration;
+use crate::config::load::Declared;
 use crate::config::{Config, Mode};
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
@@ -33,11 +33,11 @@ pub(super) struct Embedded {
 }
 
 impl Embedded {
-    /// Starts the Sentinel, and waits until it listens and its threads run. `of_node`, `declared_users` and `cpus` are those of the node with data.
+    /// Starts the Sentinel, and waits until it listens and its threads run. `of_node`, `declared` and `cpus` are those of the node with data.
     pub(super) fn start(
         sentinel: Sentinel,
         of_node: &Config,
-        declared_users: &[Declaration],
+        declared: &Declared,
         config_file: Option<PathBuf>,
         backend: Backend,
         tls: crate::tls::Current,
@@ -48,13 +48,12 @@ impl Embedded {
         log::notice(&format!("A Sentinel runs in this process, port={}.", config.shown_port()));
         let (to_coordinator, orders) = crossbeam_channel::unbounded();
         let (replication, messages) = Replication::new(peers::executor::new_id(), &config);
-        let registry = commands::registry(Mode::Sentinel);
+        let registry = commands::registry_in(Mode::Sentinel, config.redis_version);
         let mut node = new_node(Mode::Sentinel, config, config_file, 1, registry, to_coordinator, replication);
         (node.shutdown.spares_process, node.tls) = (true, tls);
         // The Sentinel has the data node's users, so it rejects the same logins.
-        let users =
-            users::declared(&node.registry, of_node, declared_users, Unknown::LeftOut).map_err(|error| error.to_string())?;
-        node.users = Mutex::new(Arc::new(users::or_of_file(users, of_node, declared_users)?));
+        let users = users::declared(&node.registry, of_node, declared, Unknown::LeftOut).map_err(|error| error.to_string())?;
+        node.users = Mutex::new(Arc::new(users::or_of_file(users, of_node, declared)?));
         let node = Arc::new(node);
         let (ends, running) = mpsc::channel();
         let (own, cpus) = (node.clone(), cpus.of_embedded());

@@ -6,12 +6,12 @@ use crate::config::Config;
 use crate::config::values::TlsAuthClients;
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{ToCore, ToCores};
-use crate::observe::log;
+use crate::observe::{events, log};
 use crate::reactor::listener::ListenOptions;
 use crate::system::{self, limits};
 use core_affinity::CoreId;
-use futures_lite::FutureExt;
-use kvops::monitor::{self, Addresses, Connect, Monitor, Role, Status, Tls};
+use futures_lite::{FutureExt, StreamExt};
+use kvops::monitor::{self, Addresses, Admission, Connect, Encryption, Monitor, Role, Status, Tls};
 use kvshard::ShardId;
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
@@ -25,6 +25,7 @@ pub fn open(config: &Config) -> Result<Option<Vec<std::net::TcpListener>>, Strin
     }
     let options = ListenOptions { bind: &config.metrics_bind.0, port, unix_socket: None, ..listen_options(config) };
     let listeners = listen(&options).map_err(|_| format!("Failed listening on port {port} (metrics), aborting."))?;
+    events::note(events::Kind::Change, "The node has started.");
     Ok(Some(listeners.into_iter().map(|listener| listener.into_socket().into()).collect()))
 }
 
@@ -43,8 +44,9 @@ pub fn start(
         monitor.run(monitor::Node {
             connect: connector(to_cores.clone()),
             connect_sentinel: to_sentinel.map(Rc::new).map(connector),
-            ping_cores: Box::new(move || ping(&to_cores).boxed_local()),
+            ask_cores: Box::new(move || ask_cores(&to_cores).boxed_local()),
             status: Box::new(move || status(&of_status)),
+            events: events::last,
             tls: Box::new(move || tls(&node)),
             check_system: Box::new(|| system::check(&system::Machine::this(), system::Role::Store)),
             warn: log::warning,
@@ -64,10 +66,10 @@ fn connector(to_cores: Rc<ToCores>) -> Connect {
     })
 }
 
-fn ping(to_cores: &ToCores) -> impl Future<Output = ()> + use<> {
-    let (done, all_done) = async_channel::bounded(1);
-    ShardId::all(to_cores.cores()).for_each(|core| to_cores.tell(core, ToCore::Ping { done: done.clone() }));
-    async move { _ = all_done.recv().await }
+fn ask_cores(to_cores: &ToCores) -> impl Future<Output = Admission> + use<> {
+    let (answer, answers) = async_channel::bounded(to_cores.cores());
+    ShardId::all(to_cores.cores()).for_each(|core| to_cores.tell(core, ToCore::Probe { answer: answer.clone() }));
+    answers.fold(Admission::default(), Admission::worse)
 }
 
 fn status(node: &Node) -> Status {
@@ -76,10 +78,25 @@ fn status(node: &Node) -> Status {
     } else if node.replication.is_replica() {
         Role::Replica { is_link_up: !node.replication.is_link_down() }
     } else {
-        Role::Primary { is_fenced: node.is_lease_over(0) }
+        Role::Primary
     };
     let is_ending = node.shutdown.wanted().is_some() || node.shutdown.is_requested();
-    Status { role, is_loading: node.persistence.phase().is_loading(), is_ending }
+    let (is_clustered, is_loading) = (node.slots.is_some(), node.persistence.phase().is_loading());
+    Status { role, is_clustered, is_loading, is_ending, encryption: encryption(&node.current_config()) }
+}
+
+fn encryption(config: &Config) -> Encryption {
+    Encryption {
+        tls_port: config.tls_port,
+        plain_port: config.port,
+        client_certificates: match config.tls_auth_clients {
+            TlsAuthClients::Yes => "required",
+            TlsAuthClients::Optional => "optional",
+            TlsAuthClients::No => "not asked for",
+        },
+        for_replication: config.tls_replication,
+        for_cluster: config.tls_cluster,
+    }
 }
 
 fn tls(node: &Node) -> Option<Tls> {

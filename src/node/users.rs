@@ -3,25 +3,23 @@
 use crate::acl::{Unknown, Users};
 use crate::commands::acl::{allows_all_channels, from_file};
 use crate::config::Config;
-use crate::config::load::{Declaration, LoadError};
+use crate::config::load::{Declared, LoadError};
 use crate::core::registry::Registry;
 use crate::observe::log;
 use std::collections::HashSet;
 
 /// Builds the default user and the users that the `user` lines declare.
-pub(super) fn declared(
-    registry: &Registry,
-    config: &Config,
-    lines: &[Declaration],
-    unknown: Unknown,
-) -> Result<Users, LoadError> {
+pub(super) fn declared(registry: &Registry, config: &Config, declared: &Declared, unknown: Unknown) -> Result<Users, LoadError> {
     let mut users = Users::new(registry.for_rules(), &config.requirepass, unknown).with_databases(config.database_count());
     let mut names = HashSet::new();
-    for line in lines {
+    for line in &declared.users {
         if !names.insert(line.words.first()) {
             return Err(LoadError::at(&line.place, "Duplicate user found. A user can only be defined once in config files"));
         }
         users.declare(&line.words, allows_all_channels(config)).map_err(|reason| LoadError::at(&line.place, reason))?;
+    }
+    if let Some(password) = &declared.default_password {
+        users.pin_default_password(password);
     }
     Ok(users)
 }
@@ -36,12 +34,33 @@ pub(super) fn tell_disabled(users: &Users) {
     }
 }
 
+/// Checks the default user against the password that the operator has asked for. As in Redis, a `user default` line or an ACL file
+/// prevails over `requirepass`, which is worth a warning.
+pub(super) fn check_default(users: &Users, config: &Config, declared: &Declared) -> Result<(), String> {
+    let default = users.default_user();
+    if declared.needs_password && default.admits_strangers() {
+        return Err("There is no password: set REDIS_PASSWORD or REDIS_PASSWORD_FILE, or ALLOW_EMPTY_PASSWORD=yes.".to_owned());
+    }
+    if config.requirepass.is_empty() {
+        return Ok(());
+    }
+    let source = if config.aclfile.is_empty() { "the line 'user default'" } else { "the ACL file" };
+    if default.admits_strangers() {
+        log::warning(&format!("requirepass has no effect: {source} lets clients in without a password."));
+    } else if !default.admits(&config.requirepass) {
+        log::warning(&format!("requirepass has no effect: {source} disables the default user, or gives it another password."));
+    } else if declared.default_password.is_some() && !config.aclfile.is_empty() {
+        log::notice("The default user has the password of the container's variables or arguments, whatever the ACL file says.");
+    }
+    Ok(())
+}
+
 /// Returns the users from `aclfile` if one is configured, otherwise `users`.
-pub(super) fn or_of_file(users: Users, config: &Config, lines: &[Declaration]) -> Result<Users, String> {
+pub(super) fn or_of_file(users: Users, config: &Config, declared: &Declared) -> Result<Users, String> {
     if config.aclfile.is_empty() {
         return Ok(users);
     }
-    if !lines.is_empty() {
+    if !declared.users.is_empty() {
         return Err("Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is invalid. This setup is very \
                     likely to lead to configuration errors and security holes, please define either an ACL file or declare users directly in \
                     your redis.conf, but not both."

@@ -1,14 +1,15 @@
 //! The first lines of the log. They are Redis's, as service scripts and test suites wait for them.
 
 use super::log;
-use crate::config::{Config, Mode, REDIS_VERSION};
+use crate::config::{Config, Mode};
+use kvshard::Version;
 use std::io::IsTerminal;
 
 /// Logs that the process has started.
-pub fn begin(cores: usize) {
+pub fn begin(cores: usize, version: Version) {
     log::warning("oO0OoO0OoO0Oo Redis is starting oO0OoO0OoO0Oo");
     let pid = std::process::id();
-    log::warning(&format!("Redis version={REDIS_VERSION}, bits=64, commit=00000000, modified=0, pid={pid}, just started"));
+    log::warning(&format!("Redis version={version}, bits=64, commit=00000000, modified=0, pid={pid}, just started"));
     log::warning(&format!("This is kvcore {} on {cores} cores", env!("CARGO_PKG_VERSION")));
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
@@ -26,17 +27,17 @@ pub fn begin(cores: usize) {
 pub fn show_place(mode: Mode, config: &Config) {
     let on_terminal = log::is_printed() && !config.syslog_enabled && std::io::stdout().is_terminal();
     if on_terminal || config.always_show_logo {
-        log::append(&logo(mode, config.shown_port(), std::process::id()));
+        log::append(&logo(mode, config.redis_version, config.shown_port(), std::process::id()));
     } else {
         log::notice(&format!("Running mode={}, port={}.", mode.name(), config.shown_port()));
     }
 }
 
-fn logo(mode: Mode, port: u16, pid: u32) -> String {
+fn logo(mode: Mode, version: Version, port: u16, pid: u32) -> String {
     let mode = mode.name();
     format!(
         "\n\
-         \x20   [#][#][#][#]    kvcore {} (Redis {REDIS_VERSION} compatible) 64 bit\n\
+         \x20   [#][#][#][#]    kvcore {} (Redis {version} compatible) 64 bit\n\
          \x20   [#][#][#][#]    Running in {mode} mode\n\
          \x20   [#][#][#][#]    Port: {port}\n\
          \x20   [#][#][#][#]    PID: {pid}\n\n",
@@ -50,7 +51,7 @@ mod tests {
 
     #[test]
     fn the_logo_has_the_lines_that_are_waited_for() {
-        let logo = super::logo(Mode::Standalone, 6379, 12);
+        let logo = super::logo(Mode::Standalone, super::Version::DEFAULT, 6379, 12);
         for line in [" Running in standalone mode\n", " Port: 6379\n", " PID: 12\n"] {
             assert!(logo.contains(line), "{logo}");
         }

@@ -1,8 +1,9 @@
-//! What the node reports about itself: slow commands, latency events, the log, its memory, its state for a service manager.
+//! What the node reports about itself: slow commands, latency events, the log, its last events, its memory, its state for a service manager.
 
 pub mod clock;
 pub mod cpu;
 pub mod crash;
+pub mod events;
 pub mod greeting;
 pub mod latency;
 pub mod log;

@@ -10,6 +10,7 @@ use crate::cluster::departure::Exported;
 use crate::cluster::node::CorePorts;
 use crate::cluster::requests::Question;
 use crate::cluster::slot_map::SlotMap;
+use crate::cluster::slots::SlotSet;
 use crate::cluster::{Cluster, Output, Progress, config_file};
 use crate::config::Config;
 use crate::config::rewrite::replace_file;
@@ -18,7 +19,7 @@ use crate::config::values::ClusterSaving;
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::peers::ClusterQuestion;
 use crate::exchange::phase::Phase;
-use crate::observe::log;
+use crate::observe::{events, log};
 use crate::system::process;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
@@ -46,6 +47,10 @@ pub struct Member {
     drops_all: bool,
     /// The cores are removing all keys.
     is_dropping_all: bool,
+    /// Slots whose keys are to be removed as soon as the node is a primary.
+    early_drops: Vec<SlotId>,
+    /// The [disposable](Cluster::disposable) slots that the replicas were last told.
+    announced: SlotSet,
 }
 
 enum Opening {
@@ -92,8 +97,14 @@ impl StateFile {
 }
 
 impl Member {
-    /// Creates the member from its nodes.conf. An error is a sentence that says what is wrong.
-    pub fn configured(now: i64, config: &Config, cores: usize, core_ports: Option<CorePorts>) -> Result<Member, String> {
+    /// Creates the member from its nodes.conf. `seed` decides its random choices. An error is a sentence that says what is wrong.
+    pub fn configured(
+        now: i64,
+        seed: u64,
+        config: &Config,
+        cores: usize,
+        core_ports: Option<CorePorts>,
+    ) -> Result<Member, String> {
         let file = StateFile::lock(config.cluster_config_file.path())?;
         let shown = file.path.display();
         let text = std::fs::read_to_string(&file.path)
@@ -104,9 +115,15 @@ impl Member {
                  as a new one, which the others have to meet."
             )
         })?;
-        let mut machine = Cluster::new(now, process::random_words()[0], Arc::new(config.clone()), stored);
+        let mut machine = Cluster::new(now, seed, Arc::new(config.clone()), stored);
         machine.set_cores(cores, core_ports);
-        Ok(Member { machine, file, opening: Opening::Loads, early_map: None, drops_all: false, is_dropping_all: false })
+        let (early_map, drops_all, is_dropping_all, early_drops, announced) = Default::default();
+        Ok(Member { machine, file, opening: Opening::Loads, early_map, drops_all, is_dropping_all, early_drops, announced })
+    }
+
+    /// The node has loaded a primary's data set.
+    pub fn has_new_data(&mut self) {
+        self.machine.forget_disposable();
     }
 
     /// The primary that the node replicates at startup, if any.
@@ -140,7 +157,49 @@ impl<T: Transport> Peers<T> {
         let Some(member) = &mut self.cluster else { return };
         member.machine.progressed(progress);
         act(&mut member.machine, self.now);
-        member.machine.take_outputs().into_iter().for_each(|output| self.perform_for_cluster(output));
+        let outputs = member.machine.take_outputs();
+        if outputs.iter().any(|output| matches!(output, Output::Map(_) | Output::DropKeys(_))) {
+            self.announce_disposable(false);
+        }
+        outputs.into_iter().for_each(|output| self.perform_for_cluster(output));
+    }
+
+    /// Tells the replicas, in the stream, if the disposable slots have changed, or `again` for a replica that has just come. Other
+    /// servers would not understand it: while one of them follows, the replicas take no slot for disposable.
+    pub(super) fn announce_disposable(&mut self, again: bool) {
+        let Some(member) = self.cluster.as_mut().filter(|_| !self.machine.endpoint().is_replica()) else { return };
+        let slots = match self.machine.endpoint().primary().has_only_own_kind() {
+            true => member.machine.disposable(),
+            false => SlotSet::default(),
+        };
+        if slots == member.announced && (!again || slots.is_empty()) {
+            return;
+        }
+        member.announced = slots.clone();
+        self.announce(&["DISPOSABLE"], &slots);
+    }
+
+    /// Tells the replicas the node's [claim](Cluster::claim), if its epoch is above `before` and all replicas understand that.
+    fn announce_claim(&mut self, before: u64) {
+        let Some(member) = self.cluster.as_ref().filter(|_| !self.machine.endpoint().is_replica()) else { return };
+        let (epoch, slots) = member.machine.claim();
+        if epoch > before && self.machine.endpoint().primary().has_only_own_kind() {
+            let (id, slots) = (member.id(), slots.clone());
+            self.announce(&["CLAIM", &id, &epoch.to_string()], &slots);
+        }
+    }
+
+    /// Appends CLUSTER SYNCSLOTS to the stream, with these `words` and the ranges of `slots`.
+    fn announce(&mut self, words: &[&str], slots: &SlotSet) {
+        let ranges: Vec<String> = slots.ranges().into_iter().flat_map(<[u16; 2]>::from).map(|slot| slot.to_string()).collect();
+        let words = ["CLUSTER", "SYNCSLOTS"].iter().chain(words).copied().chain(ranges.iter().map(String::as_str));
+        self.machine.order_replicas(self.now, &words.map(str::as_bytes).collect::<Vec<_>>(), &mut self.outputs);
+        self.perform();
+        self.node.replication.publish_offset(&self.machine);
+    }
+
+    pub(super) fn import_closed(&mut self, client: ClientId) {
+        self.step_cluster(|machine, _| machine.source_has_left(client));
     }
 
     fn progress(&self) -> Progress {
@@ -192,7 +251,7 @@ impl<T: Transport> Peers<T> {
         self.stream_on();
         let ClusterQuestion { request, args, resp3, known } = question;
         let question = Question { args: args.args(), known };
-        let mut bytes = Vec::new();
+        let (mut bytes, epoch) = (Vec::new(), self.cluster.as_ref().map_or(0, |member| member.machine.claim().0));
         self.step_cluster(|machine, now| {
             let mut reply = Reply::new(&mut bytes, *resp3);
             if let Err(error) = machine.ask(now, *request, &question, &mut reply) {
@@ -200,6 +259,9 @@ impl<T: Transport> Peers<T> {
                 reply.error(&error);
             }
         });
+        if question.args.is(1, "syncslots") {
+            self.announce_claim(epoch);
+        }
         let failure = self.cluster.as_ref().and_then(|member| member.file.failure.as_ref());
         if let Some(why) = failure.filter(|_| question.args.is(1, "saveconfig")) {
             bytes = format!("-ERR error saving the cluster node config: {why}\r\n").into_bytes();
@@ -233,8 +295,10 @@ impl<T: Transport> Peers<T> {
             member.is_dropping_all = true;
             self.to_cores.tell(ShardId::FIRST, ToCore::DropAllKeys);
         }
-        if let Some(map) = member.early_map.take() {
-            self.publish_map(map);
+        let (map, slots) = (member.early_map.take(), std::mem::take(&mut member.early_drops));
+        map.into_iter().for_each(|map| self.publish_map(map));
+        if !slots.is_empty() {
+            self.perform_for_cluster(Output::DropKeys(slots));
         }
     }
 
@@ -304,11 +368,19 @@ impl<T: Transport> Peers<T> {
                 let cores = ShardId::all(self.to_cores.cores()).filter(|id| core.is_none_or(|core| core == *id));
                 cores.for_each(|core| self.to_cores.tell(core, ToCore::Export(what.clone())));
             }
+            // The rest of the former primary's stream may still bring keys.
+            Output::DropKeys(slots) if self.node.replication.is_replica() && self.leads_shard() => {
+                self.cluster.iter_mut().for_each(|member| member.early_drops.extend(&slots));
+            }
+            Output::CloseClient(id) => {
+                ShardId::all(self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::CloseClient(id)));
+            }
             Output::DropKeys(slots) => {
                 let slots: Arc<[SlotId]> = slots.into();
                 ShardId::all(self.to_cores.cores()).for_each(|core| self.to_cores.tell(core, ToCore::DropKeys(slots.clone())));
             }
             Output::DropAllKeys => self.cluster.iter_mut().for_each(|member| member.drops_all = true),
+            Output::Event(kind, text) => events::note(kind, text),
             Output::Log(level, line) => log::write(level, &line),
         }
     }

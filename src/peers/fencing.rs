@@ -3,7 +3,7 @@
 use super::transport::Purpose;
 use super::transport::Transport;
 use super::{Peers, sentinel};
-use crate::observe::log;
+use crate::observe::{events, log};
 use crate::sentinel::lease::Lease;
 
 impl<T: Transport> Peers<T> {
@@ -28,10 +28,12 @@ impl<T: Transport> Peers<T> {
         self.node.replication.set_lease(lease);
         let (is_fenced, sentinels) = (lease.until_ms < now, lease.sentinels);
         if std::mem::replace(&mut self.is_fenced, is_fenced) != is_fenced && !self.machine.endpoint().is_replica() {
-            log::warning(&match is_fenced {
+            let text = match is_fenced {
                 true => format!("Writes are refused: only {sentinels} Sentinels confirm that this node is the master."),
                 false => format!("Writes are accepted: {sentinels} Sentinels confirm that this node is the master."),
-            });
+            };
+            log::warning(&text);
+            events::note(if is_fenced { events::Kind::Trouble } else { events::Kind::Success }, text);
         }
     }
 }

@@ -202,8 +202,10 @@ impl<T: Transport> Peers<T> {
     // ---- the connection ----
 
     pub(super) fn perform_for_link(&mut self, output: Output) {
+        super::events::of_link(&output, self.machine.endpoint().link().primary());
         match output {
             Output::Connect(address) => {
+                assert!(self.following.connection.is_none(), "the streams of two connections never mix");
                 let connection = self.node.new_client_id();
                 self.following.connection = Some(connection);
                 self.transport.connect(connection, &address, Purpose::Replication);
@@ -363,6 +365,9 @@ impl<T: Transport> Peers<T> {
     }
 
     pub(super) fn loaded(&mut self, result: Result<Option<u32>, String>) {
+        if result.is_ok() {
+            self.cluster.iter_mut().for_each(|member| member.has_new_data());
+        }
         self.machine.loaded(self.now, result, &mut self.outputs);
         self.settle();
     }

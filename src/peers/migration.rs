@@ -143,16 +143,21 @@ impl Migrations {
         }
     }
 
-    /// Handles a closed connection. `was_connected`: the connection had been established.
-    pub fn closed(&mut self, now: i64, connection: ClientId, was_connected: bool, new_id: impl Fn() -> ClientId) {
+    /// Handles a connection that could not be made. redis-server notices a refusal only when it writes.
+    pub fn not_connected(&mut self, connection: ClientId, why: &str) {
+        self.give_up(connection, if why.starts_with("Connection refused") { WRITING } else { CONNECTING });
+    }
+
+    /// Handles the end of a connection that had been established.
+    pub fn closed(&mut self, now: i64, connection: ClientId, new_id: impl Fn() -> ClientId) {
         let Some(way) = self.ways.remove(&connection) else { return };
         for sent in way.sent {
             let is_untouched = sent.has_it.is_empty() && sent.error.is_none();
-            if was_connected && is_untouched && !sent.is_second {
+            if is_untouched && !sent.is_second {
                 // The other node may have closed a connection that was idle for a long time.
                 self.send(now, Sent { preludes: 0, is_second: true, ..sent }, &new_id);
             } else {
-                sent.end(Some(if was_connected { READING } else { CONNECTING }), &mut self.done);
+                sent.end(Some(READING), &mut self.done);
             }
         }
     }
@@ -173,6 +178,7 @@ impl Migrations {
 }
 
 const READING: &str = "IOERR error or timeout reading to target instance";
+const WRITING: &str = "IOERR error or timeout writing to target instance";
 const CONNECTING: &str = "IOERR error or timeout connecting to the client";
 
 impl Sent {
@@ -236,9 +242,9 @@ mod tests {
     fn a_connection_that_was_closed_meanwhile_is_made_again_once() {
         let (mut migrations, (first, heard)) = (Migrations::default(), transfer(0, 1));
         migrations.begin(0, first, ASKER, || ClientId(7));
-        migrations.closed(1, ClientId(7), true, || ClientId(8));
+        migrations.closed(1, ClientId(7), || ClientId(8));
         assert!(heard.is_empty() && migrations.has(ClientId(8)));
-        migrations.closed(2, ClientId(8), true, || ClientId(9));
+        migrations.closed(2, ClientId(8), || ClientId(9));
         assert_eq!(moved(&heard), (vec![], Some(READING.to_owned())));
     }
 

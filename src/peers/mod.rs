@@ -14,6 +14,7 @@
 //! In a Sentinel, which has no data to replicate, [`sentinel::Driver`] takes its place.
 
 pub mod cluster;
+mod events;
 pub mod executor;
 mod fencing;
 mod following;
@@ -32,7 +33,7 @@ use crate::exchange::Asker;
 use crate::exchange::coordinator::{ToCore, ToCores};
 use crate::exchange::peers::{PeerConnection, Question, ToPeers};
 use crate::persistence::disk::FileLayer;
-use crate::replication::applying::Part;
+use crate::replication::applying::StreamPart;
 use crate::replication::endpoint::Endpoint;
 use crate::replication::history::{Offset, ReplId};
 use crate::replication::link::{Input, Link};
@@ -228,6 +229,7 @@ impl<T: Transport> Peers<T> {
             ToPeers::Exported(exported) => self.exported(exported),
             ToPeers::SlotsWithKeys(slots) => self.slots_with_keys(slots),
             ToPeers::AllKeysDropped => self.all_keys_dropped(),
+            ToPeers::ImportClosed(client) => self.import_closed(client),
             ToPeers::FailImports(why) => self.fail_imports(why),
             ToPeers::Durable | ToPeers::Sleep(_) | ToPeers::Exit | ToPeers::AskSentinel { .. } => {}
         }
@@ -273,7 +275,9 @@ impl<T: Transport> Peers<T> {
         }
         let connections = self.connections.values().cloned().collect();
         let config = self.node.current_config();
+        let before = self.node.replication.facts();
         self.node.replication.publish(&self.machine, connections, &config, self.now);
+        events::of_replicas(&before, &self.node.replication.facts());
         if let Some(primary) = self.following.announced() {
             self.node.replication.announce(primary.as_ref());
         }
@@ -300,7 +304,7 @@ impl<T: Transport> Peers<T> {
                         self.node.replication.wish(|wishes| wishes.mode = Some(mode));
                         self.to_cores.wake(ShardId::FIRST);
                     }
-                    Output::Apply(Part { bytes, end }) => {
+                    Output::Apply(StreamPart { bytes, end }) => {
                         self.to_cores.tell(ShardId::FIRST, ToCore::Apply { bytes, end: end.offset.0 });
                     }
                     Output::ForgetStream => self.to_cores.tell(ShardId::FIRST, ToCore::ForgetStream),
@@ -319,9 +323,9 @@ impl<T: Transport> Peers<T> {
         done.into_iter().for_each(|(core, operation)| self.to_cores.tell(core, ToCore::Published { operation, reply: None }));
     }
 
-    fn migration_closed(&mut self, connection: ClientId, was_connected: bool) {
+    fn migration_closed(&mut self, connection: ClientId) {
         let new_id = || self.node.new_client_id();
-        self.migrations.closed(self.now, connection, was_connected, new_id);
+        self.migrations.closed(self.now, connection, new_id);
         self.perform_for_migrations();
     }
 
@@ -351,8 +355,9 @@ impl<T: Transport> Owner for Peers<T> {
         } else if self.is_of_bus(connection) {
             self.bus_connected(connection, connected);
         } else if self.migrations.has(connection) {
-            if connected.is_err() {
-                self.migration_closed(connection, false);
+            if let Err(why) = connected {
+                self.migrations.not_connected(connection, &why);
+                self.perform_for_migrations();
             }
         } else if connected.is_ok() {
             self.holder.connected(self.node.steady_ms(), connection);
@@ -404,7 +409,7 @@ impl<T: Transport> Owner for Peers<T> {
         } else if self.is_of_bus(connection) {
             self.bus_closed(connection);
         } else if self.migrations.has(connection) {
-            self.migration_closed(connection, true);
+            self.migration_closed(connection);
         } else {
             self.holder.closed(connection);
         }

@@ -27,7 +27,7 @@ pub(super) struct Replicas {
     pieces: VecDeque<Vec<u8>>,
     /// The last piece of the streamed snapshot has come.
     is_whole: bool,
-    /// The last snapshot that was written to disk for replicas.
+    /// The file of the [`SnapshotStep`] that is being handled.
     file: Option<Arc<File>>,
 }
 
@@ -61,10 +61,9 @@ impl<T: Transport> Peers<T> {
     pub(super) fn perform_for_replicas(&mut self, output: Output) {
         match output {
             Output::Send { to, bytes } => self.post(to, Post::Bytes(bytes)),
-            Output::SendFile { to, bytes } => {
-                if let Some(file) = self.replicas.file.clone() {
-                    self.post(to, Post::File { file, bytes });
-                }
+            Output::SendFile { to, range } => {
+                let file = self.replicas.file.clone().expect("a file is sent while its step is handled");
+                self.post(to, Post::File { file, range });
             }
             Output::Refuse { to, reply } => {
                 self.post(to, Post::Bytes(reply.into_bytes().into()));
@@ -117,15 +116,27 @@ impl<T: Transport> Peers<T> {
             let _gone = standing.send(at);
         }
         if for_replicas {
-            (self.replicas.pieces, self.replicas.is_whole, self.replicas.file) = (VecDeque::new(), false, None);
+            (self.replicas.pieces, self.replicas.is_whole) = (VecDeque::new(), false);
             self.machine.snapshot_begun(self.now, &mut self.outputs);
             self.settle();
+            self.announce_disposable(true);
         }
     }
 
     pub(super) fn snapshot(&mut self, step: SnapshotStep) {
         match step {
             SnapshotStep::Bytes(bytes) => self.replicas.pieces.push_back(bytes),
+            SnapshotStep::Spooled { file, range } => {
+                self.pass_pieces(|_| true);
+                self.replicas.file = Some(file);
+                self.step(Input::SnapshotSpooled(range));
+            }
+            SnapshotStep::Buffered(bytes) => {
+                // The pieces that have waited for room count against the limit too.
+                let earlier = self.replicas.pieces.make_contiguous().concat();
+                self.drop_pieces();
+                self.step(Input::SnapshotBuffered([earlier, bytes].concat()));
+            }
             SnapshotStep::Whole => self.replicas.is_whole = true,
             SnapshotStep::File { file, bytes: file_bytes } => {
                 self.replicas.file = Some(Arc::new(file));
@@ -136,6 +147,7 @@ impl<T: Transport> Peers<T> {
                 self.step(Input::SnapshotFailed);
             }
         }
+        self.replicas.file = None;
         self.pump_snapshot();
     }
 
@@ -149,16 +161,20 @@ impl<T: Transport> Peers<T> {
         if !self.machine.endpoint().primary().is_streaming() {
             self.drop_pieces();
         }
-        while self.machine.endpoint().primary().wants_chunk()
+        self.pass_pieces(primary::Primary::wants_chunk);
+        if self.replicas.is_whole && self.replicas.pieces.is_empty() {
+            self.replicas.is_whole = false;
+            self.step(Input::SnapshotDone { file_bytes: 0 });
+        }
+    }
+
+    fn pass_pieces(&mut self, goes_on: impl Fn(&primary::Primary) -> bool) {
+        while goes_on(self.machine.endpoint().primary())
             && let Some(piece) = self.replicas.pieces.pop_front()
         {
             self.node.replication.took_snapshot_bytes(piece.len());
             self.machine.step_replicas(self.now, Input::SnapshotChunk(piece), &mut self.outputs);
             self.perform();
-        }
-        if self.replicas.is_whole && self.replicas.pieces.is_empty() {
-            self.replicas.is_whole = false;
-            self.step(Input::SnapshotDone { file_bytes: 0 });
         }
     }
 
@@ -184,6 +200,7 @@ impl<T: Transport> Peers<T> {
         self.connections.insert(connection, Arc::new(client));
         self.stream_on();
         self.step(Input::Sync { replica: ReplicaId(connection.0), about, request });
+        self.announce_disposable(true);
         if !input.is_empty() {
             self.replica_said(connection, &input);
         }

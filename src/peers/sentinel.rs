@@ -17,7 +17,7 @@ use crate::replication::backlog::Chunk;
 use crate::resolver;
 use crate::sentinel::context::Outside;
 use crate::sentinel::scripts::Ending;
-use crate::sentinel::{Action, Answer, Output, Process, Request, Sentinel};
+use crate::sentinel::{Action, Answer, Output, Process, Sentinel, SentinelHandler};
 use crate::system::process;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
@@ -107,7 +107,7 @@ impl<T: Transport> Driver<T> {
         *self.node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner) = self.machine.info(now);
     }
 
-    fn answer(&mut self, now: i64, request: Request, args: &ArgsBuf, resp3: bool, to: Asker) {
+    fn answer(&mut self, now: i64, request: SentinelHandler, args: &ArgsBuf, resp3: bool, to: Asker) {
         let version = self.node.current_config().redis_version;
         self.machine.process = Process { version, log_level: log::least(), is_embedded: self.node.is_embedded() };
         let mut bytes = Vec::new();
@@ -154,6 +154,7 @@ impl<T: Transport> Driver<T> {
 
     fn event(&self, level: Level, name: &'static str, text: String) {
         log::write(level, &format!("{name} {text}"));
+        super::events::of_sentinel(name, &text);
         if level != Level::Debug {
             let (channel, message) = (name.as_bytes().into(), text.into_bytes().into());
             self.to_cores.tell(ShardId::FIRST, ToCore::Publish { is_shard: false, channel, message });

@@ -374,7 +374,7 @@ async fn write(line: Line, mut socket: Writer, posted: Receiver<Post>) {
                 let written = write_bytes(&mut socket, &bytes).await;
                 written.inspect(|()| line.sent(bytes.len() as u64))
             }
-            Ok(Post::File { file, bytes }) => write_file(&line, &mut socket, &file, bytes).await,
+            Ok(Post::File { file, range }) => write_file(&line, &mut socket, &file, range).await,
             Ok(Post::End) => {
                 socket.end().await;
                 break String::new();
@@ -400,16 +400,14 @@ async fn write_bytes(socket: &mut Writer, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-async fn write_file(line: &Line, socket: &mut Writer, file: &File, bytes: u64) -> io::Result<()> {
-    let (mut left, mut buffer) = (bytes, vec![0; PART_BYTES]);
-    let mut at = 0;
-    while left > 0 {
-        let part = left.min(PART_BYTES as u64);
+async fn write_file(line: &Line, socket: &mut Writer, file: &File, range: std::ops::Range<u64>) -> io::Result<()> {
+    let mut buffer = vec![0; PART_BYTES];
+    for at in range.clone().step_by(PART_BYTES) {
+        let part = (range.end - at).min(PART_BYTES as u64);
         let buffer = &mut buffer[..part as usize];
-        // The file was just written, so it is in the page cache: this read does not wait for a disk.
+        // The file was just written, so this read seldom waits for a disk.
         file.read_exact_at(buffer, at)?;
         socket.write_all(buffer).await?;
-        (left, at) = (left - part, at + part);
         line.sent(part);
         tasks::share_thread().await;
     }

@@ -12,7 +12,7 @@ use crate::node::new_node;
 use crate::persistence::disk::Disk;
 use crate::replication::encoded::Encoded;
 use crate::replication::link::Address;
-use crate::replication::primary::request::{About, Request};
+use crate::replication::primary::request::{About, SyncRequest};
 use crossbeam_channel::Receiver;
 use kvshard::command::ArgsBuf;
 use std::os::fd::OwnedFd;
@@ -95,7 +95,7 @@ impl Script {
             created_ms: 0,
         };
         let about = About { port: 7001, eof: true, psync2: true, ..About::default() };
-        let request = Request::Psync { id: id.as_bytes().to_vec(), offset, failover: false };
+        let request = SyncRequest::Psync { id: id.as_bytes().to_vec(), offset, failover: false };
         self.take(ToPeers::Adopt(Box::new(Departed { tls: None, socket, client, about, request, input: Vec::new() })));
     }
 

@@ -51,10 +51,10 @@ pub trait Owner {
 /// One thing to be sent on a connection.
 pub enum Post {
     Bytes(Chunk),
-    /// The first `bytes` bytes of a file.
+    /// A part of a file.
     File {
         file: Arc<File>,
-        bytes: u64,
+        range: std::ops::Range<u64>,
     },
     /// The connection is to be closed when everything before has been sent. `closed` follows.
     End,

@@ -77,6 +77,8 @@ impl fmt::Debug for Command<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Annotation<'a> {
     pub offset: u64,
+    /// Where the next line begins.
+    pub end: u64,
     /// From the `#` on, without its line end.
     pub line: &'a [u8],
     /// The offset of the MULTI whose block contains the line.
@@ -241,6 +243,7 @@ impl AofReader {
             }),
             Found::Annotation { start, end } => Step::Annotation(Annotation {
                 offset: self.offset(start),
+                end: self.offset(self.start),
                 line: &self.buffer[start..end],
                 transaction: self.transaction.map(|(offset, _)| offset),
             }),
@@ -430,7 +433,7 @@ mod tests {
                     assert_eq!(raw.len() as u64, end - offset);
                     seen.push(Seen::Command { offset, end, args: args.iter().map(<[u8]>::to_vec).collect(), transaction });
                 }
-                Ok(Step::Annotation(Annotation { offset, line, transaction })) => {
+                Ok(Step::Annotation(Annotation { offset, line, transaction, .. })) => {
                     seen.push(Seen::Annotation { offset, line: line.to_vec(), transaction });
                 }
                 Ok(Step::Preamble) => {

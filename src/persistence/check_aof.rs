@@ -3,11 +3,12 @@
 //!
 //! Prints the same lines, asks the same questions and has the same exit codes as redis-check-aof 7.0.15, also for invalid input:
 //! it stops at the first error, and counts the lines of all files together. It is stricter than the server about line ends, and
-//! looser about counts (`*0` is a command without arguments). Only the last file is ever cut, and only after a `y`, or at a
-//! timestamp.
+//! looser about counts (`*0` is a command without arguments). Files are cut only after a `y`, or at a timestamp, and what is
+//! cut off is [kept](super::cut). Of Redis's files only the last is cut; [`repair`] has what kvcore's segments need.
 //!
-//! An RDB at the beginning of a file is checked by the caller's [`PreambleCheck`]. Files are read once, with a buffer of fixed
-//! size; the bytes of values are skipped.
+//! An RDB at the beginning of a file is checked by the caller's [`PreambleCheck`].
+
+mod repair;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, OpenOptions};
@@ -18,8 +19,11 @@ use std::path::{Path, PathBuf};
 use kvshard::number::leading_integer;
 
 use super::manifest::{LINE_BYTES_MAX as MANIFEST_LINE_BYTES_MAX, Manifest};
+use super::segment::Line;
+use super::spanning::SegmentSeq;
 use crate::config::structures::os_reason;
 use crate::observe::log;
+use repair::{Checked, Reading, read_as_start};
 
 /// Longest header line of a command. A longer one counts as a line without CR LF.
 const HEADER_BYTES_MAX: usize = 127;
@@ -109,22 +113,17 @@ impl Options {
 /// The check ends with exit code 1; the reason has been printed.
 struct Stop;
 
-/// What is printed about a file that did not stop the check.
-enum FileVerdict {
-    Valid,
-    Empty,
-    Truncated,
-    TruncatedToTimestamp,
-}
-
 /// A file to check: the one named, or one of a manifest's.
 struct Subject<'a> {
     /// As printed.
     name: &'a str,
+    style: &'static str,
     path: &'a Path,
-    /// Only the last file may be cut.
-    is_last: bool,
+    /// It is the last file, or an incremental one among kvcore's segments.
+    may_be_cut: bool,
     begins_with_rdb: bool,
+    /// Its number, if it is an incremental file of a manifest.
+    segment: Option<SegmentSeq>,
 }
 
 struct Check<'a> {
@@ -152,9 +151,8 @@ impl Check<'_> {
         let begins_with_rdb = self.begins_with_rdb(path)?;
         self.say("Start checking Old-Style AOF\n");
         let name = path.to_string_lossy();
-        let verdict = self.file(&Subject { name: &name, path, is_last: true, begins_with_rdb })?;
-        self.verdict(&verdict, &name, "AOF");
-        Ok(())
+        let file = self.file(&Subject { name: &name, style: "AOF", path, may_be_cut: true, begins_with_rdb, segment: None })?;
+        self.cut_all(&[file])
     }
 
     fn multi_part(&mut self, path: &Path) -> Result<(), Stop> {
@@ -166,23 +164,26 @@ impl Check<'_> {
             let path = [directory.as_bytes(), b"/", name].concat();
             (String::from_utf8_lossy(name).into_owned(), PathBuf::from(OsString::from_vec(path)))
         };
+        let mut files = Vec::new();
         if let Some(base) = manifest.base() {
             let (name, path) = place(&base.name);
             let begins_with_rdb = self.begins_with_rdb(&path)?;
             let format = if begins_with_rdb { "RDB" } else { "RESP" };
             self.say(&format!("Start to check BASE AOF ({format} format).\n"));
-            let verdict = self.file(&Subject { name: &name, path: &path, is_last: count == 1, begins_with_rdb })?;
-            self.verdict(&verdict, &name, "BASE AOF");
+            let (style, may_be_cut) = ("BASE AOF", count == 1);
+            files.push(self.file(&Subject { name: &name, style, path: &path, may_be_cut, begins_with_rdb, segment: None })?);
         }
         if !manifest.incremental().is_empty() {
             self.say("Start to check INCR files.\n");
         }
+        let has_segments = manifest.incremental().iter().any(|entry| Line::begins(&place(&entry.name).1));
         for (index, entry) in manifest.incremental().iter().enumerate() {
-            let (name, path) = place(&entry.name);
-            let is_last = index + 1 == manifest.incremental().len();
-            let verdict = self.file(&Subject { name: &name, path: &path, is_last, begins_with_rdb: false })?;
-            self.verdict(&verdict, &name, "INCR AOF");
+            let ((name, path), style, segment) = (place(&entry.name), "INCR AOF", Some(SegmentSeq(entry.seq)));
+            let may_be_cut = has_segments || index + 1 == manifest.incremental().len();
+            files.push(self.file(&Subject { name: &name, style, path: &path, may_be_cut, begins_with_rdb: false, segment })?);
         }
+        self.cut_dependents(&mut files)?;
+        self.cut_all(&files)?;
         self.say("All AOF files and manifest are valid\n");
         Ok(())
     }
@@ -204,15 +205,18 @@ impl Check<'_> {
         })
     }
 
-    /// Whether the file is a manifest: one that has a line beginning with `file`.
+    /// Whether the file is a manifest: a line begins with `file` before any command or RDB does, whose data may have such a line.
     fn is_manifest(&mut self, path: &Path) -> Result<bool, Stop> {
         let mut text = Text::new(self.open_to_look(path)?);
-        let mut found = false;
         let mut line = Vec::new();
         loop {
             match text.line(MANIFEST_LINE_BYTES_MAX, &mut line) {
-                Ok(0) => return Ok(found),
-                Ok(_) => found |= line.starts_with(b"file"),
+                Ok(_) if line.starts_with(b"#") => {}
+                Ok(0) => return Ok(false),
+                Ok(_) if line.starts_with(b"*") => return Ok(false),
+                Ok(_) if line.starts_with(b"REDIS") || line.starts_with(b"VALKEY") => return Ok(false),
+                Ok(_) if line.starts_with(b"file") => return Ok(true),
+                Ok(_) => {}
                 Err(_) => return self.stop(&format!("Cannot read file: {}\n", path.display())),
             }
         }
@@ -222,28 +226,60 @@ impl Check<'_> {
         let mut start = Vec::new();
         // An RDB's header has eight bytes. Read errors are reported later, when the file is checked.
         let _unreadable = self.open_to_look(path)?.take(8).read_to_end(&mut start);
-        Ok(start.len() == 8 && start.starts_with(b"REDIS"))
+        Ok(start.len() == 8 && (start.starts_with(b"REDIS") || start.starts_with(b"VALKEY")))
     }
 
     fn open_to_look(&mut self, path: &Path) -> Result<File, Stop> {
         File::open(path).or_else(|error| self.stop(&format!("Cannot open file {}: {}\n", path.display(), os_reason(&error))))
     }
 
-    fn file(&mut self, subject: &Subject<'_>) -> Result<FileVerdict, Stop> {
-        let Subject { name, path, is_last, begins_with_rdb } = *subject;
+    /// Checks a file, and says so if it is to stay as it is.
+    fn file(&mut self, subject: &Subject<'_>) -> Result<Checked, Stop> {
+        let Subject { name, style, path, may_be_cut, .. } = *subject;
         let opened = OpenOptions::new().read(true).write(true).open(path);
-        let mut file = opened
+        let file = opened
             .or_else(|error| self.stop(&format!("Cannot open file {}: {}, aborting...\n", path.display(), os_reason(&error))))?;
         let size = match file.metadata() {
             Ok(metadata) => metadata.len(),
             Err(_) => return self.stop(&format!("Cannot stat file: {name}, aborting...\n")),
         };
-        if size == 0 {
-            return Ok(FileVerdict::Empty);
+        let mut text = self.text_of(file, subject)?;
+        let start = text.position;
+        let Ending { end, is_at_timestamp } = self.commands(&mut text, subject)?;
+        let mut checked = Checked { name: name.to_owned(), path: path.to_owned(), size, end, contents: None };
+        // A repair must leave nothing that a start refuses.
+        if self.fix || Line::begins(path) {
+            self.apply_rules_of_start(&mut checked, start, subject)?;
         }
+        if is_at_timestamp && checked.end == end {
+            return Ok(checked);
+        }
+        if !self.error.is_empty() {
+            let error = format!("{}\n", std::mem::take(&mut self.error));
+            self.say(&error);
+        }
+        let (end, diff, line) = (checked.end, size.saturating_sub(checked.end), self.line);
+        match self.to_timestamp {
+            _ if size == 0 => {}
+            to if diff == 0 && to != 0 => self.say(&format!("Truncate nothing in AOF {name} to timestamp {to}\n")),
+            _ => self
+                .say(&format!("AOF analyzed: filename={name}, size={size}, ok_up_to={end}, ok_up_to_line={line}, diff={diff}\n")),
+        }
+        if diff == 0 {
+            self.say(&format!("{style} {name} is {}\n", if size == 0 { "empty" } else { "valid" }));
+        } else if !self.fix {
+            return self.stop(&format!("AOF {name} is not valid. Use the --fix option to try fixing it.\n"));
+        } else if !may_be_cut {
+            return self.stop(&format!("Failed to truncate AOF {name} because it is not the last file\n"));
+        }
+        Ok(checked)
+    }
+
+    /// A file's commands, which may follow an RDB.
+    fn text_of(&mut self, mut file: File, subject: &Subject<'_>) -> Result<Text, Stop> {
         let mut start = 0;
-        if begins_with_rdb {
-            match (self.preamble_check)(name, &mut file, self.out) {
+        if subject.begins_with_rdb {
+            match (self.preamble_check)(subject.name, &mut file, self.out) {
                 Some(end) => {
                     self.say("RDB preamble is OK, proceeding with AOF tail...\n");
                     start = end;
@@ -251,48 +287,26 @@ impl Check<'_> {
                 None => return self.stop("RDB preamble of AOF file is not sane, aborting.\n"),
             }
         }
-        let mut text = match file.seek(SeekFrom::Start(start)) {
-            Ok(_) => Text { reader: BufReader::new(file), position: start },
-            Err(_) => return self.stop(&format!("Failed to read from AOF {name}, aborting...\n")),
-        };
-        let Some(good_end) = self.commands(&mut text, subject)? else {
-            return Ok(FileVerdict::TruncatedToTimestamp);
-        };
-        if !self.error.is_empty() {
-            let error = format!("{}\n", self.error);
-            self.say(&error);
-        }
-        let diff = size.saturating_sub(good_end);
-        if diff == 0 && self.to_timestamp != 0 {
-            self.say(&format!("Truncate nothing in AOF {name} to timestamp {}\n", self.to_timestamp));
-            return Ok(FileVerdict::Valid);
-        }
-        let line = self.line;
-        self.say(&format!(
-            "AOF analyzed: filename={name}, size={size}, ok_up_to={good_end}, ok_up_to_line={line}, diff={diff}\n"
-        ));
-        if diff == 0 {
-            return Ok(FileVerdict::Valid);
-        }
-        if !self.fix {
-            return self.stop(&format!("AOF {name} is not valid. Use the --fix option to try fixing it.\n"));
-        }
-        if !is_last {
-            return self.stop(&format!("Failed to truncate AOF {name} because it is not the last file\n"));
-        }
-        self.say(&format!("This will shrink the AOF {name} from {size} bytes, with {diff} bytes, to {good_end} bytes\n"));
-        if !self.confirmed() {
-            return self.stop("Aborting...\n");
-        }
-        match text.reader.get_ref().set_len(good_end) {
-            Ok(()) => Ok(FileVerdict::Truncated),
-            Err(_) => self.stop(&format!("Failed to truncate AOF {name}\n")),
+        match file.seek(SeekFrom::Start(start)) {
+            Ok(_) => Ok(Text { reader: BufReader::new(file), position: start }),
+            Err(_) => self.stop(&format!("Failed to read from AOF {}, aborting...\n", subject.name)),
         }
     }
 
-    /// Reads commands and annotations up to the end or to the first error. Returns where the valid part ends, or `None` when the
-    /// file was cut at a timestamp.
-    fn commands(&mut self, text: &mut Text, subject: &Subject<'_>) -> Result<Option<u64>, Stop> {
+    /// Moves the end of a file, whose commands begin at `start`, to the first thing that a start refuses.
+    fn apply_rules_of_start(&mut self, checked: &mut Checked, start: u64, subject: &Subject<'_>) -> Result<(), Stop> {
+        let read = read_as_start(subject.path, start..checked.end, subject.segment);
+        let Reading { contents, damage } =
+            read.or_else(|_| self.stop(&format!("Failed to read from AOF {}, aborting...\n", subject.name)))?;
+        if let Some(damage) = damage {
+            (checked.end, self.error) = (contents.bytes, format!("0x{:16x}: {damage}", contents.bytes));
+        }
+        checked.contents = subject.segment.map(|_| contents);
+        Ok(())
+    }
+
+    /// Reads commands and annotations up to the end, to the first error, or to a timestamp that is too late.
+    fn commands(&mut self, text: &mut Text, subject: &Subject<'_>) -> Result<Ending, Stop> {
         let mut depth = 0;
         let mut good_end = text.position;
         let at_end = loop {
@@ -304,7 +318,7 @@ impl Check<'_> {
                 Ok(None) => break true,
                 Ok(Some(b'#')) => {
                     if self.annotation(text, subject)? {
-                        return Ok(None);
+                        return Ok(Ending { end: good_end, is_at_timestamp: true });
                     }
                 }
                 Ok(Some(b'*')) => match self.command(text, subject, &mut depth) {
@@ -325,10 +339,10 @@ impl Check<'_> {
         if at_end && depth != 0 {
             self.error = format!("0x{:16x}: Reached EOF before reading EXEC for MULTI", self.looked_at);
         }
-        Ok(Some(good_end))
+        Ok(Ending { end: good_end, is_at_timestamp: false })
     }
 
-    /// Returns whether the file was cut at this annotation.
+    /// Returns whether the file is to be cut at this annotation.
     fn annotation(&mut self, text: &mut Text, subject: &Subject<'_>) -> Result<bool, Stop> {
         let (offset, path, to) = (text.position, subject.path.display(), self.to_timestamp);
         self.looked_at = offset;
@@ -348,17 +362,14 @@ impl Check<'_> {
         if offset == 0 {
             return self.stop(&format!("AOF {path} has nothing before timestamp {to}, aborting...\n"));
         }
-        if !subject.is_last {
+        if !subject.may_be_cut {
             return self.stop(&format!(
                 "Failed to truncate AOF {path} to timestamp {to} to offset {offset} because it is not the last file.\n\
                  If you insist, please delete all files after this file according to the manifest file and delete the \
                  corresponding records in manifest file manually. Then re-run redis-check-aof.\n"
             ));
         }
-        match text.reader.get_ref().set_len(offset) {
-            Ok(()) => Ok(true),
-            Err(_) => self.stop(&format!("Failed to truncate AOF {path} to timestamp {to}\n")),
-        }
+        Ok(true)
     }
 
     fn command(&mut self, text: &mut Text, subject: &Subject<'_>, depth: &mut i32) -> Result<(), CommandEnd> {
@@ -434,17 +445,6 @@ impl Check<'_> {
         matches!(self.input.read(&mut answer), Ok(1)) && answer[0].eq_ignore_ascii_case(&b'y')
     }
 
-    fn verdict(&mut self, verdict: &FileVerdict, name: &str, style: &str) {
-        let to = self.to_timestamp;
-        let line = match verdict {
-            FileVerdict::Valid => format!("{style} {name} is valid\n"),
-            FileVerdict::Empty => format!("{style} {name} is empty\n"),
-            FileVerdict::Truncated => format!("Successfully truncated AOF {name}\n"),
-            FileVerdict::TruncatedToTimestamp => format!("Successfully truncated AOF {name} to timestamp {to}\n"),
-        };
-        self.say(&line);
-    }
-
     fn say(&mut self, text: &str) {
         let _unwritable = self.out.write_all(text.as_bytes());
     }
@@ -453,6 +453,12 @@ impl Check<'_> {
         self.say(text);
         Err(Stop)
     }
+}
+
+/// Where the part of a file ends that is to be kept.
+struct Ending {
+    end: u64,
+    is_at_timestamp: bool,
 }
 
 /// Why a command was not read to its end.
@@ -556,13 +562,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    struct Place {
+    struct TestFolder {
         directory: tempfile::TempDir,
     }
 
-    impl Place {
-        fn new() -> Place {
-            Place { directory: tempfile::tempdir().expect("a temporary directory") }
+    impl TestFolder {
+        fn new() -> TestFolder {
+            TestFolder { directory: tempfile::tempdir().expect("a temporary directory") }
         }
 
         fn path(&self, name: &str) -> String {
@@ -597,7 +603,7 @@ mod tests {
 
     #[test]
     fn a_tail_is_cut_after_a_yes() {
-        let place = Place::new();
+        let place = TestFolder::new();
         let path = place.write("a", &[PING, b"*1\r\n$4\r\nPI"].concat());
         let analysis = "Start checking Old-Style AOF\n0x              16: Expected to read 6 bytes, got 2 bytes\n\
                         AOF analyzed: filename=a, size=24, ok_up_to=14, ok_up_to_line=6, diff=10\n";
@@ -615,7 +621,7 @@ mod tests {
 
     #[test]
     fn the_rdb_part_is_another_s() {
-        let place = Place::new();
+        let place = TestFolder::new();
         let base = place.write("b", b"REDIS0011");
         let tail = place.write("t", &[b"REDIS0011", PING].concat());
         let manifest = place.write("m", b"file b seq 1 type b\nfile i seq 1 type i\n");
@@ -656,7 +662,7 @@ mod tests {
             "*1\r\n", "*2\r\n", "$4\r\n", "PING\r\n", "*1\r\n$5\r\nMULTI\r\n", "*1\r\n$4\r\nexec\r\n", "#TS:5\r\n", "#TS:", "$-1\r\n", "\0",
             "file a seq 1 type i\n", "REDIS", "\u{ff}", "$9223372036854775807\r\n", "*9999999999\r\n",
         ][..]), 0..20), switch in 0usize..3) {
-            let place = Place::new();
+            let place = TestFolder::new();
             let path = place.write("a", pieces.concat().as_bytes());
             let arguments = [vec!["--fix", &path], vec![&path], vec!["--truncate-to-timestamp", "4", &path]];
             let (code, out) = place.check(&arguments[switch], "y", sane_after_nine);

@@ -13,7 +13,7 @@ use super::aof_reader::LINE_BYTES_MAX;
 use super::disk::Disk;
 use super::manifest::{BaseFormat, Manifest, store};
 use super::segment::SegmentEncoder;
-use super::spanning::{Operation, OperationId, Part, SegmentSeq};
+use super::spanning::{Operation, OperationId, SegmentPart, SegmentSeq};
 
 const STARTUP: Duration = Duration::from_secs(20);
 const MANIFEST: &str = "appendonly.aof.manifest";
@@ -86,7 +86,7 @@ fn redis_loads_a_base_and_a_segment_for_each_core() {
     };
     let (a, b) = ([&b"SET"[..], b"a", b"2"], [&b"SET"[..], b"b", b"3"]);
     let [first, second] = [[(0, [&b"SET"[..], b"large", &[0xA5; 50_000]]), (1, a)], [(0, a), (0, b)]].map(|part| effects(&part));
-    let part = |seq, effects| Part { segment: SegmentSeq(seq), seen_bytes: 0, effects };
+    let part = |seq, effects| SegmentPart { segment: SegmentSeq(seq), seen_bytes: 0, effects };
     let parts = [part(1, &first), part(2, &second)];
     let operation = Operation { id: OperationId(7), parts: &parts };
     let segment = |seq| {

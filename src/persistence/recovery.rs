@@ -18,6 +18,9 @@
 //! begin with a block that holds only the annotation, so that no later write is durable without the change. SWAPDB depends on the
 //! previous segments, which it lists without commands. FLUSHALL does not depend on them.
 //!
+//! **Edits.** A segment that was on disk when its core went on in the next one has lost nothing. If it is shorter than an operation
+//! saw it, somebody has removed a command, and that is no reason to cut.
+//!
 //! **Order.** An operation's id is drawn from one counter while all its locks are held. Of two operations that touch one key
 //! the first to run therefore has the smaller id, and lost parts are appended in the order of their ids, behind all that the
 //! segment still has and before the next segment of its core. Ids go on from [`Recovery::next_operation`] after a start.
@@ -52,6 +55,11 @@ impl Contents {
         self.bytes <= self.head_bytes
     }
 
+    /// Whether one of the `later` segments shows that this one was on disk as a whole.
+    fn is_settled(&self, later: &[Contents]) -> bool {
+        self.line.is_some() && later.iter().any(|other| other.line == self.line && other.after.is_none() && !other.is_empty())
+    }
+
     /// Whether a crash may have left the segment with a torn tail, given the `later` segments. A segment followed by another of
     /// the same core was fully synced, unless that one's `after` says otherwise.
     pub fn may_be_cut(&self, later: &[Contents]) -> bool {
@@ -70,12 +78,18 @@ pub struct Survey {
     /// Records of the block in progress.
     pending: Vec<(u64, Record)>,
     contents: Contents,
+    knows_segment: bool,
 }
 
 impl Survey {
     pub fn new(segment: SegmentSeq) -> Survey {
         let contents = Contents { segment, line: None, head_bytes: 0, after: None, bytes: 0, records: Vec::new() };
-        Survey { decoder: Decoder::default(), pending: Vec::new(), contents }
+        Survey { decoder: Decoder::default(), pending: Vec::new(), contents, knows_segment: true }
+    }
+
+    /// For a file without its manifest, whose records may be of any segment.
+    pub fn of_unknown_segment() -> Survey {
+        Survey { knows_segment: false, ..Survey::new(SegmentSeq(0)) }
     }
 
     pub fn annotation(&mut self, annotation: &Annotation<'_>) -> Result<(), Damage> {
@@ -89,7 +103,7 @@ impl Survey {
             self.contents.after = None;
         }
         if let Some(record) = self.decoder.line(annotation.line)? {
-            if record.own != self.contents.segment {
+            if self.knows_segment && record.own != self.contents.segment {
                 return Err(Damage::Elsewhere(record.own));
             }
             self.pending.push((annotation.transaction.unwrap_or(annotation.offset), record));
@@ -133,6 +147,8 @@ fn before_this(text: &[u8]) -> Option<(SegmentSeq, u64)> {
 pub struct Completion {
     pub segment: SegmentSeq,
     pub operation: OperationId,
+    /// The segment's length when the operation had locked its keys there; 0: unknown.
+    pub seen_bytes: u64,
     /// To be appended to the segment by [`SegmentEncoder::completion`](super::segment::SegmentEncoder::completion). Begins with SELECT.
     pub commands: Vec<u8>,
 }
@@ -148,6 +164,12 @@ pub struct Recovery {
     pub without_segment: Vec<(OperationId, SegmentSeq)>,
     /// The first unused operation id.
     pub next_operation: OperationId,
+}
+
+impl Recovery {
+    pub fn completions_of(&self, segment: SegmentSeq) -> Vec<&Completion> {
+        self.completions.iter().filter(|completion| completion.segment == segment).collect()
+    }
 }
 
 /// Two segments disagree about what an operation does to a third: one of the files is not what was written.
@@ -169,8 +191,11 @@ impl fmt::Display for Disagreement {
 pub fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
     let mut bytes: BTreeMap<SegmentSeq, u64> = contents.iter().map(|contents| (contents.segment, contents.bytes)).collect();
     let mut cuts = BTreeMap::new();
+    let is_settled = |(at, segment): &(usize, &Contents)| segment.is_settled(&contents[at + 1..]);
+    let mut settled: BTreeSet<SegmentSeq> = contents.iter().enumerate().filter(is_settled).map(|(_, own)| own.segment).collect();
     for later in contents.iter().filter(|later| !later.is_empty()) {
-        let has_lost = |(before, due): (SegmentSeq, u64)| bytes.get(&before).is_some_and(|&bytes| bytes < due);
+        let is_short = |(before, due): (SegmentSeq, u64)| bytes.get(&before).is_some_and(|&bytes| bytes < due);
+        let has_lost = |after: (SegmentSeq, u64)| is_short(after) && !settled.contains(&after.0);
         if later.after.is_some_and(has_lost) {
             // This segment depends on bytes that the core's previous segment lost in a machine failure.
             bytes.insert(later.segment, later.head_bytes);
@@ -179,13 +204,14 @@ pub fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
     }
     // A cut may remove what other operations had seen, which makes another cut necessary.
     let missing = loop {
-        let (missing, cut) = look(contents, &bytes)?;
+        let (missing, cut) = look(contents, &bytes, &settled)?;
         let Some((segment, offset)) = cut else { break missing };
         let line = contents.iter().find(|contents| contents.segment == segment).and_then(|contents| contents.line);
         let later = contents.iter().filter(|later| later.segment > segment && later.line == line && !later.is_empty());
         for (segment, offset) in later.map(|later| (later.segment, later.head_bytes)).chain([(segment, offset)]) {
             bytes.insert(segment, offset);
             cuts.insert(segment, offset);
+            settled.remove(&segment);
         }
     };
     let records = contents.iter().flat_map(|contents| &contents.records);
@@ -194,7 +220,8 @@ pub fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
     let mut recovery = Recovery { cuts, next_operation, ..Recovery::default() };
     for ((segment, operation), part) in missing {
         if bytes.contains_key(&segment) {
-            recovery.completions.push(Completion { segment, operation, commands: part.commands.clone() });
+            let (seen_bytes, commands) = (part.seen_bytes, part.commands.clone());
+            recovery.completions.push(Completion { segment, operation, seen_bytes, commands });
         } else {
             recovery.without_segment.push((operation, segment));
         }
@@ -206,10 +233,11 @@ pub fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
 type Missing<'c> = BTreeMap<(SegmentSeq, OperationId), &'c OtherPart>;
 
 /// The parts that are missing if the segments have these lengths (`bytes`), and the first place to cut: a block there depends on
-/// lost bytes.
+/// lost bytes. The `settled` segments have lost none.
 fn look<'c>(
     contents: &'c [Contents],
     bytes: &BTreeMap<SegmentSeq, u64>,
+    settled: &BTreeSet<SegmentSeq>,
 ) -> Result<(Missing<'c>, Option<(SegmentSeq, u64)>), Disagreement> {
     let records = || {
         contents.iter().flat_map(|contents| {
@@ -221,7 +249,8 @@ fn look<'c>(
     let mut missing = Missing::new();
     for (own, offset, record) in records() {
         for part in record.others.iter().filter(|part| !held.contains(&(part.segment, record.id))) {
-            if bytes.get(&part.segment).is_some_and(|left| *left < part.seen_bytes) {
+            let is_edited = part.commands.is_empty() && settled.contains(&part.segment);
+            if !is_edited && bytes.get(&part.segment).is_some_and(|left| *left < part.seen_bytes) {
                 return Ok((missing, Some((own, offset))));
             }
             if part.commands.is_empty() {
@@ -240,7 +269,7 @@ fn look<'c>(
 mod tests {
     use super::super::aof_reader::{AofReader, End, Step};
     use super::super::segment::SegmentEncoder;
-    use super::super::spanning::{Operation, Part};
+    use super::super::spanning::{Operation, SegmentPart};
     use super::super::testing::{Owned, built};
     use super::*;
     use kvshard::Effects;
@@ -314,7 +343,12 @@ mod tests {
                 let segment = SegmentSeq(*seq);
                 let expected: Vec<Completion> = lost
                     .iter()
-                    .map(|lost| Completion { segment, operation: OperationId(lost.id), commands: lost.commands(*seq) })
+                    .map(|lost| Completion {
+                        segment,
+                        operation: OperationId(lost.id),
+                        seen_bytes: 0,
+                        commands: lost.commands(*seq),
+                    })
                     .collect();
                 let recovery = recover(&contents).expect("agreement");
                 assert_eq!(recovery.completions, expected, "segment {seq} cut at {cut}");
@@ -369,7 +403,7 @@ mod tests {
         assert_eq!(cuts(&[first, unused, segment(3, &format!("#KVAFTER:@1^{whole}\r\n"))]), []);
     }
 
-    /// SWAPDB must be dropped if a power failure has lost some of the data that it moved.
+    /// SWAPDB must be dropped if a power failure has lost some of the data that it moved, but not if that was removed by hand.
     #[test]
     fn a_change_to_all_shards_goes_with_what_it_had_seen() {
         let head = |core: usize| Line { core, cores: 2 }.head();
@@ -388,6 +422,8 @@ mod tests {
         for lost in [0, 1] {
             let mut left = all.clone();
             left[lost].bytes = left[lost].head_bytes;
+            assert_eq!(recover(&left).expect("agreement").cuts, [].into());
+            left[2 + lost].after = Some((left[lost].segment, all[lost].bytes));
             let recovery = recover(&left).expect("agreement");
             assert_eq!(recovery.cuts, [3, 4].map(|seq| (SegmentSeq(seq), all[0].head_bytes)).into());
             assert_eq!(recovery.completions, []);
@@ -444,12 +480,12 @@ mod tests {
                 built(&[(0, vec![b"SET".to_vec(), vec![b'0' + *segment as u8], step.to_string().into_bytes()])])
             };
             let all: Vec<Effects> = changed.iter().map(effects).collect();
-            let part = |(&segment, effects): (&usize, _)| Part {
+            let part = |(&segment, effects): (&usize, _)| SegmentPart {
                 segment: SegmentSeq(segment as i64),
                 seen_bytes: out[segment].len() as u64,
                 effects,
             };
-            let parts: Vec<Part<'_>> = changed.iter().zip(&all).map(part).collect();
+            let parts: Vec<SegmentPart<'_>> = changed.iter().zip(&all).map(part).collect();
             let operation = Operation { id: OperationId(step as u64), parts: &parts };
             for segment in changed {
                 encoders[segment].operation(0, &operation, SegmentSeq(segment as i64), &mut out[segment]);

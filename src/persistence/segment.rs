@@ -15,14 +15,17 @@
 //!
 //! Does not write to files: bytes are appended to a buffer of the caller.
 
-use std::io::Write;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::path::Path;
 
 use kvshard::Effects;
-use kvshard::effects::{EXEC, MULTI, Sink};
+use kvshard::effects::{EXEC, MULTI, Sink, select};
 
 use super::recovery::Completion;
 use super::spanning::{Operation, SegmentSeq, annotate};
 
+const HEAD: &[u8] = b"#KVSEGMENT:";
 /// The prefix of the line that [`Line::after`] builds.
 pub const AFTER: &[u8] = b"#KVAFTER:";
 /// Appended to a segment that begins with an [`AFTER`] line, once the core's earlier segments are on disk.
@@ -46,9 +49,15 @@ impl Line {
         [AFTER, format!("@{}^{bytes}\r\n", segment.0).as_bytes()].concat()
     }
 
+    /// Whether a file begins as a segment does.
+    pub fn begins(path: &Path) -> bool {
+        let mut start = [0; HEAD.len()];
+        File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == HEAD
+    }
+
     /// Reads the first line of a segment, without its line end. `None`: the annotation is of another kind.
     pub fn parse(annotation: &[u8]) -> Option<Line> {
-        let text = std::str::from_utf8(annotation.strip_prefix(b"#KVSEGMENT:")?).ok()?;
+        let text = std::str::from_utf8(annotation.strip_prefix(HEAD)?).ok()?;
         let (core, cores) = text.split_once('/')?;
         let line = Line { core: core.parse::<usize>().ok()?.checked_sub(1)?, cores: cores.parse().ok()? };
         (line.core < line.cores).then_some(line)
@@ -102,6 +111,11 @@ impl SegmentEncoder {
         });
     }
 
+    /// Appends a command that changes nothing.
+    pub fn nothing(&mut self, out: &mut Vec<u8>) {
+        select(self.selected.take().unwrap_or(0), &mut self.selected, out);
+    }
+
     /// Appends a part of an operation that the segment has lost in a crash.
     pub fn completion(&mut self, now: i64, completion: &Completion, out: &mut Vec<u8>) {
         self.block(now, out, |_, out| {
@@ -147,7 +161,7 @@ pub mod testing {
 
 #[cfg(test)]
 mod tests {
-    use super::super::spanning::{OperationId, Part};
+    use super::super::spanning::{OperationId, SegmentPart};
     use super::testing::groups;
     use super::*;
 
@@ -218,7 +232,7 @@ mod tests {
     fn an_operation_is_a_block_with_the_parts_of_the_others() {
         let (a, b) = (groups(&[&[(0, "SET a 1")], &[(0, "DEL c"), (0, "DEL d")]]), groups(&[&[(0, "SET b 1")]]));
         let none = Effects::default();
-        let part = |seq, seen_bytes, effects| Part { segment: SegmentSeq(seq), seen_bytes, effects };
+        let part = |seq, seen_bytes, effects| SegmentPart { segment: SegmentSeq(seq), seen_bytes, effects };
         // The last part is only a dependency; the one before it gets only the annotation.
         let parts = [part(3, 9, &a), part(4, 0, &b), part(5, 0, &none), part(2, 7, &none)];
         let operation = Operation { id: OperationId(17), parts: &parts };

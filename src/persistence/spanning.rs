@@ -64,12 +64,12 @@ pub struct Operation<'a> {
     pub id: OperationId,
     /// At most one per segment. A part without effects means that the segment gets the annotation or, if `seen_bytes` is set,
     /// only that the operation depends on those bytes.
-    pub parts: &'a [Part<'a>],
+    pub parts: &'a [SegmentPart<'a>],
 }
 
 /// What an operation does to one segment.
 #[derive(Clone, Copy)]
-pub struct Part<'a> {
+pub struct SegmentPart<'a> {
     pub segment: SegmentSeq,
     /// Length of the segment when its keys were lent to the operation; 0: the operation read nothing there.
     pub seen_bytes: u64,
@@ -158,7 +158,7 @@ pub struct Record {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtherPart {
     pub segment: SegmentSeq,
-    /// As in [`Part`].
+    /// As in [`SegmentPart`].
     pub seen_bytes: u64,
     /// Encoded as in a segment; begins with SELECT. Empty if the operation only read from the segment.
     pub commands: Vec<u8>,

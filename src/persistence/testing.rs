@@ -1,6 +1,6 @@
 //! Operations to be written and read by the tests of this module.
 
-use super::spanning::{Operation, OperationId, OtherPart, Part, SegmentSeq, annotate};
+use super::spanning::{Operation, OperationId, OtherPart, SegmentPart, SegmentSeq, annotate};
 use kvshard::Effects;
 
 /// (database, arguments)
@@ -38,7 +38,7 @@ impl Owned {
 
     pub fn with<T>(&self, act: impl FnOnce(&Operation<'_>) -> T) -> T {
         let effects: Vec<Effects> = self.parts.iter().map(|(_, effects)| built(effects)).collect();
-        let part = |((seq, _), effects): (&(i64, Vec<OwnedEffect>), _)| Part {
+        let part = |((seq, _), effects): (&(i64, Vec<OwnedEffect>), _)| SegmentPart {
             segment: SegmentSeq(*seq),
             seen_bytes: self.seen_bytes(*seq),
             effects,

@@ -45,7 +45,7 @@ impl Transport for Sink {
         IS_ONLINE.set(is_online() || matches!(post, Post::File { .. }));
         let bytes = match post {
             Post::Bytes(bytes) => bytes.len() as u64,
-            Post::File { bytes, .. } => bytes,
+            Post::File { range, .. } => range.end - range.start,
             Post::End => 0,
         };
         charge(COSTS.get().send + bytes as f64 * COSTS.get().send_byte);

@@ -1,28 +1,23 @@
-//! The engines of the cores that sleep, which other cores may [visit](crate::dispatch::mesh::visit).
+//! The hosts of the cores that sleep, whose work other cores may [steal](crate::dispatch::host::steal).
 
-use crate::dispatch::Engine;
+use crate::dispatch::host::Host;
 use crate::wait;
 use kvshard::ShardId;
 use std::ptr::NonNull;
 use std::sync::{Arc, Mutex};
 
-/// One place for each core. Clones share the places.
+/// One seat for each core. Clones share the seats.
 #[derive(Clone)]
-pub struct IdleEngines(Arc<[Place]>);
+pub struct IdleHosts(Arc<[Seat]>);
 
+/// Holds the reference that an [`IdleHosts::offer`] was given, until that call returns. Threads share the seats, so the compiler
+/// checks that a host is `Send`.
 #[repr(align(128))]
 #[derive(Default)]
-struct Place(Mutex<Option<Offered>>);
-
-/// Stands for the `&mut Engine` of an [`IdleEngines::offer`] that has not returned.
-struct Offered(NonNull<Engine>);
-
-// SAFETY: an engine is not `Send` because of its `Rc`s, closures and interpreters. All clones of those `Rc`s are in the engine, or
-// in the frames of whoever has it borrowed, so the mutex orders all their uses. None of these values depends on its thread.
-unsafe impl Send for Offered {}
+struct Seat(Mutex<Option<&'static mut Host>>);
 
 /// Ends an offer when it is dropped.
-struct Offer<'a>(&'a Place);
+struct Offer<'a>(&'a Seat);
 
 impl Drop for Offer<'_> {
     fn drop(&mut self) {
@@ -33,22 +28,22 @@ impl Drop for Offer<'_> {
     }
 }
 
-impl IdleEngines {
-    pub fn new(cores: usize) -> IdleEngines {
-        IdleEngines(ShardId::all(cores).map(|_| Place::default()).collect())
+impl IdleHosts {
+    pub fn new(cores: usize) -> IdleHosts {
+        IdleHosts(ShardId::all(cores).map(|_| Seat::default()).collect())
     }
 
-    /// Lets other threads use `engine` while `sleep` runs. Returns when the last of them is done.
-    pub fn offer<T>(&self, engine: &mut Engine, sleep: impl FnOnce() -> T) -> T {
-        let offer = Offer(&self.0[engine.core.id]);
-        *wait::lock(&offer.0.0) = Some(Offered(NonNull::from(engine)));
+    /// Lets other threads use `host` while `sleep` runs. Returns when the last of them is done.
+    pub fn offer<T>(&self, host: &mut Host, sleep: impl FnOnce() -> T) -> T {
+        let offer = Offer(&self.0[host.core.id]);
+        // SAFETY: only the lifetime is extended. `offer` removes the reference before this call returns or unwinds, and waits for
+        // the lock to do so. `steal` lends it out only while it holds that lock, and `host` is not used here meanwhile.
+        *wait::lock(&offer.0.0) = Some(unsafe { NonNull::from(host).as_mut() });
         sleep()
     }
 
-    /// Calls `visit` with the engine of `core`, if that is on offer and nobody else uses it.
-    pub fn visit<T>(&self, core: ShardId, visit: impl FnOnce(&mut Engine) -> T) -> Option<T> {
-        let mut place = self.0[core].0.try_lock().ok()?;
-        // SAFETY: the offer keeps the engine borrowed mutably without using it, and cannot end while the place is locked.
-        Some(visit(unsafe { place.as_mut()?.0.as_mut() }))
+    /// Calls `work` with the host of `core`, if that is on offer and nobody else uses it.
+    pub fn steal<T>(&self, core: ShardId, work: impl FnOnce(&mut Host) -> T) -> Option<T> {
+        self.0[core].0.try_lock().ok()?.as_deref_mut().map(work)
     }
 }

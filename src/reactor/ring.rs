@@ -253,7 +253,7 @@ impl Ring {
             if due == 0 {
                 return;
             }
-            self.make_room();
+            self.free_memory();
             let _ = self.enter(0, 0, EnterFlags::GETEVENTS, Patience::default());
         }
     }
@@ -592,13 +592,13 @@ impl Ring {
         // not move it) or `wake_counter`, all of which live until the operation's last completion, or for ever.
         // `send_all_now` names borrowed memory, and takes these completions before it returns.
         while unsafe { self.uring.submission().push_multiple(entries) }.is_err() {
-            self.make_room();
+            self.free_memory();
         }
     }
 
     /// Submits the full submission queue to make room in it.
     #[cold]
-    fn make_room(&mut self) {
+    fn free_memory(&mut self) {
         // Publish recycled buffers first, or queued receives would starve until the caller next waits.
         self.pool.publish();
         let queued = self.queued();

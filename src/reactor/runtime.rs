@@ -8,7 +8,7 @@ mod mail;
 mod tls;
 
 use super::coalesce::Coalescer;
-use super::idle::IdleEngines;
+use super::idle::IdleHosts;
 use super::listener::{self, Listener};
 use super::listening::Listening;
 use super::{Completion, Errno, Kernel, Output, Token, syscalls};
@@ -16,9 +16,10 @@ use crate::core::connection::{Connection, Stall};
 use crate::core::io_queue::Io;
 use crate::core::log::{How, LogOperation};
 use crate::dispatch::Engine;
-use crate::dispatch::background::lifecycle::TOO_MANY_CLIENTS;
+use crate::dispatch::clients::{self, TOO_MANY_CLIENTS, balance};
+use crate::dispatch::engine::pipeline::READS_MAX;
+use crate::dispatch::host::Host;
 use crate::dispatch::mesh::message::Adopted;
-use crate::dispatch::request::prefetch::READS_MAX;
 use crate::exchange::ConnectionId;
 use crate::observe::{clock, log};
 use slab::Slab;
@@ -36,6 +37,10 @@ mod kind {
 
 const LOG_WRITE: Token = Token::new(kind::LOG, 0, 0);
 const LOG_SYNC: Token = Token::new(kind::LOG, 0, 1);
+
+/// The errors of a socket whose client has closed it without reading all replies.
+const RESET: Errno = Errno(libc::ECONNRESET);
+const BROKEN_PIPE: Errno = Errno(libc::EPIPE);
 
 /// Most connections whose output is sent with one system call.
 const OUTPUTS_MAX: usize = 32;
@@ -74,7 +79,7 @@ pub struct Runtime<K> {
     /// The outputs that are about to be sent together.
     outputs: Vec<Output>,
     coalescer: Coalescer,
-    idle: IdleEngines,
+    idle: IdleHosts,
     last_cron_ms: i64,
     secured: tls::Secured,
 }
@@ -112,7 +117,7 @@ struct Accepting {
 }
 
 impl<K: Kernel> Runtime<K> {
-    pub fn new(ring: K, engine: Engine, idle: IdleEngines, entrances: Vec<Entrance>) -> Self {
+    pub fn new(ring: K, engine: Engine, idle: IdleHosts, entrances: Vec<Entrance>) -> Self {
         Runtime {
             ring,
             engine,
@@ -143,7 +148,7 @@ impl<K: Kernel> Runtime<K> {
             busy |= self.exchange();
             self.arm_receives();
             self.end_turn();
-            if self.engine.core.node.shutdown.is_requested() {
+            if self.engine.host.core.node.shutdown.is_requested() {
                 return self.finish();
             }
             self.run_cron();
@@ -156,50 +161,50 @@ impl<K: Kernel> Runtime<K> {
         self.post(self.engine.has_turns_due_at_once());
         self.flush_output();
         self.close_connections();
-        if self.engine.core.io.has(Io::Move) {
-            self.engine.move_connections();
+        if self.engine.host.core.io.has(Io::Move) {
+            balance::move_connections(&mut self.engine.host.core, &mut self.engine.host.mesh);
         }
-        if self.engine.mesh.has_outgoing() {
-            self.engine.post_all();
+        if self.engine.host.mesh.has_outgoing() {
+            self.engine.host.post_all();
         }
         self.rouse_sleepers(false);
     }
 
     /// Performs the log's pending writes and syncs, directly or through the ring.
     fn serve_log(&mut self, flush: bool) {
-        while let Some(operation) = self.engine.next_log_operation(flush) {
-            perform(&mut self.ring, &mut self.engine, operation);
+        while let Some(operation) = self.engine.host.next_log_operation(flush) {
+            perform(&mut self.ring, &mut self.engine.host, operation);
         }
     }
 
     fn logged(&mut self, completion: Completion) {
         let result = completion.result.map_err(|errno| errno.0);
         if completion.token == LOG_SYNC {
-            self.engine.log_synced(result);
+            self.engine.host.log_synced(result);
         } else {
-            self.engine.log_written(result, completion.bytes.unwrap_or_default().into());
+            self.engine.host.log_written(result, completion.bytes.unwrap_or_default().into());
         }
     }
 
     fn sleep(&mut self, busy: bool) -> std::io::Result<()> {
-        if busy || self.engine.has_turns_due() || !self.engine.mesh.sleep() {
+        if busy || self.engine.has_turns_due() || !self.engine.host.mesh.sleep() {
             return self.ring.submit_and_wait(Some(Duration::ZERO));
         }
-        let began = self.engine.clock.nanos();
+        let began = self.engine.host.core.clock.nanos();
         let wanted = self.coalescer.wanted(began, clock::thread_cpu_nanos);
         // Clients are waiting for the fsync, so do not delay its completion.
-        let wanted = if self.engine.core.log.writes_through() { 1 } else { wanted };
+        let wanted = if self.engine.host.core.log.writes_through() { 1 } else { wanted };
         let timeout = self.engine.sleep();
         let mut sleep = || self.ring.submit_and_coalesce(Some(timeout), wanted, self.coalescer.within());
-        let slept = if self.engine.may_be_visited() { self.idle.offer(&mut self.engine, sleep) } else { sleep() };
-        self.engine.mesh.awake();
-        self.engine.background.load.slept += self.engine.clock.nanos() - began;
+        let slept = if self.engine.allows_stealing() { self.idle.offer(&mut self.engine.host, sleep) } else { sleep() };
+        self.engine.host.mesh.awake();
+        self.engine.balancer.slept += self.engine.host.core.clock.nanos() - began;
         slept
     }
 
     fn run_cron(&mut self) {
-        let now = self.engine.core.now;
-        let period = 1000 / i64::from(self.engine.core.config.hz.max(1));
+        let now = self.engine.host.core.now;
+        let period = 1000 / i64::from(self.engine.host.core.config.hz.max(1));
         if now - self.last_cron_ms >= period {
             self.last_cron_ms = now;
             self.engine.cron();
@@ -231,7 +236,7 @@ impl<K: Kernel> Runtime<K> {
                 })),
             }
             for (nth, completion) in completions.drain(..).enumerate() {
-                if nth > 0 && self.engine.is_slice_over() {
+                if nth > 0 && self.engine.host.is_slice_over() {
                     self.serve_others();
                 }
                 self.complete(completion);
@@ -306,14 +311,14 @@ impl<K: Kernel> Runtime<K> {
                     log::warning(&format!("Error accepting a client connection: {errno}"));
                 }
                 self.paused_listeners.push(index);
-                self.accept_again_ms = self.engine.core.now + ACCEPT_PAUSE_MS;
+                self.accept_again_ms = self.engine.host.core.now + ACCEPT_PAUSE_MS;
             }
         }
     }
 
     /// Gives a new connection to a core.
     fn welcome(&mut self, fd: RawFd, listener: &Listener, access: Access) {
-        let (core, is_direct, has_tls) = (&mut self.engine.core, access == Access::Direct, access == Access::Tls);
+        let (core, is_direct, has_tls) = (&mut self.engine.host.core, access == Access::Direct, access == Access::Tls);
         let surplus = core.node.connections().checked_sub(core.config.maxclients as usize);
         let may_shake_hands = has_tls && surplus.is_none_or(|surplus| surplus < SURPLUS_MAX);
         let tls = may_shake_hands.then(|| core.node.tls.get()).flatten().map(|context| context.accept_client());
@@ -328,23 +333,28 @@ impl<K: Kernel> Runtime<K> {
         let endpoints = listener::endpoints(fd, listener);
         let is_unix = listener.path().is_some();
         let id = core.node.new_client_id();
-        let to = if is_direct { self.engine.core.id } else { self.engine.core_for_new() };
+        let to = if is_direct { core.id } else { balance::core_for_new(core) };
         let (peer, local, is_surplus) = (endpoints.peer, endpoints.local, surplus.is_some());
-        self.engine.hand_over(to, Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus });
+        clients::hand_over(
+            core,
+            &mut self.engine.host.mesh,
+            to,
+            Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus },
+        );
     }
 
     /// Cancels the receives of connections that have sent too much, and arms receives for new connections and those that may read
     /// again. A cancelled receive counts as armed until its last completion, which re-arms it if the connection wants input by
     /// then.
     fn arm_receives(&mut self) {
-        for index in self.engine.core.io.take(Io::CancelReceive) {
-            let Some(connection) = self.engine.core.connections.get(index) else { continue };
+        for index in self.engine.host.core.io.take(Io::CancelReceive) {
+            let Some(connection) = self.engine.host.core.connections.get(index) else { continue };
             if connection.link.receiving && !connection.wants_input() {
                 self.ring.cancel(Token::new(kind::RECEIVE, connection.generation, index.0));
             }
         }
-        for index in self.engine.core.io.take(Io::Receive) {
-            let Some(connection) = self.engine.core.connections.get_mut(index) else { continue };
+        for index in self.engine.host.core.io.take(Io::Receive) {
+            let Some(connection) = self.engine.host.core.connections.get_mut(index) else { continue };
             if !connection.link.receiving && connection.wants_input() {
                 connection.link.receiving = true;
                 let (fd, token) = (connection.link.fd, Token::new(kind::RECEIVE, connection.generation, index.0));
@@ -362,19 +372,20 @@ impl<K: Kernel> Runtime<K> {
     fn received(&mut self, completion: Completion) {
         let Completion { token, result, more, received, bytes } = completion;
         let index = ConnectionId(token.index());
-        let connection = self.engine.core.connections.get(index).filter(|c| is_of(token, c.generation));
+        let connection = self.engine.host.core.connections.get(index).filter(|c| is_of(token, c.generation));
         let (current, has_tls) = (connection.is_some(), connection.is_some_and(|c| c.link.tls.is_some()));
         if has_tls {
             self.received_encrypted(token, more, received, bytes);
         } else if let Some(received) = received {
             if current {
-                let link = &mut self.engine.core.connections[index].link;
+                let link = &mut self.engine.host.core.connections[index].link;
                 link.active_in = self.coalescer.note(link.active_in);
                 let (bytes, pending) = (self.ring.bytes(&received), link.pending_input());
                 let (becomes_long, sent_long) =
                     ((pending + 1..=pending + bytes.len()).contains(&LONG_INPUT_BYTES), link.sends_long);
                 self.engine.receive(index, bytes);
-                let sends_long = self.engine.core.connections.get(index).is_some_and(|connection| connection.link.sends_long);
+                let sends_long =
+                    self.engine.host.core.connections.get(index).is_some_and(|connection| connection.link.sends_long);
                 if more && (becomes_long || (sends_long && !sent_long)) {
                     self.ring.cancel(token);
                 }
@@ -383,14 +394,16 @@ impl<K: Kernel> Runtime<K> {
         } else if let Some(bytes) = bytes.filter(|bytes| current && !bytes.is_empty()) {
             self.engine.receive(index, &bytes);
         }
-        let Some(connection) = self.engine.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else { return };
+        let Some(connection) = self.engine.host.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else {
+            return;
+        };
         if more {
             return;
         }
         connection.link.receiving = false;
         match result {
-            Ok(0) if has_tls => drop(self.secured.receive(&mut self.engine, index, &[])),
-            Ok(0) => self.engine.end_input(index),
+            Ok(0) | Err(RESET | BROKEN_PIPE) if has_tls => drop(self.secured.receive(&mut self.engine, index, &[])),
+            Ok(0) | Err(RESET | BROKEN_PIPE) => self.engine.end_input(index),
             Ok(_) | Err(Errno::NOBUFS | Errno::CANCELED) => {
                 let link = &mut connection.link;
                 if link.lacks_long() && !link.closing && !has_tls {
@@ -399,15 +412,15 @@ impl<K: Kernel> Runtime<K> {
                     self.read_mail();
                     self.engine.receive_in_place(index, len);
                 }
-                self.engine.core.io.push(Io::Receive, index);
+                self.engine.host.core.io.push(Io::Receive, index);
             }
             Err(errno) => {
                 log::verbose(&format!("Reading from client: {errno}"));
-                self.engine.core.close(index, false);
+                self.engine.host.core.close(index, false);
             }
         }
-        if self.engine.core.connections.get(index).is_some_and(|connection| connection.link.leaving.is_some()) {
-            self.engine.core.io.push(Io::Close, index);
+        if self.engine.host.core.connections.get(index).is_some_and(|connection| connection.link.leaving.is_some()) {
+            self.engine.host.core.io.push(Io::Close, index);
         }
     }
 
@@ -416,29 +429,30 @@ impl<K: Kernel> Runtime<K> {
         // Those who wait for a reply come first. Their next requests then arrive while messages go to many subscribers, and share
         // the next turn's sends.
         self.flush_replies();
-        let hold = self.engine.hold();
+        let hold = self.engine.host.core.hold_position();
         // A connection that could send only part of its output is queued again, so that it starts waiting for whatever holds back
         // the rest.
-        while self.engine.core.io.has(Io::Flush) {
-            for indices in self.engine.core.io.take(Io::Flush).chunks(OUTPUTS_MAX) {
+        while self.engine.host.core.io.has(Io::Flush) {
+            for indices in self.engine.host.core.io.take(Io::Flush).chunks(OUTPUTS_MAX) {
                 indices.iter().for_each(|&index| self.flush_connection(index, hold));
                 self.send_outputs();
             }
         }
-        self.engine.core.log.turn_ends();
+        self.engine.host.core.log.turn_ends();
     }
 
     fn flush_connection(&mut self, index: ConnectionId, hold: Option<u64>) {
-        let Some(connection) = self.engine.core.connections.get_mut(index) else { return };
+        let Some(connection) = self.engine.host.core.connections.get_mut(index) else { return };
         connection.link.flush_wanted = false;
         if connection.link.closing {
             // The connection's last pending reply may have arrived without producing output, so check again whether it can close.
-            self.engine.core.io.push(Io::Close, index);
+            self.engine.host.core.io.push(Io::Close, index);
         }
-        if self.engine.check_output(index) {
+        if self.engine.host.core.check_output(index) {
             return;
         }
-        let connection = &mut self.engine.core.connections[index];
+        let hold = self.engine.host.core.hold_of(index, hold);
+        let connection = &mut self.engine.host.core.connections[index];
         if (connection.link.sending > 0 || connection.link.queued_bytes() > 0) && hold.is_none() && connection.link.held.is_none()
         {
             connection.link.queue_output();
@@ -449,35 +463,35 @@ impl<K: Kernel> Runtime<K> {
             Some(tls) if connection.link.queued_bytes() > 0 || tls.session.has_output() => self.send_queued_encrypted(index),
             _ => {}
         }
-        let connection = &mut self.engine.core.connections[index];
+        let connection = &mut self.engine.host.core.connections[index];
         connection.link.unsent = connection.link.out.len() + connection.link.reorder.held_bytes();
         if connection.link.out.is_empty() || connection.link.sending > 0 || connection.holds_output() {
             // The output cannot be sent yet. Record the log position now: it may be sent in a later turn that has no hold of its
             // own.
-            hold.into_iter().for_each(|position| self.engine.hold_output(index, position));
-            self.engine.core.connections[index].link.has_absent_reply = false;
+            hold.into_iter().for_each(|position| self.engine.host.log.hold_output(&mut self.engine.host.core, index, position));
+            self.engine.host.core.connections[index].link.has_absent_reply = false;
             return;
         }
         let sendable = if hold.is_none() && connection.link.held.is_none() {
             connection.link.out.len()
         } else {
-            self.engine.sendable(index, hold)
+            self.engine.host.log.sendable(&mut self.engine.host.core, index, hold)
         };
         if sendable == 0 {
             return;
         }
-        let connection = &mut self.engine.core.connections[index];
+        let connection = &mut self.engine.host.core.connections[index];
         let link = &mut connection.link;
         let rest = if sendable < link.out.len() { link.out.split_off(sendable) } else { Vec::new() };
         let out = std::mem::replace(&mut link.out, rest);
         link.unsent -= out.len();
-        connection.note_sending(self.engine.core.now);
+        connection.note_sending(self.engine.host.core.now);
         self.add_output(index, out);
     }
 
     /// Adds a connection's output to the next [`Runtime::send_outputs`].
     fn add_output(&mut self, index: ConnectionId, mut bytes: Vec<u8>) {
-        let core = &mut self.engine.core;
+        let core = &mut self.engine.host.core;
         let Connection { link, generation, .. } = &mut core.connections[index];
         link.total_net_out += bytes.len() as u64;
         core.counters.net_output_bytes += bytes.len() as u64;
@@ -493,7 +507,7 @@ impl<K: Kernel> Runtime<K> {
 
     /// Sends a connection's queued output as far as its socket takes it at once. The ring then waits with the next few bytes.
     fn send_queued(&mut self, index: ConnectionId) {
-        let core = &mut self.engine.core;
+        let core = &mut self.engine.host.core;
         let Connection { link, generation, .. } = &mut core.connections[index];
         let before = link.queued_bytes();
         while link.queued_bytes() > 0 && link.sending == 0 {
@@ -532,7 +546,7 @@ impl<K: Kernel> Runtime<K> {
             if done < bytes.len() {
                 self.ring.send(fd, bytes, done, token);
             } else {
-                self.engine.core.spare_output.give_back(bytes);
+                self.engine.host.core.spare_output.give_back(bytes);
                 self.continue_output(ConnectionId(token.index()));
             }
         }
@@ -542,48 +556,55 @@ impl<K: Kernel> Runtime<K> {
     fn sent(&mut self, completion: Completion) {
         let Completion { token, result, more, bytes, .. } = completion;
         if let Some(bytes) = bytes {
-            self.engine.core.spare_output.give_back(bytes);
+            self.engine.host.core.spare_output.give_back(bytes);
         }
         let index = ConnectionId(token.index());
-        let Some(connection) = self.engine.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else { return };
-        connection.link.last_interaction_ms = self.engine.core.now;
+        let Some(connection) = self.engine.host.core.connections.get_mut(index).filter(|c| is_of(token, c.generation)) else {
+            return;
+        };
+        connection.link.last_interaction_ms = self.engine.host.core.now;
         if more {
             return;
         }
         connection.link.sending = 0;
-        if let Err(errno) = result {
-            if errno != Errno::CANCELED {
-                log::verbose(&format!("Error writing to client: {errno}"));
+        match result {
+            Ok(_) => {}
+            // What the client has sent still runs. The end of its input then closes the connection.
+            Err(RESET | BROKEN_PIPE) => connection.link.dequeue(connection.link.queued_bytes()),
+            Err(errno) => {
+                if errno != Errno::CANCELED {
+                    log::verbose(&format!("Error writing to client: {errno}"));
+                }
+                connection.link.out.clear();
+                return self.engine.host.core.close(index, false);
             }
-            connection.link.out.clear();
-            return self.engine.core.close(index, false);
         }
         self.continue_output(index);
     }
 
     /// Called when a connection's socket has taken all bytes of a send.
     fn continue_output(&mut self, index: ConnectionId) {
-        let connection = &mut self.engine.core.connections[index];
+        let connection = &mut self.engine.host.core.connections[index];
         connection.link.sending = 0;
         let has_own_output = connection.link.tls.as_ref().is_some_and(|tls| tls.session.has_output());
         if connection.link.out.is_empty() && connection.link.queued_bytes() == 0 && !has_own_output {
             let unused = std::mem::take(&mut connection.link.out);
-            self.engine.core.spare_output.give_back(unused);
+            self.engine.host.core.spare_output.give_back(unused);
             if connection.link.closing {
-                self.engine.core.io.push(Io::Close, index);
+                self.engine.host.core.io.push(Io::Close, index);
             }
         } else {
-            self.engine.core.want_flush(index);
+            self.engine.host.core.want_flush(index);
         }
     }
 
     fn close_connections(&mut self) {
-        for index in self.engine.core.io.take(Io::Close) {
-            let Some(connection) = self.engine.core.connections.get_mut(index) else { continue };
-            if !connection.link.closing || connection.client.in_block {
+        for index in self.engine.host.core.io.take(Io::Close) {
+            let Some(connection) = self.engine.host.core.connections.get_mut(index) else { continue };
+            if !connection.link.closing || connection.client.in_transaction {
                 continue;
             }
-            let output_due = !connection.link.reorder.is_empty() || connection.stall == Stall::Operation;
+            let output_due = !connection.link.reorder.is_empty() || connection.stall == Stall::Pending;
             let output_left = connection.link.pending_output() > 0 || output_due;
             if connection.link.close_after_output && output_left {
                 continue;
@@ -591,14 +612,14 @@ impl<K: Kernel> Runtime<K> {
             let fd = connection.link.fd;
             if connection.link.leaving.is_some() {
                 if !connection.link.receiving && !output_left {
-                    self.engine.departs(index, self.ring.give_away(fd));
+                    self.engine.end_connection(index, Some(self.ring.give_away(fd)));
                 }
                 continue;
             }
             if let Some(tls) = connection.link.tls.as_mut().filter(|_| connection.link.sending == 0) {
                 self.ring.send_now(fd, &tls.session.farewell());
             }
-            self.engine.connection_ended(index);
+            self.engine.end_connection(index, None);
             if fd >= 0 {
                 self.ring.close(fd);
             }
@@ -608,14 +629,14 @@ impl<K: Kernel> Runtime<K> {
     /// At shutdown, keeps serving the other cores until all have finished their work in flight. Every acknowledged write is then
     /// in the logs of all its shards.
     fn end_together(&mut self) -> std::io::Result<()> {
-        let node = self.engine.core.node.clone();
-        let until = self.engine.clock.nanos() + LAST_MAIL_NANOS;
+        let node = self.engine.host.core.node.clone();
+        let until = self.engine.host.core.clock.nanos() + LAST_MAIL_NANOS;
         let mut is_quiet = false;
-        while node.shutdown.quiet() < node.cores && self.engine.clock.nanos() < until {
+        while node.shutdown.quiet() < node.cores && self.engine.host.core.clock.nanos() < until {
             self.read_last_mail();
             self.serve_log(true);
-            self.engine.post_all();
-            self.engine.mesh.wake_sleepers();
+            self.engine.host.post_all();
+            self.engine.host.mesh.wake_sleepers();
             if !is_quiet && self.engine.has_finished_work() {
                 is_quiet = true;
                 node.shutdown.count_quiet();
@@ -630,7 +651,7 @@ impl<K: Kernel> Runtime<K> {
     /// Handles the completions of log operations and sends during shutdown. Client input is ignored, because new commands would
     /// not be logged.
     fn complete_output(&mut self) {
-        self.engine.core.now = clock::wall_ms();
+        self.engine.host.core.now = clock::wall_ms();
         while let Some(completion) = self.ring.next_completion() {
             match completion.token.kind() {
                 kind::LOG => self.logged(completion),
@@ -643,18 +664,18 @@ impl<K: Kernel> Runtime<K> {
     /// Shuts the core down: writes the rest of the log, sends the remaining output, and closes all connections.
     fn finish(mut self) -> std::io::Result<()> {
         // After the last save all shards are still claimed, so no work is in flight between cores.
-        if !self.engine.core.node.persistence.phase().is_last_save() {
+        if !self.engine.host.core.node.persistence.phase().is_last_save() {
             self.end_together()?;
         }
-        let until = self.engine.clock.nanos() + LAST_WRITES_NANOS;
+        let until = self.engine.host.core.clock.nanos() + LAST_WRITES_NANOS;
         self.serve_log(true);
-        while !self.engine.core.log.is_idle(true) && self.engine.clock.nanos() < until {
+        while !self.engine.host.core.log.is_idle(true) && self.engine.host.core.clock.nanos() < until {
             self.ring.submit_and_wait(Some(Duration::from_millis(10)))?;
             self.complete_output();
             self.serve_log(true);
         }
         self.flush_output();
-        let fds: Vec<RawFd> = self.engine.core.clients().map(|(_, connection)| connection.link.fd).collect();
+        let fds: Vec<RawFd> = self.engine.host.core.clients().map(|(_, connection)| connection.link.fd).collect();
         self.ring.submit_and_wait(Some(Duration::from_millis(1)))?;
         fds.into_iter().for_each(|fd| self.ring.close(fd));
         self.ring.submit();
@@ -662,13 +683,13 @@ impl<K: Kernel> Runtime<K> {
     }
 }
 
-/// Starts an operation of an engine's log.
-fn perform(ring: &mut impl Kernel, engine: &mut Engine, operation: LogOperation) {
+/// Starts an operation of a host's log.
+fn perform(ring: &mut impl Kernel, host: &mut Host, operation: LogOperation) {
     match operation {
         LogOperation::Write { segment, bytes, offset, how: How::AtOnce } => {
             let written = ring.write_now(&segment.file, &bytes, offset);
             let errno = |error: std::io::Error| error.raw_os_error().unwrap_or(libc::EIO);
-            engine.log_written(written.map(|()| bytes.len()).map_err(errno), bytes);
+            host.log_written(written.map(|()| bytes.len()).map_err(errno), bytes);
         }
         LogOperation::Write { segment, bytes, offset, how: How::Through } => {
             ring.write_through(&segment.file, bytes.into_vec(), offset, LOG_WRITE)

@@ -1,4 +1,5 @@
-//! The primary's stream on its way to the shards: commands that the link has read are gathered into [`Part`]s, which the first core executes.
+//! The primary's stream on its way to the shards: commands that the link has read are gathered into [`StreamPart`]s, which the
+//! first core executes.
 //!
 //! ```text
 //!  executed │ part │ part │ part │ part │ part │ part… │ not read
@@ -6,7 +7,8 @@
 //! ```
 //!
 //! Parts leave out the commands that only the link needs (PING, REPLCONF) and SELECTs of the database that is selected already. A part may end
-//! between MULTI and EXEC; its [`Part::end`] is then the place before MULTI, from which the link continues after a lost connection.
+//! between MULTI and EXEC; its [`StreamPart::end`] is then the place before MULTI, from which the link continues after a lost
+//! connection.
 
 use super::history::Offset;
 use super::link::stream::{Fetched, Kind};
@@ -23,7 +25,7 @@ const WAITING_MAX: usize = 16;
 
 /// A place in the stream that is not between MULTI and EXEC.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Place {
+pub struct StreamPosition {
     pub offset: Offset,
     /// The database that is selected there.
     pub db: u32,
@@ -31,20 +33,20 @@ pub struct Place {
 
 /// Some commands of the stream, as the shards are to execute them.
 #[derive(PartialEq, Eq, Debug)]
-pub struct Part {
+pub struct StreamPart {
     pub bytes: Vec<u8>,
     /// The place in the stream that the shards have reached when they have executed the part.
-    pub end: Place,
+    pub end: StreamPosition,
 }
 
 #[derive(Default)]
 pub(super) struct Applying {
     /// Parts that were not given to the shards yet. Commands are added to the last one.
-    waiting: VecDeque<Part>,
+    waiting: VecDeque<StreamPart>,
     /// For each part in flight to the shards: the database that is selected at its end.
     given: VecDeque<u32>,
     /// The position up to which commands have been read from the stream.
-    fetched: Place,
+    fetched: StreamPosition,
     /// The database that is selected at the place the shards have reached.
     applied_db: u32,
     /// MULTI was added, and its EXEC was not yet.
@@ -88,7 +90,7 @@ impl Applying {
             self.in_block = fetched.kind == Kind::Multi || self.in_block && fetched.kind != Kind::Exec;
         }
         if !self.in_block {
-            self.fetched = Place { offset: fetched.end, db: fetched.db };
+            self.fetched = StreamPosition { offset: fetched.end, db: fetched.db };
             if let Some(part) = self.waiting.back_mut() {
                 part.end = self.fetched;
             }
@@ -107,15 +109,15 @@ impl Applying {
     }
 
     /// The part to which the next command is added.
-    fn growing(&mut self) -> &mut Part {
+    fn growing(&mut self) -> &mut StreamPart {
         if self.waiting.back().is_none_or(|part| part.bytes.len() >= PART_BYTES) {
-            self.waiting.push_back(Part { bytes: Vec::new(), end: self.fetched });
+            self.waiting.push_back(StreamPart { bytes: Vec::new(), end: self.fetched });
         }
         self.waiting.back_mut().expect("pushed above")
     }
 
     /// The next part for the shards, if there is one and they have room for it.
-    pub fn give(&mut self) -> Option<Part> {
+    pub fn give(&mut self) -> Option<StreamPart> {
         let part = if self.given.len() < GIVEN_MAX { self.waiting.pop_front() } else { None };
         self.given.extend(part.as_ref().map(|part| part.end.db));
         part

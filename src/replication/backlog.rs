@@ -127,7 +127,6 @@ impl Backlog {
     }
 
     /// The offset after the last byte, which equals the history's offset.
-    #[cfg(test)]
     pub fn end(&self) -> Offset {
         self.end
     }

@@ -6,7 +6,7 @@
 use super::failover::Failover;
 use super::history::{Offset, Standing};
 use super::link::{self, Address, HistoryChange, Link};
-use super::primary::request::Request;
+use super::primary::request::SyncRequest;
 use super::primary::{self, Primary, Upstream};
 use crate::observe::log::Level;
 use crate::protocol::Args;
@@ -104,7 +104,7 @@ impl Endpoint {
 
     /// An event on the side of the replicas.
     pub fn step_replicas(&mut self, now: i64, input: primary::Input<'_>, out: &mut Vec<Output>) {
-        if let primary::Input::Sync { replica, request: Request::Psync { id, failover: true, .. }, .. } = &input
+        if let primary::Input::Sync { replica, request: SyncRequest::Psync { id, failover: true, .. }, .. } = &input
             && let Some(error) = self.take_over(now, &id.clone(), out)
         {
             return out.push(Output::Replicas(primary::Output::Refuse { to: *replica, reply: error.to_owned() }));
@@ -285,8 +285,8 @@ pub(super) mod testing {
         About { port, peer_ip: "10.0.0.9".to_owned(), eof: true, psync2: true, ..About::default() }
     }
 
-    pub fn psync(id: &str, offset: i64) -> Request {
-        Request::Psync { id: id.as_bytes().to_vec(), offset, failover: false }
+    pub fn psync(id: &str, offset: i64) -> SyncRequest {
+        SyncRequest::Psync { id: id.as_bytes().to_vec(), offset, failover: false }
     }
 
     pub fn node() -> Endpoint {
@@ -410,7 +410,7 @@ mod tests {
         let mut node = replica(&mut out);
         let take_over = |node: &mut Endpoint, id: &str, out: &mut Vec<Output>| {
             out.clear();
-            let request = Request::Psync { id: id.as_bytes().to_vec(), offset: 101, failover: true };
+            let request = SyncRequest::Psync { id: id.as_bytes().to_vec(), offset: 101, failover: true };
             let about = About { psync2: true, ..About::default() };
             node.step_replicas(0, primary::Input::Sync { replica: ReplicaId(7), about, request }, out);
             out.iter().any(|output| matches!(output, Output::Replicas(primary::Output::Refuse { .. })))

@@ -388,7 +388,7 @@ mod tests {
         assert_eq!(lines(&out)[0], "FAILOVER to 10.0.0.9:7001 time out exceeded, failing over.");
         let mut about = primary::request::About { peer_ip: "10.0.0.8".to_owned(), ..Default::default() };
         about.psync2 = true;
-        let request = primary::request::Request::Psync { id: b"?".to_vec(), offset: -1, failover: false };
+        let request = primary::request::SyncRequest::Psync { id: b"?".to_vec(), offset: -1, failover: false };
         out.clear();
         node.step_replicas(150, primary::Input::Sync { replica: ReplicaId(5), about, request }, &mut out);
         let refused = "-NOMASTERLINK Can't SYNC while failing over\r\n";

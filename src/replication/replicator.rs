@@ -7,14 +7,14 @@
 //! - all shards change their [`Mode`] atomically. REPLICAOF first waits until the shards have executed every command read from
 //!   the old primary's stream, so that the node's replication offset describes their data exactly.
 
-use super::applying::{Applying, Part};
+use super::applying::{Applying, StreamPart};
 use super::encoded::Encoded;
 use super::endpoint::{self, Endpoint};
 use super::failover::Ask;
 use super::history::{Offset, Standing};
 use super::link::{self, Address, LoadTo};
 use super::primary;
-use super::primary::request::{About, Request};
+use super::primary::request::{About, SyncRequest};
 use crate::observe::log::Level;
 use crate::protocol::Args;
 use kvshard::rope::Rope;
@@ -46,7 +46,7 @@ pub enum Output {
     /// pending.
     Switch(Mode),
     /// The shards are to execute this part of the primary's stream; then [`Replicator::applied`] is called.
-    Apply(Part),
+    Apply(StreamPart),
     /// The shards are to drop the parts that they have not executed, and the commands of an open MULTI.
     ForgetStream,
     /// Place a mark in all logs after everything executed so far. Report to [`Replicator::look_at_disk`] when the mark is synced.
@@ -96,7 +96,7 @@ pub struct Replicator {
     /// The arguments of REPLICAOF commands that have not taken effect, the oldest first; `None`: NO ONE.
     changes: VecDeque<Option<Address>>,
     /// `PSYNC … FAILOVER` requests that wait until the shards' data is settled, the oldest first.
-    takeovers: VecDeque<(primary::ReplicaId, About, Request)>,
+    takeovers: VecDeque<(primary::ReplicaId, About, SyncRequest)>,
     /// The mode last requested from the shards; `None`: they have switched to it.
     ordered: Option<Mode>,
     /// Whether `ordered` was requested for the first entry of `changes`.
@@ -219,7 +219,7 @@ impl Replicator {
             self.takeovers.retain(|(asker, ..)| *asker != replica);
         }
         match input {
-            primary::Input::Sync { replica, about, request: request @ Request::Psync { failover: true, .. } } => {
+            primary::Input::Sync { replica, about, request: request @ SyncRequest::Psync { failover: true, .. } } => {
                 self.takeovers.push_back((replica, about, request));
             }
             input => self.endpoint.step_replicas(now, input, &mut self.outputs),
@@ -666,7 +666,7 @@ mod tests {
         for is_closed in [false, true] {
             let (mut out, replica) = (Vec::new(), ReplicaId(1));
             let (mut node, id) = lagging(&mut out);
-            let request = Request::Psync { id: id.to_string().into_bytes(), offset: 121, failover: true };
+            let request = SyncRequest::Psync { id: id.to_string().into_bytes(), offset: 121, failover: true };
             node.step_replicas(0, primary::Input::Sync { replica, about: about(7001), request }, &mut out);
             assert!(node.endpoint().is_replica());
             if is_closed {
@@ -709,7 +709,7 @@ mod tests {
         node.start_as_replica(0, address(), Some(stored), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
         received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n", &mut out);
-        let request = Request::Psync { id: stored.id.to_string().into_bytes(), offset: 101, failover: true };
+        let request = SyncRequest::Psync { id: stored.id.to_string().into_bytes(), offset: 101, failover: true };
         node.step_replicas(0, primary::Input::Sync { replica: ReplicaId(1), about: about(7001), request }, &mut out);
         let answers = |out: &[Output]| out.iter().any(|output| matches!(output, Output::Replicas(primary::Output::Send { .. })));
         assert!(!node.endpoint().is_replica() && !answers(&out), "{out:?}");

@@ -89,6 +89,18 @@ pub struct Failover {
 
 impl Failover {
     fn enter(&mut self, state: State, now: i64) {
+        use State::*;
+        let is_next = match state {
+            // Replicas that follow a promoted one must not be left to the old primary.
+            None => !matches!(self.state, ReconfigureReplicas | UpdateConfig),
+            WaitStart => self.state == None,
+            SelectReplica => self.state == WaitStart,
+            SendReplicaOfNoOne => self.state == SelectReplica && self.promoted.is_some(),
+            WaitPromotion => self.state == SendReplicaOfNoOne,
+            ReconfigureReplicas => self.state == WaitPromotion,
+            UpdateConfig => self.state == ReconfigureReplicas,
+        };
+        assert!(is_next, "a failover does not go from {:?} to {state:?}", self.state);
         (self.state, self.since_ms) = (state, now);
     }
 }
@@ -197,6 +209,7 @@ impl Group {
         if context.crashes.after_election {
             context.out.push(Output::Crash);
         }
+        assert!(self.failover.epoch <= context.epoch, "a failover's epoch is one that this Sentinel has stored");
         self.failover.enter(State::SelectReplica, context.now);
         self.event(Level::Warning, "+failover-state-select-slave", &Member::Primary, "", context);
     }

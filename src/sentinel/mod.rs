@@ -34,7 +34,7 @@ mod timing;
 pub mod wire;
 
 pub use link::Action;
-pub use requests::{Answer, Request};
+pub use requests::{Answer, SentinelHandler};
 pub use settings::Process;
 pub use timing::LONGEST_MS;
 

@@ -26,7 +26,7 @@ pub enum Answer {
 pub(super) type Outcome = Result<Answer, Error>;
 
 /// A request handler. The arguments start with the command and subcommand names.
-pub type Request = fn(&mut Sentinel, Args<'_>, &mut Reply<'_>) -> Outcome;
+pub type SentinelHandler = fn(&mut Sentinel, Args<'_>, &mut Reply<'_>) -> Outcome;
 
 const NO_SUCH_PRIMARY: Error = Error::Text("ERR No such master with that name");
 
@@ -40,7 +40,7 @@ fn positive(word: &[u8]) -> Option<i64> {
 
 impl Sentinel {
     /// Handles a request. An error has changed nothing, unless it says which part was not done.
-    pub fn request(&mut self, now: i64, request: Request, args: Args<'_>, r: &mut Reply<'_>) -> Outcome {
+    pub fn request(&mut self, now: i64, request: SentinelHandler, args: Args<'_>, r: &mut Reply<'_>) -> Outcome {
         self.context.now = now;
         request(self, args, r)
     }

@@ -26,7 +26,7 @@ pub fn reads(request: &Request<'_>, shard: &Shard, history: &History) -> Vec<Rea
         return Vec::new();
     }
     // As in Redis, changes of a stream's consumer groups invalidate nothing.
-    let is_stream = |key| matches!(shard.dbs[request.db].value(&shard.hasher.key(key)), Some(Value::Stream(_)));
+    let is_stream = |key| matches!(shard.dbs()[request.db].value(&shard.hasher.key(key)), Some(Value::Stream(_)));
     let named = Keys::of(spec, request.args);
     let keys = named.uses().iter().map(|used| request.args.at(used.index)).filter(|key| !is_stream(key));
     let keys = keys.filter_map(|key| speech::index_of(request.db, key));

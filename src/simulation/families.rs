@@ -4,6 +4,8 @@
 //! Placeholders for keys and values are as in [`speech`](super::speech). Commands that pick random elements are asked for all of
 //! them.
 
+use kvshard::types::TYPES;
+
 const STRINGS: &str = "DECR s; DECRBY s n; INCRBYFLOAT s 0.5; GETRANGE s 0 n; SUBSTR s n -1; SETRANGE s n v; SETEX k n v; DELIFEQ s v; DIGEST s;
     LCS s s LEN; SET k v NX GET; MSETEX 2 s v s v PX ms; MSETEX 2 s v k v KEEPTTL; GETBIT s n; BITPOS s 1; BITFIELD s INCRBY u4 n v;
     BITFIELD_RO s GET u4 n; BITOP NOT s s; BITOP DIFF s s s; BITOP ONE k s s; PFCOUNT p; INCREX s BYINT n UBOUND v SATURATE; INCREX s PX ms ENX";
@@ -40,7 +42,7 @@ const STREAMS: &str = "XADD x id v v; XADD x MAXLEN n * v v; XADD x NOMKSTREAM *
     XREADGROUP GROUP workers me COUNT n STREAMS x 0; XACK x workers id id; XACKDEL x workers IDS 1 id; XCLAIM x workers me 0 id FORCE JUSTID;
     XCFGSET x IDMP-MAXSIZE n; XIDMPRECORD x me n id; XNACK x workers FAIL IDS 1 id";
 
-pub const FAMILIES: [&str; 8] = [STRINGS, KEYS, LISTS, SETS, SORTED_SETS, GEO, HASHES, STREAMS];
+const FAMILIES: [&str; 8] = [STRINGS, KEYS, LISTS, SETS, SORTED_SETS, GEO, HASHES, STREAMS];
 
 /// The order within the replies of these commands depends on a node's keyed hash.
 #[rustfmt::skip]
@@ -49,9 +51,10 @@ const UNORDERED: &[&str] = &[
     "HRANDFIELD", "HSCAN", "SCAN",
 ];
 
-/// The commands of a family.
-pub fn lines(family: &'static str) -> impl Iterator<Item = &'static str> {
-    family.split(';').map(str::trim)
+/// The commands of each family. An extension type's examples are a family too.
+pub fn all() -> Vec<Vec<&'static str>> {
+    let classic = FAMILIES.iter().map(|family| family.split(';').map(str::trim).collect());
+    classic.chain(TYPES.iter().map(|description| description.examples.lines().collect())).collect()
 }
 
 pub fn is_unordered(name: &[u8]) -> bool {

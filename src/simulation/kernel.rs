@@ -88,7 +88,11 @@ pub struct Socket {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClientEnd {
+    /// The client has closed its sending side.
     Finished,
+    /// The client has closed the socket without reading its replies. The node can read what was sent, and then gets the reset.
+    Closed,
+    /// Like `Closed`, but what the node has not received yet is lost.
     Reset,
 }
 
@@ -118,6 +122,10 @@ impl Socket {
     /// Whether a core waits for its input, or it is closed.
     pub fn is_read(&self) -> bool {
         self.receive.is_some() || self.is_closed
+    }
+
+    fn is_reset(&self) -> bool {
+        matches!(self.client_end, Some(ClientEnd::Closed | ClientEnd::Reset))
     }
 
     /// Its bytes as a story shows them. Encrypted bytes differ from run to run, so only their number is shown.
@@ -316,7 +324,7 @@ impl World {
             if socket.receive.is_some() && has_news {
                 acts.push(Act::Deliver(index));
             }
-            let has_room = socket.to_client.len() < socket.room || socket.client_end == Some(ClientEnd::Reset);
+            let has_room = socket.to_client.len() < socket.room || socket.is_reset();
             if socket.send.is_some() && has_room {
                 acts.push(Act::Send(index));
             }
@@ -339,7 +347,7 @@ impl World {
         let most = socket.to_node.len().min(RECEIVED_MAX);
         if most == 0 {
             socket.receive = None;
-            let result = if socket.client_end == Some(ClientEnd::Reset) { Err(Errno(libc::ECONNRESET)) } else { Ok(0) };
+            let result = if socket.is_reset() { Err(Errno(libc::ECONNRESET)) } else { Ok(0) };
             return self.completions[core].push_back(Event::ended(token, result));
         }
         let len = if self.random.chance(70) { most } else { 1 + self.random.below(most) };
@@ -359,7 +367,7 @@ impl World {
         let socket = &mut self.sockets[index];
         let Some(mut sending) = socket.send.take() else { return };
         let (core, token, len) = (sending.core, sending.token, sending.bytes.len());
-        if socket.client_end == Some(ClientEnd::Reset) {
+        if socket.is_reset() {
             let event = Event { bytes: Some(sending.bytes), ..Event::ended(token, Err(Errno(libc::EPIPE))) };
             return self.completions[core].push_back(event);
         }
@@ -439,7 +447,7 @@ impl Kernel for SimulatedKernel {
         let World { sockets, random, .. } = &mut *self.world.borrow_mut();
         let socket = &mut sockets[index_of(fd)];
         assert!(socket.send.is_none(), "what is being sent is not overtaken");
-        if socket.client_end == Some(ClientEnd::Reset) {
+        if socket.is_reset() {
             return 0;
         }
         let room = bytes.len().min(socket.room.saturating_sub(socket.to_client.len()));

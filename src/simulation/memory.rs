@@ -81,7 +81,7 @@ impl Memory {
 
     /// Updates the simulated memory use and the flags from the keys that `shard` holds at `moment`.
     pub fn look(&mut self, shard: &Shard, moment: usize) {
-        let keys: usize = shard.dbs.iter().map(|db| db.len()).sum();
+        let keys: usize = shard.dbs().iter().map(|db| db.len()).sum();
         USED.set(WITHOUT_KEYS + keys as u64 * KEY_BYTES);
         let least = self.policies.iter().map(|policy| evictable(shard, *policy)).min().unwrap_or(0);
         self.is_full = self.is_exceeded() && least == 0;
@@ -125,7 +125,7 @@ impl Memory {
 fn evictable(shard: &Shard, policy: EvictionPolicy) -> usize {
     match policy {
         EvictionPolicy::NoEviction => 0,
-        policy if policy.volatile_only() => shard.dbs.iter().map(|db| db.volatile()).sum(),
-        _ => shard.dbs.iter().map(|db| db.len()).sum(),
+        policy if policy.volatile_only() => shard.dbs().iter().map(|db| db.volatile()).sum(),
+        _ => shard.dbs().iter().map(|db| db.len()).sum(),
     }
 }

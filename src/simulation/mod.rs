@@ -5,6 +5,8 @@
 //! which bytes arrive, when disk operations complete, and what time it is ([`kernel`], [`disk`]). Clients send random commands
 //! ([`client`], [`speech`]). An [`oracle`] knows the correct replies, and the [`history`] knows which writes a crash may lose.
 //!
+//! The histories of a [`fleet`] run the same nodes with simpler clients and more data: slow replicas, and clusters.
+//!
 //! A failure prints its seed and the shortest history found that reproduces it.
 //! `KVCORE_SIMULATE_SEED=<seed> cargo test --lib simulation` replays it.
 
@@ -16,6 +18,7 @@ mod disk;
 mod expected;
 mod extras;
 mod families;
+mod fleet;
 mod history;
 mod kernel;
 mod memory;
@@ -116,7 +119,7 @@ impl Simulation {
         wait::simulated::set(Some(|until| coroutines::pause(Wait::Change(until))));
         let world = Rc::new(RefCell::new(World::new(plan.seed, PORT)));
         let mut config = config(&mut world.borrow_mut());
-        crate::dispatch::durability::snapshot::SIMULATED_SLICE_WEIGHT.set(plan.has_extras.then_some(0));
+        crate::dispatch::upkeep::snapshot::SIMULATED_SLICE_WEIGHT.set(plan.has_extras.then_some(0));
         let extras = plan.has_extras.then(|| {
             let random = &mut Random::new(!plan.grammar);
             clock::simulated::preempt_one_in(*random.pick(&[0, 5, 20, 200]));

@@ -1,12 +1,14 @@
 //! Connections between simulated nodes: what [`Peers`](crate::peers::Peers) uses instead of glommio's sockets.
 //!
 //! An outgoing connection is a client connection in the world of the target node, which the port in its address identifies. A
-//! core of that node accepts it, and hands it to the node's `Peers` after reading PSYNC.
+//! core of that node accepts it, and hands it to the node's `Peers` after reading PSYNC. A connection to the port of a cluster bus
+//! goes to the target's `Peers` directly.
 
-use super::kernel::{UNREAD_MAX, World};
+use super::kernel::{ClientEnd, UNREAD_MAX, World};
 use super::random::Random;
+use crate::config::load::BUS_PORT_DISTANCE;
 use crate::observe::story;
-use crate::peers::transport::{Post, Transport};
+use crate::peers::transport::{Ends, Post, Transport};
 use crate::replication::link::Address;
 use kvshard::keyspace::ClientId;
 use std::cell::{RefCell, RefMut};
@@ -19,6 +21,9 @@ use std::rc::Rc;
 /// The chance, in percent, that a slow connection makes progress when it is chosen.
 const SLOW_PERCENT: usize = 4;
 
+/// The first id of the connections that a bus accepts: above those of clients, and below those that the bus makes.
+const FIRST_OF_BUS: u64 = 1 << 40;
+
 /// The worlds of all nodes.
 pub type Worlds = [Rc<RefCell<World>>];
 
@@ -30,6 +35,9 @@ pub struct Network {
     events: VecDeque<(ClientId, Event)>,
     /// Sockets in transit from a core to `Peers`: a placeholder descriptor, and the index in [`World::sockets`].
     pub given_away: Vec<(RawFd, usize)>,
+    /// Whether the node listens on a cluster bus, and how many connections it has accepted there.
+    pub has_bus: bool,
+    accepted: u64,
 }
 
 struct Connection {
@@ -56,7 +64,9 @@ enum End {
 
 /// A connection event for `Peers`.
 pub enum Event {
-    Connected,
+    Connected(Ends),
+    /// Another node has connected to the bus.
+    Accepted(Ends),
     /// Nobody listens.
     Refused,
     Received(Vec<u8>),
@@ -92,26 +102,26 @@ pub fn world(worlds: &Worlds, port: u16) -> RefMut<'_, World> {
 
 /// The connections that can make progress, each as its node's port and its index in that node's list.
 pub fn ready(worlds: &Worlds) -> Vec<(u16, usize)> {
-    let mut ready = Vec::new();
-    for own in worlds {
-        let own = own.borrow();
-        let is_ready = |connection: &Connection| match connection.end {
-            End::Accepted(socket) => {
-                let socket = &own.sockets[socket];
-                let sends = !connection.posted.is_empty() && socket.to_client.len() < UNREAD_MAX;
-                let ends = connection.ends && connection.posted.is_empty();
-                sends || ends || !socket.to_node.is_empty() || socket.client_end.is_some()
-            }
-            End::Made(port, Some(socket)) => {
-                let socket = &world(worlds, port).sockets[socket];
-                !connection.posted.is_empty() || !socket.to_client.is_empty() || socket.is_closed
-            }
-            End::Made(_, None) | End::ShutDown(..) => true,
-        };
-        let connections = own.network.connections.iter().enumerate();
-        ready.extend(connections.filter(|(_, connection)| is_ready(connection)).map(|(at, _)| (own.port, at)));
-    }
-    ready
+    worlds.iter().flat_map(|own| ready_of(worlds, &own.borrow())).collect()
+}
+
+/// Like [`ready`], for the connections of one node.
+pub fn ready_of(worlds: &Worlds, own: &World) -> Vec<(u16, usize)> {
+    let is_ready = |connection: &Connection| match connection.end {
+        End::Accepted(socket) => {
+            let socket = &own.sockets[socket];
+            let sends = !connection.posted.is_empty() && socket.to_client.len() < UNREAD_MAX;
+            let ends = connection.ends && connection.posted.is_empty();
+            sends || ends || !socket.to_node.is_empty() || socket.client_end.is_some()
+        }
+        End::Made(port, Some(socket)) => {
+            let socket = &world(worlds, port).sockets[socket];
+            !connection.posted.is_empty() || !socket.to_client.is_empty() || socket.is_closed
+        }
+        End::Made(_, None) | End::ShutDown(..) => true,
+    };
+    let connections = own.network.connections.iter().enumerate();
+    connections.filter(|(_, connection)| is_ready(connection)).map(|(at, _)| (own.port, at)).collect()
 }
 
 /// Advances this connection by one step.
@@ -122,7 +132,7 @@ pub fn go_on(worlds: &Worlds, (port, at): (u16, usize), random: &mut Random) {
         return;
     }
     match connection.end {
-        End::Made(to, None) => connect(own, find(worlds, to), at),
+        End::Made(to, None) => connect(own, worlds, to, at),
         End::Made(to, Some(socket)) => go_on_made(own, &mut world(worlds, to), at, socket, random),
         End::Accepted(socket) => go_on_accepted(own, at, socket, random),
         End::ShutDown(to, socket) => {
@@ -134,17 +144,40 @@ pub fn go_on(worlds: &Worlds, (port, at): (u16, usize), random: &mut Random) {
     }
 }
 
-/// Completes or refuses an outgoing connection. `other` is the target's world, or `None` if there is no such node.
-fn connect(own: &mut World, other: Option<RefMut<'_, World>>, at: usize) {
+/// Completes or refuses an outgoing connection to the port `to`.
+fn connect(own: &mut World, worlds: &Worlds, to: u16, at: usize) {
     let id = own.network.connections[at].id;
-    let accepted = other.and_then(|mut other| other.connect().map(|socket| (other, socket)));
+    let accept = if to > BUS_PORT_DISTANCE { accept_on_bus } else { World::connect };
+    let accepted = find(worlds, to % BUS_PORT_DISTANCE).and_then(|mut other| accept(&mut other).map(|socket| (other, socket)));
     let Some((mut other, socket)) = accepted else {
         own.network.connections.remove(at);
         return own.network.tell(id, Event::Refused);
     };
     other.sockets[socket].is_quiet = true;
     own.network.connections[at].end = End::Made(other.port, Some(socket));
-    own.network.tell(id, Event::Connected);
+    own.network.tell(id, Event::Connected(if own.network.has_bus { ends() } else { Ends::default() }));
+}
+
+/// Accepts a connection to a node's cluster bus. Returns its socket, or `None` if the node does not listen.
+fn accept_on_bus(world: &mut World) -> Option<usize> {
+    if !world.network.has_bus {
+        return None;
+    }
+    let (socket, id) = (world.sockets.insert(Default::default()), ClientId(FIRST_OF_BUS + world.network.accepted));
+    world.network.accepted += 1;
+    open(world, id, End::Accepted(socket));
+    world.network.tell(id, Event::Accepted(ends()));
+    Some(socket)
+}
+
+/// The addresses of a connection in a cluster, whose nodes learn their IP address from them.
+fn ends() -> Ends {
+    Ends { peer: "127.0.0.1:1".to_owned(), local: "127.0.0.1:1".to_owned() }
+}
+
+fn open(world: &mut World, id: ClientId, end: End) {
+    let is_slow = world.random.chance(20);
+    world.network.connections.push(Connection { id, end, posted: VecDeque::new(), ends: false, is_slow });
 }
 
 fn go_on_made(own: &mut World, other: &mut World, at: usize, socket: usize, random: &mut Random) {
@@ -225,20 +258,21 @@ pub fn end(worlds: &Worlds, port: u16) {
     }
 }
 
-/// The simulated [`Transport`] of one node.
-pub struct Way(pub Rc<RefCell<World>>);
-
-impl Way {
-    fn open(&mut self, id: ClientId, end: End) {
-        let world = &mut *self.0.borrow_mut();
-        let is_slow = world.random.chance(20);
-        world.network.connections.push(Connection { id, end, posted: VecDeque::new(), ends: false, is_slow });
+/// Lets the bytes that a node has sent outlast its process. Call this before [`end`], which discards them otherwise.
+pub fn linger(worlds: &Worlds, port: u16) {
+    for connection in &world(worlds, port).network.connections {
+        if let End::Made(to, Some(socket)) = connection.end {
+            world(worlds, to).client_ends(socket, ClientEnd::Closed);
+        }
     }
 }
 
+/// The simulated [`Transport`] of one node.
+pub struct Way(pub Rc<RefCell<World>>);
+
 impl Transport for Way {
     fn connect(&mut self, connection: ClientId, to: &Address, _: crate::peers::transport::Purpose) {
-        self.open(connection, End::Made(to.port, None));
+        open(&mut self.0.borrow_mut(), connection, End::Made(to.port, None));
     }
 
     fn adopt(&mut self, connection: ClientId, socket: OwnedFd, _: Option<Box<crate::tls::Session>>) -> io::Result<()> {
@@ -248,7 +282,7 @@ impl Transport for Way {
             world.network.given_away.swap_remove(at).1
         };
         let index = given_away(&mut self.0.borrow_mut());
-        self.open(connection, End::Accepted(index));
+        open(&mut self.0.borrow_mut(), connection, End::Accepted(index));
         Ok(())
     }
 
@@ -257,9 +291,9 @@ impl Transport for Way {
         let Some(connection) = connections.iter_mut().find(|known| known.id == connection) else { return };
         match post {
             Post::Bytes(bytes) => connection.posted.extend(&bytes[..]),
-            Post::File { file, bytes } => {
-                let mut all = vec![0; bytes as usize];
-                file.read_exact_at(&mut all, 0).expect("the file was written");
+            Post::File { file, range } => {
+                let mut all = vec![0; (range.end - range.start) as usize];
+                file.read_exact_at(&mut all, range.start).expect("the file was written");
                 connection.posted.extend(all);
             }
             Post::End => connection.ends = true,

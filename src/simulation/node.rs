@@ -18,12 +18,14 @@ use crate::dispatch::mesh::{Mailbox, Mesh};
 use crate::exchange::coordinator::{Order, ToCores};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::replication::Replication;
+use crate::exchange::slots::NewestSlots;
 use crate::node::new_node;
 use crate::observe::clock;
 use crate::observe::clock::simulated::{WORKED, now};
 use crate::observe::story;
 use crate::peers::Peers;
-use crate::peers::transport::{Ends, Owner};
+use crate::peers::cluster::Member;
+use crate::peers::transport::Owner;
 use crate::persistence::disk::FileLayer;
 use crate::reactor::Wake;
 use crate::reactor::runtime::{Access, Entrance};
@@ -49,6 +51,7 @@ const ACTORS: usize = 10;
 
 /// The command registry. It is built only once, because building it takes longer than the rest of a simulated start.
 pub static REGISTRY: LazyLock<Registry> = LazyLock::new(|| commands::registry(Mode::Standalone));
+static CLUSTER_REGISTRY: LazyLock<Registry> = LazyLock::new(|| commands::registry(Mode::Cluster));
 
 pub struct Life {
     pub node: Arc<Node>,
@@ -74,22 +77,25 @@ pub struct Life {
 
 impl Life {
     /// Starts a node from the files on the world's disk.
-    pub fn begin(world: &Rc<RefCell<World>>, config: Config, cores: usize) -> Life {
+    pub fn begin(world: &Rc<RefCell<World>>, mut config: Config, cores: usize) -> Life {
         let (folder, first_actor) = (world.borrow().disk.root(), ACTORS * usize::from(world.borrow().port - 1));
         let folder = Rc::new(File::open(folder).expect("a folder"));
         coroutines::enter(&folder);
         world.borrow_mut().begin(cores);
         let seeds = [(); 4].map(|()| world.borrow_mut().random.next());
+        let mut member = config.cluster_enabled.then(|| join(&mut world.borrow_mut(), &config, cores));
+        config.replicaof = config.replicaof.or_else(|| member.as_ref()?.primary());
         let (to_coordinator, orders) = crossbeam_channel::unbounded();
         let (replication, to_peers) = Replication::new(new_id(&mut world.borrow_mut().random), &config);
-        let (mode, registry) = (Mode::Standalone, REGISTRY.clone());
-        let mut node = new_node(mode, config, None, cores, registry, to_coordinator, replication);
+        let (mode, registry) = if member.is_some() { (Mode::Cluster, &CLUSTER_REGISTRY) } else { (Mode::Standalone, &REGISTRY) };
+        let mut node = new_node(mode, config, None, cores, Registry::clone(registry), to_coordinator, replication);
+        node.slots = member.as_mut().map(|member| NewestSlots::new(member.map()));
         node.tls = world.borrow().tls.clone();
         let (node, entrances, outside) = (Arc::new(node), entrances(&mut world.borrow_mut()), world.clone());
         let surroundings = Surroundings {
             kernel: |core: ShardId| SimulatedKernel::new(core.index(), world.clone()),
             disk: SlowDisk { world: world.clone() },
-            peers: move |node, to_cores| run_peers(node, &to_peers, to_cores, &outside),
+            peers: move |node, to_cores| run_peers(node, &to_peers, to_cores, member.map(|member| *member), &outside),
             entrances,
             seeds,
         };
@@ -132,6 +138,11 @@ impl Life {
     pub fn looking(&self, looking: &mut Vec<usize>) {
         let looks = |&thread: &usize| !self.threads[thread].has_ended() && matches!(self.threads[thread].wait, Wait::Change(_));
         looking.extend((0..self.threads.len()).filter(looks));
+    }
+
+    /// The number of the peers thread.
+    pub fn peers_thread(&self) -> usize {
+        self.cores
     }
 
     /// The earliest time at which a thread's wait times out.
@@ -208,6 +219,13 @@ impl Life {
     }
 }
 
+/// Loads nodes.conf from the current folder, and opens the cluster bus. A coroutine can capture only small values, hence the box.
+fn join(world: &mut World, config: &Config, cores: usize) -> Box<Member> {
+    world.network.has_bus = true;
+    let member = Member::configured(clock::wall_ms(), world.random.next(), config, cores, None);
+    Box::new(member.expect("a node can read its own nodes.conf"))
+}
+
 /// Opens the node's listening sockets in the current folder. A second Unix socket stands for `tls-port`.
 fn entrances(world: &mut World) -> Vec<Entrance> {
     // A socket's path shows in CLIENT LIST, so it must be the same in every run.
@@ -244,10 +262,16 @@ impl Drop for Life {
 }
 
 /// The simulated counterpart of `peers::executor`.
-fn run_peers(node: Arc<Node>, messages: &Receiver<ToPeers>, to_cores: ToCores, world: &Rc<RefCell<World>>) {
+fn run_peers(
+    node: Arc<Node>,
+    messages: &Receiver<ToPeers>,
+    to_cores: ToCores,
+    member: Option<Member>,
+    world: &Rc<RefCell<World>>,
+) {
     let mut ids = Random::new(world.borrow_mut().random.next());
     let disk = Box::new(SlowDisk { world: world.clone() });
-    let mut peers = Peers::new(clock::wall_ms(), node, to_cores, move || new_id(&mut ids), Way(world.clone()), disk, None);
+    let mut peers = Peers::new(clock::wall_ms(), node, to_cores, move || new_id(&mut ids), Way(world.clone()), disk, member);
     let mut tick = now() + TICK;
     loop {
         let event = world.borrow_mut().network.next_event(|connection| peers.wants_bytes(connection));
@@ -274,7 +298,8 @@ fn run_peers(node: Arc<Node>, messages: &Receiver<ToPeers>, to_cores: ToCores, w
 fn tell(peers: &mut Peers<Way>, connection: ClientId, event: Event) {
     let now = clock::wall_ms();
     match event {
-        Event::Connected => peers.connected(now, connection, Ok(Ends::default())),
+        Event::Connected(ends) => peers.connected(now, connection, Ok(ends)),
+        Event::Accepted(ends) => peers.accepted(now, connection, &ends),
         Event::Refused => peers.connected(now, connection, Err("Connection refused".to_owned())),
         Event::Received(bytes) => peers.received(now, connection, &bytes),
         Event::Sent(bytes) => peers.sent(now, connection, bytes),

@@ -21,7 +21,7 @@ use crate::config::Config;
 use crate::core::session::Session;
 use crate::core::shared::shard_settings;
 use crate::core::witness::{Event, ExpiredFields, ScriptId};
-use crate::dispatch::request::keys;
+use crate::dispatch::keys;
 use crate::observe::{clock, story};
 use kvshard::command::ArgsBuf;
 use kvshard::exec::ShardCommand;
@@ -291,11 +291,11 @@ impl Oracle {
             }
             Event::Piece { operation, step, shard, now } => self.run_piece((operation, step), shard, now),
             Event::SplitEnds { operation, is_void } => self.end_split(operation, is_void),
-            Event::Script { core, session, args } => self.script_has_ended(core, session, args),
+            Event::Script { script, session, args } => self.script_has_ended(script, session, args),
             Event::Busy { core, is_busy } => self.script_errors.set_busy(core, is_busy, self.channels.moment),
             Event::Kill => self.script_errors.kill(self.channels.moment),
             Event::Libraries { session, args } => self.change_libraries(session, args),
-            Event::Served { waiter, key, now } => self.serve(waiter, key, now),
+            Event::Served { waiter, keys, now } => self.serve(waiter, keys, now),
             Event::Watched { client, db, key, now } => {
                 story::note(|| format!("client {} watches {} in database {db}", client.0, String::from_utf8_lossy(key)));
                 self.shard.watch_key(client, db, key, now);
@@ -342,7 +342,7 @@ impl Oracle {
             Event::Turn { core, under_way, shard } => {
                 // The first turn since the clients have come to rest.
                 if self.under_way.insert(core, under_way).is_none() {
-                    shard.iter().flat_map(|shard| &shard.dbs).for_each(|db| db.check_invariants());
+                    shard.iter().flat_map(|shard| shard.dbs()).for_each(|db| db.check_invariants());
                 }
                 return;
             }
@@ -377,7 +377,7 @@ impl Oracle {
         if self.may_follow { Ok(()) } else { self.script_errors.check(words, sent, reply) }
     }
 
-    fn serve(&mut self, waiter: &Waiter, key: &[u8], now: i64) {
+    fn serve(&mut self, waiter: &Waiter, keys: &[Box<[u8]>], now: i64) {
         let waits = self.ran.get(&waiter.client).and_then(|ran| ran.iter().rposition(|ran| ran.reply.is_none()));
         let Some(waits) = waits else {
             return self.faults.push(format!("client {} is served, and does not wait", waiter.client.0));
@@ -385,7 +385,7 @@ impl Oracle {
         let session = Session { client: waiter.client, db: waiter.db as u32, ..Session::NOBODY };
         let mut reply = Vec::new();
         // As in Redis, not all that a served client takes is counted as a change.
-        let outcome = Outcome { dirty: 1, ..self.shard.serve(waiter, key, now, &mut reply) };
+        let outcome = Outcome { dirty: 1, ..self.shard.serve(waiter, keys, now, &mut reply) };
         let effect = self.has_run(session.request(blocking_command(waiter.spec), waiter.args.args(), now), &outcome, &reply);
         let ran = &mut self.ran.get_mut(&waiter.client).expect("found above")[waits];
         (ran.reply, ran.effect) = (Some(reply), effect);
@@ -412,7 +412,7 @@ impl Oracle {
             self.faults.push(format!("{shown} in database {db} is removed during a pause"));
         }
         story::note(|| format!("{shown} in database {db} is removed: {why:?}"));
-        let expiry = self.shard.dbs[db].expiry(&of_key);
+        let expiry = self.shard.dbs()[db].expiry(&of_key);
         let objection = match (why, expiry) {
             // It has expired since the file was written.
             (Removal::NotLoaded, None) => return,
@@ -424,7 +424,7 @@ impl Oracle {
             self.faults.push(format!("{shown} in database {db} is removed: {why:?}, but {objection}; expiry: {expiry:?}"));
         }
         match why {
-            Removal::NotLoaded => _ = self.shard.dbs[db].take(&of_key),
+            Removal::NotLoaded => _ = self.shard.take_entry(db, &of_key),
             Removal::Expired => self.shard.expire(db, &of_key),
             Removal::Evicted => self.shard.evict(db, key),
         }
@@ -444,7 +444,7 @@ impl Oracle {
         let (db, key) = (fields.db, self.shard.hasher.key(&fields.key));
         let shown = format!("{} in database {db} loses the fields {}", speech::text(key.bytes), speech::shown(&fields.names));
         story::note(|| shown.clone());
-        let has_expired = |name: &Vec<u8>| match self.shard.dbs[db].value(&key) {
+        let has_expired = |name: &Vec<u8>| match self.shard.dbs()[db].value(&key) {
             Some(Value::Hash(hash)) => is_past(hash.time_of(name).flatten(), clock::wall_ms()),
             _ => false,
         };
@@ -479,7 +479,7 @@ impl Oracle {
 
     fn living(&self, db: usize, now: i64, is_meant: impl Fn(&[u8]) -> bool) -> usize {
         let mut count = 0;
-        self.shard.dbs[db].for_each(|key, value, expiry| {
+        self.shard.dbs()[db].for_each(|key, value, expiry| {
             // A hash whose fields have all expired counts as gone.
             let is_emptied = matches!(value, Value::Hash(hash) if Fields::new(hash, now).is_empty());
             count += usize::from(is_meant(key) && !is_emptied && expiry.is_none_or(|expiry| expiry >= now));
@@ -512,7 +512,7 @@ impl Oracle {
     /// the key with the last of them, but the oracle does not see what a node applies from the replication stream. A command that
     /// names no key, such as KEYS, reads all of them.
     fn is_unsure(&self, command: &ShardCommand, db: usize, args: Args<'_>) -> bool {
-        let value = |key| self.shard.dbs[db].value(&self.shard.hasher.key(key));
+        let value = |key| self.shard.dbs()[db].value(&self.shard.hasher.key(key));
         let is_overdue = |key| matches!(value(key), Some(Value::Hash(hash)) if Fields::new(hash, clock::wall_ms()).is_overdue());
         let is_read = |key: &&[u8]| args.iter().any(|arg| arg == *key) || !args.iter().any(is_key);
         self.may_follow
@@ -548,9 +548,9 @@ impl Oracle {
     }
 
     /// Checks that a finished script ran the commands it was given, applies them, and records its expected reply.
-    fn script_has_ended(&mut self, core: kvshard::ShardId, session: Session, args: Args<'_>) {
+    fn script_has_ended(&mut self, script: ScriptId, session: Session, args: Args<'_>) {
         let (client, wanted) = (session.client, speech::commands_of_script(args));
-        let steps = self.of_scripts.iter().filter(|(of, _)| *of == (client, core));
+        let steps = self.of_scripts.iter().filter(|(of, _)| *of == script);
         let ran = steps.filter_map(|(_, step)| if let Step::Command { args, .. } = step { Some(args.args()) } else { None });
         let ran: Vec<Vec<&[u8]>> = ran.map(|args| args.iter().collect()).collect();
         let is_killable = ran.iter().all(|args| !command_of(args[0]).spec.flags.has(Flags::WRITE));
@@ -563,9 +563,9 @@ impl Oracle {
             self.faults.push(format!("client {} has run a function that does not exist", client.0));
         }
         let is_unsure = self.of_scripts.iter().any(|(of, step)| {
-            matches!(step, Step::Command { session, command, args, .. } if *of == (client, core) && self.is_unsure(command, session.db as usize, args.args()))
+            matches!(step, Step::Command { session, command, args, .. } if *of == script && self.is_unsure(command, session.db as usize, args.args()))
         });
-        let (replies, effect) = self.take_over_script((client, core));
+        let (replies, effect) = self.take_over_script(script);
         let head = format!("*{}\r\n", replies.len()).into_bytes();
         let replies = replies.iter().flat_map(|reply| speech::as_of_script(reply, session.resp3));
         let reply = if is_whole { head.into_iter().chain(replies).collect() } else { Vec::new() };
@@ -636,17 +636,17 @@ impl Oracle {
 
     /// A key's state, even if the key has expired.
     fn state(&self, db: usize, key: &str) -> State {
-        let value = self.shard.dbs[db].value(&self.shard.hasher.key(key.as_bytes()));
+        let value = self.shard.dbs()[db].value(&self.shard.hasher.key(key.as_bytes()));
         value.map(|value| State::of(value, self.expiry(db, key))).unwrap_or_default()
     }
 
     fn expiry(&self, db: usize, key: &str) -> Option<i64> {
-        self.shard.dbs[db].expiry(&self.shard.hasher.key(key.as_bytes())).flatten()
+        self.shard.dbs()[db].expiry(&self.shard.hasher.key(key.as_bytes())).flatten()
     }
 
     /// The keys that have not been removed, whether their time has run out or not.
     pub fn present(&self) -> Vec<bool> {
-        speech::all_keys().map(|(db, key)| self.shard.dbs[db].contains(&self.shard.hasher.key(key.as_bytes()))).collect()
+        speech::all_keys().map(|(db, key)| self.shard.dbs()[db].contains(&self.shard.hasher.key(key.as_bytes()))).collect()
     }
 
     /// Returns the expected reply to the command `args`, whose reply the client is reading, and marks the command as answered.
@@ -741,7 +741,7 @@ impl Oracle {
         }
         // Some keys have expired since the data set was read.
         for (db, key) in std::mem::take(&mut self.expired) {
-            self.shard.dbs[db].take(&self.shard.hasher.key(&key));
+            self.shard.take_entry(db, &self.shard.hasher.key(&key));
         }
         std::mem::take(&mut self.expired_fields).iter().for_each(|fields| self.remove_fields(fields));
         (self.learns, self.libraries) = (false, states[LIBRARIES].clone());
@@ -759,7 +759,7 @@ fn settings(config: &Config) -> (Settings, NotifyFlags) {
         |db, key: &[u8], names: Names<'_, '_>| REMOVED_HERE.with_borrow_mut(|all| all.push(ExpiredFields::new(db, key, names)));
     // With `paused`, reads do not remove expired keys. The oracle removes them when the node reports it, because the node does
     // not remove them during a pause.
-    (Settings { removed: |_, _, _| {}, fields_removed, paused: true, notify, ..settings }, settings.notify)
+    (Settings { removed: |_, _, _| {}, fields_removed, keeps_expired: true, notify, ..settings }, settings.notify)
 }
 
 /// The shard command called `name`, in any case. Panics if there is none.

@@ -232,10 +232,19 @@ impl Simulation {
     /// Reads the new primary's data set. Keys may have expired since its promotion.
     fn data_set_of_heir(&mut self) -> Result<(Vec<State>, Vec<Dump>), String> {
         self.oracle.borrow_mut().forget();
-        // A pause from its last time as a primary would hide expired keys, and leave them to be removed later.
-        let goes_on = |simulation: &mut Self| simulation.life().node.pause.active(clock::wall_ms()).is_none();
-        self.wait_for(goes_on, |_| "a pause does not end".to_owned())?;
-        self.data_set(&self.world.clone())
+        // A pause from its last time as a primary would hide expired keys, and leave them to be removed later. So would a failed
+        // disk.
+        let expires = |simulation: &mut Self| {
+            let node = &simulation.life().node;
+            node.pause.active(clock::wall_ms()).is_none() && node.persistence.aof_error().is_none()
+        };
+        loop {
+            self.wait_for(expires, |_| "a pause or a disk error does not end".to_owned())?;
+            let found = self.data_set(&self.world.clone())?;
+            if expires(self) {
+                return Ok(found);
+            }
+        }
     }
 
     /// Loads the new primary's data set into the oracle.

@@ -35,7 +35,7 @@ const LOOKING: Duration = Duration::from_secs(8);
 const REDUCING: Duration = Duration::from_secs(15);
 
 /// Number of lines printed from the end of a history.
-const LINES: usize = 300;
+pub const LINES: usize = 300;
 
 /// The parameters of one simulation.
 #[derive(Clone)]
@@ -97,6 +97,15 @@ impl Tally {
     pub fn add(&mut self, name: &str, count: u64) {
         *self.0.entry(name.to_owned()).or_default() += count;
     }
+
+    pub fn add_all(&mut self, other: &Tally) {
+        other.0.iter().for_each(|(name, count)| self.add(name, *count));
+    }
+
+    /// `tests/simulate` adds these lines up.
+    pub fn print(&self) {
+        self.0.iter().for_each(|(name, count)| println!("{count}\t{name}"));
+    }
 }
 
 /// The outcome of one simulation.
@@ -110,11 +119,11 @@ struct Run {
 
 thread_local! {
     /// The message and backtrace of the last panic in a simulation.
-    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+    pub static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Installs a panic hook that records panics inside a simulation, so that they are reported as failures at the end.
-fn keep_panics() {
+pub fn keep_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let print = panic::take_hook();
@@ -250,11 +259,11 @@ fn tell(plan: &Plan, failure: &str) -> String {
 }
 
 /// Whether to print a failure's whole history instead of shrinking it.
-fn is_as_is() -> bool {
+pub fn is_as_is() -> bool {
     std::env::var_os("KVCORE_AS_IS").is_some()
 }
 
-fn number(name: &str) -> Option<u64> {
+pub fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|value| value.parse().ok())
 }
 
@@ -274,7 +283,7 @@ fn whatever_happens_the_node_is_what_one_shard_would_be() {
         let plan = Plan::new(seed);
         let run = run(&plan);
         (commands, seeds) = (commands + run.commands, seeds + 1);
-        run.tally.0.iter().for_each(|(name, count)| tally.add(name, *count));
+        tally.add_all(&run.tally);
         failed = run.failure.map(|failure| (plan, failure));
         let is_enough = match (seconds, count, given) {
             (None, Some(count), _) => seeds >= count,
@@ -288,8 +297,7 @@ fn whatever_happens_the_node_is_what_one_shard_would_be() {
     let cpu = Duration::from_nanos(clock::thread_cpu_nanos());
     println!("{seeds} seeds from {first}, {commands} commands, {:.0} a second of CPU", commands as f64 / cpu.as_secs_f64());
     tally.add("CPU seconds", cpu.as_secs());
-    // `tests/simulate` adds these lines up.
-    tally.0.iter().for_each(|(name, count)| println!("{count}\t{name}"));
+    tally.print();
     if let Some((plan, failure)) = failed {
         panic!("{}\nFound after {seeds} seeds, {commands} commands", tell(&plan, &failure));
     }
@@ -326,6 +334,13 @@ fn watch_waits_for_the_shard_of_a_script_that_has_just_ended() {
     for seed in [10, 26, 93] {
         assert_eq!(run(&Plan { has_extras: true, has_tls: false, ..Plan::new(seed) }).failure, None, "seed {seed}");
     }
+}
+
+/// Regression: EXEC overtook an UNWATCH that waited on another core, and saw the change of a key that was watched no more.
+#[test]
+fn exec_follows_an_earlier_unwatch() {
+    keep_panics();
+    assert_eq!(run(&Plan::new(711_464_863_452_157)).failure, None);
 }
 
 /// Regression: a write got OOM while a busy script held the only shard with keys.

@@ -2,13 +2,13 @@
 
 use super::directives;
 use super::extras::{self, Extras};
-use super::families::{self, FAMILIES};
+use super::families;
 use super::memory;
 use super::node::REGISTRY;
 use super::random::Random;
 use super::session::{Command, Does, Kind, Replies, Session};
 use crate::core::registry::Run;
-use crate::dispatch::request::keys::is_about_node;
+use crate::dispatch::keys::is_about_node;
 use crate::observe::clock;
 use kvshard::Args;
 use kvshard::command::ArgsBuf;
@@ -37,6 +37,7 @@ pub fn key_name(key: usize) -> String {
 }
 
 /// Keys that mostly have values of one type, by the letter that stands for them in commands: strings, lists, sets, sorted sets, hashes, HyperLogLogs, streams.
+/// `key` is the placeholder in the examples of extension types.
 const TYPED: &[(&str, &[&str])] = &[
     ("s", &["a", "b", "{t}1"]),
     ("l", &["c", "d", "{t}2"]),
@@ -45,6 +46,7 @@ const TYPED: &[(&str, &[&str])] = &[
     ("h", &["h", "a"]),
     ("p", &["b", "{u}1"]),
     ("x", &["d", "{t}2"]),
+    ("key", &["f", "g", "{u}2"]),
 ];
 
 /// `k` stands for any key, other letters for one of a type; `n` for a small number, `v` for a value, `d` for a database, `id` for that of a
@@ -298,9 +300,9 @@ impl Grammar {
         if random.chance(60) {
             all.extend(EXPIRING.repeat(1 + random.below(4)).iter().map(|line| (*line, Does::Nothing)));
         }
+        let families = families::all();
         for _ in 0..random.below(3) {
-            let lines: Vec<_> =
-                families::lines(FAMILIES[random.below(FAMILIES.len())]).map(|line| (line, Does::Nothing)).collect();
+            let lines: Vec<_> = families[random.below(families.len())].iter().map(|line| (*line, Does::Nothing)).collect();
             all.extend(lines.repeat(1 + random.below(4)));
         }
         let mut administration = some(random, ADMINISTRATION, 1);
@@ -602,7 +604,7 @@ pub fn number(reply: &[u8]) -> Option<i64> {
 fn clients_know_all_commands_on_keys() {
     // Two commands for Redis's own tests, and two about slots.
     const OTHERS: [&str; 4] = ["pfdebug", "pfselftest", "cluster", "trimslots"];
-    let lines = [COMMANDS, EXPIRING, BLOCKING, RARE].concat().into_iter().chain(FAMILIES.into_iter().flat_map(families::lines));
+    let lines = [COMMANDS, EXPIRING, BLOCKING, RARE].concat().into_iter().chain(families::all().concat());
     let known: Vec<&str> = lines.filter_map(|line| line.split(' ').next()).chain(extras::names()).chain(OTHERS).collect();
     let names = kvshard::family::commands().filter_map(|command| command.spec.name.split('|').next());
     let missing: Vec<&str> = names.filter(|name| !known.iter().any(|known| known.eq_ignore_ascii_case(name))).collect();

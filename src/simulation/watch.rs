@@ -7,7 +7,7 @@ use super::network::{self, Worlds};
 use crate::config::load::Declaration;
 use crate::observe::{clock, story};
 use crate::sentinel::context::Outside;
-use crate::sentinel::{Action, Output, Request, Sentinel};
+use crate::sentinel::{Action, Output, Sentinel, SentinelHandler};
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ impl Watch {
         watch
     }
 
-    fn ask(&mut self, request: Request, words: &[&[u8]]) -> bool {
+    fn ask(&mut self, request: SentinelHandler, words: &[&[u8]]) -> bool {
         let (args, mut reply) = (ArgsBuf::from_slices(words), Vec::new());
         let reply = &mut kvshard::Reply::new(&mut reply, false);
         self.machine.request(clock::wall_ms(), request, args.args(), reply).is_ok()

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::Role;
-use super::wanted::{Item, Kind, Wanted, wanted};
+use super::wanted::{Item, Kind, Recommendation, wanted};
 
 /// Where the present settings are read. Tests put a directory in place of `/`.
 #[derive(Clone, Debug)]
@@ -101,7 +101,7 @@ fn is_minimum(item: &Item) -> bool {
     }
 }
 
-fn fits(wanted: &Wanted, now: &str) -> bool {
+fn fits(wanted: &Recommendation, now: &str) -> bool {
     if is_minimum(&wanted.item) {
         return amount(now) >= amount(&wanted.value);
     }

@@ -4,7 +4,7 @@ use super::Role;
 
 /// One setting of the machine and what it should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct Recommendation {
     pub item: Item,
     pub value: String,
     pub why: String,
@@ -31,14 +31,14 @@ pub enum Kind {
 const THP_UNIT: &str = include_str!("../../tuning/store/systemd/kvcore-thp.service");
 
 /// All recommended settings for a machine in `role`.
-pub fn wanted(role: Role) -> Vec<Wanted> {
+pub fn wanted(role: Role) -> Vec<Recommendation> {
     match role {
         Role::Store => {
             let mut all = settings(include_str!("../../tuning/store/sysctl.d/60-kvcore.conf"), sysctl);
             all.extend(settings(include_str!("../../tuning/store/limits.d/60-kvcore.conf"), limit));
             all.extend(huge_pages(THP_UNIT));
             let why = "Without io_uring kvcore uses epoll, at more CPU per request; in a container the seccomp profile has to allow it.";
-            all.push(Wanted { item: Item::Ring, value: "works".to_owned(), why: why.to_owned() });
+            all.push(Recommendation { item: Item::Ring, value: "works".to_owned(), why: why.to_owned() });
             all
         }
         Role::Proxy => {
@@ -50,14 +50,14 @@ pub fn wanted(role: Role) -> Vec<Wanted> {
 }
 
 /// Parses each line with `read`; the comment above a group of lines applies to all of them.
-fn settings(text: &str, read: fn(&str) -> Option<(Item, String)>) -> Vec<Wanted> {
+fn settings(text: &str, read: fn(&str) -> Option<(Item, String)>) -> Vec<Recommendation> {
     let mut all = Vec::new();
     let mut why: Vec<&str> = Vec::new();
     for line in text.lines() {
         match line.strip_prefix('#') {
             Some(comment) => why.push(comment.trim()),
             None if line.trim().is_empty() => why.clear(),
-            None => all.extend(read(line).map(|(item, value)| Wanted { item, value, why: why.join(" ") })),
+            None => all.extend(read(line).map(|(item, value)| Recommendation { item, value, why: why.join(" ") })),
         }
     }
     all
@@ -78,10 +78,10 @@ fn limit(line: &str) -> Option<(Item, String)> {
     Some((Item::Limit { kind, resource: resource.to_owned() }, value.to_owned()))
 }
 
-fn huge_pages(unit: &str) -> Option<Wanted> {
+fn huge_pages(unit: &str) -> Option<Recommendation> {
     let (_, command) = unit.split_once("echo ")?;
     let why = unit.lines().next()?.trim_start_matches(['#', ' ']);
-    Some(Wanted { item: Item::HugePages, value: command.split_whitespace().next()?.to_owned(), why: why.to_owned() })
+    Some(Recommendation { item: Item::HugePages, value: command.split_whitespace().next()?.to_owned(), why: why.to_owned() })
 }
 
 #[cfg(test)]

@@ -1,14 +1,29 @@
 //! Reading certificates and keys. An error names the directive, the file and the cause.
 
 use crate::config::structures::os_reason;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use crate::observe::log;
+use openssl::error::ErrorStack;
+use openssl::pkey::{PKey, Private};
+use openssl::x509::{X509, X509Crl};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-const ENCRYPTED_BEGIN: &str = "-----BEGIN ENCRYPTED PRIVATE KEY-----";
-const ENCRYPTED_END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
+/// The label of a certificate that is followed by the purposes for which it is trusted or rejected.
+const WITH_TRUST_SETTINGS: &str = "TRUSTED CERTIFICATE-----";
+const REVOCATIONS_BEGIN: &str = "-----BEGIN X509 CRL-----";
+
+/// What a file and a directory of authorities hold.
+#[derive(Default)]
+pub struct Trusted {
+    pub in_file: Vec<X509>,
+    /// The file, if it has settings that OpenSSL reads only from a path.
+    pub file_with_trust_settings: Option<String>,
+    /// OpenSSL looks there whenever it lacks an issuer. `in_directory` is what was there at first.
+    pub directory: Option<String>,
+    pub in_directory: Vec<X509>,
+    pub revocations: Vec<X509Crl>,
+}
 
 /// The paths that were read, each with what tells a later version of it from this one.
 #[derive(Default)]
@@ -22,12 +37,17 @@ pub fn fault(directive: &str, path: &Path, why: impl std::fmt::Display) -> Strin
     format!("{directive} {}: {why}", path.display())
 }
 
+/// OpenSSL's words for the first cause of a failure.
+pub fn reason(error: &ErrorStack) -> String {
+    error.errors().iter().find_map(|error| error.reason()).unwrap_or("unknown error").to_owned()
+}
+
 impl Files {
     pub fn have_changed(&self) -> bool {
         self.0.iter().any(|(path, read)| version(path) != *read)
     }
 
-    fn read(&mut self, directive: &str, path: &Path) -> Result<Vec<u8>, String> {
+    fn read(&mut self, directive: &str, path: &Path) -> Result<String, String> {
         if path.as_os_str().is_empty() {
             return Err(format!("{directive} is not set"));
         }
@@ -36,54 +56,82 @@ impl Files {
         if fs::metadata(path).is_ok_and(|file| !file.is_file()) {
             return Err(fault(directive, path, "it is not a regular file"));
         }
-        fs::read(path).map(|file| crate::config::plain_text(&file)).map_err(|error| fault(directive, path, os_reason(&error)))
+        let file = fs::read(path).map_err(|error| fault(directive, path, os_reason(&error)))?;
+        // Joined files may have a byte order mark each.
+        Ok(String::from_utf8_lossy(&crate::config::plain_text(&file)).replace('\u{feff}', ""))
     }
 
     /// At least one.
-    pub fn certificates(&mut self, directive: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-        match CertificateDer::pem_slice_iter(&self.read(directive, path)?).collect::<Result<Vec<_>, _>>() {
-            Ok(found) if found.is_empty() => Err(fault(directive, path, "it has no certificate in PEM form")),
-            Ok(found) => Ok(found),
-            Err(_) => Err(fault(directive, path, "its PEM text is damaged")),
-        }
+    pub fn certificates(&mut self, directive: &str, path: &Path) -> Result<Vec<X509>, String> {
+        certificates(&self.read(directive, path)?).map_err(|why| fault(directive, path, why))
     }
 
-    /// The certificates in a directory. As for OpenSSL, only files with a hash as their name count.
-    pub fn certificates_in(&mut self, directive: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-        let is_hash = |(hash, number): (&str, &str)| {
-            hash.len() == 8 && u32::from_str_radix(hash, 16).is_ok() && number.parse::<u8>().is_ok()
-        };
+    /// Adds a file of authorities to `trusted`.
+    pub fn authorities(&mut self, directive: &str, path: &Path, trusted: &mut Trusted) -> Result<(), String> {
+        let text = self.read(directive, path)?;
+        trusted.in_file = certificates(&text).map_err(|why| fault(directive, path, why))?;
+        trusted.revocations.extend(revocations(&text).map_err(|why| fault(directive, path, why))?);
+        if text.contains(WITH_TRUST_SETTINGS) {
+            trusted.file_with_trust_settings = Some(as_text(directive, path)?);
+        }
+        Ok(())
+    }
+
+    /// Adds a directory of authorities. Only files count that `openssl rehash` has named: `HASH.N`, and `HASH.rN` for revocations.
+    pub fn authorities_in(&mut self, directive: &str, path: &Path, trusted: &mut Trusted) -> Result<(), String> {
         self.0.push((path.to_owned(), version(path)));
-        let entries = fs::read_dir(path).map_err(|error| fault(directive, path, os_reason(&error)))?.flatten();
-        let hashed = entries.filter(|entry| entry.file_name().to_string_lossy().split_once('.').is_some_and(is_hash));
-        let found: Vec<_> = hashed.flat_map(|entry| self.certificates(directive, &entry.path())).flatten().collect();
-        if found.is_empty() {
-            Err(fault(directive, path, "it has no certificates that `openssl rehash` has named"))
-        } else {
-            Ok(found)
+        trusted.directory = Some(as_text(directive, path)?);
+        for entry in fs::read_dir(path).map_err(|error| fault(directive, path, os_reason(&error)))?.flatten() {
+            let (name, file) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
+            let is_hash = |(hash, _): &(&str, &str)| hash.len() == 8 && u32::from_str_radix(hash, 16).is_ok();
+            let Some((_, number)) = name.split_once('.').filter(is_hash) else { continue };
+            if number.parse::<u32>().is_ok() {
+                trusted.in_directory.extend(self.certificates(directive, &file).unwrap_or_default());
+            } else if number.strip_prefix('r').is_some_and(|number| number.parse::<u32>().is_ok()) {
+                trusted
+                    .revocations
+                    .extend(revocations(&self.read(directive, &file)?).map_err(|why| fault(directive, &file, why))?);
+            }
         }
+        if trusted.in_directory.is_empty() {
+            log::warning(&fault(directive, path, "it has no certificates that `openssl rehash` has named"));
+        }
+        Ok(())
     }
 
-    /// A key in the form PKCS#1, SEC1 or PKCS#8. The last may be encrypted with `password`.
-    pub fn key(&mut self, directive: &str, path: &Path, password: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-        let file = self.read(directive, path)?;
-        let text = String::from_utf8_lossy(&file);
-        let key = match text.split_once(ENCRYPTED_BEGIN).and_then(|(_, rest)| rest.split_once(ENCRYPTED_END)) {
-            Some(_) if password.is_empty() => Err(format!("the key is encrypted, and {directive}-pass is not set")),
-            Some((encoded, _)) => decrypted(encoded, password)
-                .ok_or_else(|| format!("{directive}-pass is wrong, or the key is not encrypted with AES")),
-            None if text.contains("Proc-Type: 4,ENCRYPTED") => {
-                Err("the key has OpenSSL's old form of encryption; convert it with `openssl pkcs8 -topk8`".to_owned())
-            }
-            None => PrivateKeyDer::from_pem_slice(&file).map_err(|_| "it has no private key in PEM form".to_owned()),
+    /// A key in any of OpenSSL's PEM forms, which may be encrypted with `password`.
+    pub fn key(&mut self, directive: &str, path: &Path, password: &[u8]) -> Result<PKey<Private>, String> {
+        let mut is_encrypted = false;
+        // Without a callback, OpenSSL would ask at the terminal.
+        let key = PKey::private_key_from_pem_callback(self.read(directive, path)?.as_bytes(), |to| {
+            is_encrypted = true;
+            let len = password.len().min(to.len());
+            to[..len].copy_from_slice(&password[..len]);
+            Ok(len)
+        });
+        let why = match is_encrypted {
+            true if password.is_empty() => format!("the key is encrypted, and {directive}-pass is not set"),
+            true => format!("{directive}-pass is wrong, or the key's cipher is obsolete"),
+            false => "it has no private key in PEM form".to_owned(),
         };
-        key.map_err(|why| fault(directive, path, why))
+        key.map_err(|_| fault(directive, path, why))
     }
 }
 
-fn decrypted(encoded: &str, password: &[u8]) -> Option<PrivateKeyDer<'static>> {
-    use base64::Engine;
-    let der = base64::engine::general_purpose::STANDARD.decode(encoded.split_whitespace().collect::<String>()).ok()?;
-    let document = pkcs8::EncryptedPrivateKeyInfoRef::try_from(&der[..]).ok()?.decrypt(password).ok()?;
-    Some(PrivatePkcs8KeyDer::from(document.as_bytes().to_vec()).into())
+fn certificates(text: &str) -> Result<Vec<X509>, String> {
+    match X509::stack_from_pem(text.replace(WITH_TRUST_SETTINGS, "CERTIFICATE-----").as_bytes()) {
+        Ok(found) if found.is_empty() => Err("it has no certificate in PEM form".to_owned()),
+        Ok(found) => Ok(found),
+        Err(error) => Err(format!("a certificate is damaged ({})", reason(&error))),
+    }
+}
+
+fn revocations(text: &str) -> Result<Vec<X509Crl>, String> {
+    let lists = text.match_indices(REVOCATIONS_BEGIN).map(|(at, _)| X509Crl::from_pem(&text.as_bytes()[at..]));
+    lists.collect::<Result<_, _>>().map_err(|error| format!("a revocation list is damaged ({})", reason(&error)))
+}
+
+fn as_text(directive: &str, path: &Path) -> Result<String, String> {
+    let text = path.to_str().filter(|text| !text.contains('\0'));
+    text.map(str::to_owned).ok_or_else(|| fault(directive, path, "the path is not UTF-8"))
 }

@@ -1,12 +1,13 @@
-//! TLS, on rustls: what the `tls-…` directives mean, and the sessions of connections.
+//! TLS: what the `tls-…` directives mean, and the sessions of connections. Sessions run on rustls, which is faster. OpenSSL reads
+//! keys and cipher lists and verifies certificates, so that these get the verdict that they get in Redis.
 //!
 //! Owns the certificates and keys in force. Refuses to know sockets: a [`Session`] turns bytes into bytes, for cores and for the
 //! connections to other nodes alike.
 
 mod context;
+mod fallback;
 mod files;
 mod groups;
-mod path;
 mod session;
 mod suites;
 mod trust;

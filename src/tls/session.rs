@@ -1,14 +1,14 @@
 //! One connection's TLS: the bytes of the socket on one side, those of the protocol on the other.
 
+use super::fallback::FallbackSession;
 use super::groups::Serving;
-use super::trust;
 use crate::config::values::CertificateField;
+use openssl::nid::Nid;
+use openssl::x509::X509;
 use rustls::server::{AcceptedAlert, Acceptor};
-use rustls::{ClientConnection, Connection};
+use rustls::{ClientConnection, Connection, Error, PeerMisbehaved};
 use std::io::{BufRead, Write};
 use std::sync::Arc;
-use x509_cert::ext::pkix::SubjectAltName;
-use x509_cert::ext::pkix::name::GeneralName;
 
 /// Plain bytes that are encrypted at once. The library holds a copy of them meanwhile.
 const PART_BYTES: usize = 64 << 10;
@@ -22,17 +22,23 @@ enum Stage {
     /// A server waits for the client's hello, which selects its configuration. `early` holds the plain bytes that are to be sent.
     Hello {
         acceptor: Acceptor,
+        /// What `acceptor` has got, which limits its length.
+        hello: Vec<u8>,
         serving: Arc<Serving>,
         early: Vec<u8>,
     },
     /// The hello was refused; the alert is still to be sent.
     Refused(AcceptedAlert),
     Open(Connection),
+    Fallback(FallbackSession),
 }
 
 impl Session {
     pub(super) fn accept(serving: Arc<Serving>) -> Box<Session> {
-        Box::new(Session { stage: Stage::Hello { acceptor: Acceptor::default(), serving, early: Vec::new() }, has_ended: false })
+        Box::new(Session {
+            stage: Stage::Hello { acceptor: Acceptor::default(), hello: Vec::new(), serving, early: Vec::new() },
+            has_ended: false,
+        })
     }
 
     pub(super) fn connect(mut connection: ClientConnection) -> Box<Session> {
@@ -46,7 +52,11 @@ impl Session {
         while !received.is_empty() && !self.has_ended {
             match &mut self.stage {
                 Stage::Open(connection) => drop(connection.read_tls(&mut received).map_err(|error| error.to_string())?),
-                _ => self.read_hello(&mut received)?,
+                Stage::Fallback(_) => {}
+                Stage::Hello { .. } | Stage::Refused(_) => self.read_hello(&mut received)?,
+            }
+            if let Stage::Fallback(session) = &mut self.stage {
+                return session.decrypt(received, plain).map(|has_ended| self.has_ended = has_ended);
             }
             let Stage::Open(connection) = &mut self.stage else { continue };
             self.has_ended = connection.process_new_packets().map_err(|error| error.to_string())?.peer_has_closed();
@@ -63,8 +73,11 @@ impl Session {
     /// Takes some bytes from the front of `received`, and opens the session if they complete the client's hello.
     #[cold]
     fn read_hello(&mut self, received: &mut &[u8]) -> Result<(), String> {
-        let Stage::Hello { acceptor, serving, early } = &mut self.stage else { return Err("the hello was refused".to_owned()) };
-        acceptor.read_tls(received).map_err(|error| error.to_string())?;
+        let Stage::Hello { acceptor, hello, serving, early } = &mut self.stage else {
+            return Err("the hello was refused".to_owned());
+        };
+        let before = *received;
+        hello.extend_from_slice(&before[..acceptor.read_tls(received).map_err(|error| error.to_string())?]);
         let Some(accepted) = acceptor.accept().transpose() else { return Ok(()) };
         let opened = accepted.and_then(|accepted| {
             let config = serving.for_groups(accepted.client_hello().named_groups().unwrap_or_default());
@@ -76,6 +89,11 @@ impl Session {
                 let kept = connection.writer().write_all(early);
                 self.stage = Stage::Open(connection.into());
                 kept.map_err(|error| error.to_string())
+            }
+            Err((Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName), _)) => {
+                let session = serving.fallback.accept(std::mem::take(hello), std::mem::take(early));
+                self.stage = Stage::Fallback(session.map_err(|error| error.to_string())?);
+                Ok(())
             }
             Err((error, alert)) => {
                 self.stage = Stage::Refused(alert);
@@ -89,6 +107,7 @@ impl Session {
         let connection = match &mut self.stage {
             Stage::Hello { early, .. } => return early.extend_from_slice(plain),
             Stage::Refused(alert) => return alert.write_all(out).expect("a vector takes everything"),
+            Stage::Fallback(session) => return session.encrypt(plain, out),
             Stage::Open(connection) => connection,
         };
         for part in plain.chunks(PART_BYTES).chain(plain.is_empty().then_some(plain)) {
@@ -100,17 +119,21 @@ impl Session {
         }
     }
 
-    fn connection(&self) -> Option<&Connection> {
-        if let Stage::Open(connection) = &self.stage { Some(connection) } else { None }
-    }
-
     /// Whether [`Session::encrypt`] has something to send even without plain bytes.
     pub fn has_output(&self) -> bool {
-        self.connection().is_some_and(|connection| connection.wants_write())
+        match &self.stage {
+            Stage::Open(connection) => connection.wants_write(),
+            Stage::Fallback(session) => session.has_output(),
+            Stage::Hello { .. } | Stage::Refused(_) => false,
+        }
     }
 
     pub fn is_handshaking(&self) -> bool {
-        self.connection().is_none_or(|connection| connection.is_handshaking())
+        match &self.stage {
+            Stage::Open(connection) => connection.is_handshaking(),
+            Stage::Fallback(session) => session.is_handshaking(),
+            Stage::Hello { .. } | Stage::Refused(_) => true,
+        }
     }
 
     /// Whether the other side has said that it sends no more.
@@ -121,8 +144,10 @@ impl Session {
     /// The last bytes for the socket: the alert about an error, or the notice of an orderly end.
     pub fn farewell(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
-        if let Stage::Open(connection) = &mut self.stage {
-            connection.send_close_notify();
+        match &mut self.stage {
+            Stage::Open(connection) => connection.send_close_notify(),
+            Stage::Fallback(session) => session.close(),
+            Stage::Hello { .. } | Stage::Refused(_) => {}
         }
         self.encrypt(&[], &mut out);
         out
@@ -130,17 +155,17 @@ impl Session {
 
     /// The names in a field of the other side's certificate, which has been checked.
     pub fn peer_names(&self, field: CertificateField) -> Vec<String> {
-        let shown = self
-            .connection()
-            .and_then(|connection| connection.peer_certificates()?.first())
-            .filter(|_| field != CertificateField::Off);
-        let Some(certificate) = shown.and_then(|der| trust::parse(der).ok()) else { return Vec::new() };
-        let tbs = certificate.tbs_certificate();
+        let shown = match &self.stage {
+            _ if field == CertificateField::Off => None,
+            Stage::Open(connection) => connection.peer_certificates().and_then(|all| X509::from_der(all.first()?).ok()),
+            Stage::Fallback(session) => session.peer_certificate(),
+            Stage::Hello { .. } | Stage::Refused(_) => None,
+        };
+        let Some(certificate) = shown else { return Vec::new() };
         if field == CertificateField::CommonName {
-            return tbs.subject().common_name().into_iter().flatten().map(|name| name.value().into_owned()).collect();
+            let first = certificate.subject_name().entries_by_nid(Nid::COMMONNAME).next();
+            return first.and_then(|name| name.data().to_string().ok()).into_iter().collect();
         }
-        let names = tbs.get_extension::<SubjectAltName>().into_iter().flatten().flat_map(|(_, names)| names.0);
-        let uri = |name| if let GeneralName::UniformResourceIdentifier(uri) = name { Some(uri.to_string()) } else { None };
-        names.filter_map(uri).collect()
+        certificate.subject_alt_names().into_iter().flatten().filter_map(|name| name.uri().map(str::to_owned)).collect()
     }
 }

@@ -1,84 +1,96 @@
-//! Protocol versions and cipher suites, from the names that OpenSSL gives them.
+//! Protocol versions, cipher suites and the security level, as OpenSSL reads them from the directives.
 
+use super::fallback::Buffers;
+use super::files::reason;
 use crate::config::Config;
-use rustls::crypto::aws_lc_rs::cipher_suite::*;
+use crate::observe::log;
+use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslMethod, SslStream, SslVersion};
+use rustls::crypto::aws_lc_rs::ALL_CIPHER_SUITES;
+use rustls::server::Acceptor;
 use rustls::version::{TLS12, TLS13};
-use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
-/// Each suite with its name, and the other words of a cipher list that include it.
-static OF_1_2: [(&SupportedCipherSuite, &str); 6] = [
-    (&TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, "ECDHE-ECDSA-AES256-GCM-SHA384 ECDSA aECDSA AES AES256 AESGCM"),
-    (&TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, "ECDHE-RSA-AES256-GCM-SHA384 aRSA AES AES256 AESGCM"),
-    (&TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, "ECDHE-ECDSA-CHACHA20-POLY1305 ECDSA aECDSA CHACHA20"),
-    (&TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256, "ECDHE-RSA-CHACHA20-POLY1305 aRSA CHACHA20"),
-    (&TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, "ECDHE-ECDSA-AES128-GCM-SHA256 ECDSA aECDSA AES AES128 AESGCM"),
-    (&TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, "ECDHE-RSA-AES128-GCM-SHA256 aRSA AES AES128 AESGCM"),
-];
-static OF_1_3: [(&SupportedCipherSuite, &str); 3] = [
-    (&TLS13_AES_256_GCM_SHA384, "TLS_AES_256_GCM_SHA384"),
-    (&TLS13_CHACHA20_POLY1305_SHA256, "TLS_CHACHA20_POLY1305_SHA256"),
-    (&TLS13_AES_128_GCM_SHA256, "TLS_AES_128_GCM_SHA256"),
-];
-/// Words that include every suite.
-const OF_ALL: &str = "ALL DEFAULT HIGH TLSv1.2 ECDH ECDHE EECDH kECDHE kEECDH";
-
-/// The suites that a cipher list selects, in its order. An empty list selects all.
-fn selected(known: &[(&SupportedCipherSuite, &'static str)], list: &str) -> Vec<SupportedCipherSuite> {
-    let (mut chosen, mut banned): (Vec<SupportedCipherSuite>, Vec<SupportedCipherSuite>) = Default::default();
-    for item in if list.is_empty() { "ALL" } else { list }.split([':', ',', ' ']) {
-        let words = item.trim_start_matches(['!', '-', '+']);
-        let includes =
-            |names: &str| words.split('+').all(|word| names.split(' ').chain(OF_ALL.split(' ')).any(|name| name == word));
-        for suite in known.iter().filter(|(_, names)| includes(names)).map(|(suite, _)| **suite) {
-            let place = chosen.iter().position(|other| *other == suite);
-            match (item.as_bytes()[0], place) {
-                (b'!', _) => banned.push(suite),
-                (b'-', Some(place)) => drop(chosen.remove(place)),
-                (b'+', Some(place)) => chosen[place..].rotate_left(1),
-                (b'-' | b'+', None) | (_, Some(_)) => {}
-                (_, None) => chosen.push(suite),
-            }
-        }
-    }
-    chosen.retain(|suite| !banned.contains(suite));
-    chosen
-}
+/// OpenSSL's security level without `@SECLEVEL`: 112 bits, such as RSA of 2048.
+pub const LEVEL_DEFAULT: u32 = 2;
+/// Higher levels forbid curves and hashes that sessions use.
+const LEVEL_MAX: u32 = 3;
+/// Appended to a cipher list, this leaves the suites that rustls has.
+const ONLY_OF_RUSTLS: &str = "!kRSA:!kDHE:!PSK:!SRP:!aNULL:!eNULL:!SHA1:!SHA256:!SHA384:!AESCCM:!ARIA:!CAMELLIA";
 
 /// What `tls-protocols`, `tls-ciphers` and `tls-ciphersuites` allow.
-pub fn allowed(config: &Config) -> Result<(Vec<&'static SupportedProtocolVersion>, Vec<SupportedCipherSuite>), String> {
-    let (mut versions, mut suites) = (Vec::new(), Vec::new());
-    let names = String::from_utf8_lossy(&config.tls_protocols).to_lowercase();
-    for name in if names.trim().is_empty() { "tlsv1.3 tlsv1.2" } else { &names }.split_whitespace() {
-        let (version, known, directive, list) = match name {
-            "tlsv1.3" => (&TLS13, &OF_1_3[..], "tls-ciphersuites", &config.tls_ciphersuites),
-            "tlsv1.2" => (&TLS12, &OF_1_2[..], "tls-ciphers", &config.tls_ciphers),
-            _ => return Err(format!("tls-protocols names '{}', but there are only TLSv1.2 and TLSv1.3", name.escape_debug())),
-        };
-        let chosen = selected(known, &String::from_utf8_lossy(list));
-        if chosen.is_empty() {
-            let names: Vec<&str> = known.iter().filter_map(|(_, names)| names.split(' ').next()).collect();
-            return Err(format!("{directive} allows none of {}", names.join(", ")));
-        }
-        versions.push(version);
-        suites.extend(chosen);
-    }
-    Ok((versions, suites))
+pub struct Policy {
+    pub versions: Vec<&'static SupportedProtocolVersion>,
+    /// The preferred one first.
+    pub suites: Vec<SupportedCipherSuite>,
+    pub level: u32,
+    /// The same settings for OpenSSL.
+    pub settings: SslContextBuilder,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Policy {
+    /// An error names the directive and the cause.
+    pub fn of(config: &Config) -> Result<Policy, String> {
+        let versions = versions(config)?;
+        let probe = settings(config, &versions)?.build();
+        let level = probe.security_level();
+        if level > LEVEL_MAX || String::from_utf8_lossy(&config.tls_ciphers).contains("SUITEB") {
+            return Err(format!("tls-ciphers asks for Suite B or for more than @SECLEVEL={LEVEL_MAX}, which can't be enforced"));
+        }
+        let known = |id: CipherSuite| ALL_CIPHER_SUITES.iter().find(|suite| suite.suite() == id).copied();
+        let suites: Vec<_> = offered(&probe).unwrap_or_default().into_iter().filter_map(known).collect();
+        match versions.iter().find(|version| !suites.iter().any(|suite| suite.version() == **version)) {
+            Some(version) => Err(no_suite(version)),
+            None => Ok(Policy { settings: settings(config, &versions)?, versions, suites, level }),
+        }
+    }
+}
 
-    #[test]
-    fn cipher_lists_select_as_in_openssl() {
-        let places = |list| {
-            let place = |suite: &SupportedCipherSuite| OF_1_2.iter().position(|(known, _)| *known == suite).unwrap();
-            selected(&OF_1_2, list).iter().map(place).collect::<Vec<_>>()
-        };
-        assert_eq!(places("DEFAULT:!MEDIUM"), [0, 1, 2, 3, 4, 5]);
-        assert_eq!(places("ECDHE-RSA-AES128-GCM-SHA256:DHE-RSA-AES128-GCM-SHA256:EECDH+AES256"), [5, 0, 1]);
-        assert_eq!(places("!CHACHA20:HIGH:-aRSA:AES128"), [0, 4, 5]);
-        assert_eq!(places("aRSA:+AES256"), [3, 5, 1]);
-        assert_eq!(places("RC4-MD5::!"), [0; 0]);
+fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
+    let (names, mut versions) = (String::from_utf8_lossy(&config.tls_protocols).to_lowercase(), Vec::new());
+    let unknown = |name: &str| format!("tls-protocols names '{}', but there are only TLSv1.2 and TLSv1.3", name.escape_debug());
+    for name in if names.trim().is_empty() { "tlsv1.3 tlsv1.2" } else { &names }.split_whitespace() {
+        match name {
+            "tlsv1.3" => versions.push(&TLS13),
+            "tlsv1.2" => versions.push(&TLS12),
+            "tlsv1" | "tlsv1.1" if names.contains("tlsv1.2") || names.contains("tlsv1.3") => log::warning(&unknown(name)),
+            _ => return Err(unknown(name)),
+        }
+    }
+    Ok(versions)
+}
+
+fn settings(config: &Config, versions: &[&SupportedProtocolVersion]) -> Result<SslContextBuilder, String> {
+    let mut settings = SslContext::builder(SslMethod::tls()).map_err(|error| reason(&error))?;
+    let least = if versions.contains(&&TLS12) { SslVersion::TLS1_2 } else { SslVersion::TLS1_3 };
+    let most = if versions.contains(&&TLS13) { SslVersion::TLS1_3 } else { SslVersion::TLS1_2 };
+    let limited = settings.set_min_proto_version(Some(least)).and_then(|()| settings.set_max_proto_version(Some(most)));
+    limited.map_err(|error| reason(&error))?;
+    settings.set_security_level(LEVEL_DEFAULT);
+    let [of_1_2, of_1_3] =
+        [&config.tls_ciphers, &config.tls_ciphersuites].map(|list| String::from_utf8_lossy(list).replace('\0', "?"));
+    // OpenSSL 4 has dropped this word. Of the suites that remain here, it has selected those with AES.
+    let of_1_2 = if of_1_2.is_empty() { "DEFAULT".to_owned() } else { of_1_2.replace("FIPS", "AES") };
+    // Without TLS 1.2 the list only sets the level.
+    let list = if versions.contains(&&TLS12) { format!("{of_1_2}:{ONLY_OF_RUSTLS}") } else { of_1_2 };
+    settings.set_cipher_list(&list).map_err(|error| format!("{} ({})", no_suite(&TLS12), reason(&error)))?;
+    if !of_1_3.is_empty() {
+        settings.set_ciphersuites(&of_1_3).map_err(|_| no_suite(&TLS13))?;
+    }
+    Ok(settings)
+}
+
+/// The suites that a client with these settings offers. The library's bindings have no other way to the list.
+fn offered(settings: &SslContext) -> Option<Vec<CipherSuite>> {
+    let (mut client, mut server) = (SslStream::new(Ssl::new(settings).ok()?, Buffers::default()).ok()?, Acceptor::default());
+    let _waits_for_an_answer = client.connect();
+    let mut hello = &client.get_ref().output[..];
+    while server.read_tls(&mut hello).ok()? > 0 {}
+    Some(server.accept().ok()??.client_hello().cipher_suites().to_vec())
+}
+
+fn no_suite(version: &SupportedProtocolVersion) -> String {
+    match version == &TLS12 {
+        true => "tls-ciphers allows none of the suites with ECDHE and AES-GCM or ChaCha20".to_owned(),
+        false => "tls-ciphersuites allows none of the suites with AES-GCM or ChaCha20".to_owned(),
     }
 }

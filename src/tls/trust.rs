@@ -1,148 +1,93 @@
 //! Which certificates of other parties are accepted.
 //!
-//! As in Redis, a certificate counts if a path of signatures leads from it to a root among the authorities of the configuration; its
-//! names are not compared with any address. webpki finds the path. It refuses two kinds that Redis's instructions produce and OpenSSL
-//! accepts: a self-signed certificate that is itself among the authorities, and one of X.509 version 1. This file finds their
-//! paths. Every path must then pass [`path::check`].
+//! OpenSSL builds and verifies the path, with the settings that its TLS code has in Redis: the purpose of the other side, and the
+//! security level. So names are not compared with any address. Beyond Redis, revocation lists among the authorities are obeyed.
+//! rustls's provider checks the signature by which a party shows that it has the certificate's key.
 
-use super::path::{self, Role};
+use super::files::Trusted;
+use openssl::asn1::Asn1Time;
+use openssl::error::ErrorStack;
+use openssl::ssl::SslFiletype;
+use openssl::stack::Stack;
+use openssl::x509::store::{X509Lookup, X509Store, X509StoreBuilder};
+use openssl::x509::verify::{X509CheckFlags, X509VerifyParam};
+use openssl::x509::{CrlStatus, X509, X509Crl, X509PurposeId, X509Ref, X509StoreContext, X509VerifyResult};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use std::cell::Cell;
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
+use std::fmt;
 use std::sync::Arc;
-use webpki::{EndEntityCert, KeyUsage, RawPublicKeyEntity, VerifiedPath};
-use x509_cert::der::{AnyRef, Decode, Encode};
-use x509_cert::ext::pkix::NameConstraints;
-use x509_cert::{Certificate, Version};
+use webpki::RawPublicKeyEntity;
 
-#[derive(Debug)]
 pub struct Authorities {
-    roots: Vec<Certificate>,
-    /// The roots in webpki's form, in the same order.
-    anchors: Vec<TrustAnchor<'static>>,
-    /// The other certificates. They complete paths, but none ends at them.
-    intermediates: Vec<(Certificate, CertificateDer<'static>)>,
+    /// The same authorities, with the purpose that clients' and servers' certificates must have.
+    for_clients: Stores,
+    for_servers: Stores,
+    revocations: Vec<X509Crl>,
+    /// When the last of them expires, seconds since 1970. `None`: there are none.
+    last_expiry: Option<u64>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-pub fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
-    Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding.into())
+/// In OpenSSL 3, name constraints hold for the common name of a certificate that names no host otherwise. OpenSSL 4 has to be told.
+struct Stores {
+    plain: X509Store,
+    with_common_name: X509Store,
 }
 
-pub fn public_key(certificate: &Certificate) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
-    let der = certificate.tbs_certificate().subject_public_key_info().to_der();
-    Ok(der.map_err(|_| CertificateError::BadEncoding)?.into())
-}
+type Verdict = Result<HandshakeSignatureValid, Error>;
 
 /// The end of a certificate's validity, seconds since 1970.
-pub fn expiry(certificate: &Certificate) -> u64 {
-    certificate.tbs_certificate().validity().not_after.to_unix_duration().as_secs()
+pub fn expiry(certificate: &X509Ref) -> u64 {
+    let since_1970 = Asn1Time::from_unix(0).and_then(|zero| zero.diff(certificate.not_after()));
+    since_1970.map_or(0, |span| (i64::from(span.days) * 86_400 + i64::from(span.secs)).max(0) as u64)
 }
 
 impl Authorities {
-    pub fn new(trusted: &[CertificateDer<'_>], algorithms: WebPkiSupportedAlgorithms) -> Result<Authorities, Error> {
-        let (mut roots, mut anchors, mut intermediates) = (Vec::new(), Vec::new(), Vec::new());
-        for der in trusted {
-            let certificate = parse(der)?;
-            if path::is_root(&certificate) {
-                anchors.push(webpki::anchor_from_trusted_cert(der).map_err(|_| CertificateError::BadEncoding)?.to_owned());
-                roots.push(certificate);
-            } else {
-                intermediates.push((certificate, der.clone().into_owned()));
-            }
-        }
-        Ok(Authorities { roots, anchors, intermediates, algorithms })
-    }
-
-    /// When the first of them expires, seconds since 1970. `None`: there are none.
-    pub fn expiry(&self) -> Option<u64> {
-        self.certificates().map(expiry).min()
-    }
-
-    fn certificates(&self) -> impl Iterator<Item = &Certificate> {
-        self.roots.iter().chain(self.intermediates.iter().map(|(certificate, _)| certificate))
-    }
-
-    fn check(&self, der: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime, role: Role) -> Result<(), Error> {
-        let own = parse(der)?;
-        let check_path = |issuers: &[&Certificate]| Ok(path::check(&own, issuers, role, now)?);
-        if self.roots.contains(&own) {
-            check_path(&[])
-        } else if own.tbs_certificate().version() == Version::V1 && own.tbs_certificate().extensions().is_none() {
-            self.find_among_trusted(&own, &[], &check_path)
-        } else {
-            self.find_with_webpki(der, chain, now, role, &check_path)
-        }
-    }
-
-    /// Extends `issuers`, which end with `last` unless they are empty, by trusted certificates until a path passes.
-    fn find_among_trusted(&self, last: &Certificate, issuers: &[&Certificate], check_path: &CheckPath<'_>) -> Result<(), Error> {
-        let mut verdict = Err(CertificateError::UnknownIssuer.into());
-        for issuer in self.certificates().filter(|one| !issuers.contains(one) && self.has_issued(one, last) == Some(true)) {
-            let issuers = [issuers, &[issuer]].concat();
-            verdict =
-                if path::is_root(issuer) { check_path(&issuers) } else { self.find_among_trusted(issuer, &issuers, check_path) };
-            if verdict.is_ok() {
-                break;
-            }
-        }
-        verdict
-    }
-
-    fn find_with_webpki(
-        &self,
-        der: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        now: UnixTime,
-        role: Role,
-        check_path: &CheckPath<'_>,
-    ) -> Result<(), Error> {
-        let usage = if role == Role::Client { KeyUsage::client_auth() } else { KeyUsage::server_auth() };
-        let known = self.intermediates.iter().map(|(_, der)| der).chain(chain);
-        let known: Vec<_> = known.map(|der| CertificateDer::from(&der[..])).collect();
-        let check_found = |found: &VerifiedPath<'_>| {
-            let between = found.intermediate_certificates().map(|one| parse(&one.der())).collect::<Result<Vec<_>, _>>()?;
-            // A renewed root has the same anchor as the old one, so the address tells them apart.
-            let root = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, found.anchor()));
-            let root = &self.roots[root.ok_or(CertificateError::UnknownIssuer)?];
-            check_path(&between.iter().chain([root]).collect::<Vec<_>>())
-        };
-        // webpki takes only its own errors, so the reason for the last refusal waits here.
-        let refusal: Cell<Option<Error>> = Cell::new(None);
-        let accept = |found: &VerifiedPath<'_>| {
-            check_found(found).map_err(|why| refusal.set(Some(why))).map_err(|()| webpki::Error::UnknownIssuer)
-        };
-        let verified = EndEntityCert::try_from(der).and_then(|own| {
-            own.verify_for_usage(self.algorithms.all, &self.anchors, &known, now, usage, None, Some(&accept)).map(drop)
-        });
-        verified.map_err(|error| match (refusal.take(), error) {
-            (Some(why), _) => why,
-            (_, webpki::Error::UnknownIssuer | webpki::Error::CaUsedAsEndEntity) => CertificateError::UnknownIssuer.into(),
-            (_, other) => CertificateError::Other(rustls::OtherError(Arc::new(other))).into(),
+    /// `level`: OpenSSL's security level, which sets the least strength of the keys and signatures of a path.
+    pub fn new(trusted: Trusted, level: u32, algorithms: WebPkiSupportedAlgorithms) -> Result<Authorities, ErrorStack> {
+        Ok(Authorities {
+            for_clients: Stores::new(&trusted, X509PurposeId::SSL_CLIENT, level)?,
+            for_servers: Stores::new(&trusted, X509PurposeId::SSL_SERVER, level)?,
+            last_expiry: trusted.in_file.iter().chain(&trusted.in_directory).map(|one| expiry(one)).max(),
+            revocations: trusted.revocations,
+            algorithms,
         })
     }
 
-    /// Whether an authority without constraints on names has signed a certificate. `None`: one of them is malformed.
-    fn has_issued(&self, issuer: &Certificate, certificate: &Certificate) -> Option<bool> {
-        let (of_issuer, tbs) = (issuer.tbs_certificate(), certificate.tbs_certificate());
-        if of_issuer.subject() != tbs.issuer()
-            || of_issuer.get_extension::<NameConstraints>().ok()?.is_some()
-            || certificate.signature_algorithm() != tbs.signature()
-        {
-            return Some(false);
+    /// The issuers of the node's own certificate, as far as `chain` and the authorities have them, whether or not they are valid.
+    pub fn issuers(&self, own: &X509Ref, chain: &[X509]) -> Result<Vec<X509>, ErrorStack> {
+        Ok(build_path(&self.for_servers, own, chain)?.0.into_iter().skip(1).collect())
+    }
+
+    /// When the node is in trouble for an expired authority, seconds since 1970: one of `own_issuers`, or the last of all. Others
+    /// do not count, because a system's bundle nearly always has one that is about to expire.
+    pub fn expiry<'a>(&self, own_issuers: impl Iterator<Item = &'a X509>) -> Option<u64> {
+        own_issuers.map(|issuer| expiry(issuer)).chain(self.last_expiry).min()
+    }
+
+    fn check(&self, stores: &Stores, own: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        let (own, chain) = (parse(own)?, chain.iter().map(parse).collect::<Result<Vec<_>, _>>()?);
+        match build_path(stores, &own, &chain).map_err(|_| CertificateError::BadEncoding)? {
+            (_, Err(why)) => Err(refusal(why).into()),
+            (path, Ok(())) if path.windows(2).any(|pair| self.is_revoked(&pair[0], &pair[1])) => {
+                Err(CertificateError::Revoked.into())
+            }
+            _ => Ok(()),
         }
-        let (key, message, signature) = (public_key(issuer).ok()?, tbs.to_der().ok()?, certificate.signature().as_bytes()?);
-        let (key, named) = (RawPublicKeyEntity::try_from(&key).ok()?, tbs.signature().to_der().ok()?);
-        let named = AnyRef::from_der(&named).ok()?.value();
-        let mut algorithms = self.algorithms.all.iter().filter(|algorithm| *algorithm.signature_alg_id() == *named);
-        Some(algorithms.any(|algorithm| key.verify_signature(*algorithm, &message, signature).is_ok()))
+    }
+
+    fn is_revoked(&self, certificate: &X509, issuer: &X509) -> bool {
+        self.revocations.iter().any(|list| {
+            matches!(list.get_by_cert(certificate), CrlStatus::Revoked(_))
+                && issuer.public_key().and_then(|key| list.verify(&key)).unwrap_or(false)
+        })
     }
 
     fn check_1_2(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
-        let key = public_key(&parse(der)?)?;
+        let key = public_key(der)?;
         let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
         let mut algorithms =
             self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, all)| *all);
@@ -151,13 +96,76 @@ impl Authorities {
     }
 
     fn check_1_3(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
-        rustls::crypto::verify_tls13_signature_with_raw_key(message, &public_key(&parse(der)?)?, signed, &self.algorithms)
+        rustls::crypto::verify_tls13_signature_with_raw_key(message, &public_key(der)?, signed, &self.algorithms)
     }
 }
 
-/// Judges the issuers of a certificate, the root last.
-type CheckPath<'a> = dyn Fn(&[&Certificate]) -> Result<(), Error> + 'a;
-type Verdict = Result<HandshakeSignatureValid, Error>;
+impl Stores {
+    fn new(trusted: &Trusted, purpose: X509PurposeId, level: u32) -> Result<Stores, ErrorStack> {
+        let with = |flags| store(trusted, purpose, level, flags);
+        Ok(Stores { plain: with(X509CheckFlags::empty())?, with_common_name: with(X509CheckFlags::ALWAYS_CHECK_SUBJECT)? })
+    }
+
+    fn for_certificate(&self, own: &X509Ref) -> &X509Store {
+        let names_a_host = own.subject_alt_names().into_iter().flatten().any(|name| name.dnsname().is_some());
+        if names_a_host { &self.plain } else { &self.with_common_name }
+    }
+}
+
+fn store(trusted: &Trusted, purpose: X509PurposeId, level: u32, flags: X509CheckFlags) -> Result<X509Store, ErrorStack> {
+    let (mut store, mut settings) = (X509StoreBuilder::new()?, X509VerifyParam::new()?);
+    settings.set_purpose(purpose)?;
+    settings.set_hostflags(flags);
+    settings.set_auth_level(level as i32);
+    store.set_param(&settings)?;
+    match &trusted.file_with_trust_settings {
+        Some(path) => store.add_lookup(X509Lookup::file())?.load_cert_file(path, SslFiletype::PEM)?,
+        None => trusted.in_file.iter().try_for_each(|certificate| store.add_cert(certificate.clone()))?,
+    }
+    if let Some(directory) = &trusted.directory {
+        store.add_lookup(X509Lookup::hash_dir())?.add_dir(directory, SslFiletype::PEM)?;
+    }
+    Ok(store.build())
+}
+
+/// The path from `own` towards a root, and whether it is valid.
+fn build_path(stores: &Stores, own: &X509Ref, chain: &[X509]) -> Result<(Vec<X509>, Result<(), X509VerifyResult>), ErrorStack> {
+    let mut untrusted = Stack::new()?;
+    chain.iter().try_for_each(|certificate| untrusted.push(certificate.clone()))?;
+    let built = X509StoreContext::new()?.init(stores.for_certificate(own), own, &untrusted, |context| {
+        let verdict = if context.verify_cert()? { Ok(()) } else { Err(context.error()) };
+        Ok((context.chain().into_iter().flatten().map(ToOwned::to_owned).collect(), verdict))
+    });
+    // What a failed check leaves in the thread's queue would be taken for the cause of the next failure.
+    drop(ErrorStack::get());
+    built
+}
+
+/// The common reasons get the alerts by which clients explain them. The numbers are OpenSSL's `X509_V_ERR_…`.
+fn refusal(why: X509VerifyResult) -> CertificateError {
+    match why.as_raw() {
+        2 | 18..=21 => CertificateError::UnknownIssuer,
+        9 => CertificateError::NotValidYet,
+        10 => CertificateError::Expired,
+        26 => CertificateError::InvalidPurpose,
+        _ => CertificateError::Other(OtherError(Arc::from(Box::<dyn std::error::Error + Send + Sync>::from(why.error_string())))),
+    }
+}
+
+fn parse(der: &CertificateDer<'_>) -> Result<X509, Error> {
+    X509::from_der(der).map_err(|_| CertificateError::BadEncoding.into())
+}
+
+fn public_key(der: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
+    let key = parse(der)?.public_key().and_then(|key| key.public_key_to_der());
+    Ok(key.map_err(|_| CertificateError::BadEncoding)?.into())
+}
+
+impl fmt::Debug for Authorities {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Authorities").finish_non_exhaustive()
+    }
+}
 
 impl ServerCertVerifier for Authorities {
     fn verify_server_cert(
@@ -166,9 +174,9 @@ impl ServerCertVerifier for Authorities {
         chain: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
-        now: UnixTime,
+        _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(own, chain, now, Role::Server).map(|()| ServerCertVerified::assertion())
+        self.check(&self.for_servers, own, chain).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {
@@ -204,9 +212,9 @@ impl ClientCertVerifier for OfClients {
         &self,
         own: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
-        now: UnixTime,
+        _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.authorities.check(own, chain, now, Role::Client).map(|()| ClientCertVerified::assertion())
+        self.authorities.check(&self.authorities.for_clients, own, chain).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Verdict {

@@ -236,9 +236,10 @@ fn a_slot_opens_again_if_the_client_of_setslot_has_gone() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     holds.send(&["MIGRATE", "127.0.0.1", &silent.local_addr().expect("bound").port().to_string(), "{la2}", "0", "100000"]);
     let migration = silent.accept().expect("MIGRATE holds the key");
+    let giver = gives.run("CLIENT ID").integer();
     gives.send(&["CLUSTER", "SETSLOT", "0", "NODE", &id(&node)]);
     wait_until("it waits", || client.run("CLIENT LIST").text().contains("cmd=cluster|setslot"));
-    gives.reset();
+    assert_eq!(client.run(&format!("CLIENT KILL ID {giver}")).integer(), 1);
     wait_until("it has gone", || !client.run("CLIENT LIST").text().contains("cmd=cluster|setslot"));
     drop((migration, silent));
     assert!(holds.reply().is_error());

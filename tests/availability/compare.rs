@@ -85,6 +85,11 @@ const CHANGES: &[(&str, &str, &str)] = &[
     ("SADD @ 1 2", "SADD @ other-encoding; SREM @ other-encoding", ""),
     ("COPY hash:3000 @", "HSET @ element:2996 x", "field \"element:2996\" differs"),
     ("HSET @ a 1", "HSET @ b 1; HDEL @ a", "field \"a\" is only in A"),
+    ("HSET @ a 1", "HSET @ b 1", "field \"b\" is only in B"),
+    ("COPY hash:3000 @", "HSET @ more 1", "field \"more\" is only in B"),
+    ("PFADD @ a b c", "PFCOUNT @", ""),
+    ("PFADD @ a b c", "PFDEBUG TODENSE @", ""),
+    ("PFADD @ a b c", "PFADD @ d", "the length is 27 in A, 30 in B"),
     ("ZADD @ 1 a 2 b", "ZADD @ 2.5 b", "rank 1 is \"b\" with score 2 in A, \"b\" with score 2.5 in B"),
     ("ZADD @ 1 a", "ZADD @ 1 b; ZREM @ a", "rank 0 is \"a\" with score 1 in A, \"b\" with score 1 in B"),
     ("XADD @ 1 f v", "DEL @; XADD @ 1 f w", "entry 1-0 differs"),
@@ -139,11 +144,70 @@ fn later_servers_are_compared_with_the_expiries_of_fields() {
     }
 }
 
+/// A replica without its primary keeps expired fields, which HLEN counts and for which TYPE finds a hash.
+fn expired_fields_do_not_count(program: Program) {
+    let (mut primary, [a, b]) = (Server::following(program, &[]), [program, TWO].map(|program| Server::following(program, &[])));
+    let many: String = (0..600).map(|number| format!(" field{number} 1")).collect();
+    let (large, wider) = (format!("HSET large old 1{many}"), format!("HSET large{many}"));
+    write(&primary, &["DEBUG SET-ACTIVE-EXPIRE 0", "HSET small both 1 old 1", "HSET hollow old 1", "EXPIRE hollow 9999", &large]);
+    a.follow(primary.port);
+    caught_up(&primary, &[&a]);
+    ["small", "hollow", "large"].iter().for_each(|key| write(&primary, &[&format!("HPEXPIRE {key} 2000 FIELDS 1 old")]));
+    write(&primary, &["SET mark 1"]);
+    wait_until("the replica has all", || a.client().run("EXISTS mark").integer() == 1);
+    primary.kill();
+    wait_until("the fields have expired", || a.client().run("HGET large old").is_null());
+
+    write(&b, &["SET mark 1", "HSET small both 1", &wider]);
+    [compare(&a, &b), compare(&b, &a)].iter().for_each(|outcome| outcome.check(0, "the same"));
+    write(&b, &["HSET small extra 1", "HSET large old 1", "HSET hollow new 1"]);
+    for (outcome, side) in [(compare(&a, &b), "B"), (compare(&b, &a), "A")] {
+        let expected = [
+            format!("different  db0 \"hollow\": only in {side} (hash)"),
+            format!("different  db0 \"large\": field \"old\" is only in {side}"),
+            format!("different  db0 \"small\": field \"extra\" is only in {side}"),
+        ];
+        assert_eq!(outcome.findings(), expected.iter().map(String::as_str).collect(), "{program:?}");
+    }
+}
+
+#[test]
+fn fields_that_have_expired_are_absent() {
+    expired_fields_do_not_count(TWO);
+}
+
+#[test]
+fn fields_that_have_expired_are_absent_on_later_servers() {
+    Later::ALL.into_iter().for_each(|later| expired_fields_do_not_count(Program::Later(later)));
+}
+
+#[test]
+fn expiries_of_fields_that_cannot_be_read_are_not_the_same() {
+    let [a, b] = [&["--rename-command", "HPEXPIRETIME", ""][..], &[]].map(|options| Server::start(ONE, options));
+    [&a, &b].iter().for_each(|server| write(server, &["HSET hash field 1"]));
+    compare(&a, &b).check(0, "the same");
+    write(&a, &["HEXPIRE hash 9999 FIELDS 1 field"]);
+    compare(&a, &b).check(2, "HPEXPIRETIME is renamed");
+}
+
 #[test]
 fn a_type_that_cannot_be_read_is_not_the_same() {
     let [a, b] = [(); 2].map(|()| Server::later_redis(&[]));
-    [&a, &b].iter().for_each(|server| write(server, &["ARSET sparse 5 x"]));
-    compare(&a, &b).check(2, "unreadable db0 \"sparse\": values of the type array cannot be compared");
+    [&a, &b].iter().for_each(|server| write(server, &["VADD vectors VALUES 2 1 2 a"]));
+    compare(&a, &b).check(2, "unreadable db0 \"vectors\": values of the type vectorset cannot be compared");
+}
+
+#[test]
+fn arrays_are_compared_with_their_indexes_and_cursors() {
+    // The two makes compress this value differently.
+    let many = format!("ARSET sparse 9223372036854775800{}", format!(" {}", "x".repeat(600)).repeat(20));
+    let [a, b] = twins([Program::Later(Later::Redis88), TWO], &[&many, "ARMSET sparse 5 x 18446744073709551614 x"]);
+    compare(&a, &b).check(0, "the same");
+    for lines in [&["ARSET sparse 5 y"][..], &["ARDEL sparse 5", "ARSET sparse 6 x"], &["ARSEEK sparse 3"]] {
+        write(&b, lines);
+        compare(&a, &b).check(1, "the values differ");
+        write(&a, lines);
+    }
 }
 
 /// The servers close a client whose replies pile up to 10 MB, which is half of any of these values.

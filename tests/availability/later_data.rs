@@ -44,6 +44,16 @@ const OF_REDIS_8: &[&str] = &[
     "INCREX @counter BYINT 5 PXAT 4102444800000",
     "ZADD @ranks 1 a 2 b",
     "ZUNIONSTORE @counts 2 @ranks @small-set AGGREGATE COUNT",
+    "ARSET @array 5 x 7 1.5 0.1 -0.0 xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx",
+    "ARMSET @array 5000 2305843009213693952 18446744073709551614 last 1 gone 2 gone 3 gone",
+    "ARDEL @array 1",
+    "ARDELRANGE @array 4 2",
+    "ARSEEK @array 100",
+    "ARINSERT @array y z",
+    "ARRING @ring 5 a b c d e f g",
+    "ARRING @ring 4 h",
+    "COPY @ring @copied-ring",
+    "RENAME @ring @renamed-ring",
 ];
 
 /// Writes what `later` can hold beyond the data of Redis 7.0.
@@ -90,6 +100,7 @@ fn value(client: &mut Client, key: &[u8]) -> Vec<Value> {
         "list" => parts.push(ask("LRANGE", "0 -1")),
         "set" => parts.push(ask("SMEMBERS", "").sorted()),
         "zset" => parts.push(ask("DEBUG DIGEST-VALUE", "")),
+        "array" => parts.extend([ask("ARSCAN", "0 18446744073709551614"), ask("ARNEXT", "")]),
         "stream" => {
             parts.extend([ask("XRANGE", "- +"), ask("XINFO GROUPS", "")]);
             let pending = Some(ask("XPENDING", "g - + 1000")).filter(|reply| !reply.is_error());
@@ -237,6 +248,85 @@ beside!(redis_7_4, Later::Redis74);
 beside!(redis_8_8, Later::Redis88);
 beside!(valkey_9_1, Later::Valkey91);
 
+/// Arrays of many pages, with all kinds of elements and with gaps, but with indexes that Redis can digest.
+fn write_arrays(server: &Server) {
+    let script = "for i = 0, 2999 do redis.call('ARMSET', 'wide', i * 37, i / 7, i * 37 + 1, i % 9 == 0 and 'element ' .. i or i) \
+                  redis.call('ARRING', 'ring', 700, i .. '.5') end redis.call('ARSET', 'one', 9000, '')";
+    assert!(server.client().command(&["EVAL", script, "0"]).is_null());
+}
+
+#[test]
+fn arrays_have_the_payloads_digests_and_figures_of_redis() {
+    let servers = [Server::following(Program::Later(Later::Redis88), &[]), Server::following(TWO, like(Later::Redis88))];
+    servers.iter().for_each(write_arrays);
+    let mut clients = servers.each_ref().map(Server::client);
+    clients.iter_mut().for_each(|client| ok(client, "DEBUG RELOAD"));
+    for key in ["wide", "ring", "one"] {
+        for line in ["DUMP @", "DEBUG DIGEST-VALUE @", "ARINFO @ FULL", "OBJECT ENCODING @", "TYPE @"] {
+            let [reference, tested] = clients.each_mut().map(|client| client.run(&line.replace('@', key)));
+            assert!(!reference.is_error() && reference == tested, "{line} of {key}:\n{reference}\n{tested}");
+        }
+    }
+}
+
+#[test]
+fn arrays_move_in_a_base_of_commands() {
+    let options = ["--appendonly", "yes", "--aof-use-rdb-preamble", "no"];
+    for (from, to) in [(Program::Later(Later::Redis88), THREE), (Program::Kvcore { cores: 1 }, Program::Later(Later::Redis88))] {
+        let source = Server::following(from, &options[2..]);
+        write_arrays(&source);
+        ok(&mut source.client(), "CONFIG SET appendonly yes");
+        wait_until("the base is written", || {
+            source.info("aof_rewrite_in_progress") == "0" && source.info("aof_rewrite_scheduled") == "0"
+        });
+        let copy = copied(source.dir.path());
+        assert!(contents(&on_files(to, copy.path(), &options)) == contents(&source), "{from:?} to {to:?}");
+    }
+}
+
+/// Valkey's fields may expire later than Redis's: after the year 4199, and beyond 48 bits.
+#[test]
+fn the_latest_times_of_valkey_s_fields_are_kept() {
+    let write = |server: &Server, prefix: &str| {
+        let mut client = server.client();
+        for at_ms in [253_402_300_799_000, (1 << 48) - 1, 1 << 48, (1 << 53) - 1, i64::MAX] {
+            for line in [
+                format!("HSETEX {prefix}one{at_ms} PXAT {at_ms} FIELDS 1 a 1"),
+                format!("HSETEX {prefix}small{at_ms} PXAT 4102444800000 FIELDS 3 a 1 b 2 c 3"),
+                format!("HPEXPIREAT {prefix}small{at_ms} {at_ms} FIELDS 1 a"),
+                format!("HGETEX {prefix}small{at_ms} PXAT {at_ms} FIELDS 1 b"),
+                format!("HSETEX {prefix}large{at_ms} PXAT {at_ms} FIELDS 2 a 1 b {}", "x".repeat(100)),
+                format!("HSET {prefix}large{at_ms} c 3"),
+                format!("SET {prefix}key{at_ms} v PXAT {at_ms}"),
+            ] {
+                assert!(!client.run(&line).is_error(), "{line}");
+            }
+        }
+    };
+    let (valkey, appending) = (Program::Later(Later::Valkey91), ["--appendonly", "yes", "--appendfsync", "always"]);
+    let (primary, replica) = (filled(valkey, Later::Valkey91, &[]), Server::following(THREE, &["--redis-version", "7.4.0"]));
+    write(&primary, "");
+    replica.follow(primary.port);
+    replica.linked();
+    ok(&mut replica.client(), "CONFIG SET appendonly yes appendfsync always");
+    wait_until("the base is written", || replica.info("aof_rewrite_in_progress") == "0");
+    write(&primary, "streamed:");
+    caught_up(&primary, &[&replica]);
+    check_holds(&replica, &primary);
+
+    let like_7_4 = like(Later::Redis74);
+    check_holds(&on_files(TWO, copied(replica.dir.path()).path(), &[&appending, like_7_4].concat()), &primary);
+    for source in [&primary, &replica] {
+        ok(&mut source.client(), "SAVE");
+        check_holds(&on_files(TWO, source.dir.path(), like_7_4), &primary);
+        payloads_move(source, &Server::following(TWO, like_7_4));
+    }
+    let back = Server::following(valkey, &[]);
+    back.follow(replica.port);
+    back.linked();
+    check_holds(&back, &primary);
+}
+
 #[test]
 fn replicas_of_all_kinds_follow_one_primary() {
     let primary = filled(TWO, Later::Redis74, &["--redis-version", "7.4.0", "--repl-diskless-sync-delay", "1"]);
@@ -249,11 +339,12 @@ fn replicas_of_all_kinds_follow_one_primary() {
     assert_eq!(primary.info_number("sync_full"), 3);
 }
 
-/// Redis 8.8 with two arrays among other keys.
-fn with_arrays() -> Server {
+/// Redis 8.8 with two vector sets among other keys.
+fn with_vector_sets() -> Server {
     let peer = Server::following(Program::Later(Later::Redis88), &[]);
     let mut client = peer.client();
-    for line in ["SET before 1", "ARSET first-array 0 a b c", "SELECT 2", "ARSET second-array 100000 1.5", "SET after 1", "SAVE"]
+    for line in
+        ["SET before 1", "VADD first-set VALUES 2 1 2 a", "SELECT 2", "VADD second-set VALUES 1 5 b", "SET after 1", "SAVE"]
     {
         assert!(!client.run(line).is_error(), "{line}");
     }
@@ -262,32 +353,32 @@ fn with_arrays() -> Server {
 
 #[test]
 fn a_file_with_types_that_are_absent_is_refused_with_their_keys() {
-    let peer = with_arrays();
+    let peer = with_vector_sets();
     let (code, log) = Server::kvcore_to_its_end(peer.dir.path(), 2, &[]);
-    assert!(code == Some(1) && log.contains("first-array") && log.contains("an array"), "{log}");
+    assert!(code == Some(1) && log.contains("first-set") && log.contains("vectorset"), "{log}");
     let checked = Command::new(kvcore_path()).arg("--check-rdb").arg(peer.dir.path().join("dump.rdb")).output().unwrap();
     let report = String::from_utf8_lossy(&checked.stdout);
-    assert!(!checked.status.success() && report.contains("first-array") && report.contains("second-array"), "{report}");
+    assert!(!checked.status.success() && report.contains("first-set") && report.contains("second-set"), "{report}");
 
-    let payload = peer.client().run("DUMP first-array");
+    let payload = peer.client().run("DUMP first-set");
     let refusal = Server::kvcore(2, &[]).client().command(&[b"RESTORE", &b"key"[..], b"0", payload.bytes()]);
-    assert!(refusal.is_error() && refusal.text().contains("an array"), "{refusal}");
+    assert!(refusal.is_error() && refusal.text().contains("vectorset"), "{refusal}");
 }
 
 #[test]
 fn a_replica_tells_what_it_cannot_load_and_pauses() {
-    let (peer, replica) = (with_arrays(), Server::following(TWO, &[]));
+    let (peer, replica) = (with_vector_sets(), Server::following(TWO, &[]));
     replica.follow(peer.port);
     replica.logs("The next full synchronization is tried in 2 seconds.");
-    assert!(replica.info("kvcore_master_sync_error").contains("first-array"), "{}", replica.log());
+    assert!(replica.info("kvcore_master_sync_error").contains("first-set"), "{}", replica.log());
     assert!(peer.info_number("sync_full") <= 4);
     ok(&mut peer.client(), "FLUSHALL");
     replica.linked();
     assert_eq!(replica.info("kvcore_master_sync_error"), "");
 
-    peer.client().run("ARSET streamed-array 0 a");
+    peer.client().run("VADD streamed-set VALUES 2 1 2 a");
     caught_up(&peer, &[&replica]);
-    replica.logs("unknown command 'ARSET'");
+    replica.logs("unknown command 'VADD'");
     assert_eq!(replica.info_number("unexpected_error_replies"), 1);
 }
 

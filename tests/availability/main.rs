@@ -29,6 +29,8 @@ mod sentinel_failover;
 mod sentinel_monitoring;
 mod sentinel_partition;
 mod sentinel_safety;
+mod slow_peers;
 mod tls;
+mod tls_files;
 mod tls_trust;
 mod waiting;

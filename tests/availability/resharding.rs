@@ -95,7 +95,7 @@ fn import(to: &Server, last_slot: u16) -> String {
 }
 
 /// Keys of slot 0 of each type: the group of its commands, and how they are made.
-const OF_ALL_TYPES: [(&str, &str); 11] = [
+const OF_ALL_TYPES: [(&str, &str); 12] = [
     ("stream", "XADD {la2}stream 1-1 field value"),
     ("string", "SET {la2}s value EX 1000"),
     ("bitmap", "SETBIT {la2}bits 70000 1"),
@@ -107,6 +107,7 @@ const OF_ALL_TYPES: [(&str, &str); 11] = [
     ("hash", "HSETEX {la2}timed EX 1000 FIELDS 2 field value other 7"),
     ("sorted_set", "ZADD {la2}z 1 one 2.5 two"),
     ("geo", "GEOADD {la2}geo 13.361389 38.115556 Palermo"),
+    ("array", "ARMSET {la2}array 0 one 1 2 100000 2.5"),
 ];
 
 /// CLUSTER MIGRATESLOTS: keys of all types move while clients write, also to several keys at once, and these hear of nothing but the new place.

@@ -201,6 +201,9 @@ fn commands_are_those_of_redis_sentinel() {
 
 /// What the fields of later servers have in their names.
 const LATER_FIELDS: &[&str] = &[
+    "active_clients",
+    "_prefetch_",
+    "slowlog_commands_",
     "pubsub_clients",
     "watching_clients",
     "total_watched_keys",

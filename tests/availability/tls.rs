@@ -10,20 +10,9 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 const CURVE: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
-
-/// What OpenSSL's own client prints about a connection on which it sends PING and QUIT.
-fn s_client(certificates: &Certificates, port: u16, options: &str) -> String {
-    fs::write(certificates.path("input"), "PING\r\nQUIT\r\n").unwrap();
-    let words = format!("s_client -connect 127.0.0.1:{port} -CAfile ca.crt -cert node.crt -key node.key -ign_eof {options}");
-    let mut command = Command::new("openssl");
-    command.args(words.split_whitespace()).current_dir(certificates.dir.path()).stderr(Stdio::null());
-    String::from_utf8_lossy(&command.stdin(fs::File::open(certificates.path("input")).unwrap()).output().unwrap().stdout)
-        .into_owned()
-}
 
 #[test]
 fn clients_are_let_in_by_their_certificates_as_in_redis() {
@@ -84,6 +73,11 @@ fn a_certificate_names_its_user() {
         ok(&mut client, &format!("CONFIG SET tls-auth-clients-user {field}"));
         assert_eq!(["cart", "node"].map(|name| made.cli(port, name, "ACL WHOAMI")), [user, "default"]);
     }
+    // `node` has no URI, so it was refused only by its common name.
+    let log = client.run("ACL LOG");
+    let fields = |entry: &Value| ["reason", "username"].map(|name| entry.field(name).unwrap().text());
+    assert_eq!(log.items().iter().map(fields).collect::<Vec<_>>(), [["tls-cert", "node"]]);
+    assert_eq!(client.info("stats", "acl_access_denied_tls_cert"), "1");
 }
 
 #[test]
@@ -104,7 +98,7 @@ fn files_are_changed_all_or_nothing_and_a_wrong_one_is_named() {
         ("next.crt", "", "no private key"),
         ("locked.key", "", "tls-key-file-pass is not set"),
         ("locked.key", "tls-key-file-pass wrong", "tls-key-file-pass is wrong"),
-        ("old-locked.key", "tls-key-file-pass secret", "openssl pkcs8"),
+        ("old-locked.key", "tls-key-file-pass wrong", "tls-key-file-pass is wrong"),
     ] {
         let refusal = set(key, more).text();
         assert!(refusal.contains(&made.path(key)) && refusal.contains(cause), "{refusal}");
@@ -112,7 +106,7 @@ fn files_are_changed_all_or_nothing_and_a_wrong_one_is_named() {
     assert!(set("next.key", "tls-protocols TLSv1.1").text().contains("only TLSv1.2 and TLSv1.3"));
     assert!(set("next.key", "tls-ciphers RC4-MD5").text().contains("tls-ciphers allows none"));
     let days = || (server.info_number("tls_server_cert_expires_in_seconds") + 3600) / 86_400;
-    assert_eq!((days(), s_client(&made, port, "").contains("CN = next")), (30, false));
+    assert_eq!((days(), made.s_client(port, "node", "").contains("CN = next")), (30, false));
     for (key, more) in [("pkcs1.key", ""), ("locked.key", "tls-key-file-pass secret"), ("next.key", "tls-auto-reload-interval 1")]
     {
         assert_eq!(set(key, more), Value::ok());
@@ -155,7 +149,7 @@ fn versions_suites_and_resumption_are_as_configured() {
     let suites = ["--tls-ciphersuites", "TLS_CHACHA20_POLY1305_SHA256:TLS_AES_256_GCM_SHA384", "--tls-ciphers", "EECDH+AES128"];
     let (server, port) = made.server(TWO, &suites);
     let shows = |options: &str, line: &str| {
-        let printed = s_client(&made, port, options);
+        let printed = made.s_client(port, "node", options);
         assert!(printed.contains(line) && printed.contains("+PONG"), "{options}: no {line:?} in\n{printed}");
     };
     shows("-tls1_2", "Cipher is ECDHE-RSA-AES128-GCM-SHA256");
@@ -169,7 +163,7 @@ fn versions_suites_and_resumption_are_as_configured() {
         shows("-sess_in session", "New,");
     }
     ok(&mut server.client(), "CONFIG SET tls-protocols TLSv1.3");
-    assert!(!s_client(&made, port, "-tls1_2").contains("+PONG"));
+    assert!(!made.s_client(port, "node", "-tls1_2").contains("+PONG"));
 }
 
 /// rustls by itself answers a key on X25519 by asking for one on P-384, which costs a round trip and more than the signature.
@@ -179,13 +173,13 @@ fn keys_are_exchanged_on_the_curve_that_the_client_prefers() {
     let (_server, port) = made.server(ONE, &[]);
     for (groups, chosen) in [("X25519:P-384", "X25519"), ("P-256:P-384:X25519", "prime256v1"), ("P-384:X25519", "secp384r1")] {
         for version in ["-tls1_3", "-tls1_2"] {
-            let printed = s_client(&made, port, &format!("{version} -msg -groups {groups}"));
+            let printed = made.s_client(port, "node", &format!("{version} -msg -groups {groups}"));
             let is_chosen = printed.lines().any(|line| line.contains("Temp Key") && line.contains(chosen));
             assert!(is_chosen && printed.contains("+PONG"), "{groups} {version}:\n{printed}");
             assert_eq!(printed.matches(", ClientHello").count(), 1, "{groups} {version}");
         }
     }
-    assert!(s_client(&made, port, "-msg -groups X448").contains("fatal handshake_failure"));
+    assert!(made.s_client(port, "node", "-msg -groups X448").contains("fatal handshake_failure"));
 }
 
 /// A connection to a server with the certificate `named`. It has sent nothing yet.
@@ -237,6 +231,39 @@ fn a_storm_of_handshakes_does_not_starve_an_established_client() {
     assert!(sends[ROUNDS - 1] < STORM, "the client has waited for the storm: {sends:?}");
     assert!(sends.chunk_by(usize::eq).count() >= ROUNDS / 4, "the client was not answered in many turns: {sends:?}");
     storm.iter_mut().for_each(ping);
+}
+
+/// Regression: the commands behind the last message of the handshake counted as a part of it, which has a limit.
+#[test]
+fn a_client_may_send_much_right_behind_its_handshake() {
+    let made = Certificates::new();
+    fs::write(made.path("name"), "subjectAltName=DNS:named").unwrap();
+    made.issue("named", "ca", CURVE, "-extfile name");
+    let [own, key] = ["named.crt", "named.key"].map(|file| made.path(file));
+    let (server, port) = made.server(TWO, &["--tls-cert-file", &own, "--tls-key-file", &key, "--tls-auth-clients", "no"]);
+    let mut clients: Vec<_> = (0..8).map(|_| silent_client(&made, port)).collect();
+    for StreamOwned { conn, sock } in &mut clients {
+        conn.write_tls(sock).unwrap();
+        while conn.is_handshaking() {
+            conn.read_tls(sock).and_then(|_| conn.process_new_packets().map_err(std::io::Error::other)).unwrap();
+        }
+        conn.set_buffer_limit(None);
+        conn.writer()
+            .write_all(format!("*3\r\n$6\r\nAPPEND\r\n$1\r\nk\r\n$500000\r\n{}\r\n", "x".repeat(500_000)).as_bytes())
+            .unwrap();
+        sock.set_nonblocking(true).unwrap();
+    }
+    server.signal("STOP");
+    for StreamOwned { conn, sock } in &mut clients {
+        while conn.wants_write() && conn.write_tls(sock).is_ok() {}
+        sock.set_nonblocking(false).unwrap();
+    }
+    server.signal("CONT");
+    for client in &mut clients {
+        let mut reply = [0];
+        client.flush().and_then(|()| client.read_exact(&mut reply)).unwrap();
+    }
+    assert_eq!(server.client().run("STRLEN k").integer(), 8 * 500_000);
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! COMMAND and its subcommands agree with redis-server 7.0.15, field by field, for every command that both have.
+//! COMMAND and its subcommands agree with Redis 7.0, 7.4 and 8.8, field by field, if kvcore reports the same version.
 //!
-//! Summaries, complexities and the sentences of histories are kvcore's own and are not compared.
+//! Summaries, complexities and the sentences of histories and deprecations are kvcore's own and are not compared. Options of later
+//! servers exist in every version, so kvcore may document more than the reference.
 
-use crate::harness::{Client, Exceptions, Server, Value, words};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::harness::{Client, Exceptions, Later, Program, Server, Value, words};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 struct Pair {
@@ -13,8 +14,9 @@ struct Pair {
 }
 
 impl Pair {
-    fn start() -> Pair {
-        let (redis, kvcore) = (Server::redis(&[]), Server::kvcore(1, &[]));
+    fn start(reference: Program) -> Pair {
+        let redis = Server::start(reference, &[]);
+        let kvcore = Server::kvcore(1, &["--redis-version", &redis.info("redis_version")]);
         Pair { redis: redis.client3(), kvcore: kvcore.client3(), _servers: [redis, kvcore] }
     }
 
@@ -36,43 +38,70 @@ impl Pair {
     }
 }
 
-/// Differences of COMMAND INFO and COMMAND DOCS that are meant: what later versions added to a command of Redis 7.0.
-const MEANT_IN_INFO: &[&str] = &["zrank: arity*", "zrevrank: arity*", "cluster|replicate: arity*"];
-const MEANT_IN_DOCS: &[&str] = &[
-    "zrank: arguments*",
-    "zrevrank: arguments*",
-    // NOVALUES and NOSCORES.
-    "hscan: arguments*",
-    "zscan: arguments*",
-    // AGGREGATE COUNT.
-    "zinter: arguments*",
-    "zinterstore: arguments*",
-    "zunion: arguments*",
-    "zunionstore: arguments*",
-    "zrank: history*",
-    "zrevrank: history*",
-    // Conditions on the value.
-    "set: arguments*",
-    "set: history*",
-    // Entries are deleted or claimed with regard to groups.
-    "xadd: arguments*",
-    "xadd: history*",
-    "xtrim: arguments*",
-    "xtrim: history*",
-    "xreadgroup: arguments*",
-    "xreadgroup: history*",
-    // Filters.
-    "client|kill: arguments*",
-    "client|kill: history*",
-    "client|list: arguments*",
+/// The tests beside one reference. The lists have the differences that are meant: commands that are absent, and differences of
+/// COMMAND INFO and of COMMAND DOCS.
+macro_rules! beside {
+    ($name:ident, $reference:expr, $absent:expr, $in_info:expr, $in_docs:expr) => {
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn commands() {
+                no_command_is_missing(&mut Pair::start($reference), $absent);
+            }
+
+            #[test]
+            fn info() {
+                command_info_agrees(&mut Pair::start($reference), $in_info);
+                command_info_spells_resp2_and_strangers_alike(&mut Pair::start($reference));
+            }
+
+            #[test]
+            fn docs() {
+                command_docs_agree(&mut Pair::start($reference), $in_docs);
+            }
+
+            #[test]
+            fn list() {
+                command_list_filters_agree(&mut Pair::start($reference));
+            }
+
+            #[test]
+            fn keys() {
+                keys_of_commands_agree(&mut Pair::start($reference));
+            }
+        }
+    };
+}
+
+/// BGSAVE takes CANCEL, and CLUSTER REPLICATE takes NO ONE.
+const OF_VALKEY: &[&str] = &["bgsave: arguments*", "cluster|replicate: arguments*"];
+
+// ZRANK takes WITHSCORE.
+beside!(beside_7_0, Program::Redis, &[], &["zrank: arity*", "zrevrank: arity*", "cluster|replicate: arity*"], OF_VALKEY);
+beside!(beside_7_4, Program::Later(Later::Redis74), &[], INFO_OF_7_4, OF_VALKEY);
+// Vector sets are absent.
+beside!(beside_8_8, Program::Later(Later::Redis88), &["v*"], INFO_OF_8_8, DOCS_OF_8_8);
+
+/// Fields get times also above maxmemory.
+const INFO_OF_7_4: &[&str] =
+    &["cluster|replicate: arity*", "hexpire: flags*", "hexpireat: flags*", "hpexpire: flags*", "hpexpireat: flags*"];
+/// HGETEX lacks a note. CLUSTER SYNCSLOTS is a protocol between nodes, and each make has its own.
+const INFO_OF_8_8: &[&str] = &["cluster|replicate: arity*", "cluster|syncslots: arity*", "hgetex: key specs*"];
+const DOCS_OF_8_8: &[&str] = &[
+    OF_VALKEY[0],
+    OF_VALKEY[1],
+    "cluster|syncslots: *",
+    "trimslots: arguments*",
+    // Valkey had it first.
+    "cluster|slot-stats: since*",
+    // STATUS needs ID or ALL.
+    "cluster|migration: arguments*",
+    // There is no field `io-thread`.
     "client|list: history*",
-    // Options of Valkey.
-    "bgsave: arguments*",
-    "bgsave: history*",
-    "shutdown: arguments*",
-    "shutdown: history*",
-    "cluster|replicate: arguments*",
-    "cluster|setslot: arguments*",
+    // A digest is hexadecimal, which Redis calls an integer.
+    "set: arguments*",
+    "delex: arguments*",
 ];
 
 #[track_caller]
@@ -86,12 +115,10 @@ fn fail_if_any(differences: &[String], meant: &[&'static str]) {
     assert!(differences.is_empty(), "{report}");
 }
 
-#[test]
-fn no_command_is_missing() {
-    let mut pair = Pair::start();
+fn no_command_is_missing(pair: &mut Pair, absent: &[&'static str]) {
     let [redis, kvcore] = pair.names();
     let missing: Vec<_> = redis.difference(&kvcore).cloned().collect();
-    assert!(missing.is_empty(), "{} commands are missing: {}", missing.len(), missing.join(" "));
+    fail_if_any(&missing, absent);
     let (_, count) = pair.run("COMMAND COUNT");
     let top_level = kvcore.iter().filter(|name| !name.contains('|')).count();
     assert_eq!(count, Value::Integer(top_level as i64), "COMMAND COUNT against COMMAND LIST");
@@ -100,9 +127,7 @@ fn no_command_is_missing() {
 const INFO_FIELDS: &[&str] =
     &["name", "arity", "flags", "first key", "last key", "step", "ACL categories", "tips", "key specs", "subcommands"];
 
-#[test]
-fn command_info_agrees() {
-    let mut pair = Pair::start();
+fn command_info_agrees(pair: &mut Pair, meant: &[&'static str]) {
     let mut differences = Vec::new();
     for name in pair.in_both() {
         let (redis, kvcore) = pair.run(&format!("COMMAND INFO {name}"));
@@ -120,12 +145,10 @@ fn command_info_agrees() {
             }
         }
     }
-    fail_if_any(&differences, MEANT_IN_INFO);
+    fail_if_any(&differences, meant);
 }
 
-#[test]
-fn command_info_spells_resp2_and_strangers_alike() {
-    let mut pair = Pair::start();
+fn command_info_spells_resp2_and_strangers_alike(pair: &mut Pair) {
     pair.redis.run("HELLO 2");
     pair.kvcore.run("HELLO 2");
     for line in [
@@ -140,63 +163,55 @@ fn command_info_spells_resp2_and_strangers_alike() {
     }
 }
 
-/// A documentation value without the texts that are each project's own, and with its maps sorted.
-fn without_texts(value: &Value) -> Value {
-    match value {
-        Value::Map(pairs) => {
-            let kept =
-                pairs.iter().filter(|(name, _)| !["summary", "complexity", "display_text"].contains(&name.text().as_str()));
-            let mut pairs: Vec<_> = kept
-                .map(|(name, value)| {
-                    let value = match name.text().as_str() {
-                        "history" => Value::Array(value.items().iter().map(|entry| entry.items()[0].clone()).collect()),
-                        "subcommands" => Value::Null,
-                        _ => without_texts(value),
-                    };
-                    (name.clone(), value)
-                })
-                .collect();
-            pairs.sort();
-            Value::Map(pairs)
-        }
-        Value::Array(items) => Value::Array(items.iter().map(without_texts).collect()),
-        other => other.clone(),
-    }
+/// Whether `ours` has all items of `theirs` in their order, and beside them only items that `may_add` allows.
+fn has_all(ours: &[Value], theirs: &[Value], fits: fn(&Value, &Value) -> bool, may_add: impl Fn(&Value) -> bool) -> bool {
+    let mut wanted = theirs.iter().peekable();
+    ours.iter().all(|item| wanted.next_if(|wanted| fits(item, wanted)).is_some() || may_add(item)) && wanted.next().is_none()
 }
 
-#[test]
-fn command_docs_agree() {
-    let mut pair = Pair::start();
+/// The fields in which the documentation of a command, or of an argument, lacks or contradicts that of the reference.
+fn differing_fields(ours: &Value, theirs: &Value) -> Vec<String> {
+    let is_choice = theirs.field("type") == Some(Value::bulk("oneof"));
+    let is_optional = |arg: &Value| arg.field("flags").is_some_and(|flags| flags.to_string().contains("optional"));
+    let agrees = |name: &String| {
+        let (ours, theirs) = (ours.field(name), theirs.field(name));
+        let items = |list: &Option<Value>| list.as_ref().map(Value::items).unwrap_or_default();
+        match name.as_str() {
+            "summary" | "complexity" | "subcommands" => true,
+            "replaced_by" => ours.is_some() == theirs.is_some(),
+            "history" => has_all(&items(&ours), &items(&theirs), |a, b| a.items()[0] == b.items()[0], |_| true),
+            "arguments" => {
+                let fits = |a: &Value, b: &Value| differing_fields(a, b).is_empty();
+                has_all(&items(&ours), &items(&theirs), fits, |arg| is_choice || is_optional(arg))
+            }
+            // The reference does not date every option.
+            "since" => theirs.is_none() || ours == theirs,
+            _ => ours == theirs,
+        }
+    };
+    let names: BTreeSet<String> = [ours, theirs].into_iter().flat_map(Value::pairs).map(|(name, _)| name.text()).collect();
+    names.into_iter().filter(|name| !agrees(name)).collect()
+}
+
+fn command_docs_agree(pair: &mut Pair, meant: &[&'static str]) {
     let mut differences = Vec::new();
     for name in pair.in_both() {
         let (redis, kvcore) = pair.run(&format!("COMMAND DOCS {name}"));
-        let fields = |reply: &Value| -> BTreeMap<String, Value> {
-            let docs = reply.pairs().into_iter().next().map_or(Value::Null, |(_, docs)| docs);
-            without_texts(&docs).pairs().into_iter().map(|(name, value)| (name.text(), value)).collect()
-        };
-        let (redis, kvcore) = (fields(&redis), fields(&kvcore));
-        let all: BTreeSet<_> = redis.keys().chain(kvcore.keys()).collect();
-        for field in all {
-            if redis.get(field) != kvcore.get(field) {
-                differences.push(format!(
-                    "{name}: {field}\n    redis  {:?}\n    kvcore {:?}",
-                    redis.get(field),
-                    kvcore.get(field)
-                ));
-            }
+        let [redis, kvcore] = [redis, kvcore].map(|reply| reply.pairs().remove(0).1);
+        for field in differing_fields(&kvcore, &redis) {
+            let [redis, kvcore] = [&redis, &kvcore].map(|docs| docs.field(&field).unwrap_or(Value::Null));
+            differences.push(format!("{name}: {field}\n    redis  {redis}\n    kvcore {kvcore}"));
         }
     }
-    fail_if_any(&differences, MEANT_IN_DOCS);
+    fail_if_any(&differences, meant);
 }
 
-#[test]
-fn command_list_filters_agree() {
-    let mut pair = Pair::start();
+fn command_list_filters_agree(pair: &mut Pair) {
     let common: BTreeSet<_> = pair.in_both().into_iter().collect();
     let names = |reply: &Value| -> BTreeSet<String> {
         reply.items().iter().map(|name| name.text()).filter(|name| common.contains(name)).collect()
     };
-    let categories = "keyspace read write set sortedset list hash string bitmap hyperloglog geo pubsub admin fast slow blocking dangerous connection transaction";
+    let categories = "keyspace read write set sortedset list hash string array bitmap hyperloglog geo pubsub admin fast slow blocking dangerous connection transaction";
     let mut filters: Vec<String> = categories.split(' ').map(|category| format!("ACLCAT {category}")).collect();
     filters.extend(["PATTERN *", "PATTERN z*", "PATTERN client|*", "PATTERN [bg]*", "MODULE nosuch"].map(String::from));
     for filter in filters {
@@ -296,11 +311,15 @@ DUMP k
 EXPIRE k 1
 SCAN 0
 COMMAND COUNT
+DBSIZE
+MIGRATE h 1 k 0 1
+MIGRATE h 1 \"\" 0 1 KEYS a b
+EVAL s 2 a b c
+EVAL s 0
+FCALL_RO f 1 a
 ";
 
-#[test]
-fn keys_of_commands_agree() {
-    let mut pair = Pair::start();
+fn keys_of_commands_agree(pair: &mut Pair) {
     let mut differences = Vec::new();
     for line in KEYS_OF.lines().filter(|line| !line.is_empty()) {
         for subcommand in ["GETKEYS", "GETKEYSANDFLAGS"] {

@@ -5,8 +5,8 @@
 mod run;
 mod statistics;
 
-use crate::generated::{self, Group, collections, extreme, generic, later, scripts, sorted_sets, streams, strings};
-use crate::harness::{Random, Server, seed};
+use crate::generated::{self, Group, arrays, collections, extreme, generic, later, scripts, sorted_sets, streams, strings};
+use crate::harness::{Later, Program, Random, Server, seed};
 use run::{Plan, run, run_default, run_later};
 
 /// Steps of a run of one group. All runs of this file together take about 20 seconds on two CPUs.
@@ -87,7 +87,7 @@ mod scripted {
 
 /// Every command, with scripts and with events, where the reported version changes the replies.
 macro_rules! beside {
-    ($name:ident, $run:ident) => {
+    ($name:ident, $run:ident, $later:expr, $absent:expr) => {
         mod $name {
             use super::*;
             const GROUPS: &[(usize, Group)] = &[(10, scripts::script), (10, extreme::keys_by_words), (80, generated::any)];
@@ -96,12 +96,36 @@ macro_rules! beside {
             settings!(@one edges, 1, false, $run, at_the_edges::GROUPS, STEPS_OF_ALL, false);
             settings!(@one events, 2, true, $run, ALL, STEPS, true);
             settings!(@one streams, 1, false, $run, &[(1, streams::stream)], STEPS, true);
+
+            #[test]
+            fn counted() {
+                statistics::run(concat!(module_path!(), "::counted"), Program::Later($later), ALL, 2, STEPS_OF_STATISTICS);
+            }
+
+            #[test]
+            fn clients_that_wait() {
+                [1, 2, 3].into_iter().for_each(|cores| statistics::run_waits(Program::Later($later), cores));
+            }
+
+            #[test]
+            fn sections_and_fields() {
+                statistics::run_outline(Program::Later($later), ALL, $absent);
+            }
         }
     };
 }
 
-beside!(beside_7_4, run_default);
-beside!(beside_8_8, run_later);
+beside!(beside_7_4, run_default, Later::Redis74, &[]);
+beside!(beside_8_8, run_later, Later::Redis88, ABSENT_OF_8_8);
+
+/// What INFO lacks of Redis 8.8: the sizes of keys unless they are asked for, modules, and figures of Redis's own event loop.
+const ABSENT_OF_8_8: &[&str] = &[
+    "# Keysizes*",
+    "# Modules module",
+    "# Stats avg_pipeline_length*",
+    "# Stats eventloop_cycles_with_clients_processing",
+    "# Stats total_client_processing_events",
+];
 
 mod later_hash {
     use super::*;
@@ -116,6 +140,17 @@ mod later_string {
 mod later_stream {
     use super::*;
     settings!(run_later, &[(1, later::stream)], STEPS, true);
+}
+
+mod array {
+    use super::*;
+    const GROUPS: &[(usize, Group)] = &[(30, arrays::array), (1, strings::string)];
+    settings!(run_later, GROUPS, STEPS, true);
+
+    #[test]
+    fn counted() {
+        statistics::run("array::counted", Program::Later(Later::Redis88), GROUPS, 2, STEPS_OF_STATISTICS);
+    }
 }
 
 mod at_the_edges {
@@ -162,22 +197,27 @@ mod counted {
 
     #[test]
     fn one_core() {
-        statistics::run("counted::one_core", ALL, 1, STEPS_OF_STATISTICS);
+        statistics::run("counted::one_core", Program::Redis, ALL, 1, STEPS_OF_STATISTICS);
     }
 
     #[test]
     fn two_cores() {
-        statistics::run("counted::two_cores", ALL, 2, STEPS_OF_STATISTICS);
+        statistics::run("counted::two_cores", Program::Redis, ALL, 2, STEPS_OF_STATISTICS);
     }
 
     #[test]
     fn three_cores() {
-        statistics::run("counted::three_cores", ALL, 3, STEPS_OF_STATISTICS);
+        statistics::run("counted::three_cores", Program::Redis, ALL, 3, STEPS_OF_STATISTICS);
     }
 
     #[test]
     fn clients_that_wait() {
-        [1, 2, 3].into_iter().for_each(statistics::run_waits);
+        [1, 2, 3].into_iter().for_each(|cores| statistics::run_waits(Program::Redis, cores));
+    }
+
+    #[test]
+    fn sections_and_fields() {
+        statistics::run_outline(Program::Redis, ALL, &[]);
     }
 }
 

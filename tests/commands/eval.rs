@@ -235,8 +235,14 @@ fn commands_without_keys_that_need_the_shard_wait_for_a_busy_script() {
 #[test]
 fn a_script_that_has_published_does_not_start_again() {
     let server = Server::start(TWO, &["--appendonly", "yes"]);
-    let reply = server.client().command(&["EVAL", "redis.call('publish', 'news', 1) redis.call(ARGV[1])", "0", "FLUSHDB"]);
-    assert!(reply.is_error() && reply.text().contains("only if the command's name stands in its text"), "{reply}");
+    let [mut client, mut subscriber] = [(); 2].map(|()| server.client());
+    ok(&mut client, "SET key 1");
+    subscriber.run("SUBSCRIBE news");
+    let script = "redis.call('publish', 'news', 'first') return redis.call(ARGV[1])";
+    assert_eq!(client.command(&["EVAL", script, "0", "FLUSHDB"]), Value::ok());
+    assert_eq!(client.run("DBSIZE").integer(), 0);
+    client.run("PUBLISH news second");
+    assert_eq!([(); 2].map(|()| subscriber.reply().items()[2].text()), ["first", "second"]);
 }
 
 /// Regression: the key stayed watched, and failed the client's next transaction.

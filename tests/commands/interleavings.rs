@@ -434,12 +434,13 @@ fn of_cores(client: &mut Client, cores: usize, name: &str) -> Vec<usize> {
     (0..cores).map(&mut figure).collect()
 }
 
-/// Commands for a sleeping core's keys do not wake that core, also if they are logged.
+/// Commands for a sleeping core's keys do not wake that core, also if they are logged. A core whose sync is under way does
+/// its work itself, so the log is not synced here.
 #[test]
 fn a_core_that_sleeps_is_left_asleep() {
     const ROUNDS: i64 = 500;
     for options in [["--appendonly", "no"], ["--maxmemory", "1gb"], ["--appendonly", "yes"]] {
-        let server = Server::start(TWO, &options);
+        let server = Server::start(TWO, &[&options[..], &["--appendfsync", "no"]].concat());
         let mut client = server.client();
         let [here, there] = [0, 1].map(|core| key_of(core, 2, "key"));
         let before = server.info_number("kvcore_mesh_wakes");

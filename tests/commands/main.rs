@@ -6,6 +6,7 @@ mod generated;
 mod harness;
 
 mod acl;
+mod arrivals;
 mod bad_input;
 mod command_metadata;
 mod cores;
@@ -18,6 +19,7 @@ mod long_strings;
 mod newer;
 mod observation;
 mod pipelined;
+mod replies;
 mod scripts;
 mod serializability;
 mod tracking;

@@ -31,7 +31,13 @@ fn run(mut command: Command, files: &Files, arguments: &[&str], answer: &str) ->
     // The program may end without having read anything.
     let _unread = child.stdin.take().expect("piped").write_all(answer.as_bytes());
     let output = child.wait_with_output().expect("ended");
-    assert_eq!(output.stderr.escape_ascii().to_string(), "", "{arguments:?}");
+    // kvcore alone keeps what it cuts off, and names that file.
+    for line in String::from_utf8_lossy(&output.stderr).lines() {
+        let kept = line.split_once(" is kept in ").unwrap_or_else(|| panic!("{arguments:?}: {line}")).1;
+        let name = kept.rsplit_once(".cut-").expect("the name of a kept file").0;
+        let [left, rest] = [name, kept].map(|name| std::fs::read(directory.path().join(name)).expect("read"));
+        assert!(files.values().any(|bytes| *bytes == [&left[..], &rest].concat()), "{arguments:?}: {line}");
+    }
     let text = output.stdout.escape_ascii().to_string();
     let left = files.keys().map(|name| (name.clone(), std::fs::read(directory.path().join(name)).expect("read"))).collect();
     (output.status.code(), text.split("\\n").map(without_stamp).collect::<Vec<_>>().join("\n"), left)
@@ -45,13 +51,17 @@ fn without_stamp(line: &str) -> &str {
     }
 }
 
+fn own_tool() -> Command {
+    let mut kvcore = Command::new(env!("CARGO_BIN_EXE_kvcore"));
+    kvcore.arg("--check-aof");
+    kvcore
+}
+
 /// Runs both tools on the same files and compares all they do; returns it.
 #[track_caller]
 fn compare(files: &Files, arguments: &[&str], answer: &str) -> (Option<i32>, String, Files) {
-    let mut kvcore = Command::new(env!("CARGO_BIN_EXE_kvcore"));
-    kvcore.arg("--check-aof");
     let expected = run(Command::new("redis-check-aof"), files, arguments, answer);
-    let found = run(kvcore, files, arguments, answer);
+    let found = run(own_tool(), files, arguments, answer);
     assert_eq!(found.1, expected.1, "{arguments:?} on {files:?}");
     assert_eq!((found.0, &found.2), (expected.0, &expected.2), "{arguments:?} on {files:?}");
     found
@@ -128,7 +138,13 @@ fn single_files() {
     for (text, code) in cases {
         let files = files(&[("a.aof", text.as_bytes())]);
         assert_eq!(compare(&files, &["a.aof"], "").0, code, "{text:?}");
-        let (fixed, _, left) = compare(&files, &["--fix", "a.aof"], "y\n");
+        // redis-check-aof leaves these forms in the file, which a start then refuses.
+        let is_cut_further = ["#end", "*0\r", "$04", "*-99999", &"x".repeat(1100)].iter().any(|form| text.contains(form));
+        let (fixed, _, left) = match is_cut_further {
+            true => run(own_tool(), &files, &["--fix", "a.aof"], "y\n"),
+            false => compare(&files, &["--fix", "a.aof"], "y\n"),
+        };
+        assert!(!is_cut_further || left["a.aof"].len() < text.len(), "{text:?}");
         assert_eq!(fixed, Some(0), "{text:?}");
         assert_eq!(compare(&left, &["a.aof"], "").0, Some(0), "{text:?}");
     }
@@ -152,7 +168,6 @@ fn timestamps() {
     for content in [
         "#TS:100\r\n{S}#TS:200\r\n{S}#TS:300\r\n{S}",
         "#TS:100\r\n{S}#TS:200\r\n{S}*",
-        "{S}{M}#TS:200\r\n{S}{E}",
         "{S}#TS:x\r\n{S}",
         "{S}#TS:\r\n{S}",
         "{S}#TS: 160\r\n{S}",
@@ -167,6 +182,9 @@ fn timestamps() {
             compare(&files(&[("a.aof", text(content).as_bytes())]), &["--truncate-to-timestamp", to, "a.aof"], "");
         }
     }
+    // redis-check-aof would leave the MULTI.
+    let inside = files(&[("a.aof", text("{S}{M}#TS:200\r\n{S}{E}").as_bytes())]);
+    assert_eq!(run(own_tool(), &inside, &["--truncate-to-timestamp", "150", "a.aof"], "").2["a.aof"], SET.as_bytes());
 }
 
 #[test]

@@ -93,6 +93,11 @@ fn describe(client: &mut Client, kind: &str, key: &[u8]) -> String {
             }
             text
         }
+        "array" => {
+            let elements = ask("ARSCAN", &[b"0", b"18446744073709551614"]).items();
+            let described = elements.iter().map(Value::items).map(|element| format!("{} {}", element[0], whole(&element[1])));
+            format!("{}; next {}", described.collect::<Vec<_>>().join(", "), ask("ARNEXT", &[]))
+        }
         other => panic!("a value of the type {other}"),
     }
 }
@@ -178,6 +183,12 @@ fn the_files_of_format_3_open_in_both_dialects() {
         check_content(folder, "no");
         check_content(folder, "yes");
     }
+}
+
+#[test]
+fn the_arrays_of_format_4_open() {
+    check_content("format-4", "no");
+    check_content("format-4", "yes");
 }
 
 #[test]

@@ -147,12 +147,16 @@ fn a_flush_by_a_script_takes_only_what_was_there_before() {
         assert_eq!(values, [Value::Null, Value::bulk("after"), Value::bulk("after"), Value::bulk("after")], "{clear:?}");
     }
     // It has written before anybody could know.
-    let late = client.command(&["EVAL", "redis.call('SET', 'x', 1) return redis.call(ARGV[1])", "0", "FLUSHALL"]);
-    assert!(late.is_error() && client.run("DBSIZE") == Value::Integer(4));
+    let late = "redis.call('SET', 'x', 1) redis.call(ARGV[1]) return redis.call('MSET', 'a', 1, 'b', 2)";
+    assert_eq!(client.command(&["EVAL", late, "0", "FLUSHALL"]), Value::ok());
+    server.kill();
+    server.start_again();
+    let mut client = server.client();
+    assert_eq!([client.run("DBSIZE"), client.run("EXISTS a b")], [Value::Integer(2), Value::Integer(2)]);
 }
 
 /// Lets no file of the server grow beyond this many bytes.
-fn limit_files(server: &Server, bytes: &str) {
+pub fn limit_files(server: &Server, bytes: &str) {
     let (process, limit) = (server.process_id().to_string(), format!("--fsize={bytes}:unlimited"));
     let status = std::process::Command::new("prlimit").args(["--pid", &process, &limit]).status();
     assert!(status.is_ok_and(|status| status.success()), "prlimit {limit}");

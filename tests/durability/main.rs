@@ -12,5 +12,7 @@ mod fixtures;
 mod loading;
 mod log_faults;
 mod rdb_files;
+mod repairs;
 mod saving;
 mod saving_faults;
+mod waits;

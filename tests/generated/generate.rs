@@ -268,7 +268,8 @@ impl Gen {
             2 => args.push(args[at].clone()),
             _ => args[at] = self.value(),
         }
-        if may_end_soon(&args) {
+        // BITCOUNT takes a start without an end here, as in Valkey.
+        if may_end_soon(&args) || (step.name() == "BITCOUNT" && args.len() == 3) {
             return;
         }
         step.args = args;

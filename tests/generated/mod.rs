@@ -2,6 +2,7 @@
 
 #![allow(dead_code, unused_imports, reason = "each test program uses its own part")]
 
+pub mod arrays;
 pub mod collections;
 pub mod extreme;
 mod generate;

@@ -53,6 +53,22 @@ impl Certificates {
         (Server::start(program, &[file, &own, options].concat()), port)
     }
 
+    /// What OpenSSL's own client prints about a connection on which it shows the certificate `name`, and sends PING and QUIT.
+    pub fn s_client(&self, port: u16, name: &str, options: &str) -> String {
+        std::fs::write(self.path("input"), "PING\r\nQUIT\r\n").expect("written");
+        let own = format!("-cert {name}.crt -cert_chain {name}.crt -key {name}.key");
+        let words = format!("s_client -connect 127.0.0.1:{port} -no-CApath -no-CAstore -CAfile ca.crt {own} -ign_eof {options}");
+        let mut command = Command::new("openssl");
+        command.args(words.split_whitespace()).current_dir(self.dir.path());
+        let output = command.stdin(std::fs::File::open(self.path("input")).expect("written")).output();
+        String::from_utf8_lossy(&output.expect("openssl is installed").stdout).into_owned()
+    }
+
+    /// Whether the server answers a client that shows `name`, however weak that is, and does not judge the server.
+    pub fn is_let_in(&self, port: u16, name: &str, options: &str) -> bool {
+        self.s_client(port, name, &format!("-cipher ALL:@SECLEVEL=0 {options}")).contains("+PONG")
+    }
+
     /// All that redis-cli prints for these words, if it shows the certificate `name`; none if that is empty.
     pub fn cli(&self, port: u16, name: &str, words: &str) -> String {
         let mut command = Command::new("redis-cli");

@@ -11,7 +11,7 @@ import urllib.error
 import urllib.request
 
 from chart import HELM, PASSWORD, ROOT, helm, isolate, render, run, step, until
-from templates import ALL_OPTIONS, ARCHITECTURES, VARIANTS
+from templates import ALL_OPTIONS, ARCHITECTURES, variants
 
 TOOLS = ROOT / "target/kubernetes/bin"
 SERVER, TOKEN = "https://127.0.0.1:6443", "token-of-the-test"
@@ -73,7 +73,7 @@ def define_service_monitors():
 
     text = {"type": "string"}
     key = record(name=text, key=text)
-    tls = record(serverName=text, ca=record(secret=key), cert=record(secret=key), keySecret=key)
+    tls = record(serverName=text, ca=record(secret=key, configMap=key), cert=record(secret=key), keySecret=key)
     endpoint = record(port=text, path=text, interval=text, scheme=text, basicAuth=record(username=key, password=key), tlsConfig=tls)
     selector = record(matchLabels={"type": "object", "additionalProperties": text})
     schema = record(spec=record(jobLabel=text, selector=selector, endpoints={"type": "array", "items": endpoint}))
@@ -106,10 +106,13 @@ def pod_of(objects):
 def check_rendered():
     create_namespace("strict")
     for architecture in ARCHITECTURES:
-        for values in VARIANTS:
-            objects = render({**values, "architecture": architecture}, "--namespace", "strict")
+        for values in variants(architecture):
+            objects = render(values, "--namespace", "strict")
             for thing in objects.values():
                 assert (why := refusal("strict", thing)) == "", why
+            if proxy := objects.get(("Deployment", "redis-primary")):
+                template = proxy["spec"]["template"]
+                assert (why := refusal("strict", {"apiVersion": "v1", "kind": "Pod", **template, "metadata": {"name": "proxy"}})) == "", why
             pod = pod_of(objects)
             assert (why := refusal("strict", pod)) == "", why
     # The server does make both checks.
@@ -139,6 +142,7 @@ def check_release(architecture):
     assert changed[:2] == (PASSWORD, tls) and changed[2] != pods
     other = {"cluster": {"replicasPerShard": 1}} if architecture == "cluster" else {"architecture": "cluster"}
     assert "cannot become" in apply("upgrade", **other).stderr
+    assert "Set fullnameOverride" in apply("upgrade", nameOverride="cache").stderr
     run(HELM, "uninstall", "redis", "--namespace", architecture)
 
 

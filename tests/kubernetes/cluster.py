@@ -13,6 +13,7 @@ from redis.crc import key_slot
 from chart import PASSWORD, isolate, step, until
 from clients import Clients
 from kubelet import Release, each
+from procedures import kubectl
 from writer import ERRORS, Writer
 
 VALUES = {
@@ -112,6 +113,22 @@ def outage():
     writer.check(may_lose=unsafe)
 
 
+def backup_and_restore():
+    step("a backup of each shard is restored on all its pods")
+    shards = settled()
+    writer.runs = False
+    writer.thread.join()
+    for number, shard in enumerate(shards):
+        kubectl(release, f"kubectl exec {shard[0].name} -- sh /etc/kvcore/backup.sh >{number}.rdb")
+        clients.node(shard[0]).flushall()
+        for pod in shard:
+            kubectl(release, f"kubectl exec -i {pod.name} -- sh /etc/kvcore/restore.sh <{number}.rdb")
+    for count in (0, len(pods)):
+        kubectl(release, f"kubectl scale statefulset/redis --replicas={count}")
+    settled()
+    assert writer.lost() == []
+
+
 def lost_shard():
     step("a shard's only node is killed; its slots are served again, empty")
     pods[1].crash()
@@ -149,6 +166,6 @@ with Release(isolate(), sys.argv[1], VALUES) as release:
     each(lambda pod: pod.create(), pods)
     settled()
     writer = Writer(connect)
-    for scenario in [rolling_restart, lost_host, outage] if has_volumes else [lost_shard, further_shard]:
+    for scenario in [rolling_restart, lost_host, outage, backup_and_restore] if has_volumes else [lost_shard, further_shard]:
         scenario()
     step("done")

@@ -25,7 +25,8 @@ from pathlib import Path
 from chart import ROOT, render, run, until
 
 # Besides kvcore: redis-cli, a shell, grep, sed, and these of coreutils.
-PROGRAMS = "redis-cli sh grep sed cat cut date env head id mv od paste rm seq sha1sum sleep sort sync tail timeout touch tr wc"
+PROGRAMS = "redis-cli sh grep sed cat cut date env head id mkdir mv od paste printenv rm seq sha1sum sha256sum"
+PROGRAMS += " sleep sort sync tail timeout touch tr truncate wc"
 UNITS = {"Mi": 1 << 20, "Gi": 1 << 30, "m": 0.001}
 # For this long the pods still get a name's old address, as from a caching name server.
 DNS_LAG_SECONDS = 1.5
@@ -66,8 +67,8 @@ class Release:
         self.upgrade(values)
 
     def upgrade(self, values):
-        """Keeps the Secrets, as the chart does with an API server. Adds pods, but starts none."""
-        self.objects = render(values) | {key: each for key, each in self.objects.items() if key[0] == "Secret"}
+        """Keeps generated and foreign Secrets, as with an API server. Adds pods, but starts none."""
+        self.objects = render(values) | {key: each for key, each in self.objects.items() if key[0] == "Secret" and key[1] != "redis-users"}
         self.set = self.objects["StatefulSet", "redis"]["spec"]
         self.pods += [Pod(self, f"redis-{n}") for n in range(len(self.pods), self.set["replicas"])]
 
@@ -82,6 +83,9 @@ class Release:
 
     def secret(self, name, key):
         return base64.b64decode(self.objects["Secret", name]["data"][key]).decode()
+
+    def add_secret(self, name, texts):
+        self.objects["Secret", name] = {"data": {key: base64.b64encode(text.encode()) for key, text in texts.items()}}
 
     def write_secret(self, name):
         """Returns a directory with a file for each key."""
@@ -186,7 +190,8 @@ class Pod:
         self.ip = None
         self.release.publish()
         for volume in self.template["volumes"]:
-            shutil.rmtree(self.directory / volume["name"])
+            if "persistentVolumeClaim" not in volume:
+                shutil.rmtree(self.directory / volume["name"])
 
     def lose_volume(self):
         shutil.rmtree(self.directory / "data")
@@ -218,10 +223,10 @@ class Pod:
     def runtime(self, spec):
         return [sys.executable, "-S", str(Path(__file__).with_name("container.py")), spec]
 
-    def execute(self, *command, timeout=120):
+    def execute(self, *command, timeout=120, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE):
         namespaces = ["nsenter", "--target", str(self.pid), "--net", "--mount", "--uts", "--pid"]
         command = [*namespaces, *self.runtime(json.dumps(self.spec)), *command]
-        return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout)
+        return subprocess.run(command, stdin=stdin, stdout=stdout, stderr=subprocess.PIPE, text=True, timeout=timeout)
 
     def probe(self, kind):
         """As the kubelet does it: without credentials, and without a look at the certificate."""
@@ -282,7 +287,7 @@ class Pod:
         mounts = [(self.root, "", self.container["securityContext"]["readOnlyRootFilesystem"]), ("/usr", "/usr", True)]
         mounts += [("/dev", "/dev", True), (self.release.kvcore, "/image/kvcore", True)]
         for mount in self.container["volumeMounts"]:
-            (self.root / mount["mountPath"][1:]).mkdir(exist_ok=True)
+            (self.root / mount["mountPath"][1:]).mkdir(parents=True, exist_ok=True)
             mounts.append((self.directory / mount["name"], mount["mountPath"], mount.get("readOnly", False)))
         return [(str(source), target, is_read_only) for source, target, is_read_only in mounts]
 

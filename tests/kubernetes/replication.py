@@ -1,6 +1,6 @@
-"""The chart's primary with replicas and Sentinels, under a writing client.  replication.py KVCORE tls|outages|memory
+"""The chart's primary with replicas and Sentinels, under a writing client.  replication.py KVCORE tls|outages|memory|operations
 
-`memory` has no volumes, and fencing.
+`memory` has no volumes, and fencing. `operations` has TLS and small volumes, and writes through the Service for the primary.
 """
 
 import re
@@ -10,9 +10,11 @@ import sys
 import redis
 from redis.sentinel import Sentinel
 
+import proxy
 from chart import PASSWORD, isolate, run, step, until
 from clients import Clients
 from kubelet import Release, each
+from procedures import back_up, fill_volume, limit_volume, restore
 from writer import ERRORS, Writer
 
 VALUES = {
@@ -26,6 +28,8 @@ VALUES = {
 
 
 def connect():
+    if has_proxy:
+        return redis.Redis(proxy.ADDRESS, **clients.impatient | {"ssl_check_hostname": False})
     sentinels = Sentinel([(pod.host, 26379) for pod in pods], sentinel_kwargs=clients.impatient)
     return sentinels.master_for("mymaster", **clients.impatient)
 
@@ -47,7 +51,7 @@ def settled():
 
 
 def fill_with_redis(directory):
-    directory.mkdir()
+    directory.mkdir(exist_ok=True)
     server = subprocess.Popen(["redis-server", "--bind", "127.0.0.1", "--appendonly", "yes"], cwd=directory, stdout=subprocess.DEVNULL)
     until("redis-server takes a write", lambda: redis.Redis("127.0.0.1").set("from", "redis"), ERRORS)
     server.terminate()
@@ -57,6 +61,9 @@ def fill_with_redis(directory):
 
 def install():
     step("the set forms; the first volume may come from a redis-server")
+    if has_proxy:
+        each(limit_volume, pods)
+        proxy.start(release)
     if has_volumes:
         fill_with_redis(pods[0].directory / "data")
     each(lambda pod: pod.create(), pods)
@@ -134,12 +141,44 @@ def stop_and_start():
     writer.check()
 
 
+def backup_and_restore():
+    step("the manual's commands bring a backup back to all pods")
+    primary, _ = settled()
+    writer.runs = False
+    writer.thread.join()
+    until("pod 0 has all writes", lambda: clients.node(pods[0]).dbsize() == clients.node(primary).dbsize())
+    back_up(release)
+    assert clients.node(primary).delete("from") == 1 and clients.node(primary).set("later", 1)
+    restore(release)
+    settled()
+    assert [clients.node(pod).mget("from", "later") for pod in pods] == [[b"redis", None]] * len(pods)
+    assert writer.lost() == []
+
+
+def full_volumes():
+    step("with all volumes full, the last primary resumes and serves reads; with space, the Sentinels' state is on them again")
+    primary, _ = settled()
+    each(lambda pod: pod.lose(), pods)
+    fillers = each(fill_volume, pods)
+    each(lambda pod: pod.create(), pods)
+    assert clients.role(primary) == "master"
+    until("it serves reads", lambda: clients.node(primary).get("from") == b"redis", ERRORS)
+    assert all("The volume is full" in pod.latest_log() for pod in pods)
+    for filler in fillers:
+        filler.unlink()
+    each(lambda pod: pod.crash(), pods)
+    settled()
+    assert {clients.node(pod).info("server")["config_file"] for pod in pods} == {"/data/kvcore.conf"}
+
+
+has_proxy = sys.argv[2] == "operations"
 has_volumes, has_tls, scenarios = {
     "tls": (True, True, [rolling_restart, crash, stop_and_start]),
     "outages": (True, False, [outage_with_a_lost_volume, outage, unnoticed_promotion]),
     "memory": (False, False, [crash, rolling_restart]),
+    "operations": (True, True, [crash, backup_and_restore, full_volumes]),
 }[sys.argv[2]]
-VALUES |= {"tls": {"enabled": has_tls}, "persistence": {"enabled": has_volumes}}
+VALUES |= {"tls": {"enabled": has_tls}, "persistence": {"enabled": has_volumes}, "primaryService": {"enabled": has_proxy}}
 VALUES["replication"]["fencing"] = not has_volumes
 with Release(isolate(), sys.argv[1], VALUES) as release:
     pods, clients = release.pods, Clients(release)

@@ -6,20 +6,29 @@ import sys
 
 import redis
 
-from chart import PASSWORD, isolate, step, until
+from chart import PASSWORD, isolate, run, step, until
 from clients import Clients
 from kubelet import Release
+from procedures import back_up, fill_volume, limit_volume, restore
 
 VALUES = {
-    "auth": {"password": PASSWORD},
+    "auth": {
+        "password": PASSWORD,
+        "usersExistingSecret": "mine",
+        "aclUsers": {"reader": {"permissions": "~* +@read"}, "writer": {"permissions": "~w:* +set", "password": "inline"}},
+    },
+    "persistence": {"existingClaim": "claim"},
+    "env": {"REDIS_DISABLE_COMMANDS": "GET"},
     "podSecurityContext": {"runAsUser": None, "runAsGroup": None, "fsGroup": None},
     "resources": {"requests": {"cpu": "1500m", "memory": "400Mi"}, "limits": {"memory": "400Mi"}},
     "serviceMonitor": {"enabled": True},
-    "config": 'maxmemory-policy allkeys-lru\nrename-command FLUSHALL ""',
+    "config": 'maxmemory-policy allkeys-lru\nrename-command FLUSHALL ""\nuser old on >line +ping',
 }
 
 with Release(isolate(), sys.argv[1], VALUES) as release:
     (pod,), clients = release.pods, Clients(release)
+    release.add_secret("mine", {"reader": PASSWORD})
+    limit_volume(pod)
     pod.create()
     release.await_ready()
 
@@ -42,6 +51,29 @@ with Release(isolate(), sys.argv[1], VALUES) as release:
     assert "Read-only file system" in pod.execute("touch", "/file").stderr
     assert pod.execute("redis-cli", "set", "foo", "hello").stdout == "OK\n"
 
+    step("users have their passwords and permissions; a variable of the image is named")
+    assert clients.node(pod, username="reader").get("foo") == b"hello"
+    assert clients.node(pod, username="writer", password="inline").set("w:1", 1)
+    assert clients.node(pod, username="old", password="line").ping()
+    assert "no permissions" in clients.node(pod).acl_dryrun("reader", "set", "foo", "x").decode()
+    assert "REDIS_DISABLE_COMMANDS has no effect" in pod.log()
+
+    step("a backup is restored, and a damaged one is refused")
+    back_up(release)
+    clients.node(pod).mset({"foo": "changed", "later": 1})
+    damaged = pod.execute("sh", "-c", "sh /etc/kvcore/backup.sh | head -c 100 | sh /etc/kvcore/restore.sh")
+    assert damaged.returncode == 1 and "Nothing will be restored" in damaged.stderr, damaged
+    restore(release)
+    release.await_ready()
+    assert clients.node(pod).mget("foo", "later") == [b"hello", None]
+
+    step("on a full volume the pod starts, serves reads and can be backed up")
+    filler = fill_volume(pod)
+    pod.crash()
+    until("it serves reads", lambda: clients.node(pod).get("foo") == b"hello", [redis.RedisError])
+    back_up(release)
+    filler.unlink()
+
     step("a tunnel that is killed leaves no client behind")
     tunnel = socket.create_connection((pod.ip, 6379))
     tunnel.sendall(b"*2\r\n$3\r\nGET")
@@ -61,3 +93,17 @@ with Release(isolate(), sys.argv[1], VALUES) as release:
     release.upgrade({**VALUES, "auth": {"enabled": False}})
     release.roll()
     assert clients.node(pod, password=None).get("foo") == b"hello"
+
+    step("a TLS Secret needs no authority, unless clients must show certificates")
+    key, certificate = release.directory / "key", release.directory / "crt"
+    run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=node", "-keyout", key, "-out", certificate)
+    release.add_secret("issued", {"server.crt": certificate.read_text(), "server.key": key.read_text()})
+    tls = {"enabled": True, "existingSecret": "issued", "serverPublicKey": "server.crt", "serverKey": "server.key"}
+    release.upgrade({**VALUES, "tls": {**tls, "authClients": False}})
+    release.roll()
+    assert clients.node(pod, ssl=True, ssl_ca_certs=str(certificate), ssl_check_hostname=False).get("foo") == b"hello"
+    back_up(release)
+    release.upgrade({**VALUES, "tls": tls})
+    pod.delete()
+    pod.create()
+    until("the start is refused", lambda: "There is no /etc/kvcore-tls/ca.crt" in pod.log())

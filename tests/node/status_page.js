@@ -302,6 +302,9 @@ async function loadAndFailover() {
   await until(() => "the replica", async () => (await other.call("ACL SETUSER default +@all")) && other.call("REPLICAOF 127.0.0.1", heir.port));
   await second.shows("#replication", /Primary with 1 replica.*online/);
   await second.shows("#sentinel", new RegExp(`:${heir.port} up primary`));
+  await second.shows("#events", new RegExp(`Failover of shop: 127.0.0.1:${heir.port} has replaced the primary 127.0.0.1:${primary.port}`));
+  await second.shows("#tls", /No connection is encrypted/);
+  await look(second, "after-failover");
 }
 
 async function fullSynchronizationAndSentinelProcess() {

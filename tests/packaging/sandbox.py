@@ -66,20 +66,6 @@ def read_by_the_compiler(context):
     return [*needed, context / "Cargo.lock"]
 
 
-def bad_variables(secrets):
-    """Variables that the image refuses, each with a part of the message. The folder `secrets` has a file `empty`."""
-    return [
-        ({"REDIS_REPLICATION_MODE": "master"}, "set REDIS_PASSWORD"),
-        ({"ALLOW_EMPTY_PASSWORD": "no"}, "set REDIS_PASSWORD"),
-        ({"ALLOW_EMPTY_PASSWORD": "perhaps"}, "must be yes or no"),
-        ({"REDIS_REPLICATION_MODE": "boss", "ALLOW_EMPTY_PASSWORD": "yes"}, "must be master, slave or replica"),
-        ({"REDIS_REPLICATION_MODE": "slave", "ALLOW_EMPTY_PASSWORD": "yes"}, "needs REDIS_MASTER_HOST"),
-        ({"REDIS_PASSWORD_FILE": f"{secrets}/missing"}, f"REDIS_PASSWORD_FILE: {secrets}/missing is empty or cannot be read"),
-        ({"REDIS_MASTER_PASSWORD_FILE": f"{secrets}/empty"}, f"REDIS_MASTER_PASSWORD_FILE: {secrets}/empty is empty"),
-        ({"REDIS_PORT": "1\nbind 192.0.2.1"}, "REDIS_PORT must be a port number"),
-    ]
-
-
 def isolated(test):
     """Calls `test(binary, directory)` in the namespaces, with the program's argument and an empty directory."""
     if os.getpid() == 1 and len(sys.argv) == 3:

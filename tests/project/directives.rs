@@ -116,12 +116,12 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["tls-cluster"], TLS, "a_cluster_is_encrypted"),
     (&["cluster-announce-tls-port"], TLS, "a_node_announces_the_port_that_it_is_told"),
     (&["rdma-port"], LATER, "a_setting_without_effect_is_logged_and_a_typing_error_is_refused"),
-    (&["lua-enable-deprecated-api"], LATER, "the_old_functions_of_lua_need_their_directive"),
+    (&["lua-enable-deprecated-api"], LATER, "setfenv_lasts_for_one_call_unless_the_directive_is_set"),
     // Keys and values.
     (&["databases"], LOADING, "a_file_that_is_not_as_it_should_be_ends_the_start"),
     (&["maxmemory", "replica-ignore-maxmemory"], SERVICE, "memory_is_limited_but_on_replicas"),
     (&["maxmemory-policy"], SAVING, "access_clocks_are_saved_under_a_policy_that_needs_them"),
-    (&["maxmemory-eviction-tenacity"], "src/dispatch/background/evict.rs", "*"),
+    (&["maxmemory-eviction-tenacity"], "src/dispatch/upkeep/evict.rs", "*"),
     (&["lfu-log-factor"], SERVICE, "values_are_seen_in_replies"),
     (
         &["lazyfree-lazy-expire", "lazyfree-lazy-user-del"],

@@ -9,7 +9,9 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::harness::{free_port, kvcore_path, wait_until};
+use crate::harness::busy::key_of;
+use crate::harness::following::{REDIS, TWO, caught_up};
+use crate::harness::{Server, free_port, kvcore_path, wait_until};
 
 const README_WORDS_MAX: usize = 900;
 
@@ -241,4 +243,17 @@ fn raw_numbers_that_the_manual_cites_have_no_local_paths() {
     for file in cited {
         assert!(!read(Path::new("docs").join(&file)).contains("\"/"), "{file} contains an absolute path");
     }
+}
+
+/// replication.md lists no difference from Redis for such commands.
+#[test]
+fn a_command_on_keys_of_several_cores_reaches_a_replica_as_it_is() {
+    let [primary, replica] = [TWO, REDIS].map(|program| Server::following(program, &[]));
+    replica.follow(primary.port);
+    replica.linked();
+    let (a, b) = (key_of(0, 2, "a"), key_of(1, 2, "b"));
+    [format!("MSET {a} 1 {b} 2"), format!("DEL {a} {b}")].iter().for_each(|line| _ = primary.client().run(line));
+    caught_up(&primary, &[&replica]);
+    let calls = ["mset", "del", "multi"].map(|name| replica.info(&format!("cmdstat_{name}")));
+    assert!(calls[0].starts_with("calls=1,") && calls[1].starts_with("calls=1,") && calls[2].is_empty(), "{calls:?}");
 }

@@ -91,7 +91,7 @@ fn every_kind_of_server() -> [Scraped; 4] {
 }
 
 /// Another program, which is killed when this is dropped.
-struct Running(Child);
+pub struct Running(pub Child);
 
 impl Running {
     /// Returns once the program answers at `path` of the returned port.

@@ -3,19 +3,20 @@
 use crate::harness::certificates::Certificates;
 use crate::harness::following::TWO;
 use crate::harness::http::{Answer, basic, get, request, send};
-use crate::harness::{Program, Server, Value, free_port, ok, wait_until};
+use crate::harness::{Client, Program, Server, Value, free_port, kvcore_path, ok, wait_until};
+use crate::metrics::Running;
 use std::io::Write;
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 /// A node, and its `metrics-port`.
-fn node(extra: &[&str]) -> (Server, u16) {
+pub fn node(extra: &[&str]) -> (Server, u16) {
     let port = free_port();
     (Server::following(TWO, &[&["--metrics-port", &port.to_string()], extra].concat()), port)
 }
 
 /// Whether the node is alive, ready, ready as a primary, and ready as a replica.
-fn probes(port: u16) -> [bool; 4] {
+pub fn probes(port: u16) -> [bool; 4] {
     ["/healthz", "/readyz", "/readyz?role=primary", "/readyz?role=replica"].map(|path| match get(port, path, &[]) {
         Answer { status: 200, .. } => true,
         Answer { status: 503, .. } => false,
@@ -99,15 +100,39 @@ fn the_users_of_the_node_log_in() {
 
 /// A web site may point its name at 127.0.0.1, and a node without a password takes any credentials.
 #[test]
-fn the_page_of_a_node_without_a_password_is_only_for_this_host_s_names() {
+fn a_node_without_a_password_is_only_for_this_host_s_names() {
     let (server, port) = node(&[]);
+    let (paths, foreign) = (["/", "/page/update", "/metrics"], ["Host: site.example:80", &basic(":secret")]);
+    let statuses = |headers: &[&str]| paths.map(|path| get(port, path, headers).status);
     for host in ["localhost", "LOCALHOST:1", "127.0.0.1:80", "[::1]", "[::1]:80"] {
-        assert_eq!(get(port, "/", &[&format!("Host: {host}")]).status, 200, "{host}");
+        assert_eq!(statuses(&[&format!("Host: {host}")]), [200; 3], "{host}");
     }
-    let foreign = ["Host: site.example:80", &basic(":secret")];
-    assert_eq!([get(port, "/", &foreign[..1]).status, get(port, "/", &foreign).status], [403; 2]);
+    assert_eq!([statuses(&foreign[..1]), statuses(&foreign)], [[403; 3]; 2]);
+    assert_eq!(get(port, "/readyz", &foreign[..1]).status, 200);
     ok(&mut server.client(), "CONFIG SET requirepass secret");
-    assert_eq!(get(port, "/", &foreign).status, 200);
+    assert_eq!(statuses(&foreign), [200; 3]);
+}
+
+#[test]
+fn logins_are_checked_also_if_their_commands_are_renamed() {
+    for renamed in [&["HELLO"][..], &["HELLO", "PING"], &["HELLO", "AUTH"]] {
+        let options: Vec<&str> = renamed.iter().flat_map(|name| ["--rename-command", name, ""]).collect();
+        let port = free_port();
+        // The harness would wait for PING.
+        let mut command = Command::new(kvcore_path());
+        let (dir, own) = (tempfile::tempdir().expect("a directory"), free_port());
+        command.args(["--cores", "1", "--bind", "127.0.0.1", "--port", &own.to_string(), "--metrics-port", &port.to_string()]);
+        let _node = Running(command.args(options).current_dir(&dir).stdout(Stdio::null()).spawn().expect("it starts"));
+        wait_until("the node is ready", || {
+            send(port, request("GET", "/readyz", &[]).as_bytes()).is_some_and(|it| it.status == 200)
+        });
+        let statuses = |headers: &[&str]| ["/", "/metrics"].map(|path| get(port, path, headers).status);
+        assert!(get(port, "/metrics", &[]).body.contains("redis_up 1") && get(port, "/", &[]).body.contains("All is well"));
+        assert_eq!(statuses(&["Host: site.example"]), [403; 2], "{renamed:?}");
+        ok(&mut Client::connect(own).expect("a client"), "CONFIG SET requirepass secret");
+        assert_eq!([statuses(&[]), statuses(&[&basic(":wrong")])], [[401; 2]; 2], "{renamed:?}");
+        assert_eq!(statuses(&[&basic(":secret")]), [if renamed.contains(&"AUTH") { 401 } else { 200 }; 2], "{renamed:?}");
+    }
 }
 
 #[test]

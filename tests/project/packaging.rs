@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn the_files_fit_together_and_refuse_bad_settings() {
+fn the_files_fit_together() {
     let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/packaging/files");
     let output = Command::new(program).output().expect("python3 is installed");
     let text = [output.stdout, output.stderr].concat();

@@ -2,6 +2,7 @@
 //! left behind, and that the sample configurations start.
 
 mod circles;
+mod dispatch;
 
 use crate::harness::{Exceptions, Server};
 use std::collections::BTreeSet;
@@ -49,6 +50,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const UNSAFE_FILES: &[&str] = &[
     "lua/build.rs",
     "lua/src/convert.rs",
+    "lua/src/environments.rs",
     "lua/src/functions.rs",
     "lua/src/host.rs",
     "lua/src/interpreter.rs",
@@ -242,6 +244,25 @@ fn files_of_the_shard_import_one_way() {
     none("files that import each other", circles::circles(&code_below("shards/src")));
 }
 
+/// The keyspace and the rollback stand below the commands. Methods count too: a family adds none to the keyspace's types.
+#[test]
+fn the_keyspace_knows_no_commands() {
+    let mut wrong = Vec::new();
+    for (path, code) in code_below("shards/src") {
+        let is_below = path.starts_with("keyspace/") || ["undo.rs", "shard.rs"].contains(&path.as_str());
+        if is_below && code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').any(|name| name == "family") {
+            wrong.push(format!("{path} imports from family"));
+        }
+        if path == "shard.rs" && ["pub dbs:", "&mut Db", "&mut [Db]"].iter().any(|item| code.contains(item)) {
+            wrong.push(format!("{path} lets the node change a database behind the feed of changes"));
+        }
+        if path.starts_with("family/") && ["impl Shard ", "impl Db "].iter().any(|item| code.contains(item)) {
+            wrong.push(format!("{path} has methods of the keyspace"));
+        }
+    }
+    none("the keyspace must not depend on commands", wrong);
+}
+
 #[test]
 fn files_of_different_rooms_import_one_way() {
     none("files of different rooms that import each other", circles::circles_between_rooms(&code_below("src")));
@@ -286,7 +307,8 @@ fn functions_fit_a_screen() {
             let is_function = before.split_whitespace().all(|word| {
                 ["const", "unsafe", "async", "extern", "\"C\""].contains(&word) || word.starts_with("pub") || word.ends_with(')')
             });
-            // rustfmt puts the closing brace below the first letter. A function without one ends with its line, or where its file does.
+            // rustfmt puts the closing brace below the first letter. A function without one ends with its line, or where its file
+            // does.
             let end = format!("{}}}", &line[..line.len() - code.len()]);
             let has_body = is_function && !line.ends_with(['}', ';']);
             let length = lines[index..].iter().position(|line| *line == end).map_or(0, |last| last + 1);

@@ -4,6 +4,8 @@
 . /etc/kvcore/pod.sh
 
 begin
+# The file that another release has left on the volume holds a password.
+rm -f /data/kvcore.conf
 {
     node_directives
     echo "cluster-announce-ip $POD_IP"
@@ -11,6 +13,6 @@ begin
     # A primary that was replaced cannot learn of it while it has only old addresses of the others. It refuses writes until
     # cluster-join.sh takes this back.
     echo "min-replicas-to-write 1000"
-} | write_conf || exit
+} | write_conf "$conf" || exit
 sh /etc/kvcore/cluster-join.sh &
 exec kvcore "$conf"

@@ -4,6 +4,11 @@
 #   POD_NAME, POD_IP, DOMAIN          the pod's host name is POD_NAME.DOMAIN
 #   PODS                              the number of pods
 #   TLS, PERSISTENT                   yes or no
+#   TLS_CERT, TLS_KEY, TLS_CA         paths, with TLS; the last may be empty or lead to no file
+#   TLS_NEEDS_CA                      not empty if the node checks certificates
+#   APPEND_FILE                       appendfilename; empty with appendonly no
+#   TMPDIR                            a directory in memory that lasts as long as the pod
+#   PASSWORD_…                        the passwords of the users in /etc/kvcore/users
 #   REDISCLI_AUTH                     the password, if there is one
 #   CORES                             0: the node chooses
 #   MEMORY_LIMIT, MAXMEMORY_PERCENT   bytes and a share of them, if maxmemory is to be set
@@ -13,8 +18,22 @@ set -fu
 self=$POD_NAME.$DOMAIN
 ordinal=${POD_NAME##*-}
 majority=$((PODS / 2 + 1))
-# Written anew at each start. It is on the volume because a Sentinel keeps its state in it.
-conf=/data/kvcore.conf
+# During an upgrade, a pod runs the new scripts with the variables of its old template, which may lack these.
+: "${TLS_CERT=/etc/kvcore-tls/tls.crt}" "${TLS_KEY=/etc/kvcore-tls/tls.key}" "${APPEND_FILE=appendonly.aof}"
+[ "$TLS" = no ] || : "${TLS_CA=/etc/kvcore-tls/ca.crt}"
+scratch=${TMPDIR:-/dev/shm}
+# Written anew at each start. It is in memory, so that a pod starts on a full volume.
+conf=$scratch/$POD_NAME.conf
+# A snapshot that waits for the next start.
+restore=/data/restore.rdb
+
+tls_options=''
+if [ "$TLS" = yes ] && [ -s "$TLS_CA" ]; then
+    tls_options="--tls --cacert $TLS_CA --cert $TLS_CERT --key $TLS_KEY"
+elif [ "$TLS" = yes ]; then
+    # Only a standalone node starts without an authority, and its scripts connect only to their own pod.
+    tls_options='--tls --insecure'
+fi
 
 say() {
     echo "$(date -u '+%d %b %Y %T') chart: $*"
@@ -38,10 +57,8 @@ peers=$(echo "$members" | grep -vxF "$self")
 ask() (
     host=$1 port=$2
     shift 2
-    if [ "$TLS" = yes ]; then
-        set -- --tls --cacert /etc/kvcore-tls/ca.crt --cert /etc/kvcore-tls/tls.crt --key /etc/kvcore-tls/tls.key "$@"
-    fi
-    timeout 3 redis-cli -h "$host" -p "$port" --raw "$@" 2>/dev/null | tr -d '\r'
+    # shellcheck disable=SC2086 # a list of options
+    timeout 3 redis-cli $tls_options -h "$host" -p "$port" --raw "$@" 2>/dev/null | tr -d '\r'
 )
 
 ask_own() {
@@ -62,19 +79,51 @@ with_password() (
     done
 )
 
+# Who may connect, and how: for a node, and for a Sentinel that runs alone.
+access_directives() {
+    cat /etc/kvcore/access.conf
+    [ ! -s "${TLS_CA:-}" ] || printf 'tls-ca-cert-file %s\ntls-replication yes\n' "$TLS_CA"
+    with_password requirepass
+}
+
+# The lines of the users in auth.aclUsers, each with the hash of its password.
+user_directives() {
+    [ ! -e /etc/kvcore/users ] || while read -r variable name permissions; do
+        if [ -z "$(printenv "$variable")" ]; then
+            say "The password of the user $name is empty." >&2
+            return 1
+        fi
+        printf 'user %s on %s #%s\n' "$name" "$permissions" "$(printenv "$variable" | head -c -1 | sha256sum | cut -d' ' -f1)"
+    done </etc/kvcore/users
+}
+
 node_directives() {
-    cat /etc/kvcore/access.conf /etc/kvcore/node.conf
-    with_password requirepass masterauth
+    access_directives
+    cat /etc/kvcore/node.conf
+    with_password masterauth
+    user_directives
     echo "cores $CORES"
     [ -z "${MEMORY_LIMIT:-}" ] || echo "maxmemory $((MEMORY_LIMIT * MAXMEMORY_PERCENT / 100))"
     cat /etc/kvcore/values.conf
+    [ ! -e /etc/kvcore-users/values.conf ] || cat /etc/kvcore-users/values.conf
 }
 
-# Replaces the configuration file with standard input.
+# write_conf PATH: replaces the file with standard input.
 write_conf() (
     umask 077
-    cat >"$conf.new" && sync "$conf.new" && mv "$conf.new" "$conf"
+    cat >"$1.new" && sync "$1.new" && mv "$1.new" "$1"
 )
+
+# Puts the snapshot of restore.sh in the place of the data files. A start that is interrupted here is completed by the next.
+install_snapshot() {
+    say "Restoring a snapshot. The former files are in /data/replaced."
+    mkdir -p /data/replaced || return
+    for file in appendonlydir dump.rdb ${APPEND_FILE:+"$APPEND_FILE"}; do
+        [ ! -e "/data/$file" ] || mv "/data/$file" /data/replaced/ || return
+    done
+    # The node takes a lone append-only file, which may be a snapshot, as the base of a new directory.
+    touch /data/synchronized && mv "$restore" "/data/${APPEND_FILE:-dump.rdb}" && sync /data
+}
 
 # What each start begins with.
 begin() {
@@ -82,6 +131,12 @@ begin() {
         say "The password in the Secret is empty. Set one, or set auth.enabled to false."
         exit 1
     fi
+    user_directives >/dev/null || exit
+    if [ -n "${TLS_NEEDS_CA:-}" ] && [ ! -s "$TLS_CA" ]; then
+        say "There is no $TLS_CA to check certificates with. Set tls.caPublicKey, tls.caSecret or tls.caConfigMap."
+        exit 1
+    fi
+    [ ! -e "$restore" ] || install_snapshot || exit
     # An emptyDir outlives a container, but these files would describe data that was only in its memory.
     [ "$PERSISTENT" = yes ] || rm -f /data/dump.rdb /data/nodes.conf /data/synchronized
 }

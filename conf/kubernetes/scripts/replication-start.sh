@@ -11,6 +11,21 @@
 
 # Exists once the volume has held the data set.
 synchronized=/data/synchronized
+# A Sentinel keeps its state in the configuration file, so that is on the volume. A file in memory exists only while it is newer.
+in_memory=$conf on_volume=/data/kvcore.conf
+[ -e "$in_memory" ] || conf=$on_volume
+
+# store_conf TEXT: replaces the configuration file, and sets `conf` to it.
+store_conf() {
+    if printf '%s\n' "$1" | write_conf "$on_volume" 2>/dev/null; then
+        conf=$on_volume
+        rm -f "$in_memory"
+    else
+        say "The volume is full or fails. The Sentinel keeps its state in memory until the next start."
+        conf=$in_memory
+        printf '%s\n' "$1" | write_conf "$conf" || exit
+    fi
+}
 
 # The rest of a `sentinel` line in the file.
 saved() {
@@ -68,7 +83,7 @@ END
 }
 
 has_data() {
-    [ -e "$synchronized" ] && { [ -e /data/appendonlydir ] || [ -e /data/dump.rdb ]; }
+    [ -e "$synchronized" ] && { [ -e /data/appendonlydir ] || [ -e /data/dump.rdb ] || [ -f "/data/$APPEND_FILE" ]; }
 }
 
 # Whether this pod may resume as the primary.
@@ -104,12 +119,11 @@ may_resume() {
 
 # Runs the Sentinel alone, whose vote the others may need, until this pod may resume or has been replaced.
 await_role() {
-    {
-        cat /etc/kvcore/access.conf
+    store_conf "$(
+        access_directives
         if [ "$TLS" = yes ]; then echo "tls-port 26379"; else echo "port 26379"; fi
-        with_password requirepass
         sentinel_directives
-    } | write_conf || exit
+    )"
     kvcore --sentinel "$conf" &
     sentinel=$!
     until may_resume || [ "$primary" != "$self" ]; do
@@ -142,32 +156,34 @@ await_synchronization() {
             # A replica may reach a primary that has just resumed before the Sentinels do, which would promote it beside that
             # primary. The second look finds a failover that began during the first.
             { is_calm && sleep 0.5 && is_calm; } || continue
-            [ -e /data/stopping ] || [ "$(ask_own config set replica-priority 100)" = OK ] || continue
+            [ -e "$scratch/stopping" ] || [ "$(ask_own config set replica-priority 100)" = OK ] || continue
             return
         elif [ -n "$info" ] && consider_sentinel 127.0.0.1 && [ "$named" = "$self" ] &&
             [ "$(field role "$(ask_own info replication)")" = slave ]; then
             say "This pod was promoted just before it stopped, and has only now heard of it. Restarting."
-            ask_own shutdown
+            # The script's process has become the node.
+            kill $$
+            return
         fi
     done
 }
 
 trap 'exit 0' TERM
 begin
-rm -f /data/stopping
+rm -f "$scratch/stopping"
 primary=$(hosts 0 1) epoch=0
 consider_saved
 for host in $peers; do
     consider_sentinel "$host"
 done
 [ "$primary" != "$self" ] || await_role
-{
+store_conf "$(
     node_directives
     with_password sentinel-fencing-auth
     echo "replica-announce-ip $self"
     [ "$primary" = "$self" ] || printf 'replicaof %s 6379\nreplica-priority 0\n' "$primary"
     sentinel_directives
-} | write_conf || exit
+)"
 if [ "$primary" = "$self" ]; then
     say "Starting as the primary."
     touch "$synchronized"

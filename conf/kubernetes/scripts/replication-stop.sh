@@ -20,7 +20,7 @@ has_successor() {
 }
 
 # No other pod is to hand over to this one.
-touch /data/stopping
+touch "$scratch/stopping"
 ask_own config set replica-priority 0 >/dev/null
 
 deadline=$(($(date +%s) + HANDOVER_SECONDS))

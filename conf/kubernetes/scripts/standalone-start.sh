@@ -4,5 +4,7 @@
 . /etc/kvcore/pod.sh
 
 begin
-node_directives | write_conf || exit
+# The file that another release has left on the volume holds a password.
+rm -f /data/kvcore.conf
+node_directives | write_conf "$conf" || exit
 exec kvcore "$conf"

@@ -8,6 +8,16 @@
 - {name: DOMAIN, value: {{ include "kvcore.domain" . | quote }}}
 - {name: PODS, value: {{ include "kvcore.pods" . | quote }}}
 - {name: TLS, value: {{ ternary "yes" "no" .Values.tls.enabled | quote }}}
+{{- if .Values.tls.enabled }}
+- {name: TLS_CERT, value: /etc/kvcore-tls/{{ .Values.tls.serverPublicKey }}}
+- {name: TLS_KEY, value: /etc/kvcore-tls/{{ .Values.tls.serverKey }}}
+- {name: TLS_CA, value: {{ include "kvcore.authorityFile" . | quote }}}
+- {name: TLS_NEEDS_CA, value: {{ include "kvcore.needsAuthority" . | quote }}}
+{{- end }}
+- {name: KVCORE_IMAGE, value: "no"}
+- {name: TMPDIR, value: /run/kvcore}
+{{- $appends := include "kvcore.configValue" (list . "appendonly" (ternary "yes" "no" .Values.persistence.enabled)) | lower | eq "yes" }}
+- {name: APPEND_FILE, value: {{ ternary (include "kvcore.configValue" (list . "appendfilename" "appendonly.aof")) "" $appends | quote }}}
 - {name: PERSISTENT, value: {{ ternary "yes" "no" .Values.persistence.enabled | quote }}}
 - {name: HANDOVER_SECONDS, value: {{ div .Values.terminationGracePeriodSeconds 2 | quote }}}
 {{- if .Values.auth.enabled }}
@@ -16,6 +26,7 @@
     secretKeyRef:
       {{- include "kvcore.passwordKey" . | nindent 6 }}
 {{- end }}
+{{- include "kvcore.userVariables" . }}
 - name: CORES
 {{- if or .Values.cores $limits.cpu }}
   value: {{ int .Values.cores | quote }}

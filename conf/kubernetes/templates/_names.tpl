@@ -1,7 +1,14 @@
 {{/* Names, labels and numbers that several templates use. */}}
 
+{{/* Not empty if this chart is a dependency of another. */}}
+{{- define "kvcore.isDependency" -}}
+{{ if contains "/charts/" .Template.BasePath }}yes{{ end }}
+{{- end }}
+
+{{/* As a dependency, the chart leaves the release's bare name to the application. `.Chart.Name` is the alias, if there is one. */}}
 {{- define "kvcore.name" -}}
-{{ .Values.fullnameOverride | default .Release.Name }}
+{{- $suffix := .Values.nameOverride | default (and (include "kvcore.isDependency" .) .Chart.Name) }}
+{{- .Values.fullnameOverride | default (list .Release.Name $suffix | compact | join "-") }}
 {{- end }}
 
 {{/* A pod's host name is its name, a dot, and this. */}}
@@ -9,24 +16,41 @@
 {{ include "kvcore.name" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* Tells apart the aliases of this chart in one release. An installed StatefulSet keeps its label, as its selector cannot change. */}}
+{{- define "kvcore.instance" -}}
+{{- if eq .Chart.Name "kvcore" }}
+  {{- .Release.Name }}
+{{- else }}
+  {{- $name := include "kvcore.name" . }}
+  {{- lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "selector" "matchLabels" "app.kubernetes.io/instance" $name }}
+{{- end }}
+{{- end }}
+
 {{- define "kvcore.selector" -}}
 app.kubernetes.io/name: kvcore
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/instance: {{ include "kvcore.instance" . | quote }}
+{{- end }}
+
+{{- define "kvcore.proxySelector" -}}
+app.kubernetes.io/name: kvcore-primary
+app.kubernetes.io/instance: {{ include "kvcore.instance" . | quote }}
 {{- end }}
 
 {{- define "kvcore.labels" -}}
-{{ include "kvcore.selector" . }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- $own := dict "app.kubernetes.io/version" .Chart.AppVersion "app.kubernetes.io/managed-by" .Release.Service }}
+{{- merge (include "kvcore.selector" . | fromYaml) $own .Values.commonLabels | toYaml }}
 {{- end }}
 
-{{/* Takes the context, and the suffix of the object's name. */}}
+{{/* Takes the context, the suffix of the object's name and, optionally, labels that prevail over the common ones. */}}
 {{- define "kvcore.metadata" -}}
 {{- $ := index . 0 -}}
 name: {{ print (include "kvcore.name" $) (index . 1) | quote }}
 namespace: {{ $.Release.Namespace | quote }}
-labels:
-  {{- include "kvcore.labels" $ | nindent 2 }}
+labels: {{ merge (dict) (slice . 2 | first | default dict) (include "kvcore.labels" $ | fromYaml) | toJson }}
+{{- end }}
+
+{{- define "kvcore.serviceAccount" -}}
+{{ .Values.serviceAccount.name | default (ternary (include "kvcore.name" .) "" .Values.serviceAccount.create) }}
 {{- end }}
 
 {{- define "kvcore.pods" -}}
@@ -45,16 +69,7 @@ labels:
 {{- if eq .Values.architecture "cluster" }} with replicasPerShard={{ int .Values.cluster.replicasPerShard }}{{ end }}
 {{- end }}
 
-{{- define "kvcore.passwordKey" -}}
-{{- if .Values.auth.existingSecret -}}
-name: {{ .Values.auth.existingSecret | quote }}
-key: {{ .Values.auth.existingSecretPasswordKey | quote }}
-{{- else -}}
-name: {{ include "kvcore.name" . | quote }}
-key: redis-password
-{{- end }}
-{{- end }}
-
-{{- define "kvcore.tlsSecret" -}}
-{{ .Values.tls.existingSecret | default (print (include "kvcore.name" .) "-tls") }}
+{{/* Not empty if the Service for the primary needs proxies. */}}
+{{- define "kvcore.hasProxy" -}}
+{{ if and .Values.primaryService.enabled (eq .Values.architecture "replication") }}yes{{ end }}
 {{- end }}

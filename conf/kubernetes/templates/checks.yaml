@@ -3,29 +3,34 @@
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$" $name) }}
   {{- fail (printf "%q cannot name the pods: use up to 52 lower-case letters, digits and hyphens, a letter first. Set fullnameOverride." $name) }}
 {{- end }}
-{{- if and .Values.auth.password .Values.auth.existingSecret }}
-  {{- fail "Set auth.password or auth.existingSecret, not both." }}
+{{- if not .Values.enabled }}
+  {{- fail (printf "enabled is false, but nothing acts on it. Give the dependency \"condition: %s.enabled\" in Chart.yaml." .Chart.Name) }}
 {{- end }}
-{{- if and (not .Values.auth.enabled) (or .Values.auth.password .Values.auth.existingSecret) }}
-  {{- fail "A password is given, but auth.enabled is false." }}
-{{- end }}
-{{- if and (not .Values.tls.enabled) .Values.tls.existingSecret }}
-  {{- fail "tls.existingSecret is given, but tls.enabled is false." }}
-{{- end }}
+{{- include "kvcore.checkAccess" . }}
+{{- include "kvcore.checkConfig" . }}
+{{- include "kvcore.checkPod" . }}
 
-{{- $owned := list "port" "tls-port" "bind" "dir" "daemonize" "appenddirname" "dbfilename" "metrics-port" "metrics-bind"
-  "requirepass" "masterauth" "primaryauth" "replicaof" "slaveof" "replica-priority" "slave-priority" "sentinel" "sentinel-port"
-  "cluster-enabled" "cluster-port" "cluster-config-file" "cluster-announce-ip" "cluster-announce-hostname"
-  "cluster-replica-no-failover" "cluster-slave-no-failover" }}
-{{- range splitList "\n" .Values.config }}
-  {{- $directive := regexFind "\\S+" . | lower }}
-  {{- if has $directive $owned }}
-    {{- fail (printf "config may not have the directive %s: the chart sets it." $directive) }}
+{{- if .Values.persistence.existingClaim }}
+  {{- if not .Values.persistence.enabled }}
+    {{- fail "persistence.existingClaim is given, but persistence.enabled is false." }}
+  {{- else if ne .Values.architecture "standalone" }}
+    {{- fail (printf "Pods cannot share persistence.existingClaim. Pod N takes an existing claim that is named data-%s-N." $name) }}
   {{- end }}
+{{- end }}
+{{- if and .Values.primaryService.enabled (eq .Values.architecture "cluster") }}
+  {{- fail "A cluster has several primaries, so it can have no primaryService." }}
 {{- end }}
 
 {{- $layout := include "kvcore.layout" . }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "annotations" "kvcore/layout" $layout }}
 {{- if ne $installed $layout }}
   {{- fail (printf "This release is %s, and cannot become %s. Install another one and move the data." $installed $layout) }}
+{{- end }}
+
+{{- /* A StatefulSet with another name would start with new volumes and a new password. */}}
+{{- if and .Release.IsUpgrade (ne $name .Release.Name) (not .Values.fullnameOverride) }}
+  {{- $bare := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "metadata" "annotations" dict }}
+  {{- if and (hasKey $bare "kvcore/layout") (eq (dig "kvcore/chart" .Chart.Name $bare) .Chart.Name) }}
+    {{- fail (printf "The data is in the StatefulSet %s. Set fullnameOverride to that name to keep it." .Release.Name) }}
+  {{- end }}
 {{- end }}

@@ -3,11 +3,9 @@
 protected-mode {{ ternary "yes" "no" .Values.auth.enabled }}
 {{- if .Values.tls.enabled }}
 port 0
-tls-cert-file /etc/kvcore-tls/tls.crt
-tls-key-file /etc/kvcore-tls/tls.key
-tls-ca-cert-file /etc/kvcore-tls/ca.crt
+tls-cert-file /etc/kvcore-tls/{{ .Values.tls.serverPublicKey }}
+tls-key-file /etc/kvcore-tls/{{ .Values.tls.serverKey }}
 tls-auth-clients {{ ternary "yes" "no" .Values.tls.authClients }}
-tls-replication yes
 tls-auto-reload-interval 60
 {{- end }}
 {{ end }}
@@ -40,8 +38,9 @@ cluster-preferred-endpoint-type hostname
 {{- define "kvcore.files" -}}
 access.conf: {{ include "kvcore.access" . | toJson }}
 node.conf: {{ include "kvcore.node" . | toJson }}
-values.conf: {{ print .Values.config "\n" | toJson }}
-{{ (.Files.Glob (printf "scripts/{pod,%s*}.sh" .Values.architecture)).AsConfig }}
+values.conf: {{ include "kvcore.configPart" (list . false) | toJson }}
+users: {{ include "kvcore.users" . | toJson }}
+{{ (.Files.Glob (printf "scripts/{pod,backup,restore,%s*}.sh" .Values.architecture)).AsConfig }}
 {{- end -}}
 
 apiVersion: v1

@@ -1,3 +1,12 @@
+{{- define "kvcore.clients" -}}
+- podSelector:
+    matchLabels:
+      {{ include "kvcore.name" . }}-client: "true"
+{{- range .Values.networkPolicy.clients }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+
 {{- if .Values.networkPolicy.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -14,12 +23,7 @@ spec:
             matchLabels:
               {{- include "kvcore.selector" . | nindent 14 }}
     - from:
-        - podSelector:
-            matchLabels:
-              {{ include "kvcore.name" . }}-client: "true"
-        {{- range .Values.networkPolicy.clients }}
-        - {{ toJson . }}
-        {{- end }}
+        {{- include "kvcore.clients" . | nindent 8 }}
       ports:
         - port: 6379
         {{- if eq .Values.architecture "replication" }}
@@ -30,4 +34,29 @@ spec:
       ports:
         - port: 9121
     {{- end }}
+{{- if include "kvcore.hasProxy" . }}
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "kvcore.proxySelector" . | nindent 14 }}
+      ports:
+        - port: 6379
+        - port: 9121
+---
+# Whoever reaches a proxy reaches the primary.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "kvcore.metadata" (list . "-primary") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "kvcore.proxySelector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        {{- include "kvcore.clients" . | nindent 8 }}
+      ports:
+        - port: 6379
+{{- end }}
 {{- end }}

@@ -37,13 +37,18 @@ spec:
       {{- if .Values.tls.enabled }}
       {{- $secret := include "kvcore.tlsSecret" . | quote }}
       tlsConfig:
-        serverName: {{ $name }}.{{ .Release.Namespace }}.svc
+        serverName: {{ .Values.serviceMonitor.serverName | default (printf "%s.%s.svc" $name .Release.Namespace) | quote }}
+        {{- if .Values.tls.caConfigMap }}
         ca:
-          secret: {name: {{ $secret }}, key: ca.crt}
+          configMap: {name: {{ quote .Values.tls.caConfigMap }}, key: {{ quote .Values.tls.caPublicKey }}}
+        {{- else if .Values.tls.caPublicKey }}
+        ca:
+          secret: {name: {{ with .Values.tls.caSecret }}{{ quote . }}{{ else }}{{ $secret }}{{ end }}, key: {{ quote .Values.tls.caPublicKey }}}
+        {{- end }}
         {{- if .Values.tls.authClients }}
         cert:
-          secret: {name: {{ $secret }}, key: tls.crt}
-        keySecret: {name: {{ $secret }}, key: tls.key}
+          secret: {name: {{ $secret }}, key: {{ quote .Values.tls.serverPublicKey }}}
+        keySecret: {name: {{ $secret }}, key: {{ quote .Values.tls.serverKey }}}
         {{- end }}
       {{- end }}
 {{- end }}

@@ -1,16 +1,17 @@
 {{- $name := include "kvcore.name" . }}
 {{- $architecture := .Values.architecture }}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled }}
-{{- $security := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") }}
-{{- range $key, $value := .Values.podSecurityContext }}
-  {{- if not (or (kindIs "invalid" $value) (hasKey $security $key)) }}{{ $_ := set $security $key $value }}{{ end }}
-{{- end -}}
+{{- $persistence := .Values.persistence }}
+{{- $global := .Values.global | default dict }}
+{{- $security := include "kvcore.confinement" . | fromJson }}
+{{- range $key, $value := .Values.securityContext }}{{ $_ := set $security $key $value }}{{ end }}
+{{- with .Values.seccompProfile }}{{ $_ := set $security "seccompProfile" (dict "type" "Localhost" "localhostProfile" .) }}{{ end }}
+{{- $files := print (include "kvcore.files" .) (include "kvcore.usersData" .) | sha256sum -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "kvcore.metadata" (list . "") | nindent 2 }}
-  annotations:
-    kvcore/layout: {{ include "kvcore.layout" . | quote }}
+  annotations: {{ merge (dict "kvcore/layout" (include "kvcore.layout" .) "kvcore/chart" .Chart.Name) .Values.workloadAnnotations | toJson }}
 spec:
   serviceName: {{ $name }}-headless
   replicas: {{ include "kvcore.pods" . }}
@@ -25,37 +26,24 @@ spec:
   template:
     metadata:
       labels: {{ merge (include "kvcore.labels" . | fromYaml) .Values.podLabels | toJson }}
-      annotations: {{ merge (dict "kvcore/files" (include "kvcore.files" . | sha256sum)) .Values.podAnnotations | toJson }}
+      annotations: {{ merge (dict "kvcore/files" $files) .Values.podAnnotations | toJson }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- with include "kvcore.serviceAccount" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      automountServiceAccountToken: {{ .Values.serviceAccount.automount }}
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
-      securityContext: {{ toJson $security }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ quote . }}
-        {{- end }}
+      {{- include "kvcore.commonPodFields" . | nindent 6 }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints: {{ toJson . }}
       {{- end }}
-      {{- range list "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" }}
-      {{- if get $.Values . }}
-      {{ . }}: {{ get $.Values . | toJson }}
-      {{- end }}
-      {{- end }}
-      {{- if not .Values.affinity }}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels:
-                    {{- include "kvcore.selector" . | nindent 20 }}
+      affinity: {{ .Values.affinity | default (include "kvcore.apart" (include "kvcore.selector" .) | fromYaml) | toJson }}
+      {{- with .Values.extraInitContainers }}
+      initContainers: {{ toJson . }}
       {{- end }}
       containers:
         - name: kvcore
-          image: {{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          image: {{ include "kvcore.image" (list . .Values.image .Chart.AppVersion) }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [sh, /etc/kvcore/{{ $architecture }}-start.sh]
           workingDir: /data
@@ -67,6 +55,16 @@ spec:
           {{- end }}
           env:
             {{- include "kvcore.environment" . | nindent 12 }}
+            {{- range $variable, $value := .Values.env }}
+            {{- if kindIs "map" $value }}
+            - {{ merge (dict "name" $variable) $value | toJson }}
+            {{- else }}
+            - {name: {{ quote $variable }}, value: {{ ternary $value (toJson $value) (kindIs "string" $value) | toJson }}}
+            {{- end }}
+            {{- end }}
+          {{- with .Values.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: metrics, containerPort: 9121}
@@ -92,42 +90,64 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 3
           resources: {{ .Values.resources | default dict | toJson }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-            {{- with .Values.seccompProfile }}
-            seccompProfile: {type: Localhost, localhostProfile: {{ quote . }}}
-            {{- end }}
+          securityContext: {{ toJson $security }}
           volumeMounts:
-            - {name: data, mountPath: /data}
-            - {name: files, mountPath: /etc/kvcore, readOnly: true}
-            {{- if .Values.tls.enabled }}
-            - {name: tls, mountPath: /etc/kvcore-tls, readOnly: true}
+            {{- include "kvcore.mounts" . | nindent 12 }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
             {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
         - name: files
           configMap: {name: {{ quote $name }}}
+        - name: run
+          emptyDir: {medium: Memory}
         {{- if .Values.tls.enabled }}
         - name: tls
           secret: {secretName: {{ include "kvcore.tlsSecret" . | quote }}}
         {{- end }}
-        {{- if not .Values.persistence.enabled }}
+        {{- with .Values.tls.caSecret }}
+        - name: ca
+          secret: {secretName: {{ quote . }}, items: [{key: {{ quote $.Values.tls.caPublicKey }}, path: {{ quote $.Values.tls.caPublicKey }}}]}
+        {{- end }}
+        {{- with .Values.tls.caConfigMap }}
+        - name: ca
+          configMap: {name: {{ quote . }}}
+        {{- end }}
+        {{- if include "kvcore.configPart" (list . true) }}
+        - name: users
+          secret: {secretName: {{ $name }}-users}
+        {{- end }}
+        {{- if not $persistence.enabled }}
         - name: data
           emptyDir: {}
+        {{- else if $persistence.existingClaim }}
+        - name: data
+          persistentVolumeClaim: {claimName: {{ tpl $persistence.existingClaim . | quote }}}
         {{- end }}
-  {{- if .Values.persistence.enabled }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
+  {{- if and $persistence.enabled (not $persistence.existingClaim) }}
+  # These cannot change after the installation, so they lack the common labels.
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
       metadata:
         name: data
+        {{- range list "labels" "annotations" }}
+        {{- if get $persistence . }}
+        {{ . }}: {{ get $persistence . | toJson }}
+        {{- end }}
+        {{- end }}
       spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ quote . }}
+        accessModes: {{ toJson $persistence.accessModes }}
+        {{- with coalesce $persistence.storageClass $global.storageClass $global.defaultStorageClass }}
+        storageClassName: {{ ternary "" . (eq . "-") | quote }}
         {{- end }}
         resources:
           requests:
-            storage: {{ toJson .Values.persistence.size }}
+            storage: {{ toJson $persistence.size }}
   {{- end }}

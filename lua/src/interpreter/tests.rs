@@ -7,7 +7,7 @@ const MEMORY_MAX: usize = 64 << 20;
 const SLICES_MAX: usize = 10_000;
 
 fn interpreter() -> Interpreter {
-    Interpreter::new(crate::Options { memory_max: MEMORY_MAX, version: kvshard::Version::BASE, has_deprecated_api: true }, 1)
+    Interpreter::new(crate::Options { memory_max: MEMORY_MAX, version: kvshard::Version::BASE, has_deprecated_api: false }, 1)
         .expect("there is memory")
 }
 
@@ -219,16 +219,6 @@ fn a_function_has_neither_the_arguments_of_scripts_nor_their_debugger() {
     let seen = "return type(rawget(_G, 'KEYS')) .. type(redis.breakpoint) .. type(redis.register_function) .. type(server.call)";
     assert_eq!(run_as_function(seen), "$17\r\nnilnilnilfunction\r\n");
     assert_eq!(run(seen), "$24\r\ntablefunctionnilfunction\r\n");
-}
-
-#[test]
-fn environments_are_hidden_by_default() {
-    let options = crate::Options { memory_max: MEMORY_MAX, version: kvshard::Version::BASE, has_deprecated_api: false };
-    let mut interpreter = Interpreter::new(options, 1).expect("there is memory");
-    for name in ["getfenv", "setfenv", "newproxy"] {
-        let reply = run_with(&mut interpreter, &format!("return {name}"), &[], 0, |_| String::new());
-        assert!(reply.contains(&format!("nonexistent global variable '{name}'")), "{reply}");
-    }
 }
 
 #[test]

@@ -21,6 +21,7 @@ impl Look<'_> {
             b"hash" => self.digest_by_scan(side, "HSCAN", &mut slices).await,
             // Entries cannot change without the counters.
             b"stream" => hash((ask(self.command("XINFO STREAM")).await, ask(self.command("XINFO GROUPS")).await)),
+            other if (self.extensions.has_name)(other) => self.digest_of_dump(side).await,
             _ => 0,
         };
         hash((kind, expiry, content))

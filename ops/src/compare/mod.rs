@@ -1,11 +1,12 @@
 //! `kvcore --compare A B`: whether two servers or clusters of any make hold the same data.
 //!
-//! It only reads, with commands that Redis 7.0 has, and compares contents: DUMP and DEBUG DIGEST differ between makes.
+//! It only reads, with commands that Redis 7.0 has, and compares contents: DUMP and DEBUG DIGEST differ between makes. Only
+//! values of extension types are read with DUMP, and decoded.
 //!
 //! | file | job |
 //! |---|---|
 //! | `walk` | scans the keys, and decides when a difference counts |
-//! | `values`, `streams` | compare one key |
+//! | `values`, `hashes`, `streams`, `hyperloglog`, `dumps` | compare one key |
 //! | `digest` | tells whether a key changes on one side |
 //! | `rounds` | puts the commands for many keys into one pipeline |
 //! | `side`, `topology`, `node` | send each command to the server that has its key |
@@ -15,6 +16,9 @@
 
 mod address;
 mod digest;
+mod dumps;
+mod hashes;
+mod hyperloglog;
 mod node;
 mod options;
 mod report;
@@ -25,6 +29,7 @@ mod topology;
 mod values;
 mod walk;
 
+pub use dumps::Extensions;
 pub use options::{Options, TlsFiles};
 
 use futures_lite::future::try_zip;
@@ -49,21 +54,25 @@ enum Verdict {
 }
 
 /// Compares, and prints the result. `tls` is called for each `rediss://` address; its error is a message for the user.
-pub fn run(options: &Options, tls: impl Fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String>) -> ExitCode {
-    let verdict = async_io::block_on(compare(options, &tls)).unwrap_or_else(|trouble| {
+pub fn run(
+    options: &Options,
+    extensions: Extensions,
+    tls: impl Fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String>,
+) -> ExitCode {
+    let verdict = async_io::block_on(compare(options, extensions, &tls)).unwrap_or_else(|trouble| {
         report::say(&format!("The comparison has failed: {trouble}"));
         Verdict::Unknown
     });
     ExitCode::from(verdict as u8)
 }
 
-async fn compare(options: &Options, tls: &options::MakeTls<'_>) -> Result<Verdict, Trouble> {
+async fn compare(options: &Options, extensions: Extensions, tls: &options::MakeTls<'_>) -> Result<Verdict, Trouble> {
     let (a, b) = (options.access(0, tls)?, options.access(1, tls)?);
     for _ in 0..ATTEMPTS_MAX {
         let mut sides: [Side; 2] = try_zip(Side::open(&a), Side::open(&b)).await?.into();
         side::leave_out_shared_nodes(&mut sides);
         let mut report = Report::new(sides.iter().map(Side::keys).fold(0, u64::saturating_add));
-        walk::compare_all(&mut sides, options, &mut report).await?;
+        walk::compare_all(&mut sides, options, extensions, &mut report).await?;
         if report.has_differences() || !(sides[0].has_moved_slots().await? || sides[1].has_moved_slots().await?) {
             return report.finish(options.allows_changing);
         }

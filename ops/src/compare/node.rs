@@ -4,6 +4,7 @@ use super::Trouble;
 use super::address::{Address, Endpoint};
 use super::report::{printable, say};
 use crate::client::{Client, Value, within};
+use crate::info::Fields;
 use async_io::Async;
 use futures_rustls::TlsConnector;
 use futures_rustls::rustls::ClientConfig;
@@ -113,27 +114,31 @@ impl Node {
     }
 
     async fn read_info(&mut self) -> Result<(), Trouble> {
-        let info = self.demand(&["INFO"]).await?.text().into_owned();
-        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        if field("redis_mode").or(field("server_mode")) == Some("sentinel") {
+        let reply = self.demand(&["INFO"]).await?;
+        let text = reply.text();
+        let info = Fields::of_lines(&text);
+        if [info.text("redis_mode"), info.text("server_mode")].contains(&"sentinel") {
             return Err(self.fault("it is a Sentinel; name the node that has the data"));
         }
-        if field("loading") == Some("1") {
+        if info.is("loading") {
             return Err(self.fault("it is still LOADING its data"));
         }
-        if field("master_link_status") == Some("down") {
+        if info.text("master_link_status") == "down" {
             say(&format!("Warning: {} is a replica whose link to its primary is down.", self.label));
         }
-        let (_, keyspace) = info.split_once("# Keyspace").ok_or_else(|| self.fault("its INFO does not list the databases"))?;
-        let database = |line: &str| {
-            let (number, rest) = line.split_once(":keys=")?;
-            Some((number.parse().ok()?, rest.split(',').next()?.parse().ok()?))
-        };
-        let databases =
-            keyspace.lines().take_while(|line| !line.starts_with('#')).filter_map(|line| line.strip_prefix("db")).map(database);
+        if !text.contains("# Keyspace") {
+            return Err(self.fault("its INFO does not list the databases"));
+        }
+        let databases = info.lists("db").map(|(number, counts)| Some((number, counts.text("keys").parse().ok()?)));
         self.keys = databases.collect::<Option<_>>().ok_or_else(|| self.fault("its INFO keyspace is malformed"))?;
-        self.run_id = field("run_id").unwrap_or_default().to_owned();
-        self.is_clustered = field("cluster_enabled") == Some("1");
+        self.run_id = info.text("run_id").to_owned();
+        self.is_clustered = info.is("cluster_enabled");
+        // Without the command all fields pass for permanent, which is right only on a server that has no others.
+        if info.lists("db").any(|(_, counts)| counts.amount("subexpiry") + counts.amount("keys_with_volatile_items") > 0.0)
+            && self.call(&["HPEXPIRETIME"]).await?.is_unknown_command()
+        {
+            return Err(self.fault("it has hash fields that expire, but HPEXPIRETIME is renamed or removed"));
+        }
         Ok(())
     }
 

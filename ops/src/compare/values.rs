@@ -5,11 +5,14 @@
 
 use super::Trouble;
 use super::digest::hash;
+use super::dumps::Extensions;
+use super::hyperloglog;
 use super::node::Command;
 use super::report::{NAMES, printable, quoted};
 use super::rounds::{Reservation, Rounds};
 use crate::client::Value;
 use std::hash::Hash;
+use std::time::Instant;
 
 /// So much of a string is read before its length is known.
 const HEAD_BYTES: usize = 2 << 10;
@@ -37,6 +40,7 @@ pub struct Look<'a> {
     pub rounds: &'a Rounds,
     pub key: &'a [u8],
     pub tolerance_ms: u32,
+    pub extensions: Extensions,
 }
 
 /// How many elements to ask for next.
@@ -47,28 +51,42 @@ pub struct Slices<'a> {
 
 /// Of the differences in a set or a hash, the one with the smallest member: the order of a scan may vary between looks.
 #[derive(Default)]
-struct Smallest(Option<(Vec<u8>, Finding)>);
+pub struct Smallest(Option<(Vec<u8>, Finding)>);
 
 impl<'a> Look<'a> {
     pub async fn compare(&self) -> Found {
         let (types, expiries) = (self.both(self.command("TYPE")), self.both(self.command("PEXPIRETIME")));
-        let (types, expiries) = (types.await?, expiries.await?);
-        match types.each_ref().map(Value::bytes) {
-            [b"none", b"none"] => return Ok(()),
-            [kind, b"none"] => return Err(difference(format!("only in A ({})", printable(kind)), "type", &types)),
-            [b"none", kind] => return Err(difference(format!("only in B ({})", printable(kind)), "type", &types)),
-            _ => same("the type", types.each_ref())?,
+        let (mut types, expiries) = (types.await?, expiries.await?);
+        if self.same_outside(&types, &expiries).is_err() {
+            for (side, kind) in types.iter_mut().enumerate() {
+                if kind.bytes() == b"hash" && !self.has_live_field(side).await? {
+                    *kind = Value::Bytes(b"none".into());
+                }
+            }
+            self.same_outside(&types, &expiries)?;
         }
-        self.same_expiry(|| "the expiry".to_owned(), expiries.each_ref())?;
         match types[0].bytes() {
+            b"none" => Ok(()),
             b"string" => self.string().await,
             b"list" => self.list().await,
             b"set" => self.set().await,
             b"zset" => self.sorted_set().await,
             b"hash" => self.hash().await,
             b"stream" => self.stream().await,
+            other if (self.extensions.has_name)(other) => self.dumps(other).await,
             other => Err(Finding::Unreadable(format!("values of the type {} cannot be compared", printable(other)))),
         }
+    }
+
+    /// Compares the replies to TYPE and PEXPIRETIME.
+    fn same_outside(&self, types: &[Value; 2], expiries: &[Value; 2]) -> Found {
+        match types.each_ref().map(Value::bytes) {
+            [b"none", b"none"] => return Ok(()),
+            [kind, b"none"] => return Err(difference(format!("only in A ({})", printable(kind)), "type", types)),
+            [b"none", kind] => return Err(difference(format!("only in B ({})", printable(kind)), "type", types)),
+            _ => same("the type", types.each_ref())?,
+        }
+        self.same_expiry(|| "the expiry".to_owned(), expiries.each_ref())
     }
 
     async fn string(&self) -> Found {
@@ -76,6 +94,13 @@ impl<'a> Look<'a> {
         let heads = self.both(range(0, HEAD_BYTES)).await?;
         if matches!(&heads[0], Value::Bytes(head) if head.len() < HEAD_BYTES) && heads[0] == heads[1] {
             return Ok(());
+        }
+        if heads.iter().all(|head| head.bytes().starts_with(hyperloglog::MAGIC)) {
+            let _reservation = self.rounds.reserve(hyperloglog::BYTES_MAX).await;
+            let [a, b] = self.both(range(0, hyperloglog::BYTES_MAX + 1)).await?;
+            if hyperloglog::are_same(a.bytes(), b.bytes()) {
+                return Ok(());
+            }
         }
         let lengths = self.both(self.command("STRLEN")).await?;
         let length = same_length(lengths.clone()).map_err(|finding| match finding {
@@ -129,7 +154,7 @@ impl<'a> Look<'a> {
     /// Both have as many members, so they are the same if B has all of A's.
     async fn set(&self) -> Found {
         let ((_, mut slices), mut cursor, mut smallest) = (self.measure("SCARD").await?, Some(0), Smallest::default());
-        while let Some(members) = self.scan_a("SSCAN", &mut cursor, &mut slices).await? {
+        while let Some(members) = self.scan(0, "SSCAN", &mut cursor, &mut slices).await? {
             let found = self.one(1, self.command("SMISMEMBER").with(members.iter().map(Value::bytes))).await?;
             for (member, found) in members.iter().map(Value::bytes).zip(exactly(&found, members.len())?) {
                 if *found != Value::Integer(1) {
@@ -140,47 +165,17 @@ impl<'a> Look<'a> {
         smallest.result()
     }
 
-    async fn hash(&self) -> Found {
-        let ((_, mut slices), mut cursor, mut smallest) = (self.measure("HLEN").await?, Some(0), Smallest::default());
-        while let Some(entries) = self.scan_a("HSCAN", &mut cursor, &mut slices).await? {
-            let fields: Vec<&[u8]> = entries.chunks_exact(2).map(|entry| entry[0].bytes()).collect();
-            let values = self.one(1, self.command("HMGET").with(&fields));
-            let expiries = self.field_expiries(&fields).await?;
-            let values = values.await?;
-            for (index, (field, b)) in fields.iter().zip(exactly(&values, fields.len())?).enumerate() {
-                let a = &entries[2 * index + 1];
-                let result = if a == b {
-                    let place = || format!("the expiry of field {}", quoted(field));
-                    self.same_expiry(place, [&expiries[0][index], &expiries[1][index]])
-                } else {
-                    let how = if *b == Value::Nil { "is only in A" } else { "differs" };
-                    Err(difference(format!("field {} {how}", quoted(field)), field, &[a, b]))
-                };
-                result.unwrap_or_else(|finding| smallest.offer(field, finding));
-            }
-        }
-        smallest.result()
-    }
-
-    /// One for each field, on each side. A server that lacks the command has no fields that expire.
-    async fn field_expiries(&self, fields: &[&[u8]]) -> Found<[Vec<Value>; 2]> {
-        let command = self.field_expiries_command(fields);
-        let (a, b) = (self.rounds.ask(0, command.clone()), self.rounds.ask(1, command));
-        let read = |side, reply| match reply {
-            Value::Error(error) if error.starts_with("ERR unknown command") => Ok(vec![Value::Integer(-1); fields.len()]),
-            reply => exactly(&self.checked(side, "HPEXPIRETIME", reply)?, fields.len()).map(<[Value]>::to_vec),
-        };
-        Ok([read(0, a.await)?, read(1, b.await)?])
-    }
-
-    pub fn field_expiries_command(&self, fields: &[&[u8]]) -> Command {
-        self.command("HPEXPIRETIME").with(["FIELDS"]).with(numbers([fields.len()])).with(fields)
-    }
-
-    /// The next items of A's set or hash, at least one. `None`, also in `cursor`: the scan has ended.
-    async fn scan_a(&self, name: &'static str, cursor: &mut Option<u64>, slices: &mut Slices<'_>) -> Found<Option<Vec<Value>>> {
+    /// The next items of one side's set or hash, at least one. `None`, also in `cursor`: the scan has ended.
+    pub async fn scan(
+        &self,
+        side: usize,
+        name: &'static str,
+        cursor: &mut Option<u64>,
+        slices: &mut Slices<'_>,
+    ) -> Found<Option<Vec<Value>>> {
         while let Some(at) = *cursor {
-            let reply = self.one(0, self.command(name).with([at.to_string(), "COUNT".into(), slices.count.to_string()])).await?;
+            let reply =
+                self.one(side, self.command(name).with([at.to_string(), "COUNT".into(), slices.count.to_string()])).await?;
             let [next, items @ Value::Array(_)] = reply.items() else { return Err(malformed(name)) };
             *cursor = Some(next.text().parse().map_err(|_| malformed(name))?).filter(|next| *next != 0);
             if !items.items().is_empty() {
@@ -193,17 +188,26 @@ impl<'a> Look<'a> {
 
     /// The number of elements, which `name` tells and which must be the same on both sides, and the plan for reading them.
     pub async fn measure(&self, name: &'static str) -> Found<(usize, Slices<'a>)> {
-        let [a, b] = [0, 1].map(|side| self.rounds.ask(side, self.command("MEMORY USAGE")));
+        let estimate = self.estimate();
         let length = same_length(self.both(self.command(name)).await?)?;
-        // Hosted servers may refuse MEMORY. Then the slices begin with one element.
-        let estimate = [a.await, b.await].iter().filter_map(|reply| reply.text().parse::<usize>().ok()).max();
+        Ok((length, self.plan(length, estimate.await).await))
+    }
+
+    /// Queues the question for the value's size, bytes. `None`: both servers refuse MEMORY, as hosted ones may.
+    pub fn estimate(&self) -> impl Future<Output = Option<usize>> {
+        let [a, b] = [0, 1].map(|side| self.rounds.ask(side, self.command("MEMORY USAGE")));
+        async { [a.await, b.await].iter().filter_map(|reply| reply.text().parse().ok()).max() }
+    }
+
+    /// The slices for a value of `length` elements. Without an estimate they begin with one element.
+    pub async fn plan(&self, length: usize, estimate: Option<usize>) -> Slices<'a> {
         let element_bytes = estimate.map_or(SLICE_BYTES, |bytes| bytes / length.max(1)).max(1);
         let reservation = self.rounds.reserve(estimate.unwrap_or(SLICE_BYTES).min(SLICE_BYTES).max(element_bytes)).await;
-        Ok((length, Slices { count: (SLICE_BYTES / element_bytes).clamp(1, SLICE_ELEMENTS_FIRST), _reservation: reservation }))
+        Slices { count: (SLICE_BYTES / element_bytes).clamp(1, SLICE_ELEMENTS_FIRST), _reservation: reservation }
     }
 
     /// The replies are milliseconds since 1970, -1 for no expiry, or -2 for what is gone.
-    fn same_expiry(&self, place: impl Fn() -> String, replies: [&Value; 2]) -> Found {
+    pub fn same_expiry(&self, place: impl Fn() -> String, replies: [&Value; 2]) -> Found {
         let [&Value::Integer(a), &Value::Integer(b)] = replies else { return Err(malformed("PEXPIRETIME")) };
         if a == b || (a >= 0 && b >= 0 && a.abs_diff(b) <= self.tolerance_ms.into()) {
             return Ok(());
@@ -223,12 +227,12 @@ impl<'a> Look<'a> {
         async { Ok([a.await?, b.await?]) }
     }
 
-    fn one(&self, side: usize, command: Command) -> impl Future<Output = Found<Value>> {
+    pub fn one(&self, side: usize, command: Command) -> impl Future<Output = Found<Value>> {
         let (name, reply) = (command.name, self.rounds.ask(side, command));
         async move { self.checked(side, name, reply.await) }
     }
 
-    fn checked(&self, side: usize, name: &str, reply: Value) -> Found<Value> {
+    pub fn checked(&self, side: usize, name: &str, reply: Value) -> Found<Value> {
         match reply {
             Value::Error(error) if ["WRONGTYPE", "NOGROUP", "ERR no such key"].iter().any(|code| error.starts_with(code)) => {
                 Err(changed())
@@ -257,13 +261,13 @@ impl<'a> Slices<'a> {
 }
 
 impl Smallest {
-    fn offer(&mut self, member: &[u8], finding: Finding) {
+    pub fn offer(&mut self, member: &[u8], finding: Finding) {
         if self.0.as_ref().is_none_or(|(smallest, _)| member < &smallest[..]) {
             self.0 = Some((member.to_vec(), finding));
         }
     }
 
-    fn result(self) -> Found {
+    pub fn result(self) -> Found {
         self.0.map_or(Ok(()), |(_, finding)| Err(finding))
     }
 }
@@ -295,12 +299,13 @@ fn same_bytes(start: usize, slices: &[Value; 2]) -> Found {
 }
 
 /// The items of a reply, which has so many unless the key has changed.
-fn exactly(reply: &Value, count: usize) -> Found<&[Value]> {
+pub fn exactly(reply: &Value, count: usize) -> Found<&[Value]> {
     Some(reply.items()).filter(|items| items.len() == count).ok_or_else(changed)
 }
 
+/// No two of these findings are alike, so a key that is caught changing at each look does not pass for one that stands still.
 fn changed() -> Finding {
-    difference("it changed while it was read".to_owned(), "changed", &[(); 2])
+    difference("it changed while it was read".to_owned(), Instant::now(), &[(); 2])
 }
 
 pub fn malformed(name: &str) -> Finding {

@@ -7,6 +7,7 @@
 //! If the finding varies, somebody writes the key. Each side is then watched by itself, because a finding cannot tell a busy replica
 //! from one that has stopped: the place of the first difference moves in both cases.
 
+use super::dumps::Extensions;
 use super::node::Command;
 use super::report::{Kind, Report};
 use super::rounds::Rounds;
@@ -52,18 +53,24 @@ struct Suspect {
 struct Walk<'a, 'b> {
     sides: &'a mut [Side<'b>; 2],
     options: &'a Options,
+    extensions: Extensions,
     report: &'a mut Report,
     database: u32,
     suspects: BinaryHeap<Reverse<Suspect>>,
     suspects_bytes: usize,
 }
 
-pub async fn compare_all(sides: &mut [Side<'_>; 2], options: &Options, report: &mut Report) -> Result<(), Trouble> {
+pub async fn compare_all(
+    sides: &mut [Side<'_>; 2],
+    options: &Options,
+    extensions: Extensions,
+    report: &mut Report,
+) -> Result<(), Trouble> {
     let nodes = sides.iter().flat_map(|side| &side.nodes);
     // Database 0 is scanned even if it seems empty, so that a server that refuses to be read is noticed.
     let databases: BTreeSet<u32> = nodes.flat_map(|node| node.keys.keys().copied()).chain([0]).collect();
     for database in databases {
-        let mut walk = Walk { sides, options, report, database, suspects: BinaryHeap::new(), suspects_bytes: 0 };
+        let mut walk = Walk { sides, options, extensions, report, database, suspects: BinaryHeap::new(), suspects_bytes: 0 };
         for side in 0..2 {
             for node in walk.sides[side].scanned.clone() {
                 walk.scan(side, node).await?;
@@ -128,8 +135,8 @@ impl Walk<'_, '_> {
     }
 
     async fn look(&mut self, mut batch: Vec<Suspect>) -> Result<(), Trouble> {
-        let (rounds, tolerance_ms) = (&Rounds::default(), self.options.tolerance_ms);
-        let looks = batch.iter_mut().map(|suspect| suspect.look(rounds, tolerance_ms));
+        let (rounds, tolerance_ms, extensions) = (&Rounds::default(), self.options.tolerance_ms, self.extensions);
+        let looks = batch.iter_mut().map(|suspect| suspect.look(rounds, tolerance_ms, extensions));
         let results = rounds.run(self.sides, self.database, looks).await?;
         let now = Instant::now();
         for (suspect, result) in batch.into_iter().zip(results) {
@@ -154,8 +161,8 @@ impl Walk<'_, '_> {
 }
 
 impl Suspect {
-    async fn look(&mut self, rounds: &Rounds, tolerance_ms: u32) -> Found {
-        let look = Look { rounds, key: &self.key, tolerance_ms };
+    async fn look(&mut self, rounds: &Rounds, tolerance_ms: u32, extensions: Extensions) -> Found {
+        let look = Look { rounds, key: &self.key, tolerance_ms, extensions };
         let result = look.compare().await;
         let Err(Finding::Difference { fingerprint, .. }) = result else { return result };
         let has_varied = self.digests_taken > 0 || (self.looks > 0 && fingerprint != self.fingerprint);

@@ -7,14 +7,16 @@ use async_io::Async;
 use base64::Engine;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderMap};
+use std::io;
 use std::net::IpAddr;
 
 /// What is known of an HTTP connection.
 #[derive(Clone, Copy)]
 pub struct Caller {
     pub addresses: Addresses,
-    /// Clients need a certificate, and this one has shown none.
-    pub lacks_certificate: bool,
+    pub needs_certificate: bool,
+    /// It has shown a certificate that the node trusts.
+    pub has_certificate: bool,
 }
 
 /// The connections on which one request is answered, logged in as its user.
@@ -30,9 +32,10 @@ struct Credentials {
 }
 
 pub async fn log_in(node: &Node, caller: Caller, headers: &HeaderMap) -> Result<Clients, Refusal> {
-    if caller.lacks_certificate {
+    if caller.needs_certificate && !caller.has_certificate {
         return Err(Refusal(StatusCode::FORBIDDEN, "A client certificate is needed, because tls-auth-clients is yes.".into()));
     }
+    check_host(node, caller, headers).await?;
     let credentials = headers.get(header::AUTHORIZATION).map(|value| credentials(value.as_bytes())).transpose()?;
     let own = client(&node.connect, caller, credentials.as_ref()).await?;
     let sentinel = match &node.connect_sentinel {
@@ -60,25 +63,48 @@ async fn client(connect: &Connect, caller: Caller, credentials: Option<&Credenti
     let mut hello: Vec<&[u8]> = vec![b"HELLO", b"2"];
     hello.extend(credentials.into_iter().flat_map(|Credentials { user, password }| [&b"AUTH"[..], user, password]));
     hello.extend([&b"SETNAME"[..], b"kvcore-monitor"]);
-    let Value::Error(error) = client.call(&hello).await? else { return Ok(client) };
+    let mut reply = client.call(&hello).await?;
+    if reply.is_unknown_command() {
+        reply = log_in_without_hello(&mut client, credentials).await?;
+    }
+    let Value::Error(error) = reply else { return Ok(client) };
     Err(match error.split(' ').next() {
         Some("NOAUTH") => Refusal(StatusCode::UNAUTHORIZED, "The name and password of a user of this node are needed.".into()),
         Some("WRONGPASS") => Refusal(StatusCode::UNAUTHORIZED, "The name or the password is wrong.".into()),
         Some("DENIED") => {
             Refusal(StatusCode::FORBIDDEN, "The node has no password, and protected-mode admits only this host.".into())
         }
-        _ => Refusal(StatusCode::SERVICE_UNAVAILABLE, format!("The node refuses HELLO: {error}")),
+        _ => Refusal(StatusCode::SERVICE_UNAVAILABLE, format!("The node refuses the login: {error}")),
     })
 }
 
-/// Refuses a request on loopback for a foreign host name, unless the node needs a password. A web site can point its own
-/// name at 127.0.0.1 (DNS rebinding), and would then read the page through the browser of somebody on this host.
-pub async fn check_host(node: &Node, caller: Caller, headers: &HeaderMap) -> Result<(), Refusal> {
+/// For a node with `rename-command HELLO`. An error means that the client is not logged in.
+async fn log_in_without_hello(client: &mut Client, credentials: Option<&Credentials>) -> io::Result<Value> {
+    if let Some(Credentials { user, password }) = credentials {
+        let reply = client.call(&[&b"AUTH"[..], user, password]).await?;
+        if !reply.is_unknown_command() {
+            return Ok(reply);
+        }
+    }
+    // The login is checked before all else, so any other answer to a command that exists shows that none is needed.
+    for words in [&["PING"][..], &["INFO", "server"]] {
+        match client.call(words).await? {
+            Value::Error(error) if error.starts_with("NOAUTH") => return Ok(Value::Error(error)),
+            reply if reply.is_unknown_command() => {}
+            _ => return Ok(Value::Nil),
+        }
+    }
+    Ok(Value::Error("HELLO, PING and INFO are all renamed".to_owned()))
+}
+
+/// Refuses a request on loopback for a foreign host name, unless it needs a password or has a certificate. A web site can point its
+/// own name at 127.0.0.1 (DNS rebinding), and would then read the answers through the browser of somebody on this host.
+async fn check_host(node: &Node, caller: Caller, headers: &HeaderMap) -> Result<(), Refusal> {
     let is_own = |host: &str| {
         let name = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(host, |(name, _)| name);
         name.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
     };
-    let is_foreign = headers.get(header::HOST).is_some_and(|host| !host.to_str().is_ok_and(is_own));
+    let is_foreign = !caller.has_certificate && headers.get(header::HOST).is_some_and(|host| !host.to_str().is_ok_and(is_own));
     if is_foreign && caller.addresses.local.ip().is_loopback() && client(&node.connect, caller, None).await.is_ok() {
         return Err(Refusal(
             StatusCode::FORBIDDEN,

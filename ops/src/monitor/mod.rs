@@ -1,9 +1,11 @@
 //! What a node serves at `metrics-port`: metrics, probes and the status page.
 //!
 //! One thread serves all of it. For metrics and the page it connects to the node as a client, with the credentials of the request.
-//! So it needs no access to the node's state, and shows a user only what that user's commands would.
+//! So it shows a user only what that user's commands would. What no command tells comes through [`Node`]: whether the cores admit
+//! commands, and the last events.
 
 mod access;
+mod admission;
 mod metrics;
 mod page;
 mod probes;
@@ -11,6 +13,7 @@ mod response;
 mod routes;
 mod server;
 
+pub use admission::{Admission, Outcome, Wait};
 pub use server::{DESCRIPTORS_MAX, Monitor};
 
 use futures_rustls::rustls::ServerConfig;
@@ -24,9 +27,11 @@ pub struct Node {
     pub connect: Connect,
     /// `None`: the node has no embedded Sentinel.
     pub connect_sentinel: Option<Connect>,
-    /// Asks all cores for a sign of life. The future ends when all have given it.
-    pub ping_cores: Box<dyn Fn() -> futures_lite::future::BoxedLocal<()>>,
+    /// Asks all cores what they would do with a command now. The future ends when all have answered.
+    pub ask_cores: Box<dyn Fn() -> futures_lite::future::BoxedLocal<Admission>>,
     pub status: Box<dyn Fn() -> Status>,
+    /// The newest is first.
+    pub events: fn() -> Vec<Event>,
     /// For a new connection. `None`: it is not encrypted.
     pub tls: Box<dyn Fn() -> Option<Tls>>,
     /// What `--check-system` prints, and whether the machine fits.
@@ -52,22 +57,49 @@ pub struct Tls {
     pub needs_certificate: bool,
 }
 
-/// What the probes tell anybody.
+/// What kind of node this is, and where it stands in its life.
 #[derive(Clone, Copy, Debug)]
 pub struct Status {
     pub role: Role,
+    pub is_clustered: bool,
     pub is_loading: bool,
     pub is_ending: bool,
+    pub encryption: Encryption,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// `is_fenced`: it refuses writes, because too few Sentinels confirm it.
-    Primary {
-        is_fenced: bool,
-    },
-    Replica {
-        is_link_up: bool,
-    },
+    Primary,
+    Replica { is_link_up: bool },
     Sentinel,
+}
+
+/// Which connections use TLS. A port is 0 if the node has none of that kind.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Encryption {
+    pub tls_port: u16,
+    pub plain_port: u16,
+    /// Whether clients show a certificate, in a word or two.
+    pub client_certificates: &'static str,
+    pub for_replication: bool,
+    pub for_cluster: bool,
+}
+
+/// Something that has happened to the node, for people to read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Event {
+    pub kind: EventKind,
+    pub text: String,
+    /// When it last happened, milliseconds since 1970.
+    pub at_ms: i64,
+    /// How often it has happened.
+    pub count: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EventKind {
+    Change,
+    Trouble,
+    /// The end of a trouble, or of a long job.
+    Success,
 }

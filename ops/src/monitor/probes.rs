@@ -1,5 +1,6 @@
 //! `/healthz` and `/readyz`. They need no credentials, and do not count as clients or commands of the node.
 
+use super::admission::{Admission, ENDING, LINK_DOWN, LOADING};
 use super::response::{Refusal, Response, text_response};
 use super::{Node, Role, Status};
 use crate::client::within;
@@ -11,12 +12,7 @@ const CORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the loops of all cores turn. They do during a load and beside a long script too.
 pub async fn alive(node: &Node) -> Result<Response, Refusal> {
-    let answered = async {
-        (node.ping_cores)().await;
-        Ok(())
-    };
-    within(CORE_TIMEOUT, answered).await.map_err(|_| not_ready("A core does not answer."))?;
-    Ok(text_response("alive"))
+    ask_cores(node).await.map(|_| text_response("alive"))
 }
 
 /// Whether clients should be sent here. `query` may ask for a role.
@@ -30,23 +26,32 @@ pub async fn ready(node: &Node, query: &str) -> Result<Response, Refusal> {
             _ => return Err(Refusal(StatusCode::BAD_REQUEST, "Only role=primary or role=replica may be asked for.".into())),
         });
     }
-    alive(node).await?;
-    readiness((node.status)(), wanted).map(text_response)
+    let admission = ask_cores(node).await?;
+    readiness((node.status)(), &admission, wanted).map(text_response)
 }
 
-/// The node's role, if it is ready in the `wanted` one.
-fn readiness(Status { role, is_loading, is_ending }: Status, wanted: Option<&str>) -> Result<&'static str, Refusal> {
-    let name = match role {
-        _ if is_ending => return Err(not_ready("The node is shutting down.")),
-        _ if is_loading => return Err(not_ready("The node is loading its data.")),
-        Role::Replica { is_link_up: false } => return Err(not_ready("The link to the primary is down.")),
-        // Without a role it stays ready: its Sentinels may reach it only through a service of ready nodes.
-        Role::Primary { is_fenced: true } if wanted == Some("primary") => return Err(not_ready("The primary is fenced.")),
-        Role::Primary { .. } => "primary",
-        Role::Replica { .. } => "replica",
-        Role::Sentinel => "sentinel",
+async fn ask_cores(node: &Node) -> Result<Admission, Refusal> {
+    within(CORE_TIMEOUT, async { Ok((node.ask_cores)().await) }).await.map_err(|_| not_ready("A core does not answer."))
+}
+
+/// The node's role, if it is ready in the `wanted` one: a primary for writes, a replica for reads.
+fn readiness(status: Status, admission: &Admission, wanted: Option<&str>) -> Result<&'static str, Refusal> {
+    let (name, outcome) = match status.role {
+        _ if status.is_ending => return Err(not_ready(format!("{ENDING}."))),
+        _ if status.is_loading => return Err(not_ready(format!("{LOADING}."))),
+        Role::Replica { is_link_up: false } => return Err(not_ready(format!("{LINK_DOWN}."))),
+        Role::Primary => ("primary", &admission.write),
+        Role::Replica { .. } => ("replica", &admission.read),
+        Role::Sentinel => ("sentinel", &admission.read),
     };
-    if wanted.is_some_and(|wanted| wanted != name) { Err(not_ready(format!("The node is a {name}."))) } else { Ok(name) }
+    // Without a role, a node that refuses commands stays ready. Those who can end the refusal (Sentinels, replicas, the other nodes
+    // of a new cluster, a client that deletes keys) may reach it only through a service of ready nodes.
+    let Some(wanted) = wanted else { return Ok(name) };
+    match outcome.refusal() {
+        _ if wanted != name => Err(not_ready(format!("The node is a {name}."))),
+        Some(reason) => Err(not_ready(format!("{}. Clients get {}.", reason.title, reason.code))),
+        None => Ok(name),
+    }
 }
 
 fn not_ready(why: impl Into<String>) -> Refusal {
@@ -56,20 +61,37 @@ fn not_ready(why: impl Into<String>) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::monitor::{Encryption, Outcome, Wait};
+
+    fn status(role: Role) -> Status {
+        Status { role, is_clustered: false, is_loading: false, is_ending: false, encryption: Encryption::default() }
+    }
+
+    /// Whether the node is ready without a role, as a primary, and as a replica.
+    fn ready(status: Status, read: Outcome, write: Outcome) -> [bool; 3] {
+        let admission = Admission { read, write };
+        [None, Some("primary"), Some("replica")].map(|wanted| readiness(status, &admission, wanted).is_ok())
+    }
 
     #[test]
     fn each_state_is_ready_for_its_roles() {
-        let ready = |role, is_loading, is_ending| {
-            [None, Some("primary"), Some("replica")]
-                .map(|wanted| readiness(Status { role, is_loading, is_ending }, wanted).is_ok())
-        };
-        let primary = Role::Primary { is_fenced: false };
-        assert_eq!(ready(primary, false, false), [true, true, false]);
-        assert_eq!(ready(primary, true, false), [false; 3]);
-        assert_eq!(ready(primary, false, true), [false; 3]);
-        assert_eq!(ready(Role::Primary { is_fenced: true }, false, false), [true, false, false]);
-        assert_eq!(ready(Role::Replica { is_link_up: true }, false, false), [true, false, true]);
-        assert_eq!(ready(Role::Replica { is_link_up: false }, false, false), [false; 3]);
-        assert_eq!(ready(Role::Sentinel, false, false), [true, false, false]);
+        let ready = |status| ready(status, Outcome::Runs, Outcome::Runs);
+        let primary = status(Role::Primary);
+        assert_eq!(ready(primary), [true, true, false]);
+        assert_eq!(ready(Status { is_loading: true, ..primary }), [false; 3]);
+        assert_eq!(ready(Status { is_ending: true, ..primary }), [false; 3]);
+        assert_eq!(ready(status(Role::Replica { is_link_up: true })), [true, false, true]);
+        assert_eq!(ready(status(Role::Replica { is_link_up: false })), [false; 3]);
+        assert_eq!(ready(status(Role::Sentinel)), [true, false, false]);
+    }
+
+    #[test]
+    fn any_refusal_counts_against_the_role_that_needs_the_command() {
+        let (primary, replica) = (status(Role::Primary), status(Role::Replica { is_link_up: true }));
+        let refused = || Outcome::Refused("NEW A reason without a row".to_owned());
+        assert_eq!(ready(primary, Outcome::Runs, refused()), [true, false, false]);
+        assert_eq!(ready(primary, Outcome::Runs, Outcome::Waits(Wait::Pause)), [true, true, false]);
+        assert_eq!(ready(replica, Outcome::Runs, refused()), [true, false, true]);
+        assert_eq!(ready(replica, refused(), refused()), [true, false, false]);
     }
 }

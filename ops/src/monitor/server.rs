@@ -1,7 +1,7 @@
 //! The connections of the metrics port: HTTP/1.1 by hyper, with or without TLS, in bounded number, time and memory.
 
 use super::access::Caller;
-use super::{Addresses, Node, routes};
+use super::{Addresses, Node, Tls, routes};
 use crate::client::{Stream, within};
 use async_executor::{LocalExecutor, Task};
 use async_io::{Async, Timer};
@@ -67,10 +67,11 @@ impl Monitor {
 async fn serve(node: &Node, socket: Async<TcpStream>) -> io::Result<()> {
     let addresses = Addresses { peer: socket.get_ref().peer_addr()?, local: socket.get_ref().local_addr()? };
     socket.get_ref().set_nodelay(true)?;
-    let Some(tls) = (node.tls)() else { return serve_http(node, Caller { addresses, lacks_certificate: false }, socket).await };
-    let stream = within(REQUEST_TIMEOUT, TlsAcceptor::from(tls.config).accept(socket)).await?;
-    let lacks_certificate = tls.needs_certificate && stream.get_ref().1.peer_certificates().is_none();
-    serve_http(node, Caller { addresses, lacks_certificate }, stream).await
+    let caller = Caller { addresses, needs_certificate: false, has_certificate: false };
+    let Some(Tls { config, needs_certificate }) = (node.tls)() else { return serve_http(node, caller, socket).await };
+    let stream = within(REQUEST_TIMEOUT, TlsAcceptor::from(config).accept(socket)).await?;
+    let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+    serve_http(node, Caller { needs_certificate, has_certificate, ..caller }, stream).await
 }
 
 async fn serve_http(node: &Node, caller: Caller, stream: impl Stream) -> io::Result<()> {

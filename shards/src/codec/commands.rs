@@ -2,7 +2,8 @@
 //! several shards.
 //!
 //! Forms are those of redis-server 7.0's rewrite: SET, RPUSH, SADD, ZADD, HMSET, at most [`ITEMS_PER_COMMAND`] items each, those of streams (see
-//! [`stream`](super::stream)), HPEXPIREAT for fields that expire, and PEXPIREAT for the expiry. There is no DEL in front; a caller that replaces a value must add it.
+//! [`stream`](super::stream)), HPEXPIREAT for fields that expire, and PEXPIREAT for the expiry. An extension type gives its
+//! own commands. There is no DEL in front; a caller that replaces a value must add it.
 
 use super::stream::{StreamPart, write_stream_part};
 use crate::command::ArgsBuf;
@@ -11,6 +12,7 @@ use crate::keyspace::Value;
 use crate::number::write_f64;
 use crate::reply::Reply;
 use crate::table::Cursor;
+use crate::types::{DataType, Position};
 use crate::value::Hash;
 use crate::value::item::Item;
 use crate::value::timed::Timed;
@@ -62,12 +64,13 @@ pub fn write_value(key: &[u8], value: Value<'_>, expiry: Option<i64>, out: &mut 
         Value::Stream(stream) => {
             let mut next = Some(StreamPart::START);
             while let Some(part) = next {
-                let start = batches.out.len();
-                next = write_stream_part(key, stream, part, batches.out);
-                // The final step may write no command.
-                if batches.out.len() > start {
-                    (batches.ended)(batches.out.len());
-                }
+                next = batches.part(|out| write_stream_part(key, stream, part, out));
+            }
+        }
+        Value::Extension(value) => {
+            let mut next = Some(Position::START);
+            while let Some(from) = next {
+                next = batches.part(|out| write_extension_part(key, value, from, out));
             }
         }
     }
@@ -105,6 +108,17 @@ fn write_times(key: &[u8], timed: &Timed, rank: usize, out: &mut Vec<u8>) -> Opt
     timed.timed_field(next).map(|_| next)
 }
 
+/// Appends the next command of [`DataType::rewrite`], if there is one.
+fn write_extension_part(key: &[u8], value: &dyn DataType, from: Position, out: &mut Vec<u8>) -> Option<Position> {
+    let mut command = ArgsBuf::default();
+    let next = value.rewrite(key, from, &mut command);
+    assert!(next != Some(from), "each command of a value advances");
+    if !command.args().is_empty() {
+        write_command(out, command.args().iter());
+    }
+    next
+}
+
 /// Elements in one part.
 const PART_ELEMENTS: usize = 256;
 /// Bytes in one part of a string.
@@ -118,26 +132,31 @@ pub enum PartStart {
     /// The times of a hash's fields, from this number on.
     Times(usize),
     Stream(StreamPart),
+    Extension(Position),
 }
 
 /// Appends a command that adds the next elements of a collection, or bytes of a long string, from `from` on, if there are any. Returns where the following ones begin; `None`: these
 /// were the last.
 /// The collection must not change between two parts.
 pub fn write_part(key: &[u8], value: Value<'_>, from: PartStart, out: &mut Vec<u8>) -> Option<PartStart> {
-    if let Value::Stream(stream) = value {
-        let part = if let PartStart::Stream(part) = from { part } else { StreamPart::START };
-        return write_stream_part(key, stream, part, out).map(PartStart::Stream);
-    }
     let timed = if let Value::Hash(Hash::Timed(timed)) = value { Some(timed) } else { None };
     if let (Some(timed), PartStart::Times(rank)) = (timed, from) {
         return write_times(key, timed, rank, out).map(PartStart::Times);
     }
-    let from = if let PartStart::Elements(from) = from { from } else { Cursor::START };
+    let (start, from) = (from, if let PartStart::Elements(from) = from { from } else { Cursor::START });
     let mut words = ArgsBuf::default();
     let mut push = |word: Item<'_>| word.with_bytes(|bytes| words.push(bytes));
     let mut begin = |command: &[u8]| [command, key].into_iter().for_each(|word| push(Item::Bytes(word)));
     let next = match value {
-        Value::Integer(_) | Value::Short(_) | Value::Stream(_) => unreachable!("short strings have no parts, streams others"),
+        Value::Integer(_) | Value::Short(_) => unreachable!("short strings have no parts"),
+        Value::Stream(stream) => {
+            let part = if let PartStart::Stream(part) = start { part } else { StreamPart::START };
+            return write_stream_part(key, stream, part, out).map(PartStart::Stream);
+        }
+        Value::Extension(value) => {
+            let position = if let PartStart::Extension(position) = start { position } else { Position::START };
+            return write_extension_part(key, value, position, out).map(PartStart::Extension);
+        }
         Value::Long(bytes) => {
             begin(b"APPEND");
             let end = bytes.len().min(from.position as usize + PART_BYTES);
@@ -192,6 +211,15 @@ impl Batches<'_> {
     fn set(&mut self, bytes: &[u8]) {
         write_command(self.out, [&b"SET"[..], self.key, bytes].into_iter());
         (self.ended)(self.out.len());
+    }
+
+    /// Calls `write`, which appends one command or none.
+    fn part<T>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        let (start, result) = (self.out.len(), write(self.out));
+        if self.out.len() > start {
+            (self.ended)(self.out.len());
+        }
+        result
     }
 
     /// To be called before each item, which consists of `words` arguments. Begins a new command when the present one is full.

@@ -7,6 +7,8 @@ use super::Args;
 use super::keys::{BeginSearch, FindKeys, InvalidKeys, KeyAccess, KeySpec, KeyUse, uses_of};
 use crate::keyspace::Value;
 use crate::settings::Settings;
+use crate::types::{Identity, RdbId};
+use crate::{Change, Version};
 
 /// A command: its description and its handler. `R` is the type of handler: one for commands of a shard, another for commands of
 /// the node.
@@ -15,6 +17,7 @@ pub struct Command<R: 'static> {
     pub run: R,
 }
 
+#[derive(Clone, Copy)]
 pub struct Spec {
     /// Lower case; a subcommand's name is `container|name`.
     pub name: &'static str,
@@ -40,8 +43,6 @@ pub struct Spec {
     pub spans_databases: bool,
     /// The databases for which its user needs permission.
     pub databases: Databases,
-    /// It waits for other nodes, but has the flag `blocking` only since [`Change::BlockingInScripts`](crate::Change).
-    pub blocks_unflagged: bool,
     /// Set if the command treats each key independently, so that each shard can run it on its own keys.
     pub pieces: Option<PerKey>,
     /// How the command's effect is divided when its keys are on several shards.
@@ -64,6 +65,27 @@ pub struct Spec {
     pub history: &'static [(&'static str, &'static str)],
     /// (since version, the command to use instead), for COMMAND DOCS.
     pub deprecated: Option<(&'static str, &'static str)>,
+    /// What later versions of Redis have changed in the fields above, oldest first. See [`Spec::in_version`].
+    pub revisions: &'static [(Change, Revision)],
+}
+
+/// A change in a command's description. None affects which keys the command uses, or whether it writes.
+#[derive(Clone, Copy)]
+pub enum Revision {
+    Arity(i16),
+    Gains(Flags),
+    Loses(Flags),
+    Keys(&'static [KeySpec]),
+    Tips(&'static [&'static str]),
+    Since(&'static str),
+    /// As [`Spec::deprecated`].
+    Deprecated(&'static str, &'static str),
+}
+
+impl Revision {
+    /// For a command that changes a setting of a node or a connection, which a cluster's client repeats on every node.
+    pub const FOR_ALL_NODES: &[(Change, Revision)] =
+        &[(Change::RoutingTips, Revision::Tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]))];
 }
 
 /// The databases that a command uses.
@@ -103,7 +125,6 @@ impl Spec {
         route: Route::Keys,
         spans_databases: false,
         databases: Databases::Selected,
-        blocks_unflagged: false,
         pieces: None,
         split: Split::Values,
         blind: false,
@@ -115,6 +136,7 @@ impl Spec {
         tips: &[],
         history: &[],
         deprecated: None,
+        revisions: &[],
     };
 
     /// The index of the key among the arguments, if the command always has exactly one.
@@ -125,14 +147,25 @@ impl Spec {
         }
     }
 
-    /// The flags as a version of Redis has them.
-    #[inline]
-    pub fn flags_in(&self, version: crate::Version) -> Flags {
-        let blocks = self.flags.has(Flags::BLOCKING) || self.blocks_unflagged;
-        match blocks && version.has(crate::Change::BlockingInScripts) {
-            true => Flags(self.flags.0 & !Flags::NOSCRIPT.0).with(Flags::BLOCKING),
-            false => self.flags,
+    /// The description as a version of Redis has it. A node registers its commands in this form, so the checks before a command
+    /// and COMMAND's replies agree.
+    pub fn in_version(&self, version: Version) -> Spec {
+        let mut spec = *self;
+        for (_, revision) in self.revisions.iter().filter(|(change, _)| version.has(*change)) {
+            match *revision {
+                Revision::Arity(arity) => spec.arity = arity,
+                Revision::Gains(flags) => spec.flags.0 |= flags.0,
+                Revision::Loses(flags) => spec.flags.0 &= !flags.0,
+                Revision::Keys(keys) => spec.keys = keys,
+                Revision::Tips(tips) => spec.tips = tips,
+                Revision::Since(since) => spec.since = since,
+                Revision::Deprecated(since, instead) => spec.deprecated = Some((since, instead)),
+            }
         }
+        if spec.flags.has(Flags::BLOCKING) && version.has(Change::BlockingInScripts) {
+            spec.flags.0 &= !Flags::NOSCRIPT.0;
+        }
+        spec
     }
 
     pub fn arity_matches(&self, argc: usize) -> bool {
@@ -140,7 +173,7 @@ impl Spec {
         if self.arity >= 0 { argc == arity } else { argc >= arity }
     }
 
-    /// All ACL categories: the written ones and those that follow from the flags.
+    /// The written ACL categories and those that follow from the flags. [`Spec::acl_names`] adds that of an extension type.
     pub const fn acl_categories(&self) -> AclCategory {
         let (flags, mut acl) = (self.flags, self.acl);
         if flags.has(Flags::WRITE) {
@@ -159,6 +192,13 @@ impl Spec {
             acl = acl.with(AclCategory::BLOCKING);
         }
         acl.with(if flags.has(Flags::FAST) { AclCategory::FAST } else { AclCategory::SLOW })
+    }
+
+    /// The names of the command's ACL categories in the order of ACL CAT: those of [`Spec::acl_categories`], and that of its
+    /// extension type.
+    pub fn acl_names(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let identity = if let Group::Extension(identity) = self.group { Some(identity) } else { None };
+        self.acl_categories().names(identity.into_iter())
     }
 }
 
@@ -389,6 +429,22 @@ bits!(AclCategory {
     SCRIPTING = 20, "scripting";
 });
 
+impl AclCategory {
+    /// The names of these categories and of those of `types`. As in Redis, a plain type's category follows `string`, and those of
+    /// module types come last.
+    pub(crate) fn names(self, types: impl Iterator<Item = &'static Identity> + Clone) -> impl Iterator<Item = &'static str> {
+        let own = move |is_early: bool| {
+            let is_named = move |category: AclCategory| self.has(category) && (category.0 <= Self::STRING.0) == is_early;
+            Self::NAMES.iter().filter(move |(category, _)| is_named(*category)).map(|(_, name)| *name)
+        };
+        let of_types = |is_early: bool| {
+            let types = types.clone().filter(move |identity| matches!(identity.rdb_id, RdbId::Plain(_)) == is_early);
+            types.filter_map(|identity| identity.acl_category)
+        };
+        own(true).chain(of_types(true)).chain(own(false)).chain(of_types(false))
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Group {
     Generic,
@@ -408,6 +464,8 @@ pub enum Group {
     Geo,
     Stream,
     Bitmap,
+    /// The commands of one of the [`TYPES`](crate::types::TYPES).
+    Extension(&'static Identity),
 }
 
 impl Group {
@@ -431,6 +489,7 @@ impl Group {
             Group::Geo => "geo",
             Group::Stream => "stream",
             Group::Bitmap => "bitmap",
+            Group::Extension(identity) => identity.group,
         }
     }
 }
@@ -444,11 +503,56 @@ pub struct Arg {
     pub flags: ArgFlags,
     pub since: Option<&'static str>,
     pub deprecated: Option<&'static str>,
+    /// The name since [`Change::RevisedDocs`].
+    pub later_name: &'static str,
+    /// What a syntax hint shows for the argument since then.
+    pub display_text: &'static str,
+    /// If set, the argument is described only by versions with (`true`) or without (`false`) that change.
+    is_revised: Option<bool>,
 }
 
 impl Arg {
     pub const fn new(name: &'static str, kind: ArgKind) -> Self {
-        Arg { name, kind, token: None, flags: ArgFlags::NONE, since: None, deprecated: None }
+        Arg {
+            name,
+            kind,
+            token: None,
+            flags: ArgFlags::NONE,
+            since: None,
+            deprecated: None,
+            later_name: name,
+            display_text: name,
+            is_revised: None,
+        }
+    }
+
+    /// Gives the argument another name since [`Change::RevisedDocs`].
+    pub const fn renamed(mut self, name: &'static str) -> Self {
+        (self.later_name, self.display_text) = (name, name);
+        self
+    }
+
+    /// As [`Arg::renamed`], but syntax hints keep their text.
+    pub const fn qualified(mut self, name: &'static str) -> Self {
+        self.later_name = name;
+        self
+    }
+
+    /// Marks the form that [`Change::RevisedDocs`] has replaced.
+    pub const fn old_form(mut self) -> Self {
+        self.is_revised = Some(false);
+        self
+    }
+
+    /// Marks the form that [`Change::RevisedDocs`] has brought.
+    pub const fn new_form(mut self) -> Self {
+        self.is_revised = Some(true);
+        self
+    }
+
+    /// Whether this version's COMMAND DOCS describes the argument.
+    pub fn is_in(&self, version: Version) -> bool {
+        self.is_revised.is_none_or(|is_revised| is_revised == version.has(Change::RevisedDocs))
     }
 
     pub const fn token(mut self, token: &'static str) -> Self {

@@ -96,9 +96,9 @@ impl Exec<'_> {
     }
 
     /// Whether a blocking command may take elements from this key. When the command arrives: from each of its keys. When a
-    /// blocked client is served: only from the key that has received elements.
+    /// blocked client is served: only from the keys that have received elements.
     pub fn may_serve(&self, key: &[u8]) -> bool {
-        self.filled.is_none_or(|filled| filled == key)
+        self.filled.is_none_or(|filled| filled.binary_search_by(|filled| (**filled).cmp(key)).is_ok())
     }
 
     /// Whether the command runs for a client that was blocked.

@@ -2,7 +2,7 @@
 
 use super::commands;
 use super::testing::{Session, lookup, words};
-use crate::command::{Flags, key_uses};
+use crate::command::{Flags, Group, key_uses};
 use crate::undo::Undo;
 
 /// (commands before, separated by `;`, where `+5` moves the clock; the command; its effects, separated by `;`)
@@ -354,7 +354,9 @@ fn no_writing_command_is_forgotten() {
     // Tested in `dump`, as their payloads are binary; CLUSTER FLUSHSLOT and TRIMSLOTS in tests/commands/newer.rs, as they need slots.
     const ELSEWHERE: &[&str] = &["restore", "restore-asking", "cluster", "trimslots"];
     let tested: Vec<String> = CASES.iter().map(|case| case.1.split(' ').next().unwrap().to_lowercase()).collect();
-    for command in commands().filter(|command| command.spec.flags.has(Flags::WRITE)) {
+    // The effects of extension types are replayed from their examples, in `types::tests`.
+    let classic = commands().filter(|command| !matches!(command.spec.group, Group::Extension(_)));
+    for command in classic.filter(|command| command.spec.flags.has(Flags::WRITE)) {
         let name = command.spec.name.split('|').next().unwrap();
         assert!(ELSEWHERE.contains(&name) || tested.iter().any(|tested| tested == name), "{name} has no case");
     }

@@ -1,6 +1,7 @@
 //! The commands on keys, by family: each file holds the commands' definitions, handlers and tests together.
 //!
-//! Adding a command: one static item in its family's file, and one line in that family's list.
+//! Adding a command: one static item in its family's file, and one line in that family's list. The commands of extension types are
+//! in [`types`](crate::types).
 
 mod bitmap;
 pub mod blocking;
@@ -18,6 +19,7 @@ mod string;
 
 use crate::command::{Flags, Spec};
 use crate::exec::ShardCommand;
+use crate::types::TYPES;
 use std::sync::LazyLock;
 
 /// All commands that run on a shard.
@@ -35,6 +37,7 @@ pub fn commands() -> impl Iterator<Item = &'static ShardCommand> {
         string::COMMANDS,
     ]
     .into_iter()
+    .chain(TYPES.iter().map(|description| description.commands))
     .flatten()
     .copied()
 }
@@ -52,5 +55,7 @@ pub(crate) mod testing;
 
 #[cfg(test)]
 mod effect_tests;
+#[cfg(test)]
+mod feed_tests;
 #[cfg(test)]
 mod replay_tests;

@@ -11,7 +11,7 @@ use crate::settings::{EvictionPolicy, Settings};
 use std::collections::BTreeMap;
 
 /// Command lines; `$` and a letter stand for something random (see [`filled_in`]).
-const COMMANDS: &[&str] = &[
+pub(super) const COMMANDS: &[&str] = &[
     "SET $s $v",
     "SET $s $v PX $i",
     "SET $s $v EX 100 GET",
@@ -189,6 +189,9 @@ const COMMANDS: &[&str] = &[
     "TYPE $k",
     "SCAN 0",
     "RANDOMKEY",
+    "PILE.PUSH $k $v $m",
+    "PILE.POP $k",
+    "PILE.LABEL $k $n",
     "SWAPDB 0 $d",
     "SWAPDB 1 2",
 ];
@@ -207,7 +210,7 @@ fn key(random: &mut Random, kind: u8) -> String {
     if random.below(2) == 0 { format!("{{t}}{kind}{number}") } else { format!("{kind}{number}") }
 }
 
-fn filled_in(random: &mut Random, template: &str) -> String {
+pub(super) fn filled_in(random: &mut Random, template: &str) -> String {
     let mut line = String::new();
     let mut rest = template;
     while let Some((before, after)) = rest.split_once('$') {
@@ -231,31 +234,36 @@ fn filled_in(random: &mut Random, template: &str) -> String {
     line + rest
 }
 
+/// A value and its expiry as text that does not depend on the tables.
+pub(super) fn shown(value: Value<'_>, expiry: Option<i64>) -> String {
+    let mut parts = vec![];
+    match value {
+        Value::Hash(hash) => hash.for_each(&mut |field, value| {
+            let time = field.with_bytes(|field| hash.time_of(field)).flatten();
+            parts.push(format!("{:?}={:?} {time:?}", field.to_vec(), value.to_vec()))
+        }),
+        Value::Set(set) => set.for_each(&mut |member| parts.push(format!("{:?}", member.to_vec()))),
+        Value::SortedSet(zset) => {
+            zset.iter().for_each(|(member, score)| parts.push(format!("{:?}@{}", member.to_vec(), score.to_bits())))
+        }
+        other => {
+            let mut bytes = Vec::new();
+            write_value(b"", other, None, &mut bytes, &mut |_| ());
+            parts.push(format!("{}", bytes.escape_ascii()));
+        }
+    }
+    parts.sort();
+    format!("{expiry:?} {}", parts.join(" "))
+}
+
 /// The values and expiries of all keys, in an order that does not depend on the tables.
-fn contents(sessions: &[&Session]) -> BTreeMap<(usize, String), String> {
+pub(super) fn contents(sessions: &[&Session]) -> BTreeMap<(usize, String), String> {
     let mut all = BTreeMap::new();
     for session in sessions {
         for (db, keys) in session.shard.dbs.iter().enumerate() {
             keys.for_each(|key, value, expiry| {
-                let mut parts = vec![];
-                match value {
-                    Value::Hash(hash) => hash.for_each(&mut |field, value| {
-                        let time = field.with_bytes(|field| hash.time_of(field)).flatten();
-                        parts.push(format!("{:?}={:?} {time:?}", field.to_vec(), value.to_vec()))
-                    }),
-                    Value::Set(set) => set.for_each(&mut |member| parts.push(format!("{:?}", member.to_vec()))),
-                    Value::SortedSet(zset) => {
-                        zset.iter().for_each(|(member, score)| parts.push(format!("{:?}@{}", member.to_vec(), score.to_bits())))
-                    }
-                    other => {
-                        let mut bytes = Vec::new();
-                        write_value(b"", other, None, &mut bytes, &mut |_| ());
-                        parts.push(format!("{}", bytes.escape_ascii()));
-                    }
-                }
-                parts.sort();
                 let name = String::from_utf8_lossy(key).into_owned();
-                let known = all.insert((db, name.clone()), format!("{expiry:?} {}", parts.join(" ")));
+                let known = all.insert((db, name.clone()), shown(value, expiry));
                 assert!(known.is_none(), "{name} is on two shards");
             });
         }
@@ -277,7 +285,7 @@ fn replay(effects: &Effects, session: &mut Session) {
 }
 
 /// A session with small thresholds, so that all encodings occur.
-fn session(shards: u16) -> Session {
+pub(super) fn session(shards: u16) -> Session {
     let mut session = Session::of_shards(shards);
     session.shard.settings =
         Settings { hash_max_listpack_entries: 3, zset_max_listpack_entries: 3, set_max_intset_entries: 6, ..Settings::default() };
@@ -287,7 +295,13 @@ fn session(shards: u16) -> Session {
 /// Random commands in `original`; `each` is called after each of them.
 ///
 /// Clients block only if `blocking` is set; on a scratch shard they never do.
-fn run_random(seed: u64, steps: usize, blocking: bool, original: &mut Session, mut each: impl FnMut(&mut Session, &str)) {
+pub(super) fn run_random(
+    seed: u64,
+    steps: usize,
+    blocking: bool,
+    original: &mut Session,
+    mut each: impl FnMut(&mut Session, &str),
+) {
     let mut random = Random::new(seed);
     let mut next_client = 10;
     for _ in 0..steps {

@@ -6,6 +6,7 @@
 use crate::command::Args;
 use crate::error::Error;
 use crate::glob;
+use crate::keyspace::slot::SlotId;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 
@@ -59,6 +60,11 @@ impl<'a> ScanOptions<'a> {
             at += 2;
         }
         Ok(options)
+    }
+
+    /// The slot of all keys that the pattern can match. `None`: they may be in several slots.
+    pub fn only_slot(&self) -> Option<SlotId> {
+        self.pattern.and_then(SlotId::of_pattern)
     }
 
     pub fn matches(&self, name: &[u8]) -> bool {

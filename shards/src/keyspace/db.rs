@@ -5,17 +5,18 @@
 
 use super::KeyName;
 use super::entry::{Entry, NewValue, OwnedEntry, VOLATILE, Value, ValueMut};
+use super::form::NewerForm;
 use super::owed::{Cut, CutForm, CutState, CutStep};
 use super::slot::{Partition, SlotId};
 use crate::ShardId;
-use crate::codec::rdb::{PRODUCERS_VERSION, RELEASED_VERSION, TIMED_VERSION};
 use crate::random::Random;
 use crate::table::{Cursor, Place, PointerTable, Table};
+use crate::types::Identity;
 use crate::value::Hash;
 use crate::value::timed::Timed;
 use ahash::RandomState;
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// A key with its slot and its place in the table, both computed from its hash. Computed once for each command.
@@ -115,39 +116,13 @@ const CUT_STEP: usize = 32;
 /// Index entry of a hash with expiring fields: its earliest field expiry (milliseconds since 1970), and the place of its key.
 pub(crate) type Listed = (i64, Place);
 
-/// A value form that Redis 7.0 cannot read, in files or as commands. Variants are ordered oldest first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum NewerForm {
-    TimedHash,
-    ProducedStream,
-    ReleasedEntries,
+/// A database's values of one extension type. Their keys are not listed, as that would double the memory of the names.
+#[derive(Default)]
+struct Census {
+    keys: usize,
+    /// The place of a key that the log can name. `None` from that key's removal until another one is added.
+    example: Option<Place>,
 }
-
-impl NewerForm {
-    pub const COUNT: usize = NewerForm::ReleasedEntries as usize + 1;
-
-    /// The first RDB version that supports this form.
-    pub fn file_version(self) -> u16 {
-        match self {
-            NewerForm::TimedHash => TIMED_VERSION,
-            NewerForm::ProducedStream => PRODUCERS_VERSION,
-            NewerForm::ReleasedEntries => RELEASED_VERSION,
-        }
-    }
-
-    /// Log text that names the key, its form, and the Redis version needed to read it.
-    pub fn describe(self, db: usize, key: &[u8]) -> String {
-        let what = match self {
-            NewerForm::TimedHash => "a hash with fields that expire, which needs Redis 7.4 or Valkey 9",
-            NewerForm::ProducedStream => "a stream with idempotent producers, which needs Redis 8.6",
-            NewerForm::ReleasedEntries => "a stream with entries that XNACK has released, which needs Redis 8.8",
-        };
-        format!("key '{}' of DB {db} is {what}", key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii())
-    }
-}
-
-/// Bytes of a key that the log shows.
-const SHOWN_BYTES_MAX: usize = 128;
 
 pub struct Db {
     table: PointerTable<OwnedEntry>,
@@ -160,8 +135,10 @@ pub struct Db {
     produced: BTreeSet<Box<[u8]>>,
     /// The streams that may have released entries.
     released: BTreeSet<Box<[u8]>>,
+    /// The extension types of which there are values.
+    extensions: BTreeMap<&'static Identity, Census>,
     /// A key that took a form Redis 7.0 cannot read since the node last took this field to log it.
-    pub first_newer: Option<(NewerForm, Box<[u8]>)>,
+    pub(crate) first_newer: Option<(NewerForm, Box<[u8]>)>,
     /// Where the next step of the active expiry cycle begins.
     pub(crate) expire_cursor: Cursor,
     /// Running average of the share of expired keys among the keys with an expiry, 0 to 1.
@@ -207,6 +184,7 @@ impl Db {
             timed_hashes: BTreeSet::new(),
             produced: BTreeSet::new(),
             released: BTreeSet::new(),
+            extensions: BTreeMap::new(),
             first_newer: None,
             expire_cursor: Cursor::START,
             stale_share: 0.0,
@@ -319,6 +297,27 @@ impl Db {
         self.find(key).map(Entry::access)
     }
 
+    /// Heap bytes of a key: its entry, what its value owns beside it, and its share of the table.
+    pub fn memory_of_key(&self, key: &Key<'_>) -> Option<usize> {
+        let entry = self.find(key)?;
+        let beside = match entry.value() {
+            Value::Integer(_) | Value::Short(_) => 0,
+            Value::Long(bytes) => size_of_val(bytes) + bytes.capacity(),
+            Value::List(list) => size_of_val(list) + list.bytes(),
+            Value::Hash(hash) => hash.bytes(),
+            Value::Set(set) => set.bytes(),
+            Value::SortedSet(zset) => zset.bytes(),
+            Value::Stream(stream) => size_of_val(stream) + stream.bytes(),
+            Value::Extension(value) => size_of_val(value) + value.bytes(),
+        };
+        Some(entry.bytes() + beside + self.table_bytes().div_ceil(self.len().max(1)))
+    }
+
+    /// An address within the key's entry, for DEBUG OBJECT. It stays the same while the value is changed in place.
+    pub fn address(&self, key: &Key<'_>) -> Option<usize> {
+        self.find(key).map(|entry| entry.key().as_ptr().addr())
+    }
+
     /// Sets the value of a key, which need not exist. Returns the old entry, unless it was overwritten in place. `access` becomes
     /// the access clock.
     pub fn set(&mut self, key: &Key<'_>, value: NewValue<'_>, expiry: Expiry, access: u32) -> Option<OwnedEntry> {
@@ -350,7 +349,7 @@ impl Db {
         new.entry().set_mark(self.cut.mark);
         self.volatile += usize::from(new.entry().has_expiry());
         let (listed_ms, has_producers) = (new.list_fields(), new.entry().has_producers());
-        let may_have_released = new.entry().may_have_released();
+        let (may_have_released, extension_type) = (new.entry().may_have_released(), new.entry().extension_type());
         let old = match self.table.replace(key.place, |entry| entry.key() == key.bytes, new) {
             Ok(old) => {
                 self.has_left(key, old.entry());
@@ -368,6 +367,9 @@ impl Db {
         }
         if may_have_released {
             self.list_released(key);
+        }
+        if let Some(identity) = extension_type {
+            self.count_extension(identity, key);
         }
         old
     }
@@ -390,6 +392,27 @@ impl Db {
         }
         if old.may_have_released() {
             self.released.remove(key.bytes);
+        }
+        if let Some(identity) = old.extension_type() {
+            self.uncount_extension(identity, key);
+        }
+    }
+
+    #[inline(never)]
+    fn count_extension(&mut self, identity: &'static Identity, key: &Key<'_>) {
+        let census = self.extensions.entry(identity).or_default();
+        census.keys += 1;
+        census.example.get_or_insert(key.place);
+        self.note_form(NewerForm::Extension(identity), key);
+    }
+
+    #[inline(never)]
+    fn uncount_extension(&mut self, identity: &'static Identity, key: &Key<'_>) {
+        let census = self.extensions.get_mut(identity).expect("the value was counted when it was added");
+        census.keys -= 1;
+        census.example.take_if(|place| *place == key.place);
+        if census.keys == 0 {
+            self.extensions.remove(identity);
         }
     }
 
@@ -418,14 +441,17 @@ impl Db {
         }
     }
 
-    /// The newest form among the current values, with an example key. `None`: Redis 7.0 can read all values.
-    pub fn newest_form(&self) -> Option<(NewerForm, &[u8])> {
-        let timed = || self.next_overdue(None, i64::MAX).map(|(_, key)| (NewerForm::TimedHash, key));
+    /// The newest form among the current values, with an example key if one is known. `None`: Redis 7.0 can read all values.
+    pub fn newest_form(&self) -> Option<(NewerForm, Option<&[u8]>)> {
+        let timed = || Some((NewerForm::TimedHash, self.key_at(self.timed_hashes.first()?.1)?));
         let produced = || self.produced.first().map(|key| (NewerForm::ProducedStream, &**key));
         let has_released =
             |key: &&[u8]| matches!(self.value(&self.hasher.key(key)), Some(Value::Stream(stream)) if stream.has_released());
         let released = self.released.iter().map(|key| &**key).find(has_released);
-        released.map(|key| (NewerForm::ReleasedEntries, key)).or_else(produced).or_else(timed)
+        let classic = released.map(|key| (NewerForm::ReleasedEntries, key)).or_else(produced).or_else(timed);
+        let example = |census: &Census| self.key_at(census.example?);
+        let extensions = self.extensions.iter().map(|(identity, census)| (NewerForm::Extension(identity), example(census)));
+        extensions.chain(classic.map(|(form, key)| (form, Some(key)))).max()
     }
 
     /// Re-indexes a hash under its earliest field expiry. Call it after changing a hash whose fields may expire.
@@ -442,8 +468,11 @@ impl Db {
     pub(crate) fn next_overdue(&self, after: Option<Listed>, now: i64) -> Option<(Listed, &[u8])> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let &listed = self.timed_hashes.range((from, Bound::Unbounded)).next().filter(|(at_ms, _)| *at_ms < now)?;
-        let entry = self.table.get(listed.1, |entry| self.hasher.key(entry.key()).place == listed.1)?;
-        Some((listed, entry.key()))
+        Some((listed, self.key_at(listed.1)?))
+    }
+
+    fn key_at(&self, place: Place) -> Option<&[u8]> {
+        self.table.get(place, |entry| self.hasher.key(entry.key()).place == place).map(|entry| entry.key())
     }
 
     /// Sets or removes the expiry of a key; false when the key does not exist.
@@ -656,6 +685,7 @@ impl Db {
         self.timed_hashes.clear();
         self.produced.clear();
         self.released.clear();
+        self.extensions.clear();
         self.table.drain_some(budget, take)
     }
 
@@ -687,6 +717,9 @@ impl Db {
         assert!(self.table.iter().filter_map(listed).collect::<BTreeSet<_>>() == self.timed_hashes);
         let produced = self.table.iter().filter(|entry| entry.has_producers()).map(|entry| entry.key().into());
         assert!(produced.collect::<BTreeSet<_>>() == self.produced);
+        let mut counted = BTreeMap::new();
+        self.table.iter().filter_map(Entry::extension_type).for_each(|identity| *counted.entry(identity).or_default() += 1);
+        assert!(counted.into_iter().eq(self.extensions.iter().map(|(identity, census)| (*identity, census.keys))));
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  0        4          8          [16]         …
-//!  ├─ meta ─┼─ lengths ┼─ expiry? ┼─ value ─┼─ key ─┤      integer (8), object (16 bytes: a tagged pointer)
+//!  ├─ meta ─┼─ lengths ┼─ expiry? ┼─ value ─┼─ key ─┤      integer (8), object (16 bytes: a tagged or a wide pointer)
 //!  ├─ meta ─┼─ lengths ┼─ expiry? ┼─ key ─┼─ bytes ─┤      short string
 //!
 //!  meta      bits 0–3 kind, bit 4 has an expiry, bit 5 mark (see `cut`), bit 6 expires here (see `expire`),
@@ -15,6 +15,7 @@
 //! the owner or its table: it cannot outlive the entry, nor see its value change.
 
 use crate::table::{self, Pointer};
+use crate::types::{DataType, Identity};
 use crate::value::timed::Timed;
 use crate::value::{Hash, List, LongString, Object, Set, SortedSet, Stream};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -38,6 +39,14 @@ enum Kind {
     Set = 5,
     SortedSet = 6,
     Stream = 7,
+    Extension = 8,
+}
+
+/// The kind selects the type as which the value area is read, so bits that name no kind must not be taken for one.
+#[cold]
+#[inline(never)]
+fn unknown_kind() -> ! {
+    unreachable!("an entry has the kind that it was created with")
 }
 
 const HAS_EXPIRY: u32 = 1 << 4;
@@ -48,6 +57,7 @@ const OBJECT: usize = 16;
 
 const _: () = assert!(size_of::<Hash>() <= OBJECT && size_of::<Set>() <= OBJECT && size_of::<SortedSet>() <= OBJECT);
 const _: () = assert!(align_of::<Hash>() <= 8 && align_of::<Set>() <= 8 && align_of::<SortedSet>() <= 8);
+const _: () = assert!(size_of::<Box<dyn DataType>>() <= OBJECT && align_of::<Box<dyn DataType>>() <= 8);
 
 /// A value, borrowed.
 #[derive(Clone, Copy)]
@@ -62,6 +72,8 @@ pub enum Value<'a> {
     Set(&'a Set),
     SortedSet(&'a SortedSet),
     Stream(&'a Stream),
+    /// A value of one of the [`TYPES`](crate::types::TYPES).
+    Extension(&'a dyn DataType),
 }
 
 impl Value<'_> {
@@ -74,6 +86,7 @@ impl Value<'_> {
             Value::Set(_) => "set",
             Value::SortedSet(_) => "zset",
             Value::Stream(_) => "stream",
+            Value::Extension(value) => value.identity().name,
         }
     }
 
@@ -88,6 +101,7 @@ impl Value<'_> {
             Value::Set(set) => set.len(),
             Value::SortedSet(zset) => zset.len(),
             Value::Stream(stream) => stream.elements(),
+            Value::Extension(value) => value.weight(),
         }
     }
 
@@ -101,6 +115,7 @@ impl Value<'_> {
             Value::Set(set) => set.bytes(),
             Value::SortedSet(zset) => zset.bytes(),
             Value::Stream(stream) => stream.bytes(),
+            Value::Extension(value) => value.bytes(),
         };
         // Twice as many bytes, so that the overhead of short elements does not count.
         self.weight().max(heap_bytes / (2 * BYTES_PER_ELEMENT))
@@ -109,6 +124,22 @@ impl Value<'_> {
     /// Whether [`Value::encoding_weight`] is above `limit`. O(`limit`).
     pub fn outweighs(self, limit: usize) -> bool {
         self.weight() > limit || self.encoding_weight() > limit
+    }
+
+    /// A new entry with a copy of the value. `expiry`: milliseconds since 1970.
+    pub fn to_entry(self, key: &[u8], expiry: Option<i64>) -> OwnedEntry {
+        let value = match self {
+            Value::Integer(number) => NewValue::Integer(number),
+            Value::Short(bytes) => NewValue::Bytes(bytes),
+            Value::Long(bytes) => NewValue::Object(Object::String(Box::new(bytes.clone()))),
+            Value::List(list) => NewValue::Object(Object::List(Box::new(list.clone()))),
+            Value::Hash(hash) => NewValue::Object(Object::Hash(hash.clone())),
+            Value::Set(set) => NewValue::Object(Object::Set(set.clone())),
+            Value::SortedSet(zset) => NewValue::Object(Object::SortedSet(zset.clone())),
+            Value::Stream(stream) => NewValue::Object(Object::Stream(Box::new(stream.clone()))),
+            Value::Extension(value) => NewValue::Object(Object::Extension(value.copy())),
+        };
+        OwnedEntry::new(key, value, expiry)
     }
 }
 
@@ -125,6 +156,7 @@ pub enum ValueMut<'a> {
     Set(&'a mut Set),
     SortedSet(&'a mut SortedSet),
     Stream(&'a mut Stream),
+    Extension(&'a mut dyn DataType),
 }
 
 /// The value of a new entry.
@@ -145,7 +177,7 @@ pub struct Entry<'a>(NonNull<u8>, PhantomData<&'a OwnedEntry>);
 pub struct OwnedEntry(NonNull<u8>);
 
 // SAFETY: an OwnedEntry is the only way to reach its allocation, and everything it holds (bytes, List, Hash, Set, SortedSet,
-// Stream, Vec) is Send.
+// Stream, Vec, and any DataType by the bound of that trait) is Send.
 unsafe impl Send for OwnedEntry {}
 
 /// The facts from which an entry's layout follows.
@@ -168,7 +200,7 @@ impl Shape {
             + match self.kind {
                 Kind::Short => 0,
                 Kind::Integer | Kind::Long => 8,
-                Kind::List | Kind::Hash | Kind::Set | Kind::SortedSet | Kind::Stream => OBJECT,
+                Kind::List | Kind::Hash | Kind::Set | Kind::SortedSet | Kind::Stream | Kind::Extension => OBJECT,
             }
     }
 
@@ -238,7 +270,9 @@ impl<'a> Entry<'a> {
             4 => Kind::Hash,
             5 => Kind::Set,
             6 => Kind::SortedSet,
-            _ => Kind::Stream,
+            7 => Kind::Stream,
+            8 => Kind::Extension,
+            _ => unknown_kind(),
         }
     }
 
@@ -248,7 +282,14 @@ impl<'a> Entry<'a> {
         let has_expiry = self.has_expiry();
         match kind {
             Kind::Short => Shape { kind, has_expiry, key_len: lengths & 0xFFFF, bytes_len: lengths >> 16 },
-            _ => Shape { kind, has_expiry, key_len: lengths, bytes_len: 0 },
+            Kind::Integer
+            | Kind::Long
+            | Kind::List
+            | Kind::Hash
+            | Kind::Set
+            | Kind::SortedSet
+            | Kind::Stream
+            | Kind::Extension => Shape { kind, has_expiry, key_len: lengths, bytes_len: 0 },
         }
     }
 
@@ -341,6 +382,7 @@ impl<'a> Entry<'a> {
                 Kind::Set => Value::Set(self.area::<Set>().as_ref()),
                 Kind::SortedSet => Value::SortedSet(self.area::<SortedSet>().as_ref()),
                 Kind::Stream => Value::Stream(self.area::<Box<Stream>>().as_ref()),
+                Kind::Extension => Value::Extension(&**self.area::<Box<dyn DataType>>().as_ref()),
             }
         }
     }
@@ -366,6 +408,15 @@ impl<'a> Entry<'a> {
         self.kind() == Kind::Stream && matches!(self.value(), Value::Stream(stream) if stream.may_have_released)
     }
 
+    /// The type of the value, if it is an extension type.
+    #[inline]
+    pub(super) fn extension_type(self) -> Option<&'static Identity> {
+        if self.kind() != Kind::Extension {
+            return None;
+        }
+        if let Value::Extension(value) = self.value() { Some(value.identity()) } else { None }
+    }
+
     /// As [`Entry::value`], to be changed.
     ///
     /// # Safety
@@ -386,6 +437,7 @@ impl<'a> Entry<'a> {
                 Kind::Set => ValueMut::Set(self.area::<Set>().as_mut()),
                 Kind::SortedSet => ValueMut::SortedSet(self.area::<SortedSet>().as_mut()),
                 Kind::Stream => ValueMut::Stream(self.area::<Box<Stream>>().as_mut()),
+                Kind::Extension => ValueMut::Extension(&mut **self.area::<Box<dyn DataType>>().as_mut()),
             }
         }
     }
@@ -411,8 +463,8 @@ impl<'a> Entry<'a> {
                 if new.size() != shape.size() {
                     return false;
                 }
-                // SAFETY: the new bytes end within the allocation, as the rounded sizes are equal; `bytes` are not the entry's own, as the
-                // caller promises.
+                // SAFETY: the new bytes end within the allocation, as the rounded sizes are equal; `bytes` are not the entry's
+                // own, as the caller promises.
                 unsafe {
                     let start = self.0.as_ptr().add(new.key_offset() + new.key_len);
                     std::ptr::copy_nonoverlapping(bytes.as_ptr(), start, bytes.len());
@@ -441,6 +493,7 @@ impl OwnedEntry {
             NewValue::Object(Object::Set(_)) => (Kind::Set, &[][..]),
             NewValue::Object(Object::SortedSet(_)) => (Kind::SortedSet, &[][..]),
             NewValue::Object(Object::Stream(_)) => (Kind::Stream, &[][..]),
+            NewValue::Object(Object::Extension(_)) => (Kind::Extension, &[][..]),
         };
         let shape = Shape { kind, has_expiry: expiry.is_some(), key_len: key.len(), bytes_len: bytes.len() };
         let lengths = if kind == Kind::Short { key.len() | bytes.len() << 16 } else { key.len() };
@@ -471,6 +524,7 @@ impl OwnedEntry {
                 NewValue::Object(Object::Set(set)) => entry.area::<Set>().write(set),
                 NewValue::Object(Object::SortedSet(zset)) => entry.area::<SortedSet>().write(zset),
                 NewValue::Object(Object::Stream(stream)) => entry.area::<Box<Stream>>().write(stream),
+                NewValue::Object(Object::Extension(value)) => entry.area::<Box<dyn DataType>>().write(value),
             }
             OwnedEntry(start)
         }
@@ -565,6 +619,7 @@ impl OwnedEntry {
                 Kind::Set => Some(Object::Set(entry.area::<Set>().read())),
                 Kind::SortedSet => Some(Object::SortedSet(entry.area::<SortedSet>().read())),
                 Kind::Stream => Some(Object::Stream(entry.area::<Box<Stream>>().read())),
+                Kind::Extension => Some(Object::Extension(entry.area::<Box<dyn DataType>>().read())),
             };
             dealloc(entry.0.as_ptr(), entry.shape().layout());
             object
@@ -585,6 +640,7 @@ impl Drop for OwnedEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::tests::pile::Pile;
 
     #[test]
     fn an_entry_keeps_what_it_was_made_from() {
@@ -605,6 +661,20 @@ mod tests {
                     assert_eq!((plain.expiry(), plain.access()), (None, 0xABCDEF));
                 }
             }
+        }
+    }
+
+    #[test]
+    fn an_entry_owns_a_value_of_an_extension_type() {
+        let pile = Pile { label: 7, items: vec![b"item"[..].into()] };
+        let mut entry = OwnedEntry::new(b"key", NewValue::Object(Object::Extension(Box::new(pile))), None);
+        assert_eq!(entry.bytes(), 32);
+        let ValueMut::Extension(value) = entry.value_mut() else { panic!("another kind") };
+        value.downcast_mut::<Pile>().unwrap().label = 8;
+        let copy = entry.value().to_entry(b"copy", None);
+        for entry in [entry.with_expiry(Some(7)).renamed(b"other"), copy] {
+            let Value::Extension(value) = entry.value() else { panic!("another kind") };
+            assert_eq!(value.downcast::<Pile>().map(|pile| (pile.label, &*pile.items[0])), Some((8, &b"item"[..])));
         }
     }
 

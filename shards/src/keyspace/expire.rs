@@ -298,7 +298,7 @@ mod tests {
                 session.run("RPUSH other 1");
                 session.run("PEXPIRE k 10");
                 session.now += 11;
-                (session.shard.settings.replica, session.shard.settings.paused) = (replica, paused);
+                (session.shard.settings.replica, session.shard.settings.keeps_expired) = (replica, paused);
                 for read in reads.split(';') {
                     let missing = read.replace(" k", " missing");
                     assert_eq!(session.run(read), session.run(&missing), "{read}, {replica:?}");

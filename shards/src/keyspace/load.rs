@@ -6,6 +6,7 @@
 use crate::codec::rdb::file::{Access, Cause, FileError, Record};
 use crate::codec::rdb::{CodecError, ValueLimits};
 use crate::keyspace::Db;
+use crate::keyspace::feed::FeedEvent;
 use crate::settings::Removal;
 use crate::shard::Shard;
 use crate::value::stream::Log;
@@ -57,11 +58,15 @@ impl Shard {
         let count = self.dbs.len();
         self.dbs.extend(self.beside.take().into_iter().flatten());
         (count..self.dbs.len()).for_each(|other| self.swap_dbs(other - count, other, now));
+        (count..self.dbs.len()).for_each(|db| self.feed_databases(FeedEvent::Flushed { db }));
         self.dbs.split_off(count).into_iter().for_each(|db| self.discard_db(db));
     }
 
     pub fn discard_beside(&mut self) {
-        self.beside.take().into_iter().flatten().for_each(|db| self.trash.discard_db(db));
+        for (number, db) in self.beside.take().into_iter().flatten().enumerate() {
+            self.feed_databases(FeedEvent::Flushed { db: self.dbs.len() + number });
+            self.trash.discard_db(db);
+        }
     }
 
     /// The database into which a key of database number `db` is loaded: that of the second data set, if one is being loaded.
@@ -76,7 +81,8 @@ impl Shard {
     }
 
     /// Loads one key into database `db`, or into the second data set if one is being loaded. There are no signals to clients that
-    /// watch the key or are blocked on it, no keyspace events and no effects. `earlier`: as for [`Record::entry_behind`].
+    /// watch the key or are blocked on it, no keyspace events and no effects; only the feed reports the key.
+    /// `earlier`: as for [`Record::entry_behind`].
     pub fn load(
         &mut self,
         db: usize,
@@ -98,7 +104,12 @@ impl Shard {
         entry.set_access(self.loaded_access(record.access, now));
         self.schemas.fit_entry(&mut entry);
         let key = self.hasher.key(&record.key);
-        match self.load_target(db).put(&key, entry) {
+        let replaced = self.load_target(db).put(&key, entry);
+        match (&mut self.feed, &self.beside) {
+            (Some(feed), Some(beside)) => feed.key_changed(self.dbs.len() + db, &beside[db], key.bytes),
+            _ => self.feed_key(db, key.bytes),
+        }
+        match replaced {
             Some(_) if !rules.replaces => Err(LoadFault::Duplicate { db, key: record.key.to_vec() }),
             replaced => {
                 replaced.into_iter().for_each(|old| self.trash.discard(old));

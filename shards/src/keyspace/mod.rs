@@ -1,18 +1,21 @@
-//! The keys of a shard: entries, databases, expiry, eviction, scanning, and which clients are blocked on a key or watch it.
+//! The keys of a shard: entries, databases, expiry, eviction, scanning, the feed of changes, and which clients are blocked on a
+//! key or watch it.
 
 pub mod access;
 pub mod cut;
+mod databases;
 pub mod db;
 pub mod departing;
 pub mod entry;
 pub mod evict;
 pub mod expire;
 pub mod expire_fields;
+pub mod feed;
+mod form;
 pub mod journal;
 pub mod load;
 pub mod owed;
 pub(crate) mod pool;
-pub mod serve;
 mod shard_id;
 pub mod sizes;
 pub mod slot;
@@ -20,8 +23,9 @@ pub mod tracking;
 pub mod waiters;
 pub mod watch;
 
-pub use db::{Db, Expiry, Key, KeyHasher, NewerForm};
+pub use db::{Db, Expiry, Key, KeyHasher};
 pub use entry::{NewValue, OwnedEntry, Value, ValueMut};
+pub use form::NewerForm;
 pub use shard_id::ShardId;
 pub use watch::ClientId;
 

@@ -45,7 +45,8 @@ impl KeySizes {
             Value::Set(set) => (2, set.len()),
             Value::SortedSet(set) => (3, set.len()),
             Value::Hash(hash) => (4, hash.len()),
-            Value::Stream(_) => return,
+            // Redis counts neither these, nor arrays and the types of modules.
+            Value::Stream(_) | Value::Extension(_) => return,
         };
         let rounded = size.checked_ilog2().map_or(0, |power| 1 << power);
         *self.0.entry((db, kind)).or_default().entry(rounded).or_default() += 1;

@@ -15,6 +15,13 @@ impl SlotId {
     pub fn of_key(key: &[u8]) -> Self {
         SlotId(crc16(hash_tag(key)) % SLOTS)
     }
+
+    /// The slot that contains all keys matching a pattern. `None`: they may be in several slots.
+    pub fn of_pattern(pattern: &[u8]) -> Option<SlotId> {
+        let plain = pattern.iter().position(|byte| b"*?[\\".contains(byte)).map_or(pattern, |end| &pattern[..end]);
+        let has_tag = hash_tag(plain).len() < plain.len();
+        (has_tag || plain.len() == pattern.len()).then(|| SlotId::of_key(plain))
+    }
 }
 
 /// How slots are assigned to a node's shards: round-robin, in runs of consecutive slots.
@@ -246,6 +253,24 @@ mod tests {
                 key.extend_from_slice(b"tag}");
                 assert_eq!(hash_tag(&key), &key[brace + 1..key.len() - 1], "a brace at {brace} of {len}");
             }
+        }
+    }
+
+    #[test]
+    fn patterns_of_one_slot() {
+        let of = |key: &str| Some(SlotId::of_key(key.as_bytes()));
+        for (pattern, want) in [
+            ("{a}*", of("a")),
+            ("x{a}?[b]", of("a")),
+            ("plain", of("plain")),
+            ("{}a", of("{}a")),
+            ("*{a}", None),
+            ("{a*}", None),
+            ("{}{a}*", None),
+            ("{a\\}", None),
+            ("user:*", None),
+        ] {
+            assert_eq!(SlotId::of_pattern(pattern.as_bytes()), want, "{pattern}");
         }
     }
 }

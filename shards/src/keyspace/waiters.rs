@@ -60,7 +60,8 @@ pub struct Waiter {
     /// disconnect. All shards on which the client is blocked share the flag.
     pub claimed: Arc<AtomicBool>,
     /// The client's own core must serve the client, because the command also needs a key of another shard (BLMOVE), needed a
-    /// key that was lent, or is no longer permitted. Never reset: that core may be serving the client already.
+    /// key that was lent, has ready keys on several shards, or is no longer permitted. Never reset: that core may be serving the
+    /// client already.
     pub remote: AtomicBool,
 }
 
@@ -209,6 +210,16 @@ impl Waiters {
         }
         let has_readers = queue.iter().any(|waiter| waiter.awaited.is_stream());
         self.by_key.insert((db, key), Queue { waiters: queue.into(), ready: false, has_readers });
+    }
+
+    /// The keys of this shard on which a client is blocked.
+    pub(crate) fn keys_of(&self, client: ClientId) -> &[DbKey] {
+        self.by_client.get(&client).map_or(&[], |waiting| &waiting.keys)
+    }
+
+    /// The clients that are blocked on a key.
+    pub fn of_key(&self, key: &DbKey) -> impl Iterator<Item = &Arc<Waiter>> {
+        self.by_key.get(key).into_iter().flat_map(|queue| &queue.waiters)
     }
 
     /// Puts back a key that [`Waiters::take_ready`] has returned.

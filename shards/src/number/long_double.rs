@@ -113,6 +113,32 @@ impl LongDouble {
         Some(LongDouble { negative, magnitude: Magnitude::Finite { mantissa, exponent } })
     }
 
+    /// The sum, which may be infinite; `None` when it is not a number.
+    pub fn unbounded_add(self, other: LongDouble) -> Option<LongDouble> {
+        match (self.is_infinite(), other.is_infinite()) {
+            (true, true) => (self == other).then_some(self),
+            (true, false) => Some(self),
+            (false, true) => Some(other),
+            (false, false) => self.checked_add(other).or(Some(LongDouble { magnitude: Magnitude::Infinite, ..self })),
+        }
+    }
+
+    /// The same number as a double; `None` unless that is finite.
+    pub fn from_finite(value: f64) -> Option<LongDouble> {
+        let (mantissa, exponent) = value.is_finite().then(|| super::parts(value))?;
+        let exact = Ratio { mantissa: mantissa.into(), exponent: exponent.into(), inexact: false };
+        let (mantissa, exponent) = exact.round(&EXTENDED)?;
+        Some(LongDouble { negative: value.is_sign_negative(), magnitude: Magnitude::Finite { mantissa, exponent } })
+    }
+
+    /// The number without its fraction; `None` if it is outside of the range of an i64.
+    pub fn truncated(self) -> Option<i64> {
+        let (mantissa, exponent) = self.parts()?;
+        let whole = mantissa.checked_shr(exponent.unsigned_abs()).unwrap_or(0) as i64;
+        let is_outside = self.is_less(i64::MIN.into()) || LongDouble::from(i64::MAX).is_less(self);
+        (!is_outside).then_some(if self.negative { whole.wrapping_neg() } else { whole })
+    }
+
     /// The magnitude as `mantissa · 2^exponent`; `None` for infinity.
     pub(super) fn parts(self) -> Option<(u64, i32)> {
         let Magnitude::Finite { mantissa, exponent } = self.magnitude else { return None };
@@ -148,6 +174,42 @@ impl LongDouble {
             }
         }
     }
+
+    /// printf's `%.17Lg`: 17 significant digits without trailing zeros; with an exponent below 10^-4 and from 10^17 on.
+    pub fn significant_text(self) -> Text {
+        let mut text = Text::sign(self.negative);
+        match self.parts() {
+            None => text.push(b"inf"),
+            Some((0, _)) => text.push(b"0"),
+            Some((mantissa, exponent)) => {
+                let (digits, scale) = significant_digits(mantissa, exponent);
+                Decimal::new(digits, scale).write_general(&mut text);
+            }
+        }
+        text
+    }
+}
+
+/// `(digits, scale)` such that `digits · 10^scale` is `mantissa · 2^exponent` rounded to 17 digits.
+fn significant_digits(mantissa: u64, exponent: i32) -> (u64, i32) {
+    const SIGNIFICANT: usize = 17;
+    // 5^13 is the greatest power of five with 32 bits.
+    const FIVES_AT_ONCE: u32 = 13;
+    let (mut natural, mut exact) = (Natural::from(mantissa), Vec::new());
+    natural.shift_left(exponent.max(0) as usize);
+    // 2^-n is 5^n · 10^-n.
+    let fives = exponent.min(0).unsigned_abs();
+    (0..fives)
+        .step_by(FIVES_AT_ONCE as usize)
+        .for_each(|done| natural.multiply_add(5u32.pow(FIVES_AT_ONCE.min(fives - done)), 0));
+    natural.write(&mut exact);
+    let (kept, rest) = exact.split_at(exact.len().min(SIGNIFICANT));
+    let digits = kept.iter().fold(0, |number, digit| 10 * number + u64::from(digit - b'0'));
+    let rounds_up = match rest {
+        [b'5', behind @ ..] if behind.iter().all(|&digit| digit == b'0') => digits % 2 == 1,
+        _ => rest.first() >= Some(&b'5'),
+    };
+    (digits + u64::from(rounds_up), exponent.min(0) + rest.len() as i32)
 }
 
 impl std::ops::Neg for LongDouble {

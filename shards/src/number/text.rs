@@ -116,6 +116,12 @@ impl Decimal {
         text.push(size.as_bytes());
     }
 
+    /// Appends the layout of printf's `%.17g`.
+    #[inline]
+    pub fn write_general(&self, text: &mut Text) {
+        if (-4..17).contains(&self.exponent()) { self.write_plain(text) } else { self.write_scientific(2, text) }
+    }
+
     /// Appends `.012` for a number below 1.
     pub fn write_decimals(&self, text: &mut Text) {
         self.write_fraction(self.point as usize, text);

@@ -353,13 +353,13 @@ impl List {
     }
 
     /// The chunk that holds element number `index`, which must be below `len`.
-    fn place(&self, index: usize) -> Place {
-        let Repr::Many(ring) = &self.0 else { return Place { chunk: 0, within: index } };
+    fn place(&self, index: usize) -> ChunkOffset {
+        let Repr::Many(ring) = &self.0 else { return ChunkOffset { chunk: 0, within: index } };
         if index < ring.len / 2 {
             let mut before = 0;
             for (chunk, count) in ring.chunks.iter().map(Chunk::count).enumerate() {
                 if index < before + count {
-                    return Place { chunk, within: index - before };
+                    return ChunkOffset { chunk, within: index - before };
                 }
                 before += count;
             }
@@ -368,11 +368,11 @@ impl List {
             for (chunk, count) in ring.chunks.iter().map(Chunk::count).enumerate().rev() {
                 before -= count;
                 if index >= before {
-                    return Place { chunk, within: index - before };
+                    return ChunkOffset { chunk, within: index - before };
                 }
             }
         }
-        Place { chunk: 0, within: 0 }
+        ChunkOffset { chunk: 0, within: 0 }
     }
 }
 
@@ -395,7 +395,7 @@ impl Default for List {
 
 /// Where an element is: the chunk, and its number in there.
 #[derive(Clone, Copy)]
-struct Place {
+struct ChunkOffset {
     chunk: usize,
     within: usize,
 }

@@ -10,6 +10,7 @@
 //!        fe u16         little endian
 //!        ff u32         little endian
 //! time   fd u48         little endian: when the field expires, milliseconds since 1970; most fields do not, and have none
+//!        fd ff*6 i64    a time that needs more bits
 //! ```
 //!
 //! So a set's member of 11 bytes takes 16 bytes and its share of the table, 10 to 12 bytes. A block's size follows from its
@@ -323,8 +324,11 @@ const LEN16: u8 = 0xfe;
 const LEN32: u8 = 0xff;
 /// Bytes of a time with the byte before it.
 const TIME_BYTES: usize = 7;
+/// In the place of a time: the time is this one or later, and follows in 8 bytes.
+const FAR: i64 = (1 << 48) - 1;
+const FAR_TIME_BYTES: usize = TIME_BYTES + 8;
 /// Bytes of the longest head: a time and two lengths.
-const HEAD_MAX: usize = TIME_BYTES + 2 * 5;
+const HEAD_MAX: usize = FAR_TIME_BYTES + 2 * 5;
 /// Size and address step of blocks: the table needs 3 free bits in a pointer.
 const ALIGN: usize = 8;
 
@@ -347,10 +351,14 @@ impl<const VALUED: bool> OwnedBlock<VALUED> {
         let value = if VALUED { value } else { b"" };
         let (mut head_bytes, mut end) = ([0u8; HEAD_MAX], 0);
         if let Some(at_ms) = at_ms.filter(|_| VALUED) {
-            debug_assert!((0..1 << 48).contains(&at_ms), "a time has 48 bits");
+            assert!(at_ms >= 0, "a time is not before 1970");
             head_bytes[0] = TIME;
-            head_bytes[1..TIME_BYTES].copy_from_slice(&at_ms.to_le_bytes()[..TIME_BYTES - 1]);
+            head_bytes[1..TIME_BYTES].copy_from_slice(&at_ms.min(FAR).to_le_bytes()[..TIME_BYTES - 1]);
             end = TIME_BYTES;
+            if at_ms >= FAR {
+                head_bytes[TIME_BYTES..FAR_TIME_BYTES].copy_from_slice(&at_ms.to_le_bytes());
+                end = FAR_TIME_BYTES;
+            }
         }
         write_len(&mut head_bytes, &mut end, member.len());
         if VALUED {
@@ -417,18 +425,32 @@ impl<'a, const VALUED: bool> Block<'a, VALUED> {
     /// Where the lengths begin: behind the time, if there is one.
     #[inline]
     fn lengths_at(self) -> usize {
-        // SAFETY: a block has at least one byte.
-        if VALUED && unsafe { self.0.read() } == TIME { TIME_BYTES } else { 0 }
+        match self.short_time() {
+            None => 0,
+            Some(FAR) => FAR_TIME_BYTES,
+            Some(_) => TIME_BYTES,
+        }
     }
 
     /// When the field expires, milliseconds since 1970.
     #[inline]
     fn time(self) -> Option<i64> {
-        if self.lengths_at() == 0 {
+        match self.short_time()? {
+            // SAFETY: `OwnedBlock::new` has written 8 bytes behind this mark.
+            FAR => Some(i64::from_le_bytes(unsafe { self.0.add(TIME_BYTES).cast::<[u8; 8]>().read() })),
+            at_ms => Some(at_ms),
+        }
+    }
+
+    /// The time of 48 bits, or [`FAR`].
+    #[inline]
+    fn short_time(self) -> Option<i64> {
+        // SAFETY: a block has at least one byte.
+        if !VALUED || unsafe { self.0.read() } != TIME {
             return None;
         }
         let mut bytes = [0u8; 8];
-        // SAFETY: the 6 bytes behind the first are the time, as the lengths begin behind them.
+        // SAFETY: 6 bytes follow the byte `TIME`.
         unsafe { std::ptr::copy_nonoverlapping(self.0.as_ptr().add(1), bytes.as_mut_ptr(), TIME_BYTES - 1) };
         Some(i64::from_le_bytes(bytes))
     }

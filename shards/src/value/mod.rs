@@ -29,6 +29,8 @@ pub use sorted_set::SortedSet;
 pub use stream::Stream;
 pub use string::LongString;
 
+use crate::types::DataType;
+
 /// A value with an allocation of its own: everything but integers and short strings, which live in the entry.
 pub enum Object {
     /// A string longer than an entry holds, or one that has been modified in place.
@@ -38,6 +40,8 @@ pub enum Object {
     Set(Set),
     SortedSet(SortedSet),
     Stream(Box<Stream>),
+    /// A value of one of the [`TYPES`](crate::types::TYPES).
+    Extension(Box<dyn DataType>),
 }
 
 impl Object {
@@ -50,6 +54,7 @@ impl Object {
             Object::Set(set) => set.len(),
             Object::SortedSet(zset) => zset.len(),
             Object::Stream(stream) => stream.elements(),
+            Object::Extension(value) => value.weight(),
         }
     }
 
@@ -62,6 +67,7 @@ impl Object {
             Object::Set(set) => set.free_some(budget),
             Object::SortedSet(zset) => zset.free_some(budget),
             Object::Stream(stream) => stream.free_some(budget),
+            Object::Extension(value) => value.free_some(budget),
         }
     }
 }

@@ -19,8 +19,6 @@ use crate::random::Random;
 use crate::table::{Cursor, Table};
 use ahash::RandomState;
 
-/// The latest time of a field: 48 bits, as in Redis.
-pub const TIME_MAX: i64 = (1 << 48) - 1;
 /// Marks a field without expiry in a small hash.
 const NEVER: i64 = 0;
 
@@ -315,7 +313,7 @@ pub fn is_past(at_ms: Option<i64>, now: i64) -> bool {
 
 /// Clamps a time to the storable range. Only files and primaries can supply past times, and all past times are equivalent.
 fn storable(at_ms: i64) -> i64 {
-    at_ms.clamp(NEVER + 1, TIME_MAX)
+    at_ms.max(NEVER + 1)
 }
 
 fn time_of(item: Item<'_>) -> Option<i64> {

@@ -8,7 +8,7 @@ use super::Cluster;
 use super::departure::Outcome;
 use super::node::Node;
 use super::packet::{Body, GOSSIP_BYTES, HEAD_BYTES, Head, Kind, Packet};
-use super::slot_map::{ByKeys, SlotMap, Verdict, Wanted};
+use super::slot_map::{ByKeys, SlotAccess, SlotMap, Verdict};
 use kvshard::keyspace::slot::SlotId;
 use std::env;
 use world::{Files, Host, PORT, TIMEOUT_MS, World, slots_of};
@@ -259,17 +259,17 @@ fn slots_move_by_hand() {
     world.ok(1, Cluster::set_slot, &format!("setslot 5 importing {from}"));
     world.ok(0, Cluster::set_slot, &format!("setslot 5 migrating {to}"));
     let map = |world: &World, host| SlotMap::of(world.machine(host));
-    let wanted = Wanted { asks: true, ..Wanted::default() };
+    let wanted = SlotAccess { asks: true, ..SlotAccess::default() };
     let ask = "ASK 5 10.0.0.1:7000".to_owned();
-    assert_eq!(map(&world, 0).verdict(SlotId(5), Wanted::default()), Verdict::ByKeys(ByKeys::Leaving(ask.clone())));
+    assert_eq!(map(&world, 0).verdict(SlotId(5), SlotAccess::default()), Verdict::ByKeys(ByKeys::Leaving(ask.clone())));
     assert_eq!(ByKeys::Leaving(ask.clone()).refusal(0, 1).map(|error| error.text().into_owned()), Some(ask));
     assert_eq!(map(&world, 1).verdict(SlotId(5), wanted), Verdict::Serve);
-    assert!(matches!(map(&world, 1).verdict(SlotId(5), Wanted::default()), Verdict::Refuse(_)));
+    assert!(matches!(map(&world, 1).verdict(SlotId(5), SlotAccess::default()), Verdict::Refuse(_)));
     for host in [1, 0] {
         world.ok(host, Cluster::set_slot, &format!("setslot 5 node {to}"));
     }
     world.run_until(5000, |world| world.disagreement().is_none());
-    assert_eq!(map(&world, 1).verdict(SlotId(5), Wanted::default()), Verdict::Serve);
+    assert_eq!(map(&world, 1).verdict(SlotId(5), SlotAccess::default()), Verdict::Serve);
     assert_eq!(world.owner(0, 5), Some(to));
 }
 
@@ -283,7 +283,7 @@ fn clients_stop_waiting_as_soon_as_the_bus_names_the_new_owner() {
         world.run_finely_until(5000, |world| world.owner(0, 0) == target);
         heard_first += usize::from(world.machine(0).departures.closed().is_some());
         let moved = Verdict::Refuse(kvshard::Error::Owned("MOVED 0 10.0.0.1:7000".to_owned()));
-        assert_eq!(SlotMap::of(world.machine(0)).verdict(SlotId(0), Wanted::default()), moved, "seed {seed}");
+        assert_eq!(SlotMap::of(world.machine(0)).verdict(SlotId(0), SlotAccess::default()), moved, "seed {seed}");
     }
     assert!(heard_first > 0, "the target's reply always came first");
 }
@@ -316,7 +316,7 @@ fn a_target_that_returns_does_not_win_reclaimed_slots() {
         assert_eq!(world.move_slots(from, to), Ok("+OK\r\n".to_owned()));
         let end_is_sent = (0..5000).any(|_| {
             world.run(1);
-            world.machine(from).departures.closed().is_some()
+            world.machine(from).departures.has_sent_end()
         });
         assert!(end_is_sent);
         world.cut = [(to, from), (to, 3 - from - to)].into();
@@ -372,7 +372,7 @@ fn a_source_that_is_replaced_at_the_end_neither_reclaims_nor_hands_over() {
 /// Moves slots from node 0 to node 1, and separates the two while END is on its way.
 fn hold_back_end(world: &mut World) {
     assert_eq!(world.move_slots(0, 1), Ok("+OK\r\n".to_owned()));
-    world.run_finely_until(1000, |world| world.machine(0).departures.closed().is_some());
+    world.run_finely_until(1000, |world| world.machine(0).departures.has_sent_end());
     world.cut = [(0, 1), (1, 0)].into();
 }
 
@@ -528,7 +528,7 @@ fn faults_during_a_handover_end_in_agreement() {
         match world.random.below(3) {
             0 => world.run_finely_until(1000, |world| world.members[0].data.is_exporting()),
             1 => world.run_finely_until(1000, |world| world.members[0].is_paused),
-            _ => world.run_finely_until(1000, |world| world.machine(0).departures.closed().is_some()),
+            _ => world.run_finely_until(1000, |world| world.machine(0).departures.has_sent_end()),
         };
         for longest_ms in [10, 6000, 3000] {
             disturb_handover(&mut world, primaries);

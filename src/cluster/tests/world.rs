@@ -4,7 +4,7 @@
 
 use super::data::{Clients, Data};
 use crate::cluster::departure::Export;
-use crate::cluster::requests::{Known, Question, Request, ranges_named};
+use crate::cluster::requests::{ClusterHandler, Known, Question, ranges_named};
 use crate::cluster::{Cluster, Output, Progress, config_file};
 use crate::config::Config;
 use crate::observe::log::Level;
@@ -239,7 +239,7 @@ impl World {
         self.machine(host).topology.own().id.to_string()
     }
 
-    pub fn ask(&mut self, host: Host, request: Request, words: &str) -> Result<String, String> {
+    pub fn ask(&mut self, host: Host, request: ClusterHandler, words: &str) -> Result<String, String> {
         let words: Vec<&[u8]> = ["CLUSTER"].into_iter().chain(words.split(' ')).map(str::as_bytes).collect();
         let (args, mut out) = (ArgsBuf::from_slices(&words), Vec::new());
         let values = &self.members[host].data.values;
@@ -253,7 +253,7 @@ impl World {
     }
 
     #[track_caller]
-    pub fn ok(&mut self, host: Host, request: Request, words: &str) {
+    pub fn ok(&mut self, host: Host, request: ClusterHandler, words: &str) {
         assert_eq!(self.ask(host, request, words), Ok("+OK\r\n".to_owned()), "{words}");
     }
 
@@ -460,6 +460,7 @@ impl World {
                     }
                 }
                 Output::Log(level, line) => self.note(host, level, line),
+                Output::Event(..) => {}
                 Output::DropAllKeys => self.members[host].data.values.clear(),
                 Output::DropKeys(slots) => self.members[host].data.drop_slots(&slots),
                 Output::Export(_, order) => {
@@ -468,7 +469,7 @@ impl World {
                         self.after(2, Event::Exports(host, start));
                     }
                 }
-                Output::Publish { .. } => {}
+                Output::Publish { .. } | Output::CloseClient(_) => {}
             }
         }
     }

@@ -1,7 +1,8 @@
 //! The conditions by which CLIENT KILL and CLIENT LIST choose connections.
 
-use super::list::{Class, flags};
+use super::list::Class;
 use crate::acl::Users;
+use crate::core::client_line::flags;
 use crate::core::connection::Connection;
 use crate::exchange::peers::PeerConnection;
 use kvshard::command::{Arg, ArgFlags, ArgKind};

@@ -20,7 +20,7 @@ pub static KILL: NodeCommand = Command {
         args: &[Arg::new(
             "filter",
             ArgKind::OneOf(&[
-                Arg::new("ip:port", ArgKind::String).deprecated("2.8.12"),
+                Arg::new("ip:port", ArgKind::String).qualified("old-format").deprecated("2.8.12"),
                 Arg::new("new-format", ArgKind::OneOf(FILTERS)).flags(ArgFlags::MULTIPLE),
             ]),
         )],
@@ -53,13 +53,21 @@ const FILTERS: &[Arg] = &[
             Arg::new("pubsub", ArgKind::PureToken).token("PUBSUB"),
         ]),
     )
+    .renamed("client-type")
     .token("TYPE")
     .flags(ArgFlags::OPTIONAL)
     .since("2.8.12"),
     Arg::new("username", ArgKind::String).token("USER").flags(ArgFlags::OPTIONAL),
-    Arg::new("ip:port", ArgKind::String).token("ADDR").flags(ArgFlags::OPTIONAL),
-    Arg::new("ip:port", ArgKind::String).token("LADDR").flags(ArgFlags::OPTIONAL).since("6.2.0"),
-    Arg::new("yes/no", ArgKind::String).token("SKIPME").flags(ArgFlags::OPTIONAL),
+    Arg::new("ip:port", ArgKind::String).qualified("addr").token("ADDR").flags(ArgFlags::OPTIONAL),
+    Arg::new("ip:port", ArgKind::String).qualified("laddr").token("LADDR").flags(ArgFlags::OPTIONAL).since("6.2.0"),
+    Arg::new("yes/no", ArgKind::String).token("SKIPME").flags(ArgFlags::OPTIONAL).old_form(),
+    Arg::new(
+        "skipme",
+        ArgKind::OneOf(&[Arg::new("yes", ArgKind::PureToken).token("YES"), Arg::new("no", ArgKind::PureToken).token("NO")]),
+    )
+    .token("SKIPME")
+    .flags(ArgFlags::OPTIONAL)
+    .new_form(),
     filter::ARGS[0],
     filter::ARGS[1],
     filter::ARGS[2],

@@ -1,20 +1,16 @@
-//! CLIENT INFO and CLIENT LIST: one line for each connection, in Redis's format.
-//!
-//! Sizes are those of the corresponding buffers of kvcore, 0 where it has none.
+//! CLIENT INFO and CLIENT LIST: one line for each connection.
 
 use super::filter::{self, Filter, Subject};
 use super::{ADMIN, OWN, SPEC};
 use crate::core::Core;
-use crate::core::client::{Library, Special};
+use crate::core::client_line::line;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
-use crate::core::connection::{Connection, Stall};
-use crate::core::tracking::Mode;
+use crate::core::connection::Connection;
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::PeerConnection;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::ClientId;
-use kvshard::{Args, Change, Error, Reply, Spec, Version};
-use std::io::Write;
+use kvshard::{Args, Error, Reply, Spec};
 
 /// The types of clients by which CLIENT LIST and CLIENT KILL select.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,13 +81,20 @@ pub static LIST: NodeCommand = Command {
                     Arg::new("pubsub", ArgKind::PureToken).token("PUBSUB"),
                 ]),
             )
+            .renamed("client-type")
             .token("TYPE")
             .flags(ArgFlags::OPTIONAL)
             .since("5.0.0"),
             Arg::new("id", ArgKind::Block(&[Arg::new("client-id", ArgKind::Integer).flags(ArgFlags::MULTIPLE)]))
                 .token("ID")
                 .flags(ArgFlags::OPTIONAL)
-                .since("6.2.0"),
+                .since("6.2.0")
+                .old_form(),
+            Arg::new("client-id", ArgKind::Integer)
+                .token("ID")
+                .flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE))
+                .since("6.2.0")
+                .new_form(),
             Arg::new("username", ArgKind::String).token("USER").flags(ArgFlags::OPTIONAL).since("9.0.0"),
             Arg::new("ip:port", ArgKind::String).token("ADDR").flags(ArgFlags::OPTIONAL).since("9.0.0"),
             Arg::new("ip:port", ArgKind::String).token("LADDR").flags(ArgFlags::OPTIONAL).since("9.0.0"),
@@ -113,6 +116,8 @@ pub static LIST: NodeCommand = Command {
             ("6.2.0", "Fields `argv-mem`, `tot-mem`, `laddr` and `redir`, filter `ID`."),
             ("7.0.0", "Fields `resp`, `multi-mem`, `rbs` and `rbp`."),
             ("7.0.3", "Field `ssub`."),
+            ("7.2.0", "Fields `lib-name` and `lib-ver`."),
+            ("7.4.0", "Field `watch`."),
             ("9.0.0", "The filters of `CLIENT KILL`, and `NOT-` before each."),
         ],
         ..SPEC
@@ -172,101 +177,9 @@ fn args_bytes(args: Args<'_>) -> usize {
     args.iter().map(<[u8]>::len).sum()
 }
 
-/// A connection's line, with its newline.
-pub fn line(connection: &Connection, now: i64, args_bytes: usize, version: Version) -> Vec<u8> {
-    let (link, client) = (&connection.link, &connection.client);
-    let seconds = |since_ms: i64| now / 1000 - since_ms / 1000;
-    let subscriptions = client.subscriptions.as_deref();
-    let subscribed = subscriptions.map_or((0, 0, 0), |s| (s.channels.len(), s.patterns.len(), s.shard_channels.len()));
-    let transaction = client.transaction.as_deref().filter(|transaction| transaction.open);
-    let watched = client.transaction.as_ref().map_or(0, |transaction| transaction.watched.len());
-    let watched = if version.has(Change::ClientWatchField) { format!(" watch={watched}") } else { String::new() };
-    let mut line = Vec::with_capacity(256);
-    // Writing to a vector does not fail.
-    let _ = write!(line, "id={} addr={} laddr={} fd={} name=", client.id().0, link.peer, link.local, link.fd);
-    line.extend_from_slice(client.name.as_deref().unwrap_or_default());
-    let _ = write!(
-        line,
-        " age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={}{watched} qbuf={} qbuf-free={} argv-mem={} multi-mem={}",
-        seconds(link.created_ms),
-        seconds(link.last_interaction_ms),
-        flags(connection),
-        client.db(),
-        subscribed.0,
-        subscribed.1,
-        subscribed.2,
-        transaction.map_or(-1, |transaction| transaction.queue.len() as i64),
-        link.pending_input() + link.in_hand,
-        link.query.capacity() - link.query.len(),
-        args_bytes,
-        transaction.map_or(0, |transaction| transaction.queue_bytes),
-    );
-    let _ = write!(
-        line,
-        " rbs={} rbp={} obl={} oll={} omem={} tot-mem={} events={} cmd={} user=",
-        link.out.capacity(),
-        link.out.len(),
-        link.out.len(),
-        link.reorder.len() + usize::from(link.sending > 0),
-        link.pending_output() - link.out.len(),
-        connection.memory() + args_bytes,
-        ["", "r", "w", "rw"][usize::from(link.receiving) + 2 * usize::from(link.sending > 0)],
-        client.last_command.map_or("NULL", |command| command.spec.name),
-    );
-    line.extend_from_slice(&client.user.name);
-    let _ = write!(line, " redir={} resp={}", client.redirected_to(), if client.session.resp3 { 3 } else { 2 });
-    let unnamed = version.has(Change::ClientLibraryFields).then(Library::default);
-    if let Some(library) = client.library.as_deref().or(unnamed.as_ref()) {
-        for (field, value) in [(" lib-name=", &library.name), (" lib-ver=", &library.version)] {
-            line.extend_from_slice(field.as_bytes());
-            line.extend_from_slice(value);
-        }
-    }
-    line.push(b'\n');
-    line
-}
-
-/// The letters for a connection's state, `N` for none.
-pub(super) fn flags(connection: &Connection) -> String {
-    let (link, client) = (&connection.link, &connection.client);
-    let letters = [
-        ('O', client.special.has(Special::MONITOR)),
-        ('P', client.is_subscribed()),
-        ('x', client.in_multi()),
-        ('r', client.session.reads_replica),
-        ('b', matches!(connection.stall, Stall::Blocked | Stall::Paused)),
-        ('t', client.tracking.is_some()),
-        ('R', client.tracking.as_ref().is_some_and(|tracking| tracking.is_broken)),
-        ('B', client.tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast)),
-        ('c', link.closing && link.close_after_output),
-        ('A', link.closing && !link.close_after_output),
-        ('U', link.is_unix),
-        ('e', client.no_evict),
-        ('T', client.session.no_touch),
-        ('I', client.session.imports),
-    ];
-    let set: String = letters.iter().filter(|(_, on)| *on).map(|(letter, _)| *letter).collect();
-    if set.is_empty() { "N".into() } else { set }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_new_connection_is_shown_in_the_format_of_redis() {
-        let connection = Connection::new(ClientId(7), 12, 1, "127.0.0.1:5".into(), "127.0.0.1:6379".into(), false, 10_000);
-        let text = String::from_utf8(line(&connection, 13_000, 10, Version::BASE)).expect("ASCII");
-        let memory = connection.memory() + 10;
-        assert_eq!(
-            text,
-            format!(
-                "id=7 addr=127.0.0.1:5 laddr=127.0.0.1:6379 fd=12 name= age=3 idle=3 flags=N db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 \
-                 qbuf-free=0 argv-mem=10 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem={memory} events= cmd=NULL user=default \
-                 redir=-1 resp=2\n"
-            )
-        );
-    }
 
     #[test]
     fn lines_come_by_number_or_as_asked_for() {

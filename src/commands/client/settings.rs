@@ -3,7 +3,7 @@
 use super::{ADMIN, OWN, SPEC};
 use crate::core::client::ReplyMode;
 use crate::core::command::{Action, Call, NodeCommand};
-use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
+use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::{Args, Error, Flags, Reply, Spec};
 
 const ON_OFF: &[Arg] = &[Arg::new("on", ArgKind::PureToken).token("ON"), Arg::new("off", ArgKind::PureToken).token("OFF")];
@@ -52,6 +52,7 @@ pub static SETNAME: NodeCommand = Command {
         arity: 3,
         flags: OWN,
         args: &[Arg::new("connection-name", ArgKind::String)],
+        revisions: Revision::FOR_ALL_NODES,
         ..SPEC
     },
     run: setname,
@@ -77,6 +78,7 @@ pub static SETINFO: NodeCommand = Command {
                 Arg::new("libver", ArgKind::String).token("LIB-VER"),
             ]),
         )],
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..SPEC
     },
     run: setinfo,
@@ -111,7 +113,8 @@ pub static REPLY: NodeCommand = Command {
                 Arg::new("off", ArgKind::PureToken).token("OFF"),
                 Arg::new("skip", ArgKind::PureToken).token("SKIP"),
             ]),
-        )],
+        )
+        .renamed("action")],
         ..SPEC
     },
     run: reply,

@@ -3,7 +3,7 @@
 use super::{OWN, SPEC};
 use crate::core::Core;
 use crate::core::affinity::Affinity;
-use crate::core::command::{Action, AsksPeers, Call, Gather, Needs, NodeCommand, On, OwnPart, Part};
+use crate::core::command::{Action, AsksPeers, Call, Gather, JobResult, Needs, NodeCommand, On, OwnPart};
 use crate::core::tracking::{Mode, Redirect, Tracking};
 use crate::exchange::ConnectionId;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
@@ -184,13 +184,13 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         return Ok(switch(c.core, c.connection, options, None, r)?.map_or(Action::Done, Action::Gather));
     };
     // The redirect target stays on its core from now on.
-    let find = move |core: &mut Core| -> Part {
+    let find = move |core: &mut Core| -> JobResult {
         let found = core.connection_of(id);
         found.into_iter().for_each(|index| core.connections[index].client.hears_for_others = true);
         Box::new(found.is_some())
     };
-    let finish = move |core: &mut Core, index: ConnectionId, parts: Vec<Part>, reply: &mut Reply<'_>| {
-        let is_there = |part: &Part| part.downcast_ref() == Some(&true);
+    let finish = move |core: &mut Core, index: ConnectionId, parts: Vec<JobResult>, reply: &mut Reply<'_>| {
+        let is_there = |part: &JobResult| part.downcast_ref() == Some(&true);
         let found =
             parts.iter().position(is_there).ok_or(Error::Text("ERR The client ID you want redirect to does not exist"))?;
         result?;

@@ -6,10 +6,10 @@ use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::counters::Ending;
 use crate::exchange::ConnectionId;
-use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
+use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::family::blocking::integer_timeout_ms;
 use kvshard::keyspace::ClientId;
-use kvshard::{Error, Reply, Spec};
+use kvshard::{Change, Error, Reply, Spec};
 use std::sync::atomic::Ordering;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
@@ -31,6 +31,7 @@ pub static UNBLOCK: NodeCommand = Command {
                     Arg::new("error", ArgKind::PureToken).token("ERROR"),
                 ]),
             )
+            .renamed("unblock-type")
             .flags(ArgFlags::OPTIONAL),
         ],
         ..SPEC
@@ -91,6 +92,7 @@ pub static PAUSE: NodeCommand = Command {
             .since("6.2.0"),
         ],
         history: &[("6.2.0", "A mode: all commands, or those that write.")],
+        revisions: &[(Change::RevisedDocs, Revision::Since("3.0.0"))],
         ..SPEC
     },
     run: pause,

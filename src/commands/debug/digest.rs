@@ -11,6 +11,7 @@
 //!                 stream: mix of each entry's id (1.2), names and values
 //!                 set: xor of each member  hash, sorted set: xor of a digest mixed from field and value (score as text)
 //!                                          and, if a hash's field expires, xor("!!hexpire!!")
+//!                 extension type: the steps of its `DataType::digest`
 //!                 xor("!!expire!!") if the key expires
 //! key             mix(key), then its value's steps
 //! data set        for each database with keys: mix(its number), then xor of each key's digest
@@ -57,6 +58,22 @@ impl Digest {
     }
 }
 
+impl kvshard::types::Digest for Digest {
+    fn mix(&mut self, bytes: &[u8]) {
+        Digest::mix(self, bytes);
+    }
+
+    fn xor(&mut self, bytes: &[u8]) {
+        Digest::xor(self, bytes);
+    }
+
+    fn xor_mixed(&mut self, parts: &[&[u8]]) {
+        let mut mixed = Digest::default();
+        parts.iter().for_each(|part| mixed.mix(part));
+        self.xor(&mixed.0);
+    }
+}
+
 /// Types by redis-server's numbers.
 const STRING: u32 = 0;
 const LIST: u32 = 1;
@@ -73,6 +90,7 @@ fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Vers
         Value::SortedSet(_) => SORTED_SET,
         Value::Hash(_) => HASH,
         Value::Stream(_) => STREAM,
+        Value::Extension(value) => value.identity().digest_number,
     };
     digest.mix(&kind.to_be_bytes());
     match value {
@@ -102,6 +120,7 @@ fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Vers
             digest.mix(format!("{}.{}", entry.id.ms, entry.id.seq).as_bytes());
             entry.fields().for_each(|(name, value)| [name, value].into_iter().for_each(|item| digest.mix_item(item)));
         }),
+        Value::Extension(value) => value.digest(digest),
     }
     if expires {
         digest.xor(b"!!expire!!");
@@ -120,7 +139,7 @@ fn of_shard(shard: &Shard) -> Vec<(bool, Digest)> {
         });
         (!db.is_empty(), all)
     };
-    shard.dbs.iter().map(of_db).collect()
+    shard.dbs().iter().map(of_db).collect()
 }
 
 fn of_core(core: &mut Core) -> Vec<(bool, Digest)> {
@@ -130,8 +149,8 @@ fn of_core(core: &mut Core) -> Vec<(bool, Digest)> {
 /// The digest of a key's value, zeros if there is no such key.
 fn of_key(shard: &Shard, db: usize, key: &[u8]) -> Digest {
     let (key, mut digest) = (shard.hasher.key(key), Digest::default());
-    if let Some(value) = shard.dbs[db].value(&key) {
-        add_value(&mut digest, value, shard.dbs[db].expiry(&key).flatten().is_some(), shard.settings.version);
+    if let Some(value) = shard.dbs()[db].value(&key) {
+        add_value(&mut digest, value, shard.dbs()[db].expiry(&key).flatten().is_some(), shard.settings.version);
     }
     digest
 }

@@ -9,11 +9,9 @@ use crate::exchange::persistence::{Reload, Saving};
 use kvshard::codec::{Compression, encode_value};
 use kvshard::family::generic::encoding;
 use kvshard::keyspace::access::lru_idle_seconds;
-use kvshard::keyspace::db::Expiry;
 use kvshard::keyspace::slot::SlotId;
-use kvshard::keyspace::{Db, NewValue, Value, ValueMut};
+use kvshard::keyspace::{Db, Value};
 use kvshard::number::parse_i64;
-use kvshard::shard::{Change, ChangeKind};
 use kvshard::{Args, Error, Reply, Shard};
 use std::io::Write;
 
@@ -28,7 +26,7 @@ fn about_key<T: Send + 'static>(
     answer: fn(T, &mut Reply<'_>) -> Result<(), Error>,
 ) -> Result<Action, Error> {
     let (db, name) = (c.client().db(), name.to_vec());
-    let owner = c.core.scratch.hasher.shard_of(SlotId::of_key(&name));
+    let owner = c.core.hasher.shard_of(SlotId::of_key(&name));
     let job = move |core: &mut Core| look(core.shard.as_mut().expect("the job waits for the shard"), db, &name, core.now);
     let gather = Gather::all(job, move |_, _, parts, r| answer(parts.into_iter().next().flatten().ok_or(Error::NoSuchKey)?, r));
     on_shards(c, gather.on(vec![owner]))
@@ -44,7 +42,7 @@ pub fn object(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Ac
 /// LISTPACK. kvcore does not store small values as listpacks, so this prints their serialized form.
 pub fn print_packed(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let look: Look<_> = |shard, db, name, _| {
-        let value = shard.dbs[db].value(&shard.hasher.key(name))?;
+        let value = shard.dbs()[db].value(&shard.hasher.key(name))?;
         Some(encoding(value, &shard.settings).starts_with("listpack").then(|| serialized(value, Compression::None)))
     };
     about_key(c, args.at(0), look, |bytes, r| {
@@ -64,9 +62,9 @@ fn serialized(value: Value<'_>, compression: Compression) -> Vec<u8> {
 /// `now`: milliseconds since 1970.
 fn describe(shard: &mut Shard, db: usize, name: &[u8], now: i64) -> Option<String> {
     let key = shard.hasher.key(name);
-    let address = shard.dbs[db].value_mut(&key).map(address)?;
-    let value = shard.dbs[db].value(&key)?;
-    let access = shard.dbs[db].access(&key)?;
+    let address = shard.dbs()[db].address(&key)?;
+    let value = shard.dbs()[db].value(&key)?;
+    let access = shard.dbs()[db].access(&key)?;
     // Under an LFU policy the access field is a counter of uses, not a time.
     let idle = if shard.policy().is_lfu() { 0 } else { lru_idle_seconds(access, now) };
     let mut text = format!(
@@ -85,25 +83,12 @@ fn describe(shard: &mut Shard, db: usize, name: &[u8], now: i64) -> Option<Strin
     Some(text)
 }
 
-fn address(value: ValueMut<'_>) -> usize {
-    match value {
-        ValueMut::Integer(number) => std::ptr::from_mut(number).addr(),
-        ValueMut::Short(bytes) => bytes.as_ptr().addr(),
-        ValueMut::Long(bytes) => bytes.as_ptr().addr(),
-        ValueMut::List(list) => std::ptr::from_mut(list).addr(),
-        ValueMut::Hash(hash) => std::ptr::from_mut(hash).addr(),
-        ValueMut::Set(set) => std::ptr::from_mut(set).addr(),
-        ValueMut::SortedSet(zset) => std::ptr::from_mut(zset).addr(),
-        ValueMut::Stream(stream) => std::ptr::from_mut(stream).addr(),
-    }
-}
-
 pub fn table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let number = parse_i64(args.at(0)).ok_or(Error::NotInteger)?;
     let databases = c.core.config.database_count() as usize;
     let db = usize::try_from(number).ok().filter(|&db| db < databases).ok_or(Error::Text("ERR Out of range database"))?;
     let job = move |core: &mut Core| {
-        let db: &Db = &core.shard.as_ref().expect("the job waits for the shard").dbs[db];
+        let db: &Db = &core.shard.as_ref().expect("the job waits for the shard").dbs()[db];
         (db.len(), db.volatile(), db.table_bytes())
     };
     on_shards(
@@ -126,7 +111,7 @@ pub fn table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Resu
 /// The elements and the table of a value.
 pub fn value_table_stats(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let look: Look<_> = |shard, db, name, _| {
-        let value = shard.dbs[db].value(&shard.hasher.key(name))?;
+        let value = shard.dbs()[db].value(&shard.hasher.key(name))?;
         let elements = match value {
             Value::Hash(hash) => hash.len(),
             Value::Set(set) => set.len(),
@@ -165,7 +150,7 @@ pub fn populate(c: &mut Call<'_>, args: Args<'_>, _r: &mut Reply<'_>) -> Result<
             let mut name = [&prefix, format!(":{number}").as_bytes()].concat();
             name.truncate(POPULATED_KEY_MAX);
             if shard.hasher.shard_of(SlotId::of_key(&name)) == own {
-                add(shard, db, &name, populated_value(number, size as usize), now);
+                shard.populate(db, &name, &populated_value(number, size as usize), now);
             }
         }
     };
@@ -179,18 +164,6 @@ fn populated_value(number: u64, size: usize) -> Vec<u8> {
         value.resize(size, 0);
     }
     value
-}
-
-fn add(shard: &mut Shard, db: usize, name: &[u8], value: Vec<u8>, now: i64) {
-    let key = shard.hasher.key(name);
-    if shard.dbs[db].contains(&key) {
-        return;
-    }
-    let access = shard.fresh_access(now);
-    let replaced = shard.dbs[db].set(&key, NewValue::Bytes(&value), Expiry::Clear, access);
-    debug_assert!(replaced.is_none(), "the key is new");
-    shard.tracking.changed(&shard.hasher, name, None);
-    shard.changed_elsewhere(&Change { db, key: name.into(), kind: ChangeKind::Written });
 }
 
 /// Replaces the data in memory by the append-only file. Other clients get -LOADING meanwhile.
@@ -247,14 +220,14 @@ mod tests {
         let hasher = KeyHasher::new([1, 2, 3, 4], 1);
         let mut shard = Shard::new(hasher, 2, Settings::default(), 7);
         for number in 0..100 {
-            add(&mut shard, 1, format!("key:{number}").as_bytes(), populated_value(number, 0), 5_000_000);
+            shard.populate(1, format!("key:{number}").as_bytes(), &populated_value(number, 0), 5_000_000);
         }
-        add(&mut shard, 1, b"key:1", populated_value(2, 9), 5_000_000);
-        assert_eq!(shard.dbs[1].len(), 100);
+        shard.populate(1, b"key:1", &populated_value(2, 9), 5_000_000);
+        assert_eq!(shard.dbs()[1].len(), 100);
         let text = describe(&mut shard, 1, b"key:1", 5_007_000).unwrap();
         assert!(text.contains("refcount:1 encoding:embstr serializedlength:8 lru:5000 lru_seconds_idle:7"), "{text}");
         assert_eq!(describe(&mut shard, 0, b"key:1", 5_007_000), None);
-        shard.dbs[1].check_invariants();
+        shard.dbs()[1].check_invariants();
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The sections about what the node has done and holds: stats, commands, errors, latencies, keyspace, cores.
+//! The sections about what the node has done and holds: threads, stats, hot keys, commands, errors, latencies, keyspace, cores.
 
 use super::figures::Figures;
 use super::lines;
@@ -6,8 +6,26 @@ use crate::acl::Reason;
 use crate::core::DatabaseFacts;
 use crate::core::connection::GroupKind;
 use crate::core::counters::{CommandCounters, percentile};
+use kvshard::Change;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
+
+/// Each core does its own I/O, so it stands for one of Redis's I/O threads.
+pub fn threads(f: &Figures, text: &mut String) {
+    text.push_str("# Threads\r\n");
+    for (id, core) in f.cores.iter().enumerate() {
+        let (clients, reads, writes) = (core.clients.connected, core.counters.reads_processed, core.counters.writes_processed);
+        text.push_str(&format!("io_thread_{id}:clients={clients},reads={reads},writes={writes}\r\n"));
+    }
+}
+
+/// Empty unless HOTKEYS has something to show. The time of the counting itself is not measured.
+pub fn hot_keys(f: &Figures, text: &mut String) {
+    text.push_str("# Hotkeys\r\n");
+    if let Some(is_counting) = f.counts_hot_keys {
+        lines!(text, "hotkeys-tracking-active" => u8::from(is_counting), "hotkeys-cmd-cpu-time" => 0,);
+    }
+}
 
 pub fn stats(f: &Figures, text: &mut String) {
     let (counters, stats) = (&f.counters, &f.stats);
@@ -75,7 +93,7 @@ pub fn stats(f: &Figures, text: &mut String) {
         "reply_buffer_shrinks" => 0,
         "reply_buffer_expands" => 0,
     );
-    stats_of_7_2(f, text);
+    later_stats(f, text);
     stats_of_kvcore(f, text);
 }
 
@@ -84,7 +102,7 @@ fn stats_of_kvcore(f: &Figures, text: &mut String) {
     let transactions = |kind: GroupKind| counters.mesh.transactions[kind as usize];
     lines!(text,
         "kvcore_remote_commands" => counters.hops,
-        "kvcore_transactions_in_pieces" => transactions(GroupKind::Pieces) + transactions(GroupKind::Survey),
+        "kvcore_transactions_in_pieces" => transactions(GroupKind::Fragments) + transactions(GroupKind::ScatterRead),
         "kvcore_transactions_on_lent_keys" => transactions(GroupKind::Keys) + transactions(GroupKind::Scripts),
         "kvcore_transactions_on_all_shards" => transactions(GroupKind::AllShards),
         "kvcore_transactions_alone" => counters.mesh.solos,
@@ -100,9 +118,11 @@ fn stats_of_kvcore(f: &Figures, text: &mut String) {
     }
 }
 
-fn stats_of_7_2(f: &Figures, text: &mut String) {
+fn later_stats(f: &Figures, text: &mut String) {
     let ([.., turns_per_second, nanos_per_second], denied) = (f.rates, f.node.acl_log().counts);
     lines!(text,
+        "io_threaded_total_prefetch_batches" => 0,
+        "io_threaded_total_prefetch_entries" => 0,
         "eventloop_cycles" => f.counters.turns,
         "eventloop_duration_sum" => f.counters.turns_nanos / 1000,
         "eventloop_duration_cmd_sum" => f.cores.iter().map(|core| core.commands_nanos).sum::<u64>() / 1000,
@@ -113,7 +133,15 @@ fn stats_of_7_2(f: &Figures, text: &mut String) {
         "acl_access_denied_key" => denied[Reason::Key as usize],
         "acl_access_denied_channel" => denied[Reason::Channel as usize],
         "acl_access_denied_db" => denied[Reason::Database as usize],
+        "acl_access_denied_tls_cert" => denied[Reason::Certificate as usize],
+        "slowlog_commands_count" => f.counters.slow.count,
+        "slowlog_commands_time_ms_max" => milliseconds(f.counters.slow.micros_max),
+        "slowlog_commands_time_ms_sum" => milliseconds(f.counters.slow.micros),
     );
+}
+
+fn milliseconds(micros: u64) -> String {
+    format!("{:.2}", micros as f64 / 1000.0)
 }
 
 /// Commands with their counters, by full name.
@@ -124,7 +152,7 @@ fn commands(f: &Figures) -> impl Iterator<Item = (&'static str, &CommandCounters
 pub fn command_stats(f: &Figures, text: &mut String) {
     text.push_str("# Commandstats\r\n");
     for (name, counters) in commands(f) {
-        let CommandCounters { calls, nanos, rejected, failed, .. } = *counters;
+        let CommandCounters { calls, nanos, rejected, failed, slow, .. } = *counters;
         if calls == 0 && rejected == 0 && failed == 0 {
             continue;
         }
@@ -133,8 +161,13 @@ pub fn command_stats(f: &Figures, text: &mut String) {
         // Writing to a string cannot fail, here and below.
         let _infallible = write!(
             text,
-            "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={per_call:.2},rejected_calls={rejected},failed_calls={failed}\r\n"
+            "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={per_call:.2},rejected_calls={rejected},failed_calls={failed}"
         );
+        if slow.count > 0 && f.config.has(Change::SlowCallsByCommand) {
+            let (count, sum, max) = (slow.count, milliseconds(slow.micros), milliseconds(slow.micros_max));
+            let _infallible = write!(text, ",slowlog_count={count},slowlog_time_ms_sum={sum},slowlog_time_ms_max={max}");
+        }
+        text.push_str("\r\n");
     }
 }
 

@@ -13,9 +13,11 @@ use kvshard::keyspace::sizes::KeySizes;
 use kvshard::shard::Stats;
 use std::sync::Arc;
 
+const ACTIVE_MS: i64 = 512;
+
 /// Figures that are expensive to collect and that only some sections show.
 #[derive(Clone, Copy)]
-pub struct Wanted {
+pub struct ExtraFigures {
     pub per_command: bool,
     pub channels: bool,
 }
@@ -41,6 +43,8 @@ pub struct CoreFigures {
 #[derive(Clone, Copy, Default)]
 pub struct ClientFigures {
     pub connected: usize,
+    /// Clients that have sent or got something within [`ACTIVE_MS`].
+    pub active: usize,
     pub blocked: usize,
     pub with_timeout: usize,
     pub subscribed: usize,
@@ -53,7 +57,7 @@ pub struct ClientFigures {
 }
 
 impl CoreFigures {
-    pub fn take(core: &mut Core, wanted: Wanted) -> Self {
+    pub fn take(core: &mut Core, wanted: ExtraFigures) -> Self {
         let mut keyspace = core.keyspace_facts();
         keyspace.stats.add(&core.scratch.stats);
         let names = |shard| if wanted.channels { core.pubsub.channels(shard, None) } else { Vec::new() };
@@ -83,6 +87,7 @@ impl ClientFigures {
         let mut figures = ClientFigures::default();
         for (_, connection) in core.clients() {
             figures.connected += 1;
+            figures.active += usize::from(core.now - connection.link.last_interaction_ms < ACTIVE_MS);
             // As in redis-server, clients whose command waits for the end of a pause count as blocked.
             figures.blocked += usize::from(matches!(connection.stall, Stall::Blocked | Stall::Paused));
             figures.with_timeout +=
@@ -100,6 +105,7 @@ impl ClientFigures {
 
     fn add(&mut self, other: &ClientFigures) {
         self.connected += other.connected;
+        self.active += other.active;
         self.blocked += other.blocked;
         self.with_timeout += other.with_timeout;
         self.subscribed += other.subscribed;
@@ -133,6 +139,8 @@ pub struct Figures {
     pub patterns: usize,
     /// Distinct key prefixes that clients track.
     pub tracked_prefixes: usize,
+    /// Whether HOTKEYS is counting. `None`: it has not been started, or has been reset.
+    pub counts_hot_keys: Option<bool>,
     pub memory_used: u64,
     pub memory_peak: u64,
     /// Empty unless its section is asked for.
@@ -177,6 +185,7 @@ impl Figures {
             shard_channels: distinct(|part| &part.shard_channels),
             patterns: distinct(|part| &part.patterns),
             tracked_prefixes: core.caches.prefixes(),
+            counts_hot_keys: core.hot_keys.as_ref().map(|keys| keys.is_counting()),
             memory_used,
             memory_peak,
             key_sizes: KeySizes::default(),

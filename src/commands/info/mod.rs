@@ -1,4 +1,4 @@
-//! INFO: the sections of redis-server 7.0.15, field by field in its order, and a section about the cores.
+//! INFO: the sections of the reported version of Redis, field by field in its order, and a section about the cores.
 //!
 //! Each core takes its figures ([`figures`]); the asking core adds them up and writes the sections asked for: [`node`] describes
 //! the node, [`activity`] what it has done. Fields of features that kvcore lacks have Redis's neutral value (0, no, -1), so that
@@ -11,10 +11,10 @@ mod node;
 
 use crate::config::Mode;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
-use figures::{CoreFigures, Figures, Wanted};
+use figures::{CoreFigures, ExtraFigures, Figures};
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command};
 use kvshard::keyspace::sizes::KeySizes;
-use kvshard::{Args, Error, Flags, Group, Reply, Route, Spec};
+use kvshard::{Args, Change, Error, Flags, Group, Reply, Route, Spec, Version};
 
 pub static COMMANDS: &[&NodeCommand] = &[&INFO];
 
@@ -46,6 +46,8 @@ struct Section {
 enum Shown {
     /// Shown by INFO without arguments.
     ByDefault,
+    /// Shown by INFO without arguments since this change, and before it only if named.
+    Since(Change),
     /// Shown by INFO ALL.
     WithAll,
     /// Shown only if named: it scans every key, and monitoring tools request all sections every few seconds.
@@ -61,9 +63,11 @@ static SECTIONS: &[Section] = &[
     section("clients", Shown::ByDefault, node::clients),
     section("memory", Shown::ByDefault, node::memory),
     section("persistence", Shown::ByDefault, node::persistence),
+    section("threads", Shown::Since(Change::ThreadsSection), activity::threads),
     section("stats", Shown::ByDefault, activity::stats),
     section("replication", Shown::ByDefault, node::replication),
     section("cpu", Shown::ByDefault, node::cpu),
+    section("hotkeys", Shown::Since(Change::HotKeysSection), activity::hot_keys),
     section("modules", Shown::ByDefault, node::modules),
     section("commandstats", Shown::WithAll, activity::command_stats),
     section("errorstats", Shown::ByDefault, activity::error_stats),
@@ -83,15 +87,20 @@ static SENTINEL_SECTIONS: &[Section] = &[
 ];
 
 /// The sections that the arguments name: `default`, `all`, `everything` or names, in any case. Unknown names are ignored.
-fn chosen(sections: &'static [Section], words: Args<'_>) -> Vec<&'static Section> {
+fn chosen(sections: &'static [Section], words: Args<'_>, version: Version) -> Vec<&'static Section> {
+    let shown = |section: &Section| match section.shown {
+        Shown::Since(change) if version.has(change) => Shown::ByDefault,
+        Shown::Since(_) => Shown::ByName,
+        shown => shown,
+    };
     let names = |word: &[u8], section: &Section| match word.to_ascii_lowercase().as_slice() {
-        b"default" => section.shown == Shown::ByDefault,
-        b"all" | b"everything" => section.shown != Shown::ByName,
+        b"default" => shown(section) == Shown::ByDefault,
+        b"all" | b"everything" => shown(section) != Shown::ByName,
         b"module_list" => section.name == "modules",
         word => section.name.as_bytes() == word,
     };
     let is_chosen = |section: &&Section| match words.len() {
-        0 => section.shown == Shown::ByDefault,
+        0 => shown(section) == Shown::ByDefault,
         _ => words.iter().any(|word| names(word, section)),
     };
     sections.iter().filter(is_chosen).collect()
@@ -102,9 +111,9 @@ fn info(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         Mode::Standalone | Mode::Cluster => SECTIONS,
         Mode::Sentinel => SENTINEL_SECTIONS,
     };
-    let chosen = chosen(sections, c.args.from(1));
+    let chosen = chosen(sections, c.args.from(1), c.core.config.redis_version);
     let has = |name| chosen.iter().any(|section| section.name == name);
-    let wanted = Wanted { per_command: has("commandstats") || has("latencystats"), channels: has("stats") };
+    let wanted = ExtraFigures { per_command: has("commandstats") || has("latencystats"), channels: has("stats") };
     Ok(Action::Gather(match (has("keysizes"), c.in_exec) {
         (false, _) => written(chosen, wanted, KeySizes::default()),
         (true, false) => key_sizes::counted(c.core.node.cores, move |sizes| written(chosen, wanted, sizes)),
@@ -113,7 +122,7 @@ fn info(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 }
 
 /// Asks all cores for their figures, and writes the sections.
-fn written(chosen: Vec<&'static Section>, wanted: Wanted, key_sizes: KeySizes) -> Gather {
+fn written(chosen: Vec<&'static Section>, wanted: ExtraFigures, key_sizes: KeySizes) -> Gather {
     let job = move |core: &mut crate::core::Core| CoreFigures::take(core, wanted);
     let gather = Gather::all(job, move |core, _, parts, reply| {
         let figures = Figures { key_sizes, ..Figures::of(core, parts) };
@@ -171,7 +180,7 @@ mod tests {
 
     fn names(words: &[&str]) -> Vec<&'static str> {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        chosen(SECTIONS, ArgsBuf::from_slices(&words).args()).iter().map(|section| section.name).collect()
+        chosen(SECTIONS, ArgsBuf::from_slices(&words).args(), Version::BASE).iter().map(|section| section.name).collect()
     }
 
     #[test]
@@ -180,7 +189,7 @@ mod tests {
         let default = [&default[..], &["cluster", "keyspace"]].concat();
         assert_eq!(names(&[]), default);
         assert_eq!(names(&["DEFAULT"]), default);
-        assert_eq!(names(&["all"]).len(), SECTIONS.len() - 1);
+        assert_eq!(names(&["all"]).len(), SECTIONS.len() - 3);
         assert_eq!(names(&["keyspace", "Server", "nosuch", "server"]), ["server", "keyspace"]);
         assert_eq!(names(&["default", "cores"]).len(), default.len() + 1);
     }

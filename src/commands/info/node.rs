@@ -140,6 +140,7 @@ pub fn clients(f: &Figures, text: &mut String) {
         "pubsub_clients" => f.clients.subscribed,
         "watching_clients" => f.clients.watching,
         "clients_in_timeout_table" => f.clients.with_timeout,
+        "active_clients" => f.clients.active,
         "total_watched_keys" => f.clients.watched_keys,
         "total_blocking_keys" => f.cores.iter().map(|core| core.awaited_keys.0).sum::<usize>(),
         "total_blocking_keys_on_nokey" => f.cores.iter().map(|core| core.awaited_keys.1).sum::<usize>(),
@@ -190,6 +191,7 @@ pub fn memory(f: &Figures, text: &mut String) {
         "allocator_allocated" => used,
         "allocator_active" => resident,
         "allocator_resident" => resident,
+        "allocator_muzzy" => 0,
         "total_system_memory" => total_system,
         "total_system_memory_human" => human(total_system),
         "used_memory_lua" => interpreters,
@@ -219,11 +221,24 @@ pub fn memory(f: &Figures, text: &mut String) {
         "mem_not_counted_for_evict" => f.node.uncounted_memory(&f.config),
         "mem_replication_backlog" => stream_bytes.min(f.config.repl_backlog_size),
         "mem_total_replication_buffers" => stream_bytes,
+    );
+    memory_by_use(f, text);
+}
+
+fn memory_by_use(f: &Figures, text: &mut String) {
+    lines!(text,
+        "mem_replica_full_sync_buffer" => 0,
         "mem_clients_slaves" => 0,
         "mem_clients_normal" => f.clients.memory,
+        "mem_clients_normal_shared" => 0,
+        "mem_clients_normal_unshared" => 0,
+        "mem_cluster_slot_migration_output_buffer" => 0,
+        "mem_cluster_slot_migration_input_buffer" => 0,
+        "mem_cluster_slot_migration_input_buffer_peak" => 0,
         "mem_cluster_links" => 0,
         "mem_aof_buffer" => 0,
         "mem_allocator" => "mimalloc",
+        "mem_overhead_db_hashtable_rehashing" => 0,
         "active_defrag_running" => 0,
         "lazyfree_pending_objects" => f.trash_pending,
         "lazyfreed_objects" => f.trash_freed,

@@ -1,12 +1,12 @@
 //! One command's definition as COMMAND INFO and COMMAND DOCS write it, in RESP2 and RESP3.
 
 use crate::core::registry::Registered;
-use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, BeginSearch, FindKeys, KeyAccess, KeySpec, LegacyRange};
-use kvshard::{Flags, Reply};
+use kvshard::command::{Arg, ArgFlags, ArgKind, BeginSearch, FindKeys, KeyAccess, KeySpec, LegacyRange};
+use kvshard::{Change, Flags, Reply};
 
 /// COMMAND INFO's ten elements.
 pub fn info(r: &mut Reply<'_>, command: &Registered) {
-    let (spec, flags) = (command.spec, command.spec.flags_in(r.version));
+    let (spec, flags) = (command.spec, command.flags());
     let range = LegacyRange::of(spec);
     let movable = if range.movable { Flags::MOVABLE_KEYS } else { Flags::NONE };
     r.array(10);
@@ -17,11 +17,7 @@ pub fn info(r: &mut Reply<'_>, command: &Registered) {
     r.integer(range.first.into());
     r.integer(range.last.into());
     r.integer(range.step.into());
-    let categories: Vec<String> = AclCategory::NAMES
-        .iter()
-        .filter(|(category, _)| spec.acl_categories().has(*category))
-        .map(|(_, name)| format!("@{name}"))
-        .collect();
+    let categories: Vec<String> = spec.acl_names().map(|name| format!("@{name}")).collect();
     names(r, categories.iter().map(String::as_str));
     r.set(spec.tips.len());
     spec.tips.iter().for_each(|tip| r.bulk(tip.as_bytes()));
@@ -100,6 +96,7 @@ pub fn docs(r: &mut Reply<'_>, command: &Registered) {
         .into_iter()
         .filter_map(|(is, name)| is.then_some(name))
         .collect();
+    let has_args = spec.args.iter().any(|arg| arg.is_in(r.version));
     let present = [
         summary.is_some(),
         complexity.is_some(),
@@ -107,7 +104,7 @@ pub fn docs(r: &mut Reply<'_>, command: &Registered) {
         spec.deprecated.is_some(),
         replacement.is_some(),
         !spec.history.is_empty(),
-        !spec.args.is_empty(),
+        has_args,
         !command.subcommands.is_empty(),
     ];
     r.map(2 + present.iter().filter(|is| **is).count());
@@ -130,7 +127,7 @@ pub fn docs(r: &mut Reply<'_>, command: &Registered) {
             r.bulk(change.as_bytes());
         }
     }
-    if !spec.args.is_empty() {
+    if has_args {
         r.bulk(b"arguments");
         arguments(r, spec.args);
     }
@@ -145,11 +142,13 @@ pub fn docs(r: &mut Reply<'_>, command: &Registered) {
 }
 
 fn arguments(r: &mut Reply<'_>, args: &[Arg]) {
-    r.array(args.len());
-    args.iter().for_each(|arg| argument(r, arg));
+    let version = r.version;
+    let shown = args.iter().filter(|arg| arg.is_in(version));
+    r.array(shown.clone().count());
+    shown.for_each(|arg| argument(r, arg, version.has(Change::RevisedDocs)));
 }
 
-fn argument(r: &mut Reply<'_>, arg: &Arg) {
+fn argument(r: &mut Reply<'_>, arg: &Arg, is_revised: bool) {
     let (kind, key, inner) = match arg.kind {
         ArgKind::String => ("string", None, None),
         ArgKind::Integer => ("integer", None, None),
@@ -162,7 +161,9 @@ fn argument(r: &mut Reply<'_>, arg: &Arg) {
         ArgKind::OneOf(inner) => ("oneof", None, Some(inner)),
         ArgKind::Block(inner) => ("block", None, Some(inner)),
     };
+    let has_display_text = is_revised && inner.is_none();
     let optional = [
+        has_display_text,
         key.is_some(),
         arg.token.is_some(),
         arg.since.is_some(),
@@ -171,8 +172,11 @@ fn argument(r: &mut Reply<'_>, arg: &Arg) {
         inner.is_some(),
     ];
     r.map(2 + optional.iter().filter(|is| **is).count());
-    r.text_entry("name", arg.name);
+    r.text_entry("name", if is_revised { arg.later_name } else { arg.name });
     r.text_entry("type", kind);
+    if has_display_text {
+        r.text_entry("display_text", arg.display_text);
+    }
     if let Some(key) = key {
         r.bulk(b"key_spec_index");
         r.integer(key.into());

@@ -9,9 +9,9 @@ use super::help::write_help;
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::core::registry::{Registered, Registry};
 use kvshard::command::{
-    AclCategory, Arg, ArgFlags, ArgKind, BeginSearch, Command, FindKeys, KeyAccess, KeyUse, key_uses, listed_keys,
+    AclCategory, Arg, ArgFlags, ArgKind, BeginSearch, Command, FindKeys, KeyAccess, KeyUse, Revision, key_uses, listed_keys,
 };
-use kvshard::{Error, Flags, Group, Reply, Route, Spec, glob};
+use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec, glob};
 
 pub static COMMANDS: &[&NodeCommand] = &[
     &COMMAND,
@@ -34,6 +34,10 @@ const COMMON: Spec = Spec {
     ..Spec::DEFAULT
 };
 const NAMES: &[Arg] = &[Arg::new("command-name", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE))];
+const LINE: &[Arg] = &[
+    Arg::new("command", ArgKind::String).new_form(),
+    Arg::new("arg", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)).new_form(),
+];
 const ANY_ORDER: &[&str] = &["nondeterministic_output_order"];
 const PER_COMMAND: &str = "O(N) in the number of commands asked for";
 
@@ -97,9 +101,9 @@ pub static COMMAND_LIST: NodeCommand = Command {
 /// The argument of COMMAND LIST FILTERBY.
 enum Filter<'a> {
     All,
-    /// Matches no command: for an unknown category, and for modules, which kvcore does not have.
+    /// Matches no command: for modules, which kvcore does not have.
     None,
-    Category(AclCategory),
+    Category(&'a [u8]),
     Pattern(&'a [u8]),
 }
 
@@ -108,7 +112,7 @@ impl Filter<'_> {
         match self {
             Filter::All => true,
             Filter::None => false,
-            Filter::Category(category) => spec.acl_categories().any(*category),
+            Filter::Category(category) => spec.acl_names().any(|name| category.eq_ignore_ascii_case(name.as_bytes())),
             Filter::Pattern(pattern) => glob::matches(pattern, spec.name.as_bytes(), true),
         }
     }
@@ -119,10 +123,7 @@ fn list(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let filter = match args.len() {
         2 => Filter::All,
         5 if args.is(2, "filterby") && args.is(3, "module") => Filter::None,
-        5 if args.is(2, "filterby") && args.is(3, "aclcat") => {
-            let named = AclCategory::NAMES.iter().find(|(_, name)| args.is(4, name));
-            named.map_or(Filter::None, |&(category, _)| Filter::Category(category))
-        }
+        5 if args.is(2, "filterby") && args.is(3, "aclcat") => Filter::Category(args.at(4)),
         5 if args.is(2, "filterby") && args.is(3, "pattern") => Filter::Pattern(args.at(4)),
         _ => return Err(Error::Syntax),
     };
@@ -196,6 +197,8 @@ pub static COMMAND_GETKEYS: NodeCommand = Command {
         summary: "Picks the keys out of a command line.",
         complexity: "O(N) in the number of arguments",
         arity: -4,
+        revisions: &[(Change::GetKeysOfBareCommand, Revision::Arity(-3))],
+        args: LINE,
         ..COMMON
     },
     run: get_keys,
@@ -215,6 +218,8 @@ pub static COMMAND_GETKEYSANDFLAGS: NodeCommand = Command {
         summary: "Picks the keys out of a command line and says how they are used.",
         complexity: "O(N) in the number of arguments",
         arity: -4,
+        revisions: &[(Change::GetKeysOfBareCommand, Revision::Arity(-3))],
+        args: LINE,
         ..COMMON
     },
     run: get_keys_and_flags,
@@ -248,9 +253,8 @@ fn keys_of_line(c: &Call<'_>) -> Result<Vec<KeyUse>, Error> {
         return Err(Error::Text("ERR Invalid number of arguments specified for command"));
     }
     let mut keys = Vec::new();
-    // Before 7.2 the empty word in MIGRATE with KEYS counts as a key.
-    let is_exact =
-        c.core.config.has(kvshard::Change::ExactGetKeys) && spec.keys.iter().any(|key| key.access.has(KeyAccess::INCOMPLETE));
+    // The key specs alone would take the empty word in MIGRATE with KEYS for a key.
+    let is_exact = spec.keys.iter().any(|key| key.access.has(KeyAccess::INCOMPLETE));
     let found = if is_exact { key_uses(spec, line, &mut keys) } else { listed_keys(spec, line, &mut keys) };
     // A count of 0 keys is invalid here, even if the command has other keys.
     let counts_none = spec.keys.iter().any(|key| match (key.begin, key.find) {

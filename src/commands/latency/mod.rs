@@ -12,9 +12,9 @@ use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::counters::{BUCKETS, Counters};
 use crate::core::registry::Registered;
 use crate::observe::latency::LatencyMonitor;
-use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
+use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::reply::Aggregate;
-use kvshard::{Error, Flags, Group, Reply, Route, Spec};
+use kvshard::{Change, Error, Flags, Group, Reply, Route, Spec};
 use std::collections::BTreeSet;
 
 pub static COMMANDS: &[&NodeCommand] = &[
@@ -135,6 +135,7 @@ pub static LATENCY_RESET: NodeCommand = Command {
         arity: -2,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         args: &[Arg::new("event", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE))],
+        revisions: &[(Change::RoutingTips, Revision::Tips(&["request_policy:all_nodes", "response_policy:agg_sum"]))],
         ..SPEC
     },
     run: reset,

@@ -20,6 +20,7 @@ use crate::observe::log;
 use crate::persistence::aof_reader::{AofReader, Command, Corrupt, End, Step};
 use crate::persistence::disk::{FileLayer, create_directory};
 use crate::persistence::manifest::{Entry, Kind, Manifest, store};
+use crate::persistence::segment::Line;
 use crate::persistence::spanning::OperationId;
 use crate::persistence::staged::Joiner;
 use kvshard::command::Split;
@@ -39,19 +40,19 @@ const RDB_MAGIC: &[u8] = b"REDIS";
 const VALKEY_MAGIC: &[u8] = b"VALKEY";
 
 /// Where the append-only files are.
-pub(super) struct Place {
+pub(super) struct AofLocation {
     pub directory: PathBuf,
     /// `appendfilename`: the prefix of the file names.
     pub stem: String,
     pub manifest: PathBuf,
 }
 
-impl Place {
+impl AofLocation {
     fn of(config: &Config) -> Self {
         let directory = config.appenddirname.path().to_owned();
         let stem = config.appendfilename.path().display().to_string();
         let manifest = directory.join(format!("{stem}.manifest"));
-        Place { directory, stem, manifest }
+        AofLocation { directory, stem, manifest }
     }
 
     fn manifest_name(&self) -> String {
@@ -61,7 +62,7 @@ impl Place {
 
 /// Reads the manifest, if there is one. Also needed when the AOF is not loaded, as it may be enabled later.
 pub(super) fn manifest(config: &Config) -> Result<Manifest, LoadError> {
-    let Place { manifest: path, .. } = Place::of(config);
+    let AofLocation { manifest: path, .. } = AofLocation::of(config);
     let text = match std::fs::read(&path) {
         Ok(text) => text,
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -82,7 +83,7 @@ impl Coordinator {
     /// Loads the files in the manifest, or a plain append-only file from before Redis 7.
     pub(super) fn load_append_only(&self, disk: &mut impl FileLayer, to: LoadTo) -> Result<Loaded, LoadError> {
         let config = self.node.current_config();
-        let place = Place::of(&config);
+        let place = AofLocation::of(&config);
         let manifest = upgraded(disk, &place, manifest(&config)?)?;
         if place.directory.is_dir() {
             leftovers::remove(disk, &place.directory);
@@ -113,8 +114,8 @@ impl Coordinator {
 }
 
 /// Redis 7 moves a plain append-only file into the directory, as the base of a new manifest.
-fn upgraded(disk: &mut impl FileLayer, place: &Place, manifest: Manifest) -> Result<Manifest, LoadError> {
-    let Place { directory, stem, .. } = place;
+fn upgraded(disk: &mut impl FileLayer, place: &AofLocation, manifest: Manifest) -> Result<Manifest, LoadError> {
+    let AofLocation { directory, stem, .. } = place;
     let plain = Path::new(stem);
     let moved = directory.join(stem);
     let is_empty = manifest.base().is_none() && manifest.incremental().is_empty();
@@ -145,7 +146,7 @@ fn upgraded(disk: &mut impl FileLayer, place: &Place, manifest: Manifest) -> Res
 }
 
 /// Total size of all files in bytes. A missing file is fatal, as its contents are unknown.
-fn total_bytes(place: &Place, manifest: &Manifest) -> Result<u64, LoadError> {
+fn total_bytes(place: &AofLocation, manifest: &Manifest) -> Result<u64, LoadError> {
     manifest.load_order().try_fold(0, |sum, entry| {
         let path = entry.path(&place.directory);
         match std::fs::metadata(&path) {
@@ -166,7 +167,7 @@ impl Session<'_> {
         &mut self,
         disk: &mut impl FileLayer,
         config: &Config,
-        place: &Place,
+        place: &AofLocation,
         manifest: &Manifest,
     ) -> Result<(), LoadError> {
         let files = manifest.load_order().count();
@@ -272,11 +273,11 @@ impl Session<'_> {
 pub(super) struct Subject<'p> {
     pub name: String,
     pub path: PathBuf,
-    pub place: &'p Place,
+    pub place: &'p AofLocation,
 }
 
 impl<'p> Subject<'p> {
-    pub fn of(place: &'p Place, entry: &Entry) -> Self {
+    pub fn of(place: &'p AofLocation, entry: &Entry) -> Self {
         Subject { name: String::from_utf8_lossy(&entry.name).into_owned(), path: entry.path(&place.directory), place }
     }
 
@@ -302,7 +303,18 @@ impl<'p> Subject<'p> {
     }
 
     pub fn remedy(&self) -> String {
-        format!("Make a backup of the directory, then run kvcore --check-aof --fix {}", self.place.manifest.display())
+        format!("Make a backup of the directory, then run kvcore --check-aof --fix {}", self.to_fix().display())
+    }
+
+    /// What `--check-aof --fix` is to be given. Through the manifest it cuts segments, but of other files only the last.
+    pub fn to_fix(&self) -> &Path {
+        let manifest = std::fs::read(&self.place.manifest).ok().and_then(|text| Manifest::parse(&text).ok());
+        let paths = |manifest: &Manifest| manifest.incremental().iter().map(|entry| entry.path(&self.place.directory)).collect();
+        let incremental: Vec<_> = manifest.as_ref().map_or_else(Vec::new, paths);
+        // This file's own first line may be what is damaged.
+        let is_segment = incremental.contains(&self.path) && incremental.iter().any(|path| Line::begins(path));
+        let last = manifest.and_then(|manifest| Some(manifest.load_order().last()?.path(&self.place.directory)));
+        if is_segment || last.as_ref() == Some(&self.path) { &self.place.manifest } else { &self.path }
     }
 }
 

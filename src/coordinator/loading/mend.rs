@@ -10,7 +10,8 @@
 //!    had seen is lost as well, the operation and everything after it are truncated (see
 //!    [`recovery`](crate::persistence::recovery)).
 //!
-//! Afterwards redis-server would load the same data from the files. Intact files are not modified.
+//! Afterwards redis-server would load the same data from the files. Intact files are not modified, and whatever is truncated is
+//! [kept](crate::persistence::cut).
 //!
 //! Segments may be preallocated, so trailing zeros are not part of a file. After a complete command they are truncated even with
 //! `aof-load-truncated no`, as no data is lost.
@@ -18,25 +19,22 @@
 //! Memory: the decoded annotations of all files, about as many bytes as the operations over several shards occupy in the files.
 
 use super::LoadError;
-use super::aof::{Place, Subject, fatal};
+use super::aof::{AofLocation, Subject, fatal};
+use super::edits::check_order;
 use crate::config::Config;
 use crate::config::structures::os_reason;
 use crate::core::shared::Node;
 use crate::observe::{clock, log};
 use crate::persistence::aof_reader::{AofReader, End, Step};
+use crate::persistence::cut::{cut_off, without_zeros};
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::{Entry, Manifest};
-use crate::persistence::recovery::{Completion, Contents, Recovery, Survey, recover};
+use crate::persistence::recovery::{Contents, Recovery, Survey, recover};
 use crate::persistence::segment::{SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{OperationId, SegmentSeq};
 use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-
-/// Bytes read at a time when scanning for a file's trailing zeros.
-const TAIL_BYTES: u64 = 64 << 10;
 
 /// The result of scanning one file.
 struct Surveyed<'p> {
@@ -52,7 +50,7 @@ pub(super) fn mend(
     disk: &mut impl FileLayer,
     node: &Node,
     config: &Config,
-    place: &Place,
+    place: &AofLocation,
     manifest: &Manifest,
 ) -> Result<OperationId, LoadError> {
     let mut contents = Vec::new();
@@ -75,6 +73,10 @@ pub(super) fn mend(
         log::warning(&format!(
             "Operation {operation} had a part in segment {segment}, which the manifest no longer names: it stays incomplete"
         ));
+    }
+    for (contents, subject) in contents.iter().zip(&subjects) {
+        let bytes = recovery.cuts.get(&contents.segment).unwrap_or(&contents.bytes);
+        check_order(&node.registry, subject, *bytes, &recovery.completions_of(contents.segment))?;
     }
     // If the process was killed, a file's tail may be in the page cache only. Other files are about to be completed from it, and
     // the node will append to later ones: a power failure must not lose this tail and keep those writes.
@@ -118,8 +120,7 @@ fn repair(
         }
     }
     for (contents, subject) in contents.iter().zip(subjects) {
-        let completions: Vec<&Completion> =
-            recovery.completions.iter().filter(|completion| completion.segment == contents.segment).collect();
+        let completions = recovery.completions_of(contents.segment);
         if !completions.is_empty() {
             let mut encoder = SegmentEncoder::new(false);
             let mut bytes = Vec::new();
@@ -138,7 +139,7 @@ fn repair(
 }
 
 /// Scans all files, as many in parallel as there are CPUs.
-fn survey_all<'p>(node: &Node, place: &'p Place, entries: &[Entry]) -> Result<Vec<Surveyed<'p>>, LoadError> {
+fn survey_all<'p>(node: &Node, place: &'p AofLocation, entries: &[Entry]) -> Result<Vec<Surveyed<'p>>, LoadError> {
     let (next, threads) = (AtomicUsize::new(0), crate::wait::threads().min(entries.len()));
     let work = || {
         let mut surveyed = Vec::new();
@@ -164,11 +165,13 @@ fn survey_all<'p>(node: &Node, place: &'p Place, entries: &[Entry]) -> Result<Ve
     Ok(all.into_iter().map(|(_, surveyed)| surveyed).collect())
 }
 
-fn survey<'p>(node: &Node, place: &'p Place, entry: &Entry) -> Result<Surveyed<'p>, LoadError> {
+fn survey<'p>(node: &Node, place: &'p AofLocation, entry: &Entry) -> Result<Surveyed<'p>, LoadError> {
     let subject = Subject::of(place, entry);
     let mut source = subject.open()?;
     let bytes = source.len;
-    source.limit(without_zeros(&subject.path, bytes).or_else(|error| subject.unreadable(&error))?);
+    source.limit(
+        File::open(&subject.path).and_then(|file| without_zeros(&file, bytes)).or_else(|error| subject.unreadable(&error))?,
+    );
     let mut survey = Survey::new(SegmentSeq(entry.seq));
     let mut reader = AofReader::new().with_annotations();
     loop {
@@ -233,7 +236,7 @@ pub(super) fn cut_tail(
             "Unexpected end of file reading the append only file {name}, at offset {offset}. You can: 1) Make a backup of your AOF file, \
              then use kvcore --check-aof --fix {}. 2) Alternatively you can set the 'aof-load-truncated' configuration option to yes and \
              restart the server.",
-            subject.place.manifest.display()
+            subject.to_fix().display()
         ));
     }
     if loses && !may_be_cut {
@@ -257,28 +260,13 @@ pub(super) fn cut_tail(
 }
 
 fn truncate(disk: &mut impl FileLayer, subject: &Subject<'_>, offset: u64) -> Result<(), LoadError> {
-    let cut = File::options().write(true).open(&subject.path).and_then(|file| {
-        file.set_len(offset)?;
-        disk.sync(&file)
-    });
-    cut.or_else(|error| fatal(format!("Error truncating the AOF file {}: {}", subject.name, os_reason(&error))))
-}
-
-/// The length of a file without its trailing zeros.
-fn without_zeros(path: &Path, len: u64) -> io::Result<u64> {
-    let file = File::open(path)?;
-    let mut end = len;
-    let mut block = Vec::new();
-    while end > 0 {
-        let start = end.saturating_sub(TAIL_BYTES);
-        block.resize((end - start) as usize, 0);
-        file.read_exact_at(&mut block, start)?;
-        match block.iter().rposition(|&byte| byte != 0) {
-            Some(last) => return Ok(start + last as u64 + 1),
-            None => end = start,
-        }
-    }
-    Ok(0)
+    let name = &subject.name;
+    let kept = cut_off(disk, &subject.path, offset).or_else(|error| {
+        let why = os_reason(&error);
+        fatal(format!("Error truncating the AOF file {name}: {why}. Its directory needs room for a copy of what is cut off"))
+    })?;
+    kept.iter().for_each(|kept| log::warning(&format!("What is cut off the AOF {name} is kept in {}", kept.display())));
+    Ok(())
 }
 
 #[cfg(test)]
@@ -289,19 +277,8 @@ mod tests {
     use crate::persistence::testing::Owned;
     use crate::simulation::node::lone_engine;
     use crate::simulation::random::Random;
-
-    #[test]
-    fn zeros_at_the_end_are_no_part_of_a_file() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let path = directory.path().join("file");
-        let block = TAIL_BYTES as usize;
-        for (data, zeros) in
-            [(0, 0), (0, 5), (1, 0), (7, 3), (7, block), (block, block), (block - 1, 3 * block + 1), (3 * block, 1)]
-        {
-            std::fs::write(&path, [vec![b'x'; data], vec![0; zeros]].concat()).expect("written");
-            assert_eq!(without_zeros(&path, (data + zeros) as u64).expect("read"), data as u64, "{data} and {zeros}");
-        }
-    }
+    use std::io;
+    use std::os::unix::fs::FileExt;
 
     /// Otherwise, after a kill, a power failure could restore the old manifest although startup has used the new one.
     #[test]
@@ -311,8 +288,8 @@ mod tests {
         let entries = files.open_segments(&stem, 1, 1).expect("there are numbers left");
         std::fs::write(entries[0].path(&directory), "").expect("written");
         let (engine, mut disk) = (lone_engine().0, Noting::default());
-        let place = Place { manifest: directory.join("file.manifest"), directory, stem };
-        assert!(mend(&mut disk, &engine.core.node, &Config::default(), &place, &files).is_ok());
+        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
+        assert!(mend(&mut disk, &engine.host.core.node, &Config::default(), &place, &files).is_ok());
         assert_eq!(disk.0, ["sync".to_owned(), format!("sync {}", folder.path().display()), "sync .".to_owned()]);
     }
 
@@ -327,8 +304,8 @@ mod tests {
         std::fs::write(path(&first), &head).expect("written");
         let text = [head.clone(), Line::after(SegmentSeq(first.seq), head.len() as u64)].concat();
         std::fs::write(path(&second), &text).expect("written");
-        let place = Place { manifest: directory.join("file.manifest"), directory, stem };
-        let node = lone_engine().0.core.node.clone();
+        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
+        let node = lone_engine().0.host.core.node.clone();
         for _start in 0..2 {
             assert!(mend(&mut Noting::default(), &node, &Config::default(), &place, &files).is_ok());
             assert_eq!(std::fs::read(path(&second)).expect("read"), [&text, SETTLED].concat());
@@ -360,8 +337,8 @@ mod tests {
             Ok(())
         }
 
-        fn create(&mut self, _: &Path) -> io::Result<File> {
-            unreachable!("files are mended in place")
+        fn create(&mut self, path: &Path) -> io::Result<File> {
+            File::create(path)
         }
 
         fn rename(&mut self, _: &Path, _: &Path) -> io::Result<()> {
@@ -409,14 +386,16 @@ mod tests {
         let (stem, directory, mut files) = ("file".to_owned(), folder.path().to_owned(), Manifest::default());
         let entries = files.open_segments(&stem, 1, 9).expect("there are numbers left");
         let paths: Vec<_> = entries.iter().map(|entry| entry.path(&directory)).collect();
-        let place = Place { manifest: directory.join("file.manifest"), directory, stem };
-        let (node, config) = (lone_engine().0.core.node.clone(), Config::default());
+        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
+        let (node, config) = (lone_engine().0.host.core.node.clone(), Config::default());
         for seed in 0..60 {
             let texts = after_a_power_cut(&mut Random::new(seed));
             // Runs two startups; returns whether the first succeeds, and the files after the second.
             let starts = |steps| {
+                for file in std::fs::read_dir(folder.path()).expect("listed") {
+                    std::fs::remove_file(file.expect("listed").path()).expect("removed");
+                }
                 for (path, text) in paths.iter().zip(&texts) {
-                    let _none_at_first = std::fs::remove_file(path);
                     std::fs::write(path, text).expect("written");
                 }
                 let [first, second] =

@@ -10,6 +10,7 @@
 //! that is larger. For the cost of an append-only file's annotations, see [`mend`].
 
 mod aof;
+mod edits;
 mod leftovers;
 mod mend;
 mod rdb;
@@ -78,9 +79,12 @@ impl Coordinator {
     pub(super) fn load(&self, disk: &mut impl FileLayer, config: &Config, loads: bool) -> Result<Loaded, LoadError> {
         leftovers::remove(disk, Path::new("."));
         if config.appendonly {
-            return self.load_append_only(disk, LoadTo::Shards);
+            let loaded = self.load_append_only(disk, LoadTo::Shards)?;
+            warn_of_ignored_files(config, &loaded.manifest);
+            return Ok(loaded);
         }
         let manifest = aof::manifest(config)?;
+        warn_of_ignored_files(config, &manifest);
         if !loads {
             return Ok(Loaded { manifest, ..Loaded::default() });
         }
@@ -101,6 +105,18 @@ impl Coordinator {
         }
         Ok(Loaded { manifest, next_operation: OperationId::default(), stored })
     }
+}
+
+/// Names the files in `dir` that `appendonly` keeps from being loaded. Somebody may have put them there to restore a backup.
+fn warn_of_ignored_files(config: &Config, manifest: &Manifest) {
+    let (snapshot, directory) = (config.dbfilename.path().display(), config.appenddirname.path().display());
+    let remedy = "To load it, start with appendonly no, then run CONFIG SET appendonly yes.";
+    log::warning(&match (config.appendonly, config.dbfilename.path().exists(), manifest.load_order().next().is_some()) {
+        (true, true, false) => format!("{snapshot} is ignored, because appendonly is yes: the node starts empty. {remedy}"),
+        (true, true, true) => format!("{snapshot} is ignored, because appendonly is yes: the data comes from {directory}."),
+        (false, false, true) => format!("{directory} is ignored, because appendonly is no: the node starts empty."),
+        _ => return,
+    });
 }
 
 impl Coordinator {
@@ -467,10 +483,10 @@ mod tests {
     /// A core that had ended the load would log a replayed command, such as a FLUSHDB, as a new write.
     #[test]
     fn no_core_ends_a_failed_load_while_commands_may_come() {
-        let node = crate::simulation::node::lone_engine().0.core.node.clone();
+        let node = crate::simulation::node::lone_engine().0.host.core.node.clone();
         let [(to_first, _stuck), (to_second, steps)] = [(); 2].map(|()| unbounded());
         let to_cores = ToCores::new(vec![to_first, to_second], std::sync::Arc::new(|_| {}));
-        let coordinator = Coordinator { node, orders: unbounded().1, to_cores, aof: None };
+        let coordinator = Coordinator::new(node, unbounded().1, to_cores);
         let session = Session::begin(&coordinator, 0, LoadRules::default(), LoadTo::EmptiedShards);
         coordinator.node.shutdown.request();
         assert!(session.finish::<()>(Err(LoadError::NodeEnds), false).is_err());
@@ -480,14 +496,9 @@ mod tests {
     /// A core that is behind would empty its shard after clients have written to it.
     #[test]
     fn a_failed_load_ends_when_all_cores_have_ended_it() {
-        let node = crate::simulation::node::lone_engine().0.core.node.clone();
+        let node = crate::simulation::node::lone_engine().0.host.core.node.clone();
         let (inbox, steps) = unbounded();
-        let coordinator = Coordinator {
-            node,
-            orders: unbounded().1,
-            to_cores: ToCores::new(vec![inbox], std::sync::Arc::new(|_| {})),
-            aof: None,
-        };
+        let coordinator = Coordinator::new(node, unbounded().1, ToCores::new(vec![inbox], std::sync::Arc::new(|_| {})));
         let session = Session::begin(&coordinator, 0, LoadRules::default(), LoadTo::EmptiedShards);
         std::thread::scope(|scope| {
             scope.spawn(|| {

@@ -1,22 +1,26 @@
-//! A core's part in a cluster: it [`redirect`]s clients, and sends keys ([`migrate`]) and slots ([`departure`]) to other nodes.
+//! A core's slots that are changing their node: it [`export`]s them, and deletes the keys of those that the node has lost.
 
-pub mod departure;
-pub mod migrate;
-pub mod redirect;
+mod export;
 
-use hashbrown::HashSet;
+use crate::cluster::slot_map::SlotAccess;
+use crate::core::Core;
+use crate::dispatch::host::Host;
+use crate::dispatch::publish;
+use crate::dispatch::txn::Transactions;
+use crate::exchange::peers::ToPeers;
 use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::waiters::Waiter;
 
-/// A core's slots that are changing their node.
+/// Keys of lost slots that a core deletes per turn: about 0.2 ms of work, for which the clients that it redirects have to wait.
+const DROPPED_A_TURN: usize = 200;
+
 #[derive(Default)]
 pub struct MovingSlots {
     /// Slots whose keys must be deleted because another node owns them.
     slots_to_drop: Vec<SlotId>,
-    /// Keys of importing slots that must not be evicted; see [`Engine::note_import`](super::Engine::note_import).
-    arriving_keys: HashSet<Box<[u8]>>,
     /// Progress of copying slots to another node; `None` if no slots are being exported.
-    exporting: Option<departure::Exporting>,
-    snapshotting: Option<departure::Snapshotting>,
+    exporting: Option<export::Exporting>,
+    snapshotting: Option<export::Snapshotting>,
 }
 
 impl MovingSlots {
@@ -28,7 +32,68 @@ impl MovingSlots {
         self.exporting.is_some()
     }
 
-    pub fn arriving_keys(&self) -> &HashSet<Box<[u8]>> {
-        &self.arriving_keys
+    /// Schedules the deletion of the keys in `slots`; each turn deletes some.
+    pub fn drop_keys(&mut self, core: &Core, slots: &[SlotId]) {
+        self.slots_to_drop.extend(core.own_slots(slots.iter().copied()));
     }
+
+    /// Deletes some keys of the slots in `slots_to_drop`. The core sleeps briefly between two calls, so that threads that wake on
+    /// its CPU need not wait for the scheduler's next tick.
+    pub fn continue_dropping(&mut self, host: &mut Host) {
+        if self.slots_to_drop.is_empty() || !host.queue.locks().is_quiet() {
+            return;
+        }
+        let (mut left, map) = (DROPPED_A_TURN, host.core.slots().cloned());
+        let Some(shard) = &mut host.core.shard else { return };
+        while let Some(slot) = self.slots_to_drop.last().copied().filter(|_| left > 0) {
+            // The node may have regained the slot.
+            let stays = map.as_ref().is_some_and(|map| map.has_keys(slot));
+            let dropped = if stays { 0 } else { shard.drop_slot(slot, left) };
+            left -= dropped;
+            if left > 0 {
+                self.slots_to_drop.pop();
+            }
+        }
+        host.core.count_dirty((DROPPED_A_TURN - left) as u64);
+        publish::pending_events(&mut host.core, &mut host.mesh);
+    }
+}
+
+/// After the slot map has changed, unblocks or unsubscribes the clients whose keys or channels are in slots that this node
+/// has lost.
+pub fn redirect_waiting(host: &mut Host) {
+    if host.core.shard.is_none() || !host.core.take_slot_change() {
+        return;
+    }
+    let (Some(map), Some(shard)) = (host.core.slots().cloned(), &mut host.core.shard) else { return };
+    let refusal = |waiter: &Waiter| {
+        let key = kvshard::keyspace::waiters::awaited_keys(waiter.spec, waiter.args.args()).first().copied()?;
+        map.refusal_to_wait(SlotId::of_key(waiter.args.args().at(key)), SlotAccess { writes: true, ..SlotAccess::default() })
+    };
+    let refused = shard.waiters.all().into_iter().filter_map(|waiter| Some((refusal(&waiter)?, waiter)));
+    let released: Vec<_> = refused.filter(|(_, waiter)| waiter.claim()).collect();
+    released.iter().for_each(|(_, waiter)| shard.waiters.remove(waiter.client));
+    host.evictor.follow_imports(&map);
+    host.core.leave_channels(|channel| !map.has_channels(SlotId::of_key(channel)));
+    released.iter().for_each(|(error, waiter)| host.release_waiter(waiter, error));
+}
+
+/// Reports to the peers executor the slots in which this core has keys.
+pub fn report_slots(host: &mut Host) {
+    let (own, node) = (host.core.own_slots(crate::cluster::slots::all()), host.core.node.clone());
+    host.with_shard_or_later(move |shard| {
+        let slots = own.iter().zip(shard.count_in_slots(&own)).filter(|(_, keys)| *keys > 0).map(|(slot, _)| *slot);
+        node.replication.tell(ToPeers::SlotsWithKeys(slots.collect()));
+    });
+}
+
+/// Deletes all keys of the node at once, and reports that to the peers executor.
+pub fn drop_all_keys(host: &mut Host, txns: &mut Transactions) {
+    txns.with_all_shards(host, |Host { core, .. }, shards| {
+        for slot in crate::cluster::slots::all() {
+            let dropped = shards[core.hasher.shard_of(slot)].drop_slot(slot, usize::MAX);
+            core.count_dirty(dropped as u64);
+        }
+        core.node.replication.tell(ToPeers::AllKeysDropped);
+    });
 }

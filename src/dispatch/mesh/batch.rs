@@ -1,10 +1,10 @@
 //! Commands on their way to another core's shard, and their replies on the way back.
 
 use crate::core::registry::Registered;
-use crate::core::reorder::Place;
+use crate::core::reorder::ReplyPlace;
 use crate::core::session::Session;
 use crate::core::tracking::Invalidation;
-use crate::dispatch::request::keys::KeyHint;
+use crate::dispatch::keys::KeyHint;
 use crate::exchange::ConnectionId;
 use crate::observe::memory::{Uncounted, allocated};
 use crate::observe::slowlog::SlowEntry;
@@ -20,7 +20,7 @@ pub struct Origin {
     pub core: ShardId,
     pub index: ConnectionId,
     pub generation: u32,
-    pub place: Place,
+    pub place: ReplyPlace,
 }
 
 /// The arguments of many commands in two allocations.
@@ -216,7 +216,8 @@ pub struct Replies {
     pub items: Vec<ReplyItem>,
     /// Bytes of the long replies that travel in buffers of their own.
     moved_bytes: usize,
-    /// Invalidations for the receiving core's clients, to be delivered after the replies: see [`invalidate`](crate::dispatch::notify::invalidate).
+    /// Invalidations for the receiving core's clients, to be delivered after the replies: see
+    /// [`invalidate`](crate::dispatch::invalidate).
     pub invalidations: Vec<Invalidation>,
 }
 
@@ -228,7 +229,7 @@ impl Replies {
 
     /// Ends a reply that was appended to `bytes`. A very long one takes the buffer with it, so that it is never copied.
     #[inline]
-    pub fn end(&mut self, origin: Origin, mut news: Option<Box<News>>) {
+    pub fn end(&mut self, origin: Origin, mut news: Option<Box<ReplyExtras>>) {
         let start = self.items.last().map_or(0, |item| item.end);
         if self.bytes.len() >= MOVED_BYTES_MIN + 8 * start && news.as_ref().is_none_or(|news| news.shared.is_empty()) {
             let earlier = self.bytes[..start].to_vec();
@@ -241,7 +242,7 @@ impl Replies {
 
     /// Adds the reply of a script or a transaction, and leaves `reply` empty. An empty one has exceeded the client's output limit.
     pub fn push(&mut self, origin: Origin, reply: &mut Vec<u8>) {
-        let mut news = reply.is_empty().then(|| Box::new(News { overflowed: true, ..News::default() }));
+        let mut news = reply.is_empty().then(|| Box::new(ReplyExtras { overflowed: true, ..ReplyExtras::default() }));
         if reply.len() >= MOVED_BYTES_MIN {
             self.moved_bytes += reply.len();
             news.get_or_insert_default().shared.push((0, std::mem::take(reply).into()));
@@ -261,12 +262,12 @@ pub struct ReplyItem {
     pub origin: Origin,
     /// End of the reply in `bytes`; it begins where the one before ends.
     pub end: usize,
-    pub news: Option<Box<News>>,
+    pub news: Option<Box<ReplyExtras>>,
 }
 
 /// Extra information that accompanies the replies of a few commands.
 #[derive(Default)]
-pub struct News {
+pub struct ReplyExtras {
     /// The client has blocked; there is no reply yet.
     pub waits: Option<(Wait, Arc<Waiter>)>,
     /// The reply exceeded the client's output limit and was dropped; the client must be disconnected.

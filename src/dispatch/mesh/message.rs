@@ -1,100 +1,89 @@
-//! What cores tell each other.
+//! What cores tell each other, and what the rooms of one core leave to each other.
 
-use super::batch::{Batch, Replies};
+use super::batch::{Batch, Origin, Replies};
+use super::fragments::Fragments;
+use super::pending::{Caller, PendingId};
+use super::transfer::{Acquire, Grant, Release};
 use crate::core::Core;
-use crate::core::command::{Needs, Part};
+use crate::core::command::{JobResult, Needs};
 use crate::core::connection::Connection;
+use crate::core::registry::Registered;
 use crate::core::tracking::Invalidation;
-use crate::dispatch::txn::pause::PauseId;
-use crate::dispatch::txn::pieces::Pieces;
-use crate::dispatch::txn::{Acquire, Grant, Release};
+use crate::exchange::ConnectionId;
 use crate::observe::slowlog::SlowEntry;
 #[cfg(any(test, feature = "predict"))]
 use crate::wait::simulated::Transfer;
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
-use kvshard::keyspace::waiters::Waiter;
+use kvshard::keyspace::waiters::{Wait, Waiter};
+use std::hash::Hash;
 use std::sync::Arc;
 
-/// An operation in a core's table of operations.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct OperationId {
+/// Where the result of a job goes: a gathering, and the position among its results.
+pub type JobTarget = (PendingId, usize);
+
+/// Identifies a pause that is not in effect yet: the requesting core, and a sequence number of that core.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct PauseId {
     pub core: ShardId,
-    pub index: u32,
-    pub generation: u32,
+    pub number: u32,
 }
 
-impl OperationId {
-    /// A placeholder id for work on `core` that no operation waits for.
-    pub fn nobody(core: ShardId) -> OperationId {
-        OperationId { core, index: u32::MAX, generation: u32::MAX }
-    }
-
-    /// A number that no other operation of the node has at the same time.
-    #[cfg(test)]
-    pub fn number(self) -> u64 {
-        u64::from(self.core.0) << 32 | u64::from(self.generation)
-    }
-
-    /// Whether this is a placeholder from [`OperationId::nobody`].
-    pub fn is_nobody(self) -> bool {
-        self.index == u32::MAX
-    }
-}
-
-pub type Job = Arc<dyn Fn(&mut Core) -> Part + Send + Sync>;
+pub type Job = Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>;
 
 pub enum Message {
-    Request(Request),
+    Request(MeshRequest),
     Answer(Answer),
 }
 
 /// Work for a core. Requests of one sender arrive in their order.
-pub enum Request {
+pub enum MeshRequest {
     Batch(Box<Batch>),
-    Pieces(Box<Pieces>),
+    Fragments(Box<Fragments>),
     Acquire(Box<Acquire>),
     Release(Box<Release>),
     /// The sender has consumed so many more bytes of this core's replies.
     Consumed(usize),
     Unwait(ClientId),
     Unwatch(ClientId),
-    /// The core is to free memory, as its keys are the best to evict; see [`evict`](crate::dispatch::background::evict).
-    MakeRoom,
+    /// The sender's disk refuses its log up to this position, and its next answers do not wait for that.
+    HoldWriters(crate::exchange::durability::Until),
+    /// The core is to free memory, as its keys are the best to evict; see [`evict`](crate::dispatch::upkeep::evict).
+    Evict,
     Job {
-        operation: OperationId,
-        position: usize,
+        target: JobTarget,
         needs: Needs,
         job: Job,
     },
     /// A job nobody waits for.
     Tell(Job),
-    /// A pause has begun: see [`pause`](crate::dispatch::txn::pause).
+    /// A pause has begun: see [`pause`](crate::dispatch::pause).
     CloseGate(PauseId),
     /// The sender has closed its gate: it sends no more paused commands after this message.
     GateClosed(PauseId),
     /// A connection accepted elsewhere.
     Adopt(Box<Adopted>),
-    /// A connection that moves here from another core; `None`: the move was cancelled. See [`balance`](crate::dispatch::background::balance).
+    /// A connection that moves here from another core; `None`: the move was cancelled. See
+    /// [`balance`](crate::dispatch::clients::balance).
     Arrive(Option<Box<Connection>>),
 }
 
-impl Request {
+impl MeshRequest {
     /// Whether the request concerns only the target's shard: not its connections, and nothing that the sender has changed.
     pub fn is_for_shard(&self) -> bool {
-        use Request::*;
-        matches!(self, Batch(_) | Pieces(_) | Acquire(_) | Release(_) | Consumed(_) | Unwait(_) | Unwatch(_) | MakeRoom)
+        use MeshRequest::*;
+        matches!(self, Batch(_) | Fragments(_) | Acquire(_) | Release(_) | Consumed(_) | Unwait(_) | Unwatch(_) | Evict)
             || matches!(self, Job { needs: Needs::Keys(_), .. })
     }
 }
 
 impl Message {
-    /// Whether another thread can handle the message while its target sleeps: see [`visit`](super::visit).
-    pub fn suits_visitor(&self) -> bool {
+    /// Whether another thread can handle the message while its target sleeps: see [`steal`](crate::dispatch::host::steal).
+    pub fn is_stealable(&self) -> bool {
         match self {
-            Message::Request(Request::Batch(batch)) => !batch.has_scripts,
+            Message::Request(MeshRequest::Batch(batch)) => !batch.has_scripts,
             // The sleeper still has to send the message, but the publisher gets its reply without waiting for that.
-            Message::Request(Request::Job { needs: Needs::Subscribers, .. }) => true,
+            Message::Request(MeshRequest::Job { needs: Needs::Subscribers, .. }) => true,
             Message::Request(request) => request.is_for_shard(),
             Message::Answer(_) => false,
         }
@@ -104,8 +93,8 @@ impl Message {
     pub fn is_routine(&self) -> bool {
         use Answer::*;
         match self {
-            Message::Request(request) => request.is_for_shard() && !matches!(request, Request::MakeRoom),
-            Message::Answer(answer) => matches!(answer, Batch(_) | Replies(_) | Pieces(_) | Granted(_) | Served { .. }),
+            Message::Request(request) => request.is_for_shard() && !matches!(request, MeshRequest::Evict),
+            Message::Answer(answer) => matches!(answer, Batch(_) | Replies(_) | Fragments(_) | Granted(_) | Served { .. }),
         }
     }
 
@@ -117,24 +106,24 @@ impl Message {
     /// About how much memory comes with the message from its sender's caches, including its share of the mailbox.
     #[cfg(any(test, feature = "predict"))]
     pub fn transfer(&self) -> Transfer {
-        use crate::dispatch::txn::{Lent, Returned, Scope};
+        use super::transfer::{Granted, Returned, Scope};
         let of_replies = |replies: &Replies| replies.bytes.len() + size_of_val(&replies.items[..]);
         let (lines, streamed_bytes) = match self {
-            Message::Request(Request::Batch(batch)) => (3, batch.weight),
+            Message::Request(MeshRequest::Batch(batch)) => (3, batch.weight),
             Message::Answer(Answer::Batch(batch)) => (2, of_replies(&batch.replies)),
             Message::Answer(Answer::Replies(replies)) => (2, of_replies(replies)),
-            Message::Request(Request::Pieces(pieces)) => (3, size_of_val(&pieces.list[..]) + pieces.args.len()),
-            Message::Answer(Answer::Pieces(pieces)) => (2, size_of_val(&pieces.list[..]) + pieces.replies.len()),
-            Message::Request(Request::Acquire(acquire)) => match &acquire.scope {
+            Message::Request(MeshRequest::Fragments(fragments)) => (3, size_of_val(&fragments.list[..]) + fragments.args.len()),
+            Message::Answer(Answer::Fragments(fragments)) => (2, size_of_val(&fragments.list[..]) + fragments.replies.len()),
+            Message::Request(MeshRequest::Acquire(acquire)) => match &acquire.scope {
                 Scope::Keys { keys, .. } => (1, size_of_val(&keys[..])),
                 Scope::Shard => (0, 0),
             },
-            Message::Answer(Answer::Granted(grant)) => match &grant.lent {
-                Lent::Entries { entries, .. } => (1 + entries.len(), 0),
-                Lent::Shard(_) => (0, size_of::<kvshard::Shard>()),
+            Message::Answer(Answer::Granted(grant)) => match &grant.granted {
+                Granted::Entries { entries, .. } => (1 + entries.list.len(), 0),
+                Granted::Shard(_) => (0, size_of::<kvshard::Shard>()),
             },
-            Message::Request(Request::Release(release)) => match &release.returned {
-                Returned::Entries(returned) => (1 + returned.entries.len(), size_of_val(&returned.changed[..])),
+            Message::Request(MeshRequest::Release(release)) => match &release.returned {
+                Returned::Entries(returned) => (1 + returned.entries.list.len(), size_of_val(&returned.changed[..])),
                 Returned::Shard { .. } | Returned::Nothing => (0, 0),
             },
             _ => (0, 0),
@@ -145,8 +134,8 @@ impl Message {
     /// The number of commands that the message brings to a shard.
     pub fn commands(&self) -> usize {
         match self {
-            Message::Request(Request::Batch(batch)) => batch.items.len(),
-            Message::Request(Request::Pieces(pieces)) => pieces.len(),
+            Message::Request(MeshRequest::Batch(batch)) => batch.items.len(),
+            Message::Request(MeshRequest::Fragments(fragments)) => fragments.len(),
             _ => 0,
         }
     }
@@ -173,23 +162,22 @@ pub enum Answer {
     Batch(Box<Batch>),
     /// Replies to commands that had to wait.
     Replies(Box<Replies>),
-    /// Pieces that have run, or were refused.
-    Pieces(Box<Pieces>),
+    /// Fragments that have run, or were refused.
+    Fragments(Box<Fragments>),
     Granted(Box<Grant>),
     Refused {
-        operation: OperationId,
+        id: PendingId,
     },
     /// Everything that the transaction wrote or read on this shard is durable, and the shard's invalidations have been sent.
     Confirmed {
-        operation: OperationId,
+        id: PendingId,
     },
     /// All cores have told the sender that their gates are closed.
     GatesClosed(PauseId),
     /// `nanos`: the job's duration.
     JobDone {
-        operation: OperationId,
-        position: usize,
-        part: Part,
+        target: JobTarget,
+        result: JobResult,
         nanos: u64,
     },
     /// A blocked client has been served.
@@ -203,6 +191,23 @@ pub enum Answer {
     Ready {
         waiter: Arc<Waiter>,
     },
-    /// For clients that cache: see [`invalidate`](crate::dispatch::notify::invalidate).
+    /// For clients that cache: see [`invalidate`](crate::dispatch::invalidate).
     Invalidated(Vec<Invalidation>),
+}
+/// Work that a room leaves to a later one. It stays on its core, and is handled in order.
+pub enum Event {
+    /// The core's answer to itself.
+    Answer(Answer),
+    /// A command that was sent to shard `from` has blocked there.
+    BlockedOn { from: ShardId, origin: Origin, wait: Wait, waiter: Arc<Waiter> },
+    /// A transaction's command has blocked on keys of these shards.
+    Blocked { index: ConnectionId, command: &'static Registered, wait: Wait, waiter: Arc<Waiter>, shards: Vec<ShardId> },
+    /// A node command of a transaction has its reply.
+    Gathered { txn: PendingId, reply: Vec<u8> },
+    /// A complete reply has to wait until its command's effect is in force: see [`gather`](crate::dispatch::node::gather).
+    Deferred { caller: Caller, reply: Vec<u8> },
+    /// Such a reply waits only for the cores' gates: see [`pause`](crate::dispatch::pause).
+    Settled { caller: Caller, reply: Vec<u8> },
+    /// A node command from a file or from the primary has failed.
+    ReplayFailed { index: ConnectionId, command: &'static Registered, reply: Vec<u8> },
 }

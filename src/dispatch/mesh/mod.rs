@@ -11,18 +11,22 @@
 //! each other core, plus one command or reply.
 
 pub mod batch;
+pub mod fragments;
 pub mod message;
-mod remote;
+pub mod pending;
 pub mod slice;
-mod visit;
+pub mod transfer;
 
+use crate::core::client::Special;
+use crate::core::connection::Connection;
 use crate::core::counters::MeshCounters;
+use crate::exchange::ConnectionId;
 use crate::reactor::Wake;
 #[cfg(any(test, feature = "predict"))]
-use crate::wait::simulated::{Transfer, transfer};
-use batch::{Batch, Item, Pool};
+use crate::wait::simulated::{self, Transfer};
+use batch::{Batch, Item, Origin, Pool};
 use kvshard::{Args, ShardId};
-use message::{Answer, Message, Request};
+use message::{Answer, Event, Job, MeshRequest, Message};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -70,7 +74,7 @@ impl Mailbox {
 pub struct Sleeper {
     pub core: ShardId,
     /// Another thread can handle all of the messages.
-    pub may_visit: bool,
+    pub may_steal: bool,
     /// The number of commands in them.
     pub commands: usize,
 }
@@ -86,6 +90,10 @@ pub struct Mesh {
     /// Messages to be posted, with their targets.
     requests: Vec<(ShardId, Message)>,
     answers: Vec<(ShardId, Message)>,
+    /// What this core has yet to do for itself, in order.
+    events: VecDeque<Event>,
+    /// Requests to other cores that await an answer.
+    unanswered: usize,
     /// `requests` has parts of transactions.
     is_ordered: bool,
     /// `requests` has one that may show what this core has changed.
@@ -131,6 +139,8 @@ impl Mesh {
             taken: 0,
             requests: Vec::new(),
             answers: Vec::new(),
+            events: VecDeque::new(),
+            unanswered: 0,
             is_ordered: false,
             is_revealing: false,
             open_batches: Vec::new(),
@@ -160,9 +170,9 @@ impl Mesh {
     }
 
     /// Queues a request, after the commands already batched for `target`, which may be this core.
-    pub fn request(&mut self, target: ShardId, request: Request) {
+    pub fn request(&mut self, target: ShardId, request: MeshRequest) {
         self.end_batch(target);
-        self.is_ordered |= matches!(request, Request::Pieces(_) | Request::Acquire(_));
+        self.is_ordered |= matches!(request, MeshRequest::Fragments(_) | MeshRequest::Acquire(_));
         self.is_revealing |= !request.is_for_shard();
         self.requests.push((target, Message::Request(request)));
     }
@@ -183,13 +193,64 @@ impl Mesh {
         self.unposted_commands
     }
 
+    /// Sends an answer to any core. One for this core is an [`Event`].
     pub fn answer(&mut self, target: ShardId, answer: Answer) {
-        self.answers.push((target, Message::Answer(answer)));
+        match target == self.own {
+            true => self.emit(Event::Answer(answer)),
+            false => self.answers.push((target, Message::Answer(answer))),
+        }
+    }
+
+    /// Has every other core run `job`, without waiting for that.
+    pub fn tell_others(&mut self, job: &Job) {
+        let own = self.own;
+        ShardId::all(self.peers.len())
+            .filter(|&core| core != own)
+            .for_each(|core| self.request(core, MeshRequest::Tell(job.clone())));
+    }
+
+    /// Leaves work to a later room of this core. The engine hands it over before it takes the next command or message.
+    pub fn emit(&mut self, event: Event) {
+        self.events.push_back(event);
+    }
+
+    #[inline]
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    pub fn next_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    /// Reserves the place of a connection's reply that comes later.
+    #[inline]
+    pub fn reserve_reply(&mut self, index: ConnectionId, connection: &mut Connection) -> Origin {
+        let place = connection.link.reorder.await_reply();
+        if connection.client.special.has(Special::REPLY_MODE) && connection.reply_mode_passed() {
+            connection.link.reorder.discard(place);
+        }
+        self.expect_answers(1);
+        Origin { core: self.own, index, generation: connection.generation, place }
+    }
+
+    #[inline]
+    pub fn expect_answers(&mut self, count: usize) {
+        self.unanswered += count;
+    }
+
+    #[inline]
+    pub fn count_answer(&mut self) {
+        self.unanswered = self.unanswered.saturating_sub(1);
+    }
+
+    pub fn awaits_answers(&self) -> bool {
+        self.unanswered > 0
     }
 
     fn end_batch(&mut self, target: ShardId) {
         if let Some(batch) = self.peers[target].batch.take() {
-            self.requests.push((target, Message::Request(Request::Batch(batch))));
+            self.requests.push((target, Message::Request(MeshRequest::Batch(batch))));
         }
     }
 
@@ -216,14 +277,17 @@ impl Mesh {
         }
         self.requests.sort_by_key(|(target, _)| *target);
         #[cfg(any(test, feature = "predict"))]
-        transfer(|| Transfer { lines: 2 * self.requests.chunk_by(|one, next| one.0 == next.0).count(), ..Transfer::default() });
+        simulated::transfer(|| Transfer {
+            lines: 2 * self.requests.chunk_by(|one, next| one.0 == next.0).count(),
+            ..Transfer::default()
+        });
         self.counters.messages += self.requests.iter().filter(|(target, _)| *target != self.own).count() as u64;
         let (mut messages, mut locked, first) = (self.requests.drain(..).peekable(), Vec::new(), self.sleepers.len());
         while let Some(&(core, _)) = messages.peek() {
-            let (mailbox, mut sleeper) = (&self.mailboxes[core], Sleeper { core, may_visit: true, commands: 0 });
+            let (mailbox, mut sleeper) = (&self.mailboxes[core], Sleeper { core, may_steal: true, commands: 0 });
             let mut queue = mailbox.lock();
             while let Some((_, message)) = messages.next_if(|(target, _)| *target == core) {
-                sleeper.may_visit &= message.suits_visitor();
+                sleeper.may_steal &= message.is_stealable();
                 sleeper.commands += message.commands();
                 queue.push_back((self.own, message));
             }
@@ -335,11 +399,11 @@ impl Mesh {
         *consumed += if from == self.own { 0 } else { bytes };
         if *consumed >= UNCONSUMED_BYTES_MAX / 4 {
             let bytes = std::mem::take(consumed);
-            self.request(from, Request::Consumed(bytes));
+            self.request(from, MeshRequest::Consumed(bytes));
         }
     }
 
-    /// Handles [`Request::Consumed`].
+    /// Handles [`MeshRequest::Consumed`].
     pub fn was_consumed(&mut self, by: ShardId, bytes: usize) {
         self.peers[by].unconsumed_bytes -= bytes;
     }
@@ -387,7 +451,7 @@ impl Mesh {
     pub fn next_if(&mut self, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
         self.received.front().filter(|(_, message)| fits(message))?;
         #[cfg(any(test, feature = "predict"))]
-        transfer(|| {
+        simulated::transfer(|| {
             self.received.front().filter(|(from, _)| *from != self.own).map_or_else(Transfer::default, |(_, it)| it.transfer())
         });
         self.received.pop_front()
@@ -402,7 +466,7 @@ impl Mesh {
     #[inline]
     pub fn has_mail(&self) -> bool {
         #[cfg(any(test, feature = "predict"))]
-        transfer(Transfer::default);
+        simulated::transfer(Transfer::default);
         self.has_received() || self.mailboxes[self.own].queued.load(Ordering::Acquire) > 0
     }
 
@@ -427,8 +491,8 @@ impl Mesh {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dispatch::mesh::message::OperationId;
-    use crate::dispatch::txn::{Acquire, Scope};
+    use crate::dispatch::mesh::pending::PendingId;
+    use crate::dispatch::mesh::transfer::{Acquire, Scope};
 
     fn mailboxes(cores: usize) -> Arc<[Mailbox]> {
         ShardId::all(cores).map(|_| Mailbox::new(Wake::simulated())).collect()
@@ -442,10 +506,10 @@ mod tests {
         let post = |own: ShardId| {
             let mut mesh = Mesh::new(own, mailboxes.clone());
             for index in 0..20_000 {
-                let from = OperationId { core: own, index, generation: 0 };
+                let from = PendingId { core: own, index, generation: 0 };
                 let acquire = || Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0 };
                 (0..CORES).for_each(|step| {
-                    mesh.request(ShardId::at((own.index() + step) % CORES), Request::Acquire(Box::new(acquire())))
+                    mesh.request(ShardId::at((own.index() + step) % CORES), MeshRequest::Acquire(Box::new(acquire())))
                 });
                 mesh.post_all();
             }
@@ -466,7 +530,7 @@ mod tests {
         consumer.consumed(ShardId(0), UNCONSUMED_BYTES_MAX);
         consumer.post_all();
         producer.receive();
-        let Some((ShardId(1), Message::Request(Request::Consumed(bytes)))) = producer.next_if(|_| true) else {
+        let Some((ShardId(1), Message::Request(MeshRequest::Consumed(bytes)))) = producer.next_if(|_| true) else {
             panic!("no report")
         };
         producer.was_consumed(ShardId(1), bytes);

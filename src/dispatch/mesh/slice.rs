@@ -5,13 +5,13 @@
 //! a hundred GETs travel together, and each SORT of a long list travels alone. Replies to clients, which cost much more to send,
 //! wait for up to a millisecond while the core has other work.
 //!
-//! The expectation is the recent average of this core's commands on other shards. A wrong one costs a slice: batches, visits and
+//! The expectation is the recent average of this core's commands on other shards. A wrong one costs a slice: batches, stolen work and
 //! the queue of granted transactions are also cut by the time that they really take.
 //!
 //! Knows nothing of what the work is. All times are nanoseconds on the core's clock.
 
-use crate::dispatch::request::input::TURN_NANOS_MAX;
-
+/// The time that one connection's commands, or one group, may use in a row.
+pub const TURN_NANOS_MAX: u64 = 1_000_000;
 /// The shortest slice: somewhat more than the time from waking a core until it works. Short in tests, so that the simulated node has slices.
 pub const SLICE_NANOS_MIN: u64 = if cfg!(test) { 400 } else { 50_000 };
 /// A slice lasts so many times as long as it takes to end one. Many cores and a log thus lengthen it, and their share stays small.
@@ -52,7 +52,7 @@ pub struct Slice {
     overhead: Average,
     /// What a command that this core has sent takes on its shard.
     pub command: Average,
-    /// What a transaction takes here, once it has borrowed its keys.
+    /// What a transaction takes here, once it has its keys.
     pub transaction: Average,
 }
 

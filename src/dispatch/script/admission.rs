@@ -1,14 +1,18 @@
 //! Checks whether a script may run, and which commands it may run, with the rules and error messages of Redis.
 
-use super::{NOT_FROM_SCRIPTS, Rules, Running};
+use super::calls::NOT_FROM_SCRIPTS;
+use super::{Rules, Running, ScriptRunner, Stop};
 use crate::acl::Context;
 use crate::cluster::slot_map;
+use crate::core::Core;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
-use crate::dispatch::Engine;
-use crate::dispatch::request::gate::{self, OUT_OF_MEMORY};
-use crate::dispatch::request::keys;
-use crate::dispatch::txn::block::Block;
+use crate::dispatch::admission::gate::{self, OUT_OF_MEMORY};
+use crate::dispatch::admission::slots;
+use crate::dispatch::host::Host;
+use crate::dispatch::keys;
+use crate::dispatch::log::large_move;
+use crate::dispatch::workspace::Workspace;
 use crate::exchange::ConnectionId;
 use kvscript::ScriptFlags;
 use kvshard::family::stream;
@@ -28,9 +32,6 @@ const DOWN_FOR_WRITES: Error =
     Error::Text("ERR Script attempted to execute a write command while the cluster is down and readonly");
 const CROSS_SLOT: Error = Error::Text("ERR Script attempted to access keys that do not hash to the same slot");
 const NO_CLUSTER: Error = Error::Text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
-const UNNAMED_FLUSH: Error = Error::Text(
-    "ERR A script that has written can run FLUSHALL, FLUSHDB or SWAPDB only if the command's name stands in its text",
-);
 const WRITES: Error = Error::Text("ERR Can not execute a script with write flag using *_ro command.");
 
 /// Whether the script counts as a write before it has run: it has flags, and `no-writes` is not among them.
@@ -53,190 +54,205 @@ fn cause(command: &Registered, error: &Error) -> Error {
     }
 }
 
-impl Engine {
-    /// Checks whether the script may run now. `Ok(true)`: it runs, but the node is out of memory.
-    pub(super) fn admit_script(&mut self, flags: ScriptFlags, session: Session, is_read_only: bool) -> Result<bool, Error> {
-        if session.is_loader {
-            return Ok(false);
-        }
-        let lack = self.lack_of_memory(true).filter(|_| !flags.has(ScriptFlags::ALLOW_OOM));
-        let (writes, is_out_of_memory) = (declares_writes(flags), lack.is_some());
-        if writes && let Some(error) = lack {
-            return Err(error);
-        }
-        // The command is admitted as if it had the script's flags.
-        let any = |any| writes && Flags::WRITE.any(any);
-        let all = |flag| flag != Flags::STALE || flags.has(ScriptFlags::ALLOW_STALE);
-        if let Some(error) = gate::refusal(self.special, any, all) {
-            return Err(error);
-        }
-        // The shard may have a new role before this core has noticed the change.
-        let role = self.core.shard.as_ref().map_or_else(|| self.core.role(&self.core.config), |shard| shard.settings.replica);
-        if writes && role == Replica::ReadOnly {
-            return Err(READ_ONLY);
-        }
-        if flags.has(ScriptFlags::NO_CLUSTER) && self.core.config.cluster_enabled {
-            return Err(NO_CLUSTER);
-        }
-        if writes && is_read_only { Err(WRITES) } else { Ok(is_out_of_memory) }
-    }
-
+impl ScriptRunner {
     /// The error for a client in MULTI that queues or executes a script that declares writes while the node accepts no writes.
-    pub fn refusal_in_transaction(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> Option<Error> {
-        let client = &self.core.connections[index].client;
+    pub fn refusal_in_transaction(
+        &mut self,
+        core: &mut Core,
+        index: ConnectionId,
+        command: &'static Registered,
+        args: Args<'_>,
+    ) -> Option<Error> {
+        let client = &core.connections[index].client;
         let queue = &client.transaction.as_ref().filter(|_| client.in_multi() && !client.session.is_loader)?.queue;
-        let error = gate::refusal(self.special, |flags| Flags::WRITE.any(flags), |_| true)?;
+        let error = gate::refusal(core.conditions, |flags| Flags::WRITE.any(flags), |_| true)?;
         let scripts = match command.flags().has(Flags::RUNS_QUEUE) {
             true => queue.iter().filter(|(queued, _)| queued.is_script()).cloned().collect(),
             false => Vec::from_iter(command.is_script().then(|| (command, args.to_buf()))),
         };
-        scripts.iter().any(|(command, args)| self.script_declares_writes(command, args.args())).then_some(error)
+        scripts.iter().any(|(command, args)| self.declares_writes(core, command, args.args())).then_some(error)
     }
 
-    pub fn script_declares_writes(&mut self, command: &'static Registered, args: Args<'_>) -> bool {
-        self.wanted_script(command, args).is_ok_and(|wanted| declares_writes(wanted.program.flags()))
+    pub fn declares_writes(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> bool {
+        self.look_up(core, command, args).is_ok_and(|call| declares_writes(call.program.flags()))
     }
 
     /// Whether the script counts as needing memory before it has run.
-    pub fn script_needs_memory(&mut self, command: &'static Registered, args: Args<'_>) -> bool {
+    pub fn needs_memory(&mut self, core: &mut Core, command: &'static Registered, args: Args<'_>) -> bool {
         let needs = |flags: ScriptFlags| declares_writes(flags) && !flags.has(ScriptFlags::ALLOW_OOM);
-        self.wanted_script(command, args).is_ok_and(|wanted| needs(wanted.program.flags()))
+        self.look_up(core, command, args).is_ok_and(|call| needs(call.program.flags()))
     }
 
     /// Whether those of the commands that may write, going by their definitions, are all scripts flagged `no-writes`.
-    pub fn are_harmless_scripts<'a>(&mut self, commands: impl Iterator<Item = (&'static Registered, Args<'a>)>) -> bool {
-        commands.filter(|(command, _)| command.flags().any(gate::MAY_WRITE)).all(|(command, args)| {
+    pub fn only_read<'a>(&mut self, core: &mut Core, commands: impl Iterator<Item = (&'static Registered, Args<'a>)>) -> bool {
+        commands.filter(|(command, _)| command.flags().any(keys::MAY_WRITE)).all(|(command, args)| {
             command.is_script()
-                && self.wanted_script(command, args).is_ok_and(|wanted| wanted.program.flags().has(ScriptFlags::NO_WRITES))
+                && self.look_up(core, command, args).is_ok_and(|call| call.program.flags().has(ScriptFlags::NO_WRITES))
         })
     }
 
-    /// Like [`Engine::are_harmless_scripts`], for a client's command or, if that is EXEC, for its queue.
-    pub fn runs_harmless_scripts(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> bool {
+    /// Like [`ScriptRunner::only_read`], for a client's command or, if that is EXEC, for its queue.
+    pub fn client_only_reads(
+        &mut self,
+        core: &mut Core,
+        index: ConnectionId,
+        command: &'static Registered,
+        args: Args<'_>,
+    ) -> bool {
         if !command.flags().has(Flags::RUNS_QUEUE) {
-            return self.are_harmless_scripts([(command, args)].into_iter());
+            return self.only_read(core, [(command, args)].into_iter());
         }
-        let transaction = self.core.connections[index].client.transaction.take();
+        let transaction = core.connections[index].client.transaction.take();
         let queue = transaction.iter().flat_map(|transaction| &transaction.queue);
-        let are_harmless = self.are_harmless_scripts(queue.map(|(command, args)| (*command, args.args())));
-        self.core.connections[index].client.transaction = transaction;
+        let are_harmless = self.only_read(core, queue.map(|(command, args)| (*command, args.args())));
+        core.connections[index].client.transaction = transaction;
         are_harmless
     }
+}
 
-    /// Checks a command that a script wants to run. Returns the command, or the error that refuses it.
-    pub(super) fn refusal_in_script(
-        &self,
-        found: Option<&'static Registered>,
-        args: Args<'_>,
-        rules: &Rules,
-    ) -> Result<&'static Registered, Error> {
-        let command = found.ok_or(UNKNOWN)?;
-        let (flags, node, session) = (command.spec.flags_in(self.core.config.redis_version), self.special, rules.session);
-        if !command.subcommands.is_empty() && args.len() >= 2 {
-            return Err(UNKNOWN);
-        }
-        if !command.spec.arity_matches(args.len()) {
-            return Err(WRONG_ARITY);
-        }
-        if flags.has(Flags::NOSCRIPT) && !self.core.node.scripts.allows_all.load(Ordering::Relaxed) {
-            return Err(NOT_FROM_SCRIPTS);
-        }
-        if flags.has(Flags::BLOCKING) && !self.core.config.has(Change::BlockingInScripts) && stream::is_to_block(args) {
-            return Err(Error::repeating("ERR ", args.at(0), " command is not allowed with BLOCK option from scripts"));
-        }
-        if node.stale && !session.is_loader && !flags.has(Flags::STALE) {
-            return Err(STALE_COMMAND);
-        }
-        if rules.is_read_only && flags.any(gate::MAY_WRITE) {
-            return Err(READ_ONLY_SCRIPT);
-        }
-        // A script that has written is not stopped halfway.
-        if flags.has(Flags::WRITE) && !rules.has_written && !session.is_loader {
-            if let Some(error) = gate::refusal(node, |any| flags.any(any), |_| true) {
-                return Err(error);
-            }
-            if rules.is_out_of_memory && flags.has(Flags::DENYOOM) {
-                return Err(Error::Text(OUT_OF_MEMORY));
-            }
-        }
-        Ok(command)
+/// Checks whether the script may run now. `Ok(true)`: it runs, but the node is out of memory.
+pub(super) fn admit_script(host: &mut Host, flags: ScriptFlags, session: Session, is_read_only: bool) -> Result<bool, Error> {
+    if session.is_loader {
+        return Ok(false);
     }
-
-    /// In a cluster, checks that this node serves the keys of a script's command. If the node has the keys, they are in the
-    /// script's workplace.
-    #[inline]
-    pub(super) fn check_slots(
-        &mut self,
-        block: &mut Block,
-        rules: &mut Rules,
-        command: &'static Registered,
-        args: Args<'_>,
-    ) -> Result<(), Error> {
-        if self.core.slots().is_none() || rules.session.is_loader {
-            return Ok(());
-        }
-        let (mut keys, db, now) = (keys::keys(command, args), rules.session.db as usize, block.now.unwrap_or(self.core.now));
-        let Some(slot) = keys.first().map(|key| SlotId::of_key(key)) else { return Ok(()) };
-        keys.retain(|key| block.shard_of(&mut self.core.shard, key).living(db, key, now).is_some());
-        match self.refusal_of_slots(rules.session, [(command, args)].into_iter(), |_, key| keys.contains(&key)) {
-            None => {}
-            Some(slot_map::DOWN) => return Err(DOWN),
-            Some(slot_map::DOWN_FOR_WRITES) => return Err(DOWN_FOR_WRITES),
-            Some(error) if self.core.config.has(Change::ClusterScriptErrors) => return Err(cause(command, &error)),
-            Some(_) => return Err(NOT_HERE),
-        }
-        // A script with a shebang is limited to one slot, unless its flags allow more.
-        let may_span = rules.flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::ALLOW_CROSS_SLOT_KEYS))
-            || self.core.config.cluster_allow_cross_slot;
-        if may_span || *rules.slot.get_or_insert(slot) == slot { Ok(()) } else { Err(CROSS_SLOT) }
+    let lack = host.lack_of_memory(true).filter(|_| !flags.has(ScriptFlags::ALLOW_OOM));
+    let (writes, is_out_of_memory) = (declares_writes(flags), lack.is_some());
+    if writes && let Some(error) = lack {
+        return Err(error);
     }
+    // The command is admitted as if it had the script's flags.
+    let any = |any| writes && Flags::WRITE.any(any);
+    let all = |flag| flag != Flags::STALE || flags.has(ScriptFlags::ALLOW_STALE);
+    if let Some(error) = gate::refusal(host.core.conditions, any, all) {
+        return Err(error);
+    }
+    // The shard may have a new role before this core has noticed the change.
+    let role = host.core.shard.as_ref().map_or_else(|| host.core.role(&host.core.config), |shard| shard.settings.replica);
+    if writes && role == Replica::ReadOnly {
+        return Err(READ_ONLY);
+    }
+    if flags.has(ScriptFlags::NO_CLUSTER) && host.core.config.cluster_enabled {
+        return Err(NO_CLUSTER);
+    }
+    if writes && is_read_only { Err(WRITES) } else { Ok(is_out_of_memory) }
+}
 
-    /// Whether a script that holds all shards must restart because this command is to be logged in new segments: see
-    /// [`Block::flushes`].
-    pub(super) fn needs_segments(
-        &mut self,
-        block: &Block,
-        rules: &Rules,
-        command: &'static Registered,
-        args: Args<'_>,
-    ) -> Result<bool, Error> {
-        let is_logged = block.segments.is_some() || !block.has_all_shards() || !self.has_segments();
-        if is_logged {
-            return Ok(false);
+/// Checks a command that a script wants to run. Returns the command, or the error that refuses it.
+pub(super) fn refusal_in_script(
+    core: &Core,
+    found: Option<&'static Registered>,
+    args: Args<'_>,
+    rules: &Rules,
+) -> Result<&'static Registered, Error> {
+    let command = found.ok_or(UNKNOWN)?;
+    let (flags, node, session) = (command.flags(), core.conditions, rules.session);
+    if !command.subcommands.is_empty() && args.len() >= 2 {
+        return Err(UNKNOWN);
+    }
+    if !command.spec.arity_matches(args.len()) {
+        return Err(WRONG_ARITY);
+    }
+    if flags.has(Flags::NOSCRIPT) && !core.node.scripts.allows_all.load(Ordering::Relaxed) {
+        return Err(NOT_FROM_SCRIPTS);
+    }
+    if flags.has(Flags::BLOCKING) && !core.config.has(Change::BlockingInScripts) && stream::is_to_block(args) {
+        return Err(Error::repeating("ERR ", args.at(0), " command is not allowed with BLOCK option from scripts"));
+    }
+    if node.stale && !session.is_loader && !flags.has(Flags::STALE) {
+        return Err(STALE_COMMAND);
+    }
+    if rules.is_read_only && flags.any(keys::MAY_WRITE) {
+        return Err(READ_ONLY_SCRIPT);
+    }
+    // A script that has written is not stopped halfway.
+    if flags.has(Flags::WRITE) && !rules.has_written && !session.is_loader {
+        if let Some(error) = gate::refusal(node, |any| flags.any(any), |_| true) {
+            return Err(error);
         }
-        // Earlier writes can't be rolled back.
-        let may_restart = !(rules.has_written || rules.has_published || block.is_exec);
-        match self.flushes(command, args) {
-            true if may_restart => Ok(true),
-            true => Err(UNNAMED_FLUSH),
-            false => Ok(may_restart && self.script_moves_large(block, rules.session.db as usize, command, args)),
+        if rules.is_out_of_memory && flags.has(Flags::DENYOOM) {
+            return Err(Error::Text(OUT_OF_MEMORY));
         }
     }
+    Ok(command)
+}
 
-    /// Whether the script's user may run the command.
-    pub(super) fn allowed_in_script(&mut self, rules: &Rules, command: &'static Registered, args: Args<'_>) -> Result<(), Error> {
-        let Some(user) = &rules.restricted else { return Ok(()) };
-        let Err(denied) = command.is_allowed(user, args, rules.session.db) else { return Ok(()) };
-        if self.is_alive(rules.caller) {
-            self.log_denied(rules.caller.index, command, args, denied, Context::Script);
-        }
-        Err(denied.error_in_script(command.spec, &user.name, self.core.config.redis_version))
+/// In a cluster, checks that this node serves the keys of a script's command. If the node has the keys, they are in the
+/// script's workspace.
+#[inline]
+pub(super) fn check_slots(
+    core: &mut Core,
+    space: &mut Workspace,
+    rules: &mut Rules,
+    command: &'static Registered,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    if core.slots().is_none() || rules.session.is_loader {
+        return Ok(());
     }
+    let (mut keys, db, now) = (command.keys(args), rules.session.db as usize, space.now.unwrap_or(core.now));
+    let Some(slot) = keys.first().map(|key| SlotId::of_key(key)) else { return Ok(()) };
+    keys.retain(|key| space.shard_of(&mut core.shard, key).living(db, key, now).is_some());
+    match slots::refusal_of_slots(core, rules.session, [(command, args)].into_iter(), |_, key| keys.contains(&key)) {
+        None => {}
+        Some(slot_map::DOWN) => return Err(DOWN),
+        Some(slot_map::DOWN_FOR_WRITES) => return Err(DOWN_FOR_WRITES),
+        Some(error) if core.config.has(Change::ClusterScriptErrors) => return Err(cause(command, &error)),
+        Some(_) => return Err(NOT_HERE),
+    }
+    // A script with a shebang is limited to one slot, unless its flags allow more.
+    let may_span =
+        rules.flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::ALLOW_CROSS_SLOT_KEYS)) || core.config.cluster_allow_cross_slot;
+    if may_span || *rules.slot.get_or_insert(slot) == slot { Ok(()) } else { Err(CROSS_SLOT) }
+}
 
-    /// `redis.acl_check_cmd`.
-    pub(super) fn say_whether_allowed(&mut self, running: &mut Running) {
-        let (args, out) = running.interpreter.exchange();
-        let mut reply = Reply::new(out, false);
-        match self.core.node.registry.find(args).filter(|command| command.subcommands.is_empty() || args.len() == 1) {
-            None => reply.error(&Error::Text("ERR Invalid command passed to redis.acl_check_cmd()")),
-            Some(command) if !command.spec.arity_matches(args.len()) && self.core.config.has(Change::AclCheckMindsArity) => {
-                reply.error(&Error::Text("ERR Wrong number of args for redis.acl_check_cmd()"))
-            }
-            Some(command) => {
-                let Rules { restricted, session, .. } = &running.rules;
-                let is_allowed = restricted.as_ref().is_none_or(|user| command.is_allowed(user, args, session.db).is_ok());
-                reply.integer(i64::from(is_allowed));
-            }
+/// How a script that holds all shards gets new segments, if this command is to be logged in such: see [`keys::flushes`].
+pub(super) fn for_segments(
+    core: &Core,
+    space: &Workspace,
+    rules: &Rules,
+    command: &'static Registered,
+    args: Args<'_>,
+) -> Option<Stop> {
+    if !space.lacks_new_segments(core) {
+        return None;
+    }
+    // A restart leaves the shards free while the files are created, but earlier writes can't be rolled back.
+    match !(rules.has_written || rules.has_published || rules.is_in_exec) {
+        true => (keys::flushes(command)
+            || large_move::is_large(core, command, args, |key| space.value_in_shards(rules.session.db as usize, key)))
+        .then_some(Stop::Leaves),
+        false => keys::flushes(command).then_some(Stop::NeedsSegments),
+    }
+}
+
+/// Whether the script's user may run the command.
+pub(super) fn allowed_in_script(
+    core: &mut Core,
+    rules: &Rules,
+    command: &'static Registered,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    let Some(user) = &rules.restricted else { return Ok(()) };
+    let Err(denied) = command.is_allowed(user, args, rules.session.db) else { return Ok(()) };
+    if rules.caller.is_alive(core) {
+        gate::log_denied(core, rules.caller.index, command, args, denied, Context::Script);
+    }
+    Err(denied.error_in_script(command.spec, &user.name, core.config.redis_version))
+}
+
+/// `redis.acl_check_cmd`.
+pub(super) fn check_acl(core: &Core, running: &mut Running) {
+    let (args, out) = running.interpreter.exchange();
+    let mut reply = Reply::new(out, false);
+    match core.node.registry.find(args).filter(|command| command.subcommands.is_empty() || args.len() == 1) {
+        None => reply.error(&Error::Text("ERR Invalid command passed to redis.acl_check_cmd()")),
+        Some(command) if !command.spec.arity_matches(args.len()) && core.config.has(Change::AclCheckMindsArity) => {
+            reply.error(&Error::Text("ERR Wrong number of args for redis.acl_check_cmd()"))
+        }
+        Some(command) => {
+            let Rules { restricted, session, .. } = &running.rules;
+            let is_allowed = restricted.as_ref().is_none_or(|user| command.is_allowed(user, args, session.db).is_ok());
+            reply.integer(i64::from(is_allowed));
         }
     }
 }

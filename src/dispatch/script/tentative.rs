@@ -13,7 +13,7 @@ const COMMANDS_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub struct Tentative {
-    calls: Vec<Call>,
+    calls: Vec<CountedCall>,
     /// The commands that monitors have yet to be shown, each with its database.
     unshown: Vec<(u32, &'static Registered, ArgsBuf)>,
     /// The latest entries for the slow log, which gets them when the script ends.
@@ -23,7 +23,7 @@ pub struct Tentative {
 }
 
 /// What one command has added to the counters.
-struct Call {
+struct CountedCall {
     command: Option<usize>,
     /// `None`: it was rejected.
     nanos: Option<u64>,
@@ -35,7 +35,7 @@ impl Tentative {
     #[inline]
     pub fn count(&mut self, command: Option<&Registered>, nanos: Option<u64>, reply: &[u8]) {
         if self.calls.len() < COMMANDS_MAX {
-            self.calls.push(Call {
+            self.calls.push(CountedCall {
                 command: command.map(|command| command.index),
                 nanos,
                 error: reply.starts_with(b"-").then(|| reply.into()),
@@ -67,7 +67,7 @@ impl Tentative {
 
     /// Takes the script's commands out of the counters.
     pub fn take_back(&mut self, counters: &mut Counters) {
-        for Call { command, nanos, error } in self.calls.drain(..) {
+        for CountedCall { command, nanos, error } in self.calls.drain(..) {
             command.into_iter().for_each(|command| counters.uncount(command, nanos, error.is_some()));
             error.into_iter().for_each(|error| counters.uncount_error(&error));
         }

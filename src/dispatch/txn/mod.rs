@@ -1,161 +1,245 @@
-//! Transactions: commands, MULTI blocks and scripts whose keys are on several shards. `docs/design/transactions.md` has the model.
+//! Transactions that lock keys or whole shards, on their origin core: that of their client. `docs/design/transactions.md` has the
+//! model.
 //!
-//! The core of the client coordinates a transaction, and each shard that it needs is a participant. The coordinator collects the
-//! transactions of a turn in [groups](group), and posts one message per group to each participant. Posting fixes the order of the
-//! transactions for all shards ([`mesh`](crate::dispatch::mesh)), and each shard's [`locks`] keep that order for each key.
+//! Posting fixes the order of the transactions for all shards ([`mesh`](super::mesh)), and each shard's [`locks`](super::locks) keep
+//! that order for each key. Each shard locks the keys and sends their entries, or itself as a whole. The commands run in a
+//! [workspace](super::workspace), and [`commit`] logs their effects and releases the keys.
 //!
 //! ```text
-//! pieces: the work goes to the data                     lending: the data comes to the work
-//!
-//! coordinator              participant                  coordinator              participant
-//!   `split` ── Pieces ───▶ runs them: `pieces`            │ ──── Acquire ──────▶ locks the keys
-//!   `merge` ◀── Pieces ─── replies                        │ ◀──── Grant ──────── entries, or the whole shard
-//!  `commit` ── Release ──▶ only if writes of several    `run`s the `block`
-//!                          shards are logged            `commit` ── Release ───▶ takes them back
+//!                   ┌─────── Waiting ◀─ refused or paused ─┬──────────┐
+//!                   ▼                                      │          │
+//! AwaitingSegments ─┴▶ Acquiring ──────────────────────────┴▶ Granted ┴▶ running ─▶ Committing
+//!                                                                         ▲   │
+//!                                                                         └ Suspended
 //! ```
+//!
+//! Keys are always granted in the end, unless a busy script holds their shard. A request for whole shards may be refused; the
+//! transaction then releases everything, and asks again later.
 
-pub mod block;
+mod acquire;
 pub mod commit;
-pub mod effects;
-pub mod group;
-pub mod large_move;
-pub mod lending;
-pub mod locks;
-pub mod long_value;
-mod merge;
-#[cfg(test)]
-mod model;
-pub mod operations;
-pub mod participant;
-pub mod pause;
-pub mod pieces;
+mod end;
+mod recheck;
 mod run;
-pub mod split;
-#[cfg(test)]
-mod tests;
-mod whole;
+mod segments;
+pub mod task;
 
-use crate::dispatch::mesh::message::OperationId;
-use crate::exchange::durability::Segment;
-use effects::LogRecord;
-use kvshard::keyspace::journal::Journal;
-use kvshard::keyspace::tracking::Note;
-use kvshard::keyspace::waiters::{DbKey, LentWaiters, Waiter};
-use kvshard::keyspace::{ClientId, KeyName, OwnedEntry};
-use kvshard::shard::Change;
-use kvshard::{Shard, ShardId};
-use locks::Ticket;
-use std::sync::Arc;
+pub use run::exec_on_shard;
 
-/// Key names without duplicates.
-pub type Keys = Arc<[KeyName]>;
+use crate::core::Core;
+use crate::core::connection::GroupKind;
+use crate::dispatch::host::Host;
+use crate::dispatch::mesh::pending::{Pending, PendingId};
+use crate::dispatch::mesh::transfer::{Grant, LockSet, Scope};
+use crate::dispatch::node::gather::{Parent, Query};
+use crate::dispatch::offload::Offloaded;
+use crate::dispatch::script::{ScriptRunner, Suspended};
+use crate::dispatch::workspace::SpareShards;
 
-/// An entry on its way between shards, with its database.
-pub type MovedEntry = (usize, OwnedEntry);
+use crate::exchange::durability::{Segment, Undurable};
+use commit::Answered;
+use kvshard::Error;
+use run::{Run, Step, Suspension};
+use std::collections::VecDeque;
+use task::{Body, Task};
 
-/// What a transaction borrows from one shard.
-#[derive(Clone, Debug)]
-pub enum Scope {
-    /// These keys, in one database or (`None`) in all.
-    Keys { keys: Keys, db: Option<usize> },
-    /// The shard itself.
-    Shard,
-}
-
-/// Asks a shard to lock keys, and to lend their entries.
-pub struct Acquire {
-    pub from: OperationId,
-    pub scope: Scope,
-    /// The shard is also to say whether a key that this client watches has changed.
-    pub check_watch: Option<ClientId>,
-    /// False: the request waits even for a busy script, as it could neither fail nor be repeated.
-    pub may_be_refused: bool,
-    /// How often the transaction was refused before; see [`participant::patience_nanos`].
-    pub attempt: u32,
-}
-
-/// A shard has locked what a transaction needs of it, until the transaction's [`Release`].
-pub struct Grant {
-    pub operation: OperationId,
-    pub shard_id: ShardId,
-    pub ticket: Ticket,
-    pub lent: Lent,
-    /// Last moment before any key that the client watches on this shard expires, milliseconds since 1970; `i64::MIN`: a watched
-    /// key has changed. A deadline is needed because the transaction may start after the grant is sent, and would then see the
-    /// key as expired.
-    pub watch_holds_until: i64,
-    /// Length of the shard's log segment at the time of the grant, including unwritten data, bytes.
-    pub log_bytes: u64,
-}
-
-/// What a transaction holds of a shard.
-pub enum Lent {
-    Entries {
-        /// Of the locked keys, those that exist.
-        entries: Vec<MovedEntry>,
-        /// The clients that wait for the locked keys.
-        waiters: Vec<LentWaiters>,
-        journals: Vec<(DbKey, Journal)>,
-    },
-    Shard(Box<Shard>),
-}
-
-/// Returns lent data to a shard and unlocks it, when a transaction has ended or has to retry.
-pub struct Release {
-    pub ticket: Ticket,
-    pub returned: Returned,
-    /// What the shard has to log, if anything.
-    pub record: Option<LogRecord>,
-    /// The transaction to notify once this shard has sent its invalidations and its log is durable.
-    pub confirm: Option<OperationId>,
-}
-
-/// What comes back to a shard.
-pub enum Returned {
-    Entries(ReturnedEntries),
-    Shard {
-        shard: Box<Shard>,
-        /// Number of the last save (before shutdown) during which the shard stays claimed. `None`: the shard is unlocked.
-        freeze: Option<u32>,
-        /// Switches the shard's log to a new segment, or off. `None`: no change.
-        log_switch: Option<LogSwitch>,
-    },
-    /// The keys were locked in place.
-    Nothing,
-}
-
+/// A core's transactions under way.
 #[derive(Default)]
-pub struct ReturnedEntries {
-    pub entries: Vec<MovedEntry>,
-    pub journals: Vec<(DbKey, Journal)>,
-    /// Keys that were changed, with their databases, in the order of their first change.
-    pub changed: Vec<Change>,
-    /// Reads and changes of the lent keys, for CLIENT TRACKING. Empty if no client uses tracking.
-    pub notes: Vec<Note>,
-    /// A client that is blocked from now on, and the keys of this shard that it waits for.
-    pub wait: Option<(Arc<Waiter>, Vec<KeyName>)>,
+pub struct Transactions {
+    all: Pending<Transaction>,
+    /// How many transactions have begun; see [`Plan::sequence`].
+    begun: u64,
+    /// Those that are [`Transaction::Waiting`].
+    waiting: Vec<PendingId>,
+    /// Those that have been granted their keys, and wait for this core's time, in the order of their last grants.
+    granted: VecDeque<PendingId>,
+    /// Groups that have used their share of a turn, and go on in the next one.
+    yielded: Vec<PendingId>,
+    /// Those that go on at once.
+    ready: VecDeque<(PendingId, Wake)>,
+    /// Those that have ordered segments, in the order of the coordinator's answers. `None`: it has gone on without.
+    awaiting_segments: VecDeque<Option<PendingId>>,
+    spare: SpareShards,
 }
 
-/// Where a shard's effects are logged from now on.
-pub enum LogSwitch {
-    To(Box<Segment>),
-    Off,
+/// A transaction's life. While its commands run, it is on the stack.
+enum Transaction {
+    /// The coordinator is creating new segments for it.
+    AwaitingSegments(Task),
+    /// It holds nothing, and asks for its locks when nothing holds it back, but not before this time of the core's clock.
+    Waiting {
+        plan: Box<Plan>,
+        until_nanos: u64,
+    },
+    /// `due` shards have yet to answer. `grants`: `None` after a refusal; the grants are returned as they come.
+    Acquiring {
+        plan: Box<Plan>,
+        due: usize,
+        grants: Option<Vec<Grant>>,
+    },
+    Granted {
+        plan: Box<Plan>,
+        grants: Vec<Grant>,
+    },
+    Suspended(Box<Run>, Suspension),
+    /// It has released its locks. Its replies wait for `due` confirmations.
+    Committing {
+        answered: Box<Answered>,
+        due: usize,
+        undurable: Option<Undurable>,
+    },
 }
 
-impl Release {
-    /// A release that logs nothing, and that nobody waits for.
-    pub fn new(ticket: Ticket, returned: Returned) -> Self {
-        Release { ticket, returned, record: None, confirm: None }
+/// A transaction that has not run yet.
+struct Plan {
+    task: Task,
+    locks: LockSet,
+    /// New log segments, one per shard, which are used from this transaction on. An empty list turns logging off.
+    segments: Option<Vec<Segment>>,
+    /// A number that is greater for each later transaction of the core.
+    sequence: u64,
+    /// How often a request for whole shards was refused.
+    attempt: u32,
+}
+
+/// Why a transaction goes on.
+pub enum Wake {
+    /// It has all its grants, or its next share of the core's time.
+    Turn,
+    /// A node command has this reply.
+    Gathered(Vec<u8>),
+    Offloaded(Box<Offloaded>),
+    /// The coordinator has answered a script's order.
+    Segments(Result<Vec<Segment>, Error>),
+}
+
+impl Transaction {
+    /// The plan of a transaction that has a place among the others of its core, and has not run.
+    fn plan(&self) -> Option<&Plan> {
+        match self {
+            Self::Waiting { plan, .. } | Self::Acquiring { plan, .. } | Self::Granted { plan, .. } => Some(plan),
+            Self::AwaitingSegments(_) | Self::Suspended(..) | Self::Committing { .. } => None,
+        }
+    }
+}
+
+impl Transactions {
+    /// Lets a suspended transaction go on.
+    pub fn wake(&mut self, id: PendingId, wake: Wake) {
+        self.ready.push_back((id, wake));
     }
 
-    /// Gives back what was lent, unchanged.
-    pub fn untouched(ticket: Ticket, lent: Lent) -> Self {
-        let returned = match lent {
-            Lent::Entries { entries, journals, .. } => {
-                Returned::Entries(ReturnedEntries { entries, journals, ..Default::default() })
-            }
-            Lent::Shard(shard) => Returned::Shard { shard, freeze: None, log_switch: None },
+    /// Lets the next transaction go on that has been granted its keys. False if there is none. They do not run as their grants
+    /// arrive, because other cores' requests for this shard's keys would wait behind all of them.
+    pub fn wake_granted(&mut self) -> bool {
+        self.granted.pop_front().map(|id| self.wake(id, Wake::Turn)).is_some()
+    }
+
+    /// Gives the long-running script its next time slice, unless it waits for an answer. True if there is such a script.
+    pub fn wake_long_script(&mut self, host: &Host, scripts: &mut ScriptRunner) -> bool {
+        let Some(id) = scripts.long_script() else { return false };
+        let Some(Transaction::Suspended(run, Suspension::Script { script, awaits_answer })) = self.all.get(id) else {
+            return false;
         };
-        Release::new(ticket, returned)
+        scripts.watch_long(host, script, &mut run.space, &run.locks);
+        if !*awaits_answer {
+            self.wake(id, Wake::Turn);
+        }
+        true
+    }
+
+    /// Runs the next transaction that [is ready](Transactions::has_ready), until it ends or has to wait. Returns what it asks of
+    /// other cores, if anything.
+    pub fn run_next(&mut self, host: &mut Host, scripts: &mut ScriptRunner) -> Option<(Query, Parent)> {
+        let (id, wake) = self.ready.pop_front()?;
+        let (mut run, resumed) = match self.all.take(id).expect("a transaction lives until it has released its locks") {
+            Transaction::Granted { plan, grants } => (self.start(host, scripts, id, plan, grants)?, None),
+            Transaction::Suspended(run, suspension) => (run, Some((suspension, wake))),
+            _ => unreachable!("only a transaction that has its locks is woken"),
+        };
+        run.keep_connection(&mut host.core, false);
+        let (suspension, query) = match run.advance(host, scripts, id, resumed) {
+            Step::Ends(end) => {
+                self.all.remove(id);
+                self.end(host, *run, end);
+                return None;
+            }
+            Step::Waits(suspension) => (suspension, None),
+            Step::Asks(suspension, query) => (suspension, Some(*query)),
+            Step::NeedsSegments(script) => {
+                self.order_segments(&host.core, id, false, "a script's change of all cores");
+                (Suspension::Script { script, awaits_answer: true }, None)
+            }
+        };
+        self.yielded.extend(matches!(suspension, Suspension::Turn).then_some(id));
+        run.keep_connection(&mut host.core, true);
+        let holds_keys = !matches!(&run.locks[..], [(_, Scope::Keys { keys, .. })] if keys.is_empty());
+        self.all.put(id, Transaction::Suspended(run, suspension));
+        query.map(|query| (query, Parent { id, holds_keys }))
+    }
+
+    /// Makes a transaction of a script that has taken this core's shard. Returns what it asks of other cores, if anything.
+    pub fn adopt_script(
+        &mut self,
+        core: &Core,
+        scripts: &mut ScriptRunner,
+        body: Body,
+        suspended: Suspended,
+    ) -> Option<(Query, Parent)> {
+        let (Suspended { script, space, ticket, query }, id) = (suspended, self.all.reserve(core.id));
+        if query.is_none() || space.is_migrating() {
+            scripts.note_long(core, id, &script, body.commands[0].1.args(), &space);
+        }
+        let run = Run { next: 1, ..Run::new(body, None, space, vec![(core.id, Scope::Shard)], vec![ticket]) };
+        self.all.put(id, Transaction::Suspended(Box::new(run), Suspension::Script { script, awaits_answer: query.is_some() }));
+        query.map(|query| (*query, Parent { id, holds_keys: true }))
+    }
+
+    #[inline]
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    #[inline]
+    pub fn has_granted(&self) -> bool {
+        !self.granted.is_empty()
+    }
+
+    /// Whether any transaction has work for the next turn even if nothing arrives.
+    pub fn has_turns_due(&self) -> bool {
+        self.has_granted() || self.has_ready() || !self.yielded.is_empty()
+    }
+
+    /// Whether any transaction is waiting to ask for its locks.
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Whether a group that needs all shards has been posted, and some shard has yet to answer.
+    pub fn awaits_all_shards(&self) -> bool {
+        self.all
+            .iter()
+            .any(|txn| matches!(txn, Transaction::Acquiring { plan, .. } if plan.task.kind() == Some(GroupKind::AllShards)))
+    }
+
+    /// Frees the scratch shards that a burst has left.
+    pub fn trim(&mut self) {
+        self.spare.trim();
+    }
+}
+
+#[cfg(test)]
+impl Transactions {
+    pub fn is_at_rest(&self) -> bool {
+        self.all.is_empty() && self.awaiting_segments.is_empty()
+    }
+
+    /// Whether a script that was sent to its shard runs as a transaction. It is not cancelled if its client leaves.
+    pub fn has_sent_scripts(&self) -> bool {
+        let is_sent = |Body { caller, .. }: &Body| caller.index.0 == u32::MAX && !caller.session.is_loader;
+        self.all.iter().any(|txn| match txn {
+            Transaction::Suspended(run, _) => is_sent(&run.body),
+            txn => matches!(txn.plan(), Some(Plan { task: Task::Client(body, _), .. }) if is_sent(body)),
+        })
     }
 }

@@ -1,234 +1,383 @@
-//! Runs the commands of a block in its workplace, and the members of a group one after the other.
+//! Runs the commands of a transaction in its workspace, and the transactions of a group one after the other.
+//!
+//! A command with a large value to decode (RESTORE) runs on the worker, while the transaction holds the key and this core serves
+//! other clients. The core neither copies nor frees such a value at once: the command keeps the buffer in which it has arrived, and
+//! its effect reaches the replication stream by reference ([`kvshard::rope`]).
 
-use super::block::Block;
-use super::effects::BlockLog;
-use super::operations::Caller;
-use crate::core::connection::GroupKind;
+use super::recheck::Recheck;
+use super::task::{Body, Form, Group};
+use super::{Wake, recheck};
+use crate::acl::Context;
+use crate::core::Core;
+use crate::core::client::Special;
+use crate::core::command::Action;
+use crate::core::connection::{Connection, GroupKind};
 use crate::core::io_queue::Io;
-use crate::core::registry::{Registered, Run};
+use crate::core::registry::{Registered, Run as Handler};
+use crate::core::scripts::Scripts;
 #[cfg(test)]
-use crate::core::witness::{Event, TurnGuard, tell};
-use crate::dispatch::Engine;
-use crate::dispatch::mesh::message::OperationId;
-use crate::dispatch::request::execute::{Counted, Execution};
-use crate::dispatch::request::input::TURN_NANOS_MAX;
-use crate::dispatch::request::resume::Standing;
-use kvshard::command::ArgsBuf;
-use kvshard::{Args, Outcome, Reply};
+use crate::core::witness::{Event as Trace, TurnGuard, tell};
+use crate::dispatch::admission::gate;
+use crate::dispatch::host::Host;
+use crate::dispatch::host::execute::{Counted, Execution};
+use crate::dispatch::locks::Ticket;
+use crate::dispatch::log::effects::TxnLog;
+use crate::dispatch::mesh::pending::{Caller, PendingId};
+use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
+use crate::dispatch::mesh::transfer::LockSet;
+use crate::dispatch::node::gather::Query;
+use crate::dispatch::offload::{Completion, Offloaded};
+use crate::dispatch::script::{InTransaction, Restart, Running, ScriptRunner};
+use crate::dispatch::workspace::{Workplace, Workspace};
+use crate::dispatch::{keys, node, publish};
+use kvshard::effects::Hidden;
+use kvshard::keyspace::waiters::Wait;
+use kvshard::{Args, Reply};
 
-/// How far an operation has come.
-#[derive(PartialEq, Eq)]
-enum Progress {
-    Ended,
-    /// A command waits for other threads, or is a script that has used up its time slice.
-    Waits,
-    /// The group has used its share of the turn.
-    Yields,
+/// A transaction whose commands have begun to run.
+pub struct Run {
+    pub(super) body: Body,
+    pub(super) group: Option<Box<Group>>,
+    /// Index of the next command of `body`, and the replies of those before it.
+    pub(super) next: usize,
+    pub(super) out: Vec<u8>,
+    pub(super) space: Workspace,
+    pub(super) locks: LockSet,
+    /// In the order of `locks`.
+    pub(super) tickets: Vec<Ticket>,
 }
 
-impl Engine {
-    /// Lets the block of an operation that has just got its keys run, or gives it the reply of one that does not.
-    pub(super) fn admit_block(&mut self, id: OperationId, standing: Standing) {
-        let lending = self.operations.lending(id).expect("called for a live operation");
+/// What a transaction waits for while it holds its locks.
+pub enum Suspension {
+    /// The group has used its share of the turn.
+    Turn,
+    /// Its latest command waits for other cores, or for the worker.
+    Command,
+    /// `awaits_answer`: the script waits for other threads, and not just for its next time slice.
+    Script { script: Box<Running>, awaits_answer: bool },
+}
+
+/// How far a run has come.
+pub enum Step {
+    Ends(End),
+    Waits(Suspension),
+    Asks(Suspension, Box<Query>),
+    NeedsSegments(Box<Running>),
+}
+
+/// How the last command has ended.
+pub enum End {
+    /// The reply is complete. It is empty if the commands were cancelled.
+    Replied,
+    Blocked(Wait),
+    RolledBack(Restart),
+}
+
+impl Run {
+    pub fn new(body: Body, group: Option<Box<Group>>, space: Workspace, locks: LockSet, tickets: Vec<Ticket>) -> Run {
+        Run { body, group, next: 0, out: Vec::new(), space, locks, tickets }
+    }
+
+    /// Lets the commands run, or gives the client the reply of those that do not.
+    pub fn admit(&mut self, core: &mut Core, recheck: Recheck, is_watch_broken: bool) {
         #[cfg(test)]
-        if let Some(client) = lending.check_watch {
-            let (broken, now) = (lending.block.is_watch_broken, self.core.now);
+        if let Some(client) = self.body.watcher() {
+            let (broken, now) = (is_watch_broken, core.now);
             // An EXEC that is not run forgets what was watched, too.
-            tell(if standing == Standing::Run { Event::Exec { client, broken, now } } else { Event::Unwatched { client } });
+            tell(if recheck == Recheck::Run { Trace::Exec { client, broken, now } } else { Trace::Unwatched { client } });
         }
-        if standing != Standing::Run {
-            let (caller, mut block) = (lending.caller, std::mem::replace(&mut lending.block, Block::new(Vec::new(), false)));
-            self.call_off(caller, &mut block, standing);
-            self.operations.lending(id).expect("called for a live operation").block = block;
-        } else if lending.block.is_watch_broken {
-            lending.block.break_off(lending.caller.session.resp3);
+        if recheck != Recheck::Run {
+            self.out = self.body.cancel(core, &recheck);
+        } else if is_watch_broken {
+            self.body.commands.clear();
+            Reply::new(&mut self.out, self.body.caller.session.resp3).null_array();
         }
     }
 
-    /// Cancels a block's commands unless `standing` lets them run.
-    pub(super) fn call_off(&mut self, caller: Caller, block: &mut Block, standing: Standing) {
-        let error = match standing {
-            Standing::Run | Standing::Paused => return,
-            Standing::Void => None,
-            Standing::Refused(error) => Some(error),
-            Standing::Elsewhere(error) => {
-                block.is_exec = false;
-                Some(error)
+    /// Defers the closing of the caller's connection while the run is suspended, or (not `keeps`) catches up on it.
+    pub fn keep_connection(&self, core: &mut Core, keeps: bool) {
+        let caller = self.body.caller;
+        if caller.is_alive(core) {
+            let connection = &mut core.connections[caller.index];
+            if std::mem::replace(&mut connection.client.in_transaction, keeps) && connection.link.closing {
+                core.io.push(Io::Close, caller.index);
             }
-        };
-        if let Some(refused) = block.call_off(error.as_ref(), caller.session.resp3) {
-            self.core.counters.commands[refused].rejected += 1;
         }
-        self.core.counters.replied(&block.out);
     }
 
-    /// Runs the commands of an operation until it ends or has to wait.
-    pub fn continue_block(&mut self, id: OperationId) {
+    /// Runs the commands, and then the other transactions of the group while the turn lasts. Only a group of [`GroupKind::Keys`]
+    /// keeps its locks beyond that; the rest of another one asks anew.
+    pub fn advance(
+        &mut self,
+        host: &mut Host,
+        scripts: &mut ScriptRunner,
+        id: PendingId,
+        mut resumed: Option<(Suspension, Wake)>,
+    ) -> Step {
+        host.core.begin_commands();
+        let (turn_ends, mut began) = (host.core.last_stamp + TURN_NANOS_MAX, host.core.last_stamp);
         loop {
-            let Some(lending) = self.operations.lending(id) else { return };
-            let (mut caller, mut block) = (lending.caller, std::mem::replace(&mut lending.block, Block::new(Vec::new(), false)));
-            (lending.running, lending.answered) = (true, false);
-            self.keep_connection(caller, false);
-            let progress = self.run_members(&mut caller, &mut block, id);
-            let lending = self.operations.lending(id).expect("it is not removed while it runs");
-            (lending.running, lending.caller) = (false, caller);
-            // A command that involved only this core has already been answered, into the placeholder block.
-            let stand_in = std::mem::replace(&mut lending.block, block);
-            lending.block.out.extend_from_slice(&stand_in.out);
-            match progress {
-                Progress::Ended => return self.end_lending(id),
-                Progress::Waits if lending.answered => continue,
-                Progress::Waits => {}
-                Progress::Yields => self.operations.yielded.push(id),
-            }
-            return self.keep_connection(caller, true);
-        }
-    }
-
-    /// Defers the closing of a connection while its block is suspended, or (not `keeps`) catches up on it.
-    fn keep_connection(&mut self, caller: Caller, keeps: bool) {
-        if self.is_alive(caller) {
-            let connection = &mut self.core.connections[caller.index];
-            if std::mem::replace(&mut connection.client.in_block, keeps) && connection.link.closing {
-                self.core.io.push(Io::Close, caller.index);
-            }
-        }
-    }
-
-    /// Runs the block, and then the other members of its group while the turn lasts. Only a group of [`GroupKind::Keys`] keeps its
-    /// locks beyond that; the rest of another one asks anew.
-    fn run_members(&mut self, caller: &mut Caller, block: &mut Block, id: OperationId) -> Progress {
-        self.begin_commands();
-        let (turn_ends, mut began) = (self.last_stamp + TURN_NANOS_MAX, self.last_stamp);
-        while self.run_block(caller, block, Some(id)) {
-            if block.script.is_some() || block.members.is_none() {
-                return Progress::Ended;
-            }
-            let served = self.serve_in_block(block);
-            block.events = block.take_events(&mut self.core.shard);
-            let (members, is_late) = (block.members.as_mut().expect("looked at above"), self.last_stamp > turn_ends);
-            self.slice.transaction.note(self.last_stamp - std::mem::replace(&mut began, self.last_stamp), 1);
-            members.served.extend(served);
-            members.replies.push(caller.origin.expect("a member has a place"), &mut block.out);
-            if members.queue.is_empty() || (is_late && members.kind != GroupKind::Keys) {
-                return Progress::Ended;
-            }
-            let next = members.queue.pop_front().expect("looked at above");
+            let step = self.run_body(host, scripts, Some(id), resumed.take());
+            let (Step::Ends(End::Replied), Some(group)) = (&step, &mut self.group) else { return step };
+            group.served.extend(self.space.serve_blocked(host));
+            self.space.collect_events(&mut host.core.shard);
+            let (now, caller) = (host.core.last_stamp, self.body.caller);
+            host.slice.transaction.note(now - std::mem::replace(&mut began, now), 1);
+            group.replies.push(caller.origin.expect("a transaction in a group has a place"), &mut self.out);
+            let may_continue = now <= turn_ends || group.kind == GroupKind::Keys;
+            let Some(next) = may_continue.then(|| group.queue.pop_front()).flatten() else { return step };
             if next.caller.session.client != caller.session.client {
-                members.client_began = members.replies.len();
+                group.client_began = group.replies.len();
             }
-            *caller = block.load(next);
-            let standing = self.standing_of_member(*caller, block);
-            self.call_off(*caller, block, standing);
-            if is_late {
-                return Progress::Yields;
+            (self.body, self.next, self.space.now, self.space.told_micros) = (next, 0, None, None);
+            let recheck = recheck::in_group(host, group.kind, &self.body);
+            self.admit(&mut host.core, recheck, false);
+            if now > turn_ends {
+                return Step::Waits(Suspension::Turn);
             }
         }
-        Progress::Waits
     }
 
-    /// Runs a block's commands in its workplace. False: a command waits for other cores, and the block resumes when they have
-    /// answered.
-    pub fn run_block(&mut self, caller: &mut Caller, block: &mut Block, parent: Option<OperationId>) -> bool {
+    /// Runs the commands of one transaction. `id`: `None` if they have their keys on this core's shard, and none of them waits.
+    pub fn run_body(
+        &mut self,
+        host: &mut Host,
+        scripts: &mut ScriptRunner,
+        id: Option<PendingId>,
+        resumed: Option<(Suspension, Wake)>,
+    ) -> Step {
         #[cfg(test)]
-        let _turn = TurnGuard::block(caller.session.client);
-        if block.is_exec && block.next == 0 && block.out.is_empty() && !block.commands.is_empty() {
-            Reply::new(&mut block.out, false).array(block.commands.len());
-            block.log.iter_mut().for_each(BlockLog::begin);
+        let _turn = TurnGuard::block(self.body.caller.session.client);
+        let is_logged_group = self.body.is_exec() && !self.body.commands.is_empty();
+        if self.body.is_exec() && self.next == 0 && self.out.is_empty() {
+            Reply::new(&mut self.out, false).array(self.body.commands.len());
+            self.space.log.iter_mut().filter(|_| is_logged_group).for_each(TxnLog::begin);
             #[cfg(test)]
-            tell(Event::Block { client: caller.session.client, ends: false });
+            is_logged_group.then(|| tell(Trace::Block { client: self.body.caller.session.client, ends: false }));
         }
-        if block.next > 0 && !self.resume_block(caller, block, parent) {
-            return false;
-        }
-        while block.next < block.commands.len() {
-            let at = block.next;
-            block.next += 1;
-            if block.is_exec && self.is_denied_in_exec(*caller, &block.commands[at], &mut block.out) {
-                continue;
-            }
-            if block.unshown.is_some() {
-                self.show_queued(*caller, &block.commands[at]);
-            }
-            if parent.is_some_and(|id| self.runs_aside(*caller, block, id)) {
-                return false;
+        let mut script = resumed.and_then(|(suspension, wake)| self.resume(host, suspension, wake));
+        while script.is_some() || self.next < self.body.commands.len() {
+            if script.is_none() {
+                self.next += 1;
+                if self.body.is_exec() && !self.may_run_queued(host) {
+                    continue;
+                }
+                if id.is_some_and(|id| self.offload(host, id)) {
+                    return Step::Waits(Suspension::Command);
+                }
             }
             // Not a copy: a value may be huge.
-            let (command, args) = (block.commands[at].0, std::mem::take(&mut block.commands[at].1));
-            let has_ended = match command.run {
-                Run::Shard(_) => {
-                    self.run_in_block(*caller, block, command, args.args());
-                    true
+            let (command, args) = (self.body.commands[self.next - 1].0, std::mem::take(&mut self.body.commands[self.next - 1].1));
+            let step = match command.run {
+                Handler::Shard(_) => self.run_on_keys(host, command, args.args()),
+                Handler::Node(_) => self.run_on_node(host, &mut scripts.cache, command, args.args()),
+                Handler::Script(_) => {
+                    let id = id.expect("commands with a script have their locks");
+                    self.run_script(host, scripts, id, script.take(), (command, args.args()))
                 }
-                Run::Node(_) => {
-                    let has_ended = self.run_node_in_block(*caller, block, command, args.args(), parent);
-                    if self.is_alive(*caller) {
-                        // The command may have changed the database or the protocol for the following commands.
-                        *caller = self.caller(caller.index);
-                    }
-                    has_ended
-                }
-                Run::Script(_) => self.run_script_in_block(*caller, block, (command, args.args()), parent),
             };
-            block.commands[at].1 = args;
-            if !has_ended {
-                return false;
+            self.body.commands[self.next - 1].1 = args;
+            if let Some(step) = step {
+                return step;
             }
         }
-        if block.is_exec && !block.commands.is_empty() {
-            block.log.iter_mut().for_each(BlockLog::end);
+        if is_logged_group {
+            self.space.log.iter_mut().for_each(TxnLog::end);
             #[cfg(test)]
-            tell(Event::Block { client: caller.session.client, ends: true });
+            tell(Trace::Block { client: self.body.caller.session.client, ends: true });
         }
-        if let Some((exec, args)) = block.unshown.take().filter(|_| self.is_alive(*caller)) {
-            self.feed_monitors(caller.index, exec, args.args());
+        if let Form::Exec { shown: Some((exec, args)), .. } = &self.body.form
+            && self.body.caller.is_alive(&host.core)
+        {
+            publish::feed_monitors(&mut host.core, &mut host.mesh, self.body.caller.index, exec, args.args());
+        }
+        Step::Ends(End::Replied)
+    }
+
+    /// Completes the command for which the transaction has waited. Returns that if it is a script, which goes on.
+    fn resume(&mut self, host: &mut Host, suspension: Suspension, wake: Wake) -> Option<Box<Running>> {
+        let mut script = if let Suspension::Script { script, .. } = suspension { Some(script) } else { None };
+        let mut reply = Vec::new();
+        match wake {
+            Wake::Turn => {}
+            Wake::Gathered(gathered) => reply = gathered,
+            Wake::Offloaded(offloaded) => self.complete_offloaded(host, *offloaded),
+            // Without segments the primary's script goes on all the same: logging is switched off, and begins again with a new base.
+            Wake::Segments(Err(error)) if !self.body.caller.session.is_loader => Reply::new(&mut reply, false).error(&error),
+            Wake::Segments(opened) => {
+                script.iter_mut().for_each(|script| script.repeat_call());
+                self.space.log.iter_mut().for_each(TxnLog::join_parts);
+                self.space.begin_segments(&host.core, opened.unwrap_or_default(), false);
+            }
+        }
+        if self.body.is_exec() && self.body.caller.origin.is_none() && self.body.caller.is_alive(&host.core) {
+            // The command may have changed the session or the configuration.
+            self.body.caller = Caller::of(&host.core, self.body.caller.index);
+            self.space.follow_settings(&host.core.settings);
+        }
+        self.space.end_migration(host, &mut reply);
+        match &mut script {
+            Some(script) if !reply.is_empty() => script.answer(&reply),
+            _ => self.out.append(&mut reply),
+        }
+        script
+    }
+
+    /// Checks the latest of EXEC's commands just before it runs, and shows it to monitors. The user or its rules may have changed
+    /// since it was queued, even within the transaction. False: it may not run, and has its error.
+    fn may_run_queued(&mut self, Host { core, mesh, .. }: &mut Host) -> bool {
+        let (caller, (command, args)) = (self.body.caller, &self.body.commands[self.next - 1]);
+        // Transactions in a group were checked when they joined it, and are not shown.
+        let Some(Connection { client, .. }) = caller.connection(core).filter(|_| caller.origin.is_none()) else { return true };
+        if client.special.has(Special::RESTRICTED)
+            && let Err(denied) = client.may_send(command, args.args())
+        {
+            gate::log_denied(core, caller.index, command, args.args(), denied, Context::Multi);
+            let start = self.out.len();
+            Reply::new(&mut self.out, false).error(&denied.error_in_exec());
+            core.counters.error_reply(&self.out[start..]);
+            return false;
+        }
+        if matches!(self.body.form, Form::Exec { shown: Some(_), .. }) {
+            let show = if command.is_script() { publish::show_to_monitors } else { publish::feed_monitors };
+            show(core, mesh, caller.index, command, args.args());
         }
         true
     }
 
-    /// Shows monitors a command of a transaction that is about to run.
-    #[cold]
-    fn show_queued(&mut self, caller: Caller, (command, args): &(&'static Registered, ArgsBuf)) {
-        match command.is_script() {
-            _ if !self.is_alive(caller) => {}
-            true => self.show_to_monitors(caller.index, command, args.args()),
-            false => self.feed_monitors(caller.index, command, args.args()),
-        }
-    }
-
-    /// Completes the command for which a block has waited. False: it is a script that is suspended again.
-    fn resume_block(&mut self, caller: &mut Caller, block: &mut Block, parent: Option<OperationId>) -> bool {
-        block.aside.take().into_iter().for_each(|run| self.complete_aside(*caller, block, *run));
-        if block.is_exec && caller.origin.is_none() && self.is_alive(*caller) {
-            // The command may have changed the session or the configuration.
-            *caller = self.caller(caller.index);
-            block.follow_settings(&self.core.scratch.settings);
-        }
-        block.moving.take().into_iter().for_each(|moving| self.keys_have_moved(block, moving));
-        block.script.is_none() || self.go_on_with_script_in_block(*caller, block, parent)
-    }
-
-    fn run_in_block(&mut self, caller: Caller, block: &mut Block, command: &'static Registered, args: Args<'_>) {
-        let session = caller.session;
-        let may_block = !block.is_exec && !session.is_loader;
-        // A dropped reply does not count against the limit for the rest of the block: the client gets none of these replies.
-        let reply_max = match session.output_max(&self.core.config.client_output_buffer_limit) {
+    fn run_on_keys(&mut self, host: &mut Host, command: &'static Registered, args: Args<'_>) -> Option<Step> {
+        let (caller, session) = (self.body.caller, self.body.caller.session);
+        let may_block = !self.body.is_exec() && !session.is_loader;
+        // A dropped reply does not count against the limit for the rest of the transaction: the client gets none of these replies.
+        let earlier = self.out.len() + self.group.as_ref().map_or(0, |group| group.replies.len() - group.client_began);
+        let reply_max = match session.output_max(&host.core.config.client_output_buffer_limit) {
             usize::MAX => usize::MAX,
-            most => most.saturating_sub(block.output_len()),
+            most => most.saturating_sub(earlier),
         };
-        let counted = if block.has_waited { Counted::Retry } else { Counted::Call };
+        let counted = if matches!(self.body.form, Form::Retry(_)) { Counted::Retry } else { Counted::Call };
         let run = Execution { command, args, session, may_block, key: None, reply_max, counted };
-        let outcome = block.execute(&mut self.core, &run);
-        if outcome.overflowed && self.is_alive(caller) && self.core.connections[caller.index].client.shows_reply() {
-            self.close_for_output(caller.index);
+        let outcome = self.space.execute(&mut host.core, &run, &mut self.out);
+        if outcome.overflowed {
+            caller.close_for_output(&mut host.core);
         }
-        self.account_in_block(caller, &run, &outcome);
+        let slow = host.account(&run, &outcome);
+        caller.keep_slow(&mut host.core, slow.map(|entry| *entry));
+        outcome.wait.map(|wait| Step::Ends(End::Blocked(wait)))
     }
 
-    pub(super) fn account_in_block(&mut self, caller: Caller, run: &Execution<'_>, outcome: &Outcome) {
-        if let Some(entry) = self.account(run, outcome) {
-            let alive = self.is_alive(caller);
-            self.keep_slow(*entry, alive.then_some(caller.index));
+    fn run_on_node(
+        &mut self,
+        host: &mut Host,
+        scripts: &mut Scripts,
+        command: &'static Registered,
+        args: Args<'_>,
+    ) -> Option<Step> {
+        let (caller, mut bytes) = (self.body.caller, Vec::new());
+        let (index, session) = (caller.index, caller.connection(&host.core)?.client.session);
+        let most = session.output_max(&host.core.config.client_output_buffer_limit);
+        let mut reply = Reply::bounded(&mut bytes, session.resp3, most.saturating_sub(self.out.len()));
+        let action = match node::call(host, scripts, index, (command, args), Some(&mut self.space), &mut reply) {
+            Action::Move(keys) => self.space.take_keys(&mut host.core, *keys, caller.session, Hidden::default(), &mut reply),
+            action => action,
+        };
+        let (overflowed, nanos) = (reply.is_dropped(), host.core.lap());
+        if !matches!(action, Action::Gather(_)) {
+            node::count(host, Some(index), command, args, nanos, &bytes);
+        }
+        if keys::is_about_node(command) && !bytes.starts_with(b"-") {
+            // The command is logged and replicated verbatim, also if its reply was dropped.
+            self.space.log.iter_mut().for_each(|log| log.push(caller.session.db as usize, args));
+            host.core.count_dirty(1);
+            #[cfg(test)]
+            if !caller.session.is_loader {
+                tell(Trace::Libraries { session: caller.session, args });
+            }
+        }
+        self.out.extend_from_slice(&bytes);
+        if overflowed {
+            caller.close_for_output(&mut host.core);
+        }
+        // The command may have changed the database or the protocol for the following commands.
+        self.body.caller = Caller::of(&host.core, index);
+        match action {
+            Action::Gather(gather) => {
+                return Some(Step::Asks(
+                    Suspension::Command,
+                    Box::new(Query { index, gather, command, args: args.to_buf(), nanos }),
+                ));
+            }
+            Action::Close => host.core.close(index, true),
+            _ => {}
+        }
+        None
+    }
+
+    /// Begins a script, or goes on with the `suspended` one.
+    fn run_script(
+        &mut self,
+        host: &mut Host,
+        scripts: &mut ScriptRunner,
+        id: PendingId,
+        suspended: Option<Box<Running>>,
+        command: (&'static Registered, Args<'_>),
+    ) -> Option<Step> {
+        let call = if let Form::Command(call) = &mut self.body.form { call.take() } else { None };
+        let begin = || scripts.begin_in(host, &mut self.space, (self.body.caller, self.body.is_exec()), command, call);
+        let script = suspended.map_or_else(begin, Ok).map_err(|refusal| self.out.extend_from_slice(&refusal)).ok()?;
+        match scripts.continue_in(host, (id, &mut self.space), script, command, &mut self.out) {
+            InTransaction::Ended => None,
+            InTransaction::RolledBack(restart) => Some(Step::Ends(End::RolledBack(restart))),
+            InTransaction::Yields(script) => Some(Step::Waits(Suspension::Script { script, awaits_answer: false })),
+            InTransaction::Asks(script, query) => Some(Step::Asks(Suspension::Script { script, awaits_answer: true }, query)),
+            InTransaction::NeedsSegments(script) => Some(Step::NeedsSegments(script)),
         }
     }
+
+    /// Hands the latest command and the scratch shard to the worker, if the command has a long value. True if it does.
+    fn offload(&mut self, host: &Host, id: PendingId) -> bool {
+        let ((command, args), session) = (&mut self.body.commands[self.next - 1], self.body.caller.session);
+        let Handler::Shard(definition) = command.run else { return false };
+        if !keys::has_long_value(command.spec, args.args()) || host.core.is_loading() || !self.space.is_scratch() {
+            return false;
+        }
+        let Workplace::Scratch(mut scratch) = std::mem::take(&mut self.space.place) else { unreachable!("checked") };
+        let name_and_key = args.args().slice(0, 2).to_buf();
+        let (args, now) = (std::mem::replace(args, name_and_key), *self.space.now.get_or_insert(host.core.now));
+        host.offloads.start(&host.core, move || {
+            let mut reply = Vec::new();
+            let outcome = scratch.execute(session.request(definition, args.args(), now), &mut reply);
+            Completion::Command(id, Box::new(Offloaded { scratch, args, reply, outcome }))
+        });
+        true
+    }
+
+    fn complete_offloaded(&mut self, host: &mut Host, Offloaded { mut scratch, args, reply, outcome }: Offloaded) {
+        self.space.log.iter_mut().for_each(|log| log.take_from_scratch(&mut scratch));
+        self.space.place = Workplace::Scratch(scratch);
+        let (command, session, counted) = (self.body.commands[self.next - 1].0, self.body.caller.session, Counted::Call);
+        let run = Execution { command, args: args.args(), session, may_block: false, key: None, reply_max: usize::MAX, counted };
+        host.core.last_stamp = host.core.clock.nanos();
+        let outcome = run.run(self.space.now.unwrap_or(host.core.now), &mut host.core.counters, &mut self.out, |_, out| {
+            out.extend_from_slice(&reply);
+            outcome
+        });
+        let slow = host.account(&run, &outcome);
+        self.body.caller.keep_slow(&mut host.core, slow.map(|entry| *entry));
+        host.core.node.worker.discard(args);
+    }
+}
+
+/// Runs EXEC's commands at once. Their keys, and those that the client watches, are on this core's shard, and free.
+pub fn exec_on_shard(host: &mut Host, scripts: &mut ScriptRunner, body: Body) {
+    let (shard, index) = (host.core.shard.as_mut().expect("free keys are in place"), body.caller.index);
+    let is_watch_broken = body.watcher().is_some_and(|client| shard.watch_is_broken(client, host.core.now));
+    body.watcher().into_iter().for_each(|client| shard.watch.unwatch(client));
+    shard.effects.begin();
+    let mut run = Run::new(body, None, Workspace::default(), Vec::new(), Vec::new());
+    run.admit(&mut host.core, Recheck::Run, is_watch_broken);
+    let step = run.run_body(host, scripts, None, None);
+    assert!(matches!(step, Step::Ends(End::Replied)), "commands on keys run through");
+    host.core.shard.iter_mut().for_each(|shard| shard.effects.end());
+    host.core.take_reply(index, run.out);
+    host.after_command();
 }

@@ -1,21 +1,14 @@
-//! A core's exchange with the other cores: reading mail, posting, waking and visiting, in [slices](crate::dispatch::mesh::slice).
+//! A core's exchange with the other cores: reading mail, posting, waking and stealing, in [slices](crate::dispatch::mesh::slice).
 //!
 //! When a slice is over the core does what it does at the end of a turn, so that nobody waits for the rest of its input: it writes
 //! the log, posts, and sends the complete replies if they are due.
 
 use super::{OUTPUTS_MAX, Runtime, perform};
 use crate::core::io_queue::Io;
-use crate::dispatch::Engine;
+use crate::dispatch::host::Host;
+use crate::dispatch::upkeep::evict;
 use crate::observe::clock::wall_ms;
 use crate::reactor::Kernel;
-
-/// How a visit has left a sleeping core.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Visited {
-    Done,
-    /// The core has to wake up.
-    LeftWork,
-}
 
 impl<K: Kernel> Runtime<K> {
     /// Posts this core's requests and handles its mail, as long as that lets its clients go on. True if replies are due before
@@ -23,18 +16,18 @@ impl<K: Kernel> Runtime<K> {
     pub(super) fn exchange(&mut self) -> bool {
         loop {
             self.engine.close_groups();
-            if self.engine.mesh.has_outgoing() && self.engine.mesh.may_post_early() {
-                self.engine.mesh.post_requests();
-                self.rouse_sleepers(self.engine.has_turns_due_at_once() || self.engine.mesh.has_mail());
+            if self.engine.host.mesh.has_outgoing() && self.engine.host.mesh.may_post_early() {
+                self.engine.host.mesh.post_requests();
+                self.rouse_sleepers(self.engine.has_turns_due_at_once() || self.engine.host.mesh.has_mail());
             }
-            if !(self.read_mail() | self.engine.run_granted_operations() | self.engine.resume_connections()) {
+            if !(self.read_mail() | self.engine.run_granted_transactions() | self.engine.resume_connections()) {
                 return false;
             }
-            let now = self.engine.clock.nanos();
-            if self.engine.slice.are_replies_due(now) {
+            let now = self.engine.host.core.clock.nanos();
+            if self.engine.host.slice.are_replies_due(now) {
                 self.engine.read_light_mail();
                 return true;
-            } else if self.engine.slice.is_over(now) {
+            } else if self.engine.host.slice.is_over(now) {
                 self.end_slice();
             }
         }
@@ -52,16 +45,16 @@ impl<K: Kernel> Runtime<K> {
 
     /// Like [`Runtime::read_mail`], at shutdown: nothing is sent meanwhile.
     pub(super) fn read_last_mail(&mut self) {
-        let end = self.engine.mesh.receive();
-        while !self.engine.read_mail(end) | self.engine.run_granted_operations() {
-            self.engine.begin_slice();
+        let end = self.engine.host.mesh.receive();
+        while !self.engine.read_mail(end) | self.engine.run_granted_transactions() {
+            self.engine.host.begin_slice();
         }
     }
 
     /// Ends a slice amid a turn's input, and does the work that has come from other cores meanwhile.
     pub(super) fn serve_others(&mut self) {
         self.end_slice();
-        if (self.read_mail() | self.engine.run_granted_operations()) && self.engine.is_slice_over() {
+        if (self.read_mail() | self.engine.run_granted_transactions()) && self.engine.host.is_slice_over() {
             self.end_slice();
         }
     }
@@ -70,39 +63,39 @@ impl<K: Kernel> Runtime<K> {
     fn end_slice(&mut self) {
         self.engine.read_light_mail();
         self.post(true);
-        let now = self.engine.clock.nanos();
-        if self.engine.slice.are_replies_due(now) {
+        let now = self.engine.host.core.clock.nanos();
+        if self.engine.host.slice.are_replies_due(now) {
             self.flush_replies();
-            self.engine.slice.begin_replies(now);
+            self.engine.host.slice.begin_replies(now);
         }
         self.rouse_sleepers(true);
         self.ring.submit();
-        self.engine.begin_slice();
+        self.engine.host.begin_slice();
     }
 
     /// Writes the log and posts all messages. Wakes the cores that are worth it, so that they work while this one sends its output.
     /// `has_work`: this core has more to do at once.
     pub(super) fn post(&mut self, has_work: bool) {
         self.engine.close_groups();
-        self.engine.tell_caches();
-        let began = has_work.then(|| self.engine.clock.nanos());
-        if self.engine.core.log.is_on() || !self.engine.core.log.is_idle(true) {
+        self.engine.host.send_invalidations();
+        let began = has_work.then(|| self.engine.host.core.clock.nanos());
+        if self.engine.host.core.log.is_on() || !self.engine.host.core.log.is_idle(true) {
             self.serve_log(false);
         }
-        self.engine.publish_candidate();
-        self.engine.send_feed();
+        evict::publish_candidate(&self.engine.host.core);
+        self.engine.host.core.seal_and_feed();
         // A client that has its reply may go to another core at once, and must come behind what this core has sent there.
-        self.engine.post_all();
-        let posts = self.engine.mesh.take_posts();
+        self.engine.host.post_all();
+        let posts = self.engine.host.mesh.take_posts();
         if let Some(began) = began {
-            self.engine.slice.note_overhead(self.engine.clock.nanos() - began, posts);
+            self.engine.host.slice.note_overhead(self.engine.host.core.clock.nanos() - began, posts);
         }
         self.wake_sleepers(has_work);
     }
 
     /// Sends the output of the connections that are not about to get more in this turn.
     pub(super) fn flush_replies(&mut self) {
-        let (hold, core) = (self.engine.hold(), &mut self.engine.core);
+        let (hold, core) = (self.engine.host.core.hold_position(), &mut self.engine.host.core);
         let mut due = core.io.take(Io::Flush);
         due.extract_if(.., |index| core.connections.get(*index).is_some_and(|connection| connection.expects_more_output()))
             .for_each(|index| core.io.push(Io::Flush, index));
@@ -112,41 +105,41 @@ impl<K: Kernel> Runtime<K> {
         }
     }
 
-    /// Wakes the sleepers with new messages that this core is not going to visit.
+    /// Wakes the sleepers with new messages whose work this core is not going to steal.
     fn wake_sleepers(&mut self, has_work: bool) {
         let mut has_woken = false;
-        while let Some(core) = self.engine.next_to_wake(has_work) {
-            has_woken |= self.engine.mesh.wake_of(core).map(|wake| self.ring.wake(wake)).is_some();
+        while let Some(core) = self.engine.balancer.next_to_wake(&mut self.engine.host, has_work) {
+            has_woken |= self.engine.host.mesh.wake_of(core).map(|wake| self.ring.wake(wake)).is_some();
         }
-        if has_woken && (has_work || self.engine.core.io.has(Io::Flush)) {
+        if has_woken && (has_work || self.engine.host.core.io.has(Io::Flush)) {
             self.ring.submit();
             // The woken thread may have taken this one's CPU.
-            self.engine.core.now = wall_ms();
+            self.engine.host.core.now = wall_ms();
         }
     }
 
     /// Sees to it that the sleeping cores' new messages are handled: by this thread, or by waking them.
     pub(super) fn rouse_sleepers(&mut self, has_work: bool) {
         self.wake_sleepers(has_work);
-        while let Some(sleeper) = self.engine.mesh.next_sleeper() {
-            let visited = self.idle.visit(sleeper.core, |host| visit(&mut self.ring, host));
-            self.engine.core.counters.mesh.visits += u64::from(visited.is_some());
-            if visited != Some(Visited::Done) {
-                self.engine.mesh.wake_of(sleeper.core).into_iter().for_each(|wake| self.ring.wake(wake));
+        while let Some(sleeper) = self.engine.host.mesh.next_sleeper() {
+            let is_done = self.idle.steal(sleeper.core, |host| steal(&mut self.ring, host));
+            self.engine.host.core.counters.mesh.visits += u64::from(is_done.is_some());
+            if is_done != Some(true) {
+                self.engine.host.mesh.wake_of(sleeper.core).into_iter().for_each(|wake| self.ring.wake(wake));
             }
         }
     }
 }
 
-/// Does a slice of a sleeping core's engine, without its connections.
-fn visit(ring: &mut impl Kernel, host: &mut Engine) -> Visited {
-    host.read_mail_as_visitor();
-    while let Some(operation) = host.next_direct_write() {
+/// Does a slice of a sleeping core's work. False: the core has to wake up.
+fn steal(ring: &mut impl Kernel, host: &mut Host) -> bool {
+    host.steal_mail();
+    while let Some(operation) = host.log.next_direct_write(&mut host.core, &mut host.mesh) {
         perform(ring, host, operation);
     }
-    let is_done = host.end_visit();
+    let is_done = host.end_stealing();
     while let Some(sleeper) = host.mesh.next_sleeper() {
         host.mesh.wake_of(sleeper.core).into_iter().for_each(|wake| ring.wake(wake));
     }
-    if is_done { Visited::Done } else { Visited::LeftWork }
+    is_done
 }

@@ -3,13 +3,14 @@
 //! A handshake costs as much as a thousand commands. So its input waits in a queue, of which a turn takes only a few.
 
 use super::{LONG_INPUT_BYTES, Runtime};
-use crate::dispatch::Engine;
+use crate::dispatch::{Engine, clients};
 use crate::exchange::ConnectionId;
 use crate::observe::log;
 use crate::reactor::{Kernel, Received, Token};
 use std::collections::VecDeque;
 
-/// Most bytes of one connection that wait for their turn. A handshake with a long chain of certificates has some ten thousand.
+/// Most bytes of one connection that wait for their turn. No handshake has as many, so the rest are the client's first commands, and
+/// the handshake takes its step at once.
 const WAITING_BYTES_MAX: usize = 128 << 10;
 /// Bytes of queued output that are encrypted for one send.
 const SEND_BYTES_MAX: usize = 128 << 10;
@@ -29,7 +30,7 @@ impl<K: Kernel> Runtime<K> {
     /// Takes the bytes of a receive's completion.
     pub(super) fn received_encrypted(&mut self, token: Token, more: bool, received: Option<Received>, bytes: Option<Vec<u8>>) {
         let index = ConnectionId(token.index());
-        let link = &mut self.engine.core.connections[index].link;
+        let link = &mut self.engine.host.core.connections[index].link;
         link.active_in = self.coalescer.note(link.active_in);
         let encrypted = received.as_ref().map_or(bytes.as_deref().unwrap_or_default(), |part| self.ring.bytes(part));
         if !encrypted.is_empty() && self.secured.receive(&mut self.engine, index, encrypted) && more {
@@ -40,7 +41,7 @@ impl<K: Kernel> Runtime<K> {
 
     /// Encrypts the beginning of a connection's queued output, and adds it to the next sends.
     pub(super) fn send_queued_encrypted(&mut self, index: ConnectionId) {
-        let (core, mut plain) = (&mut self.engine.core, Vec::new());
+        let (core, mut plain) = (&mut self.engine.host.core, Vec::new());
         let link = &mut core.connections[index].link;
         for piece in link.queued_slices() {
             plain.extend_from_slice(&piece[..piece.len().min(SEND_BYTES_MAX - plain.len())]);
@@ -58,7 +59,7 @@ impl Secured {
     /// Takes bytes from a connection's socket; none if the client has closed it. True if the receive is to be cancelled, because
     /// the input has become long.
     pub(super) fn receive(&mut self, engine: &mut Engine, index: ConnectionId, bytes: &[u8]) -> bool {
-        let connection = &mut engine.core.connections[index];
+        let connection = &mut engine.host.core.connections[index];
         let (before, Some(tls)) = (connection.link.pending_input(), &mut connection.link.tls) else { return false };
         if tls.session.is_handshaking() {
             if tls.waiting.is_empty() && !tls.is_at_end {
@@ -66,13 +67,15 @@ impl Secured {
             }
             tls.waiting.extend_from_slice(bytes);
             tls.is_at_end |= bytes.is_empty();
-            if tls.waiting.len() > WAITING_BYTES_MAX {
-                self.fail(engine, index, "too many bytes during the handshake");
+            if tls.waiting.len() <= WAITING_BYTES_MAX {
+                return false;
             }
-            return false;
+            let waiting = std::mem::take(&mut tls.waiting);
+            self.decrypt(engine, index, &waiting, false);
+        } else {
+            self.decrypt(engine, index, bytes, bytes.is_empty());
         }
-        self.decrypt(engine, index, bytes, bytes.is_empty());
-        let after = engine.core.connections.get(index).map_or(0, |connection| connection.link.pending_input());
+        let after = engine.host.core.connections.get(index).map_or(0, |connection| connection.link.pending_input());
         before < LONG_INPUT_BYTES && after >= LONG_INPUT_BYTES
     }
 
@@ -82,9 +85,9 @@ impl Secured {
         if self.handshakes.is_empty() {
             return false;
         }
-        for _ in 0..engine.core.config.max_new_tls_connections_per_cycle {
+        for _ in 0..engine.host.core.config.max_new_tls_connections_per_cycle {
             let Some((index, generation)) = self.handshakes.pop_front() else { break };
-            let connection = engine.core.connections.get_mut(index).filter(|connection| connection.generation == generation);
+            let connection = engine.host.core.connections.get_mut(index).filter(|connection| connection.generation == generation);
             if let Some(tls) = connection.and_then(|connection| connection.link.tls.as_mut()) {
                 let (bytes, is_at_end) = (std::mem::take(&mut tls.waiting), tls.is_at_end);
                 self.decrypt(engine, index, &bytes, is_at_end);
@@ -94,7 +97,7 @@ impl Secured {
     }
 
     fn decrypt(&mut self, engine: &mut Engine, index: ConnectionId, bytes: &[u8], is_at_end: bool) {
-        let link = &mut engine.core.connections[index].link;
+        let link = &mut engine.host.core.connections[index].link;
         let Some(tls) = link.tls.as_mut().filter(|_| !link.closing || link.leaving.is_some()) else { return };
         let (was_handshaking, session) = (tls.session.is_handshaking(), &mut tls.session);
         self.plain.clear();
@@ -103,22 +106,22 @@ impl Secured {
         }
         let (has_output, has_ended) = (session.has_output(), (is_at_end || session.has_ended()) && !link.input_ended);
         if was_handshaking && !session.is_handshaking() {
-            engine.secured(index);
+            clients::finish_handshake(&mut engine.host.core, index);
         }
         if has_output {
-            engine.core.want_flush(index);
+            engine.host.core.want_flush(index);
         }
         if !self.plain.is_empty() {
             engine.receive(index, &self.plain);
         }
-        if has_ended && engine.core.connections.get(index).is_some() {
+        if has_ended && engine.host.core.connections.get(index).is_some() {
             engine.end_input(index);
         }
     }
 
     #[cold]
     fn fail(&mut self, engine: &mut Engine, index: ConnectionId, why: &str) {
-        let core = &mut engine.core;
+        let core = &mut engine.host.core;
         if core.now >= self.next_warning_ms {
             self.next_warning_ms = core.now + WARNING_PAUSE_MS;
             log::warning(&format!("Error on a client's TLS connection: {why} (addr={})", core.connections[index].link.peer));

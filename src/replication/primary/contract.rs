@@ -1,11 +1,12 @@
 //! Inputs and outputs of [`Primary`](super::Primary), the primary's side of replication.
 
 use super::ReplicaId;
-use super::request::{About, Contents, Request};
+use super::request::{About, Contents, SyncRequest};
 use crate::observe::log::Level;
 use crate::replication::backlog::Chunk;
 use crate::replication::history::Offset;
 use kvshard::codec::rdb::Dialect;
+use std::ops::Range;
 
 /// The directives that the primary's side needs, under their configuration names.
 #[derive(Clone, Debug)]
@@ -73,7 +74,7 @@ pub enum Input<'a> {
     Sync {
         replica: ReplicaId,
         about: About,
-        request: Request,
+        request: SyncRequest,
     },
     Received {
         replica: ReplicaId,
@@ -92,8 +93,13 @@ pub enum Input<'a> {
     SnapshotBegun {
         at: Offset,
     },
-    /// More bytes of a streamed snapshot. Only while [`Primary::wants_chunk`](super::Primary::wants_chunk).
+    /// More bytes of a streamed snapshot. They count against no limit, so they are to wait for
+    /// [`Primary::wants_chunk`](super::Primary::wants_chunk).
     SnapshotChunk(Vec<u8>),
+    /// Its next bytes, whether the replicas have room or not: in this part of a file, or in memory, where they count against
+    /// `client-output-buffer-limit replica`.
+    SnapshotSpooled(Range<u64>),
+    SnapshotBuffered(Vec<u8>),
     /// The snapshot is complete.
     SnapshotDone {
         /// The length of its file; 0 if it was streamed.
@@ -112,11 +118,11 @@ pub enum Output {
         to: ReplicaId,
         bytes: Chunk,
     },
-    /// Send the first `bytes` bytes of the last snapshot's file. [`Input::Sent`] is to count them as well. The file has to be opened now, as a later
+    /// Send a part of the last snapshot's file. [`Input::Sent`] is to count its bytes as well. The file has to be opened now, as a later
     /// snapshot may replace it.
     SendFile {
         to: ReplicaId,
-        bytes: u64,
+        range: Range<u64>,
     },
     /// A client's SYNC or PSYNC is refused with this reply, and its connection is to be closed.
     Refuse {

@@ -73,6 +73,12 @@ impl Primary {
         (shown.count(), behind.map(line).collect())
     }
 
+    /// Whether there are replicas, and each of them is kvcore.
+    pub fn has_only_own_kind(&self) -> bool {
+        let mut following = self.replicas.iter().filter(|(_, replica)| !replica.about.rdb_only).peekable();
+        following.peek().is_some() && following.all(|(_, replica)| replica.about.reads_any_dialect)
+    }
+
     fn online(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().map(|(_, replica)| replica).filter(|replica| replica.is_online())
     }

@@ -21,9 +21,10 @@ pub(super) enum Snapshot {
     },
     /// It is being written to disk.
     Written,
-    /// It is being sent to the replicas' connections, and will end with the mark.
+    /// It is being sent to the replicas' connections, and will end with the mark. `is_ahead`: without waiting for them.
     Streamed {
         mark: ReplId,
+        is_ahead: bool,
     },
     /// No replica waits for it any more, but the caller has not reported its end yet.
     GivenUp,
@@ -125,7 +126,7 @@ impl Primary {
             return out.push(Output::GiveUpSnapshot);
         }
         let mark = (self.new_id)();
-        self.snapshot = if streamed { Snapshot::Streamed { mark } } else { Snapshot::Written };
+        self.snapshot = if streamed { Snapshot::Streamed { mark, is_ahead: false } } else { Snapshot::Written };
         for id in ids {
             self.attach(now, id, at, out);
             if streamed {
@@ -171,25 +172,50 @@ impl Primary {
         }
     }
 
+    /// The replicas of a streamed snapshot that goes on without waiting for them.
+    fn left_behind(&mut self) -> impl Iterator<Item = &mut (ReplicaId, super::Replica)> {
+        if let Snapshot::Streamed { is_ahead, .. } = &mut self.snapshot {
+            *is_ahead = true;
+        }
+        let is_streamed = self.snapshot.is_streamed();
+        self.replicas.iter_mut().filter(move |(_, replica)| is_streamed && replica.state == State::WaitsForEnd)
+    }
+
+    pub(super) fn snapshot_spooled(&mut self, now: i64, range: std::ops::Range<u64>, out: &mut Vec<Output>) {
+        for (id, replica) in self.left_behind() {
+            replica.gave_out(range.end - range.start, now);
+            out.push(Output::SendFile { to: *id, range: range.clone() });
+        }
+    }
+
+    pub(super) fn snapshot_buffered(&mut self, now: i64, bytes: Vec<u8>, out: &mut Vec<Output>) {
+        self.left_behind().for_each(|(_, replica)| replica.buffered += bytes.len() as u64);
+        self.snapshot_chunk(now, bytes, out);
+        self.close_over_limit(now, out);
+    }
+
     pub(super) fn snapshot_done(&mut self, now: i64, file_bytes: u64, out: &mut Vec<Output>) {
         let waiting: Vec<ReplicaId> =
             self.replicas.iter().filter(|(_, replica)| replica.state == State::WaitsForEnd).map(|(id, _)| *id).collect();
         match std::mem::replace(&mut self.snapshot, Snapshot::None) {
-            Snapshot::Streamed { mark } => {
+            Snapshot::Streamed { mark, is_ahead } => {
                 let up = waiting.len();
                 log(out, Level::Warning, format!("Diskless rdb transfer, done reading from pipe, {up} replicas still up."));
                 for id in waiting {
                     self.send(now, id, mark.as_str().as_bytes().to_vec(), out);
-                    self.put_online(now, id, true, out);
+                    match self.find(id).filter(|_| is_ahead) {
+                        Some(replica) => replica.state = State::File { is_streamed: true },
+                        None => self.put_online(now, id, true, out),
+                    }
                 }
             }
             Snapshot::Written => {
                 for id in waiting {
                     self.send(now, id, format!("${file_bytes}\r\n").into_bytes(), out);
                     if let Some(replica) = self.find(id) {
-                        replica.state = State::File;
+                        replica.state = State::File { is_streamed: false };
                         replica.gave_out(file_bytes, now);
-                        out.push(Output::SendFile { to: id, bytes: file_bytes });
+                        out.push(Output::SendFile { to: id, range: 0..file_bytes });
                     }
                 }
             }
@@ -251,6 +277,8 @@ impl Primary {
     /// ACK before sending.
     pub(super) fn put_online(&mut self, now: i64, id: ReplicaId, until_ack: bool, out: &mut Vec<Output>) {
         let Some(replica) = self.find(id) else { return };
+        let has_snapshot = matches!(replica.state, State::WaitsForEnd | State::File { .. });
+        assert!(has_snapshot, "the stream follows a replica's snapshot");
         let name = replica.name();
         if until_ack {
             let waits = "Waiting for REPLCONF ACK from slave to enable streaming";

@@ -33,7 +33,7 @@ use crate::observe::log::Level;
 use full_sync::Snapshot;
 use kvshard::rope::Piece;
 use replica::{Replica, State};
-use request::{About, Request};
+use request::{About, SyncRequest};
 use std::collections::BTreeMap;
 
 /// Maximum bytes of the stream, or of a streamed snapshot, in flight to one replica: emitted but not yet written to its
@@ -126,6 +126,8 @@ impl Primary {
             }
             Input::SnapshotBegun { at } => self.snapshot_begun(now, at, out),
             Input::SnapshotChunk(bytes) => self.snapshot_chunk(now, bytes, out),
+            Input::SnapshotSpooled(range) => self.snapshot_spooled(now, range, out),
+            Input::SnapshotBuffered(bytes) => self.snapshot_buffered(now, bytes, out),
             Input::SnapshotDone { file_bytes } => self.snapshot_done(now, file_bytes, out),
             Input::SnapshotFailed => self.snapshot_failed(now, out),
             Input::Tick => self.tick(now, out),
@@ -148,6 +150,7 @@ impl Primary {
             }
             self.history.advance(bytes.len() as u64);
         }
+        assert_eq!(backlog.end(), self.history.offset(), "a replica's offset names the same byte in backlog and history");
         self.pump_all(now, out);
         self.close_over_limit(now, out);
         self.trim();
@@ -174,6 +177,7 @@ impl Primary {
     /// The node starts as a primary with a data set whose RDB file names this place.
     pub fn restore(&mut self, now: i64, stored: Standing, out: &mut Vec<Output>) {
         self.history.restore_as_primary(stored);
+        self.backlog = None;
         self.acknowledged = stored.offset;
         self.no_replicas_since = now;
         self.need_backlog(out);
@@ -226,6 +230,7 @@ impl Primary {
     /// The node starts as a replica with a data set whose RDB file names this place.
     pub fn restore_as_replica(&mut self, stored: Standing) {
         self.history.restore_as_replica(stored);
+        self.backlog.iter_mut().for_each(|backlog| *backlog = Backlog::new(self.config.repl_backlog_size, stored.offset));
     }
 
     /// Creates the backlog, if there is none. It begins at the present offset.
@@ -244,7 +249,7 @@ impl Primary {
 
     // ---- attaching ----
 
-    fn sync(&mut self, now: i64, id: ReplicaId, about: About, request: Request, out: &mut Vec<Output>) {
+    fn sync(&mut self, now: i64, id: ReplicaId, about: About, request: SyncRequest, out: &mut Vec<Output>) {
         if self.find(id).is_some() {
             return;
         }
@@ -257,8 +262,8 @@ impl Primary {
             return out.push(Output::Refuse { to: id, reply: reply.to_owned() });
         }
         log(out, Level::Notice, format!("Replica {} asks for synchronization", about.name()));
-        let is_old = request == Request::Sync;
-        if let Request::Psync { id: history, offset, .. } = request {
+        let is_old = request == SyncRequest::Sync;
+        if let SyncRequest::Psync { id: history, offset, .. } = request {
             match self.may_continue(&history, offset, &about, out) {
                 Some(place) => return self.continue_from(now, id, about, place, out),
                 None => self.counts.sync_partial_err += u64::from(history.first() != Some(&b'?')),
@@ -352,7 +357,7 @@ impl Primary {
         let Some(replica) = self.find(id) else { return };
         replica.sent(bytes, now);
         match replica.state {
-            State::File if replica.in_flight == 0 => self.put_online(now, id, false, out),
+            State::File { is_streamed } if replica.in_flight == 0 => self.put_online(now, id, is_streamed, out),
             State::Leaving if replica.in_flight == 0 => return self.close(now, id, Close::Now, out),
             _ => {}
         }
@@ -367,7 +372,7 @@ impl Primary {
             if !matches!(replica.state, State::Online { until_ack: false }) {
                 continue;
             }
-            debug_assert!(backlog.covers(replica.place), "what a replica has to be sent is kept");
+            assert!(backlog.covers(replica.place), "what a replica has to be sent is kept");
             while replica.in_flight < WINDOW_BYTES
                 && let Some(bytes) = backlog.chunk(replica.place, (WINDOW_BYTES - replica.in_flight) as usize)
             {
@@ -399,7 +404,8 @@ impl Primary {
         let hard_bytes = config.hard_bytes.max(config.repl_backlog_size);
         let mut over = Vec::new();
         for (id, replica) in &mut self.replicas {
-            let waiting = if replica.needs_stream() { end.since(replica.place) + replica.stream_in_flight() } else { 0 };
+            let stream = if replica.needs_stream() { end.since(replica.place) + replica.stream_in_flight() } else { 0 };
+            let waiting = stream + replica.buffered;
             let is_hard = config.hard_bytes > 0 && waiting >= hard_bytes;
             let is_soft = config.soft_bytes > 0 && waiting >= config.soft_bytes;
             let since = is_soft.then(|| *replica.soft_since.get_or_insert(now));
@@ -468,6 +474,7 @@ impl Primary {
             let phase = match replica.state {
                 State::Online { .. } if !replica.is_old && now.saturating_sub(replica.heard_ms) > timeout_ms => "streaming",
                 State::WaitsForEnd if streams && is_stuck => "full",
+                State::File { .. } | State::Leaving if is_stuck => "full",
                 _ => continue,
             };
             timed_out.insert(*id, format!("Disconnecting timedout replica ({phase} sync): {}", replica.name()));

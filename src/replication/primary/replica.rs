@@ -15,8 +15,8 @@ pub(super) enum State {
     WaitsForCut,
     /// It gets the present snapshot, which is being written to disk or streamed.
     WaitsForEnd,
-    /// It is being sent the snapshot's file.
-    File,
+    /// The snapshot is complete, and the replica is still being sent it: a file, or the spooled rest of a streamed one.
+    File { is_streamed: bool },
     /// It receives the stream. `until_ack`: not yet, as the snapshot was streamed; the stream begins after the replica's first ACK.
     Online { until_ack: bool },
     /// It only wanted the snapshot (`rdb-only`), and is disconnected when that was sent.
@@ -33,6 +33,8 @@ pub(super) struct Replica {
     pub place: Offset,
     /// Bytes emitted for this replica but not yet written to its connection.
     pub in_flight: u64,
+    /// The last bytes of `in_flight` that are of a snapshot, and in memory for this replica's sake.
+    pub buffered: u64,
     /// The time since which none of the bytes in flight could be written; `None`: nothing is in flight.
     pub stuck_since: Option<i64>,
     /// When bytes were last received from the replica, or when it began to receive the stream.
@@ -131,6 +133,7 @@ impl Replica {
             state,
             place: Offset(0),
             in_flight: 0,
+            buffered: 0,
             stuck_since: None,
             heard_ms: now,
             acked: Offset(0),
@@ -150,7 +153,7 @@ impl Replica {
 
     /// Whether the backlog has to keep the stream from `place` on for this replica.
     pub fn needs_stream(&self) -> bool {
-        let begun = matches!(self.state, State::WaitsForEnd | State::File | State::Online { .. });
+        let begun = matches!(self.state, State::WaitsForEnd | State::File { .. } | State::Online { .. });
         begun && !self.about.rdb_only
     }
 
@@ -162,7 +165,7 @@ impl Replica {
     pub fn state_name(&self) -> Option<&'static str> {
         match self.state {
             State::WaitsForCut | State::WaitsForEnd => Some("wait_bgsave"),
-            State::File => Some("send_bulk"),
+            State::File { .. } => Some("send_bulk"),
             State::Online { .. } => Some("online"),
             State::Leaving => None,
         }
@@ -188,6 +191,7 @@ impl Replica {
     /// Counts bytes that were written to its connection.
     pub fn sent(&mut self, bytes: u64, now: i64) {
         self.in_flight = self.in_flight.saturating_sub(bytes);
+        self.buffered = self.buffered.min(self.in_flight);
         self.stuck_since = (self.in_flight > 0).then_some(now);
     }
 }

@@ -150,7 +150,7 @@ impl About {
 
 /// SYNC or PSYNC.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
+pub enum SyncRequest {
     /// Sent by replicas older than Redis 2.8, which never acknowledge.
     Sync,
     Psync {
@@ -160,12 +160,12 @@ pub enum Request {
     },
 }
 
-impl Request {
+impl SyncRequest {
     /// Parses the arguments of PSYNC, without the command's name. `None`: there are too few, or the offset is not a number.
-    pub fn psync(args: &[&[u8]]) -> Option<Request> {
+    pub fn psync(args: &[&[u8]]) -> Option<SyncRequest> {
         let [id, offset, rest @ ..] = args else { return None };
         let failover = rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"failover"));
-        Some(Request::Psync { id: id.to_vec(), offset: integer(offset)?, failover })
+        Some(SyncRequest::Psync { id: id.to_vec(), offset: integer(offset)?, failover })
     }
 }
 
@@ -227,8 +227,8 @@ mod tests {
 
     #[test]
     fn psync_has_an_id_and_an_offset() {
-        let psync = |text: &str| Request::psync(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-        let wanted = |offset, failover| Some(Request::Psync { id: b"?".to_vec(), offset, failover });
+        let psync = |text: &str| SyncRequest::psync(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        let wanted = |offset, failover| Some(SyncRequest::Psync { id: b"?".to_vec(), offset, failover });
         assert_eq!(psync("? -1"), wanted(-1, false));
         assert_eq!(psync("? 5 FAILOVER"), wanted(5, true));
         for text in ["? x", "? 05", "? +5", "?", "? 99999999999999999999"] {

@@ -26,7 +26,7 @@ impl Script {
         self
     }
 
-    fn sync(&mut self, replica: u64, about: About, request: Request) -> &mut Self {
+    fn sync(&mut self, replica: u64, about: About, request: SyncRequest) -> &mut Self {
         self.step(Input::Sync { replica: ReplicaId(replica), about, request })
     }
 
@@ -71,7 +71,7 @@ impl Script {
                     to + &text
                 }
                 Output::Log(_, line) => line,
-                Output::SendFile { to, bytes } => format!("{} < file of {bytes}", to.0),
+                Output::SendFile { to, range } => format!("{} < file of {}", to.0, range.end - range.start),
                 Output::Close { replica, how } => format!("close {} {how:?}", replica.0),
                 Output::Refuse { to, reply } => format!("refuse {} {}", to.0, reply.as_bytes().escape_ascii()),
                 Output::BeginSnapshot { target, .. } => format!("snapshot to {target:?}"),
@@ -148,7 +148,7 @@ fn a_snapshot_on_disk_is_shared_also_by_one_that_comes_later() {
     );
     assert_eq!(said[2..], [&format!("2 < +FULLRESYNC {} 0\\r\\n", id(2)), "Waiting for end of BGSAVE for SYNC"]);
     let less = About { eof: false, psync2: false, ..about(7003) };
-    let said = script.sync(3, less, Request::Sync).said();
+    let said = script.sync(3, less, SyncRequest::Sync).said();
     assert_eq!(said[1..], ["Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"]);
     assert_eq!(script.seconds(1).done(), ["1 < \\n", "2 < \\n", "3 < \\n"]);
     let done = script.step(Input::SnapshotDone { file_bytes: 3 }).done();

@@ -1,6 +1,6 @@
 //! One simulated server: a replicator and a small data set. Saving, loading and applying each have their own delays.
 
-use super::super::applying::Part;
+use super::super::applying::StreamPart;
 use super::super::encoded::Encoded;
 use super::super::endpoint::Endpoint;
 use super::super::history::{Offset, ReplId, Standing};
@@ -32,7 +32,7 @@ pub struct Host {
     pub machine: Replicator,
     pub data: Data,
     /// Parts of the primary's stream that the shards have not run.
-    parts: VecDeque<Part>,
+    parts: VecDeque<StreamPart>,
     client: StreamClient,
     /// The shards' current mode, and the pending mode with the time at which they switch to it.
     mode: Mode,
@@ -162,7 +162,7 @@ impl Host {
     /// Runs up to `count` parts of the stream on the shards.
     pub fn apply(&mut self, now: i64, count: usize, out: &mut Vec<Output>) {
         let mut applied = (0, Offset(0));
-        for Part { bytes, end } in self.parts.drain(..count.min(self.parts.len())) {
+        for StreamPart { bytes, end } in self.parts.drain(..count.min(self.parts.len())) {
             self.client.run(&bytes, &mut self.data);
             applied = (applied.0 + 1, end.offset);
         }

@@ -11,7 +11,7 @@ mod hostile;
 mod talk;
 
 use super::history::{Offset, ReplId};
-use super::primary::request::{About, Request};
+use super::primary::request::{About, SyncRequest};
 use super::primary::{self, Close, ReplicaId};
 use super::replicator::Output;
 use super::{backlog::Chunk, link};
@@ -133,9 +133,9 @@ impl World {
         let now = self.now;
         match output {
             primary::Output::Send { to, bytes } => self.send(to, &bytes),
-            primary::Output::SendFile { to, bytes } => {
+            primary::Output::SendFile { to, range } => {
                 let file = self.hosts[at].file.clone();
-                assert_eq!(file.len() as u64, bytes, "the file that was saved last");
+                assert_eq!(0..file.len() as u64, range, "the file that was saved last");
                 self.send(to, &Chunk::from(file));
             }
             primary::Output::Refuse { to, reply } => self.send(to, &Chunk::from(reply.into_bytes())),
@@ -280,7 +280,7 @@ impl World {
                     self.send(replica, &Chunk::from(b"+OK\r\n".to_vec()));
                 }
                 _ => {
-                    let request = Request::psync(&words[1..]).expect("links ask properly");
+                    let request = SyncRequest::psync(&words[1..]).expect("links ask properly");
                     return self.synchronize(id, to, about, request);
                 }
             }
@@ -290,10 +290,10 @@ impl World {
         }
     }
 
-    fn synchronize(&mut self, id: u64, to: usize, about: About, request: Request) {
+    fn synchronize(&mut self, id: u64, to: usize, about: About, request: SyncRequest) {
         let primary = self.hosts[to].endpoint().primary();
         let is_there = match &request {
-            Request::Psync { id, offset, .. } if *offset > 0 && primary.history().may_continue(id, *offset).is_ok() => {
+            SyncRequest::Psync { id, offset, .. } if *offset > 0 && primary.history().may_continue(id, *offset).is_ok() => {
                 primary.backlog().is_some_and(|backlog| backlog.covers(Offset(*offset as u64 - 1)))
             }
             _ => false,

@@ -14,7 +14,7 @@ use crate::replication::endpoint::{Endpoint, Output};
 use crate::replication::history::{Offset, ReplId, Standing};
 use crate::replication::link::{self, Address, Link, LoadTo};
 use crate::replication::primary::facts::ReplicaFacts;
-use crate::replication::primary::request::{About, Request};
+use crate::replication::primary::request::{About, SyncRequest};
 use crate::replication::primary::{self, Config, OtherSave, Primary, ReplicaId};
 
 /// Messages that peers send, and near misses.
@@ -249,14 +249,14 @@ pub fn from_replicas(talk: &[u8], piece_bytes: usize) -> Verdict {
             }
             2 => {
                 let id = talk.node.primary().history().id().as_str().as_bytes().to_vec();
-                let offset = place.next_byte().cast_signed();
-                primary::Input::Sync {
-                    replica,
-                    about: about.clone(),
-                    request: Request::Psync { id, offset, failover: more & 2 != 0 },
-                }
+                let request = SyncRequest::Psync { id, offset: place.next_byte().cast_signed(), failover: more & 2 != 0 };
+                primary::Input::Sync { replica, about: about.clone(), request }
             }
-            3 => primary::Input::Sync { replica, about: about.clone(), request: Request::psync(&words).unwrap_or(Request::Sync) },
+            3 => primary::Input::Sync {
+                replica,
+                about: about.clone(),
+                request: SyncRequest::psync(&words).unwrap_or(SyncRequest::Sync),
+            },
             4 => primary::Input::SnapshotBegun { at: place },
             5 => primary::Input::SnapshotChunk(vec![b'x'; more.into()]),
             6 => primary::Input::SnapshotDone { file_bytes: more.into() },

@@ -8,7 +8,7 @@ use crate::observe::log::Level;
 use crate::sentinel::context::Outside;
 use crate::sentinel::lease::Holder;
 use crate::sentinel::wire::Reply;
-use crate::sentinel::{Action, Answer, Output, Request, Sentinel};
+use crate::sentinel::{Action, Answer, Output, Sentinel, SentinelHandler};
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::random::Random;
@@ -436,7 +436,7 @@ impl World {
     // ---- answers ----
 
     fn ask_sentinel(&mut self, host: Host, command: &[Vec<u8>]) -> Vec<u8> {
-        let request: Request = match (&command[0][..], command.get(1).map(Vec::as_slice)) {
+        let request: SentinelHandler = match (&command[0][..], command.get(1).map(Vec::as_slice)) {
             (b"PING", _) => return b"+PONG\r\n".to_vec(),
             (b"PUBLISH", _) => Sentinel::publish,
             (b"SENTINEL", Some(b"is-master-down-by-addr")) => Sentinel::is_primary_down,
@@ -448,7 +448,7 @@ impl World {
     }
 
     /// Runs a client request on a Sentinel and returns the reply.
-    pub fn request(&mut self, host: Host, request: Request, words: &[&[u8]]) -> Result<Vec<u8>, String> {
+    pub fn request(&mut self, host: Host, request: SentinelHandler, words: &[&[u8]]) -> Result<Vec<u8>, String> {
         let (mut out, now) = (Vec::new(), self.clock(host));
         let machine = self.sentinels[host].machine.as_mut().expect("it runs");
         let args = ArgsBuf::from_slices(words);

@@ -147,7 +147,7 @@ impl Oracle {
         let living = self.living(db, now, is_own);
         if &request.args[0] == b"DBSIZE" {
             let mut present = 0;
-            self.shard.dbs[db].for_each(|key, _, _| present += usize::from(is_own(key)));
+            self.shard.dbs()[db].for_each(|key, _, _| present += usize::from(is_own(key)));
             reply = format!(":{present}\r\n").into_bytes();
         }
         self.commands += 1;

@@ -561,6 +561,10 @@ fn held(client: &mut Client, key: &[u8], is_later: bool) -> String {
             let groups = client.command(&command!["XINFO", "GROUPS", key.to_vec()]);
             Value::Array(vec![entries, groups])
         }
+        "array" => {
+            let elements = client.command(&command!["ARSCAN", key.to_vec(), "0", "18446744073709551614"]);
+            Value::Array(vec![elements, client.command(&command!["ARNEXT", key.to_vec()])])
+        }
         _ => Value::Null,
     };
     format!("{kind} {held}")

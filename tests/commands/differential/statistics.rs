@@ -3,7 +3,7 @@
 //! One step at a time, on fresh counters, so that a difference names its command.
 
 use crate::generated::{Check, Gen, Group, Step, command, show, weighted};
-use crate::harness::{Client, Server, Value, seed, setting, wait_until, words};
+use crate::harness::{Client, Exceptions, Program, Server, Value, seed, setting, wait_until, words};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -16,6 +16,13 @@ struct Side {
     server: Server,
     client: Client,
     monitor: Client,
+}
+
+/// The reference, and a kvcore that reports its version.
+fn sides(reference: Program, cores: usize, extra: &[&str]) -> [Side; 2] {
+    let reference = Server::start(reference, extra);
+    let version = reference.info("redis_version");
+    [reference, Server::kvcore(cores, &[extra, &["--redis-version", &version]].concat())].map(Side::new)
 }
 
 impl Side {
@@ -57,13 +64,16 @@ impl Side {
         let id = waiting.run("CLIENT ID").to_string();
         self.begin();
         waiting.send(&words(lines[0]));
-        let client = &mut self.client;
-        wait_until("the client to wait", || client.info("clients", "blocked_clients") == "1");
         // Not compared: INFO, which was sent any number of times, and REPLICAOF, which counts as failed in redis-server if it
         // ends a client's wait.
         let is_compared = |line: &String| !["info", "total_commands", "cmdstat_replicaof"].iter().any(|part| line.contains(part));
-        let mut seen: Vec<String> = self.statistics().into_iter().filter(is_compared).collect();
-        seen.extend(self.slow_log().into_iter().filter(|line| !line.contains("INFO")));
+        let mut seen = Vec::new();
+        // A wait that ends by its timeout may be over at any moment.
+        if lines.len() > 1 {
+            wait_until("the client to wait", || self.client.info("clients", "blocked_clients") == "1");
+            seen.extend(self.statistics().into_iter().filter(is_compared));
+            seen.extend(self.slow_log().into_iter().filter(|line| !line.contains("INFO")));
+        }
         for line in &lines[1..] {
             seen.push(format!("{line} {}", self.client.run(&line.replace("ID", &id[1..]))));
         }
@@ -109,16 +119,23 @@ impl Side {
 /// `cmdstat_get:calls=1,usec=5,…` without what is measured.
 fn without_times(line: &str) -> String {
     let (name, rest) = line.split_once(':').unwrap_or((line, ""));
-    let fields: Vec<&str> = rest.split(',').filter(|field| !field.starts_with("usec") && !field.starts_with('p')).collect();
+    let fields: Vec<&str> =
+        rest.split(',').filter(|field| !["usec", "p", "slowlog_time"].iter().any(|start| field.starts_with(start))).collect();
     format!("{name}:{}", fields.join(","))
 }
 
+/// The lines that `there` lacks, or has less often.
+fn only(here: &[String], there: &[String]) -> String {
+    let count = |lines: &[String], line| lines.iter().filter(|other| *other == line).count();
+    here.iter().filter(|line| count(here, *line) > count(there, *line)).fold(String::new(), |text, line| text + "\n    " + line)
+}
+
 /// Compares what is counted and shown of generated commands, `steps` of them unless `KVCORE_STEPS` says otherwise.
-pub fn run(name: &str, groups: &[(usize, Group)], cores: usize, steps: u64) {
+pub fn run(name: &str, reference: Program, groups: &[(usize, Group)], cores: usize, steps: u64) {
     let (seed, extra) =
         (seed(), ["--enable-debug-command", "yes", "--slowlog-log-slower-than", "0", "--slowlog-max-len", "1000"]);
     let mut g = Gen::new(seed);
-    let mut sides = [Side::new(Server::redis(&extra)), Side::new(Server::kvcore(cores, &extra))];
+    let mut sides = sides(reference, cores, &extra);
     let mut findings = BTreeMap::new();
     let steps = setting("KVCORE_STEPS", steps) as usize;
     for number in 0..steps {
@@ -128,12 +145,9 @@ pub fn run(name: &str, groups: &[(usize, Group)], cores: usize, steps: u64) {
         if number % STEPS_BETWEEN_FLUSHES == 0 {
             sides.iter_mut().for_each(|side| drop(side.client.run("FLUSHALL")));
         }
-        let commands = some_commands(groups, &mut g);
+        let commands = some_commands(groups, &mut g, reference == Program::Redis);
         let [reference, tested] = sides.each_mut().map(|side| side.observe(&commands));
         if reference != tested {
-            let only = |here: &[String], there: &[String]| {
-                here.iter().filter(|line| !there.contains(line)).fold(String::new(), |text, line| text + "\n    " + line)
-            };
             let shown: Vec<String> = commands.iter().map(|args| show(args)).collect();
             let text = format!(
                 "  {}\n  redis {}\n  kvcore {}\n",
@@ -152,6 +166,40 @@ pub fn run(name: &str, groups: &[(usize, Group)], cores: usize, steps: u64) {
             let _ = write!(report, "\n== {what}\n{text}");
         }
         panic!("{report}");
+    }
+}
+
+/// The headings of INFO's sections, each followed by the names of its fields.
+fn outline(client: &mut Client, request: &str) -> Vec<String> {
+    let (text, mut heading) = (client.run(request).text(), "");
+    let mut names = Vec::new();
+    for line in text.lines().filter(|line| !line.is_empty()) {
+        match line.split_once(':') {
+            Some((name, _)) => names.push(format!("{heading} {name}")),
+            None => {
+                heading = line;
+                names.push(line.to_owned());
+            }
+        }
+    }
+    names
+}
+
+/// After a generated workload INFO has the reference's sections in their order, and all its fields but those that are `absent`.
+pub fn run_outline(reference: Program, groups: &[(usize, Group)], absent: &[&'static str]) {
+    let (mut sides, mut g) = (sides(reference, 2, &[]), Gen::new(seed()));
+    for _ in 0..STEPS_BETWEEN_FLUSHES {
+        let commands = some_commands(groups, &mut g, false);
+        sides.iter_mut().for_each(|side| _ = side.client.pipeline(&commands));
+    }
+    let absent = Exceptions::new(absent);
+    for request in ["INFO", "INFO default", "INFO ALL", "INFO everything", "INFO keyspace CPU nosuch", "INFO errorstats"] {
+        let [mut wanted, seen] = sides.each_mut().map(|side| outline(&mut side.client, request));
+        wanted.retain(|name| seen.contains(name) || !absent.excuse(name));
+        let missing: Vec<_> = wanted.iter().filter(|name| !seen.contains(name)).collect();
+        assert!(missing.is_empty(), "{request} lacks {missing:?}");
+        let is_heading = |name: &&String| name.matches(' ').count() == 1 && *name != "# Cores";
+        assert_eq!(Vec::from_iter(seen.iter().filter(is_heading)), Vec::from_iter(wanted.iter().filter(is_heading)), "{request}");
     }
 }
 
@@ -176,13 +224,22 @@ const WAITS: &[&[&str]] = &[
 ];
 
 /// Compares what is counted of commands that wait, while they do and afterwards.
-pub fn run_waits(cores: usize) {
+pub fn run_waits(reference: Program, cores: usize) {
     let extra = ["--slowlog-log-slower-than", "0"];
-    let mut sides = [Side::new(Server::redis(&extra)), Side::new(Server::kvcore(cores, &extra))];
-    for lines in WAITS {
-        let [reference, tested] = sides.each_mut().map(|side| side.observe_wait(lines));
-        assert_eq!(tested, reference, "{lines:?} with {cores} cores");
+    let mut sides = sides(reference, cores, &extra);
+    let mut report = String::new();
+    // Later servers count a WAIT twice if it ends with an error, and look again for the streams that nobody has written.
+    let is_later = reference != Program::Redis;
+    for lines in WAITS.iter().filter(|lines| !is_later || !lines[0].starts_with("WAIT")) {
+        let is_compared = |line: &String| !(is_later && lines[0].starts_with("XREAD") && line.starts_with("keyspace_misses"));
+        let [reference, tested] =
+            sides.each_mut().map(|side| Vec::from_iter(side.observe_wait(lines).into_iter().filter(is_compared)));
+        if tested != reference {
+            let (only_there, only_here) = (only(&reference, &tested), only(&tested, &reference));
+            let _ = writeln!(report, "{lines:?} with {cores} cores\n  redis {only_there}\n  kvcore {only_here}");
+        }
     }
+    assert!(report.is_empty(), "{report}");
     for Side { server, client, .. } in &mut sides {
         let mut paused = server.client();
         client.run("CLIENT PAUSE 100000 WRITE");
@@ -193,13 +250,14 @@ pub fn run_waits(cores: usize) {
     }
 }
 
-/// A command that leaves the same on both sides, or a transaction of some.
-fn some_commands(groups: &[(usize, Group)], g: &mut Gen) -> Vec<Vec<Vec<u8>>> {
+/// A command that leaves the same on both sides, or a transaction of some. Later servers have other errors for some malformed
+/// commands, so those come only if `may_spoil`.
+fn some_commands(groups: &[(usize, Group)], g: &mut Gen, may_spoil: bool) -> Vec<Vec<Vec<u8>>> {
     g.quiet = true;
     let is_transaction = g.chance(20);
     let mut step = || loop {
         let mut step = weighted(groups, g);
-        if g.chance(10) {
+        if may_spoil && g.chance(10) {
             g.spoil(&mut step);
         }
         if is_same_on_both(&step) {
@@ -210,6 +268,9 @@ fn some_commands(groups: &[(usize, Group)], g: &mut Gen) -> Vec<Vec<Vec<u8>>> {
 }
 
 /// A random choice may differ between the sides, SCAN meets other keys on each, and HELLO would change how the replies are read.
+/// Later servers have narrowed the range of maxmemory-samples.
 fn is_same_on_both(step: &Step) -> bool {
-    step.check != Check::Pop && !["HELLO", "MULTI", "EXEC", "DISCARD", "SCAN"].contains(&step.name().as_str())
+    step.check != Check::Pop
+        && !step.args.iter().any(|arg| arg == b"maxmemory-samples")
+        && !["HELLO", "MULTI", "EXEC", "DISCARD", "SCAN"].contains(&step.name().as_str())
 }

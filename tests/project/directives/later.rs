@@ -134,10 +134,23 @@ fn the_socket_belongs_to_its_group() {
 }
 
 #[test]
-fn the_old_functions_of_lua_need_their_directive() {
-    for (enabled, answer) in [("no", Value::Null), ("yes", Value::Integer(1))] {
-        let node = Server::kvcore(2, &["--lua-enable-deprecated-api", enabled]);
-        assert_eq!(node.client().command(&["EVAL", "return rawget(_G, 'getfenv') ~= nil", "0"]), answer);
+fn setfenv_lasts_for_one_call_unless_the_directive_is_set() {
+    let library = "#!lua name=app
+        local function helper() return marker end
+        redis.register_function('change', function() setfenv(helper, {marker = 1}) return helper() end)
+        redis.register_function('by_level', function() (function() setfenv(2, {marker = 1}) end)() return marker end)
+        redis.register_function('look', function() return getfenv(helper) == getfenv(0) and 0 or helper() end)";
+    for (enabled, later) in [("no", 0), ("yes", 1)] {
+        let node = Server::kvcore(1, &["--lua-enable-deprecated-api", enabled]);
+        let mut client = node.client();
+        let own = "local f = loadstring('return x') setfenv(f, {x = 7}) return getfenv(f).x + f()";
+        assert_eq!(client.command(&["EVAL", own, "0"]), Value::Integer(14));
+        client.command(&["FUNCTION", "LOAD", library]);
+        assert_eq!(client.command(&["FCALL", "change", "0"]), Value::Integer(1));
+        assert_eq!(client.command(&["FCALL", "look", "0"]), Value::Integer(later));
+        // The second call finds `setfenv` only if it has its globals back.
+        let twice = [(); 2].map(|()| client.command(&["FCALL", "by_level", "0"]) == Value::Integer(1));
+        assert_eq!(twice, [true, later == 0]);
     }
 }
 

@@ -4,7 +4,7 @@ use crate::harness::following::TWO;
 use crate::harness::{Client, Program, Server, Value, free_port, kvcore_path, names, wait_until};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -255,6 +255,33 @@ fn a_service_manager_hears_what_redis_tells_it() {
     let [redis, kvcore] = BOTH.map(heard);
     assert_eq!(kvcore, redis);
     assert!(kvcore.contains(&"STOPPING=1\n".to_owned()), "{kvcore:?}");
+}
+
+/// systemd kills a service whose READY=1 does not come. And a manager with a full socket was taken for none.
+#[test]
+fn a_busy_service_manager_hears_everything_later_and_holds_up_no_client() {
+    use std::os::linux::net::SocketAddrExt;
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("notify").to_string_lossy().into_owned();
+    let (file, name) = (SocketAddr::from_pathname(&path), SocketAddr::from_abstract_name(&path));
+    for (mode, text, address) in [("auto", path.clone(), file), ("systemd", format!("@{path}"), name)] {
+        let address = address.expect("an address");
+        let manager = UnixDatagram::bind_addr(&address).expect("a socket");
+        manager.set_read_timeout(Some(crate::harness::PATIENCE)).expect("a socket option");
+        let fill =
+            || UnixDatagram::unbound().and_then(|other| other.set_nonblocking(true).and(other.send_to_addr(b"", &address)));
+        while fill().is_ok() {}
+        let options = ["--supervised", mode, "--daemonize", "yes"];
+        let server = Server::with_environment(Program::Kvcore { cores: 1 }, &options, &[("NOTIFY_SOCKET", &text)]);
+        assert_eq!(server.client().run("PING").text(), "PONG");
+        let heard = std::iter::repeat_with(|| {
+            let mut state = [0; 256];
+            let len = manager.recv(&mut state).expect("a state");
+            String::from_utf8_lossy(&state[..len]).into_owned()
+        });
+        let states: String = heard.filter(|state| !state.is_empty()).take(3).collect();
+        assert_eq!(states, "STATUS=Redis is loading...\nSTATUS=Ready to accept connections\nREADY=1\n");
+    }
 }
 
 /// Redis's own test suite waits for the process's number, then for the server.

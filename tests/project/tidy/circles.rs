@@ -38,7 +38,7 @@ pub fn circles_between_rooms(files: &[(String, String)]) -> Vec<String> {
 }
 
 /// The modules that each module uses.
-fn imports(files: &[(String, String)]) -> BTreeMap<Names, BTreeSet<Names>> {
+pub fn imports(files: &[(String, String)]) -> BTreeMap<Names, BTreeSet<Names>> {
     let code = files.iter().map(|(path, text)| (module(path), text.clone())).collect();
     let mut all = Crate { code, imports: BTreeMap::new() };
     for (module, code) in &all.code {

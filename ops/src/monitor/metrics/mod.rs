@@ -4,7 +4,6 @@
 //! refuses (permissions, a renamed command, a load, a busy script) costs only its own metrics.
 
 mod families;
-mod fields;
 mod names;
 mod own;
 mod redis;
@@ -14,8 +13,8 @@ use super::Node;
 use super::access::Clients;
 use super::response::{Refusal, Response, response};
 use crate::client::{Client, Value};
+use crate::info::Fields;
 use families::{Families, flag};
-use fields::Fields;
 use hyper::StatusCode;
 use std::collections::BTreeMap;
 use std::io;
@@ -100,7 +99,7 @@ impl Scrape {
             let reply = self.reply(client, "commandlog|len").await?;
             self.out.gauge(name, &format!("Entries of the command log {kind}."), &[], redis::integer(&reply));
         }
-        if info.text("cluster_enabled") == "1" {
+        if info.is("cluster_enabled") {
             client.queue(&["CLUSTER", "INFO"]);
             let reply = self.reply(client, "cluster|info").await?;
             redis::cluster(&mut self.out, &reply);

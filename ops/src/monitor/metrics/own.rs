@@ -1,7 +1,7 @@
 //! A node's `kvcore_*` metrics: the figures of INFO that redis_exporter does not know. `docs/monitoring.md` lists them.
 
 use super::families::{Families, flag};
-use super::fields::Fields;
+use crate::info::Fields;
 
 /// A field, its metric, and the metric's help. A name that ends in `_total` is a counter's.
 type Row = (&'static str, &'static str, &'static str);
@@ -35,8 +35,8 @@ pub fn info(out: &mut Families, info: &Fields<'_>) {
     let labels = [("version", info.text("kvcore_version")), ("io_backend", info.text("multiplexing_api"))];
     out.gauge("kvcore_build_info", "Describes the program by labels.", &labels, 1.0);
     rows(out, OF_NODE, &[], info);
-    for (core, figures) in info.numbered("core") {
-        let figures = Fields::of_list(figures);
+    for (core, figures) in info.lists("core") {
+        let core = &*core.to_string();
         rows(out, OF_CORES, &[("core", core)], &figures);
         for (mode, field) in [("system", "cpu_sys_usec"), ("user", "cpu_user_usec")] {
             let labels = [("core", core), ("mode", mode)];
@@ -72,7 +72,7 @@ fn rows(out: &mut Families, rows: &[Row], labels: &[(&'static str, &str)], field
 fn replication(out: &mut Families, info: &Fields<'_>) {
     let behind = |ahead: Option<f64>, offset: Option<f64>| ahead.zip(offset).map(|(ahead, offset)| (ahead - offset).max(0.0));
     // The offset of a replica that still waits for the data set is 0.
-    let replicas = info.numbered("slave").map(|(_, replica)| Fields::of_list(replica));
+    let replicas = info.lists("slave").map(|(_, replica)| replica);
     for replica in replicas.filter(|replica| replica.text("state") == "online") {
         let labels = [("slave_ip", replica.text("ip")), ("slave_port", replica.text("port"))];
         let bytes = behind(info.number("master_repl_offset"), replica.number("offset"));

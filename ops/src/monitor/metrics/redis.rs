@@ -1,9 +1,9 @@
 //! A node's `redis_*` metrics. Names, types and labels are redis_exporter's, also where Prometheus's conventions differ.
 
 use super::families::{Distribution, Families, SERIES_MAX, Sample};
-use super::fields::{Fields, number};
 use super::names;
 use crate::client::Value;
+use crate::info::{Fields, number};
 
 /// The directives that are shown, and their gauges. A scrape reads only these and [`OTHER_DIRECTIVES`], and so no password.
 pub const DIRECTIVES: &[(&str, &str)] = &[
@@ -67,8 +67,7 @@ fn replication(out: &mut Families, info: &Fields<'_>) {
         let labels = [primary[0], primary[1], ("read_only", info.text("slave_read_only"))];
         out.gauge("redis_slave_info", "Describes the replica by labels.", &labels, 1.0);
     }
-    for (_, replica) in info.numbered("slave") {
-        let replica = Fields::of_list(replica);
+    for (_, replica) in info.lists("slave") {
         let labels = [("slave_ip", "ip"), ("slave_port", "port"), ("slave_state", "state")];
         let labels = labels.map(|(label, field)| (label, replica.text(field)));
         out.gauge("redis_connected_slave_offset_bytes", "A replica's acknowledged offset.", &labels, replica.number("offset"));
@@ -87,7 +86,7 @@ fn commands(out: &mut Families, info: &Fields<'_>) {
         ] {
             out.counter(name, help, &labels, value);
         }
-        let percentiles = Fields::of_list(info.text(&format!("latency_percentiles_usec_{command}")));
+        let percentiles = info.list(&format!("latency_percentiles_usec_{command}"));
         let points = percentiles.prefixed("p").filter_map(|(percent, micros)| number(percent).zip(number(micros)));
         let mut points: Vec<_> = points.collect();
         points.dedup_by_key(|(percent, _)| *percent);
@@ -103,7 +102,7 @@ fn commands(out: &mut Families, info: &Fields<'_>) {
 pub fn databases(out: &mut Families, info: &Fields<'_>, config: &Fields<'_>) {
     let configured = config.number("databases").map_or(DATABASES_DEFAULT, |count| count as usize);
     let count = if info.text("cluster_enabled") == "1" { 1 } else { configured };
-    let used: Vec<_> = info.numbered("db").map(|(number, facts)| (format!("db{number}"), facts)).collect();
+    let used: Vec<_> = info.numbered("db").into_iter().map(|(number, facts)| (format!("db{number}"), facts)).collect();
     let room = SERIES_MAX.saturating_sub(used.len());
     let empty = (0..count).map(|number| format!("db{number}")).filter(|db| !info.has(db)).take(room);
     for (db, facts) in used.into_iter().chain(empty.map(|db| (db, "keys=0,expires=0"))) {
@@ -173,7 +172,7 @@ pub fn latency_histograms(out: &mut Families, info: &Fields<'_>, reply: &Value) 
         let (Some(count), Some(buckets)) = (details.field("calls").and_then(integer), details.field("histogram_usec")) else {
             continue;
         };
-        let sum = Fields::of_list(info.text(&format!("cmdstat_{command}"))).number("usec").unwrap_or_default();
+        let sum = info.list(&format!("cmdstat_{command}")).amount("usec");
         let points = buckets.pairs().filter_map(|(micros, calls)| integer(micros).zip(integer(calls))).collect();
         let sample = Sample::Histogram(Distribution { count, sum, points });
         out.add("redis_commands_latencies_usec", "Calls of a command by their duration.", &[("cmd", &command)], sample);

@@ -2,8 +2,8 @@
 
 use super::Scrape;
 use super::families::{Families, Labels, SERIES_MAX, flag};
-use super::fields::Fields;
 use crate::client::{Client, Value};
+use crate::info::Fields;
 use std::io;
 
 const GAUGES: [&str; 5] = ["masters", "tilt", "running_scripts", "scripts_queue_length", "simulate_failure_flags"];

@@ -1,7 +1,7 @@
 //! The figures of the last two minutes, for the charts.
 
 use super::format::share;
-use super::info::Info;
+use crate::info::Fields;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
@@ -36,13 +36,13 @@ pub type Run = Vec<(f64, f64)>;
 
 impl Sample {
     /// Without loads, which take two samples.
-    pub fn of(info: &Info, now: Instant) -> Sample {
-        let kibibytes = info.number("instantaneous_input_kbps") + info.number("instantaneous_output_kbps");
+    pub fn of(info: &Fields<'_>, now: Instant) -> Sample {
+        let kibibytes = info.amount("instantaneous_input_kbps") + info.amount("instantaneous_output_kbps");
         Sample {
             at: now,
-            commands_per_second: info.number("instantaneous_ops_per_sec"),
-            memory_bytes: info.number("used_memory"),
-            clients: info.number("connected_clients"),
+            commands_per_second: info.amount("instantaneous_ops_per_sec"),
+            memory_bytes: info.amount("used_memory"),
+            clients: info.amount("connected_clients"),
             network_bytes_per_second: 1024.0 * kibibytes,
             loads: Vec::new(),
         }
@@ -50,14 +50,13 @@ impl Sample {
 }
 
 impl History {
-    pub fn record(&mut self, info: &Info, now: Instant) {
+    pub fn record(&mut self, info: &Fields<'_>, now: Instant) {
         let step = self.samples.back().map(|latest| now - latest.at);
         if step.is_some_and(|step| step < STEP_MIN) {
             return;
         }
-        let cores = info.numbered("core");
         let cpu_micros: Vec<_> =
-            cores.iter().map(|(_, core)| core.number("cpu_sys_usec") + core.number("cpu_user_usec")).collect();
+            info.lists("core").map(|(_, core)| core.amount("cpu_sys_usec") + core.amount("cpu_user_usec")).collect();
         let loads = step.filter(|step| *step <= STEP_MAX).map(|step| {
             cpu_micros.iter().zip(&self.cpu_micros).map(|(new, old)| share(new - old, step.as_micros() as f64)).collect()
         });
@@ -94,7 +93,7 @@ mod tests {
     fn seen_at(millis: impl IntoIterator<Item = u64>) -> History {
         let (mut history, start) = (History::default(), Instant::now());
         for ms in millis {
-            history.record(&Info::parse(&format!("core0:cpu_user_usec={}", ms * 250)), start + Duration::from_millis(ms));
+            history.record(&Fields::of_lines(&format!("core0:cpu_user_usec={}", ms * 250)), start + Duration::from_millis(ms));
         }
         history
     }

@@ -6,7 +6,6 @@
 mod chart;
 mod format;
 mod history;
-mod info;
 mod sections;
 mod verdict;
 mod viewer;
@@ -16,6 +15,7 @@ use super::Node;
 use super::access::{self, Caller};
 use super::response::{Refusal, Response, response};
 use crate::client::within;
+use crate::info::Fields;
 use hyper::StatusCode;
 use hyper::header::HeaderMap;
 use maud::{DOCTYPE, Markup, html};
@@ -101,23 +101,23 @@ async fn parts(node: &Node, caller: Caller, headers: &HeaderMap, occasion: Occas
 
 async fn look(node: &Node, caller: Caller, headers: &HeaderMap, occasion: Occasion) -> Result<Markup, Obstacle> {
     let first = async {
-        access::check_host(node, caller, headers).await?;
         let mut clients = access::log_in(node, caller, headers).await?;
         let viewer = Viewer::of(headers);
         if matches!(occasion, Occasion::Load) {
             viewer.forget_refusals();
         }
         let info = viewer.ask(&mut clients.node, &["INFO", "all"]).await;
-        Ok::<_, Obstacle>((clients, viewer, info))
+        Ok::<_, Obstacle>((clients, viewer, info, (node.ask_cores)().await))
     };
-    let (mut clients, viewer, info) = within(SILENCE_TIMEOUT, async { Ok(first.await) }).await??;
+    let (mut clients, viewer, info, admission) = within(SILENCE_TIMEOUT, async { Ok(first.await) }).await??;
     let info = match info {
-        Ok(reply) => Ok(info::Info::parse(&reply.text())),
+        Ok(reply) => Ok(reply.text().into_owned()),
         Err(Failure::Io(error)) => return Err(error.into()),
         Err(Failure::Refused(error)) => Err(error),
     };
     let shown = if let Occasion::Update(shown) = occasion { shown } else { Shown::WithoutKeys };
-    Ok(sections::render(node, &mut clients, &viewer, info.as_ref().map_err(String::as_str), shown).await?)
+    let info = info.as_deref().map(Fields::of_lines);
+    Ok(sections::render(node, &mut clients, &viewer, info.as_ref().map_err(|error| error.as_str()), &admission, shown).await?)
 }
 
 impl From<Refusal> for Obstacle {

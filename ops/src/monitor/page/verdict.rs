@@ -3,6 +3,7 @@
 use super::format;
 use maud::{Markup, html};
 use std::cmp::Reverse;
+use std::collections::HashSet;
 
 /// Findings beyond these are only counted.
 const FINDINGS_MAX: usize = 6;
@@ -41,8 +42,10 @@ impl Finding {
     }
 }
 
-/// `facts`: what kind of node this is, in a few words each.
+/// `facts`: what kind of node this is, in a few words each. Of findings with one title, the first is shown.
 pub fn render(mut findings: Vec<Finding>, facts: &[String]) -> Markup {
+    let mut titles = HashSet::new();
+    findings.retain(|finding| titles.insert(finding.title.clone()));
     findings.sort_by_key(|finding| Reverse(finding.level));
     let good = Finding::new(Level::Good, "All is well", "Nothing needs attention.");
     let (first, others) = findings.split_first().unwrap_or((&good, &[]));

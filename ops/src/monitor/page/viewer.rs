@@ -6,7 +6,7 @@ use super::history::History;
 use super::widgets::Panel;
 use crate::client::{Client, Value};
 use hyper::header::{AUTHORIZATION, HeaderMap};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -28,8 +28,6 @@ thread_local! {
 #[derive(Default)]
 pub struct Viewer {
     pub history: RefCell<History>,
-    /// How many requests in a row have found a long script running.
-    pub script_sightings: Cell<u32>,
     /// By command and subcommand: when it was refused, and the error.
     refusals: RefCell<HashMap<String, (Instant, String)>>,
     /// By section: when it was last asked for, and the latest result.

@@ -3,10 +3,11 @@
 use super::super::listpack::{self, Damaged};
 use super::super::{signed, ziplist};
 use super::stream::decode_stream;
-use super::{CodecError, Dialect, NODE_PACKED, NODE_PLAIN, Reader, Text, kind};
+use super::{CodecError, Dialect, NODE_PACKED, NODE_PLAIN, Reader, Text, kind, module_field, module_name};
 use crate::keyspace::{NewValue, OwnedEntry};
 use crate::number::{parse_f64, parse_i64};
 use crate::settings::Settings;
+use crate::types::{self, DataType, Decoding};
 use crate::value::hash::HashLimits;
 use crate::value::item::Item;
 use crate::value::list::ListLimit;
@@ -14,7 +15,6 @@ use crate::value::packed::Packed;
 use crate::value::set::SetLimits;
 use crate::value::sorted_set::Limits as SortedSetLimits;
 use crate::value::stream::BlockLimits;
-use crate::value::timed::TIME_MAX;
 use crate::value::{Hash, List, LongString, Object, Set, SortedSet};
 use ahash::RandomState;
 use std::borrow::Cow;
@@ -30,6 +30,9 @@ pub struct ValueLimits {
     set: SetLimits,
     sorted_set: SortedSetLimits,
     pub stream: BlockLimits,
+    /// For the decoders of extension types.
+    settings: Settings,
+    hasher: RandomState,
 }
 
 impl ValueLimits {
@@ -45,6 +48,8 @@ impl ValueLimits {
                 hasher: hasher.clone(),
             },
             stream: BlockLimits::new(settings),
+            settings: settings.clone(),
+            hasher: hasher.clone(),
         }
     }
 }
@@ -110,9 +115,36 @@ pub fn decode_value<'a>(
         kind::ZSET | kind::ZSET_2 => Object::SortedSet(sorted_set(kind, reader, limits)?),
         kind::ZSET_ZIPLIST => Object::SortedSet(packed_sorted_set(Elements::ziplist(&blob(reader)?)?, limits)?),
         kind::ZSET_LISTPACK => Object::SortedSet(packed_sorted_set(Elements::listpack(&blob(reader)?)?, limits)?),
-        _ => return Err(CodecError::UnknownType(kind)),
+        _ => return extension(kind, reader, limits).map(|value| Decoded::Object(Object::Extension(value))),
     };
     if object.elements() == 0 { Err(CodecError::Empty) } else { Ok(Decoded::Object(object)) }
+}
+
+/// What a value is that kvcore cannot hold; `None` for all others. `value`: its beginning.
+pub fn unsupported(value_type: u8, value: &[u8]) -> Option<String> {
+    match value_type {
+        kind::MODULE_BEFORE_RELEASE | kind::MODULE => {
+            let id = Reader::new(value).length().ok()?;
+            let is_listed = value_type == kind::MODULE && types::of_module_id(id).is_some();
+            (!is_listed).then(|| format!("a value of the module type '{}'", module_name(id)))
+        }
+        kind::ARRAY if types::of_value_type(value_type).is_none() => Some("an array".to_owned()),
+        _ => None,
+    }
+}
+
+/// Reads a value of one of the listed types. Any other type is an error.
+fn extension(kind: u8, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Box<dyn DataType>, CodecError> {
+    let listed = match kind {
+        kind::MODULE => reader.length().ok().and_then(types::of_module_id),
+        _ => types::of_value_type(kind).map(|description| (description, 0)),
+    };
+    let (description, version) = listed.ok_or(CodecError::UnknownType(kind))?;
+    let value = (description.decode)(reader, &Decoding { settings: &limits.settings, hasher: &limits.hasher, version })?;
+    if kind == kind::MODULE {
+        reader.module_tag(&[module_field::END])?;
+    }
+    Ok(value)
 }
 
 fn string<'a>(reader: &mut Reader<'a>) -> Result<Decoded<'a>, CodecError> {
@@ -236,8 +268,8 @@ fn hash(reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Hash, CodecErro
 fn field_time(at_ms: u64) -> Result<Option<i64>, CodecError> {
     match i64::try_from(at_ms) {
         Ok(0) => Ok(None),
-        Ok(at_ms) if at_ms <= TIME_MAX => Ok(Some(at_ms)),
-        _ => Err(CodecError::Damaged("a field's time is out of range")),
+        Ok(at_ms) => Ok(Some(at_ms)),
+        Err(_) => Err(CodecError::Damaged("a field's time is out of range")),
     }
 }
 

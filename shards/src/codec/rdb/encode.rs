@@ -1,13 +1,14 @@
 //! Writing values, each in the form that redis-server would choose for it.
 
 use super::super::listpack::Writer;
-use super::super::lzf;
+use super::write::{Compression, ValueWriter, write_integer, write_length, write_string};
 use super::{
-    Dialect, LENGTH_32, LENGTH_64, NODE_PACKED, NODE_PLAIN, PRODUCERS_VERSION, RDB_VERSION, RELEASED_VERSION,
-    STREAM_READ_UNKNOWN, STREAM_SAME_NAMES, STRING_INT8, STRING_INT16, STRING_INT32, STRING_LZF, TIMED_VERSION, kind,
+    Dialect, NODE_PACKED, NODE_PLAIN, PRODUCERS_VERSION, RDB_VERSION, RELEASED_VERSION, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES,
+    TIMED_VERSION, kind, module_field,
 };
 use crate::keyspace::Value;
-use crate::number::{parse_i64, write_f64};
+use crate::number::write_f64;
+use crate::types::{DataType, Position};
 use crate::value::item::Item;
 use crate::value::sorted_set::Direction;
 use crate::value::stream::block::Block;
@@ -16,13 +17,6 @@ use crate::value::timed::{Field, Timed};
 use crate::value::{Hash, List, Set, SortedSet, Stream};
 use std::convert::Infallible;
 use std::ops::Range;
-
-/// Whether long strings are compressed (`rdbcompression`).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Compression {
-    Lzf,
-    None,
-}
 
 /// How values are written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,12 +35,12 @@ impl From<Compression> for Encoding {
 const NODE_BYTES: usize = 8192;
 /// From this size on an element stands outside of listpacks.
 const PLAIN_BYTES_MIN: usize = 1 << 30;
-/// Longest string that is tried as an integer: `-2147483648`.
-const INTEGER_DIGITS_MAX: usize = 11;
-/// Shorter strings cannot be compressed.
-const COMPRESS_MIN: usize = 21;
-/// Bytes that compression must save.
-const COMPRESS_GAIN_MIN: usize = 4;
+
+/// Whether Redis's form of a hash is a listpack. Redis has 48 bits for a field's time. It refuses a later time in the other
+/// form, whereas one in a listpack can end its process.
+fn is_listpack(timed: &Timed) -> bool {
+    timed.is_small() && timed.iter().all(|(.., at_ms)| at_ms.is_none_or(|at_ms| at_ms < 1 << 48))
+}
 
 /// The type number of what [`encode_value`] writes.
 pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
@@ -56,7 +50,7 @@ pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
         Value::Hash(Hash::Timed(timed)) if timed.next().is_some() => {
             if dialect == Dialect::Valkey {
                 kind::HASH_TIMED_EARLY
-            } else if timed.is_small() {
+            } else if is_listpack(timed) {
                 kind::HASH_LISTPACK_TIMED
             } else {
                 kind::HASH_TIMED
@@ -76,16 +70,19 @@ pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
         Value::Stream(stream) if stream.has_released() => kind::STREAM_LISTPACKS_5,
         Value::Stream(stream) if stream.producers.is_some() => kind::STREAM_LISTPACKS_4,
         Value::Stream(_) => kind::STREAM_LISTPACKS_2,
+        Value::Extension(value) => value.identity().rdb_id.value_type(),
     }
 }
 
-/// The first version of Redis's format that has this value type.
-pub fn version_of(value_type: u8) -> u16 {
-    match value_type {
-        kind::STREAM_LISTPACKS_5.. => RELEASED_VERSION,
-        kind::STREAM_LISTPACKS_4 => PRODUCERS_VERSION,
-        kind::HASH_TIMED_EARLY.. => TIMED_VERSION,
-        _ => RDB_VERSION,
+/// The oldest version of Redis's format that holds what [`encode_value`] writes.
+pub fn version_of(value: Value<'_>) -> u16 {
+    match value {
+        Value::Hash(Hash::Timed(timed)) if timed.next().is_some() => TIMED_VERSION,
+        Value::Stream(stream) if stream.has_released() => RELEASED_VERSION,
+        Value::Stream(stream) if stream.producers.is_some() => PRODUCERS_VERSION,
+        Value::Extension(value) => value.identity().rdb_version,
+        Value::Integer(_) | Value::Short(_) | Value::Long(_) => RDB_VERSION,
+        Value::List(_) | Value::Hash(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => RDB_VERSION,
     }
 }
 
@@ -107,6 +104,12 @@ pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut V
         Value::SortedSet(zset) => encoder.sorted_set(zset),
         Value::Stream(stream) => {
             let Ok(()) = encode_stream::<Infallible>(stream, compression, out, |_| Ok(()));
+        }
+        Value::Extension(value) => {
+            let mut next = Some(Position::START);
+            while let Some(from) = next {
+                next = encode_extension(value, from, usize::MAX, compression, out);
+            }
         }
     }
 }
@@ -131,27 +134,24 @@ pub fn encode_stream<E>(
     Ok(())
 }
 
-/// Appends a length or number.
-pub fn write_length(len: u64, out: &mut Vec<u8>) {
-    match len {
-        0..64 => out.push(len as u8),
-        64..16_384 => out.extend_from_slice(&[0x40 | (len >> 8) as u8, len as u8]),
-        _ => match u32::try_from(len) {
-            Ok(len) => {
-                out.push(LENGTH_32);
-                out.extend_from_slice(&len.to_be_bytes());
-            }
-            Err(_) => {
-                out.push(LENGTH_64);
-                out.extend_from_slice(&len.to_be_bytes());
-            }
-        },
+/// Appends the next slice of an extension type's value, as [`DataType::encode`]; for a module type with its id and final 0.
+pub(super) fn encode_extension(
+    value: &dyn DataType,
+    from: Position,
+    want: usize,
+    compression: Compression,
+    out: &mut Vec<u8>,
+) -> Option<Position> {
+    let (module_id, mut writer) = (value.identity().rdb_id.module_id(), ValueWriter::new(out, compression));
+    if let Some(id) = module_id.filter(|_| from == Position::START) {
+        writer.length(id);
     }
-}
-
-/// Appends a string in its shortest form.
-pub fn write_string(bytes: &[u8], compression: Compression, out: &mut Vec<u8>) {
-    Encoder::new(out, compression).string(bytes);
+    let next = value.encode(from, want, &mut writer);
+    assert!(next != Some(from) && next != Some(Position::START), "each slice of a value advances");
+    if module_id.is_some() && next.is_none() {
+        writer.length(module_field::END);
+    }
+    next
 }
 
 pub(super) struct Encoder<'a> {
@@ -170,48 +170,13 @@ impl<'a> Encoder<'a> {
 
     pub fn item(&mut self, item: Item<'_>) {
         match item {
-            Item::Int(int) if self.integer(int) => {}
+            Item::Int(int) if write_integer(int, self.out) => {}
             item => item.with_bytes(|bytes| self.string(bytes)),
         }
     }
 
     fn string(&mut self, bytes: &[u8]) {
-        if bytes.len() <= INTEGER_DIGITS_MAX
-            && let Some(int) = parse_i64(bytes)
-            && self.integer(int)
-        {
-            return;
-        }
-        if self.compression == Compression::Lzf && bytes.len() >= COMPRESS_MIN {
-            let start = self.out.len();
-            if lzf::compress(bytes, bytes.len() - COMPRESS_GAIN_MIN + 1, self.out) {
-                // The head holds the compressed length, so it is written last and then moved to the front.
-                let compressed = self.out.len() - start;
-                self.out.push(STRING_LZF);
-                self.length(compressed);
-                self.length(bytes.len());
-                self.out[start..].rotate_left(compressed);
-                return;
-            }
-        }
-        self.length(bytes.len());
-        self.out.extend_from_slice(bytes);
-    }
-
-    /// Writes a string that is an integer in the short form. False, and nothing is written, if the integer has more than 32 bits.
-    fn integer(&mut self, int: i64) -> bool {
-        if let Ok(int) = i8::try_from(int) {
-            self.out.extend_from_slice(&[STRING_INT8, int as u8]);
-        } else if let Ok(int) = i16::try_from(int) {
-            self.out.push(STRING_INT16);
-            self.out.extend_from_slice(&int.to_le_bytes());
-        } else if let Ok(int) = i32::try_from(int) {
-            self.out.push(STRING_INT32);
-            self.out.extend_from_slice(&int.to_le_bytes());
-        } else {
-            return false;
-        }
-        true
+        write_string(bytes, self.compression, self.out);
     }
 
     fn list(&mut self, list: &List) {
@@ -276,7 +241,7 @@ impl<'a> Encoder<'a> {
     /// without one last. In a large hash, times are offsets from the earliest, plus 1.
     fn timed_hash(&mut self, timed: &Timed, first_ms: i64) {
         self.out.extend_from_slice(&first_ms.to_le_bytes());
-        if timed.is_small() {
+        if is_listpack(timed) {
             let mut fields: Vec<_> = timed.iter().collect();
             fields.sort_by_key(|(.., at_ms)| at_ms.unwrap_or(i64::MAX));
             let mut node = Writer::default();

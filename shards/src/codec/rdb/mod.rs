@@ -9,7 +9,8 @@
 //!
 //! Only values: [`file`] handles the rest of an RDB file, and the DUMP command its footer. Writes the format of redis-server 7.0,
 //! except for hashes with expiring fields (7.4, or Valkey 9), streams with producers (8.6) and streams with released entries (8.8).
-//! Reads the formats of any Redis up to 8.8 and of Valkey 9, except arrays and the values of modules.
+//! Reads the formats of any Redis up to 8.8 and of Valkey 9. Of arrays and the types of modules it reads and writes those
+//! that [`TYPES`](crate::types::TYPES) lists.
 
 mod decode;
 mod encode;
@@ -17,12 +18,14 @@ pub mod file;
 mod functions;
 mod sliced;
 mod stream;
+mod write;
 
-pub use decode::{Decoded, ValueLimits, decode_value};
-pub use encode::{Compression, Encoding, encode_stream, encode_value, value_type, version_of, write_length, write_string};
+pub use decode::{Decoded, ValueLimits, decode_value, unsupported};
+pub use encode::{Encoding, encode_stream, encode_value, value_type, version_of};
 pub use functions::{PayloadError, libraries_payload, read_payload, write_library};
 pub use sliced::Sliced;
 pub use stream::StreamNodes;
+pub use write::{Compression, ValueWriter, write_length, write_string};
 
 use super::lzf;
 use std::borrow::Cow;
@@ -58,21 +61,16 @@ impl Dialect {
     }
 }
 
-/// What a value is that kvcore cannot hold; `None` for all others. `value`: its beginning.
-pub fn unsupported(value_type: u8, value: &[u8]) -> Option<String> {
-    match value_type {
-        kind::MODULE_BEFORE_RELEASE | kind::MODULE => {
-            Some(format!("a value of the module type '{}'", module_name(Reader::new(value).length().ok()?)))
-        }
-        kind::ARRAY => Some("an array".to_owned()),
-        _ => None,
-    }
-}
+/// The value type of all module types.
+pub const MODULE_VALUE_TYPE: u8 = kind::MODULE;
+/// The characters of a module type's name, by their six bits.
+pub const MODULE_LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+/// How many low bits of a module type's id are the version of its encoding.
+pub const MODULE_VERSION_BITS: u32 = 10;
 
 /// The name of a module's type from its id: nine characters of six bits each, followed by ten bits of version.
 fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    (0..9).rev().map(|at| char::from(LETTERS[(id >> (10 + 6 * at) & 63) as usize])).collect()
+    (0..9).rev().map(|at| char::from(MODULE_LETTERS[(id >> (MODULE_VERSION_BITS + 6 * at) & 63) as usize])).collect()
 }
 
 /// The value types that RDB files number.
@@ -114,6 +112,16 @@ mod kind {
     pub const fn is_stream(kind: u8) -> bool {
         matches!(kind, STREAM_LISTPACKS | STREAM_LISTPACKS_2 | STREAM_LISTPACKS_3 | STREAM_LISTPACKS_4 | STREAM_LISTPACKS_5)
     }
+}
+
+/// The tags in front of the fields of a module type's value.
+mod module_field {
+    pub const END: u64 = 0;
+    pub const SIGNED: u64 = 1;
+    pub const UNSIGNED: u64 = 2;
+    pub const FLOAT: u64 = 3;
+    pub const DOUBLE: u64 = 4;
+    pub const STRING: u64 = 5;
 }
 
 /// The kinds of nodes of a quicklist: a single element, or a listpack of elements.
@@ -247,6 +255,36 @@ impl<'a> Reader<'a> {
                 Text::Bytes(Cow::Borrowed(self.bytes(len)?))
             }
         })
+    }
+
+    /// A field of a module type. Any other kind of field is an error, here and below.
+    pub fn module_unsigned(&mut self) -> Result<u64, CodecError> {
+        self.module_tag(&[module_field::UNSIGNED])?;
+        self.length()
+    }
+
+    pub fn module_signed(&mut self) -> Result<i64, CodecError> {
+        self.module_tag(&[module_field::UNSIGNED, module_field::SIGNED])?;
+        self.length().map(|number| number as i64)
+    }
+
+    pub fn module_float(&mut self) -> Result<f32, CodecError> {
+        self.module_tag(&[module_field::FLOAT])?;
+        self.array().map(f32::from_le_bytes)
+    }
+
+    pub fn module_double(&mut self) -> Result<f64, CodecError> {
+        self.module_tag(&[module_field::DOUBLE])?;
+        self.array().map(f64::from_le_bytes)
+    }
+
+    pub fn module_string(&mut self) -> Result<Text<'a>, CodecError> {
+        self.module_tag(&[module_field::STRING])?;
+        self.string()
+    }
+
+    fn module_tag(&mut self, expected: &[u64]) -> Result<(), CodecError> {
+        if expected.contains(&self.length()?) { Ok(()) } else { Err(CodecError::Damaged("unexpected kind of module value")) }
     }
 }
 

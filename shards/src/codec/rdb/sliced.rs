@@ -1,10 +1,12 @@
 //! Writing a large value a slice at a time, so that its core can serve clients in between.
 
 use super::super::lzf;
-use super::encode::{Compression, Encoder, Encoding, encode_value, value_type, write_length};
+use super::encode::{Encoder, Encoding, encode_extension, encode_value, value_type};
+use super::write::{Compression, write_length};
 use super::{Dialect, STRING_LZF, kind};
 use crate::keyspace::Value;
 use crate::table::Cursor;
+use crate::types::Position;
 use crate::value::Hash;
 
 /// An encoding in progress, equivalent to that of [`encode_value`]. Every call must be given the same, unchanged value.
@@ -16,6 +18,8 @@ pub struct Sliced {
     slice_len: usize,
     /// A table's cursor, or else an index in its position. `None`: all is encoded.
     next: Option<Cursor>,
+    /// Where the next slice of an extension type's value begins. For these `next` only says whether there is one.
+    position: Position,
     slices: Vec<Vec<u8>>,
     /// A list's nodes so far.
     nodes: usize,
@@ -27,7 +31,8 @@ impl Sliced {
         let Encoding { compression, dialect } = encoding.into();
         let len = if let Value::Long(bytes) = value { bytes.len() } else { value.weight() };
         let slice_len = (len * slice_weight / value.encoding_weight().max(1)).max(1);
-        Sliced { compression, dialect, len, slice_len, next: Some(Cursor::START), slices: Vec::new(), nodes: 0 }
+        let (next, position) = (Some(Cursor::START), Position::START);
+        Sliced { compression, dialect, len, slice_len, next, position, slices: Vec::new(), nodes: 0 }
     }
 
     /// Encodes the next slice; true if more follow.
@@ -53,6 +58,10 @@ impl Sliced {
             (Value::Hash(Hash::Timed(timed)), kind::HASH_TIMED_EARLY) => {
                 self.next = timed.scan(from, want, &mut |field| encoder.valkey_field(field));
             }
+            (Value::Extension(value), _) => {
+                let next = encode_extension(value, self.position, want, self.compression, &mut slice);
+                (self.next, self.position) = (next.map(|_| Cursor::START), next.unwrap_or(self.position));
+            }
             // The other forms are left to `finish`.
             _ => self.next = None,
         }
@@ -73,6 +82,8 @@ impl Sliced {
                 head.push(STRING_LZF);
                 [self.bytes(), self.len].into_iter().for_each(|len| write_length(len as u64, head));
             }
+            // The first slice has the header.
+            (Value::Extension(_), _) => {}
             (Value::List(_), _) => write_length(self.nodes as u64, head),
             (Value::Hash(Hash::Timed(timed)), kind::HASH_TIMED) => {
                 head.extend_from_slice(&timed.next().unwrap_or_default().to_le_bytes());

@@ -21,7 +21,7 @@
 //! (XADD IDMP) needs type 26, one with released entries (XNACK) type 27.
 
 use super::super::listpack::Elements;
-use super::encode::write_length;
+use super::write::write_length;
 use super::{CodecError, Reader, STREAM_DELETED, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES, kind};
 use crate::value::Stream;
 use crate::value::item::Item;

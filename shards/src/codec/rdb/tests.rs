@@ -46,7 +46,7 @@ pub(super) fn contents(value: Value<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
             sort = false;
             zset.iter().for_each(|(member, score)| out.push((member.to_vec(), score.to_le_bytes().to_vec())));
         }
-        Value::Stream(_) => {
+        Value::Stream(_) | Value::Extension(_) => {
             let mut commands = Vec::new();
             write_value(b"k", value, None, &mut commands, &mut |_| ());
             out.push((commands, Vec::new()));
@@ -232,11 +232,11 @@ fn the_bytes_that_redis_writes_for_fields_that_expire() {
 fn times_of_fields_are_checked() {
     let range = CodecError::Damaged("a field's time is out of range");
     let error = |bytes: &[u8]| decoded(bytes).err().unwrap();
-    let latest = b"\xff\xff\xff\xff\xff\xff\x00\x00";
+    let latest = &i64::MAX.to_le_bytes();
     assert!(decoded(&[&b"\x18"[..], latest, b"\x01\x01\x01a\x01v"].concat()).is_ok());
     assert_eq!(error(&[&b"\x18"[..], latest, b"\x01\x02\x01a\x01v"].concat()), range);
     assert_eq!(error(&[&b"\x18"[..], &[0xff; 8], b"\x01\x02\x01a\x01v"].concat()), range);
-    assert_eq!(error(b"\x16\x01\x01a\x01v\xff\xff\xff\xff\xff\xff\xff\x7f"), range);
+    assert_eq!(error(b"\x16\x01\x01a\x01v\xfe\xff\xff\xff\xff\xff\xff\xff"), range);
     assert_eq!(contents(decoded(b"\x16\x01\x01a\x01v\xff\xff\xff\xff\xff\xff\xff\xff").unwrap().value())[0].1, b"v");
     assert_eq!(contents(decoded(b"\x16\x01\x01a\x01v\x07\0\0\0\0\0\0\0").unwrap().value())[0].1, b"v\x07\0\0\0\0\0\0\0");
     let packed = |listpack: &[u8]| error(&[&b"\x19\x07\0\0\0\0\0\0\0"[..], listpack].concat());

@@ -33,6 +33,7 @@ pub static BITFIELD: ShardCommand = Command {
                         "encoding_offset",
                         ArgKind::Block(&[Arg::new("encoding", ArgKind::String), Arg::new("offset", ArgKind::Integer)]),
                     )
+                    .renamed("get-block")
                     .token("GET"),
                     Arg::new(
                         "write",
@@ -45,6 +46,7 @@ pub static BITFIELD: ShardCommand = Command {
                                     Arg::new("fail", ArgKind::PureToken).token("FAIL"),
                                 ]),
                             )
+                            .renamed("overflow-block")
                             .token("OVERFLOW")
                             .flags(ArgFlags::OPTIONAL),
                             Arg::new(
@@ -58,6 +60,7 @@ pub static BITFIELD: ShardCommand = Command {
                                             Arg::new("value", ArgKind::Integer),
                                         ]),
                                     )
+                                    .renamed("set-block")
                                     .token("SET"),
                                     Arg::new(
                                         "encoding_offset_increment",
@@ -67,9 +70,11 @@ pub static BITFIELD: ShardCommand = Command {
                                             Arg::new("increment", ArgKind::Integer),
                                         ]),
                                     )
+                                    .renamed("incrby-block")
                                     .token("INCRBY"),
                                 ]),
-                            ),
+                            )
+                            .renamed("write-operation"),
                         ]),
                     ),
                 ]),
@@ -151,6 +156,7 @@ pub static BITFIELD_RO: ShardCommand = Command {
                 "encoding_offset",
                 ArgKind::Block(&[Arg::new("encoding", ArgKind::String), Arg::new("offset", ArgKind::Integer)]),
             )
+            .renamed("get-block")
             .token("GET")
             .flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE).with(ArgFlags::MULTIPLE_TOKEN)),
         ],

@@ -31,7 +31,21 @@ pub static BITOP: ShardCommand = Command {
             KeySpec::range(3, -1, 1, KeyAccess::RO.with(KeyAccess::ACCESS)),
         ],
         args: &[
-            Arg::new("operation", ArgKind::String),
+            Arg::new("operation", ArgKind::String).old_form(),
+            Arg::new(
+                "operation",
+                ArgKind::OneOf(&[
+                    Arg::new("and", ArgKind::PureToken).token("AND"),
+                    Arg::new("or", ArgKind::PureToken).token("OR"),
+                    Arg::new("xor", ArgKind::PureToken).token("XOR"),
+                    Arg::new("not", ArgKind::PureToken).token("NOT"),
+                    Arg::new("diff", ArgKind::PureToken).token("DIFF"),
+                    Arg::new("diff1", ArgKind::PureToken).token("DIFF1"),
+                    Arg::new("andor", ArgKind::PureToken).token("ANDOR"),
+                    Arg::new("one", ArgKind::PureToken).token("ONE"),
+                ]),
+            )
+            .new_form(),
             Arg::new("destkey", ArgKind::Key(0)),
             Arg::new("key", ArgKind::Key(1)).flags(ArgFlags::MULTIPLE),
         ],

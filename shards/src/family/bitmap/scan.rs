@@ -34,10 +34,12 @@ pub static BITCOUNT: ShardCommand = Command {
                             Arg::new("bit", ArgKind::PureToken).token("BIT"),
                         ]),
                     )
+                    .renamed("unit")
                     .flags(ArgFlags::OPTIONAL)
                     .since("7.0.0"),
                 ]),
             )
+            .renamed("range")
             .flags(ArgFlags::OPTIONAL),
         ],
         history: &[("7.0.0", "The unit of the range, `BYTE` or `BIT`.")],
@@ -67,16 +69,17 @@ fn bitcount(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The first and the last bit of the range in BITCOUNT's arguments; `None` if the range is empty.
+/// The first and the last bit of the range in BITCOUNT's arguments; `None` if the range is empty. As in Valkey, the end
+/// may be left out.
 fn count_range(a: Args<'_>, len: usize) -> Result<Option<(usize, usize)>, Error> {
     if a.len() == 2 {
         return Ok(Unit::Byte.clip(0, -1, len));
     }
-    if a.len() == 3 || a.len() > 5 {
+    if a.len() > 5 {
         return Err(Error::Syntax);
     }
     let start = parse_i64(a.at(2)).ok_or(Error::NotInteger)?;
-    let end = parse_i64(a.at(3)).ok_or(Error::NotInteger)?;
+    let end = a.get(3).map_or(Some(-1), parse_i64).ok_or(Error::NotInteger)?;
     if start < 0 && end < 0 && start > end {
         return Ok(None);
     }
@@ -112,13 +115,16 @@ pub static BITPOS: ShardCommand = Command {
                                     Arg::new("bit", ArgKind::PureToken).token("BIT"),
                                 ]),
                             )
+                            .renamed("unit")
                             .flags(ArgFlags::OPTIONAL)
                             .since("7.0.0"),
                         ]),
                     )
+                    .renamed("end-unit-block")
                     .flags(ArgFlags::OPTIONAL),
                 ]),
             )
+            .renamed("range")
             .flags(ArgFlags::OPTIONAL),
         ],
         history: &[("7.0.0", "The unit of the range, `BYTE` or `BIT`.")],

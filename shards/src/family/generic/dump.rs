@@ -14,7 +14,8 @@ use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::Value;
 use crate::number::parse_i64;
 use crate::reply::Reply;
-use crate::settings::NotifyFlags;
+use crate::settings::{NotifyFlags, Settings};
+use ahash::RandomState;
 use std::sync::atomic::Ordering;
 
 pub static DUMP: ShardCommand = Command {
@@ -60,9 +61,16 @@ pub fn dump_into(value: Value<'_>, dialect: Dialect, payload: &mut Vec<u8>) {
     payload.clear();
     payload.push(value_type(value, dialect));
     encode_value(value, Encoding { compression: Compression::Lzf, dialect }, payload);
-    payload.extend_from_slice(&dialect.version(version_of(payload[0])).to_le_bytes());
+    payload.extend_from_slice(&dialect.version(version_of(value)).to_le_bytes());
     let crc = crc64(0, payload);
     payload.extend_from_slice(&crc.to_le_bytes());
+}
+
+/// Another server's payload as kvcore would write it. For extension types, equal values give equal bytes. `None`: RESTORE would
+/// refuse the payload.
+pub fn canonical_payload(payload: &[u8]) -> Option<Vec<u8>> {
+    let limits = ValueLimits::new(&Settings::default(), &RandomState::with_seeds(1, 2, 3, 4));
+    Some(dump_payload(decode(payload, &limits).ok()?.into_entry(b"", None).value(), Dialect::Redis))
 }
 
 /// The type and value in a payload, and their dialect; `None` if its checksum is wrong.

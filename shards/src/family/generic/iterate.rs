@@ -1,10 +1,14 @@
 //! KEYS, SCAN and RANDOMKEY.
+//!
+//! A table is ordered by slot, so a pattern that fixes the hash tag costs only the keys of that slot, also outside a cluster.
 
 use super::super::scan::{ScanOptions, ScanReply, Scanned, parse_cursor};
-use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, Merge, Route, Spec};
+use crate::Change;
+use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, Merge, Revision, Route, Spec};
 use crate::error::CommandResult;
 use crate::exec::{Exec, ShardCommand};
 use crate::glob;
+use crate::keyspace::entry::Entry;
 use crate::keyspace::slot::SlotId;
 use crate::reply::{Aggregate, Reply};
 use crate::shard::Shard;
@@ -20,6 +24,10 @@ pub static RANDOMKEY: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         tips: &["request_policy:all_shards", "nondeterministic_output"],
         route: Route::AllShards(Merge::Random),
+        revisions: &[(
+            Change::RoutingTips,
+            Revision::Tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"]),
+        )],
         ..Spec::DEFAULT
     },
     run: randomkey,
@@ -68,12 +76,22 @@ fn keys(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (pattern, now, mut count) = (a.at(1), x.now, 0);
     let all = pattern == b"*";
     let at = r.deferred();
-    x.database().for_each(|key, _, expiry| {
+    let mut offer = |key: &[u8], expiry: Option<i64>| {
         if (all || glob::matches(pattern, key, false)) && expiry.is_none_or(|at_ms| now <= at_ms) {
             r.bulk(key);
             count += 1;
         }
-    });
+    };
+    let db = x.database();
+    match SlotId::of_pattern(pattern) {
+        None => db.for_each(|key, _, expiry| offer(key, expiry)),
+        Some(slot) => {
+            let mut cursor = Some(Cursor::START);
+            while let Some(from) = cursor {
+                cursor = db.scan_slot(slot, from, usize::MAX, &mut |entry| offer(entry.key(), entry.expiry()));
+            }
+        }
+    }
     r.finish(at, Aggregate::Array, count);
     Ok(())
 }
@@ -97,6 +115,10 @@ pub static SCAN: ShardCommand = Command {
         ],
         route: Route::Cursor,
         history: &[("6.0.0", "Option `TYPE`.")],
+        revisions: &[(
+            Change::RoutingTips,
+            Revision::Tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
+        )],
         ..Spec::DEFAULT
     },
     run: scan,
@@ -110,7 +132,7 @@ fn scan(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let options = ScanOptions::parse(a, 2, Scanned::Keys)?;
     let (mut reply, has_type) = (ScanReply::new(options, r), options.type_name.is_some());
     let (db, now, mut expired, mut hits) = (x.db, x.now, Vec::new(), 0);
-    let next = x.shard.dbs[db].scan(cursor, options.count, &mut |entry| {
+    let mut visit = |entry: Entry<'_>| {
         if !options.matches(entry.key()) {
             return;
         }
@@ -126,7 +148,11 @@ fn scan(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             }
         }
         reply.offer(entry.key());
-    });
+    };
+    let next = match options.only_slot() {
+        Some(slot) => x.shard.dbs[db].scan_slot(slot, cursor, options.count, &mut visit),
+        None => x.shard.dbs[db].scan(cursor, options.count, &mut visit),
+    };
     x.shard.stats.keyspace_hits += hits;
     for name in expired {
         // Looking a key up removes it if it has expired.
@@ -246,10 +272,10 @@ mod tests {
             let mut s = Session::new();
             (0..100).for_each(|i| _ = s.run(&format!("SET key:{i} v PX 5")));
             s.now += 6;
-            (s.shard.settings.replica, s.shard.settings.paused) = (replica, paused);
+            (s.shard.settings.replica, s.shard.settings.keeps_expired) = (replica, paused);
             assert!(s.run("RANDOMKEY").contains(" key:"), "{replica:?}");
             s.check(&[("GET key:1", "$-1"), ("SCAN 0 COUNT 1000", "*2 $1 0 *0"), ("KEYS *", "*0"), ("DBSIZE", ":100")]);
-            (s.shard.settings.replica, s.shard.settings.paused) = (Replica::No, false);
+            (s.shard.settings.replica, s.shard.settings.keeps_expired) = (Replica::No, false);
             s.check(&[("RANDOMKEY", "$-1"), ("DBSIZE", ":0")]);
         }
     }

@@ -6,11 +6,10 @@ use crate::command::{
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::keyspace::{NewValue, OwnedEntry, Value};
+use crate::keyspace::Value;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
-use crate::value::Object;
 
 pub static DEL: ShardCommand = Command {
     spec: Spec {
@@ -276,7 +275,7 @@ fn copy(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return Err(SAME_OBJECT);
     }
     let expiry = x.expiry(&from).flatten();
-    let Some(mut entry) = x.get(&from).map(|value| copy_of(value, to.bytes, expiry)) else {
+    let Some(mut entry) = x.get(&from).map(|value| value.to_entry(to.bytes, expiry)) else {
         r.integer(0);
         return Ok(());
     };
@@ -294,21 +293,6 @@ fn copy(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     x.db = from_db;
     r.integer(i64::from(free));
     Ok(())
-}
-
-/// A new entry with a copy of the value.
-pub fn copy_of(value: Value<'_>, key: &[u8], expiry: Option<i64>) -> OwnedEntry {
-    let value = match value {
-        Value::Integer(number) => NewValue::Integer(number),
-        Value::Short(bytes) => NewValue::Bytes(bytes),
-        Value::Long(bytes) => NewValue::Object(Object::String(Box::new(bytes.clone()))),
-        Value::List(list) => NewValue::Object(Object::List(Box::new(list.clone()))),
-        Value::Hash(hash) => NewValue::Object(Object::Hash(hash.clone())),
-        Value::Set(set) => NewValue::Object(Object::Set(set.clone())),
-        Value::SortedSet(zset) => NewValue::Object(Object::SortedSet(zset.clone())),
-        Value::Stream(stream) => NewValue::Object(Object::Stream(Box::new(stream.clone()))),
-    };
-    OwnedEntry::new(key, value, expiry)
 }
 
 pub static MOVE: ShardCommand = Command {

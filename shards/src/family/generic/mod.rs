@@ -9,10 +9,10 @@ mod object;
 mod sort;
 
 pub use super::scan::{ScanOptions, Scanned};
-pub use dump::{dump_into, dump_payload};
+pub use dump::{canonical_payload, dump_into, dump_payload};
 pub(crate) use expire::{Condition, Unit};
 pub use iterate::{SlotScan, scan_slots};
-pub use keys::{DEL, copy_of};
+pub use keys::DEL;
 pub use object::encoding;
 
 use crate::exec::ShardCommand;

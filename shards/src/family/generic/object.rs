@@ -5,7 +5,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::help::write_help;
 use crate::keyspace::access::{lfu_counter, lru_idle_seconds};
-use crate::keyspace::{Db, Key, Value};
+use crate::keyspace::{Key, Value};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::EvictionPolicy;
@@ -95,6 +95,7 @@ pub fn encoding(value: Value<'_>, settings: &Settings) -> &'static str {
         Value::Set(set) => set.encoding(),
         Value::SortedSet(zset) => zset.encoding(),
         Value::Stream(_) => "stream",
+        Value::Extension(value) => value.encoding(),
     }
 }
 
@@ -267,23 +268,6 @@ fn memory_usage(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResu
         None => r.null(),
     }
     Ok(())
-}
-
-impl Db {
-    /// Heap bytes of a key: its entry, what its value owns beside it, and its share of the table.
-    pub fn memory_of_key(&self, key: &Key<'_>) -> Option<usize> {
-        let entry = self.find(key)?;
-        let beside = match entry.value() {
-            Value::Integer(_) | Value::Short(_) => 0,
-            Value::Long(bytes) => size_of_val(bytes) + bytes.capacity(),
-            Value::List(list) => size_of_val(list) + list.bytes(),
-            Value::Hash(hash) => hash.bytes(),
-            Value::Set(set) => set.bytes(),
-            Value::SortedSet(zset) => zset.bytes(),
-            Value::Stream(stream) => size_of_val(stream) + stream.bytes(),
-        };
-        Some(entry.bytes() + beside + self.table_bytes().div_ceil(self.len().max(1)))
-    }
 }
 
 #[cfg(test)]

@@ -59,6 +59,7 @@ pub static GEOADD: ShardCommand = Command {
                     Arg::new("member", ArgKind::String),
                 ]),
             )
+            .renamed("data")
             .flags(ArgFlags::MULTIPLE),
         ],
         history: &[("6.2.0", "Options `CH`, `NX` and `XX`.")],
@@ -116,7 +117,11 @@ pub static GEOPOS: ShardCommand = Command {
         flags: Flags::READONLY,
         acl: AclCategory::GEO,
         keys: &[KeySpec::one(1, KeyAccess::RO.with(KeyAccess::ACCESS))],
-        args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("member", ArgKind::String).flags(ArgFlags::MULTIPLE)],
+        args: &[
+            Arg::new("key", ArgKind::Key(0)),
+            Arg::new("member", ArgKind::String).flags(ArgFlags::MULTIPLE).old_form(),
+            Arg::new("member", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)).new_form(),
+        ],
         ..Spec::DEFAULT
     },
     run: geopos,
@@ -190,7 +195,11 @@ pub static GEOHASH: ShardCommand = Command {
         flags: Flags::READONLY,
         acl: AclCategory::GEO,
         keys: &[KeySpec::one(1, KeyAccess::RO.with(KeyAccess::ACCESS))],
-        args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("member", ArgKind::String).flags(ArgFlags::MULTIPLE)],
+        args: &[
+            Arg::new("key", ArgKind::Key(0)),
+            Arg::new("member", ArgKind::String).flags(ArgFlags::MULTIPLE).old_form(),
+            Arg::new("member", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)).new_form(),
+        ],
         ..Spec::DEFAULT
     },
     run: geohash,

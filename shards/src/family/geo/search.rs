@@ -33,6 +33,7 @@ const COUNT: Arg = Arg::new(
         Arg::new("any", ArgKind::PureToken).token("ANY").flags(ArgFlags::OPTIONAL),
     ]),
 )
+.renamed("count-block")
 .flags(ArgFlags::OPTIONAL);
 /// COUNT and ANY for GEORADIUS: only there COMMAND DOCS says since which version ANY exists.
 const COUNT_BEFORE_ANY: Arg = Arg::new(
@@ -42,6 +43,7 @@ const COUNT_BEFORE_ANY: Arg = Arg::new(
         Arg::new("any", ArgKind::PureToken).token("ANY").flags(ArgFlags::OPTIONAL).since("6.2.0"),
     ]),
 )
+.renamed("count-block")
 .flags(ArgFlags::OPTIONAL);
 const WITH_POSITION: Arg = Arg::new("withcoord", ArgKind::PureToken).token("WITHCOORD").flags(ArgFlags::OPTIONAL);
 const WITH_DISTANCE: Arg = Arg::new("withdist", ArgKind::PureToken).token("WITHDIST").flags(ArgFlags::OPTIONAL);
@@ -54,9 +56,13 @@ const FROM: Arg = Arg::new(
             "longitude_latitude",
             ArgKind::Block(&[Arg::new("longitude", ArgKind::Double), Arg::new("latitude", ArgKind::Double)]),
         )
+        .renamed("fromlonlat")
         .token("FROMLONLAT"),
     ]),
 );
+const VERTICES: Arg =
+    Arg::new("vertices", ArgKind::Block(&[Arg::new("longitude", ArgKind::Double), Arg::new("latitude", ArgKind::Double)]))
+        .flags(ArgFlags::MULTIPLE);
 const BY: Arg = Arg::new(
     "by",
     ArgKind::OneOf(&[
@@ -65,6 +71,8 @@ const BY: Arg = Arg::new(
             "box",
             ArgKind::Block(&[Arg::new("width", ArgKind::Double).token("BYBOX"), Arg::new("height", ArgKind::Double), UNIT]),
         ),
+        Arg::new("polygon", ArgKind::Block(&[Arg::new("num-vertices", ArgKind::Integer).token("BYPOLYGON"), VERTICES]))
+            .since("9.0.0"),
     ]),
 );
 
@@ -120,6 +128,16 @@ fn geosearchstore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandRe
     search(x, a, Form::SearchStore, r)
 }
 
+const STORE: Arg = Arg::new(
+    "store",
+    ArgKind::OneOf(&[
+        Arg::new("key", ArgKind::Key(1)).qualified("storekey").token("STORE"),
+        Arg::new("key", ArgKind::Key(2)).qualified("storedistkey").token("STOREDIST"),
+    ]),
+)
+.flags(ArgFlags::OPTIONAL)
+.new_form();
+
 pub static GEORADIUS: ShardCommand = Command {
     spec: Spec {
         name: "georadius",
@@ -147,8 +165,9 @@ pub static GEORADIUS: ShardCommand = Command {
             WITH_SCORE,
             COUNT_BEFORE_ANY,
             ORDER,
-            Arg::new("key", ArgKind::Key(1)).token("STORE").flags(ArgFlags::OPTIONAL),
-            Arg::new("key", ArgKind::Key(2)).token("STOREDIST").flags(ArgFlags::OPTIONAL),
+            Arg::new("key", ArgKind::Key(1)).token("STORE").flags(ArgFlags::OPTIONAL).old_form(),
+            Arg::new("key", ArgKind::Key(2)).token("STOREDIST").flags(ArgFlags::OPTIONAL).old_form(),
+            STORE,
         ],
         deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument")),
         history: &[("6.2.0", "Option `ANY` of `COUNT`."), ("7.0.0", "Units in upper case.")],
@@ -185,7 +204,7 @@ pub static GEORADIUS_RO: ShardCommand = Command {
             ORDER,
         ],
         deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
-        history: &[("6.2.0", "Option `ANY` of `COUNT`.")],
+        history: &[("6.2.0", "Option `ANY` of `COUNT`."), ("7.0.0", "Units in upper case.")],
         ..Spec::DEFAULT
     },
     run: georadius_ro,
@@ -221,11 +240,12 @@ pub static GEORADIUSBYMEMBER: ShardCommand = Command {
             WITH_SCORE,
             COUNT,
             ORDER,
-            Arg::new("key", ArgKind::Key(1)).token("STORE").flags(ArgFlags::OPTIONAL),
-            Arg::new("key", ArgKind::Key(2)).token("STOREDIST").flags(ArgFlags::OPTIONAL),
+            Arg::new("key", ArgKind::Key(1)).token("STORE").flags(ArgFlags::OPTIONAL).old_form(),
+            Arg::new("key", ArgKind::Key(2)).token("STOREDIST").flags(ArgFlags::OPTIONAL).old_form(),
+            STORE,
         ],
         deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments")),
-        history: &[("7.0.0", "Units in upper case.")],
+        history: &[("6.2.0", "Option `ANY` of `COUNT`."), ("7.0.0", "Units in upper case.")],
         ..Spec::DEFAULT
     },
     run: georadiusbymember,
@@ -258,6 +278,7 @@ pub static GEORADIUSBYMEMBER_RO: ShardCommand = Command {
             ORDER,
         ],
         deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments")),
+        history: &[("6.2.0", "Option `ANY` of `COUNT`."), ("7.0.0", "Units in upper case.")],
         ..Spec::DEFAULT
     },
     run: georadiusbymember_ro,

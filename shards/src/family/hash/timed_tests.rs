@@ -302,7 +302,7 @@ fn only_who_may_removes_expired_fields() {
         let mut s = Session::new();
         s.run("HSETEX h PX 5 FIELDS 2 a 1 b 2");
         s.now += 6;
-        (s.shard.settings.replica, s.shard.settings.paused) = (replica, paused);
+        (s.shard.settings.replica, s.shard.settings.keeps_expired) = (replica, paused);
         s.check(&[
             ("HMGET h a b", "*2 $-1 $-1"),
             ("HGETALL h", "*0"),
@@ -461,6 +461,32 @@ fn a_hash_behaves_as_a_model_with_times() {
                 cycle(&mut s);
                 assert_eq!(s.run("HLEN h"), format!(":{}", model.len()));
             }
+        }
+    }
+}
+
+/// Valkey accepts any time. Such a field was lost on a replica, and a file with one did not load.
+#[test]
+fn times_of_any_size_are_kept() {
+    use crate::codec::rdb::Dialect;
+    for (is_large, dialect) in
+        [(false, Dialect::Redis), (true, Dialect::Redis), (false, Dialect::Valkey), (true, Dialect::Valkey)]
+    {
+        for at_ms in [1 << 46, (1 << 48) - 2, (1 << 48) - 1, 1 << 48, 1 << 53, i64::MAX] {
+            let mut s = session(is_large);
+            s.shard.settings.dialect = dialect;
+            let set = format!("HSETEX h PXAT {at_ms} FIELDS 2 a 1 b 2");
+            assert_eq!(s.run(&set) == ":1", dialect == Dialect::Valkey);
+            s.client = ClientId::PRIMARY;
+            s.check(&[(&set, ":1"), ("HINCRBY h a 99999999", ":100000000"), ("HPEXPIREAT h 4102444800000 FIELDS 1 b", "*1 :1")]);
+            s.check(&[
+                ("HPEXPIRETIME h FIELDS 2 a b", &format!("*2 :{at_ms} :4102444800000")),
+                ("HEXPIRETIME h FIELDS 1 a", &format!("*1 :{}", (at_ms as u64).div_ceil(1000))),
+                ("HDEL h b", ":1"),
+            ]);
+            cycle(&mut s);
+            assert_eq!(s.run("HGET h a"), "$9 100000000");
+            assert!(s.shard.dbs[0].newest_form().is_some(), "a file needs the version that has times of fields");
         }
     }
 }

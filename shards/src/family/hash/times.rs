@@ -3,8 +3,10 @@
 //! Replicas and the append-only file get HPEXPIREAT for the fields whose expiry was set, and HDEL for those that were removed.
 
 use super::READ;
+use crate::Change;
+use crate::codec::rdb::Dialect;
 use crate::command::ArgsBuf;
-use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
+use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Revision, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::generic::{Condition, Unit};
@@ -20,7 +22,7 @@ const NOT_ALLOWED: i64 = 0;
 const DONE: i64 = 1;
 const REMOVED: i64 = 2;
 
-/// The latest time that a client may set, milliseconds since 1970.
+/// The latest time that Redis lets a client set, milliseconds since 1970. Valkey has no such limit.
 const LATEST_MS: i64 = (1 << 46) - 1;
 
 pub(super) const FIELDS: Arg = Arg::new(
@@ -46,7 +48,7 @@ const SETTING: Spec = Spec {
     since: "7.4.0",
     complexity: "O(N) by the number of fields named",
     arity: -6,
-    flags: Flags::WRITE.with(Flags::DENYOOM).with(Flags::FAST),
+    flags: Flags::WRITE.with(Flags::FAST),
     acl: AclCategory::HASH,
     keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))],
     ..Spec::DEFAULT
@@ -198,7 +200,9 @@ pub(super) fn parse_time(x: &Exec<'_>, text: &[u8], unit: Unit, base_ms: i64) ->
         return Err(Error::Text("ERR invalid expire time, must be >= 0"));
     }
     let in_ms = if unit == Unit::Seconds { number.checked_mul(1000) } else { Some(number) };
-    let at_ms = in_ms.and_then(|ms| ms.checked_add(base_ms)).filter(|at_ms| *at_ms <= LATEST_MS);
+    // A replica of Redis would refuse a later time. What another server has accepted is never refused.
+    let is_unlimited = x.is_replayed() || x.settings().dialect == Dialect::Valkey;
+    let at_ms = in_ms.and_then(|ms| ms.checked_add(base_ms)).filter(|at_ms| *at_ms <= LATEST_MS || is_unlimited);
     at_ms.ok_or(Error::InvalidExpire(x.spec.name))
 }
 
@@ -229,11 +233,13 @@ pub(super) fn named_fields<'a>(a: Args<'a>, at: usize, no_number: &'static str) 
 
 pub(super) const NO_NUMBER: &str = "ERR Number of fields must be a positive integer";
 
+const VARYING: &[(Change, Revision)] = &[(Change::FieldTtlTips, Revision::Tips(&["nondeterministic_output"]))];
+
 pub static HTTL: ShardCommand = Command {
     spec: Spec {
         name: "httl",
         summary: "Tells how many seconds fields of a hash have left to live.",
-        tips: &["nondeterministic_output"],
+        revisions: VARYING,
         ..TELLING
     },
     run: httl,
@@ -247,7 +253,7 @@ pub static HPTTL: ShardCommand = Command {
     spec: Spec {
         name: "hpttl",
         summary: "Tells how many milliseconds fields of a hash have left to live.",
-        tips: &["nondeterministic_output"],
+        revisions: VARYING,
         ..TELLING
     },
     run: hpttl,
@@ -284,7 +290,7 @@ fn times(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, unit: Unit, base_ms: 
         r.integer(match hash.and_then(|hash| hash.time_of(field)) {
             None => NO_FIELD,
             Some(None) => NO_TIME,
-            Some(Some(at_ms)) if unit == Unit::Seconds => (at_ms - base_ms + 999) / 1000,
+            Some(Some(at_ms)) if unit == Unit::Seconds => (at_ms - base_ms - 1).div_euclid(1000) + 1,
             Some(Some(at_ms)) => at_ms - base_ms,
         });
     }
@@ -296,7 +302,6 @@ pub static HPERSIST: ShardCommand = Command {
         name: "hpersist",
         summary: "Makes fields of a hash stay that would expire.",
         arity: -5,
-        flags: Flags::WRITE.with(Flags::FAST),
         args: &[Arg::new("key", ArgKind::Key(0)), FIELDS],
         ..SETTING
     },

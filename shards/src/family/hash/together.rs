@@ -161,6 +161,11 @@ pub static HSETEX: ShardCommand = Command {
         args: &[
             Arg::new("key", ArgKind::Key(0)),
             Arg::new(
+                "key-condition",
+                ArgKind::OneOf(&[Arg::new("nx", ArgKind::PureToken).token("NX"), Arg::new("xx", ArgKind::PureToken).token("XX")]),
+            )
+            .flags(ArgFlags::OPTIONAL),
+            Arg::new(
                 "condition",
                 ArgKind::OneOf(&[
                     Arg::new("fnx", ArgKind::PureToken).token("FNX"),

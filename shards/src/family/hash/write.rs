@@ -27,6 +27,7 @@ pub static HSET: ShardCommand = Command {
         args: &[
             Arg::new("key", ArgKind::Key(0)),
             Arg::new("field_value", ArgKind::Block(&[Arg::new("field", ArgKind::String), Arg::new("value", ArgKind::String)]))
+                .renamed("data")
                 .flags(ArgFlags::MULTIPLE),
         ],
         history: &[("4.0.0", "Takes several fields.")],
@@ -56,6 +57,7 @@ pub static HMSET: ShardCommand = Command {
         args: &[
             Arg::new("key", ArgKind::Key(0)),
             Arg::new("field_value", ArgKind::Block(&[Arg::new("field", ArgKind::String), Arg::new("value", ArgKind::String)]))
+                .renamed("data")
                 .flags(ArgFlags::MULTIPLE),
         ],
         deprecated: Some(("4.0.0", "`HSET` with multiple field-value pairs")),

@@ -118,7 +118,11 @@ pub static PFMERGE: ShardCommand = Command {
             KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::INSERT)),
             KeySpec::range(2, -1, 1, KeyAccess::RO.with(KeyAccess::ACCESS)),
         ],
-        args: &[Arg::new("destkey", ArgKind::Key(0)), Arg::new("sourcekey", ArgKind::Key(1)).flags(ArgFlags::MULTIPLE)],
+        args: &[
+            Arg::new("destkey", ArgKind::Key(0)),
+            Arg::new("sourcekey", ArgKind::Key(1)).flags(ArgFlags::MULTIPLE).old_form(),
+            Arg::new("sourcekey", ArgKind::Key(1)).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)).new_form(),
+        ],
         ..Spec::DEFAULT
     },
     run: pfmerge,

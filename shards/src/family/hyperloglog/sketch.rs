@@ -155,13 +155,13 @@ pub fn raise(value: &mut Vec<u8>, register: usize, rank: u8, sparse_max: usize) 
     if is_dense(value) {
         return Ok(raise_dense(value, register, rank));
     }
-    raise_sparse(value, &mut Place::start(), register, rank, sparse_max)
+    raise_sparse(value, &mut RunStart::start(), register, rank, sparse_max)
 }
 
 /// Raises every register to its rank in `registers`, none of which may be lower than the value's. The bytes are those that
 /// [`raise`] would give for one register after the other.
 pub fn raise_all(value: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Result<(), Error> {
-    let (mut place, mut next) = (Place::start(), 0);
+    let (mut place, mut next) = (RunStart::start(), 0);
     while !is_dense(value) {
         let Some(zeros) = bits::find_other(Level::new(), &registers[next..], 0) else { return Ok(()) };
         raise_sparse(value, &mut place, next + zeros, registers[next + zeros], sparse_max)?;
@@ -208,30 +208,30 @@ fn raise_dense(value: &mut [u8], register: usize, rank: u8) -> bool {
 
 /// Where a run of a sparse value begins.
 #[derive(Clone, Copy)]
-struct Place {
+struct RunStart {
     /// The position of its code in the value.
     at: usize,
     /// Its first register.
     first: usize,
 }
 
-impl Place {
-    fn start() -> Place {
-        Place { at: HEADER, first: 0 }
+impl RunStart {
+    fn start() -> RunStart {
+        RunStart { at: HEADER, first: 0 }
     }
 }
 
 /// Finds the run that covers `register`, searching from `before` on. Leaves `before` at the run before that one, if there is any.
-fn find_run(value: &[u8], before: &mut Place, register: usize) -> Option<(Place, Run)> {
+fn find_run(value: &[u8], before: &mut RunStart, register: usize) -> Option<(RunStart, Run)> {
     if Runs::new(&value[before.at..]).next().is_none_or(|run| register < before.first + run.len) {
-        *before = Place::start();
+        *before = RunStart::start();
     }
     let mut place = *before;
     loop {
         let codes = value.get(place.at..).filter(|codes| !codes.is_empty())?;
         if let Some((len, last_len)) = codes.first_chunk().and_then(eight_runs).filter(|(len, _)| place.first + len <= register) {
-            *before = Place { at: place.at + 7, first: place.first + len - last_len };
-            place = Place { at: place.at + 8, first: place.first + len };
+            *before = RunStart { at: place.at + 7, first: place.first + len - last_len };
+            place = RunStart { at: place.at + 8, first: place.first + len };
             continue;
         }
         for run in Runs::new(codes).take(8) {
@@ -239,7 +239,7 @@ fn find_run(value: &[u8], before: &mut Place, register: usize) -> Option<(Place,
                 return Some((place, run));
             }
             *before = place;
-            place = Place { at: place.at + run.size, first: place.first + run.len };
+            place = RunStart { at: place.at + run.size, first: place.first + run.len };
         }
     }
 }
@@ -257,12 +257,12 @@ fn eight_runs(codes: &[u8; 8]) -> Option<(usize, usize)> {
 }
 
 /// `before` is where the search begins. It is left at a run that the change has not moved, for the next, higher register.
-fn raise_sparse(value: &mut Vec<u8>, before: &mut Place, register: usize, rank: u8, sparse_max: usize) -> Result<bool, Error> {
+fn raise_sparse(value: &mut Vec<u8>, before: &mut RunStart, register: usize, rank: u8, sparse_max: usize) -> Result<bool, Error> {
     if rank > SPARSE_RANK_MAX {
         make_dense(value)?;
         return Ok(raise_dense(value, register, rank));
     }
-    let (Place { at, first }, run) = find_run(value, before, register).ok_or(CORRUPTED)?;
+    let (RunStart { at, first }, run) = find_run(value, before, register).ok_or(CORRUPTED)?;
     if run.rank >= rank {
         return Ok(false);
     }
@@ -364,12 +364,12 @@ mod tests {
         let (mut at, mut first, mut last) = (HEADER, 0, (HEADER, 0));
         for run in Runs::new(&value[HEADER..]) {
             for register in [first, first + run.len - 1] {
-                let mut before = Place::start();
+                let mut before = RunStart::start();
                 let (place, found) = find_run(&value, &mut before, register).unwrap();
                 assert_eq!((place.at, place.first, found, (before.at, before.first)), (at, first, run, last));
             }
             (last, at, first) = ((at, first), at + run.size, first + run.len);
         }
-        assert!(first == REGISTERS && find_run(&value[..value.len() / 2], &mut Place::start(), REGISTERS - 1).is_none());
+        assert!(first == REGISTERS && find_run(&value[..value.len() / 2], &mut RunStart::start(), REGISTERS - 1).is_none());
     }
 }

@@ -1,7 +1,8 @@
 //! Intersection, union and difference: SINTER, SUNION, SDIFF, their STORE forms, and SINTERCARD.
 
 use super::{READ, limits};
-use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
+use crate::Change;
+use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Revision, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::elements::bulk_item;
@@ -53,6 +54,10 @@ pub static SINTERSTORE: ShardCommand = Command {
         acl: AclCategory::SET,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE)), KeySpec::range(2, -1, 1, READ)],
         args: &[Arg::new("destination", ArgKind::Key(0)), Arg::new("key", ArgKind::Key(1)).flags(ArgFlags::MULTIPLE)],
+        revisions: &[(
+            Change::IntersectionOverwrites,
+            Revision::Keys(&[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE)), KeySpec::range(2, -1, 1, READ)]),
+        )],
         ..Spec::DEFAULT
     },
     run: sinterstore,

@@ -40,6 +40,7 @@ pub static ZADD: ShardCommand = Command {
             Arg::new("change", ArgKind::PureToken).token("CH").flags(ArgFlags::OPTIONAL).since("3.0.2"),
             Arg::new("increment", ArgKind::PureToken).token("INCR").flags(ArgFlags::OPTIONAL).since("3.0.2"),
             Arg::new("score_member", ArgKind::Block(&[Arg::new("score", ArgKind::Double), Arg::new("member", ArgKind::String)]))
+                .renamed("data")
                 .flags(ArgFlags::MULTIPLE),
         ],
         history: &[

@@ -65,7 +65,7 @@ pub enum Use {
     Count,
 }
 
-pub struct Request<'a> {
+pub struct Query<'a> {
     keys: Args<'a>,
     operation: Operation,
     weights: Vec<f64>,
@@ -75,7 +75,7 @@ pub struct Request<'a> {
     pub limit: usize,
 }
 
-impl<'a> Request<'a> {
+impl<'a> Query<'a> {
     /// The number of keys stands at `at`. The keys' types are checked before the options, as redis-server does.
     pub fn parse(x: &mut Exec<'_>, a: Args<'a>, at: usize, operation: Operation, usage: Use) -> Result<Self, Error> {
         let count = parse_i64(a.at(at)).ok_or(Error::NotInteger)?;
@@ -86,7 +86,7 @@ impl<'a> Request<'a> {
         let keys = a.slice(at + 1, at + 1 + count);
         Source::check(x, keys)?;
         let mut request =
-            Request { keys, operation, weights: vec![1.0; count], aggregate: Aggregate::Sum, with_scores: false, limit: 0 };
+            Query { keys, operation, weights: vec![1.0; count], aggregate: Aggregate::Sum, with_scores: false, limit: 0 };
         request.parse_options(a.from(at + 1 + count), usage)?;
         Ok(request)
     }

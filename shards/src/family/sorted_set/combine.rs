@@ -1,6 +1,6 @@
 //! Unions, intersections and differences of sorted sets and sets.
 
-use super::algebra::{Operation, Request, Use};
+use super::algebra::{Operation, Query, Use};
 use super::range::store_result;
 use super::{limits, write_entry, write_header};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
@@ -14,6 +14,7 @@ const KEYS: Arg = Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE);
 const KEYS_AFTER_TARGET: Arg = Arg::new("key", ArgKind::Key(1)).flags(ArgFlags::MULTIPLE);
 const TARGET: Arg = Arg::new("destination", ArgKind::Key(0));
 const WEIGHTS: Arg = Arg::new("weight", ArgKind::Integer).token("WEIGHTS").flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE));
+const COUNT_ADDED: &[(&str, &str)] = &[("8.8.0", "`AGGREGATE COUNT`.")];
 const AGGREGATE: Arg = Arg::new(
     "aggregate",
     ArgKind::OneOf(&[
@@ -44,6 +45,7 @@ pub static ZUNION: ShardCommand = Command {
             AGGREGATE,
             Arg::new("withscores", ArgKind::PureToken).token("WITHSCORES").flags(ArgFlags::OPTIONAL),
         ],
+        history: COUNT_ADDED,
         ..Spec::DEFAULT
     },
     run: zunion,
@@ -71,6 +73,7 @@ pub static ZINTER: ShardCommand = Command {
             AGGREGATE,
             Arg::new("withscores", ArgKind::PureToken).token("WITHSCORES").flags(ArgFlags::OPTIONAL),
         ],
+        history: COUNT_ADDED,
         ..Spec::DEFAULT
     },
     run: zinter,
@@ -102,7 +105,7 @@ fn zdiff(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 fn combine(x: &mut Exec<'_>, a: Args<'_>, operation: Operation, r: &mut Reply<'_>) -> CommandResult {
-    let request = Request::parse(x, a, 1, operation, Use::Reply)?;
+    let request = Query::parse(x, a, 1, operation, Use::Reply)?;
     let result = request.result(x);
     write_header(r, result.len(), request.with_scores);
     result.iter().for_each(|(score, member)| write_entry(r, *member, *score, request.with_scores));
@@ -127,7 +130,7 @@ pub static ZINTERCARD: ShardCommand = Command {
 };
 
 fn zintercard(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let request = Request::parse(x, a, 1, Operation::Intersection, Use::Count)?;
+    let request = Query::parse(x, a, 1, Operation::Intersection, Use::Count)?;
     let mut count = 0;
     request.intersect(&request.sources(x), |_, _| {
         count += 1;
@@ -149,6 +152,7 @@ pub static ZUNIONSTORE: ShardCommand = Command {
         acl: AclCategory::SORTEDSET,
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE)), KeySpec::count(2, KeyAccess::RO.with(KeyAccess::ACCESS))],
         args: &[TARGET, NUMBER_OF_KEYS, KEYS_AFTER_TARGET, WEIGHTS, AGGREGATE],
+        history: COUNT_ADDED,
         ..Spec::DEFAULT
     },
     run: zunionstore,
@@ -170,6 +174,7 @@ pub static ZINTERSTORE: ShardCommand = Command {
         acl: AclCategory::SORTEDSET,
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE)), KeySpec::count(2, KeyAccess::RO.with(KeyAccess::ACCESS))],
         args: &[TARGET, NUMBER_OF_KEYS, KEYS_AFTER_TARGET, WEIGHTS, AGGREGATE],
+        history: COUNT_ADDED,
         ..Spec::DEFAULT
     },
     run: zinterstore,
@@ -207,7 +212,7 @@ fn combine_and_store(
     event: &'static str,
     r: &mut Reply<'_>,
 ) -> CommandResult {
-    let request = Request::parse(x, a, 2, operation, Use::Store)?;
+    let request = Query::parse(x, a, 2, operation, Use::Store)?;
     let limits = limits(x);
     let result = request.result(x);
     let longest = result.iter().map(|(_, member)| member.len()).max().unwrap_or(0);

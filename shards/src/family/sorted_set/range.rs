@@ -42,6 +42,7 @@ pub static ZRANGE: ShardCommand = Command {
                 "offset_count",
                 ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("count", ArgKind::Integer)]),
             )
+            .renamed("limit")
             .token("LIMIT")
             .flags(ArgFlags::OPTIONAL)
             .since("6.2.0"),
@@ -104,6 +105,7 @@ pub static ZRANGEBYSCORE: ShardCommand = Command {
                 "offset_count",
                 ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("count", ArgKind::Integer)]),
             )
+            .renamed("limit")
             .token("LIMIT")
             .flags(ArgFlags::OPTIONAL),
         ],
@@ -138,6 +140,7 @@ pub static ZREVRANGEBYSCORE: ShardCommand = Command {
                 "offset_count",
                 ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("count", ArgKind::Integer)]),
             )
+            .renamed("limit")
             .token("LIMIT")
             .flags(ArgFlags::OPTIONAL),
         ],
@@ -171,6 +174,7 @@ pub static ZRANGEBYLEX: ShardCommand = Command {
                 "offset_count",
                 ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("count", ArgKind::Integer)]),
             )
+            .renamed("limit")
             .token("LIMIT")
             .flags(ArgFlags::OPTIONAL),
         ],
@@ -203,6 +207,7 @@ pub static ZREVRANGEBYLEX: ShardCommand = Command {
                 "offset_count",
                 ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("count", ArgKind::Integer)]),
             )
+            .renamed("limit")
             .token("LIMIT")
             .flags(ArgFlags::OPTIONAL),
         ],
@@ -264,6 +269,7 @@ pub static ZRANGESTORE: ShardCommand = Command {
                 "offset_count",
                 ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("count", ArgKind::Integer)]),
             )
+            .renamed("limit")
             .token("LIMIT")
             .flags(ArgFlags::OPTIONAL),
         ],

@@ -114,6 +114,7 @@ pub static XREADGROUP: ShardCommand = Command {
                 "group_consumer",
                 ArgKind::Block(&[Arg::new("group", ArgKind::String), Arg::new("consumer", ArgKind::String)]),
             )
+            .renamed("group-block")
             .token("GROUP"),
             Arg::new("count", ArgKind::Integer).token("COUNT").flags(ArgFlags::OPTIONAL),
             Arg::new("milliseconds", ArgKind::Integer).token("BLOCK").flags(ArgFlags::OPTIONAL),
@@ -434,7 +435,7 @@ pub static XCLAIM: ShardCommand = Command {
             Arg::new("count", ArgKind::Integer).token("RETRYCOUNT").flags(ArgFlags::OPTIONAL),
             Arg::new("force", ArgKind::PureToken).token("FORCE").flags(ArgFlags::OPTIONAL),
             Arg::new("justid", ArgKind::PureToken).token("JUSTID").flags(ArgFlags::OPTIONAL),
-            Arg::new("id", ArgKind::String).token("LASTID").flags(ArgFlags::OPTIONAL),
+            Arg::new("id", ArgKind::String).renamed("lastid").token("LASTID").flags(ArgFlags::OPTIONAL),
         ],
         ..OF_CONSUMERS
     },

@@ -35,11 +35,16 @@ const SUBCOMMAND: Spec = Spec {
     arity: 5,
     flags: Flags::WRITE,
     acl: AclCategory::STREAM,
-    args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("groupname", ArgKind::String), Arg::new("consumername", ArgKind::String)],
+    args: &[
+        Arg::new("key", ArgKind::Key(0)),
+        Arg::new("groupname", ArgKind::String).renamed("group"),
+        Arg::new("consumername", ArgKind::String).renamed("consumer"),
+    ],
     ..Spec::DEFAULT
 };
 
-const ID: ArgKind = ArgKind::OneOf(&[Arg::new("id", ArgKind::String), Arg::new("new_id", ArgKind::PureToken).token("$")]);
+const ID: ArgKind =
+    ArgKind::OneOf(&[Arg::new("id", ArgKind::String), Arg::new("new_id", ArgKind::PureToken).renamed("new-id").token("$")]);
 
 pub static XGROUP_CREATE: ShardCommand = Command {
     spec: Spec {
@@ -50,10 +55,14 @@ pub static XGROUP_CREATE: ShardCommand = Command {
         keys: &[KeySpec::one(2, KeyAccess::RW.with(KeyAccess::INSERT))],
         args: &[
             Arg::new("key", ArgKind::Key(0)),
-            Arg::new("groupname", ArgKind::String),
-            Arg::new("id", ID),
+            Arg::new("groupname", ArgKind::String).renamed("group"),
+            Arg::new("id", ID).renamed("id-selector"),
             Arg::new("mkstream", ArgKind::PureToken).token("MKSTREAM").flags(ArgFlags::OPTIONAL),
-            Arg::new("entries_read", ArgKind::Integer).token("ENTRIESREAD").flags(ArgFlags::OPTIONAL),
+            Arg::new("entries_read", ArgKind::Integer)
+                .renamed("entries-read")
+                .qualified("entriesread")
+                .token("ENTRIESREAD")
+                .flags(ArgFlags::OPTIONAL),
         ],
         history: &[("7.0.0", "Option `ENTRIESREAD`.")],
         ..SUBCOMMAND
@@ -141,9 +150,13 @@ pub static XGROUP_SETID: ShardCommand = Command {
         keys: &[KeySpec::one(2, KeyAccess::RW.with(KeyAccess::UPDATE))],
         args: &[
             Arg::new("key", ArgKind::Key(0)),
-            Arg::new("groupname", ArgKind::String),
-            Arg::new("id", ID),
-            Arg::new("entries_read", ArgKind::Integer).token("ENTRIESREAD").flags(ArgFlags::OPTIONAL),
+            Arg::new("groupname", ArgKind::String).renamed("group"),
+            Arg::new("id", ID).renamed("id-selector"),
+            Arg::new("entries_read", ArgKind::Integer)
+                .renamed("entries-read")
+                .qualified("entriesread")
+                .token("ENTRIESREAD")
+                .flags(ArgFlags::OPTIONAL),
         ],
         history: &[("7.0.0", "Option `ENTRIESREAD`.")],
         ..SUBCOMMAND
@@ -174,7 +187,7 @@ pub static XGROUP_DESTROY: ShardCommand = Command {
         complexity: "O(N) for N pending entries",
         arity: 4,
         keys: &[KeySpec::one(2, KeyAccess::RW.with(KeyAccess::DELETE))],
-        args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("groupname", ArgKind::String)],
+        args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("groupname", ArgKind::String).renamed("group")],
         ..SUBCOMMAND
     },
     run: destroy,

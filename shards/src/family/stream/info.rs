@@ -46,9 +46,25 @@ pub static XINFO_STREAM: ShardCommand = Command {
             Arg::new("key", ArgKind::Key(0)),
             Arg::new("full", ArgKind::Block(&[Arg::new("count", ArgKind::Integer).token("COUNT").flags(ArgFlags::OPTIONAL)]))
                 .token("FULL")
-                .flags(ArgFlags::OPTIONAL),
+                .flags(ArgFlags::OPTIONAL)
+                .old_form(),
+            Arg::new(
+                "full-block",
+                ArgKind::Block(&[
+                    Arg::new("full", ArgKind::PureToken).token("FULL"),
+                    Arg::new("count", ArgKind::Integer).token("COUNT").flags(ArgFlags::OPTIONAL),
+                ]),
+            )
+            .flags(ArgFlags::OPTIONAL)
+            .new_form(),
         ],
-        history: &[("6.0.0", "Option `FULL`."), ("7.0.0", "Shows how many entries were added and read, and which were deleted.")],
+        history: &[
+            ("6.0.0", "Option `FULL`."),
+            ("7.0.0", "Shows how many entries were added and read, and which were deleted."),
+            ("7.2.0", "Field `active-time`."),
+            ("8.6.0", "Fields about producers."),
+            ("8.8.0", "Field `nacked-count`."),
+        ],
         ..SUBCOMMAND
     },
     run: of_stream,
@@ -209,7 +225,8 @@ pub static XINFO_CONSUMERS: ShardCommand = Command {
         summary: "Shows the consumers of a group.",
         arity: 4,
         tips: &["nondeterministic_output"],
-        args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("groupname", ArgKind::String)],
+        args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("groupname", ArgKind::String).renamed("group")],
+        history: &[("7.2.0", "Field `inactive`.")],
         ..SUBCOMMAND
     },
     run: consumers,

@@ -18,7 +18,7 @@ const MESSAGE: Arg = Arg::new("iid", ArgKind::String);
 /// XADD's options, for COMMAND DOCS.
 pub(super) const IDMP: Arg = Arg::new(
     "idmp",
-    ArgKind::OneOf(&[PRODUCER.token("IDMPAUTO"), Arg::new("pid-iid", ArgKind::Block(&[PRODUCER, MESSAGE])).token("IDMP")]),
+    ArgKind::OneOf(&[PRODUCER.token("IDMPAUTO"), Arg::new("idmp", ArgKind::Block(&[PRODUCER, MESSAGE])).token("IDMP")]),
 )
 .flags(ArgFlags::OPTIONAL)
 .since("8.6.0");
@@ -114,8 +114,8 @@ pub static XCFGSET: ShardCommand = Command {
         flags: Flags::WRITE.with(Flags::FAST),
         args: &[
             Arg::new("key", ArgKind::Key(0)),
-            Arg::new("duration", ArgKind::Integer).token("IDMP-DURATION").flags(ArgFlags::OPTIONAL),
-            Arg::new("maxsize", ArgKind::Integer).token("IDMP-MAXSIZE").flags(ArgFlags::OPTIONAL),
+            Arg::new("idmp-duration", ArgKind::Integer).token("IDMP-DURATION").flags(ArgFlags::OPTIONAL),
+            Arg::new("idmp-maxsize", ArgKind::Integer).token("IDMP-MAXSIZE").flags(ArgFlags::OPTIONAL),
         ],
         ..OF_PRODUCERS
     },

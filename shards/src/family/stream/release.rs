@@ -119,7 +119,7 @@ fn xnack(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 #[cfg(test)]
 mod tests {
     use crate::family::testing::Session;
-    use crate::keyspace::db::NewerForm;
+    use crate::keyspace::NewerForm;
 
     #[test]
     fn released_entries_are_claimed_at_once_in_the_order_of_their_release() {
@@ -137,7 +137,7 @@ mod tests {
                 "*1 *2 $1 x *1 *4 $3 2-0 *2 $1 a $1 b :1700000000000 :9223372036854775807",
             ),
         ]);
-        assert_eq!(s.shard.dbs[0].newest_form(), Some((NewerForm::ReleasedEntries, &b"x"[..])));
+        assert_eq!(s.shard.dbs[0].newest_form(), Some((NewerForm::ReleasedEntries, Some(&b"x"[..]))));
         s.check(&[("XCLAIM x g d 999 1 JUSTID", "*1 $3 1-0"), ("XACK x g 3", ":1")]);
         assert_eq!(s.shard.dbs[0].newest_form(), None);
     }

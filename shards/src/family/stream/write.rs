@@ -17,7 +17,7 @@ use crate::value::{Object, Stream};
 use std::ops::Range;
 
 /// How a stream is trimmed, for COMMAND DOCS.
-const TRIM: ArgKind = ArgKind::Block(&[
+const TRIM: [Arg; 4] = [
     Arg::new(
         "strategy",
         ArgKind::OneOf(&[
@@ -35,8 +35,7 @@ const TRIM: ArgKind = ArgKind::Block(&[
     .flags(ArgFlags::OPTIONAL),
     Arg::new("threshold", ArgKind::String),
     Arg::new("count", ArgKind::Integer).token("LIMIT").flags(ArgFlags::OPTIONAL).since("6.2.0"),
-    REFERENCES,
-]);
+];
 
 const REFERENCES_ADDED: (&str, &str) = ("8.2.0", "Options `KEEPREF`, `DELREF` and `ACKED`.");
 
@@ -56,13 +55,19 @@ pub static XADD: ShardCommand = Command {
         args: &[
             Arg::new("key", ArgKind::Key(0)),
             Arg::new("nomkstream", ArgKind::PureToken).token("NOMKSTREAM").flags(ArgFlags::OPTIONAL).since("6.2.0"),
+            REFERENCES,
             IDMP,
-            Arg::new("trim", TRIM).flags(ArgFlags::OPTIONAL),
+            Arg::new("trim", ArgKind::Block(&TRIM)).flags(ArgFlags::OPTIONAL),
             Arg::new(
                 "id_or_auto",
-                ArgKind::OneOf(&[Arg::new("auto_id", ArgKind::PureToken).token("*"), Arg::new("id", ArgKind::String)]),
-            ),
+                ArgKind::OneOf(&[
+                    Arg::new("auto_id", ArgKind::PureToken).renamed("auto-id").token("*"),
+                    Arg::new("id", ArgKind::String),
+                ]),
+            )
+            .renamed("id-selector"),
             Arg::new("field_value", ArgKind::Block(&[Arg::new("field", ArgKind::String), Arg::new("value", ArgKind::String)]))
+                .renamed("data")
                 .flags(ArgFlags::MULTIPLE),
         ],
         history: &[
@@ -353,7 +358,10 @@ pub static XTRIM: ShardCommand = Command {
         acl: AclCategory::STREAM,
         keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::DELETE))],
         tips: &["nondeterministic_output"],
-        args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("trim", TRIM)],
+        args: &[
+            Arg::new("key", ArgKind::Key(0)),
+            Arg::new("trim", ArgKind::Block(&[TRIM[0], TRIM[1], TRIM[2], TRIM[3], REFERENCES])),
+        ],
         history: &[("6.2.0", "Options `MINID` and `LIMIT`."), REFERENCES_ADDED],
         ..Spec::DEFAULT
     },
@@ -421,8 +429,16 @@ pub static XSETID: ShardCommand = Command {
         args: &[
             Arg::new("key", ArgKind::Key(0)),
             Arg::new("last-id", ArgKind::String),
-            Arg::new("entries_added", ArgKind::Integer).token("ENTRIESADDED").flags(ArgFlags::OPTIONAL).since("7.0.0"),
-            Arg::new("max_deleted_entry_id", ArgKind::String).token("MAXDELETEDID").flags(ArgFlags::OPTIONAL).since("7.0.0"),
+            Arg::new("entries_added", ArgKind::Integer)
+                .renamed("entries-added")
+                .token("ENTRIESADDED")
+                .flags(ArgFlags::OPTIONAL)
+                .since("7.0.0"),
+            Arg::new("max_deleted_entry_id", ArgKind::String)
+                .renamed("max-deleted-id")
+                .token("MAXDELETEDID")
+                .flags(ArgFlags::OPTIONAL)
+                .since("7.0.0"),
         ],
         history: &[("7.0.0", "Options `ENTRIESADDED` and `MAXDELETEDID`.")],
         ..Spec::DEFAULT

@@ -30,7 +30,7 @@ pub static LCS: ShardCommand = Command {
             Arg::new("key2", ArgKind::Key(0)),
             Arg::new("len", ArgKind::PureToken).token("LEN").flags(ArgFlags::OPTIONAL),
             Arg::new("idx", ArgKind::PureToken).token("IDX").flags(ArgFlags::OPTIONAL),
-            Arg::new("len", ArgKind::Integer).token("MINMATCHLEN").flags(ArgFlags::OPTIONAL),
+            Arg::new("len", ArgKind::Integer).renamed("min-match-len").token("MINMATCHLEN").flags(ArgFlags::OPTIONAL),
             Arg::new("withmatchlen", ArgKind::PureToken).token("WITHMATCHLEN").flags(ArgFlags::OPTIONAL),
         ],
         ..Spec::DEFAULT

@@ -5,7 +5,7 @@ use super::{ExpiryForm, GivenExpiry, PREFETCHED, delete_as_past, prefetched, sto
 use crate::Change;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Merge, PerKey,
-    Spec, Split, SplitKeys,
+    Revision, Spec, Split, SplitKeys,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -208,6 +208,7 @@ pub static SETNX: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::INSERT))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)],
+        revisions: &[(Change::RevisedDocs, Revision::Deprecated("2.6.12", "`SET` with `NX`"))],
         ..Spec::DEFAULT
     },
     run: setnx,
@@ -234,6 +235,7 @@ pub static SETEX: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("seconds", ArgKind::Integer), Arg::new("value", ArgKind::String)],
+        revisions: &[(Change::RevisedDocs, Revision::Deprecated("2.6.12", "`SET` with `EX`"))],
         ..Spec::DEFAULT
     },
     run: setex,
@@ -254,6 +256,7 @@ pub static PSETEX: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::one(1, KeyAccess::OW.with(KeyAccess::UPDATE))],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("milliseconds", ArgKind::Integer), Arg::new("value", ArgKind::String)],
+        revisions: &[(Change::RevisedDocs, Revision::Deprecated("2.6.12", "`SET` with `PX`"))],
         ..Spec::DEFAULT
     },
     run: psetex,
@@ -310,6 +313,7 @@ pub static MSET: ShardCommand = Command {
         split: Split::PerKey { name: b"MSET", step: 2, keys: SplitKeys::All },
         blind: true,
         args: &[Arg::new("key_value", ArgKind::Block(&[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)]))
+            .renamed("data")
             .flags(ArgFlags::MULTIPLE)],
         ..Spec::DEFAULT
     },
@@ -347,7 +351,9 @@ pub static MSETNX: ShardCommand = Command {
         tips: &["request_policy:multi_shard", "response_policy:agg_min"],
         split: Split::PerKey { name: b"MSET", step: 2, keys: SplitKeys::All },
         args: &[Arg::new("key_value", ArgKind::Block(&[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)]))
+            .renamed("data")
             .flags(ArgFlags::MULTIPLE)],
+        revisions: &[(Change::RoutingTips, Revision::Tips(&[]))],
         ..Spec::DEFAULT
     },
     run: msetnx,

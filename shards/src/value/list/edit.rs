@@ -11,7 +11,7 @@ use super::super::chunk::{Chunk, End};
 use super::super::item::Encoded;
 use super::super::list_entry::{entry_size, first, offset, write_entry};
 use super::search::Needle;
-use super::{List, ListLimit, Place, Repr, Ring};
+use super::{ChunkOffset, List, ListLimit, Repr, Ring};
 
 impl List {
     /// Replaces the element at `index`, which counts from the tail if negative; false if there is none.
@@ -28,7 +28,7 @@ impl List {
 
     /// Puts `bytes` behind the first element equal to `pivot`; false if there is none.
     pub fn insert_after(&mut self, pivot: &[u8], bytes: &[u8], limit: ListLimit) -> bool {
-        let after = |place: Place| Place { within: place.within + 1, ..place };
+        let after = |place: ChunkOffset| ChunkOffset { within: place.within + 1, ..place };
         self.search(pivot).is_some_and(|place| self.splice(after(place), 0, bytes, limit))
     }
 
@@ -65,7 +65,7 @@ impl List {
         removed
     }
 
-    fn search(&self, value: &[u8]) -> Option<Place> {
+    fn search(&self, value: &[u8]) -> Option<ChunkOffset> {
         let mut found = None;
         self.find(value, End::Front, usize::MAX, |index| {
             found = Some(self.place(index));
@@ -75,7 +75,7 @@ impl List {
     }
 
     /// Replaces `removed` elements from `place` on (in its chunk) by `bytes`.
-    fn splice(&mut self, place: Place, removed: usize, bytes: &[u8], limit: ListLimit) -> bool {
+    fn splice(&mut self, place: ChunkOffset, removed: usize, bytes: &[u8], limit: ListLimit) -> bool {
         let item = Encoded::new(bytes);
         let chunk = self.chunk_mut(place.chunk);
         let mut pieces = None;

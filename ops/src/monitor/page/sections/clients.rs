@@ -3,8 +3,8 @@
 //! CLIENT LIST costs the node time for each connection, so it is sent the less often the more there are.
 
 use crate::client::Client;
+use crate::info::Fields;
 use crate::monitor::page::format::{bytes, counted, seconds, whole};
-use crate::monitor::page::info::{Info, Pairs};
 use crate::monitor::page::viewer::{Failure, Viewer};
 use crate::monitor::page::widgets::Column::{Number, Text};
 use crate::monitor::page::widgets::{Panel, foreign, table};
@@ -31,8 +31,8 @@ struct Group<'a> {
     latest: Option<(u64, &'a str)>,
 }
 
-pub async fn panel(viewer: &Viewer, client: &mut Client, info: Option<&Info>) -> Result<Panel, Failure> {
-    let period = match info.map(|info| info.number("connected_clients")) {
+pub async fn panel(viewer: &Viewer, client: &mut Client, info: Option<&Fields<'_>>) -> Result<Panel, Failure> {
+    let period = match info.map(|info| info.amount("connected_clients")) {
         Some(count) if count > CLIENTS_MAX => {
             return Ok(Panel::note(&format!("Listing {} connections would hold up the node.", whole(count))));
         }
@@ -45,7 +45,7 @@ pub async fn panel(viewer: &Viewer, client: &mut Client, info: Option<&Info>) ->
 
 fn grouped(list: &str, period: Duration) -> Panel {
     let mut groups = BTreeMap::<_, Group<'_>>::new();
-    for client in list.lines().map(|line| Pairs { line, separator: ' ' }) {
+    for client in list.lines().map(Fields::of_words) {
         let (address, flags) = (client.text("addr"), client.text("flags"));
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = match client.text("name") {
@@ -56,8 +56,8 @@ fn grouped(list: &str, period: Duration) -> Panel {
         let group = groups.entry([name, host, client.text("user"), client.text("lib-name")]).or_default();
         group.connections += 1;
         group.blocked += u64::from(flags.contains('b'));
-        group.memory_bytes = group.memory_bytes.saturating_add(client.number("tot-mem") as u64);
-        group.latest = group.latest.into_iter().chain([(client.number("idle") as u64, client.text("cmd"))]).min();
+        group.memory_bytes = group.memory_bytes.saturating_add(client.amount("tot-mem") as u64);
+        group.latest = group.latest.into_iter().chain([(client.amount("idle") as u64, client.text("cmd"))]).min();
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
     // Whole mebibytes: a client that hoards memory comes first, and small changes do not shuffle the rows.

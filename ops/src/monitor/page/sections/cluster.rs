@@ -1,8 +1,9 @@
 //! The cluster as this node sees it: a map of the slots, and the nodes.
 
 use crate::client::Client;
+use crate::info::Fields;
+use crate::monitor::admission::CLUSTER_DOWN;
 use crate::monitor::page::format::{self, counted, whole};
-use crate::monitor::page::info::Info;
 use crate::monitor::page::verdict::{Finding, Level};
 use crate::monitor::page::viewer::{Failure, Viewer};
 use crate::monitor::page::widgets::Column::{Number, Text};
@@ -40,12 +41,12 @@ pub async fn panel(viewer: &Viewer, client: &mut Client) -> Result<Panel, Failur
     let make = async {
         let nodes = viewer.ask(client, &["CLUSTER", "NODES"]).await?;
         let info = viewer.ask(client, &["CLUSTER", "INFO"]).await?;
-        Ok(render(&nodes.text(), &Info::parse(&info.text())))
+        Ok(render(&nodes.text(), &Fields::of_lines(&info.text())))
     };
     viewer.cached("cluster", PERIOD, make).await
 }
 
-fn render(nodes: &str, info: &Info) -> Panel {
+fn render(nodes: &str, info: &Fields<'_>) -> Panel {
     let mut members: Vec<_> = nodes.lines().filter_map(Member::parse).collect();
     // The owners of slots come first, so their places serve as their numbers on the map.
     members.sort_by_key(|member| (member.ranges.first().map_or(SLOTS, |range| range.0), member.address));
@@ -61,10 +62,13 @@ fn render(nodes: &str, info: &Info) -> Panel {
         (map(&members[..owners]))
         (table("Nodes of the cluster", &columns, listed.iter().map(|member| member.row(place(member))), members.len()))
     };
-    let (assigned, mut findings) = (whole(info.number("cluster_slots_assigned")), Vec::new());
+    let (assigned, mut findings) = (whole(info.amount("cluster_slots_assigned")), Vec::new());
     if info.text("cluster_state") != "ok" {
-        let detail = format!("{} of 16,384 slots have a primary that answers.", whole(info.number("cluster_slots_ok")));
-        findings.push(Finding::new(Level::Problem, "The cluster is down", detail));
+        let detail = format!("{} of 16,384 slots have a primary that answers.", whole(info.amount("cluster_slots_ok")));
+        findings.push(Finding::new(Level::Problem, CLUSTER_DOWN, detail));
+    } else if info.amount("cluster_slots_assigned") - info.amount("cluster_slots_fail") < SLOTS as f64 {
+        let detail = "Their keys cannot be used. The cluster stays up because of cluster-require-full-coverage no.";
+        findings.push(Finding::new(Level::Problem, "Some slots have no working primary", detail));
     }
     let failing = members.iter().filter(|member| member.condition().0 >= Level::Warning).count();
     if failing > 0 {
@@ -172,7 +176,7 @@ mod tests {
             let flags = if node == 900 { "master,fail" } else { "master" };
             format!("id{node} host{node}:1@2 {flags} - 0 0 1 connected {} 9-1 5-99999\n", slots.join(" "))
         };
-        let html = render(&(0..1000).map(line).collect::<String>(), &Info::parse("cluster_state:fail")).body.into_string();
+        let html = render(&(0..1000).map(line).collect::<String>(), &Fields::of_lines("cluster_state:fail")).body.into_string();
         assert!(html.len() < 80_000 && html.contains("976 more not shown") && html.contains(">failed<"), "{}", html.len());
         assert_eq!(html.matches(r#"<g class="lost">"#).count(), 16);
     }

@@ -2,8 +2,8 @@
 
 use super::Shown;
 use crate::client::{Client, Value};
+use crate::info::{Fields, number};
 use crate::monitor::page::format::{self, micros, percent, seconds, share, whole};
-use crate::monitor::page::info::{Info, number};
 use crate::monitor::page::viewer::{Failure, Viewer};
 use crate::monitor::page::widgets::Column::{Number, Text};
 use crate::monitor::page::widgets::{Panel, bar, foreign, table};
@@ -13,22 +13,22 @@ use std::time::SystemTime;
 const ROWS_MAX: usize = 8;
 const ERRORS_MAX: usize = 4;
 
-pub fn totals(info: &Info) -> Panel {
-    let mut commands: Vec<_> = info.family("cmdstat_").collect();
-    commands.sort_by(|a, b| b.1.number("usec").total_cmp(&a.1.number("usec")));
-    let all_micros = commands.iter().map(|(_, command)| command.number("usec")).sum();
+pub fn totals(info: &Fields<'_>) -> Panel {
+    let mut commands: Vec<_> = info.prefixed("cmdstat_").map(|(name, counts)| (name, Fields::of_list(counts))).collect();
+    commands.sort_by(|a, b| b.1.amount("usec").total_cmp(&a.1.amount("usec")));
+    let all_micros = commands.iter().map(|(_, command)| command.amount("usec")).sum();
     let rows = commands.iter().take(ROWS_MAX).map(|(name, command)| {
-        let (part, latency) =
-            (share(command.number("usec"), all_micros), info.pairs(&format!("latency_percentiles_usec_{name}")));
+        let (part, latency) = (share(command.amount("usec"), all_micros), info.list(&format!("latency_percentiles_usec_{name}")));
         html! {
             (foreign(&name.replace('|', " ").to_uppercase()))
             td.wide { div.share { (bar(part)) span { (percent(part)) } } }
-            td.n { (whole(command.number("calls"))) }
-            td.n { (micros(command.number("usec_per_call"))) }
-            td.n { @if latency.text("p99").is_empty() { "–" } @else { (micros(latency.number("p99"))) } }
+            td.n { (whole(command.amount("calls"))) }
+            td.n { (micros(command.amount("usec_per_call"))) }
+            td.n { @if latency.text("p99").is_empty() { "–" } @else { (micros(latency.amount("p99"))) } }
         }
     });
-    let mut errors: Vec<_> = info.family("errorstat_").map(|(name, error)| (name, error.number("count"))).collect();
+    let mut errors: Vec<_> =
+        info.prefixed("errorstat_").map(|(name, error)| (name, Fields::of_list(error).amount("count"))).collect();
     errors.sort_by(|a, b| b.1.total_cmp(&a.1));
     let columns = [Text("Command"), Text("Time"), Number("Calls"), Number("Mean"), Number("p99")];
     let body = html! {
@@ -59,8 +59,8 @@ pub async fn slow_log(viewer: &Viewer, client: &mut Client, shown: Shown) -> Res
                 span.foreign { (format::text(&command.text().to_uppercase())) }
                 @if shown == Shown::WithKeys { code.arguments { (format::text(&arguments.join(" "))) } }
             }
-            td.n { (micros(number(&duration.text()))) }
-            td.n { (seconds(now - number(&at.text()))) " ago" }
+            td.n { (micros(number(&duration.text()).unwrap_or_default())) }
+            td.n { (seconds(now - number(&at.text()).unwrap_or_default())) " ago" }
             (foreign(&if name.bytes().is_empty() { address.text() } else { name.text() }))
         })
     });

@@ -1,9 +1,9 @@
 //! The load of each core, in charts of one scale.
 
+use crate::info::Fields;
 use crate::monitor::page::chart::{chart, peak};
 use crate::monitor::page::format::{counted, percent, seconds, whole};
 use crate::monitor::page::history::History;
-use crate::monitor::page::info::Info;
 use crate::monitor::page::verdict::{Finding, Level};
 use crate::monitor::page::widgets::{Panel, figures, left_out};
 use maud::html;
@@ -20,8 +20,8 @@ const SCALES: [f64; 3] = [0.1, 0.25, 0.5];
 /// The load is even if the least loaded core has this share of the busiest one's.
 const EVEN_SHARE: f64 = 0.6;
 
-pub fn panel(info: &Info, history: &History) -> Panel {
-    let mut cores = info.numbered("core");
+pub fn panel(info: &Fields<'_>, history: &History) -> Panel {
+    let mut cores: Vec<_> = info.lists("core").map(|(id, core)| (id as usize, core)).collect();
     let loads: Vec<_> = cores.iter().filter_map(|(id, _)| history.load(*id, SAMPLES)).collect();
     let (summary, finding) = judge(&loads);
     let (all, load) = (cores.len(), |id| history.load(id, SAMPLES).unwrap_or_default());
@@ -37,9 +37,9 @@ pub fn panel(info: &Info, history: &History) -> Panel {
                     div.head { h3 { "Core " (id) } p.load { (history.load(*id, SAMPLES).map_or("–".into(), percent)) } }
                     (chart(runs, top, &format!("CPU use of core {id} over time")))
                     (figures(&[
-                        ("Commands/s", whole(core.number("ops_per_sec"))),
-                        ("Keys", whole(core.number("keys"))),
-                        ("Clients", whole(core.number("connections"))),
+                        ("Commands/s", whole(core.amount("ops_per_sec"))),
+                        ("Keys", whole(core.amount("keys"))),
+                        ("Clients", whole(core.amount("connections"))),
                     ]))
                 }
             }

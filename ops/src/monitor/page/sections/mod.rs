@@ -1,22 +1,25 @@
 //! The sections of the page: which ones a node has, in which order, and how often their commands are sent.
 
+mod admission;
 mod clients;
 mod cluster;
 mod commands;
 mod cores;
+mod events;
 mod memory;
 mod overview;
 mod persistence;
 mod replication;
 mod sentinel;
 mod system;
+mod tls;
 
-use super::info::Info;
 use super::verdict::{self, Finding, Level};
 use super::viewer::{Failure, Viewer};
 use super::widgets::Panel;
-use crate::monitor::Node;
+use crate::info::Fields;
 use crate::monitor::access::Clients;
+use crate::monitor::{Admission, Node, Role};
 use maud::{Markup, html};
 use std::io;
 use std::time::Instant;
@@ -41,34 +44,35 @@ pub async fn render(
     node: &Node,
     clients: &mut Clients,
     viewer: &Viewer,
-    info: Result<&Info, &str>,
+    info: Result<&Fields<'_>, &str>,
+    admission: &Admission,
     shown: Shown,
 ) -> io::Result<Markup> {
-    let mode = match info {
-        Ok(info) => info.text("redis_mode").to_owned(),
-        // HELLO needs no permission.
-        Err(_) => clients.node.call(&["HELLO"]).await?.field("mode").map(|mode| mode.text().into_owned()).unwrap_or_default(),
+    let status = (node.status)();
+    let of_info = |panel: &dyn Fn(&Fields<'_>) -> Panel| info.map(panel).map_err(|error| Failure::Refused(error.to_owned()));
+    // No command lists the events. They tell what INFO has told at the time, so who may read INFO may read them.
+    let add_events_and_tls = |all: &mut Sections| {
+        all.add("events", "Events", of_info(&|_| events::panel(&(node.events)())))?;
+        all.add("tls", "TLS", of_info(&|info| tls::panel(info, status)))
     };
-    let of_info = |panel: &dyn Fn(&Info) -> Panel| info.map(panel).map_err(|error| Failure::Refused(error.to_owned()));
     let mut all = Sections::default();
     if let Ok(info) = info {
         viewer.history.borrow_mut().record(info, Instant::now());
         all.findings = overview::findings(info);
-        all.findings.extend(overview::long_script(viewer, &mut clients.node, info).await?);
         all.cards.extend([persistence::progress(info), overview::tiles(info, &viewer.history.borrow())]);
-    } else if (node.status)().is_loading {
-        all.findings.push(persistence::loading());
     }
-    if mode == "sentinel" {
+    if status.role == Role::Sentinel {
         all.add("sentinel", "Sentinel", sentinel::panel(viewer, Some(&mut clients.node)).await)?;
+        add_events_and_tls(&mut all)?;
     } else {
         all.add("cores", "Cores", of_info(&|info| cores::panel(info, &viewer.history.borrow())))?;
-        if mode == "cluster" {
+        if status.is_clustered {
             all.add("cluster", "Cluster", cluster::panel(viewer, &mut clients.node).await)?;
         }
-        all.add("memory", "Memory", of_info(&memory::panel))?;
+        all.add("memory", "Memory", of_info(&|info| memory::panel(info, admission)))?;
         all.add("replication", "Replication", of_info(&|info| replication::panel(info, shown)))?;
         all.add("persistence", "Persistence", of_info(&persistence::panel))?;
+        add_events_and_tls(&mut all)?;
         if node.connect_sentinel.is_some() {
             all.add("sentinel", "Sentinel", sentinel::panel(viewer, clients.sentinel.as_mut()).await)?;
         }
@@ -77,9 +81,11 @@ pub async fn render(
     }
     all.add("clients", "Clients", clients::panel(viewer, &mut clients.node, info.ok()).await)?;
     // The check's wishes are those of a node with data.
-    if mode != "sentinel" {
+    if status.role != Role::Sentinel {
         all.add("system", "System check", system::panel(node, viewer, &mut clients.node).await)?;
     }
+    // Last, because a section that has a finding of the same title has figures for it.
+    all.findings.extend(admission::findings(status, admission));
     if info.is_err() {
         all.findings.push(Finding::new(Level::Notice, "The node's state is hidden", "The node refuses INFO to your user."));
     } else if all.is_partial && all.findings.is_empty() {

@@ -1,42 +1,38 @@
 //! Snapshots and the append-only file, and the progress of a load, a save or a full synchronization.
 
+use crate::info::Fields;
 use crate::monitor::page::format::{bytes, percent, seconds, share, whole};
-use crate::monitor::page::info::Info;
 use crate::monitor::page::verdict::{Finding, Level};
 use crate::monitor::page::widgets::{Panel, bar, figures};
 use maud::{Markup, html};
 
-pub fn panel(info: &Info) -> Panel {
+pub fn panel(info: &Fields<'_>) -> Panel {
     let failures = [
         ("rdb_last_bgsave_status", Level::Problem, "The last save has failed"),
         ("aof_last_write_status", Level::Problem, "The append-only file cannot be written"),
         ("aof_last_bgrewrite_status", Level::Warning, "The last rewrite has failed"),
     ];
     let failed = failures.iter().filter(|(field, ..)| info.text(field) == "err");
-    let mut findings: Vec<_> = failed.map(|(_, level, title)| Finding::new(*level, title, "The node's log says why.")).collect();
-    findings.extend(info.is("loading").then(loading));
-    let age = seconds(info.number("server_time_usec") / 1e6 - info.number("rdb_last_save_time"));
+    let findings = failed.map(|(_, level, title)| Finding::new(*level, title, "The node's log says why.")).collect();
+    let age = info.amount("server_time_usec") / 1e6 - info.amount("rdb_last_save_time");
     let saved = match info.text("rdb_last_bgsave_status") {
         "err" => "failed".to_owned(),
-        _ if info.number("rdb_saves") == 0.0 => "none yet".to_owned(),
-        _ => format!("{age} ago"),
+        // `rdb_saves` counts failed saves too, and until one succeeds the time is that of the start.
+        _ if info.amount("rdb_saves") == 0.0 || age >= info.amount("uptime_in_seconds") => "none yet".to_owned(),
+        _ => format!("{} ago", seconds(age)),
     };
     let body = figures(&[
         ("Last save", saved),
-        ("Changes since", whole(info.number("rdb_changes_since_last_save"))),
-        ("Append-only file", if info.is("aof_enabled") { bytes(info.number("aof_current_size")) } else { "off".into() }),
+        ("Changes since", whole(info.amount("rdb_changes_since_last_save"))),
+        ("Append-only file", if info.is("aof_enabled") { bytes(info.amount("aof_current_size")) } else { "off".into() }),
     ]);
     Panel { summary: String::new(), body, findings }
 }
 
-pub fn loading() -> Finding {
-    Finding::new(Level::Warning, "The node is loading its data", "It refuses most commands until then.")
-}
-
 /// A bar for each long job that is running.
-pub fn progress(info: &Info) -> Markup {
+pub fn progress(info: &Fields<'_>) -> Markup {
     let job = |title: &str, [done, all]: [&str; 2], show: fn(f64) -> String, rest: String| {
-        let (done, all) = (info.number(done), info.number(all));
+        let (done, all) = (info.amount(done), info.amount(all));
         html! {
             div.head {
                 h2 { (title) }
@@ -52,8 +48,8 @@ pub fn progress(info: &Info) -> Markup {
         jobs.push(job("Full synchronization", fields, bytes, " received".into()));
     }
     if info.is("loading") || info.is("async_loading") {
-        let left = format!(" · about {} left", seconds(info.number("loading_eta_seconds")));
-        let left = if info.number("loading_total_bytes") > 0.0 { left } else { String::new() };
+        let left = format!(" · about {} left", seconds(info.amount("loading_eta_seconds")));
+        let left = if info.amount("loading_total_bytes") > 0.0 { left } else { String::new() };
         jobs.push(job("Loading", ["loading_loaded_bytes", "loading_total_bytes"], bytes, left));
     }
     for (field, title) in [("rdb_bgsave_in_progress", "Saving"), ("aof_rewrite_in_progress", "Rewriting the append-only file")] {

@@ -1,8 +1,9 @@
 //! The link to the node's primary, and how far behind its replicas are.
 
 use super::Shown;
+use crate::info::Fields;
+use crate::monitor::admission::LINK_DOWN;
 use crate::monitor::page::format::{self, address, bytes, counted, seconds, whole};
-use crate::monitor::page::info::{Info, Pairs};
 use crate::monitor::page::verdict::{Finding, Level};
 use crate::monitor::page::widgets::Column::{Number, Text};
 use crate::monitor::page::widgets::{Panel, figures, foreign, note, state, table};
@@ -13,17 +14,17 @@ const REPLICAS_MAX: usize = 16;
 /// A replica acknowledges once a second. After so long without, it counts as lagging.
 const LAG_SECONDS_HIGH: f64 = 5.0;
 
-pub fn panel(info: &Info, shown: Shown) -> Panel {
-    let mut replicas: Vec<_> = info.numbered("slave").into_iter().map(|(_, replica)| replica).collect();
-    replicas.sort_by_key(|replica| Reverse(condition(*replica).0));
-    let rows = replicas.iter().take(REPLICAS_MAX).map(|&replica| {
+pub fn panel(info: &Fields<'_>, shown: Shown) -> Panel {
+    let mut replicas: Vec<_> = info.lists("slave").map(|(_, replica)| replica).collect();
+    replicas.sort_by_key(|replica| Reverse(condition(replica).0));
+    let rows = replicas.iter().take(REPLICAS_MAX).map(|replica| {
         let (level, name) = condition(replica);
         let is_online = replica.text("state") == "online";
         html! {
             (foreign(&address(replica.text("ip"), replica.text("port"))))
             td { (state(level, name)) }
-            td.n { @if is_online { (bytes(info.number("master_repl_offset") - replica.number("offset"))) } @else { "–" } }
-            td.n { @if is_online { (seconds(replica.number("lag"))) " ago" } @else { "–" } }
+            td.n { @if is_online { (bytes(info.amount("master_repl_offset") - replica.amount("offset"))) } @else { "–" } }
+            td.n { @if is_online { (seconds(replica.amount("lag"))) " ago" } @else { "–" } }
         }
     });
     let is_replica = info.text("role") == "slave";
@@ -45,22 +46,22 @@ pub fn panel(info: &Info, shown: Shown) -> Panel {
     Panel { summary, body, findings: findings(info, &replicas) }
 }
 
-fn condition(replica: Pairs<'_>) -> (Level, &'static str) {
+fn condition(replica: &Fields<'_>) -> (Level, &'static str) {
     match replica.text("state") {
-        "online" if replica.number("lag") >= LAG_SECONDS_HIGH => (Level::Warning, "lagging"),
+        "online" if replica.amount("lag") >= LAG_SECONDS_HIGH => (Level::Warning, "lagging"),
         "online" => (Level::Good, "online"),
         _ => (Level::Notice, "synchronizing"),
     }
 }
 
-fn upstream(info: &Info, shown: Shown) -> Markup {
+fn upstream(info: &Fields<'_>, shown: Shown) -> Markup {
     let (is_up, error) = (info.text("master_link_status") == "up", info.text("kvcore_master_sync_error"));
     html! {
         (figures(&[
             ("Link", format::text(info.text("master_link_status"))),
-            ("Heard", if is_up { format!("{} ago", seconds(info.number("master_last_io_seconds_ago"))) } else { "–".into() }),
-            ("Not yet applied", bytes(info.number("slave_read_repl_offset") - info.number("slave_repl_offset"))),
-            ("Offset", whole(info.number("slave_repl_offset"))),
+            ("Heard", if is_up { format!("{} ago", seconds(info.amount("master_last_io_seconds_ago"))) } else { "–".into() }),
+            ("Not yet applied", bytes(info.amount("slave_read_repl_offset") - info.amount("slave_repl_offset"))),
+            ("Offset", whole(info.amount("slave_repl_offset"))),
         ]))
         // The error names the keys that could not be loaded.
         @if !error.is_empty() {
@@ -72,7 +73,7 @@ fn upstream(info: &Info, shown: Shown) -> Markup {
     }
 }
 
-fn findings(info: &Info, replicas: &[Pairs<'_>]) -> Vec<Finding> {
+fn findings(info: &Fields<'_>, replicas: &[Fields<'_>]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let primary = address(info.text("master_host"), info.text("master_port"));
     if info.is("master_sync_in_progress") {
@@ -82,21 +83,10 @@ fn findings(info: &Info, replicas: &[Pairs<'_>]) -> Vec<Finding> {
             format!("The data comes from {primary}."),
         ));
     } else if info.text("master_link_status") == "down" {
-        findings.push(Finding::new(Level::Problem, "The link to the primary is down", format!("The node follows {primary}.")));
-    }
-    if info.text("role") == "master" && info.text("fencing_lease_ms") == "0" {
-        findings.push(Finding::new(
-            Level::Problem,
-            "The primary is fenced",
-            "Too few Sentinels confirm it, so it refuses writes.",
-        ));
-    }
-    if info.text("min_slaves_good_slaves") == "0" && info.text("role") == "master" {
-        let why = "Because of min-replicas-to-write, the node refuses writes.";
-        findings.push(Finding::new(Level::Problem, "No replica is up to date", why));
+        findings.push(Finding::new(Level::Problem, LINK_DOWN, format!("The node follows {primary}.")));
     }
     for (level, title) in [(Level::Warning, "A replica is lagging"), (Level::Notice, "A replica is synchronizing")] {
-        let count = replicas.iter().filter(|replica| condition(**replica).0 == level).count();
+        let count = replicas.iter().filter(|replica| condition(replica).0 == level).count();
         findings.extend((count > 0).then(|| Finding::new(level, title, format!("This concerns {count} of {}.", replicas.len()))));
     }
     findings

@@ -1,8 +1,8 @@
 //! What a Sentinel sees: each primary with its replicas, and the other Sentinels.
 
 use crate::client::{Client, Value};
+use crate::info::{Fields, number};
 use crate::monitor::page::format::{self, address, counted, micros, whole};
-use crate::monitor::page::info::{Info, number};
 use crate::monitor::page::verdict::{Finding, Level};
 use crate::monitor::page::viewer::{Failure, Viewer};
 use crate::monitor::page::widgets::Column::{Number, Text};
@@ -38,7 +38,7 @@ async fn look(viewer: &Viewer, client: &mut Client) -> Result<Panel, Failure> {
         groups.push(group(primary, &replicas, &sentinels));
     }
     match viewer.ask(client, &["INFO", "sentinel"]).await {
-        Ok(info) if Info::parse(&info.text()).is("sentinel_tilt") => {
+        Ok(info) if Fields::of_lines(&info.text()).is("sentinel_tilt") => {
             let why = "Its clock has jumped or it was held up. It starts no failover for 30 seconds.";
             findings.push(Finding::new(Level::Warning, "The Sentinel is in TILT mode", why));
         }
@@ -76,7 +76,7 @@ fn judge(primary: Instance<'_>, replicas: &[Instance<'_>], sentinels: &[Instance
         findings.push(Finding::new(Level::Problem, format!("The primary of {name} is down"), detail));
     }
     let down = |instances: &[Instance<'_>]| instances.iter().filter(|instance| instance.has("s_down")).count();
-    let (known, quorum) = (sentinels.len() + 1, primary.number("quorum") as usize);
+    let (known, quorum) = (sentinels.len() + 1, primary.amount("quorum") as usize);
     let (up, needed) = (known - down(sentinels), quorum.max(known / 2 + 1));
     let detail = format!("{up} of {known} Sentinels answer, and a failover needs {needed}.");
     if up < needed {
@@ -84,7 +84,7 @@ fn judge(primary: Instance<'_>, replicas: &[Instance<'_>], sentinels: &[Instance
     } else if up < known {
         findings.push(Finding::new(Level::Warning, format!("A Sentinel of {name} is down"), detail));
     }
-    if !replicas.iter().any(|replica| !replica.has("s_down") && replica.number("slave-priority") > 0.0) {
+    if !replicas.iter().any(|replica| !replica.has("s_down") && replica.amount("slave-priority") > 0.0) {
         let why = "A failover needs one that answers and whose priority is not 0.";
         findings.push(Finding::new(Level::Warning, format!("No replica of {name} can be promoted"), why));
     } else if down(replicas) > 0 {
@@ -108,10 +108,10 @@ fn group(primary: Instance<'_>, replicas: &[Instance<'_>], sentinels: &[Instance
             td { (state(level, condition)) }
         }
     };
-    let heard = |instance: Instance<'_>| html! { td.n { (micros(1000.0 * instance.number("last-ok-ping-reply"))) " ago" } };
+    let heard = |instance: Instance<'_>| html! { td.n { (micros(1000.0 * instance.amount("last-ok-ping-reply"))) " ago" } };
     let first = html! { (cells(primary)) td { "primary" } td.n { "–" } (heard(primary)) };
     let nodes = replicas.iter().map(|&replica| {
-        html! { (cells(replica)) td { "replica" } td.n { (whole(replica.number("slave-priority"))) } (heard(replica)) }
+        html! { (cells(replica)) td { "replica" } td.n { (whole(replica.amount("slave-priority"))) } (heard(replica)) }
     });
     let others = sentinels.iter().take(ROWS_MAX).map(|&sentinel| html! { (cells(sentinel)) (heard(sentinel)) });
     let columns = [Text("Node"), Text("State"), Text("Role"), Number("Priority"), Number("Heard")];
@@ -139,8 +139,8 @@ impl Instance<'_> {
         self.0.field(name).map(|value| value.text().into_owned()).unwrap_or_default()
     }
 
-    fn number(self, name: &str) -> f64 {
-        number(&self.text(name))
+    fn amount(self, name: &str) -> f64 {
+        number(&self.text(name)).unwrap_or_default()
     }
 
     fn has(self, flag: &str) -> bool {

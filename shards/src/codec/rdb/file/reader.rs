@@ -350,7 +350,7 @@ enum State {
 
 /// Where the bytes of a whole token are.
 #[derive(Clone, Copy)]
-enum Place {
+enum TokenSource {
     Chunk { from: usize, to: usize },
     Gathered,
 }
@@ -411,14 +411,14 @@ impl FileReader {
     /// an error or [`Event::End`].
     pub fn next<'a>(&'a mut self, chunk: &'a [u8]) -> Result<Option<Event<'a>>, FileError> {
         self.forget_used();
-        let place = loop {
-            let Some(place) = self.token(chunk).map_err(|fault| *fault)? else { return Ok(None) };
-            if !self.take_in(place, chunk).map_err(|fault| *fault)? {
-                break place;
+        let source = loop {
+            let Some(source) = self.token(chunk).map_err(|fault| *fault)? else { return Ok(None) };
+            if !self.take_in(source, chunk).map_err(|fault| *fault)? {
+                break source;
             }
         };
-        self.is_used = matches!(place, Place::Gathered);
-        let token = bytes_at(place, chunk, &self.gathered);
+        self.is_used = matches!(source, TokenSource::Gathered);
+        let token = bytes_at(source, chunk, &self.gathered);
         let began = self.offset - token.len() as u64;
         if self.state == State::Done {
             return Ok(Some(Event::End(end_of(token, self.crc, self.checksum))));
@@ -462,8 +462,8 @@ impl FileReader {
 
     /// Handles a whole token; false if the token is an event for the caller.
     #[inline]
-    fn take_in(&mut self, place: Place, chunk: &[u8]) -> Result<bool, Fault> {
-        let token = bytes_at(place, chunk, &self.gathered);
+    fn take_in(&mut self, source: TokenSource, chunk: &[u8]) -> Result<bool, Fault> {
+        let token = bytes_at(source, chunk, &self.gathered);
         self.offset += token.len() as u64;
         match self.state {
             State::Header => {
@@ -483,7 +483,7 @@ impl FileReader {
                 if self.at - self.summed >= CHECKSUM_STRIDE {
                     self.sum(chunk);
                 }
-                if !self.cutter.attribute(bytes_at(place, chunk, &self.gathered)) {
+                if !self.cutter.attribute(bytes_at(source, chunk, &self.gathered)) {
                     return Ok(false);
                 }
             }
@@ -493,13 +493,13 @@ impl FileReader {
             }
             State::Done => {}
         }
-        self.forget(place);
+        self.forget(source);
         Ok(true)
     }
 
     /// The next whole token; `None` when the chunk is used up.
     #[inline]
-    fn token(&mut self, chunk: &[u8]) -> Result<Option<Place>, Fault> {
+    fn token(&mut self, chunk: &[u8]) -> Result<Option<TokenSource>, Fault> {
         if self.state == State::Done {
             return Ok(None);
         }
@@ -509,7 +509,7 @@ impl FileReader {
                 Step::Done(len) => {
                     let from = self.at;
                     self.at += len;
-                    return Ok(Some(Place::Chunk { from, to: self.at }));
+                    return Ok(Some(TokenSource::Chunk { from, to: self.at }));
                 }
                 Step::Need(need) => self.need = need,
             }
@@ -520,7 +520,7 @@ impl FileReader {
     }
 
     /// Continues a token that began in an earlier chunk.
-    fn gather(&mut self, chunk: &[u8]) -> Result<Option<Place>, Fault> {
+    fn gather(&mut self, chunk: &[u8]) -> Result<Option<TokenSource>, Fault> {
         while let Some(rest) = chunk.get(self.at..).filter(|rest| !rest.is_empty()) {
             let missing = self.need.saturating_sub(self.gathered.len()).max(GATHER_MIN);
             let more = &rest[..rest.len().min(missing)];
@@ -538,7 +538,7 @@ impl FileReader {
                     // Any excess bytes came from the last piece, as the token was incomplete before it.
                     self.at -= self.gathered.len() - len;
                     self.gathered.truncate(len);
-                    return Ok(Some(Place::Gathered));
+                    return Ok(Some(TokenSource::Gathered));
                 }
             }
         }
@@ -567,8 +567,8 @@ impl FileReader {
         self.summed = self.at;
     }
 
-    fn forget(&mut self, place: Place) {
-        self.is_used = matches!(place, Place::Gathered);
+    fn forget(&mut self, source: TokenSource) {
+        self.is_used = matches!(source, TokenSource::Gathered);
         self.forget_used();
     }
 
@@ -583,10 +583,10 @@ impl FileReader {
     }
 }
 
-fn bytes_at<'a>(place: Place, chunk: &'a [u8], gathered: &'a [u8]) -> &'a [u8] {
-    match place {
-        Place::Chunk { from, to } => chunk.get(from..to).unwrap_or_default(),
-        Place::Gathered => gathered,
+fn bytes_at<'a>(source: TokenSource, chunk: &'a [u8], gathered: &'a [u8]) -> &'a [u8] {
+    match source {
+        TokenSource::Chunk { from, to } => chunk.get(from..to).unwrap_or_default(),
+        TokenSource::Gathered => gathered,
     }
 }
 

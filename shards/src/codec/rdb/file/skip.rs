@@ -14,7 +14,7 @@ const DEPTH_MAX: usize = 4;
 
 /// A part of a token.
 #[derive(Debug)]
-enum Part {
+enum Syntax {
     Length,
     String,
     /// A string that is a key.
@@ -23,25 +23,25 @@ enum Part {
     /// A score as text: its length, or 253 to 255 without any.
     Score,
     /// A number, followed by that many repetitions of the parts.
-    Times(&'static [Part]),
-    /// A number for a later [`Part::Counted`].
+    Times(&'static [Syntax]),
+    /// A number for a later [`Syntax::Counted`].
     Count,
-    /// As many repetitions of the parts as the last [`Part::Count`] has said.
-    Counted(&'static [Part]),
+    /// As many repetitions of the parts as the last [`Syntax::Count`] has said.
+    Counted(&'static [Syntax]),
     /// An array's element: a tag, then a string or eight bytes.
     Element,
     /// A module's values: an opcode before each, 0 at the end.
     Module,
 }
 
-use Part::{Bytes, Count, Counted, Element, Key, Length, Module, Score, String as Text, Times};
+use Syntax::{Bytes, Count, Counted, Element, Key, Length, Module, Score, String as Text, Times};
 
 /// The parts of a token after its first byte.
-pub struct Form(&'static [Part]);
+pub struct Form(&'static [Syntax]);
 
-const PENDING: Part = Times(&[Bytes(16), Bytes(8), Length]);
-const PRODUCERS: Part = Times(&[Text, Times(&[Text, Length, Length])]);
-const NODES: Part = Times(&[Text, Text]);
+const PENDING: Syntax = Times(&[Bytes(16), Bytes(8), Length]);
+const PRODUCERS: Syntax = Times(&[Text, Times(&[Text, Length, Length])]);
+const NODES: Syntax = Times(&[Text, Text]);
 
 /// The form of the token that begins with `first`; `None` if there is none.
 pub fn form(first: u8, dialect: Dialect) -> Option<Form> {
@@ -56,19 +56,19 @@ pub fn form(first: u8, dialect: Dialect) -> Option<Form> {
         6 | 7 => &[Key, Length, Module],
         // Streams: listpacks, number of entries, last id, groups (name, last id, pending entries, consumers).
         15 => {
-            const CONSUMERS: Part = Times(&[Text, Bytes(8), Times(&[Bytes(16)])]);
+            const CONSUMERS: Syntax = Times(&[Text, Bytes(8), Times(&[Bytes(16)])]);
             &[Key, NODES, Length, Length, Length, Times(&[Text, Length, Length, PENDING, CONSUMERS])]
         }
         // First id, greatest deleted id, entries added; a group's entries read.
         19 => {
-            const CONSUMERS: Part = Times(&[Text, Bytes(8), Times(&[Bytes(16)])]);
-            const GROUPS: Part = Times(&[Text, Length, Length, Length, PENDING, CONSUMERS]);
+            const CONSUMERS: Syntax = Times(&[Text, Bytes(8), Times(&[Bytes(16)])]);
+            const GROUPS: Syntax = Times(&[Text, Length, Length, Length, PENDING, CONSUMERS]);
             &[Key, NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS]
         }
         // A consumer's active time.
         21 => {
-            const CONSUMERS: Part = Times(&[Text, Bytes(8), Bytes(8), Times(&[Bytes(16)])]);
-            const GROUPS: Part = Times(&[Text, Length, Length, Length, PENDING, CONSUMERS]);
+            const CONSUMERS: Syntax = Times(&[Text, Bytes(8), Bytes(8), Times(&[Bytes(16)])]);
+            const GROUPS: Syntax = Times(&[Text, Length, Length, Length, PENDING, CONSUMERS]);
             &[Key, NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS]
         }
         // Hashes with fields that expire.
@@ -79,8 +79,8 @@ pub fn form(first: u8, dialect: Dialect) -> Option<Form> {
         25 => &[Key, Bytes(8), Text],
         // What producers have sent.
         26 => {
-            const CONSUMERS: Part = Times(&[Text, Bytes(8), Bytes(8), Times(&[Bytes(16)])]);
-            const GROUPS: Part = Times(&[Text, Length, Length, Length, PENDING, CONSUMERS]);
+            const CONSUMERS: Syntax = Times(&[Text, Bytes(8), Bytes(8), Times(&[Bytes(16)])]);
+            const GROUPS: Syntax = Times(&[Text, Length, Length, Length, PENDING, CONSUMERS]);
             &[
                 Key, NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS, Length, Length, PRODUCERS,
                 Length, Length,
@@ -88,8 +88,8 @@ pub fn form(first: u8, dialect: Dialect) -> Option<Form> {
         }
         // A group's released entries.
         27 => {
-            const CONSUMERS: Part = Times(&[Text, Bytes(8), Bytes(8), Times(&[Bytes(16)])]);
-            const GROUPS: Part = Times(&[Text, Length, Length, Length, PENDING, CONSUMERS, Times(&[Bytes(16)])]);
+            const CONSUMERS: Syntax = Times(&[Text, Bytes(8), Bytes(8), Times(&[Bytes(16)])]);
+            const GROUPS: Syntax = Times(&[Text, Length, Length, Length, PENDING, CONSUMERS, Times(&[Bytes(16)])]);
             &[
                 Key, NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS, Length, Length, PRODUCERS,
                 Length, Length,
@@ -149,7 +149,7 @@ enum Stop {
 
 #[derive(Clone, Copy)]
 struct Frame {
-    parts: &'static [Part],
+    parts: &'static [Syntax],
     next: usize,
     /// Repetitions that are not complete, including the present one.
     rounds: u64,
@@ -225,26 +225,26 @@ impl Skipper {
             };
             let mut inner = None;
             match part {
-                Part::String => cursor.string()?,
-                Part::Key => {
+                Syntax::String => cursor.string()?,
+                Syntax::Key => {
                     cursor.string()?;
                     self.key_end = cursor.at;
                 }
-                Part::Length => _ = cursor.length()?,
-                Part::Bytes(len) => cursor.skip(*len)?,
-                Part::Score => cursor.score()?,
-                Part::Times(parts) => match cursor.length()? {
+                Syntax::Length => _ = cursor.length()?,
+                Syntax::Bytes(len) => cursor.skip(*len)?,
+                Syntax::Score => cursor.score()?,
+                Syntax::Times(parts) => match cursor.length()? {
                     0 => {}
                     rounds => inner = Some(Frame { parts, next: 0, rounds }),
                 },
-                Part::Count => self.count = cursor.length()?,
-                Part::Counted(parts) => inner = (self.count > 0).then_some(Frame { parts, next: 0, rounds: self.count }),
-                Part::Element => match cursor.length()? {
+                Syntax::Count => self.count = cursor.length()?,
+                Syntax::Counted(parts) => inner = (self.count > 0).then_some(Frame { parts, next: 0, rounds: self.count }),
+                Syntax::Element => match cursor.length()? {
                     0 | 3 => cursor.string()?,
                     1 | 2 => cursor.skip(8)?,
                     _ => return Err(Stop::Damaged("unknown kind of array element")),
                 },
-                Part::Module => {
+                Syntax::Module => {
                     if cursor.module_value()? {
                         self.at = cursor.at;
                         continue;

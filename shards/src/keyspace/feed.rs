@@ -1,0 +1,88 @@
+//! The feed of changes: all that happens to a shard's keys, in order, for a follower such as a search index.
+//!
+//! A follower that applies each event to a copy has the shard's keys, values and expiries whenever no command is running. The
+//! feed covers commands, expiry of keys and fields, eviction, removed slots, loading, flushes, swaps and a script's rollback.
+//!
+//! - An event carries the key's state, not the operation. It may repeat what the follower knows already.
+//! - A command's keys are reported when the command has ended, as a handler may report a change before it has completed it.
+//! - Entry transfer is no change. The follower of a key's own shard hears of the key when the entry is back, if it was changed.
+//! - An expired key counts as present until the shard removes it. Access clocks are not reported.
+//! - While a second data set is loaded, its databases have the numbers behind the last one. They are then swapped with the
+//!   databases of the clients and flushed, or only flushed.
+//!
+//! Cost without a follower: a test of one pointer for each command and each changed key. With one: a copy of the name and a lookup
+//! for each changed key.
+
+use super::KeyName;
+use super::db::Db;
+use super::entry::Value;
+
+/// A change of a shard's keys.
+#[derive(Clone, Copy)]
+pub enum FeedEvent<'a> {
+    /// The key exists, with this value and expiry (milliseconds since 1970).
+    Written { db: usize, key: &'a [u8], value: Value<'a>, expiry: Option<i64> },
+    /// The key does not exist.
+    Removed { db: usize, key: &'a [u8] },
+    /// The database is empty.
+    Flushed { db: usize },
+    /// The two databases have exchanged their keys.
+    Swapped { first: usize, second: usize },
+}
+
+/// Receives the events, on the thread that holds the shard at the time.
+pub type Follower = Box<dyn FnMut(FeedEvent<'_>) + Send>;
+
+/// The feed of a shard that has a follower.
+pub(crate) struct Feed {
+    follower: Follower,
+    is_in_command: bool,
+    /// The keys that the running command has changed, with their databases.
+    pending: Vec<(usize, KeyName)>,
+}
+
+impl Feed {
+    pub(crate) fn new(follower: Follower) -> Feed {
+        Feed { follower, is_in_command: false, pending: Vec::new() }
+    }
+
+    /// Holds back the events of keys until [`Feed::end_command`].
+    pub(crate) fn begin_command(&mut self) {
+        self.is_in_command = true;
+    }
+
+    #[inline(never)]
+    pub(crate) fn end_command(&mut self, dbs: &[Db]) {
+        self.is_in_command = false;
+        self.publish_pending(dbs);
+    }
+
+    /// Reports a key of `db`, which has the number `number`.
+    #[inline(never)]
+    pub(crate) fn key_changed(&mut self, number: usize, db: &Db, key: &[u8]) {
+        if !self.is_in_command {
+            self.publish_key(number, db, key);
+        } else if self.pending.last().is_none_or(|(last_number, last_key)| (*last_number, &**last_key) != (number, key)) {
+            self.pending.push((number, KeyName::from_slice(key)));
+        }
+    }
+
+    /// Reports a change of whole databases. To be called before `dbs` change, so that pending keys are found where they were.
+    pub(crate) fn before_databases_change(&mut self, dbs: &[Db], event: FeedEvent<'_>) {
+        self.publish_pending(dbs);
+        (self.follower)(event);
+    }
+
+    fn publish_pending(&mut self, dbs: &[Db]) {
+        for (number, key) in std::mem::take(&mut self.pending) {
+            self.publish_key(number, &dbs[number], &key);
+        }
+    }
+
+    fn publish_key(&mut self, number: usize, db: &Db, key: &[u8]) {
+        (self.follower)(match db.find(&db.hasher().key(key)) {
+            Some(entry) => FeedEvent::Written { db: number, key, value: entry.value(), expiry: entry.expiry() },
+            None => FeedEvent::Removed { db: number, key },
+        });
+    }
+}

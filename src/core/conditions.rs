@@ -1,0 +1,266 @@
+//! A core's copy of the node-wide state that decides whether commands run: pauses, loading, role, disk and memory.
+
+use super::Core;
+use super::connection::Connection;
+use super::session::Session;
+use super::shared::PerCore;
+use crate::config::structures::os_reason;
+use crate::config::values::AppendFsync;
+use crate::exchange::phase::Phase;
+use kvshard::Error;
+use std::sync::atomic::Ordering;
+
+/// Bytes of the replication stream that may be queued for the peers executor before writes are paused.
+const QUEUED_STREAM_MAX: usize = 32 << 20;
+/// Clients get -LOADING only once loading has taken this long, or has read `BRIEF_LOAD_BYTES`. Until then they wait.
+const BRIEF_LOAD_MS: i64 = 1000;
+const BRIEF_LOAD_BYTES: u64 = 2 << 20;
+/// No write starts this close to the end of the lease, so that writes in progress are answered in time.
+const LAST_WRITES_MS: i64 = 50;
+
+const STATE_CHANGED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
+pub const INSTANCE_STATE_CHANGED: Error = Error::Text(STATE_CHANGED);
+
+/// This core's copy of the node-wide state that affects every command. Only `Core::refresh_conditions` refreshes it, at least once a
+/// turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Conditions {
+    /// CLIENT PAUSE is on; `true`: for writes only.
+    pub paused: Option<bool>,
+    /// Nobody has asked for the pause: writes only wait for a save or for the replication stream to catch up.
+    pub is_throttled: bool,
+    pub phase: Phase,
+    /// Loading has only just begun, so clients wait instead of getting -LOADING.
+    pub loads_briefly: bool,
+    /// At least one connection is in MONITOR mode.
+    pub monitored: bool,
+    /// `maxmemory` is set.
+    pub memory_limited: bool,
+    /// Writes are refused because too few replicas would receive them.
+    pub lacks_replicas: bool,
+    /// The node accepts writes only while its Sentinels confirm that it is the primary (`sentinel-fencing`).
+    pub is_leased: bool,
+    /// Writes are refused because too few Sentinels confirm that the node is the primary.
+    pub is_fenced: bool,
+    /// Writes are refused because the node is a read-only replica.
+    pub read_only: bool,
+    /// The node is a replica outside of a cluster: clients that follow redirects are sent to the primary.
+    pub redirects: bool,
+    /// The link to the primary is down, and stale data must not be served.
+    pub stale: bool,
+    /// If set, writes are refused because they could not be persisted.
+    pub disk_error: Option<DiskError>,
+}
+
+/// Which kind of file cannot be written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskError {
+    Rdb,
+    /// With the system's error number.
+    Aof(i32),
+}
+
+impl DiskError {
+    pub fn error(self) -> Error {
+        match self {
+            DiskError::Rdb => Error::Text(
+                "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands that may \
+                 modify the data set are disabled, because this instance is configured to report errors during writes if RDB \
+                 snapshotting fails (stop-writes-on-bgsave-error option). Please check the Redis logs for details about the RDB error.",
+            ),
+            DiskError::Aof(errno) => {
+                let reason = os_reason(&std::io::Error::from_raw_os_error(errno));
+                Error::Owned(format!("MISCONF Errors writing to the AOF file: {reason}"))
+            }
+        }
+    }
+}
+
+impl Conditions {
+    #[inline]
+    pub fn any(&self) -> bool {
+        let replication = self.lacks_replicas || self.is_leased || self.read_only || self.redirects || self.stale;
+        let upkeep = self.memory_limited || self.phase != Phase::Serving || self.disk_error.is_some();
+        self.paused.is_some() || self.monitored || upkeep || replication
+    }
+
+    /// Whether commands are refused for a reason that can end without this core being told.
+    pub fn is_out_of_service(&self) -> bool {
+        let is_loading = matches!(self.phase, Phase::Loading | Phase::LoadingBeside { .. });
+        is_loading || self.disk_error.is_some() || self.stale || self.lacks_replicas || self.is_fenced
+    }
+
+    /// Whether the data set is frozen: nothing expires and nothing is evicted.
+    pub fn is_still(&self) -> bool {
+        self.paused.is_some() || self.phase.is_last_save()
+    }
+}
+
+impl Core {
+    /// Refreshes what the gate knows of the node.
+    pub fn refresh_conditions(&mut self) {
+        self.follow_role();
+        let node = &self.node;
+        let replication = &node.replication;
+        let phase = node.persistence.phase();
+        if phase.hides_data() != self.conditions.phase.hides_data() {
+            self.loads_since_ms = self.now;
+        }
+        // Writes are paused by a failover, and by a shutdown that waits for replicas.
+        let pauses_writes = node.shutdown.until_ms() != 0 || replication.pauses_writes.load(Ordering::Acquire);
+        let asked = node.pause.active(self.now).or(pauses_writes.then_some(true));
+        let is_behind = node.persistence.full_shards.load(Ordering::Relaxed) > 0
+            || replication.queued_bytes.load(Ordering::Relaxed) > QUEUED_STREAM_MAX;
+        self.conditions = Conditions {
+            paused: asked.or(is_behind.then_some(true)),
+            is_throttled: is_behind && asked.is_none() && !phase.is_last_save(),
+            phase,
+            loads_briefly: phase.hides_data() && self.loads_briefly(),
+            monitored: node.monitors.load(Ordering::Relaxed) > 0,
+            memory_limited: self.config.maxmemory > 0 && !phase.hides_data() && !self.ignores_maxmemory(),
+            lacks_replicas: replication.lacks_replicas(),
+            is_leased: self.config.sentinel_fencing,
+            is_fenced: !replication.is_replica() && node.is_lease_over(LAST_WRITES_MS),
+            read_only: replication.is_replica() && self.config.replica_read_only,
+            redirects: replication.is_replica() && !self.config.cluster_enabled,
+            stale: replication.is_link_down() && !self.config.replica_serve_stale_data,
+            disk_error: self.disk_error(),
+        };
+        self.has_conditions = self.conditions.any();
+        // With a failed disk, a read that removed an expired key would have to wait for it.
+        let awaits_disk = self.config.appendfsync == AppendFsync::Always && node.persistence.aof_error().is_some();
+        let keeps_expired = self.conditions.is_still() || awaits_disk;
+        if keeps_expired != self.settings.keeps_expired {
+            self.set_keeps_expired(keeps_expired);
+        }
+        // Done last, so that writes that resume after a pause never use the slot map from before it.
+        self.follow_slots();
+    }
+
+    /// Refreshes a copy of the node's state that would refuse commands. Another thread may have ended the load, the disk error or
+    /// the like since this turn began, and told a client so: that client's next command must not be refused.
+    pub fn refresh_if_refusing(&mut self) {
+        if self.conditions.is_out_of_service() {
+            self.refresh_conditions();
+        }
+    }
+
+    fn loads_briefly(&self) -> bool {
+        let read_bytes = self.node.persistence.load.read_bytes.load(Ordering::Relaxed);
+        let began_lately = self.now - self.loads_since_ms < BRIEF_LOAD_MS;
+        began_lately && read_bytes < BRIEF_LOAD_BYTES && self.config.key_load_delay == 0
+    }
+
+    /// The role of the node as of the last [`Core::refresh_conditions`].
+    pub fn is_replica(&self) -> bool {
+        self.is_replica
+    }
+
+    /// Whether this node is a replica that leaves eviction to its primary.
+    pub fn ignores_maxmemory(&self) -> bool {
+        self.node.replication.is_replica() && self.config.replica_ignore_maxmemory
+    }
+
+    /// Updates the rest of this core's state after a role change; the shards were switched together, while one core held them
+    /// all.
+    #[inline]
+    fn follow_role(&mut self) {
+        if self.is_replica != self.node.replication.is_replica() {
+            self.change_role();
+        }
+    }
+
+    #[cold]
+    fn change_role(&mut self) {
+        self.is_replica = !self.is_replica;
+        self.apply_config(self.config.clone());
+        if self.is_replica {
+            let claims = |connection: &Connection| connection.client.blocked.as_ref().is_some_and(|blocked| blocked.claim());
+            let claimed = self.connections.iter().filter(|(_, connection)| claims(connection));
+            let errors = claimed.map(|(_, connection)| (connection.client.id(), Some(STATE_CHANGED)));
+            self.to_unblock.extend(errors);
+        }
+    }
+
+    /// The persistence error for which writes must be refused, if any.
+    fn disk_error(&self) -> Option<DiskError> {
+        let (persistence, config) = (&self.node.persistence, &self.config);
+        let rdb_failed = persistence.rdb_failed.load(Ordering::Relaxed);
+        if rdb_failed && config.stop_writes_on_bgsave_error && !config.save.is_empty() {
+            return Some(DiskError::Rdb);
+        }
+        persistence.aof_error().filter(|_| config.appendonly).map(DiskError::Aof)
+    }
+
+    /// Switches to the newest slot map.
+    #[inline]
+    pub fn follow_slots(&mut self) {
+        if let (Some(newest), Some(own)) = (&self.node.slots, self.slots())
+            && newest.version() != own.version
+        {
+            self.adopt_slots();
+        }
+    }
+
+    /// When writers outpace the coordinator, the records of the keys that they change pile up in the shard. Above a limit the
+    /// node's writes pause until half of it is free again; reads continue. Writes already in flight may still exceed the limit.
+    #[inline]
+    pub fn watch_waiting_records(&mut self) {
+        let Some(shard) = self.shard.as_ref().filter(|shard| shard.is_cutting() || self.is_cut_full) else {
+            return;
+        };
+        let persistence = &self.node.persistence;
+        let most = persistence.waiting_bytes_max.load(Ordering::Relaxed);
+        let is_full = shard.cut_waiting_bytes() > if self.is_cut_full { most / 2 } else { most };
+        if is_full == self.is_cut_full {
+            return;
+        }
+        self.is_cut_full = is_full;
+        if is_full {
+            persistence.full_shards.fetch_add(1, Ordering::Relaxed);
+        } else {
+            persistence.full_shards.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.refresh_conditions();
+    }
+
+    #[inline]
+    pub fn is_cutting(&self) -> bool {
+        self.shard.as_ref().is_some_and(|shard| shard.is_cutting())
+    }
+
+    /// Whether writes are paused because this core's shard has buffered too many records for a save.
+    pub fn is_cut_full(&self) -> bool {
+        self.is_cut_full
+    }
+
+    /// Notes whether a busy script holds this core's shard, and returns that. Called once a turn.
+    pub fn refresh_busy(&mut self) -> bool {
+        self.shard_was_busy = self.own_state().is_busy();
+        self.shard_was_busy
+    }
+
+    /// What this core publishes for the others.
+    pub fn own_state(&self) -> &PerCore {
+        &self.node.per_core[self.id]
+    }
+
+    /// Whether a script holds this core's shard and has exceeded `busy-reply-threshold`.
+    #[inline]
+    pub fn shard_is_busy(&self) -> bool {
+        // The script may have ended, and been answered, since this turn began.
+        self.shard_was_busy && self.own_state().is_busy()
+    }
+
+    /// Whether a command of this session gets BUSY instead of waiting for the shard. The primary's commands always wait: nobody
+    /// would send them again.
+    pub fn is_refused_as_busy(&self, session: Session) -> bool {
+        self.shard_is_busy() && !session.is_loader
+    }
+
+    /// The BUSY error for clients that need this core's shard.
+    #[cold]
+    pub fn busy_error(&self) -> Error {
+        self.node.busy_error_of(self.id)
+    }
+}

@@ -1,0 +1,145 @@
+//! A connection's replies: their order, CLIENT REPLY, and the limits on unread output.
+
+use super::Core;
+use super::client::{ReplyMode, Special};
+use super::client_line;
+use super::connection::Connection;
+use crate::config::values::AppendFsync;
+use crate::exchange::ConnectionId;
+use crate::observe::log;
+use kvshard::Reply;
+use kvshard::keyspace::ClientId;
+
+/// Replies of at least this many bytes are moved into an empty output buffer instead of being copied.
+const TAKEN_BYTES_MIN: usize = 1 << 20;
+
+impl Core {
+    /// Writes an immediate reply, queued behind any replies that are still outstanding.
+    pub fn reply_with(&mut self, index: ConnectionId, write: impl FnOnce(&mut Reply<'_>)) {
+        let resp3 = self.connections[index].client.session.resp3;
+        let mut bytes = std::mem::take(&mut self.reply_buffer);
+        bytes.clear();
+        write(&mut Reply::new(&mut bytes, resp3));
+        self.counters.replied(&bytes);
+        self.append_reply(index, &bytes);
+        self.reply_buffer = bytes;
+    }
+
+    /// Like [`Core::reply_with`], for an encoded reply. Does not count errors; they are counted where they arise.
+    pub fn append_reply(&mut self, index: ConnectionId, bytes: &[u8]) {
+        if bytes.is_empty() {
+            return;
+        }
+        let connection = &mut self.connections[index];
+        if connection.client.special.has(Special::REPLY_MODE) && connection.reply_dropped() {
+            return self.want_flush(index);
+        }
+        if connection.link.reorder.is_empty() {
+            connection.link.out.extend_from_slice(bytes);
+        } else {
+            let start = connection.link.reorder.held().len();
+            connection.link.reorder.held().extend_from_slice(bytes);
+            connection.link.reorder.held_reply(start);
+        }
+        self.want_flush(index);
+        self.release_messages(index);
+    }
+
+    /// Like [`Core::append_reply`], but a long reply becomes the output buffer if no other output is pending: a copy would
+    /// double the memory.
+    pub fn take_reply(&mut self, index: ConnectionId, reply: Vec<u8>) {
+        let connection = &mut self.connections[index];
+        let is_first = connection.link.out.is_empty()
+            && connection.link.reorder.is_empty()
+            && !connection.client.special.has(Special::REPLY_MODE);
+        if reply.len() < TAKEN_BYTES_MIN || !is_first {
+            return self.append_reply(index, &reply);
+        }
+        connection.link.out = reply;
+        self.want_flush(index);
+    }
+
+    /// Call this when a client of this core has written to this core's log, and its reply may come in a later turn. If the disk
+    /// fails meanwhile, the output of that turn is not held, so the client must wait from now on.
+    #[inline]
+    pub fn hold_later_reply(&mut self, client: ClientId) {
+        if self.config.appendfsync == AppendFsync::Always
+            && let Some(index) = self.connection_of(client)
+        {
+            self.connections[index].link.has_absent_reply = true;
+            self.want_flush(index);
+        }
+    }
+
+    /// Called when a connection's output has grown. Enforces the output limits, and keeps replies to writes from being sent after
+    /// the lease has ended, as a new primary may lack these writes. True if the client was closed.
+    pub fn check_output(&mut self, index: ConnectionId) -> bool {
+        let Some(connection) = self.connections.get_mut(index) else { return true };
+        if connection.link.closing && !connection.link.close_after_output {
+            return true;
+        }
+        if connection.link.owes_writes && self.node.is_lease_over(0) {
+            log::warning(&format!(
+                "Client {} is closed: its writes came too late for their answers to be true.",
+                log::user_data(&self.describe_client(index))
+            ));
+            self.close(index, false);
+            return true;
+        }
+        let pending = connection.link.pending_output() as u64;
+        let limits = &self.config.client_output_buffer_limit;
+        let limit = if connection.client.is_subscribed() { limits.pubsub } else { limits.normal };
+        let hard = limit.hard_bytes > 0 && pending > limit.hard_bytes;
+        let above_soft = limit.soft_bytes > 0 && pending > limit.soft_bytes;
+        if !above_soft {
+            connection.link.soft_limit_since_ms = 0;
+        } else if connection.link.soft_limit_since_ms == 0 {
+            connection.link.soft_limit_since_ms = self.now.max(1);
+        }
+        let soft = above_soft && self.now - connection.link.soft_limit_since_ms > limit.soft_seconds as i64 * 1000;
+        if hard || soft {
+            self.close_for_output(index);
+        }
+        hard || soft
+    }
+
+    /// Closes a client whose unread output exceeds, or would exceed, its limit.
+    #[cold]
+    pub fn close_for_output(&mut self, index: ConnectionId) {
+        if self.connections[index].link.closing && !self.connections[index].link.close_after_output {
+            return;
+        }
+        let shown = self.describe_client(index);
+        let shown = log::user_data(&shown);
+        log::warning(&format!("Client {shown} scheduled to be closed ASAP for overcoming of output buffer limits."));
+        self.counters.output_buffer_limit_disconnections += 1;
+        self.close(index, false);
+    }
+
+    /// A client as CLIENT LIST shows it, for the log.
+    pub fn describe_client(&self, index: ConnectionId) -> String {
+        let line = client_line::line(&self.connections[index], self.now, 0, self.config.redis_version);
+        String::from_utf8_lossy(line.trim_ascii_end()).into_owned()
+    }
+}
+
+impl Connection {
+    /// Like [`Connection::reply_mode_passed`], for a command that ran on this core: later output waits for the log as the dropped
+    /// reply would have.
+    pub fn reply_dropped(&mut self) -> bool {
+        let is_dropped = self.reply_mode_passed();
+        self.link.has_absent_reply |= is_dropped;
+        is_dropped
+    }
+
+    /// Advances the CLIENT REPLY state by one command; true if that command's reply must be dropped.
+    pub fn reply_mode_passed(&mut self) -> bool {
+        let mode = self.client.reply_mode;
+        match mode {
+            ReplyMode::On | ReplyMode::Off => {}
+            ReplyMode::SkipNext => self.client.set_reply_mode(ReplyMode::Skip),
+            ReplyMode::Skip => self.client.set_reply_mode(ReplyMode::On),
+        }
+        matches!(mode, ReplyMode::Off | ReplyMode::Skip)
+    }
+}

@@ -1,0 +1,250 @@
+//! Which core serves which connections.
+//!
+//! One core serves a few connections best: the next request is ready when it has answered the last, whereas two cores would each
+//! sleep and be woken for every request. So cores are filled one after the other, and a full core hands busy connections to the
+//! one with the least load, as many as should make their loads equal.
+//!
+//! A connection moves only while it has nothing in flight and no gathering (a query to several cores) is running: each core
+//! reports its own connections, so one that moved meanwhile would be missed or counted twice.
+
+use crate::core::Core;
+use crate::core::connection::{Connection, Stall};
+use crate::core::io_queue::Io;
+use crate::dispatch::host::Host;
+use crate::dispatch::mesh::message::MeshRequest;
+use crate::dispatch::mesh::slice::{SLICE_NANOS_MIN, TURN_NANOS_MAX};
+use crate::dispatch::mesh::{Mesh, Sleeper};
+use crate::exchange::ConnectionId;
+use crate::observe::clock::thread_cpu_nanos;
+use kvshard::ShardId;
+use std::sync::atomic::Ordering;
+
+/// Load in percent from which a core gives connections away, and (`TAKES_PERCENT`) below which it gets new ones.
+const FULL_PERCENT: u64 = 90;
+const TAKES_PERCENT: u64 = 50;
+/// How much lower the load of a core must be to which a full one gives connections, percentage points.
+const GAP_PERCENT: u64 = 12;
+/// Minimum interval over which load is measured; and (`SHIFTING_NANOS`) after connections have moved. A burst must not spread
+/// connections, but a lasting load should reach all cores soon.
+const MEASURED_NANOS: u64 = 50_000_000;
+const SHIFTING_NANOS: u64 = 10_000_000;
+/// Maximum number of connections given away at once.
+const GIVEN_MAX: usize = 1024;
+
+/// A core's load measurements since `began`. Times are nanoseconds on the core's clock.
+#[derive(Default)]
+pub struct Balancer {
+    began: u64,
+    cpu_at_begin: u64,
+    /// Time that the core has slept.
+    pub slept: u64,
+    /// The result of the last measurement.
+    percent: u64,
+    /// Connections have come from another core, or gone to one, since the last measurement.
+    is_shifting: bool,
+    /// The connection of the latest input, and until when the core counts as having several clients.
+    last_input: Option<ConnectionId>,
+    several_until: u64,
+}
+
+/// How many of its `busy` connections a core with the load `own` gives to one with `other`, so that both have the same.
+fn share_to_give(busy: usize, own: u64, other: u64) -> usize {
+    let share = (busy as u64 * (own - other) + own) / (2 * own);
+    (share as usize).min(busy.saturating_sub(1)).min(GIVEN_MAX)
+}
+
+impl Balancer {
+    #[inline]
+    pub fn note_input(&mut self, index: ConnectionId, now: u64) {
+        if self.last_input.replace(index) != Some(index) {
+            self.several_until = now + TURN_NANOS_MAX;
+        }
+    }
+
+    /// Whether input has come from more than one connection within the length of a turn.
+    pub fn has_several_clients(&self, now: u64) -> bool {
+        now < self.several_until
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.percent >= FULL_PERCENT
+    }
+
+    #[inline]
+    pub fn is_shifting(&self) -> bool {
+        self.is_shifting
+    }
+
+    /// Publishes this core's load, and gives connections away if it is too high.
+    pub fn balance(&mut self, core: &mut Core) {
+        let now = core.clock.nanos();
+        let passed = now - self.began;
+        if core.node.cores == 1 || passed < if self.is_shifting { SHIFTING_NANOS } else { MEASURED_NANOS } {
+            return;
+        }
+        let cpu = thread_cpu_nanos();
+        // Load is CPU time over CPU time plus sleep: time during which other threads had the CPU does not count.
+        let worked = cpu - self.cpu_at_begin;
+        let percent = worked * 100 / (worked + self.slept).max(1);
+        *self = Balancer { began: now, cpu_at_begin: cpu, slept: 0, percent, is_shifting: false, ..*self };
+        core.node.per_core[core.id].load_percent.store(percent, Ordering::Relaxed);
+        if percent >= FULL_PERCENT {
+            self.give_connections_away(core, percent, passed);
+        }
+    }
+
+    /// Gives busy connections to the core with the least to do.
+    #[cold]
+    fn give_connections_away(&mut self, core: &mut Core, own: u64, passed_nanos: u64) {
+        let others = core.node.each_core().filter(|&(other, _)| other != core.id);
+        let loads = others.map(|(core, figures)| (figures.load_percent.load(Ordering::Relaxed), core));
+        let Some((other, to)) = loads.min().filter(|&(load, _)| load + GAP_PERCENT <= own) else { return };
+        let busy_since = core.now - (passed_nanos / 1_000_000) as i64;
+        let may_stall = |index, stall| stall == Stall::None || core.stalled.waits_for_turn(index);
+        let busy = || core.connections.iter().filter(|(_, connection)| connection.link.last_interaction_ms >= busy_since);
+        let movable = busy().filter(|&(index, connection)| connection.may_move() && may_stall(index, connection.stall));
+        let movable: Vec<_> = movable.map(|(index, _)| index).collect();
+        let count = share_to_give(busy().count(), own, other).min(movable.len());
+        if count == 0 {
+            return;
+        }
+        // Until the other core has measured again, further full cores must not choose it too.
+        core.node.per_core[to].load_percent.store(own, Ordering::Relaxed);
+        self.is_shifting = true;
+        // Evenly spaced, because neighbours often belong to one application.
+        (1..=count).for_each(|nth| core.begin_move(movable[nth * movable.len() / count - 1], to));
+    }
+
+    /// Begins a short measurement of the load, unless one is under way: the time before new connections came says nothing.
+    fn restart_measurement(&mut self, core: &Core) {
+        if !self.is_shifting {
+            *self =
+                Balancer { began: core.clock.nanos(), cpu_at_begin: thread_cpu_nanos(), slept: 0, is_shifting: true, ..*self };
+        }
+    }
+
+    /// Takes over a connection from another core; `None` if the move was cancelled.
+    pub fn arrive(&mut self, host: &mut Host, connection: Option<Box<Connection>>) {
+        if let Some(mut connection) = connection {
+            (connection.generation, connection.link.active_in) = (host.core.new_generation(), 0);
+            let index = host.core.add_connection(*connection);
+            cancel_move(&mut host.core, index);
+            self.restart_measurement(&host.core);
+        }
+        if host.core.node.per_core[host.core.id].arriving.fetch_sub(1, Ordering::SeqCst) == 1 {
+            host.run_jobs_after_arrivals();
+        }
+    }
+
+    /// The next sleeper with new messages that is to be woken, instead of stealing its work. `has_work`: this core has more to do
+    /// at once.
+    ///
+    /// A wake pays only if this core can do something else meanwhile, and if the messages take longer than the wake does or this
+    /// core has no time to spare.
+    pub fn next_to_wake(&self, host: &mut Host, has_work: bool) -> Option<ShardId> {
+        let (command, has_clients) = (host.slice.command, self.has_several_clients(host.core.last_stamp));
+        let is_full = has_work && self.is_full();
+        let is_worth_it = |sleeper: Sleeper, has_others: bool| {
+            let is_long = command.of(sleeper.commands) >= SLICE_NANOS_MIN;
+            !sleeper.may_steal || (is_long && (has_work || has_clients || has_others)) || (is_full && !has_others)
+        };
+        host.mesh.next_sleeper_if(is_worth_it).map(|sleeper| sleeper.core)
+    }
+}
+
+/// The core for a new connection.
+pub fn core_for_new(core: &Core) -> ShardId {
+    let cores = || core.node.each_core();
+    let has_time = |load: u64| load < TAKES_PERCENT && !core.config.spread_connections;
+    let first = cores().find(|(_, core)| has_time(core.load_percent.load(Ordering::Relaxed)));
+    let fewest = || cores().min_by_key(|(_, core)| core.connections.load(Ordering::Relaxed));
+    first.or_else(fewest).map_or(ShardId::FIRST, |(core, _)| core)
+}
+
+pub fn is_mostly_awake(core: &Core, other: ShardId) -> bool {
+    core.node.per_core[other].load_percent.load(Ordering::Relaxed) >= TAKES_PERCENT
+}
+
+/// Transfers the connections chosen for moving, once their last replies are sent. Called at the end of a turn.
+#[cold]
+pub fn move_connections(core: &mut Core, mesh: &mut Mesh) {
+    for index in core.io.take(Io::Move) {
+        let Some(connection) = core.connections.get(index) else { continue };
+        let Stall::Moving(to) = connection.stall else { continue };
+        let is_asked = core.node.gatherings.load(Ordering::SeqCst) > 0;
+        let link = &connection.link;
+        // Do not wait for a send in flight: the client may not read again until it has sent all its requests.
+        if link.sending > 0 || !connection.may_move() || is_asked {
+            cancel_move(core, index);
+        } else if link.receiving || link.flush_wanted || link.pending_output() > 0 || !link.reorder.is_empty() {
+            core.io.push(Io::Move, index);
+        } else if link.held.is_some() {
+            // After a dropped reply, later output waits for a position of this core's log, which means nothing to another core.
+            cancel_move(core, index);
+        } else {
+            move_away(core, mesh, index, to);
+        }
+    }
+}
+
+fn cancel_move(core: &mut Core, index: ConnectionId) {
+    core.resume(index);
+    core.io.push(Io::Receive, index);
+}
+
+fn move_away(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, to: ShardId) {
+    let node = core.node.clone();
+    // Pairs with the start of a gathering: either this core sees the gathering, or the core that runs its job sees the
+    // connection in transit.
+    node.per_core[to].arriving.fetch_add(1, Ordering::SeqCst);
+    if node.gatherings.load(Ordering::SeqCst) > 0 {
+        cancel_move(core, index);
+        return mesh.request(to, MeshRequest::Arrive(None));
+    }
+    let connection = core.remove_connection(index);
+    core.stalled.forget(index);
+    node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
+    node.per_core[core.id].connections.fetch_sub(1, Ordering::Relaxed);
+    mesh.request(to, MeshRequest::Arrive(Some(Box::new(connection))));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::Core;
+    use kvshard::keyspace::ClientId;
+
+    /// Tries to move a connection that `prepare` has changed. Returns its stall if it is still on its core.
+    fn after_move(prepare: impl FnOnce(&mut Core, ConnectionId)) -> Option<Stall> {
+        let host = &mut crate::simulation::node::lone_engine().0.host;
+        let mut connection = Connection::new(ClientId(1), i32::MAX, 1, String::new(), String::new(), false, 0);
+        connection.link.receiving = false;
+        let index = host.core.add_connection(connection);
+        prepare(&mut host.core, index);
+        host.core.begin_move(index, ShardId::FIRST);
+        move_connections(&mut host.core, &mut host.mesh);
+        host.core.connections.get(index).map(|connection| connection.stall)
+    }
+
+    #[test]
+    fn a_full_core_gives_away_what_makes_the_loads_equal_and_keeps_a_connection() {
+        assert_eq!(share_to_give(32, 100, 0), 16);
+        assert_eq!(share_to_give(32, 100, 50), 8);
+        assert_eq!(share_to_give(2, 100, 0), 1);
+        assert_eq!(share_to_give(1, 100, 0), 0);
+        assert_eq!(share_to_give(4, 100, 88), 0);
+        assert_eq!(share_to_give(100_000, 100, 0), GIVEN_MAX);
+    }
+
+    /// On another core the position might never come, and the client would get no more replies.
+    #[test]
+    fn a_connection_that_waits_for_the_log_stays() {
+        assert_eq!(after_move(|core, index| core.connections[index].link.held = Some((9, 0))), Some(Stall::None));
+    }
+
+    /// Another core would take it for queued, and never send its output.
+    #[test]
+    fn a_connection_that_is_queued_for_a_flush_moves_later() {
+        assert_eq!(after_move(Core::want_flush), Some(Stall::Moving(ShardId::FIRST)));
+    }
+}

@@ -1,0 +1,428 @@
+//! Clients in blocking commands, from blocking until they are served, time out or disconnect.
+//!
+//! Several parties can end a client's wait: the shard that serves it, its own core (timeout or CLIENT UNBLOCK), or its
+//! disconnection. The first to set the client's `claimed` flag answers it; the others do nothing. For a client that waits for
+//! other nodes (WAIT), the peers executor takes the role of the shard.
+
+use crate::core::Core;
+use crate::core::client::Blocked;
+use crate::core::connection::{Connection, Stall};
+use crate::core::counters::Ending;
+use crate::core::io_queue::Io;
+use crate::core::registry::Registered;
+use crate::core::slot_use::SlotUse;
+use crate::dispatch::host::{Host, add_waiter};
+use crate::dispatch::mesh::batch::Origin;
+use crate::dispatch::mesh::message::Answer;
+use crate::exchange::peers::ToPeers;
+use crate::exchange::{Asker, ConnectionId};
+use crate::observe::slowlog::SlowEntry;
+use kvshard::keyspace::ClientId;
+use kvshard::keyspace::waiters::{TimeoutReply, Wait, Waiter};
+use kvshard::{Args, Change, ShardId};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// A core's blocked clients. Each client's wait is described by its [`Client::blocked`](crate::core::client::Client::blocked),
+/// which is set and cleared here.
+#[derive(Default)]
+pub struct BlockedClients {
+    /// (ms since 1970, connection) of the clients that have a timeout.
+    deadlines: BTreeSet<(i64, ConnectionId)>,
+    /// Waiters whose key became ready before this core learned that their client is blocked.
+    ready_early: Vec<Arc<Waiter>>,
+}
+
+impl BlockedClients {
+    /// Marks a client as blocked. If its key is ready already, returns its waiter, which has to be reported as ready again.
+    fn begin(&mut self, index: ConnectionId, connection: &mut Connection, blocked: Blocked) -> Option<Arc<Waiter>> {
+        if blocked.deadline_ms != 0 {
+            self.deadlines.insert((blocked.deadline_ms, index));
+        }
+        let client = connection.client.id();
+        let early = self.ready_early.extract_if(.., |early| early.client == client);
+        let early = early.filter(|early| Arc::ptr_eq(&early.claimed, &blocked.claimed)).last();
+        connection.stall = Stall::Blocked;
+        connection.client.blocked = Some(Box::new(blocked));
+        early
+    }
+
+    /// Ends a client's wait. `None` if the client was not blocked.
+    fn end(&mut self, index: ConnectionId, connection: &mut Connection) -> Option<Box<Blocked>> {
+        let blocked = connection.client.blocked.take()?;
+        self.deadlines.remove(&(blocked.deadline_ms, index));
+        connection.stall = Stall::None;
+        Some(blocked)
+    }
+
+    /// Drops the early notifications of a client that has disconnected, or was served before this core learned that it was
+    /// blocked.
+    pub fn forget(&mut self, client: ClientId) {
+        self.ready_early.retain(|early| early.client != client);
+    }
+
+    /// Pops the next connection whose timeout has expired.
+    fn next_timed_out(&mut self, now: i64) -> Option<ConnectionId> {
+        self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
+        self.deadlines.pop_first().map(|(_, index)| index)
+    }
+
+    /// The earliest deadline, ms since 1970.
+    pub fn next_deadline(&self) -> Option<i64> {
+        self.deadlines.first().map(|&(deadline, _)| deadline)
+    }
+
+    /// Handles a blocked client's key becoming ready. Returns the client's command if it should be retried at once.
+    fn note_ready(&mut self, connection: &mut Connection, waiter: &Arc<Waiter>) -> Option<&'static Registered> {
+        if matches!(connection.stall, Stall::AwaitingBlock(_)) {
+            // The notice that the client blocked is still in flight: the key was filled within the same batch, or the notice
+            // waits for the disk. A claimed waiter belongs to a wait that has ended, so no notice will arrive for it.
+            self.ready_early.extend((!waiter.is_claimed()).then(|| waiter.clone()));
+            return None;
+        }
+        let blocked = connection.client.blocked.as_mut()?;
+        // The client may be in a different wait by now. A retry that is already in progress will see the new data.
+        if !Arc::ptr_eq(&blocked.claimed, &waiter.claimed) || blocked.tries_again {
+            return None;
+        }
+        blocked.tries_again = true;
+        Some(blocked.command)
+    }
+
+    #[cfg(test)]
+    pub fn is_at_rest(&self) -> bool {
+        self.deadlines.is_empty() && self.ready_early.is_empty()
+    }
+
+    /// Blocks a client of this core on keys of this core's shard.
+    pub fn block(&mut self, host: &mut Host, index: ConnectionId, (command, args): (&'static Registered, Args<'_>), wait: Wait) {
+        let (own, session) = (host.core.id, host.core.connections[index].client.session);
+        let waiter = add_waiter(&mut host.core, own, session, (command, args), wait);
+        let blocked = on_keys(&host.core, command, wait, waiter, vec![own]);
+        self.set_blocked(host, index, blocked);
+    }
+
+    /// Handles the notice from core `from` that a command of one of this core's clients has blocked there.
+    pub fn waits_elsewhere(&mut self, host: &mut Host, from: ShardId, origin: Origin, wait: Wait, waiter: &Arc<Waiter>) {
+        let (index, place) = (origin.index, origin.place);
+        let connection = host.core.connections.get(index).filter(|connection| connection.generation == origin.generation);
+        let Some(connection) = connection.filter(|connection| connection.stall == Stall::AwaitingBlock(place)) else {
+            // The client was served meanwhile, or has disconnected; in that case nobody else would remove its waiter.
+            if waiter.claim() {
+                host.end_wait_on(from, waiter.client);
+            }
+            return;
+        };
+        let command = connection.client.last_command.expect("a command was sent");
+        let blocked = Blocked { place: Some(place), ..on_keys(&host.core, command, wait, waiter.clone(), vec![from]) };
+        self.set_blocked(host, index, blocked);
+    }
+
+    /// Blocks a client that waits for other nodes; the peers executor tracks the wait.
+    pub fn block_elsewhere(
+        &mut self,
+        host: &mut Host,
+        index: ConnectionId,
+        timeout_ms: i64,
+        claimed: Arc<AtomicBool>,
+        needs_log: bool,
+    ) {
+        let command = host.core.connections[index].client.last_command.expect("it runs");
+        let (deadline_ms, shards) = (deadline_after(&host.core, timeout_ms), Vec::new());
+        self.set_blocked(
+            host,
+            index,
+            Blocked {
+                deadline_ms,
+                on_timeout: None,
+                claimed,
+                place: None,
+                shards,
+                command,
+                waiter: None,
+                needs_log,
+                tries_again: false,
+            },
+        );
+    }
+
+    /// Begins a client's wait.
+    pub fn set_blocked(&mut self, host: &mut Host, index: ConnectionId, blocked: Blocked) {
+        if blocked.shards.len() > 1 {
+            host.core.node.spanning_waiters.fetch_add(1, Ordering::Relaxed);
+        }
+        let connection = &mut host.core.connections[index];
+        let ready_early = self.begin(index, connection, blocked);
+        host.core.tell_held(index);
+        let connection = &host.core.connections[index];
+        if host.core.config.has(Change::BlockedRunsAgain) {
+            // The permission may have been revoked since the command passed the gate.
+            connection.client.guard_wait();
+        }
+        if connection.link.closing {
+            host.core.close(index, false);
+        } else if connection.link.input_ended {
+            self.abandon_wait(host, index);
+        } else if !connection.link.receiving {
+            host.core.io.push(Io::Receive, index);
+        }
+        if let Some(waiter) = ready_early {
+            host.mesh.answer(host.core.id, Answer::Ready { waiter });
+        }
+    }
+
+    /// Handles end of input from a waiting client. As in redis-server, neither the waiting command nor those after it get a
+    /// reply; earlier commands still do. If another party has just claimed the client, proceeds as if that reply had arrived
+    /// before the end of input.
+    pub fn abandon_wait(&mut self, host: &mut Host, index: ConnectionId) {
+        let connection = &mut host.core.connections[index];
+        let may_end = connection.client.blocked.as_ref().map(|blocked| blocked.claim());
+        if may_end == Some(false) {
+            return;
+        }
+        connection.link.query.clear();
+        (connection.link.query_at, connection.link.long_end) = (0, 0);
+        if may_end == Some(true) {
+            self.unblock(host, index, Some(b""));
+        }
+        host.core.close(index, true);
+    }
+
+    /// Delivers the reply to a client that waits for the coordinator or for other nodes.
+    pub fn answered_elsewhere(&mut self, core: &mut Core, to: Asker, reply: &[u8]) {
+        let Some(connection) = core.connections.get_mut(to.index).filter(|c| c.generation == to.generation) else { return };
+        let blocked = self.end(to.index, connection).filter(|_| core.counters.counts_ended_waits);
+        connection.stall = Stall::None;
+        core.stalled.resume(to.index);
+        let command = connection.client.last_command;
+        if let Some(blocked) = blocked {
+            core.counters.gave_up(blocked.command.index, reply);
+        } else if let Some(command) = command.filter(|_| Ending::of_reply(reply) == Ending::Failed) {
+            core.counters.commands[command.index].failed += 1;
+        }
+        core.counters.replied(reply);
+        core.append_reply(to.index, reply);
+    }
+
+    /// Delivers the reply to a blocked client; the sender has claimed the client.
+    pub fn served(&mut self, host: &mut Host, client: ClientId, reply: &[u8], slow: Option<Box<SlowEntry>>) {
+        let Some(index) = host.core.connection_of(client) else { return };
+        if let Some(entry) = slow {
+            host.core.keep_slow(*entry, Some(index));
+        }
+        let connection = &mut host.core.connections[index];
+        match connection.stall {
+            // Served within the batch in which it blocked: the notice that it blocked is still in flight, and will be ignored.
+            Stall::AwaitingBlock(place) if connection.client.blocked.is_none() => {
+                connection.link.fill(place, reply);
+                connection.stall = Stall::None;
+                self.forget(client);
+                host.core.stalled.resume(index);
+                host.core.want_flush(index);
+                // If a transaction served the client, its shard still has the waiter. Only the notice would name that shard, so
+                // tell them all.
+                ShardId::all(host.core.node.cores).for_each(|shard| host.end_wait_on(shard, client));
+            }
+            _ => self.unblock(host, index, Some(reply)),
+        }
+    }
+
+    /// Ends a client's wait and notifies the shards or the peers executor that track it. `reply` is `None` when the client is
+    /// disconnecting.
+    pub fn unblock(&mut self, host: &mut Host, index: ConnectionId, reply: Option<&[u8]>) {
+        let Some(connection) = host.core.connections.get_mut(index) else { return };
+        let Some(blocked) = self.end(index, connection) else { return };
+        let client = connection.client.id();
+        host.core.stalled.resume(index);
+        if let Some(reply) = reply {
+            match blocked.place {
+                Some(place) => {
+                    connection.link.fill(place, reply);
+                    host.core.want_flush(index);
+                }
+                None => host.core.append_reply(index, reply),
+            }
+        }
+        if blocked.on_timeout.is_none() {
+            host.core.node.replication.tell(ToPeers::EndWait { claimed: blocked.claimed, answers: false });
+        }
+        if blocked.shards.len() > 1 {
+            host.core.node.spanning_waiters.fetch_sub(1, Ordering::Relaxed);
+        }
+        for shard in blocked.shards {
+            host.end_wait_on(shard, client);
+        }
+    }
+
+    /// Answers the clients whose timeout has expired.
+    pub fn time_out(&mut self, host: &mut Host) {
+        while let Some(index) = self.next_timed_out(host.core.now) {
+            self.end_wait(host, index);
+        }
+    }
+
+    /// Times out a blocked client, unless its reply is already in flight.
+    fn end_wait(&mut self, host: &mut Host, index: ConnectionId) {
+        if host
+            .core
+            .connections
+            .get(index)
+            .and_then(|connection| connection.client.blocked.as_ref())
+            .is_some_and(|blocked| blocked.claim())
+        {
+            self.end_claimed_wait(host, index, None);
+        }
+    }
+
+    /// Answers a blocked client that this core has claimed, with `error` or the timeout reply. If the wait has no fixed timeout
+    /// reply, the peers executor answers.
+    pub fn end_claimed_wait(&mut self, host: &mut Host, index: ConnectionId, error: Option<&str>) {
+        let Some(connection) = host.core.connections.get(index) else { return };
+        let Some(blocked) = &connection.client.blocked else { return };
+        let mut reply = Vec::new();
+        let mut writer = kvshard::Reply::new(&mut reply, connection.client.session.resp3);
+        match (error, blocked.on_timeout) {
+            (Some(error), _) => writer.error_text(error),
+            (None, Some(TimeoutReply::Null)) => writer.null(),
+            (None, Some(TimeoutReply::NullArray)) => writer.null_array(),
+            (None, None) => {
+                let claimed = blocked.claimed.clone();
+                return host.core.node.replication.tell(ToPeers::EndWait { claimed, answers: true });
+            }
+        }
+        host.core.counters.replied(&reply);
+        host.core.counters.gave_up(blocked.command.index, &reply);
+        let is_logged = host.core.counters.counts_ended_waits && host.core.is_notable(0, reply.len());
+        if let Some(waiter) = blocked.waiter.clone().filter(|_| is_logged) {
+            let used = SlotUse { bytes_out: reply.len() as u64, ..SlotUse::default() };
+            host.core.log_slow(blocked.command, waiter.args.args(), &used, Some(index));
+        }
+        self.unblock(host, index, Some(&reply));
+    }
+
+    /// Answers the clients that a job or a change of role has claimed.
+    pub fn release_claimed(&mut self, host: &mut Host) {
+        for (client, error) in std::mem::take(&mut host.core.to_unblock) {
+            host.core.connection_of(client).into_iter().for_each(|index| self.end_claimed_wait(host, index, error));
+        }
+    }
+
+    /// Handles a ready key on another shard, when serving the blocked client takes several shards. Returns the client's connection
+    /// and command if that is to be retried as a transaction. If it blocks again, the client keeps its positions in the wait queues.
+    pub fn ready(&mut self, core: &mut Core, waiter: &Arc<Waiter>) -> Option<(ConnectionId, &'static Registered)> {
+        let index = core.connection_of(waiter.client)?;
+        Some((index, self.note_ready(&mut core.connections[index], waiter)?))
+    }
+}
+
+/// The wait of a client whose command has blocked on keys of `shards`.
+pub fn on_keys(core: &Core, command: &'static Registered, wait: Wait, waiter: Arc<Waiter>, shards: Vec<ShardId>) -> Blocked {
+    let (deadline_ms, on_timeout) = (deadline_after(core, wait.timeout_ms), Some(wait.on_timeout));
+    let (claimed, waiter) = (waiter.claimed.clone(), Some(waiter));
+    Blocked { deadline_ms, on_timeout, claimed, place: None, shards, command, waiter, needs_log: false, tries_again: false }
+}
+
+/// As in [`Blocked::deadline_ms`]; `timeout_ms` is 0 if there is none.
+fn deadline_after(core: &Core, timeout_ms: i64) -> i64 {
+    if timeout_ms == 0 { 0 } else { core.now.saturating_add(timeout_ms) }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+    use crate::commands;
+    use crate::config::Mode;
+    use crate::core::registry::Run;
+
+    use kvshard::command::ArgsBuf;
+    use kvshard::keyspace::waiters::Awaited;
+
+    fn connection(client: u64, stall: Stall) -> Connection {
+        let mut connection = Connection::new(ClientId(client), -1, 1, String::new(), String::new(), false, 0);
+        connection.stall = stall;
+        connection
+    }
+
+    /// A client in BLPOP, as its shard and its core know it.
+    pub fn blpop(client: u64, deadline_ms: i64) -> (Arc<Waiter>, Blocked) {
+        let args = ArgsBuf::from_slices(&[b"blpop", b"key", b"0"]);
+        let command = commands::registry(Mode::Standalone).find(args.args()).expect("exists");
+        let wait = Wait { awaited: Awaited::List, timeout_ms: 0, on_timeout: TimeoutReply::NullArray };
+        let Run::Shard(definition) = command.run else { panic!("BLPOP runs on a shard") };
+        let (claimed, client, spec) = (Arc::default(), ClientId(client), &definition.spec);
+        let waiter = Arc::new(Waiter {
+            client,
+            core: ShardId::FIRST,
+            spec,
+            args,
+            db: 0,
+            resp3: false,
+            awaited: wait.awaited,
+            claimed: Arc::clone(&claimed),
+            remote: true.into(),
+        });
+        let (on_timeout, shards) = (Some(wait.on_timeout), vec![ShardId(1)]);
+        (
+            waiter.clone(),
+            Blocked {
+                deadline_ms,
+                on_timeout,
+                claimed,
+                place: None,
+                shards,
+                command,
+                waiter: Some(waiter),
+                needs_log: false,
+                tries_again: false,
+            },
+        )
+    }
+
+    #[test]
+    fn time_is_up_once_and_in_order() {
+        let mut clients = BlockedClients::default();
+        let mut connections: Vec<_> = (0..4).map(|client| connection(client, Stall::None)).collect();
+        for (index, deadline_ms) in [30, 0, 10, 20].into_iter().enumerate() {
+            clients.begin(ConnectionId(index as u32), &mut connections[index], blpop(index as u64, deadline_ms).1);
+        }
+        assert!(
+            clients.end(ConnectionId(3), &mut connections[3]).is_some()
+                && clients.end(ConnectionId(3), &mut connections[3]).is_none()
+        );
+        assert_eq!((clients.next_deadline(), clients.next_timed_out(9)), (Some(10), None));
+        assert_eq!([30, 30, 30].map(|now| clients.next_timed_out(now).map(|id| id.0)), [Some(2), Some(0), None]);
+        assert_eq!((connections[1].stall, connections[3].stall), (Stall::Blocked, Stall::None));
+    }
+
+    #[test]
+    fn a_command_is_tried_once_for_all_that_has_been_filled_meanwhile() {
+        let (mut clients, mut connection) = (BlockedClients::default(), connection(1, Stall::None));
+        let ((waiter, blocked), (earlier, _)) = (blpop(1, 0), blpop(1, 0));
+        assert!(clients.begin(ConnectionId(0), &mut connection, blocked).is_none());
+        assert!(clients.note_ready(&mut connection, &earlier).is_none(), "that wait is over");
+        assert!(clients.note_ready(&mut connection, &waiter).is_some_and(|command| command.spec.name == "blpop"));
+        assert!(clients.note_ready(&mut connection, &waiter).is_none(), "it is being tried");
+    }
+
+    #[test]
+    fn a_key_may_be_filled_before_the_wait_is_known() {
+        let (mut clients, mut connection) = (BlockedClients::default(), connection(1, Stall::AwaitingBlock(0)));
+        let ((waiter, blocked), (earlier, _), (other, _)) = (blpop(1, 0), blpop(1, 0), blpop(2, 0));
+        for ready in [&waiter, &waiter, &earlier, &other] {
+            assert!(clients.note_ready(&mut connection, ready).is_none());
+        }
+        assert!(clients.begin(ConnectionId(0), &mut connection, blocked).is_some_and(|ready| Arc::ptr_eq(&ready, &waiter)));
+        assert!(clients.note_ready(&mut connection, &waiter).is_some());
+        clients.forget(ClientId(2));
+        assert!(clients.is_at_rest());
+    }
+
+    #[test]
+    fn late_news_of_an_earlier_wait_is_not_kept() {
+        let (mut clients, mut connection) = (BlockedClients::default(), connection(1, Stall::AwaitingBlock(0)));
+        let (earlier, _) = blpop(1, 0);
+        assert!(earlier.claim() && clients.note_ready(&mut connection, &earlier).is_none());
+        assert!(clients.is_at_rest());
+    }
+}

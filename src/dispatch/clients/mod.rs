@@ -1,0 +1,155 @@
+//! A core's connections as a whole: their beginning and end, the [`blocked`] ones, their [`limits`], and the [`balance`] between
+//! cores.
+
+pub mod balance;
+pub mod blocked;
+pub mod limits;
+
+use crate::acl;
+use crate::core::Core;
+use crate::core::client::Special;
+use crate::core::client_line;
+use crate::core::connection::{Connection, Stall};
+use crate::core::io_queue::Io;
+use crate::core::link::Tls;
+use crate::dispatch::host::Host;
+use crate::dispatch::mesh::Mesh;
+use crate::dispatch::mesh::message::{Adopted, MeshRequest};
+use crate::exchange::ConnectionId;
+use crate::exchange::peers::{Departed, PeerConnection, ToPeers};
+use blocked::BlockedClients;
+use kvshard::ShardId;
+use std::net::SocketAddr;
+use std::os::fd::IntoRawFd;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
+
+pub const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
+
+/// Passes an accepted connection to core `to`.
+pub fn hand_over(core: &mut Core, mesh: &mut Mesh, to: ShardId, adopted: Adopted) {
+    core.node.per_core[to].connections.fetch_add(1, Ordering::Relaxed);
+    core.node.per_core[to].expect_subscribers(core.now);
+    if to == core.id { adopt(core, adopted) } else { mesh.request(to, MeshRequest::Adopt(Box::new(adopted))) }
+}
+
+/// Takes over an accepted connection.
+pub fn adopt(core: &mut Core, adopted: Adopted) {
+    let Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus } = adopted;
+    let mut connection = Connection::new(id, fd, core.new_generation(), peer, local, is_unix, core.now);
+    connection.link.is_direct = is_direct;
+    connection.client.log_out(core.users());
+    let is_denied = core.config.protected_mode && core.users().default_user().needs_no_password && !connection.link.is_local();
+    let refusal = is_surplus.then_some(TOO_MANY_CLIENTS).or(is_denied.then_some(DENIED));
+    let has_tls = tls.is_some();
+    connection.client.session.reach.has_tls = has_tls;
+    connection.link.tls = tls.map(|session| Box::new(Tls { session, waiting: Vec::new(), is_at_end: false, refusal }));
+    let index = core.add_connection(connection);
+    core.counters.connections_received += u64::from(!is_surplus);
+    core.counters.rejected_connections += u64::from(refusal.is_some());
+    core.io.push(Io::Receive, index);
+    if let Some(refusal) = refusal.filter(|_| !has_tls) {
+        reject(core, index, refusal);
+    }
+}
+
+/// Takes over a connection of the thread of `metrics-port`, also beyond `maxclients`: that is when metrics are needed.
+pub fn adopt_monitor(core: &mut Core, mesh: &mut Mesh, socket: OwnedFd, peer: SocketAddr, local: SocketAddr) {
+    let (id, fd, peer, local) = (core.node.new_client_id(), socket.into_raw_fd(), peer.to_string(), local.to_string());
+    let adopted = Adopted { id, fd, peer, local, is_unix: false, is_direct: false, tls: None, is_surplus: false };
+    hand_over(core, mesh, core.id, adopted);
+}
+
+fn reject(core: &mut Core, index: ConnectionId, error: &str) {
+    core.push_to(index, |out| out.extend_from_slice(error.as_bytes()));
+    core.close(index, true);
+}
+
+/// A client's handshake is over: it is sent away, or logged in as the user that its certificate names.
+pub fn finish_handshake(core: &mut Core, index: ConnectionId) {
+    let Some(tls) = &core.connections[index].link.tls else { return };
+    if let Some(refusal) = tls.refusal {
+        return reject(core, index, refusal);
+    }
+    let names = tls.session.peer_names(core.config.tls_auth_clients_user);
+    let user = names.iter().find_map(|name| core.users().get(name.as_bytes()).filter(|user| user.is_enabled).cloned());
+    let (connection, config, now) = (&mut core.connections[index], &core.config, core.now);
+    match (user, names.first()) {
+        (Some(user), _) => connection.client.log_in(&user),
+        (None, Some(name)) => {
+            let client = client_line::line(connection, now, 0, config.redis_version);
+            let entry = acl::Entry::new(acl::Reason::Certificate, acl::Context::TopLevel, b"", name.as_bytes(), now, client);
+            core.node.acl_log().add(entry, config.acllog_max_len as usize);
+        }
+        (None, None) => {}
+    }
+}
+
+/// Hands a connection over to the peers executor, if it has requested that. Called when the connection has nothing in flight.
+pub fn hand_to_peers(host: &mut Host, blocked: &mut BlockedClients, index: ConnectionId, socket: OwnedFd) {
+    let connection = &mut host.core.connections[index];
+    if let Some(request) = connection.link.leaving.take() {
+        let about = std::mem::take(connection.about_mut());
+        let client = PeerConnection {
+            id: connection.client.id().0,
+            peer: connection.link.peer.to_string(),
+            local: connection.link.local.to_string(),
+            name: connection.client.name.as_deref().unwrap_or_default().to_vec(),
+            user: connection.client.user.clone(),
+            is_primary: false,
+            created_ms: connection.link.created_ms,
+        };
+        let input = connection.link.query.split_off(connection.link.query_at);
+        let tls = connection.link.tls.take().map(|tls| tls.session);
+        connection_ended(host, blocked, index);
+        host.core.seal_and_feed();
+        host.core.node.replication.tell(ToPeers::Adopt(Box::new(Departed {
+            socket,
+            tls,
+            client,
+            about,
+            request: *request,
+            input,
+        })));
+    }
+}
+
+/// Forgets a connection whose socket is gone or about to go.
+pub fn connection_ended(host: &mut Host, blocked: &mut BlockedClients, index: ConnectionId) {
+    let Some(connection) = host.core.connections.get_mut(index) else { return };
+    let (id, generation, is_loader) =
+        (connection.client.id(), connection.generation, connection.client.special.has(Special::LOADER));
+    let imports = connection.client.session.imports;
+    let watched = connection.client.transaction.take().map(|transaction| transaction.watched).unwrap_or_default();
+    if let Some(blocked) = &connection.client.blocked {
+        blocked.claimed.store(true, Ordering::Release);
+    }
+    if matches!(connection.stall, Stall::AwaitingBlock(_)) {
+        // The command may be blocked on the core that it was sent to, with the notice still in flight.
+        ShardId::all(host.core.node.cores).for_each(|shard| host.end_wait_on(shard, id));
+    }
+    blocked.unblock(host, index, None);
+    blocked.forget(id);
+    host.forget_watched(id, &watched);
+    host.core.unsubscribe_all(index);
+    host.core.end_tracking(index);
+    host.core.set_monitor(index, false);
+    host.core.stalled.forget(index);
+    host.core.remove_connection(index);
+    if !is_loader {
+        host.core.node.per_core[host.core.id].connections.fetch_sub(1, Ordering::Relaxed);
+    }
+    if imports {
+        host.core.node.replication.tell(ToPeers::ImportClosed(id));
+    }
+    debug_assert!(generation != 0);
+}
+
+const DENIED: &str = "-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default \
+user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you \
+may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the \
+loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from \
+internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing \
+the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server \
+manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. \
+NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";

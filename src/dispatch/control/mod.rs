@@ -1,0 +1,70 @@
+//! What the node as a whole has to do next: [`saves`] and rewrites, a change of role, a [`shutdown`]. The first core looks for
+//! most of it; each is carried out by a transaction on all shards.
+
+pub mod saves;
+pub mod shutdown;
+
+use crate::core::conditions::INSTANCE_STATE_CHANGED;
+use crate::dispatch::host::Host;
+use crate::dispatch::pause::Pauses;
+use crate::dispatch::txn::Transactions;
+use crate::exchange::peers::ToPeers;
+use crate::exchange::persistence::Saving;
+use crate::exchange::phase::Phase;
+use crate::exchange::replication::{Mode, Wishes};
+use crate::observe::log;
+use crate::replication::primary::Target;
+use kvshard::Shard;
+use std::sync::atomic::Ordering;
+
+/// Handles the peers executor's requests for a pause, a role change or a snapshot. The first core calls this every turn.
+pub fn check_replication(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
+    if !host.core.node.replication.has_wishes() {
+        return;
+    }
+    let node = host.core.node.clone();
+    let (replication, persistence) = (&node.replication, &node.persistence);
+    if persistence.phase() != Phase::Serving {
+        return;
+    }
+    let Wishes { mode, snapshot, pause } = replication.take_wishes(persistence.may_save().is_ok());
+    if let Some(number) = pause {
+        pauses.when_paused(host, txns, move |core| core.tell_peers(ToPeers::WritesPaused(number)));
+    }
+    if let Some(mode) = mode {
+        txns.with_all_shards(host, move |host, shards| {
+            switch(host, shards, mode);
+            host.core.node.replication.tell(ToPeers::Switched);
+        });
+    }
+    if let Some((target, contents)) = snapshot {
+        let saving = Saving::Replicas { streamed: target == Target::Sockets, contents };
+        if persistence.begin_save(saving, host.core.now / 1000).is_ok() {
+            log::notice(match target {
+                Target::Sockets => "Background RDB transfer started",
+                Target::Disk => "Background saving started",
+            });
+            host.core.to_save.push(saving);
+        } else {
+            replication.wish(|wishes| wishes.snapshot = wishes.snapshot.or(snapshot));
+        }
+    }
+}
+
+/// Changes the node's replication mode, on all shards at once.
+fn switch(host: &mut Host, shards: &mut [Box<Shard>], mode: Mode) {
+    let node = host.core.node.clone();
+    let was_replica = node.replication.is_replica();
+    node.replication.set_mode(mode);
+    if node.replication.is_replica() && !was_replica {
+        // Release the blocked clients: on a replica no client fills their keys.
+        let waiting = shards.iter_mut().flat_map(|shard| shard.waiters.drain());
+        waiting.filter(|waiter| waiter.claim()).for_each(|waiter| host.release_waiter(&waiter, &INSTANCE_STATE_CHANGED));
+    }
+    let records = mode.feeds || node.persistence.logging.load(Ordering::Acquire);
+    let replica = node.replication.role(&host.core.config);
+    for shard in shards {
+        shard.effects.enabled = records;
+        shard.settings.replica = replica;
+    }
+}

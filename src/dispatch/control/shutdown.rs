@@ -1,0 +1,109 @@
+//! The steps from a request to shut down to the last save.
+
+use crate::core::Core;
+use crate::core::shared::{ShutdownOptions, tell_end_failed};
+use crate::dispatch::host::Host;
+use crate::dispatch::pause::Pauses;
+use crate::dispatch::txn::Transactions;
+use crate::exchange::peers::ToPeers;
+use crate::exchange::persistence::{Busy, Saving};
+use crate::observe::{log, supervisor};
+use std::sync::atomic::Ordering;
+
+/// Shuts the node down if requested: at once, or after a last save, during which no write is admitted.
+pub fn check_shutdown(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
+    let Some(options) = host.core.node.shutdown.wanted() else { return };
+    let node = host.core.node.clone();
+    let phase = node.persistence.phase();
+    // No save makes progress while a script holds a shard, and SHUTDOWN NOSAVE is the only way to stop a script that has
+    // written.
+    let ends_script = options.no_save && node.per_core.iter().any(|core| core.is_busy());
+    if node.shutdown.is_requested() || node.shutdown.is_aborted() || (phase.is_last_save() && !ends_script) {
+        return;
+    }
+    if refuses_unsafe_shutdown(&host.core, options)
+        || waits_for_replicas(host, txns, pauses, options)
+        || (!ends_script && waits_for_save(&host.core, options))
+    {
+        return;
+    }
+    let is_wanted = options.save || !(options.no_save || host.core.config.save.is_empty());
+    let saves = is_wanted && node.mode.has_data();
+    let begin = || saves.then(|| node.persistence.begin_save(Saving::Shutdown, host.core.now / 1000));
+    let Some(begun) = node.shutdown.if_pending(begin) else { return };
+    match begun {
+        Some(Ok(())) => {
+            log::notice("Saving the final RDB snapshot before exiting.");
+            supervisor::tell("STATUS=Saving the final RDB snapshot");
+            host.core.to_save.push(Saving::Shutdown);
+        }
+        // Another save has just started: retry in the next turn.
+        Some(Err(Busy::Saving(_))) => {}
+        // Do not save while loading: a partial data set must not replace the complete file.
+        None | Some(Err(Busy::Loading)) => {
+            node.shutdown.decide();
+            host.mesh.ring_all();
+        }
+    }
+}
+
+/// Cancels a SHUTDOWN SAFE if the cluster needs this node. True if it does.
+fn refuses_unsafe_shutdown(core: &Core, options: ShutdownOptions) -> bool {
+    let is_refused = options.safe && !options.force && core.slots().is_some_and(|map| map.is_voter());
+    if is_refused && core.node.shutdown.abort() {
+        tell_end_failed("This master has slots, and the cluster may go down without it. Can't exit.");
+        core.node.replication.tell(ToPeers::CallOffShutdown);
+    }
+    is_refused
+}
+
+/// Whether the shutdown must wait for replicas to catch up. SHUTDOWN NOW cuts short a wait that an earlier SHUTDOWN began.
+fn waits_for_replicas(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses, options: ShutdownOptions) -> bool {
+    let (node, now) = (host.core.node.clone(), host.core.now);
+    if !node.replication.is_served() || node.shutdown.has_waited() {
+        return false;
+    }
+    let waits_ms = if options.now { 0 } else { i64::from(host.core.config.shutdown_timeout) * 1000 };
+    let waits_until = node.shutdown.until_ms();
+    if waits_until == 0 || (options.now && waits_until > now) {
+        let until_ms = now + waits_ms;
+        node.shutdown.wait_for_replicas(until_ms);
+        // The deadline applies even if the pause never takes effect.
+        host.core.tell_peers(ToPeers::Ending { until_ms, is_paused: false });
+        pauses.when_paused(host, txns, move |core| core.tell_peers(ToPeers::Ending { until_ms, is_paused: true }));
+    }
+    true
+}
+
+/// Whether a running save keeps the node from shutting down. Aborts the save, or cancels the shutdown if the initial AOF is
+/// not written yet.
+fn waits_for_save(core: &Core, options: ShutdownOptions) -> bool {
+    let node = &core.node;
+    let mut rdb = node.persistence.rdb();
+    // With `appendonly no`, BGREWRITEAOF writes a file that is not loaded at startup.
+    let is_rewriting = rdb.running.is_some_and(|running| matches!(running.saving, Saving::Rewrite { .. }));
+    let appends = core.config.appendonly;
+    let is_first = (is_rewriting && appends && !node.persistence.is_founded.load(Ordering::Acquire))
+        || node.persistence.is_to_begin_appending(appends);
+    if is_first && !options.force {
+        // Without a base, a restart would find only the commands appended since logging began.
+        tell_end_failed("Writing initial AOF, can't exit");
+        // Lock order: the shutdown's lock must be taken before the `rdb` lock.
+        drop(rdb);
+        if node.shutdown.abort() {
+            // The coordinator is busy with the rewrite, so the peers executor answers the waiting clients.
+            node.replication.tell(ToPeers::CallOffShutdown);
+        }
+        return true;
+    }
+    let Some(running) = rdb.running else { return false };
+    if !node.persistence.give_up.swap(true, Ordering::Relaxed) {
+        match running.saving {
+            Saving::Background => log::warning("There is a child saving an .rdb. Killing it!"),
+            Saving::Rewrite { .. } => log::warning("There is a child rewriting the AOF. Killing it!"),
+            Saving::Foreground(_) | Saving::Replicas { .. } | Saving::Shutdown | Saving::Reload(_) => {}
+        }
+    }
+    (rdb.scheduled, rdb.after_flush) = (false, false);
+    true
+}

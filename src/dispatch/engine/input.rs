@@ -1,0 +1,488 @@
+//! From received bytes to admitted commands.
+//!
+//! Commands for this core's shard run at once and write their replies straight into the connection's output; others are collected
+//! into one batch per core.
+
+use super::pipeline::{PIPELINE_MAX, Rest};
+use crate::cluster::slot_map::NOT_YET;
+use crate::core::client::Special;
+use crate::core::conditions::Conditions;
+use crate::core::connection::Stall;
+use crate::core::io_queue::Io;
+use crate::core::registry::Registered;
+use crate::core::stalled::WaitsFor;
+use crate::core::timing::tell_error;
+use crate::dispatch::admission::gate::{self, Verdict};
+use crate::dispatch::admission::slots;
+use crate::dispatch::clients::limits;
+use crate::dispatch::host::Host;
+use crate::dispatch::keys::{self, KeyHint};
+use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
+use crate::dispatch::upkeep::evict;
+use crate::dispatch::{Engine, publish};
+use crate::exchange::ConnectionId;
+use crate::protocol::ProtocolError;
+use bytes::Bytes;
+use kvshard::command::KeyUse;
+use kvshard::{Args, Change, Error, Flags};
+
+/// Bytes of output that one connection's commands may produce in a row. Then, or after [`TURN_NANOS_MAX`], their replies are sent
+/// and other connections get their turn.
+const TURN_OUTPUT_MAX: usize = 256 << 10;
+
+impl Engine {
+    /// See [`Pipeline::prefetch_reads`](super::pipeline::Pipeline::prefetch_reads).
+    pub fn prefetch_reads<'a>(&mut self, reads: impl Iterator<Item = (ConnectionId, &'a [u8])>) {
+        self.pipeline.prefetch_reads(&self.host.core, reads);
+    }
+
+    /// Handles bytes received on a connection.
+    pub fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
+        let connection = &mut self.host.core.connections[index];
+        connection.link.last_interaction_ms = self.host.core.now;
+        self.balancer.note_input(index, self.host.core.last_stamp);
+        connection.link.total_net_in += bytes.len() as u64;
+        self.host.core.counters.net_input_bytes += bytes.len() as u64;
+        self.host.core.counters.reads_processed += 1;
+        if connection.link.closing {
+            return;
+        }
+        if connection.link.out.capacity() == 0 {
+            connection.link.out = self.host.core.spare_output.take();
+        }
+        if connection.link.pending_input() == 0 && connection.stall == Stall::None {
+            connection.link.in_hand = bytes.len();
+            connection.link.sends_long = false;
+            let used = self.consume(index, bytes, None);
+            let Some(connection) = self.host.core.connections.get_mut(index) else { return };
+            connection.link.in_hand = 0;
+            if used < bytes.len() {
+                connection.link.query.clear();
+                connection.link.query_at = 0;
+                connection.link.query.extend_from_slice(&bytes[used..]);
+                connection.link.expect_argument(std::mem::take(&mut self.pipeline.missing));
+            }
+        } else {
+            connection.link.reserve_input(bytes.len());
+            connection.link.query.extend_from_slice(bytes);
+            self.input_has_grown(index);
+        }
+    }
+
+    /// Handles `len` bytes that were received straight into a connection's input buffer.
+    pub fn receive_in_place(&mut self, index: ConnectionId, len: usize) {
+        let core = &mut self.host.core;
+        core.connections[index].link.total_net_in += len as u64;
+        core.counters.net_input_bytes += len as u64;
+        self.input_has_grown(index);
+    }
+
+    fn input_has_grown(&mut self, index: ConnectionId) {
+        if !limits::limit_client(&mut self.host.core, index) {
+            limits::limit_input(&mut self.host.core, index);
+            self.continue_input(index);
+        }
+    }
+
+    /// Processes a connection's buffered input.
+    pub fn continue_input(&mut self, index: ConnectionId) {
+        let Some(connection) = self.host.core.connections.get(index) else { return };
+        if connection.stall != Stall::None {
+            return;
+        }
+        self.host.core.tell_held(index);
+        let connection = &mut self.host.core.connections[index];
+        if connection.link.closing || connection.link.pending_input() == 0 {
+            if connection.link.closing {
+                self.host.core.io.push(Io::Close, index);
+            } else if connection.link.input_ended {
+                self.host.core.close(index, true);
+            }
+            return;
+        }
+        let mut query = std::mem::take(&mut connection.link.query);
+        let start = std::mem::take(&mut connection.link.query_at);
+        let used = match connection.link.long_end {
+            end if end > 0 && query.len() >= end => self.consume_long(index, &mut query),
+            _ => start + self.consume(index, &query[start..], None),
+        };
+        let Some(connection) = self.host.core.connections.get_mut(index) else { return };
+        if !connection.link.receiving {
+            self.host.core.io.push(Io::Receive, index);
+        }
+        let has_run_all = connection.stall == Stall::None && !self.pipeline.was_interrupted;
+        let is_over = connection.link.input_ended && has_run_all && !connection.link.closing;
+        // Nothing can have been added meanwhile: input comes through `receive` only.
+        let link = &mut connection.link;
+        link.query = query;
+        link.query_at = used;
+        if used == link.query.len() {
+            (link.query, link.query_at) = (Vec::new(), 0);
+            link.backlog.set(0);
+        } else if used > link.query.len() / 2 {
+            link.query.drain(..used);
+            link.query_at = 0;
+        }
+        link.expect_argument(std::mem::take(&mut self.pipeline.missing));
+        if is_over {
+            self.host.core.close(index, true);
+        }
+    }
+
+    /// Runs the commands in a buffer that was made for a long argument, and that they may keep. Returns how much of `query` is
+    /// consumed.
+    fn consume_long(&mut self, index: ConnectionId, query: &mut Vec<u8>) -> usize {
+        self.host.core.connections[index].link.long_end = 0;
+        let buffer = Bytes::from(std::mem::take(query));
+        let used = self.consume(index, &buffer, Some(&buffer));
+        // An incomplete request may be long, and must not be copied again and again.
+        *query = if used == 0 { buffer.into() } else { buffer[used..].to_vec() };
+        0
+    }
+
+    /// Handles end of input. Commands received before it are still run and answered, unless the client is blocked or paused.
+    pub fn end_input(&mut self, index: ConnectionId) {
+        let connection = &mut self.host.core.connections[index];
+        connection.link.input_ended = true;
+        match connection.stall {
+            Stall::Blocked | Stall::Paused => self.blocked.abandon_wait(&mut self.host, index),
+            // There may be more to run when the stall ends, or in this very turn.
+            _ => self.continue_input(index),
+        }
+        self.settle();
+    }
+
+    /// Runs the commands at the beginning of `input`. Returns the number of bytes consumed. `owner`: see [`Args::owner`].
+    fn consume(&mut self, index: ConnectionId, input: &[u8], owner: Option<&Bytes>) -> usize {
+        let used = self.start_all(index, input, owner);
+        if self.delayed > 0 {
+            self.run_delayed();
+        }
+        used
+    }
+
+    /// [`Engine::consume`], which may leave commands in the shard's queue.
+    #[inline]
+    fn start_all(&mut self, index: ConnectionId, input: &[u8], owner: Option<&Bytes>) -> usize {
+        let mut used = 0;
+        let mut pipeline = std::mem::take(&mut self.pipeline);
+        // A command answered before the client sent this input may have changed the slot map, even within this turn.
+        self.host.core.follow_slots();
+        let mut turn_ends = None;
+        pipeline.was_interrupted = false;
+        while used < input.len() {
+            let (parsed_to, rest) = pipeline.parse(&mut self.host.core, index, input, used);
+            pipeline.fetch_ahead(&self.host.core, index, input);
+            self.host.core.begin_commands();
+            let turn_ends = *turn_ends.get_or_insert(self.host.core.last_stamp + TURN_NANOS_MAX);
+            for at in 0..pipeline.commands.len() {
+                let parsed = pipeline.commands[at];
+                let args = parsed.args(input, &pipeline.inline_text, &pipeline.ranges).within(owner);
+                let done = match slots::is_plainly_here(&self.host.core, index, parsed.key) {
+                    true => self.command(index, parsed.command, args, parsed.key, &mut pipeline.uses),
+                    false => self.command_in_cluster(index, parsed.command, args, parsed.key, &mut pipeline.uses),
+                };
+                self.settle();
+                self.post_if_worthwhile();
+                let Some(connection) = self.host.core.connections.get_mut(index) else {
+                    self.pipeline = pipeline;
+                    return input.len();
+                };
+                if done {
+                    used = parsed.end;
+                }
+                if connection.link.new_output() > TURN_OUTPUT_MAX || self.host.core.last_stamp > turn_ends {
+                    self.end_client_turn(index);
+                }
+                if self.host.core.connections[index].link.closing {
+                    self.pipeline = pipeline;
+                    return input.len();
+                }
+                if self.host.core.connections[index].stall != Stall::None {
+                    pipeline.was_interrupted = true;
+                    break;
+                }
+            }
+            pipeline.scripts_ahead = if pipeline.was_interrupted { 0 } else { (pipeline.scripts_ahead + 1).min(PIPELINE_MAX) };
+            if pipeline.was_interrupted {
+                self.host.core.connections[index].link.parser.reset();
+                break;
+            }
+            used = parsed_to;
+            match rest {
+                Rest::Nothing => {}
+                Rest::Partial(need) => {
+                    pipeline.missing = if need > input.len() - used { need } else { 0 };
+                    break;
+                }
+                Rest::Error(error) => {
+                    self.protocol_error(index, error);
+                    used = input.len();
+                    break;
+                }
+            }
+        }
+        self.pipeline = pipeline;
+        used
+    }
+
+    /// Stalls a client that has used its share of time or output until the next turn, so that other clients get to run.
+    #[cold]
+    fn end_client_turn(&mut self, index: ConnectionId) {
+        let core = &mut self.host.core;
+        let connection = &core.connections[index];
+        if connection.stall == Stall::None && !connection.link.closing && !connection.client.special.has(Special::LOADER) {
+            core.stall(index, WaitsFor::NextTurn);
+        }
+    }
+
+    /// As [`Engine::command`], in a cluster: it may be for another node, or follow ASKING.
+    fn command_in_cluster(
+        &mut self,
+        index: ConnectionId,
+        found: Option<&'static Registered>,
+        args: Args<'_>,
+        key: Option<KeyHint>,
+        uses: &mut Vec<KeyUse>,
+    ) -> bool {
+        let asks = self.host.core.connections[index].client.special.has(Special::ASKS);
+        if asks {
+            self.host.core.connections[index].client.begin_asked();
+        }
+        let is_judged = |command: &&'static Registered| {
+            slots::may_be_elsewhere(&self.host.core, command, key)
+                && !slots::is_import(&self.host.core, command, key)
+                && gate::check_form(command, args).is_ok()
+        };
+        let refused = found.filter(is_judged).and_then(|command| Some((command, self.redirection(index, command, args)?)));
+        let started = match refused {
+            None => self.command(index, found, args, key, uses),
+            Some((_, NOT_YET)) => {
+                self.host.core.stall(index, WaitsFor::Retry);
+                false
+            }
+            Some((command, error)) => {
+                self.redirect(index, command, &error);
+                true
+            }
+        };
+        if let Some(connection) = self.host.core.connections.get_mut(index).filter(|_| asks) {
+            connection.client.end_asked(started);
+        }
+        started
+    }
+
+    /// Admits and starts one command. False: it was not started and must be retried later.
+    #[inline]
+    fn command(
+        &mut self,
+        index: ConnectionId,
+        found: Option<&'static Registered>,
+        args: Args<'_>,
+        key: Option<KeyHint>,
+        uses: &mut Vec<KeyUse>,
+    ) -> bool {
+        let Some(command) = found.or_else(|| self.find_by_original_name(index, args)) else {
+            if gate::is_http(args.at(0)) {
+                self.drop_http(index);
+            } else {
+                self.refuse(index, None, &gate::unknown_command(args, self.host.core.config.redis_version));
+            }
+            return true;
+        };
+        if let Err(error) = gate::check_form(command, args) {
+            // An unknown subcommand is not counted in any command's statistics.
+            let is_known = command.subcommands.is_empty() || args.len() < 2;
+            self.refuse(index, is_known.then_some(command), &error);
+            return true;
+        }
+        let connection = &self.host.core.connections[index];
+        let is_gated =
+            connection.client.special.0 != 0 || self.host.core.has_conditions || connection.client.transaction.is_some();
+        if is_gated && let Some(is_done) = self.stop_at_gate(index, command, args, key) {
+            return is_done;
+        }
+        if command.flags().any(keys::MAY_WRITE | Flags::RUNS_QUEUE) {
+            let connection = &mut self.host.core.connections[index];
+            connection.link.may_have_written |=
+                !self.host.core.conditions.read_only && gate::runs_any(connection, command, keys::MAY_WRITE);
+        }
+        let started = self.start(index, command, args, key, uses);
+        // Monitors see EXEC after the commands that it runs.
+        if started && self.host.core.conditions.monitored && !command.flags().has(Flags::RUNS_QUEUE) {
+            publish::feed_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
+        }
+        started
+    }
+
+    /// Does what the gate decides, unless the command may run. Then returns whether the command is done, as [`Engine::command`] does.
+    #[cold]
+    fn stop_at_gate(
+        &mut self,
+        index: ConnectionId,
+        command: &'static Registered,
+        args: Args<'_>,
+        key: Option<KeyHint>,
+    ) -> Option<bool> {
+        let (verdict, core) = (self.check_gate(index, command, args, key), &mut self.host.core);
+        let refusal = match verdict {
+            Verdict::Run => {
+                if core.conditions.is_leased {
+                    gate::note_write(core, index, command);
+                }
+                return None;
+            }
+            Verdict::Queue => {
+                self.queue(index, command, args);
+                return Some(true);
+            }
+            Verdict::Refuse(error) => Ok(error),
+            Verdict::Redirect => gate::redirect_to_primary(core).ok_or(WaitsFor::Retry),
+            Verdict::Deny(denied) => Ok(gate::deny(core, index, command, args, denied)),
+            Verdict::Pause => Err(if core.conditions.is_throttled { WaitsFor::ThrottleEnd } else { WaitsFor::PauseEnd }),
+            Verdict::Soon => Err(WaitsFor::Retry),
+        };
+        match &refusal {
+            Ok(error) => self.refuse(index, Some(command), error),
+            Err(what) => core.stall(index, *what),
+        }
+        Some(refusal.is_ok())
+    }
+
+    #[cold]
+    fn redirection(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> Option<Error> {
+        let Host { core, queue, .. } = &mut self.host;
+        let reads_replica = core.connections[index].client.session.reads_replica;
+        let script_writes = reads_replica && command.is_script() && self.scripts.declares_writes(core, command, args);
+        slots::redirection(core, queue.locks(), index, command, args, script_writes)
+    }
+
+    /// Looks up a renamed command by its original name, for commands from a file or the primary's stream.
+    #[cold]
+    fn find_by_original_name(&self, index: ConnectionId, args: Args<'_>) -> Option<&'static Registered> {
+        let is_loader = self.host.core.connections[index].client.special.has(Special::LOADER);
+        if is_loader { self.host.core.node.registry.find_written(args) } else { None }
+    }
+
+    #[cold]
+    fn check_gate(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) -> Verdict {
+        let (Host { core, mesh, queue, evictor, .. }, scripts) = (&mut self.host, &mut self.scripts);
+        let special = core.connections[index].client.special;
+        if special.has(Special::CACHING) {
+            core.pass_caching(index, core.connections[index].client.last_command);
+        }
+        if !special.has(Special::LOADER) {
+            core.refresh_if_refusing();
+        }
+        let mut verdict = gate::check(&core.connections[index], command, args, core.conditions);
+        if verdict == Verdict::Pause
+            && core.conditions.paused == Some(true)
+            && scripts.client_only_reads(core, index, command, args)
+        {
+            verdict = gate::check(&core.connections[index], command, args, Conditions { paused: None, ..core.conditions });
+        }
+        if core.has_conditions
+            && matches!(verdict, Verdict::Run | Verdict::Queue)
+            && let Some(error) = scripts.refusal_in_transaction(core, index, command, args)
+        {
+            return Verdict::Refuse(error);
+        }
+        let needs_memory = match verdict {
+            _ if !core.conditions.memory_limited => false,
+            Verdict::Run => gate::runs_any(&core.connections[index], command, Flags::DENYOOM),
+            Verdict::Queue if core.config.has(Change::QueuesReadsWithoutMemory) => {
+                command.flags().has(Flags::DENYOOM) || (command.is_script() && scripts.needs_memory(core, command, args))
+            }
+            // Any command queued for EXEC takes memory.
+            Verdict::Queue => true,
+            _ => false,
+        };
+        if !needs_memory {
+            return verdict;
+        }
+        // The core that gets the command in a batch frees memory itself.
+        let is_batched = core.connections[index].joined.is_none() && verdict == Verdict::Run;
+        if is_batched && key.is_some_and(|key| core.hasher.shard_of(key.slot) != core.id) && !evict::has_backlog(core) {
+            return verdict;
+        }
+        match evictor.free_memory_or_wait(core, mesh, queue.locks()) {
+            _ if special.has(Special::LOADER) => verdict,
+            None => Verdict::Soon,
+            Some(headroom) => evict::refusal_for(core, headroom).map_or(verdict, Verdict::Refuse),
+        }
+    }
+
+    /// Closes the connection of a client that sends HTTP, and logs a rate-limited warning.
+    #[cold]
+    fn drop_http(&mut self, index: ConnectionId) {
+        let core = &mut self.host.core;
+        if core.now - self.http_warned_ms > gate::HTTP_WARNING_PAUSE_MS {
+            crate::observe::log::warning(gate::HTTP_WARNING);
+            self.http_warned_ms = core.now;
+        }
+        core.close(index, false);
+    }
+
+    /// Replies an error to a command that was not run.
+    #[cold]
+    pub(super) fn refuse(&mut self, index: ConnectionId, command: Option<&'static Registered>, error: &Error) {
+        if let Some(command) = command {
+            self.host.core.counters.commands[command.index].rejected += 1;
+        }
+        let session = self.host.core.connections[index].client.session;
+        if session.is_loader {
+            tell_error(
+                &mut self.host.core.counters,
+                session.client,
+                command.map_or("<unknown>", |command| command.spec.name),
+                error.text().as_bytes(),
+            );
+        }
+        if self.host.core.connections[index].client.special.has(Special::CACHING) {
+            self.host.core.pass_caching(index, command);
+        }
+        if command.is_some_and(|command| command.flags().has(Flags::RUNS_QUEUE)) {
+            return self.abort_exec(index, error);
+        }
+        if let Some(transaction) = &mut self.host.core.connections[index].client.transaction {
+            transaction.failed |= transaction.open;
+        }
+        self.host.core.reply_with(index, |reply| reply.error(error));
+    }
+
+    /// Replies with a cluster error. If the command belongs to a transaction, none of the transaction runs.
+    #[cold]
+    fn redirect(&mut self, index: ConnectionId, command: &'static Registered, error: &Error) {
+        self.host.core.counters.commands[command.index].rejected += 1;
+        let client = &mut self.host.core.connections[index].client;
+        if command.flags().has(Flags::RUNS_QUEUE) {
+            let watched = client.transaction.take().map(|transaction| transaction.watched).unwrap_or_default();
+            client.special.set(Special::TRANSACTION, false);
+            let id = client.id();
+            self.host.forget_watched(id, &watched);
+        } else if let Some(transaction) = &mut client.transaction {
+            transaction.failed |= transaction.open;
+        }
+        self.host.core.reply_with(index, |reply| reply.error(error));
+    }
+
+    #[cold]
+    fn protocol_error(&mut self, index: ConnectionId, error: ProtocolError) {
+        let core = &mut self.host.core;
+        let connection = &mut core.connections[index];
+        let text = error.text();
+        crate::observe::log::verbose(&format!(
+            "Protocol error ({text}) from client: id={} addr={}",
+            connection.client.id().0,
+            connection.link.peer
+        ));
+        if text.is_empty() {
+            core.counters.query_buffer_limit_disconnections += 1;
+        }
+        let mut out = Vec::new();
+        error.write_reply(&mut out);
+        core.counters.replied(&out);
+        core.append_reply(index, &out);
+        core.close(index, true);
+    }
+}

@@ -1,0 +1,255 @@
+//! Messages from other cores and from other threads: which room gets each.
+
+use crate::cluster::slot_map::NOT_YET;
+use crate::core::connection::GroupKind;
+use crate::core::stalled::WaitsFor;
+use crate::dispatch::control::saves;
+use crate::dispatch::host;
+use crate::dispatch::host::Host;
+use crate::dispatch::mesh::batch::{Batch, Item, Replies};
+use crate::dispatch::mesh::message::{Answer, MeshRequest, Message, PauseId};
+use crate::dispatch::mesh::pending::Caller;
+use crate::dispatch::offload::Completion;
+use crate::dispatch::replay::apply::ReceivedPart;
+use crate::dispatch::replay::loading::BYTES_A_TURN;
+use crate::dispatch::txn::Wake;
+use crate::dispatch::txn::task::Body;
+use crate::dispatch::{Engine, clients, cluster};
+use crate::exchange::coordinator::ToCore;
+use crate::exchange::peers::ToPeers;
+use kvshard::{Args, ShardId};
+
+impl Engine {
+    /// Takes the messages that have arrived, for [`Engine::read_mail`]. Returns their end; `None`: there is nothing to do.
+    #[inline]
+    pub fn collect_mail(&mut self) -> Option<u64> {
+        (self.host.mesh.has_mail() || self.has_left_work()).then(|| self.host.mesh.receive())
+    }
+
+    /// Handles the messages up to `end`. False: the slice is over before that.
+    pub fn read_mail(&mut self, end: u64) -> bool {
+        self.read_messages(end, |_| true);
+        self.host.mesh.has_handled(end)
+    }
+
+    /// Handles the messages at the head of the mailbox that [take little time](Message::is_light). Whoever waits for them gets the
+    /// answer with the end of this slice.
+    pub fn read_light_mail(&mut self) {
+        if let Some(end) = self.collect_mail() {
+            self.host.begin_slice();
+            self.read_messages(end, Message::is_light);
+        }
+    }
+
+    /// Handles the messages up to `end`, or up to the first that does not `fit`, while the slice lasts.
+    fn read_messages(&mut self, end: u64, fits: impl Fn(&Message) -> bool) {
+        // The senders may have used a newer slot map.
+        self.host.core.follow_slots();
+        self.settle();
+        while let Some((from, message)) = self.host.next_message(end, &fits) {
+            match message {
+                Message::Request(request) => self.handle_request(from, request),
+                Message::Answer(answer) => self.handle_answer(from, answer),
+            }
+            self.settle();
+            if self.host.is_slice_over() {
+                break;
+            }
+        }
+        self.host.serve_left();
+        self.settle();
+        self.resume_stalled(|what| matches!(what, WaitsFor::Credit | WaitsFor::Replies));
+    }
+
+    fn handle_request(&mut self, from: ShardId, request: MeshRequest) {
+        match request {
+            MeshRequest::Batch(batch) if batch.has_scripts => self.run_batch_with_scripts(from, batch),
+            MeshRequest::CloseGate(pause) => self.close_gate(pause),
+            MeshRequest::GateClosed(pause) => self.pauses.gate_closed(&mut self.host, pause),
+            MeshRequest::Adopt(adopted) => clients::adopt(&mut self.host.core, *adopted),
+            MeshRequest::Arrive(connection) => self.balancer.arrive(&mut self.host, connection),
+            MeshRequest::Job { .. } | MeshRequest::Tell(_) => {
+                // The job may measure memory.
+                self.pipeline.trim();
+                self.host.handle(from, request);
+            }
+            _ => self.host.handle(from, request),
+        }
+    }
+
+    pub(super) fn handle_answer(&mut self, from: ShardId, answer: Answer) {
+        let (host, txns) = (&mut self.host, &mut self.txns);
+        match answer {
+            Answer::Batch(mut batch) => {
+                host.slice.command.note(batch.nanos, batch.items.len());
+                host.take_replies(from, &mut batch.replies);
+                host.mesh.reuse(batch);
+            }
+            Answer::Replies(mut replies) => host.take_replies(from, &mut replies),
+            Answer::Fragments(fragments) => self.groups.fragments_returned(host, txns, from, fragments),
+            Answer::Granted(grant) => txns.shard_has_answered(host, grant.id, Some(*grant)),
+            Answer::Refused { id } => txns.shard_has_answered(host, id, None),
+            Answer::Confirmed { id } => txns.confirmed(host, id),
+            Answer::GatesClosed(pause) => self.pauses.gates_closed(host, txns, pause),
+            Answer::JobDone { target, result, nanos } => self.gatherings.job_done(host, target, result, nanos),
+            Answer::Served { client, reply, slow } => self.blocked.served(host, client, &reply, slow),
+            Answer::Ready { waiter } => {
+                if let Some((index, command)) = self.blocked.ready(&mut host.core, &waiter) {
+                    txns.retry_blocked(host, index, command, &waiter);
+                }
+            }
+            Answer::Invalidated(news) => news.into_iter().for_each(|news| host.core.invalidate(news)),
+        }
+    }
+
+    fn run_batch_with_scripts(&mut self, from: ShardId, mut batch: Box<Batch>) {
+        let began = self.host.begin_batch(&batch);
+        while let Some((item, span)) = self.host.run_items(from, &mut batch, began) {
+            let start = batch.replies.len();
+            self.run_script_item(&item, batch.args.args(span), &mut batch.replies);
+            self.host.mesh.produced(from, batch.replies.len() - start);
+        }
+        self.host.end_batch(from, batch, began);
+    }
+
+    /// Runs a script on this core's shard for a connection of any core.
+    pub(super) fn run_script_item(&mut self, item: &Item, args: Args<'_>, replies: &mut Replies) {
+        let (caller, command) = (Caller::elsewhere(item.origin, item.session), item.command);
+        match self.host.refusal_of_item(item, args) {
+            // The pause before a handover lets scripts pass that only read. A transaction can wait for the outcome.
+            Some(NOT_YET) if item.may_restart => {
+                self.txns.begin_on_all(&mut self.host, Body::of_command(caller, command, args.to_buf(), None))
+            }
+            Some(error) => host::refuse_item(&mut self.host.core, item, &error, replies),
+            None => {
+                let call = self.scripts.look_up(&mut self.host.core, command, args);
+                if let Some(mut reply) = self.run_script(caller, (command, args), call, item.key) {
+                    replies.push(item.origin, &mut reply);
+                    self.scripts.cache.recycle(reply);
+                }
+            }
+        }
+    }
+
+    /// Closes this core's gate to the commands that a new pause covers, and notifies the other cores.
+    fn close_gate(&mut self, pause: PauseId) {
+        self.host.core.refresh_conditions();
+        GroupKind::ALL.into_iter().for_each(|kind| self.groups.close(&mut self.host, &mut self.txns, kind));
+        let others = ShardId::all(self.host.core.node.cores).filter(|&core| core != self.host.core.id);
+        others.for_each(|core| self.host.mesh.request(core, MeshRequest::GateClosed(pause)));
+    }
+
+    /// Gives the open groups their place in the order. They leave with the next post.
+    #[inline]
+    pub fn close_groups(&mut self) {
+        for kind in GroupKind::ALL {
+            if self.groups.is_due(&self.txns, kind) {
+                self.groups.close(&mut self.host, &mut self.txns, kind);
+            }
+        }
+    }
+
+    /// Posts the requests so far if they are expected to take a slice, amid a client's input.
+    #[inline]
+    pub(super) fn post_if_worthwhile(&mut self) {
+        if self.host.slice.is_filled_by(self.host.slice.command.of(self.host.mesh.unposted_commands()))
+            && self.host.mesh.may_post_early()
+        {
+            self.post_amid_input();
+        }
+    }
+
+    /// Posts the requests so far, and wakes the cores that are worth it.
+    #[inline(never)]
+    pub(super) fn post_amid_input(&mut self) {
+        self.groups.close(&mut self.host, &mut self.txns, GroupKind::Fragments);
+        if self.host.mesh.may_post_early() {
+            self.host.mesh.post_requests();
+            while let Some(core) = self.balancer.next_to_wake(&mut self.host, true) {
+                self.host.mesh.wake_of(core).into_iter().for_each(|wake| wake.wake_from_outside());
+            }
+        }
+    }
+
+    /// Whether nothing that this core has begun is still under way between the cores.
+    pub fn has_finished_work(&self) -> bool {
+        let Host { mesh, log, .. } = &self.host;
+        !mesh.awaits_answers() && !mesh.has_outgoing() && !log.has_releases() && !self.txns.has_granted() && !self.has_left_work()
+    }
+
+    /// Handles the messages in the inbox. True if there were any.
+    pub fn read_inbox(&mut self) -> bool {
+        let mut any = false;
+        while let Some(message) = self.host.core.next_message() {
+            match message {
+                ToCore::Append { segment, done } => {
+                    self.host.core.log.switch(Some(*segment), self.host.core.config.aof_timestamp_enabled);
+                    // No client writes yet, but the shard may be away for a pause.
+                    let records_effects = self.host.core.records_effects();
+                    self.host.core.shard.iter_mut().for_each(|shard| shard.effects.enabled = records_effects);
+                    drop(done);
+                }
+                ToCore::StopAppending { done } => saves::stop_appending(&mut self.host, &mut self.txns, Some(done)),
+                ToCore::Segments(opened) => self.txns.segments_opened(&mut self.host, opened),
+                ToCore::Apply { bytes, end } => self.applier.push(ReceivedPart { bytes, end }),
+                ToCore::Mark(mark) => self.host.log.mark_logs(&mut self.host.core, &mut self.host.mesh, mark),
+                ToCore::ForgetStream => self.applier.forget(&mut self.host, &mut self.blocked),
+                ToCore::Connect { socket, peer, local } => {
+                    clients::adopt_monitor(&mut self.host.core, &mut self.host.mesh, socket, peer, local)
+                }
+                ToCore::Probe { answer } => drop(answer.try_send(self.admission())),
+                ToCore::Configure => self.host.core.apply_config(self.host.core.node.current_config()),
+                ToCore::Load(load) => self.loader.push(load),
+                ToCore::Published { operation, reply } => self.gatherings.peers_have_answered(&mut self.host, operation, reply),
+                ToCore::Offloaded => self.take_completion(),
+                ToCore::TellSlots => cluster::report_slots(&mut self.host),
+                ToCore::DropKeys(slots) => self.cluster.drop_keys(&self.host.core, &slots),
+                ToCore::DropAllKeys => cluster::drop_all_keys(&mut self.host, &mut self.txns),
+                ToCore::CloseClient(id) => {
+                    self.host.core.connection_of(id).into_iter().for_each(|index| self.host.core.close(index, false))
+                }
+                ToCore::Export(what) => self.cluster.export(&self.host.core, what),
+                ToCore::Reply { to, reply } => self.blocked.answered_elsewhere(&mut self.host.core, to, &reply),
+                ToCore::Publish { is_shard, channel, message } => drop(self.host.core.deliver(is_shard, &channel, &message)),
+            }
+            self.settle();
+            any = true;
+        }
+        any | self.continue_loading()
+    }
+
+    /// Handles the result that a [`ToCore::Offloaded`] announces.
+    fn take_completion(&mut self) {
+        match self.host.offloads.take() {
+            Completion::Command(id, offloaded) => self.txns.wake(id, Wake::Offloaded(offloaded)),
+            Completion::Transfer(operation, transfer) => {
+                self.host.core.tell_peers(ToPeers::Migrate { transfer, core: self.host.core.id, operation });
+            }
+            Completion::Snapshot { entry, copy } => self.cluster.finish_snapshot(&mut self.host, entry, copy),
+        }
+    }
+
+    /// Runs the steps of a load, as far as they can run and this turn's budget lasts. True if any has run.
+    fn continue_loading(&mut self) -> bool {
+        let (mut any, mut spent_bytes) = (false, 0);
+        while spent_bytes < BYTES_A_TURN
+            && let Some((load, bytes)) = self.loader.next_step(&mut self.host)
+        {
+            if let Some(index) = self.loader.run(&mut self.host, &mut self.blocked, &mut self.txns, load) {
+                self.continue_input(index);
+                self.loader.check_client(&self.host.core);
+            }
+            self.settle();
+            (any, spent_bytes) = (true, spent_bytes + bytes);
+        }
+        any
+    }
+
+    /// Continues applying the primary's stream. True if it made progress.
+    #[inline]
+    pub fn apply_stream(&mut self) -> bool {
+        let (has_advanced, input) = self.applier.advance(&mut self.host.core);
+        input.into_iter().for_each(|index| self.continue_input(index));
+        has_advanced
+    }
+}

@@ -1,0 +1,151 @@
+//! Connects the rooms of one core. The reactor feeds the engine bytes, completions and time, and performs the work that it queues:
+//! output to send, connections to close, cores to wake.
+//!
+//! A client's command takes this way: [`input`] parses and admits it, the [router](super::route) decides where it runs, and
+//! [`start`] sends it there. After each command, message and step of a turn, [`Engine::settle`] hands the rooms what they have left
+//! to each other.
+
+mod exec;
+mod input;
+mod mail;
+pub mod pipeline;
+mod probe;
+mod start;
+#[cfg(test)]
+mod tests;
+mod turn;
+#[cfg(test)]
+mod under_way;
+
+use crate::core::Core;
+use crate::dispatch::clients;
+use crate::dispatch::clients::balance::Balancer;
+use crate::dispatch::clients::blocked::{self, BlockedClients};
+use crate::dispatch::clients::limits::Watchdog;
+use crate::dispatch::cluster::MovingSlots;
+use crate::dispatch::control::saves::Saves;
+use crate::dispatch::group::Groups;
+use crate::dispatch::host::Host;
+use crate::dispatch::mesh::Mesh;
+use crate::dispatch::mesh::message::Event;
+use crate::dispatch::node::gather::Gatherings;
+use crate::dispatch::pause::Pauses;
+use crate::dispatch::replay::apply::Applier;
+use crate::dispatch::replay::loading::Loader;
+use crate::dispatch::script::ScriptRunner;
+use crate::dispatch::txn::task::NodeTask;
+use crate::dispatch::txn::{Transactions, Wake};
+use crate::exchange::ConnectionId;
+use pipeline::Pipeline;
+use std::os::fd::OwnedFd;
+
+pub struct Engine {
+    pub host: Host,
+    pub balancer: Balancer,
+    blocked: BlockedClients,
+    watchdog: Watchdog,
+    gatherings: Gatherings,
+    scripts: ScriptRunner,
+    txns: Transactions,
+    pauses: Pauses,
+    groups: Groups,
+    saves: Saves,
+    loader: Loader,
+    applier: Applier,
+    cluster: MovingSlots,
+    pipeline: Pipeline,
+    /// How many commands of the input that is being read wait in the shard's queue for its end.
+    delayed: usize,
+    /// Replies of node commands are written here before they go to their connection, and dropped replies are.
+    reply: Vec<u8>,
+    /// When the warning about an HTTP client was last logged, and when the files of TLS were last looked at; milliseconds since 1970.
+    http_warned_ms: i64,
+    certificates_seen_ms: i64,
+}
+
+impl Engine {
+    pub fn new(core: Core, mesh: Mesh) -> Self {
+        let (balancer, blocked, watchdog, gatherings, txns, pauses, groups) = Default::default();
+        let (saves, loader, applier, cluster, pipeline, delayed, reply, http_warned_ms, certificates_seen_ms) =
+            Default::default();
+        let (scripts, host) = (ScriptRunner::new(&core.config), Host::new(core, mesh));
+        Engine {
+            host,
+            balancer,
+            blocked,
+            watchdog,
+            gatherings,
+            scripts,
+            txns,
+            pauses,
+            groups,
+            saves,
+            loader,
+            applier,
+            cluster,
+            pipeline,
+            delayed,
+            reply,
+            http_warned_ms,
+            certificates_seen_ms,
+        }
+    }
+
+    /// Does the work that the rooms have left to each other, and all that follows from it.
+    #[inline]
+    fn settle(&mut self) {
+        if self.has_left_work() {
+            self.do_left_work();
+        }
+    }
+
+    #[inline]
+    fn has_left_work(&self) -> bool {
+        self.host.has_left_work() | self.txns.has_ready()
+    }
+
+    #[inline(never)]
+    fn do_left_work(&mut self) {
+        loop {
+            if !self.host.core.to_unblock.is_empty() {
+                self.blocked.release_claimed(&mut self.host);
+            } else if let Some(event) = self.host.mesh.next_event() {
+                self.handle_event(event);
+            } else if let Some((item, args, mut replies)) = self.host.begin_granted_script() {
+                self.run_script_item(&item, args.args(), &mut replies);
+                self.host.end_granted_script(&item, replies);
+            } else if !self.txns.has_ready() {
+                return;
+            } else if let Some((query, parent)) = self.txns.run_next(&mut self.host, &mut self.scripts) {
+                self.gatherings.begin(&mut self.host, query, Some(parent));
+            }
+        }
+    }
+
+    fn handle_event(&mut self, event: Event) {
+        let host = &mut self.host;
+        match event {
+            Event::Answer(answer) => self.handle_answer(self.host.core.id, answer),
+            Event::BlockedOn { from, origin, wait, waiter } => self.blocked.waits_elsewhere(host, from, origin, wait, &waiter),
+            Event::Blocked { index, command, wait, waiter, shards } => {
+                let blocked = blocked::on_keys(&host.core, command, wait, waiter, shards);
+                self.blocked.set_blocked(host, index, blocked);
+            }
+            Event::Gathered { txn, reply } => self.txns.wake(txn, Wake::Gathered(reply)),
+            Event::Deferred { caller, reply } => self.gatherings.defer(host, caller, reply),
+            Event::Settled { caller, reply } => self.pauses.begin(host, &mut self.txns, NodeTask::Reply(caller, reply)),
+            Event::ReplayFailed { index, command, reply } => {
+                self.loader.node_command_failed(&mut host.core, index, command, &reply)
+            }
+        }
+    }
+
+    /// Forgets a connection whose socket is gone or about to go. `socket`: it goes to the peers executor with the connection.
+    pub fn end_connection(&mut self, index: ConnectionId, socket: Option<OwnedFd>) {
+        match socket {
+            Some(socket) => clients::hand_to_peers(&mut self.host, &mut self.blocked, index, socket),
+            None => clients::connection_ended(&mut self.host, &mut self.blocked, index),
+        }
+        self.settle();
+    }
+}

@@ -1,0 +1,204 @@
+//! Parses a connection's input ahead of its execution, and prefetches the keys of the commands.
+//!
+//! The bytes of one read are parsed first, up to [`PIPELINE_MAX`] commands at a time, so that the table memory for all their keys
+//! can be prefetched; then the commands run in order.
+//!
+//! A client without pipelines sends one command per read, and its lookup would wait for two cache misses in a row: the table's
+//! chunk, then the entry. A busy core has reads of several connections at hand, so it fetches all their first keys before it
+//! runs any command, and the misses overlap. Cost: the first command of each read is parsed and hashed twice. Prefetching has no
+//! effect on any reply.
+
+use crate::core::Core;
+use crate::core::client::Special;
+use crate::core::registry::Registered;
+use crate::dispatch::keys::{self, KeyHint};
+use crate::exchange::ConnectionId;
+use crate::protocol::{self, Limits, Parsed, Parser, ProtocolError};
+use kvshard::Args;
+use kvshard::command::KeyUse;
+use kvshard::table::Place;
+
+/// Commands that are parsed ahead of the first one's execution.
+pub const PIPELINE_MAX: usize = 64;
+/// Commands parsed ahead after a script and a stall, on a multi-core node: the next script may stall the connection too, and all
+/// commands after it are then parsed again.
+const SCRIPTS_AHEAD_MIN: usize = 2;
+/// Capacity, in argument positions, that the pipeline's buffers may keep from one cron run to the next.
+const RANGES_KEPT_MAX: usize = 4096;
+
+/// Most reads whose keys are prefetched together; more misses than these cannot overlap.
+pub const READS_MAX: usize = 32;
+
+/// Parsed commands on their way to execution; memory reused from turn to turn.
+#[derive(Default)]
+pub struct Pipeline {
+    parse_args: protocol::Args,
+    pub(super) commands: Vec<ParsedCommand>,
+    pub(super) ranges: Vec<(u32, u32)>,
+    pub(super) inline_text: Vec<u8>,
+    pub(super) uses: Vec<KeyUse>,
+    /// Commands whose field or member is being prefetched, with the member's table position if the value is large.
+    members: Vec<(usize, Option<Place>)>,
+    /// Bytes still missing from the input's last argument, if that is more than its request has received so far; otherwise 0.
+    pub(super) missing: usize,
+    /// Commands to parse ahead after a script. Grows as long as no connection stalls.
+    pub(super) scripts_ahead: usize,
+    /// The latest input was left because its connection stalled. The stall may have ended since; the connection is then resumed.
+    pub(super) was_interrupted: bool,
+}
+
+/// One parsed command: where its bytes and ranges are, and what is known about it.
+#[derive(Clone, Copy)]
+pub struct ParsedCommand {
+    start: usize,
+    pub end: usize,
+    ranges: (usize, usize),
+    is_inline: bool,
+    pub command: Option<&'static Registered>,
+    pub key: Option<KeyHint>,
+}
+
+impl ParsedCommand {
+    #[inline]
+    pub fn args<'a>(&self, input: &'a [u8], inline_text: &'a [u8], ranges: &'a [(u32, u32)]) -> Args<'a> {
+        let bytes = if self.is_inline { inline_text } else { &input[self.start..self.end] };
+        Args::new(bytes, &ranges[self.ranges.0..self.ranges.1])
+    }
+}
+
+/// What follows the last whole command of the input.
+pub enum Rest {
+    Nothing,
+    /// An incomplete request, with the number of bytes that its current argument still needs, if known.
+    Partial(usize),
+    Error(ProtocolError),
+}
+
+impl Pipeline {
+    /// Frees buffers that unusually long requests have enlarged.
+    pub fn trim(&mut self) {
+        self.parse_args.trim();
+        if self.ranges.capacity() > RANGES_KEPT_MAX {
+            self.ranges = Vec::new();
+        }
+        if self.uses.capacity() > RANGES_KEPT_MAX {
+            self.uses = Vec::new();
+        }
+    }
+
+    /// Parses whole commands from `input[from..]`. Returns where it stopped, and why.
+    pub fn parse(&mut self, core: &mut Core, index: ConnectionId, input: &[u8], from: usize) -> (usize, Rest) {
+        self.commands.clear();
+        self.ranges.clear();
+        let connection = &mut core.connections[index];
+        let authenticated = !connection.client.special.has(Special::UNAUTHENTICATED);
+        let config = &core.config;
+        let limits = match connection.client.special.has(Special::LOADER) {
+            true => Limits::new(u64::MAX, u64::MAX, true),
+            false => Limits::new(config.proto_max_bulk_len, config.client_query_buffer_limit, authenticated),
+        };
+        let most = match connection.client.last_command {
+            // AUTH changes the protocol limits, so commands are parsed one at a time until then.
+            _ if !authenticated => 1,
+            Some(last) if core.node.cores > 1 && last.is_script() => SCRIPTS_AHEAD_MIN.max(self.scripts_ahead),
+            _ => PIPELINE_MAX,
+        };
+        let mut at = from;
+        while at < input.len() && self.commands.len() < most {
+            match connection.link.parser.parse(&input[at..], &limits, &mut self.parse_args) {
+                Parsed::Incomplete { need } => return (at, Rest::Partial(need)),
+                Parsed::Empty { consumed } => at += consumed,
+                Parsed::Fatal(error) => return (at, Rest::Error(error)),
+                Parsed::Command { consumed } => {
+                    let first = self.ranges.len();
+                    self.ranges.extend_from_slice(self.parse_args.ranges());
+                    let is_inline = self.parse_args.is_inline();
+                    let ranges = (first, self.ranges.len());
+                    self.commands.push(ParsedCommand {
+                        start: at,
+                        end: at + consumed,
+                        ranges,
+                        is_inline,
+                        command: None,
+                        key: None,
+                    });
+                    at += consumed;
+                    if is_inline {
+                        // The words are in the parser's own text, which the next request overwrites.
+                        self.inline_text.clear();
+                        self.inline_text.extend_from_slice(self.parse_args.bytes(input));
+                        break;
+                    }
+                }
+            }
+        }
+        (at, Rest::Nothing)
+    }
+
+    /// Looks up the commands, hashes their keys, and prefetches the keys' memory.
+    #[inline]
+    pub fn fetch_ahead(&mut self, core: &Core, index: ConnectionId, input: &[u8]) {
+        let Pipeline { commands, ranges, inline_text, members, .. } = self;
+        let several = commands.len() > 1;
+        let hasher = &core.hasher;
+        let own = core.id;
+        // Prefetching gains nothing for a single command.
+        let db = core.shard.as_deref().filter(|_| several).map(|shard| &shard.dbs()[core.connections[index].client.db()]);
+        members.clear();
+        for (position, parsed) in commands.iter_mut().enumerate() {
+            let args = parsed.args(input, inline_text, ranges);
+            parsed.command = core.node.registry.find(args);
+            let Some(command) = parsed.command else { continue };
+            parsed.key = keys::only_key(command, args, hasher);
+            let Some(key) = parsed.key else { continue };
+            if let Some(db) = db.filter(|_| hasher.shard_of(key.slot) == own) {
+                db.prefetch(&key.without_name());
+                if command.spec.member_at > 0 {
+                    members.push((position, None));
+                }
+            }
+        }
+        let Some(db) = db else { return };
+        let own_keys = commands.iter().filter_map(|parsed| parsed.key).filter(|key| hasher.shard_of(key.slot) == own);
+        own_keys.for_each(|key| db.prefetch_entry(&key.without_name()));
+        // For large values, also prefetch the fields and members that the commands name.
+        let named = |position: usize| {
+            let parsed: &ParsedCommand = &commands[position];
+            let args = parsed.args(input, inline_text, ranges);
+            (parsed.key.map(|key| key.key(args)), parsed.command.and_then(|command| args.get(command.spec.member_at)))
+        };
+        for (position, place) in members.iter_mut() {
+            if let (Some(key), Some(member)) = named(*position) {
+                *place = db.prefetch_member(&key, member);
+            }
+        }
+        for &(position, place) in members.iter() {
+            if let (Some(place), (Some(key), _)) = (place, named(position)) {
+                db.prefetch_member_block(&key, place);
+            }
+        }
+    }
+
+    /// Prefetches the key of each read's first command, if this core owns it. `reads`: connection index and received bytes.
+    pub fn prefetch_reads<'a>(&mut self, core: &Core, reads: impl Iterator<Item = (ConnectionId, &'a [u8])>) {
+        let Some(shard) = core.shard.as_deref() else { return };
+        let limits = Limits::new(u64::MAX, u64::MAX, true);
+        let (mut wanted, mut count) = ([None; READS_MAX], 0);
+        for (index, bytes) in reads.take(READS_MAX) {
+            // With pending input the read may begin in the middle of a command, and with TLS it is still encrypted.
+            let connection = core.connections.get(index).filter(|c| c.link.pending_input() == 0 && c.link.tls.is_none());
+            let Some(connection) = connection else { continue };
+            let Parsed::Command { .. } = Parser::new().parse(bytes, &limits, &mut self.parse_args) else { continue };
+            let args = Args::new(self.parse_args.bytes(bytes), self.parse_args.ranges());
+            let hint = core.node.registry.find(args).and_then(|command| keys::only_key(command, args, &shard.hasher));
+            if let Some(hint) = hint.filter(|hint| shard.hasher.shard_of(hint.slot) == core.id) {
+                wanted[count] = Some((&shard.dbs()[connection.client.db()], hint));
+                count += 1;
+            }
+        }
+        // Each stage is a tight loop: a prefetch that misses the TLB stalls the processor, and only its neighbours overlap with it.
+        let wanted = wanted[..count].iter().flatten();
+        wanted.clone().for_each(|(db, hint)| db.prefetch(&hint.without_name()));
+        wanted.for_each(|(db, hint)| db.prefetch_entry(&hint.without_name()));
+    }
+}

@@ -1,0 +1,368 @@
+//! Starts an admitted command on its [`Route`].
+
+use crate::config::values::AppendFsync;
+use crate::core::affinity::Affinity;
+use crate::core::client::Special;
+use crate::core::command::Action;
+use crate::core::connection::{GroupKind, Stall};
+use crate::core::counters::Ending;
+use crate::core::io_queue::Io;
+use crate::core::registry::Registered;
+use crate::core::scripts::ScriptCall;
+use crate::core::stalled::WaitsFor;
+use crate::dispatch::host::execute::{Counted, Execution};
+use crate::dispatch::keys::{self, KeyHint, Target};
+use crate::dispatch::mesh::batch::Item;
+use crate::dispatch::mesh::pending::Caller;
+use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
+use crate::dispatch::node::gather::Query;
+use crate::dispatch::queue::Work;
+use crate::dispatch::route::{self, Route, Router};
+use crate::dispatch::script::OnShard;
+use crate::dispatch::txn::task::Body;
+use crate::dispatch::{Engine, node, publish};
+use crate::exchange::ConnectionId;
+use kvshard::command::{Channels, KeyUse};
+use kvshard::{Args, Error, Flags, Reply, ShardId};
+
+/// Commands are long if so few of them fill a slice. For shorter ones the way through the queue would cost more than it gains.
+const LONG_COMMANDS_A_SLICE: usize = 4;
+
+impl Engine {
+    /// Runs an admitted command, here or elsewhere. False: it was not started, and must be retried later.
+    #[inline]
+    pub(super) fn start(
+        &mut self,
+        index: ConnectionId,
+        command: &'static Registered,
+        args: Args<'_>,
+        key: Option<KeyHint>,
+        uses: &mut Vec<KeyUse>,
+    ) -> bool {
+        if command.is_script() {
+            return self.start_script(index, command, args, key, uses);
+        }
+        let route = self.router().route(index, command, args, key, uses);
+        let connection = &mut self.host.core.connections[index];
+        if let Route::Wait(what) = route {
+            self.host.core.stall(index, what);
+            return false;
+        }
+        let before = connection.client.last_command.replace(command);
+        match route {
+            Route::Node if !self.run_node_command(index, command, args) => {
+                // CLIENT CACHING must still apply when the command is retried.
+                self.host.core.connections[index].client.last_command = before;
+                return false;
+            }
+            Route::Node => {}
+            _ if command.flags().has(Flags::RUNS_QUEUE) => self.exec(index, route, command, args),
+            Route::Local | Route::Remote(_) if self.is_delayed(index, route, command, args) => {
+                self.delayed += 1;
+                let item = self.item(index, self.host.core.id, (command, args), key, false);
+                item.into_iter()
+                    .for_each(|item| self.host.queue.push(&mut self.host.core, Work::Command { item, args: args.to_buf() }));
+            }
+            Route::Local => self.run_here(index, command, args, key),
+            _ => self.start_elsewhere(index, route, (command, args), key, None),
+        }
+        true
+    }
+
+    #[inline]
+    fn router(&mut self) -> Router<'_> {
+        Router { host: &mut self.host, groups: &self.groups, balancer: &self.balancer }
+    }
+
+    /// Whether a command for this core's shard waits in its queue until the rest of the client's input is routed. In a pipeline of
+    /// long commands, the other cores would otherwise get their next command only when this core has run one of its own.
+    #[inline]
+    fn is_delayed(&self, index: ConnectionId, route: Route, command: &'static Registered, args: Args<'_>) -> bool {
+        let (expected, connection) = (self.host.slice.command, &self.host.core.connections[index]);
+        self.host.slice.is_filled_by(expected.of(LONG_COMMANDS_A_SLICE))
+            && (route == Route::Local || route == Route::Remote(self.host.core.id))
+            && expected.of(self.delayed) < TURN_NANOS_MAX
+            && !keys::is_about_all(command, args)
+            && !command.flags().has(Flags::BLOCKING)
+            && !connection.link.reorder.is_empty()
+            && !connection.client.session.is_loader
+            && !route::keeps_order(&self.host.core, &connection.client, true)
+    }
+
+    /// Runs the commands that were [put off](Engine::is_delayed), after the other cores have got theirs.
+    #[cold]
+    pub(super) fn run_delayed(&mut self) {
+        self.delayed = 0;
+        if self.host.mesh.may_post_early() {
+            self.post_amid_input();
+        }
+        self.host.grant_locks();
+        self.settle();
+    }
+
+    fn start_script(
+        &mut self,
+        index: ConnectionId,
+        command: &'static Registered,
+        args: Args<'_>,
+        key: Option<KeyHint>,
+        uses: &mut Vec<KeyUse>,
+    ) -> bool {
+        let call = self.scripts.look_up(&mut self.host.core, command, args);
+        let route = call.as_ref().map_or(Route::Local, |call| self.router().route_script(index, (command, args), call, uses));
+        let connection = &mut self.host.core.connections[index];
+        if let Route::Wait(what) = route {
+            self.host.core.stall(index, what);
+            return false;
+        }
+        connection.client.last_command = Some(command);
+        if self.host.core.conditions.monitored {
+            publish::show_to_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
+        }
+        if route != Route::Local {
+            self.start_elsewhere(index, route, (command, args), key, call.ok());
+            return true;
+        }
+        let caller = Caller::of(&self.host.core, index);
+        // Stall first: what the script publishes to its own client has to follow the reply.
+        let stall = std::mem::replace(&mut self.host.core.connections[index].stall, Stall::Pending);
+        if let Some(reply) = self.run_script(caller, (command, args), call, key) {
+            self.host.core.connections[index].stall = stall;
+            self.host.core.append_reply(index, &reply);
+            self.scripts.cache.recycle(reply);
+        }
+        true
+    }
+
+    /// Runs a script on this core's shard, which is in place with the declared keys. `None`: the reply comes later.
+    #[inline]
+    pub(super) fn run_script(
+        &mut self,
+        caller: Caller,
+        (command, args): (&'static Registered, Args<'_>),
+        call: Result<ScriptCall, Error>,
+        key: Option<KeyHint>,
+    ) -> Option<Vec<u8>> {
+        let (host, body) = (&mut self.host, || Body::of_command(caller, command, args.to_buf(), None));
+        match self.scripts.run_on_shard(host, caller, (command, args), call, key) {
+            OnShard::Replied(reply) => return Some(reply),
+            OnShard::NeedsAllShards => self.txns.begin_on_all(host, body()),
+            OnShard::Suspended(suspended) => {
+                if let Some((query, parent)) = self.txns.adopt_script(&host.core, &mut self.scripts, body(), *suspended) {
+                    self.gatherings.begin(host, query, Some(parent));
+                }
+            }
+        }
+        None
+    }
+
+    /// Starts a command whose reply comes later. `script`: what it runs, if it is a script.
+    #[inline]
+    fn start_elsewhere(
+        &mut self,
+        index: ConnectionId,
+        route: Route,
+        (command, args): (&'static Registered, Args<'_>),
+        key: Option<KeyHint>,
+        script: Option<ScriptCall>,
+    ) {
+        match route {
+            Route::Remote(shard) => {
+                // The pause before a slot's handover lets a script pass that only reads. It then has to wait at the shard.
+                let is_confined = script.is_some_and(|script| {
+                    script.program.is_confined() && !(script.is_read_only && self.host.core.slots().is_some())
+                });
+                let item = self.item(index, shard, (command, args), key, is_confined);
+                item.into_iter().for_each(|item| self.host.send_item(shard, item, args));
+            }
+            Route::Group(kind @ (GroupKind::Fragments | GroupKind::ScatterRead)) => {
+                self.groups.join_scatter(&mut self.host, &mut self.txns, index, (kind, false), [(command, args, key)].into_iter())
+            }
+            Route::Group(kind) => {
+                // A library may be replaced before the group runs.
+                let script = script.filter(|script| !script.program.is_function());
+                let body = Body::of_command(Caller::of(&self.host.core, index), command, args.to_buf(), script);
+                self.groups.join_locking(&mut self.host, &mut self.txns, kind, body);
+            }
+            Route::Solo(target) => self.start_alone(index, target == Target::AllShards, command, args),
+            Route::Local | Route::Node | Route::Wait(_) => unreachable!("the caller handles these"),
+        }
+    }
+
+    /// Starts a command as a transaction of its own, for which its connection waits.
+    fn start_alone(&mut self, index: ConnectionId, needs_all_shards: bool, command: &'static Registered, args: Args<'_>) {
+        let body = Body::of_command(Caller::waiting(&mut self.host.core, index), command, args.to_buf(), None);
+        match needs_all_shards {
+            true => self.txns.begin_on_all(&mut self.host, body),
+            false => self.txns.begin_on_keys(&mut self.host, body, &[]),
+        }
+    }
+
+    /// Runs a command on this core's own shard.
+    #[inline]
+    fn run_here(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>, key: Option<KeyHint>) {
+        let core = &mut self.host.core;
+        let connection = &mut core.connections[index];
+        let (session, silent) = (connection.client.session, connection.client.special.has(Special::REPLY_MODE));
+        let reply_max = match session.output_max(&core.config.client_output_buffer_limit) {
+            _ if silent => 0,
+            usize::MAX => usize::MAX,
+            most => most.saturating_sub(connection.link.pending_output()),
+        };
+        let is_unheld = connection.link.held.is_none() && core.config.appendfsync != AppendFsync::Always;
+        let direct = connection.link.reorder.is_empty() && !silent;
+        let out = match (silent, direct) {
+            (true, _) => {
+                self.reply.clear();
+                &mut self.reply
+            }
+            (_, true) => &mut connection.link.out,
+            (_, false) => connection.link.reorder.held(),
+        };
+        let start = out.len();
+        let run = Execution { command, args, session, may_block: !session.is_loader, key, reply_max, counted: Counted::Call };
+        let shard = core.shard.as_mut().expect("free keys are in place");
+        let outcome = run.run_sharing(core.id, shard, core.now, &mut core.counters, out, direct && is_unheld);
+        if outcome.is_shared {
+            shard.shared_reply.take().into_iter().for_each(|string| connection.link.push_shared(string));
+        }
+        if outcome.wait.is_none() {
+            if !silent && !direct {
+                connection.link.reorder.held_reply(start);
+            }
+            if !silent || connection.reply_dropped() {
+                core.want_flush(index);
+            }
+        }
+        if outcome.overflowed && !silent {
+            self.host.core.close_for_output(index);
+        }
+        if let Some(entry) = self.host.finish(&run, &outcome) {
+            self.host.core.keep_slow(*entry, Some(index));
+        }
+        if let Some(wait) = outcome.wait {
+            self.blocked.block(&mut self.host, index, (command, args), wait);
+        }
+    }
+
+    /// Prepares a command for another core's shard, or for the queue of this core's. `is_confined`: it is a script that keeps its
+    /// place in the order. `None`: it is refused.
+    #[inline]
+    fn item(
+        &mut self,
+        index: ConnectionId,
+        shard: ShardId,
+        (command, args): (&'static Registered, Args<'_>),
+        key: Option<KeyHint>,
+        is_confined: bool,
+    ) -> Option<Item> {
+        let core = &mut self.host.core;
+        let (session, is_own) = (core.connections[index].client.session, shard == core.id);
+        if is_own && core.is_refused_as_busy(session) {
+            let error = core.busy_error();
+            self.refuse(index, Some(command), &error);
+            return None;
+        }
+        let origin = self.host.mesh.reserve_reply(index, &mut core.connections[index]);
+        let may_block = command.flags().has(Flags::BLOCKING) && !session.is_loader;
+        // The client's later commands must not overtake one that may lose its place in the order, or that a save delays.
+        let may_restart = command.is_script() && !is_confined;
+        if is_confined {
+            core.connections[index].link.sent_script = Some(origin.place);
+        }
+        if may_block || may_restart || keys::is_about_all(command, args) || (is_own && core.is_cutting()) {
+            core.connections[index].stall = Stall::AwaitingBlock(origin.place);
+        }
+        Some(Item { origin, session, command, may_block, may_restart, key })
+    }
+
+    /// Runs a node command for a connection. False: it must be retried later.
+    fn run_node_command(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> bool {
+        let subscribes = command.flags().has(Flags::SUBSCRIBED) && command.spec.channels != Channels::None;
+        if subscribes && self.host.core.moves_before(Affinity::Subscription, index) {
+            return false;
+        }
+        let mut bytes = std::mem::take(&mut self.reply);
+        bytes.clear();
+        let (session, is_shown) =
+            (self.host.core.connections[index].client.session, self.host.core.connections[index].client.shows_reply());
+        let reply_max = session.output_max(&self.host.core.config.client_output_buffer_limit);
+        let mut reply = Reply::bounded(&mut bytes, session.resp3, reply_max);
+        let action = node::call(&mut self.host, &mut self.scripts.cache, index, (command, args), None, &mut reply);
+        let overflowed = reply.is_dropped() && is_shown;
+        let nanos = self.host.core.lap();
+        if matches!(action, Action::NotYet) {
+            let connection = &mut self.host.core.connections[index];
+            if !matches!(connection.stall, Stall::Moving(_)) {
+                self.host.core.stall(index, WaitsFor::Retry);
+            }
+            self.reply = bytes;
+            return false;
+        }
+        match action {
+            // Counted when the other cores have answered.
+            Action::Gather(_) | Action::HoldKeys | Action::HoldAll => {}
+            Action::Block { .. } => self.host.core.counters.called(command.index, nanos, Ending::Waits),
+            _ => node::count(&mut self.host, Some(index), command, args, nanos, &bytes),
+        }
+        if command.flags().has(Flags::RUNS_QUEUE) && self.host.core.conditions.monitored {
+            publish::feed_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
+        }
+        if self.host.core.connections.get(index).is_some() {
+            if !matches!(action, Action::Deferred) {
+                self.host.core.append_reply(index, &bytes);
+            }
+            self.act(index, action, (command, args), nanos, &bytes);
+        }
+        if overflowed && self.host.core.connections.get(index).is_some() {
+            self.host.core.close_for_output(index);
+        }
+        self.reply = bytes;
+        true
+    }
+
+    /// Carries out a handler's action. `reply`: what the handler has written.
+    fn act(
+        &mut self,
+        index: ConnectionId,
+        action: Action,
+        (command, args): (&'static Registered, Args<'_>),
+        nanos: u64,
+        reply: &[u8],
+    ) {
+        match action {
+            // Only a command that is run in a transaction moves keys.
+            Action::Done | Action::NotYet | Action::Move(_) => {}
+            Action::HoldKeys => self.start_alone(index, false, command, args),
+            Action::HoldAll => self.start_alone(index, true, command, args),
+            Action::Gather(gather) => {
+                self.gatherings.begin(&mut self.host, Query { index, gather, command, args: args.to_buf(), nanos }, None)
+            }
+            Action::Await => {
+                self.host.core.connections[index].stall = Stall::Pending;
+                // The core that has to act on the request may be asleep.
+                self.host.mesh.ring_all();
+            }
+            Action::Block { timeout_ms, claimed, mark, needs_log } => {
+                self.blocked.block_elsewhere(&mut self.host, index, timeout_ms, claimed, needs_log);
+                mark.into_iter().for_each(|mark| self.host.log.mark_logs(&mut self.host.core, &mut self.host.mesh, mark));
+            }
+            Action::Reload(then) => {
+                self.host.core.connections[index].stall = Stall::Pending;
+                self.saves.begin_reload(&mut self.host, &mut self.txns, &mut self.pauses, then);
+            }
+            Action::Deferred => {
+                let caller = Caller::of(&self.host.core, index);
+                self.gatherings.defer(&mut self.host, caller, reply.to_vec());
+            }
+            Action::Unwatch => self.unwatch(index),
+            Action::Close => self.host.core.close(index, true),
+            Action::Leave(request) => {
+                let connection = &mut self.host.core.connections[index];
+                (connection.link.closing, connection.link.leaving) = (true, Some(request));
+                self.host.core.io.push(Io::CancelReceive, index);
+                self.host.core.io.push(Io::Close, index);
+            }
+        }
+    }
+}

@@ -1,0 +1,531 @@
+//! What the rooms do together, step by step, on the engine of a node with one core.
+
+use super::Engine;
+use crate::cluster::Cluster;
+use crate::cluster::slot_map::Closed;
+use crate::config::Config;
+use crate::config::values::MaxmemoryPolicy;
+use crate::core::client::Blocked;
+use crate::core::connection::{Connection, Stall};
+use crate::core::session::Session;
+use crate::dispatch::clients::blocked::tests::blpop;
+use crate::dispatch::control;
+use crate::dispatch::log::effects::{self, TxnLog};
+use crate::dispatch::mesh::batch::{Item, Origin};
+use crate::dispatch::mesh::message::{Answer, Event};
+use crate::dispatch::mesh::pending::{Caller, PendingId};
+use crate::dispatch::mesh::transfer::{Acquire, Granted, Release, Returned, Scope};
+use crate::dispatch::queue::{Work, backoff_nanos};
+use crate::dispatch::replay::apply::ReceivedPart;
+use crate::dispatch::txn::commit::Commit;
+use crate::dispatch::txn::task::{Body, NodeTask};
+use crate::dispatch::upkeep::evict;
+use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
+use crate::exchange::durability::Segment;
+use crate::exchange::peers::ToPeers;
+use crate::exchange::persistence::Saving;
+use crate::exchange::phase::Phase;
+use crate::exchange::replication::Mode;
+use crate::persistence::segment::testing::groups;
+use crate::persistence::spanning::SegmentSeq;
+use crate::replication::encoded::Encoded;
+use crate::simulation::node::{REGISTRY, lone_engine, run_on};
+use kvshard::command::ArgsBuf;
+use kvshard::effects::{Sink, write_command};
+use kvshard::keyspace::ClientId;
+use kvshard::keyspace::load::LoadRules;
+use kvshard::rope::Rope;
+use kvshard::{Shard, ShardId};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The sender of requests whose answers the test takes itself.
+const FROM: PendingId = PendingId { core: ShardId::FIRST, index: 0, generation: 0 };
+
+impl Engine {
+    /// Does what the loop of a node with one core does, until nothing more happens.
+    fn finish_work(&mut self) {
+        loop {
+            let has_retried = self.txns.retry(&mut self.host, &mut self.scripts);
+            self.host.post_all();
+            self.host.begin_slice();
+            let has_mail = self.collect_mail().map(|end| self.read_mail(end)).is_some();
+            if !(has_retried | has_mail | self.run_granted_transactions() | self.resume_connections()) {
+                return;
+            }
+        }
+    }
+}
+
+fn shard(engine: &mut Engine) -> &mut Shard {
+    engine.host.core.shard.as_mut().expect("the shard is in place")
+}
+
+fn connection() -> Connection {
+    Connection::new(ClientId(9), 0, 1, String::new(), String::new(), false, 0)
+}
+
+#[test]
+fn the_expiry_cycle_spares_a_locked_key() {
+    let (mut engine, _to_peers) = lone_engine();
+    ["SET a 1 PXAT 5", "SET b 1 PXAT 5"].into_iter().for_each(|line| run_on(shard(&mut engine), line));
+    engine.host.queue.lock_now(b"a");
+    engine.host.core.now = 1000;
+    (0..100).for_each(|_| engine.cron());
+    let shard = shard(&mut engine);
+    assert_eq!([b"a", b"b"].map(|key| shard.dbs()[0].contains(&shard.hasher.key(key))), [true, false]);
+}
+
+#[test]
+fn nobody_is_served_from_a_locked_key() {
+    let ((mut engine, _to_peers), (waiter, _)) = (lone_engine(), blpop(1, 0));
+    waiter.remote.store(false, Ordering::Relaxed);
+    shard(&mut engine).waiters.add(waiter.clone(), [&b"a"[..]].into_iter());
+    run_on(shard(&mut engine), "RPUSH a 1");
+    engine.host.queue.lock_now(b"a");
+    engine.host.serve_left();
+    assert!(!waiter.is_claimed() && shard(&mut engine).waiters.has_ready());
+}
+
+#[test]
+fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_lent_again() {
+    let (mut engine, _to_peers) = lone_engine();
+    run_on(shard(&mut engine), "SET a 1 PXAT 5");
+    engine.host.core.now = 1000;
+    let from = FROM;
+    for _ in 0..2 {
+        let acquire = Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0 };
+        engine.host.queue_work(Work::Acquire(Box::new(acquire)));
+    }
+    for keys in [1, 0] {
+        let Some(Event::Answer(Answer::Granted(grant))) = engine.host.mesh.next_event() else { panic!("the shard is free") };
+        assert!(matches!(&grant.granted, Granted::Shard(shard) if shard.key_count() == keys));
+        engine.cron();
+        engine.host.release(Release::untouched(grant.ticket, grant.granted));
+    }
+}
+
+#[test]
+fn a_mode_switch_that_was_refused_is_not_overtaken_by_the_next() {
+    let (mut engine, _to_peers) = lone_engine();
+    let node = engine.host.core.node.clone();
+    node.persistence.open();
+    let switch = |engine: &mut Engine, feeds, is_over: fn(&Engine) -> bool| {
+        node.replication.wish(|wishes| wishes.mode = Some(Mode { feeds, is_replica: false }));
+        control::check_replication(&mut engine.host, &mut engine.txns, &mut engine.pauses);
+        while !is_over(engine) {
+            engine.host.poll_locks();
+            engine.finish_work();
+        }
+    };
+    let ticket = engine.host.queue.lock_now(b"a");
+    switch(&mut engine, false, |engine| engine.txns.has_waiting());
+    engine.host.release(Release::new(ticket, Returned::Nothing));
+    switch(&mut engine, true, |engine| engine.txns.is_at_rest());
+    assert!(node.replication.mode().feeds);
+}
+
+#[test]
+fn the_expiry_cycle_breaks_a_watch() {
+    let (mut engine, _to_peers) = lone_engine();
+    run_on(shard(&mut engine), "SET a 1 PXAT 5");
+    shard(&mut engine).watch_key(ClientId(1), 0, b"a", 0);
+    engine.host.core.now = 1000;
+    engine.cron();
+    assert!(shard(&mut engine).key_count() == 0 && shard(&mut engine).watch_is_broken(ClientId(1), 1000));
+}
+
+#[test]
+fn writing_and_deleting_a_lent_key_breaks_a_watch_from_after_its_expiry() {
+    let (mut engine, _to_peers) = lone_engine();
+    let (mut scratch, shard) = (engine.host.core.new_scratch(), shard(&mut engine));
+    run_on(shard, "SET a 1 PXAT 5");
+    shard.watch_key(ClientId(1), 0, b"a", 1000);
+    let _lent = shard.take_entry(0, &shard.hasher.key(b"a"));
+    scratch.begin_recording();
+    ["SET a 2", "DEL a"].into_iter().for_each(|line| run_on(&mut scratch, line));
+    scratch.end_recording().iter().for_each(|change| shard.changed_elsewhere(change));
+    assert!(shard.watch_is_broken(ClientId(1), 1000));
+}
+
+#[test]
+fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
+    let (mut engine, _to_peers) = lone_engine();
+    engine.host.core.node.persistence.open();
+    run_on(shard(&mut engine), "SET a 1");
+    let (ticket, (index, _)) = (engine.host.queue.lock_now(b"a"), engine.host.core.add_internal_client(ClientId(1)));
+    engine.host.core.connections[index].client.session.is_loader = false;
+    engine.host.core.refresh_conditions();
+    engine.receive(index, b"FLUSHDB\r\n");
+    while !engine.host.queue.has_work() {
+        engine.host.poll_locks();
+    }
+    engine.host.release(Release::new(ticket, Returned::Nothing));
+    for (is_paused, keys) in [(true, 1), (false, 0)] {
+        engine.host.core.node.replication.pauses_writes.store(is_paused, Ordering::Release);
+        engine.host.core.refresh_conditions();
+        std::thread::sleep(Duration::from_nanos(backoff_nanos(0)));
+        engine.host.poll_locks();
+        assert_eq!(shard(&mut engine).key_count(), keys);
+    }
+}
+
+/// The origin core may make a cut for replicas, which would get these effects both in the snapshot and in the stream.
+#[test]
+fn a_shard_s_effects_are_in_the_stream_before_it_is_lent_whole() {
+    let (mut engine, to_peers) = lone_engine();
+    engine.host.core.node.replication.feeding.store(true, Ordering::Release);
+    shard(&mut engine).effects = groups(&[&[(0, "INCR a")]]);
+    let from = FROM;
+    let acquire = Acquire { from, scope: Scope::Shard, check_watch: None, may_be_refused: false, attempt: 0 };
+    engine.host.queue_work(Work::Acquire(Box::new(acquire)));
+    assert!(engine.host.core.shard.is_none() && to_peers.try_iter().any(|message| matches!(message, ToPeers::Feed { .. })));
+}
+
+#[test]
+fn another_shard_is_released_only_once_the_anchor_is_written() {
+    let (mut engine, _to_peers) = lone_engine();
+    let file = tempfile::tempfile().expect("a temporary file");
+    engine.host.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
+    engine.host.core.node.persistence.logging.store(true, Ordering::Release);
+    engine.host.core.node.persistence.set_segments([SegmentSeq(1), SegmentSeq(2)].into());
+    let mut log = TxnLog::with_whole(None);
+    log.add_part(ShardId(1), 70, groups(&[&[(0, "SET a 1")]]));
+    let releases = vec![(ShardId(1), Release::new(engine.host.queue.lock_now(b"a"), Returned::Nothing))];
+    engine.txns.commit(&mut engine.host, Commit { log: Some(log), releases, ..Commit::default() });
+    assert!(engine.host.core.log.waiting_bytes() > 0 && engine.host.log.has_releases());
+}
+
+/// SWAPDB is logged in new segments. It must not survive a power cut in which the old segments lose the data that it moved.
+#[test]
+fn a_transaction_in_new_segments_says_what_it_saw_of_the_old_ones() {
+    let (engine, _to_peers) = lone_engine();
+    let persistence = &engine.host.core.node.persistence;
+    persistence.logging.store(true, Ordering::Release);
+    persistence.set_segments([SegmentSeq(2)].into());
+    let mut log = TxnLog::new(vec![(ShardId::FIRST, 70)], false, false);
+    log.begins_after([SegmentSeq(1)].into());
+    log.push(0, ArgsBuf::from_slices(&[b"SWAPDB", b"0", b"1"]).args());
+    let logged = effects::logged(&engine.host.core, log).expect("it has changed something");
+    let seen: Vec<_> = logged.parts.iter().map(|(segment, bytes, _)| (segment.0, *bytes)).collect();
+    assert_eq!(seen, [(2, 0), (1, 70)]);
+}
+
+/// Otherwise the transaction would be acknowledged before any file contains it.
+#[test]
+fn a_transaction_is_logged_by_a_core_that_has_yet_to_change_its_segment() {
+    let (mut engine, _to_peers) = lone_engine();
+    let file = tempfile::tempfile().expect("a temporary file");
+    engine.host.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
+    engine.host.core.node.persistence.logging.store(true, Ordering::Release);
+    engine.host.core.node.persistence.set_segments([SegmentSeq(3), SegmentSeq(4)].into());
+    let mut log = TxnLog::with_whole(None);
+    log.add_part(ShardId(1), 70, groups(&[&[(0, "SET a 1")]]));
+    engine.txns.commit(&mut engine.host, Commit { log: Some(log), ..Commit::default() });
+    assert!(engine.host.core.log.waiting_bytes() > 0);
+}
+
+/// Regression: its client got TRYAGAIN.
+#[test]
+fn a_script_that_is_under_way_when_its_slot_closes_waits() {
+    let (mut engine, _to_peers) = lone_engine();
+    engine.host.core.node.persistence.open();
+    let config = Config { cluster_enabled: true, cluster_single_node: true, ..Config::default() };
+    let mut cluster = Cluster::new(1 << 40, 1, Arc::new(config), None);
+    cluster.open(1 << 40, &[]);
+    cluster.tick(2 << 40);
+    let (index, _) = engine.host.core.add_internal_client(ClientId(1));
+    engine.host.core.connections[index].client.session.is_loader = false;
+    let args = ArgsBuf::from_line("EVAL_RO return(7) 1 a");
+    let command = REGISTRY.find(args.args()).expect("a command");
+    engine.host.core.set_slots(cluster.new_map().closing(&[Closed::All]));
+    let origin = engine.host.mesh.reserve_reply(index, &mut engine.host.core.connections[index]);
+    engine.host.send_item(
+        ShardId::FIRST,
+        Item {
+            origin,
+            session: engine.host.core.connections[index].client.session,
+            command,
+            may_block: false,
+            may_restart: true,
+            key: None,
+        },
+        args.args(),
+    );
+    let is_answered = |engine: &mut Engine| {
+        engine.finish_work();
+        engine.host.core.connections[index].link.reorder.is_empty()
+    };
+    assert!(!is_answered(&mut engine));
+    engine.host.core.set_slots(cluster.new_map());
+    assert!(is_answered(&mut engine) && engine.host.core.counters.commands[command.index].rejected == 0);
+}
+
+/// Regression: a client got OK for DEBUG RELOAD, and then -LOADING from the core that owns its key.
+#[test]
+fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
+    let (mut engine, _to_peers) = lone_engine();
+    let node = engine.host.core.node.clone();
+    let command = node.registry.find(ArgsBuf::from_line("GET key").args()).expect("exists");
+    let mut connection = connection();
+    let origin = Origin {
+        core: engine.host.core.id,
+        index: crate::exchange::ConnectionId(0),
+        generation: 1,
+        place: connection.link.reorder.await_reply(),
+    };
+    let session = connection.client.session;
+    let item = Item { origin, session, command, may_block: false, may_restart: false, key: None };
+    node.persistence.close_for_another(Phase::Loading);
+    engine.host.core.refresh_conditions();
+    assert_eq!(
+        engine.host.refusal_of_item(&item, ArgsBuf::from_line("GET key").args()),
+        Some(crate::commands::persistence::LOADING)
+    );
+    node.persistence.open();
+    assert_eq!(engine.host.refusal_of_item(&item, ArgsBuf::from_line("GET key").args()), None);
+}
+
+#[test]
+fn a_write_is_not_refused_for_a_failed_save_that_has_been_made_up_for() {
+    let (mut engine, _to_peers) = lone_engine();
+    let (node, index) = (engine.host.core.node.clone(), engine.host.core.connections.insert(connection()));
+    node.persistence.open();
+    node.persistence.rdb_failed.store(true, Ordering::Relaxed);
+    engine.host.core.refresh_conditions();
+    engine.receive(index, b"SET key value\r\n");
+    assert!(std::mem::take(&mut engine.host.core.connections[index].link.out).starts_with(b"-MISCONF"));
+    node.persistence.rdb_failed.store(false, Ordering::Relaxed);
+    engine.receive(index, b"SET key value\r\n");
+    assert_eq!(engine.host.core.connections[index].link.out, b"+OK\r\n");
+}
+
+/// The bytes are unchecked: the client may be unauthenticated, or gone.
+#[test]
+fn no_input_has_an_effect() {
+    let (mut engine, _to_peers) = lone_engine();
+    let (index, _) = engine.host.core.add_internal_client(ClientId(1));
+    let requests = [
+        "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n",
+        "*1\r\n$3\r\nGET\r\n",
+        "EVAL x 1\r\n",
+        "OBJECT ENCODING\r\n",
+        "*2147483647\r\n$4294967295\r\nx",
+        "*1\r\n$9223372036854775807\r\nx",
+        "*0\r\n",
+        "SET \"k\r\n",
+    ];
+    for request in requests.map(str::as_bytes) {
+        let prefixes = (0..=request.len()).map(|len| &request[..len]);
+        prefixes.for_each(|bytes| {
+            engine.prefetch_reads([(index, bytes), (crate::exchange::ConnectionId(index.0 + 1), bytes)].into_iter())
+        });
+    }
+    let link = &engine.host.core.connections[index].link;
+    assert!(link.out.is_empty() && link.pending_input() == 0 && link.parser.heap_bytes() == 0 && !link.closing);
+    assert!(engine.host.core.shard.as_ref().is_some_and(|shard| shard.dbs()[0].is_empty()));
+}
+
+#[test]
+fn a_transaction_follows_what_its_core_did_in_the_replication_stream() {
+    let (mut engine, to_peers) = lone_engine();
+    engine.host.core.node.replication.feeding.store(true, Ordering::Release);
+    engine.host.core.shard.as_mut().expect("nothing is away").effects = groups(&[&[(0, "SET a before")]]);
+    engine.host.core.feed_transaction(None, || Encoded::groups(&groups(&[&[(0, "SET a after")]])));
+    let mut stream = Rope::default();
+    for message in to_peers.try_iter() {
+        let ToPeers::Feed { done, .. } = message else { continue };
+        done.write_to(&mut Some(0), &mut stream);
+    }
+    let text = String::from_utf8_lossy(stream.tail());
+    let values: Vec<&str> = text.lines().filter(|line| ["before", "after"].contains(line)).collect();
+    assert_eq!(values, ["before", "after"]);
+}
+
+/// Without grouping, a crash could leave part of the transaction in the file.
+#[test]
+fn what_a_transaction_does_is_one_group() {
+    let (mut engine, _to_peers) = lone_engine();
+    engine.host.core.shard.as_mut().expect("nothing is away").effects.enabled = true;
+    let (client, _) = engine.host.core.add_internal_client(ClientId(9));
+    let mut query = Vec::new();
+    for line in ["MULTI", "SET a 1", "SET b 1", "EXEC"] {
+        write_command(&mut query, ArgsBuf::from_line(line).args().iter());
+    }
+    engine.host.core.connections[client].link.query = query;
+    engine.continue_input(client);
+    let mut stream = Rope::default();
+    let effects = &engine.host.core.shard.as_ref().expect("nothing is away").effects;
+    Encoded::groups(effects).expect("the transaction has changed keys").write_to(&mut Some(0), &mut stream);
+    let text = String::from_utf8_lossy(stream.tail());
+    let words: Vec<&str> = text.lines().filter(|line| line.bytes().all(|byte| byte.is_ascii_uppercase())).collect();
+    assert_eq!(words, ["MULTI", "SET", "SET", "EXEC"]);
+}
+
+#[test]
+fn a_failed_select_fails_the_load_only_if_it_is_in_the_file() {
+    let (mut engine, _to_peers) = lone_engine();
+    let (reports, reported) = crossbeam_channel::unbounded();
+    [Load::Begin(BeginLoad { rules: LoadRules::default(), to: LoadTo::Beside, reports }), Load::File]
+        .into_iter()
+        .for_each(|step| engine.loader.push(step));
+    engine.read_inbox();
+    let select = b"*2\r\n$6\r\nSELECT\r\n$2\r\n99\r\n";
+
+    let (stream, _) = engine.host.core.add_internal_client(ClientId::PRIMARY);
+    engine.host.core.connections[stream].link.query = select.to_vec();
+    engine.continue_input(stream);
+    assert_eq!(engine.host.core.connections[stream].link.pending_input(), 0);
+    assert!(reported.is_empty());
+
+    engine.loader.push(Load::Commands(select.to_vec()));
+    engine.read_inbox();
+    assert!(matches!(reported.try_recv(), Ok(LoadReport::Fault(Fault::Command(what))) if what == "'select' can't be run"));
+}
+
+/// Regression: until its next turn a core replied BUSY, although the script on another core had ended.
+#[test]
+fn no_command_gets_busy_after_the_script_has_ended() {
+    let (mut engine, _to_peers) = lone_engine();
+    let session = Session { is_loader: false, ..Session::NOBODY };
+    engine.host.core.own_state().begin_busy(ShardId(1));
+    engine.host.refuse_if_busy();
+    assert!(engine.host.core.is_refused_as_busy(session));
+    engine.host.core.own_state().end_busy(ShardId(1));
+    assert!(!engine.host.core.is_refused_as_busy(session));
+}
+
+/// Regression: only work that was waiting when the core first saw the busy script was refused.
+#[test]
+fn a_transaction_that_comes_late_does_not_wait_for_a_busy_script() {
+    let (mut engine, _to_peers) = lone_engine();
+    engine.host.queue.claim_for_script();
+    engine.host.core.own_state().begin_busy(ShardId(1));
+    engine.host.refuse_if_busy();
+    let from = FROM;
+    engine.host.queue_work(Work::Acquire(Box::new(Acquire {
+        from,
+        scope: Scope::Shard,
+        check_watch: None,
+        may_be_refused: true,
+        attempt: 0,
+    })));
+    engine.host.refuse_if_busy();
+    assert!(!engine.host.queue.locks().has_backlog());
+}
+
+/// Regression: the request stayed, and killed the core's next long script.
+#[test]
+fn a_kill_that_comes_just_after_its_script_has_ended_is_dropped() {
+    let (engine, _to_peers) = lone_engine();
+    assert!(!engine.host.core.own_state().request_kill());
+    assert!(!engine.host.core.own_state().take_kill());
+}
+
+#[test]
+fn a_client_that_is_served_before_its_wait_is_known_leaves_the_queue() {
+    let (mut engine, _to_peers) = lone_engine();
+    let mut connection = connection();
+    connection.stall = Stall::AwaitingBlock(connection.link.reorder.await_reply());
+    let index = engine.host.core.add_connection(connection);
+    engine.host.core.shard.as_mut().expect("nothing is away").waiters.add(blpop(9, 0).0, [&b"key"[..]].into_iter());
+    engine.handle_answer(ShardId::FIRST, Answer::Ready { waiter: blpop(9, 0).0 });
+    engine.blocked.served(&mut engine.host, ClientId(9), b"reply", None);
+    assert_eq!(engine.host.core.connections[index].link.out, b"reply");
+    assert!(engine.blocked.is_at_rest());
+    assert!(engine.host.core.shard.expect("nothing is away").waiters.is_empty());
+}
+
+/// Regression: the client got the element, and the load put it back.
+#[test]
+fn a_blocked_client_is_served_only_after_a_load() {
+    for is_remote in [false, true] {
+        let (mut engine, _to_peers) = lone_engine();
+        let (node, (waiter, blocked)) = (engine.host.core.node.clone(), blpop(9, 0));
+        waiter.remote.store(is_remote, Ordering::Relaxed);
+        let index = engine.host.core.add_connection(connection());
+        engine.blocked.set_blocked(&mut engine.host, index, Blocked { shards: vec![ShardId::FIRST], ..blocked });
+        let shard = engine.host.core.shard.as_mut().expect("nothing is away");
+        shard.waiters.add(waiter.clone(), [&b"key"[..]].into_iter());
+        run_on(shard, "RPUSH key element");
+        node.persistence.close_for_another(Phase::Loading);
+        if is_remote {
+            engine.handle_answer(ShardId::FIRST, Answer::Ready { waiter: waiter.clone() });
+        }
+        let is_served = |engine: &mut Engine| {
+            engine.host.core.refresh_conditions();
+            engine.host.serve_left();
+            engine.finish_work();
+            !engine.host.core.connections[index].link.out.is_empty()
+        };
+        assert!(!is_served(&mut engine), "remote: {is_remote}");
+        node.persistence.open();
+        assert!(is_served(&mut engine), "remote: {is_remote}");
+    }
+}
+
+/// A cut that was begun before the node became a replica has not paused the stream.
+#[test]
+fn a_cut_within_a_part_gets_no_offset() {
+    for is_reported in [false, true] {
+        let (mut engine, to_peers) = lone_engine();
+        engine.host.core.node.replication.set_mode(Mode { feeds: false, is_replica: true });
+        engine.applier.push(ReceivedPart { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), end: 21 });
+        engine.apply_stream();
+        if is_reported {
+            engine.apply_stream();
+        }
+        engine.txns.begin_for_node(&mut engine.host, NodeTask::Cut(Saving::Background));
+        engine.finish_work();
+        assert!(engine.host.core.shard.as_ref().is_some_and(|shard| shard.is_cutting() && shard.key_count() == 1));
+        assert_eq!(to_peers.try_iter().any(|message| matches!(message, ToPeers::Cut { .. })), is_reported);
+    }
+}
+
+#[test]
+fn the_stream_before_a_new_data_set_is_forgotten() {
+    let (mut engine, _to_peers) = lone_engine();
+    let part = |end| ReceivedPart { bytes: b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n".to_vec(), end };
+    [24, 48].map(part).into_iter().for_each(|part| engine.applier.push(part));
+    assert!(engine.apply_stream(), "the first part is begun, the second one waits");
+    engine.applier.forget(&mut engine.host, &mut engine.blocked);
+    assert!(!engine.apply_stream());
+}
+
+/// A core with the key "a", above its memory limit.
+fn full(maxmemory_policy: MaxmemoryPolicy) -> Engine {
+    let (mut engine, _to_peers) = lone_engine();
+    run_on(shard(&mut engine), "SET a 1");
+    engine.host.core.apply_config(Arc::new(Config { maxmemory: 1, maxmemory_policy, ..Config::default() }));
+    engine.host.core.refresh_conditions();
+    evict::publish_candidate(&engine.host.core);
+    engine
+}
+
+/// Memory may run out after the gate has admitted the transaction.
+#[test]
+fn a_transaction_that_needs_memory_is_refused_when_it_has_its_keys() {
+    for (line, keys) in [("SET b 1", 1), ("DEL a", 0)] {
+        let (mut engine, args) = (full(MaxmemoryPolicy::NoEviction), ArgsBuf::from_line(line));
+        let (index, _) = engine.host.core.add_internal_client(ClientId(1));
+        engine.host.core.connections[index].client.session.is_loader = false;
+        let body =
+            Body::of_command(Caller::of(&engine.host.core, index), REGISTRY.find(args.args()).expect("a command"), args, None);
+        engine.txns.begin_on_all(&mut engine.host, body);
+        engine.finish_work();
+        assert_eq!(shard(&mut engine).key_count(), keys, "{line}");
+    }
+}
+
+/// Regression: writes got OOM until the shard was back.
+#[test]
+fn the_keys_of_a_busy_script_are_evictable_as_soon_as_it_ends() {
+    let mut engine = full(MaxmemoryPolicy::AllkeysRandom);
+    let _away = engine.host.take_shard();
+    engine.host.core.node.per_core[0].begin_busy(ShardId(1));
+    engine.host.refuse_if_busy();
+    engine.host.work_on_shard();
+    engine.host.core.node.per_core[0].end_busy(ShardId(1));
+    assert_eq!(engine.host.lack_of_memory(true), None);
+}

@@ -1,0 +1,177 @@
+//! The work of a turn that neither input nor a message triggers, the periodic work, and how long the core may sleep.
+
+use crate::core::connection::GroupKind;
+use crate::core::stalled::WaitsFor;
+use crate::dispatch::clients::limits;
+use crate::dispatch::control::{self, saves, shutdown};
+use crate::dispatch::host::Host;
+use crate::dispatch::upkeep::evict;
+use crate::dispatch::upkeep::snapshot::COORDINATOR_LOOK;
+use crate::dispatch::{Engine, cluster};
+use crate::observe::clock::wall_ms;
+use kvshard::ShardId;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Longest sleep of a core that does long work a slice at a time.
+const SHORT_SLEEP: Duration = Duration::from_micros(100);
+
+impl Engine {
+    /// Does all work that is not triggered by input or messages; called once a turn. True if there is more to do at once.
+    pub fn turn(&mut self) -> bool {
+        let host = &mut self.host;
+        host.core.counters.turns += 1;
+        host.is_turn_due = false;
+        host.begin_slice();
+        host.slice.begin_replies(host.core.last_stamp);
+        host.core.refresh_conditions();
+        self.settle();
+        let (host, txns) = (&mut self.host, &mut self.txns);
+        self.blocked.time_out(host);
+        cluster::redirect_waiting(host);
+        host.serve_left();
+        host.poll_locks();
+        if host.core.id == ShardId::FIRST {
+            shutdown::check_shutdown(host, txns, &mut self.pauses);
+            control::check_replication(host, txns, &mut self.pauses);
+        }
+        host.run_due_jobs();
+        if self.balancer.is_shifting() {
+            self.balancer.balance(&mut host.core);
+        }
+        let mut busy = txns.retry(host, &mut self.scripts);
+        self.settle();
+        self.host.refuse_if_busy();
+        busy |= self.txns.wake_long_script(&self.host, &mut self.scripts);
+        self.settle();
+        self.resume_stalled(|_| true);
+        self.cluster.continue_dropping(&mut self.host);
+        busy |= self.host.work_on_shard() | self.cluster.continue_export(&mut self.host);
+        #[cfg(test)]
+        crate::core::witness::tell(crate::core::witness::Event::Turn {
+            core: self.host.core.id,
+            under_way: self.under_way(),
+            shard: self.host.core.shard.as_deref(),
+        });
+        busy
+    }
+
+    /// Starts the saves that were requested on this core.
+    pub fn begin_saves(&mut self) {
+        self.saves.begin(&mut self.host, &mut self.txns, &mut self.pauses);
+    }
+
+    /// Runs transactions that have their keys, while the slice lasts. True if there were any.
+    pub fn run_granted_transactions(&mut self) -> bool {
+        let has_granted = self.txns.has_granted();
+        while self.txns.wake_granted() {
+            self.settle();
+            if self.host.is_slice_over() {
+                break;
+            }
+        }
+        has_granted
+    }
+
+    /// Ends the stalls whose wait is over, among those for which `is_meant` holds.
+    #[inline]
+    pub(super) fn resume_stalled(&mut self, is_meant: impl Fn(WaitsFor) -> bool) {
+        let Host { core, mesh, .. } = &mut self.host;
+        core.stalled.end(&mut core.connections, |connection, what| match what {
+            _ if !is_meant(what) => false,
+            WaitsFor::Retry | WaitsFor::Credit => !mesh.is_full() && !connection.link.awaits_enough(),
+            WaitsFor::Replies => connection.link.reorder.is_empty(),
+            WaitsFor::NextTurn => true,
+            WaitsFor::PauseEnd | WaitsFor::ThrottleEnd => !core.conditions.is_still(),
+        });
+    }
+
+    /// Resumes the connections whose stall has ended, while the slice lasts. True if there were any.
+    pub fn resume_connections(&mut self) -> bool {
+        if !self.host.core.stalled.has_resumed() {
+            return false;
+        }
+        for _ in 0..self.host.core.stalled.resumed() {
+            self.host.core.stalled.next_resumed().into_iter().for_each(|index| self.continue_input(index));
+            if self.host.is_slice_over() {
+                break;
+            }
+        }
+        // Other waits are polled every millisecond; memory that other cores are freeing is worth polling for without a pause.
+        self.host.is_turn_due |= evict::has_backlog(&self.host.core);
+        true
+    }
+
+    /// Whether any room has work for the next turn even if nothing arrives.
+    pub fn has_turns_due(&self) -> bool {
+        let has_groups = GroupKind::ALL.into_iter().any(|kind| self.groups.is_due(&self.txns, kind));
+        self.host.has_turns_due() || self.txns.has_turns_due() || self.scripts.long_script().is_some() || has_groups
+    }
+
+    /// Whether commands are ready to run on this core.
+    pub fn has_turns_due_at_once(&self) -> bool {
+        self.txns.has_granted() || self.host.core.stalled.has_resumed() || self.host.mesh.has_received()
+    }
+
+    /// How long the core may sleep if no event arrives.
+    pub fn sleep(&self) -> Duration {
+        if self.host.has_slices() || self.cluster.has_keys_to_drop() {
+            return SHORT_SLEEP;
+        }
+        let cron = 1000 / u64::from(self.host.core.config.hz.max(1));
+        let deadline =
+            self.blocked.next_deadline().map_or(cron, |deadline| deadline.saturating_sub(self.host.core.now).max(0) as u64);
+        let pause_until = self.host.core.node.pause.until_ms.load(Ordering::Relaxed);
+        // Poll soon for a pause that has no deadline, and for whatever else stalled clients and barriers wait for.
+        let pause_end = if self.host.core.stalled.has_polling() || self.host.queue.locks().has_backlog() {
+            1
+        } else if !self.host.core.stalled.has_paused() && !self.txns.has_waiting() {
+            cron
+        } else {
+            (pause_until - wall_ms()).max(1) as u64
+        };
+        let wanted = Duration::from_millis(cron.min(deadline + u64::from(deadline > 0)).min(pause_end));
+        let rest = if self.saves.are_due(&self.host.core) { Some(COORDINATOR_LOOK) } else { self.host.snapshot_rest() };
+        rest.map_or(wanted, |rest| rest.min(wanted))
+    }
+
+    /// Whether other cores may steal this one's work during the sleep that it is about to begin.
+    pub fn allows_stealing(&self) -> bool {
+        self.host.allows_stealing()
+            && !(self.loader.has_steps() || self.cluster.is_exporting() || self.cluster.has_keys_to_drop())
+    }
+
+    /// Periodic work, `hz` times a second: expiry, limits, published statistics.
+    pub fn cron(&mut self) {
+        if self.host.core.is_cron_paused {
+            return;
+        }
+        self.host.core.sample_figures(self.scripts.cache.memory());
+        self.host.core.show_later_messages();
+        self.host.maintain_shard();
+        self.watchdog.check_clients(&mut self.host.core);
+        limits::evict_clients(&mut self.host.core);
+        self.balancer.balance(&mut self.host.core);
+        self.txns.free_stream_of_segments(&mut self.host);
+        if self.host.core.id == ShardId::FIRST {
+            saves::check_appending(&mut self.host, &mut self.txns);
+            saves::check_save_points(&mut self.host.core);
+            evict::check_memory(&self.host.core);
+            self.check_certificates();
+        }
+        self.pipeline.trim();
+        self.groups.trim();
+        self.txns.trim();
+        self.host.trim();
+        self.settle();
+    }
+
+    fn check_certificates(&mut self) {
+        let interval_ms = i64::from(self.host.core.config.tls_auto_reload_interval) * 1000;
+        if interval_ms > 0 && self.host.core.now - self.certificates_seen_ms >= interval_ms {
+            self.certificates_seen_ms = self.host.core.now;
+            self.host.core.node.tls.reload_if_changed();
+        }
+        self.host.core.node.tls.get().inspect(|context| context.warn_of_expiry(self.host.core.now as u64 / 1000));
+    }
+}

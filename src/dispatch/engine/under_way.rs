@@ -1,0 +1,38 @@
+//! Lists a core's pending work. The simulation checks that none is left when all clients are idle.
+
+use crate::core::connection::{Connection, Stall};
+use crate::core::witness::SENT_SCRIPTS;
+use crate::dispatch::Engine;
+
+impl Engine {
+    pub(super) fn under_way(&self) -> Vec<&'static str> {
+        let (core, shard) = (&self.host.core, self.host.core.shard.as_deref());
+        let any = |is_it: fn(&Connection) -> bool| core.clients().any(|(_, connection)| is_it(connection));
+        let all = [
+            ("locks", !self.host.queue.locks().is_quiet() || self.host.queue.has_work()),
+            ("transactions or gatherings", !self.txns.is_at_rest() || !self.gatherings.is_at_rest()),
+            (SENT_SCRIPTS, self.txns.has_sent_scripts()),
+            ("pauses that are not answered", !self.pauses.is_at_rest()),
+            ("a shard that is away", shard.is_none()),
+            ("clients that wait for keys", shard.is_some_and(|shard| !shard.waiters.is_empty())),
+            ("values that are not freed", shard.is_some_and(|shard| !shard.trash.is_empty()) || !core.scratch.trash.is_empty()),
+            ("entries in the scratch shard", core.scratch.dbs().iter().any(|db| !db.is_empty())),
+            ("stalled connections", any(|connection| connection.stall != Stall::None)),
+            ("blocked clients", any(|connection| connection.client.blocked.is_some())),
+            ("replies that are awaited", any(|connection| !connection.link.reorder.is_empty())),
+            ("output that is held", any(|connection| connection.link.held.is_some())),
+            ("answers that wait for the log", !self.host.log.is_at_rest()),
+            ("deadlines, or clients that were served early", !self.blocked.is_at_rest()),
+            ("requests that are not answered", self.host.mesh.awaits_answers()),
+            ("connections that wait for room", self.host.core.stalled.has_polling()),
+            ("paused connections", self.host.core.stalled.has_paused()),
+            ("jobs that wait for connections", self.host.awaits_arrivals()),
+            ("groups", !self.groups.is_at_rest()),
+            ("work for later rooms", self.has_left_work()),
+            ("mail that has not left", self.host.mesh.has_outgoing()),
+            ("commands that count as under way", self.host.mesh.in_flight_bytes() > 0),
+            ("events that have come early", core.has_early_events()),
+        ];
+        all.into_iter().filter(|(_, is_there)| *is_there).map(|(what, _)| what).collect()
+    }
+}

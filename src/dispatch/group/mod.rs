@@ -1,0 +1,159 @@
+//! Groups: the transactions that a core's connections begin in one slice take their place in the order together.
+//!
+//! A core has one open group of each [`GroupKind`]. A transaction joins it, and reserves the place of its reply; its connection
+//! does not wait. The groups are closed and posted at the end of the slice, or once they are expected to take one. One that needs all shards stays open
+//! while the previous one waits for them.
+//!
+//! A connection's commands keep their order. While one of its transactions is unanswered, its later commands join a group too, or
+//! wait: see [`route`](super::route).
+//!
+//! ```text
+//! fragments: the work goes to the data                  locks: the data comes to the work
+//!
+//! origin core               participant                 origin core               participant
+//!  `scatter` ─ Fragments ─▶ runs them                     `txn` ──── Acquire ───▶ locks the keys
+//!    merges ◀─ Fragments ── replies                         │   ◀──── Grant ───── entries, or the whole shard
+//!   commits ── Release ───▶ only if writes of several      runs
+//!                           shards are logged             commits ── Release ───▶ takes them back
+//! ```
+
+mod scatter;
+
+use crate::core::connection::{GroupKind, Joined};
+use crate::core::session::Session;
+use crate::dispatch::host::Host;
+use crate::dispatch::mesh;
+use crate::dispatch::mesh::batch::{Origin, Pool};
+use crate::dispatch::mesh::fragments::Fragments;
+use crate::dispatch::mesh::pending::Pending;
+use crate::dispatch::txn::Transactions;
+use crate::dispatch::txn::task::{Body, Group};
+use crate::exchange::ConnectionId;
+use kvshard::Flags;
+use scatter::Scatter;
+
+/// A group is closed when it has so many transactions, or commands of so many bytes.
+const TRANSACTIONS_MAX: usize = 512;
+const BYTES_MAX: usize = 256 << 10;
+
+/// A core's open groups, and those whose fragments are on their shards.
+#[derive(Default)]
+pub struct Groups {
+    /// By [`GroupKind`].
+    open: [Option<Open>; GroupKind::ALL.len()],
+    /// How many groups of each kind were closed so far.
+    closed: [u32; GroupKind::ALL.len()],
+    scattered: Pending<Box<Scatter>>,
+    spare_scatters: Pool<Scatter>,
+    spare_batches: Pool<Fragments>,
+}
+
+enum Open {
+    Scatter(Box<Scatter>),
+    Locking(Box<Group>),
+}
+
+impl Groups {
+    /// Adds a connection's transaction to the open group of a kind that runs in fragments.
+    pub fn join_scatter<'a>(
+        &mut self,
+        host: &mut Host,
+        txns: &mut Transactions,
+        index: ConnectionId,
+        (kind, is_exec): (GroupKind, bool),
+        commands: impl Iterator<Item = scatter::Command<'a>> + Clone,
+    ) {
+        let (origin, session) = self.join(host, txns, index, kind);
+        let Open::Scatter(scatter) = self.open[kind as usize].get_or_insert_with(|| Open::Scatter(self.spare_scatters.take()))
+        else {
+            unreachable!("this kind runs in fragments")
+        };
+        let weight = commands.clone().map(|(_, args, _)| mesh::weight(args)).sum();
+        host.mesh.count_unposted(commands.clone().count());
+        let writes = commands.clone().any(|(command, ..)| command.flags().has(Flags::WRITE));
+        scatter.add((origin, session), (is_exec, writes), commands, (&host.core.hasher, &mut self.spare_batches));
+        scatter.weight += weight;
+        host.mesh.reserve(weight);
+        if scatter.len() >= TRANSACTIONS_MAX || scatter.weight >= BYTES_MAX {
+            self.close(host, txns, kind);
+        }
+    }
+
+    /// Adds a connection's transaction to the open group of a kind that locks its keys.
+    pub fn join_locking(&mut self, host: &mut Host, txns: &mut Transactions, kind: GroupKind, mut body: Body) {
+        if self.fills_slice(host, body.caller.index, kind) {
+            self.close(host, txns, kind);
+        }
+        body.caller.origin = Some(self.join(host, txns, body.caller.index, kind).0);
+        let Open::Locking(group) = self.open[kind as usize].get_or_insert_with(|| Open::Locking(Group::new(kind))) else {
+            unreachable!("this kind locks its keys")
+        };
+        let weight = body.commands().map(|(_, args)| mesh::weight(args)).sum();
+        group.push(body, weight);
+        host.mesh.reserve(weight);
+        if group.len() >= TRANSACTIONS_MAX || group.weight >= BYTES_MAX {
+            self.close(host, txns, kind);
+        }
+    }
+
+    /// Whether the open group of a kind that locks keys should take no further transaction of this connection. A group holds all
+    /// its keys until its last transaction has run, and other cores' groups may wait for any of them.
+    fn fills_slice(&self, host: &Host, index: ConnectionId, kind: GroupKind) -> bool {
+        let Some(Open::Locking(group)) = &self.open[kind as usize] else { return false };
+        let has_joined = |joined: Joined| joined.kind == kind && self.is_open(joined);
+        kind != GroupKind::AllShards
+            && host.slice.is_filled_by(host.slice.transaction.of(group.len()))
+            // A later group could overtake one that is posted again.
+            && !(kind.may_retry() && host.core.connections[index].joined.is_some_and(has_joined))
+    }
+
+    fn join(&mut self, host: &mut Host, txns: &mut Transactions, index: ConnectionId, kind: GroupKind) -> (Origin, Session) {
+        // The connection's earlier transactions must be posted first.
+        let earlier = host.core.connections[index].joined.filter(|joined| joined.kind != kind && self.is_open(*joined));
+        earlier.into_iter().for_each(|joined| self.close(host, txns, joined.kind));
+        host.core.counters.mesh.transactions[kind as usize] += 1;
+        let connection = &mut host.core.connections[index];
+        let origin = host.mesh.reserve_reply(index, connection);
+        connection.joined = Some(Joined { place: origin.place, kind, group: self.closed[kind as usize] });
+        (origin, connection.client.session)
+    }
+
+    /// Whether the group that a connection has joined is still open.
+    pub fn is_open(&self, joined: Joined) -> bool {
+        self.closed[joined.kind as usize] == joined.group
+    }
+
+    /// Whether the open group of a kind is to be closed at the end of a slice. A group for all shards costs messages to every core,
+    /// so it goes on growing while this core's previous one waits for them.
+    #[inline]
+    pub fn is_due(&self, txns: &Transactions, kind: GroupKind) -> bool {
+        self.open[kind as usize].is_some()
+            && match kind {
+                GroupKind::ScatterRead => !self.scattered.iter().any(|scatter| scatter.is_barrier()),
+                GroupKind::AllShards => !txns.awaits_all_shards(),
+                GroupKind::Fragments | GroupKind::Keys | GroupKind::Scripts => true,
+            }
+    }
+
+    /// Gives the open group of a kind its place in the order. It leaves with the next post.
+    pub fn close(&mut self, host: &mut Host, txns: &mut Transactions, kind: GroupKind) {
+        let Some(open) = self.open[kind as usize].take() else { return };
+        self.closed[kind as usize] = self.closed[kind as usize].wrapping_add(1);
+        host.core.counters.mesh.groups += 1;
+        match open {
+            Open::Scatter(scatter) => self.post(host, scatter),
+            Open::Locking(group) => txns.begin_group(host, group),
+        }
+    }
+
+    #[cfg(test)]
+    pub fn is_at_rest(&self) -> bool {
+        self.open.iter().all(Option::is_none) && self.scattered.is_empty()
+    }
+
+    /// Frees the buffers that an idle core does not need. Call this several times a second.
+    pub fn trim(&mut self) {
+        self.spare_scatters.trim();
+        self.spare_batches.trim();
+    }
+}

@@ -1,0 +1,245 @@
+//! Commands that were sent to this core's shard or have waited in its queue, and their replies on the way to the clients.
+
+use super::Host;
+use super::execute::{Counted, Execution};
+use crate::config::values::AppendFsync;
+use crate::core::Core;
+use crate::core::connection::Stall;
+use crate::core::link::LONG_REPLY;
+use crate::core::registry::{Registered, Run};
+use crate::core::session::Session;
+use crate::dispatch::admission::{gate, slots};
+use crate::dispatch::mesh::batch::{Batch, Item, Origin, Replies, ReplyExtras, Span};
+use crate::dispatch::mesh::message::{Answer, Event, MeshRequest, Message};
+use crate::dispatch::mesh::pending::Caller;
+use crate::dispatch::queue::{self, Work};
+use crate::dispatch::{invalidate, keys};
+use kvshard::keyspace::waiters::{Wait, Waiter};
+use kvshard::{Args, Error, Flags, Reply, Shard, ShardId};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// The flags that any, and that all, of some commands have.
+#[derive(Clone, Copy)]
+pub struct Demands {
+    pub any: Flags,
+    all: Flags,
+}
+
+impl Demands {
+    pub fn of(commands: impl Iterator<Item = &'static Registered>) -> Demands {
+        let add = |sum: Demands, flags: Flags| Demands { any: sum.any | flags, all: Flags(sum.all.0 & flags.0) };
+        commands.map(|command| command.flags()).fold(Demands { any: Flags::NONE, all: Flags(u32::MAX) }, add)
+    }
+}
+
+impl Host {
+    /// Sends a command to another core's shard, or queues it on this core's.
+    #[inline]
+    pub fn send_item(&mut self, shard: ShardId, item: Item, args: Args<'_>) {
+        if shard == self.core.id {
+            self.queue_work(Work::Command { item, args: args.to_buf() });
+        } else {
+            self.mesh.send_command(shard, item, args);
+            self.core.counters.hops += 1;
+        }
+    }
+
+    /// Prefetches the keys of a batch. Returns the time for [`Host::run_items`] and [`Host::end_batch`].
+    pub fn begin_batch(&mut self, Batch { items, done, .. }: &Batch) -> u64 {
+        if let Some(shard) = self.core.shard.as_deref().filter(|_| items.len() > 1 && *done == 0) {
+            let keyed = || items.iter().filter_map(|(item, _)| Some((item.session.db as usize, item.key?.without_name())));
+            keyed().for_each(|(db, key)| shard.dbs()[db].prefetch(&key));
+            keyed().for_each(|(db, key)| shard.dbs()[db].prefetch_entry(&key));
+        }
+        self.core.begin_commands();
+        self.core.last_stamp
+    }
+
+    /// Runs or queues the next commands of a batch from core `from`, for up to a slice. Stops at a script that need not wait, and
+    /// returns it for the caller to run.
+    pub fn run_items(&mut self, from: ShardId, batch: &mut Batch, began: u64) -> Option<(Item, Span)> {
+        let Batch { args, items, replies, done, .. } = batch;
+        for (item, span) in &items[*done..] {
+            if self.slice.is_filled_by(self.core.last_stamp - began) {
+                break;
+            }
+            *done += 1;
+            let (args, start) = (args.args(*span), replies.len());
+            let is_throttled = queue::is_ahead_of(&self.core, &self.mesh, from);
+            if !is_throttled && !self.queue.has_to_queue(&self.core, item.session.client, item.command, args) {
+                if item.command.is_script() {
+                    return Some((*item, *span));
+                }
+                self.run_item(item, args, replies);
+            } else if self.core.is_refused_as_busy(item.session) {
+                let busy = self.core.busy_error();
+                refuse_item(&mut self.core, item, &busy, replies);
+            } else {
+                self.queue_work(Work::Command { item: *item, args: args.to_buf() });
+            }
+            self.mesh.produced(from, replies.len() - start);
+        }
+        None
+    }
+
+    /// Returns a batch to core `from`. If commands are left, the replies so far go ahead, and the batch stays the next message.
+    pub fn end_batch(&mut self, from: ShardId, mut batch: Box<Batch>, began: u64) {
+        batch.nanos += self.core.last_stamp - began;
+        invalidate::attach(&mut self.core, &mut self.mesh, from, &mut batch.replies);
+        let answer = if batch.done < batch.items.len() {
+            let replies = Box::new(std::mem::take(&mut batch.replies));
+            self.mesh.put_back(from, Message::Request(MeshRequest::Batch(batch)));
+            Answer::Replies(replies)
+        } else {
+            batch.count_memory();
+            Answer::Batch(batch)
+        };
+        self.log.answer_when_durable(&mut self.core, &mut self.mesh, from, answer);
+    }
+
+    /// Runs one command, other than a script, on this core's shard for a connection of any core.
+    pub(super) fn run_item(&mut self, item: &Item, args: Args<'_>, replies: &mut Replies) {
+        if let Some(error) = self.refusal_of_item(item, args) {
+            return refuse_item(&mut self.core, item, &error, replies);
+        }
+        let Item { command, session, may_block, key, .. } = *item;
+        let reply_max = session.output_max(&self.core.config.client_output_buffer_limit);
+        let run = Execution { command, args, session, may_block, key, reply_max, counted: Counted::Call };
+        let core = &mut self.core;
+        let shard = core.shard.as_mut().expect("queued otherwise: the shard is in place");
+        let start = replies.bytes.len();
+        let outcome = run.run_sharing(core.id, shard, core.now, &mut core.counters, &mut replies.bytes, true);
+        let mut shared = Vec::new();
+        if let Some(string) = shard.shared_reply.take() {
+            shared.push((replies.bytes.len() - start, string));
+            replies.bytes.extend_from_slice(b"\r\n");
+        }
+        let waits = outcome.wait.map(|wait| (wait, add_waiter(&mut self.core, item.origin.core, session, (command, args), wait)));
+        let slow = self.finish(&run, &outcome);
+        let overflowed = outcome.overflowed;
+        let has_news = waits.is_some() || slow.is_some() || overflowed || !shared.is_empty();
+        replies.end(item.origin, has_news.then(|| Box::new(ReplyExtras { waits, overflowed, slow, shared })));
+    }
+
+    /// The error, if any, that keeps a command from running on this shard after it came from another core or waited for a key. It
+    /// has passed the gate, but the node's state or the slot may have changed since.
+    #[inline]
+    pub fn refusal_of_item(&mut self, item: &Item, args: Args<'_>) -> Option<Error> {
+        if self.core.has_conditions && !item.session.is_loader {
+            self.core.refresh_if_refusing();
+            if let Some(error) = self.refusal_of_demands(Demands::of([item.command].into_iter())) {
+                return Some(error);
+            }
+        }
+        let may_be_elsewhere = slots::may_be_elsewhere(&self.core, item.command, item.key);
+        may_be_elsewhere.then(|| slots::refusal_of_slot(&self.core, item.session, [(item.command, args)].into_iter()))?
+    }
+
+    /// The error, if any, with which the node refuses commands at this moment. Frees memory if they need some.
+    pub fn refusal_of_demands(&mut self, Demands { any, all }: Demands) -> Option<Error> {
+        let refusal = gate::refusal(self.core.conditions, |flags| any.any(flags), |flag| all.has(flag));
+        refusal.or_else(|| self.lack_of_memory(any.has(Flags::DENYOOM)))
+    }
+
+    /// Sends replies to core `to`, which serves their clients and may be this core.
+    pub fn send_replies(&mut self, to: ShardId, mut replies: Box<Replies>) {
+        if to == self.core.id {
+            return self.take_replies(to, &mut replies);
+        }
+        self.mesh.produced(to, replies.len());
+        invalidate::attach(&mut self.core, &mut self.mesh, to, &mut replies);
+        self.log.answer_when_durable(&mut self.core, &mut self.mesh, to, Answer::Replies(replies));
+    }
+
+    /// Delivers the replies from core `from` to this core's clients.
+    pub fn take_replies(&mut self, from: ShardId, replies: &mut Replies) {
+        self.mesh.consumed(from, replies.len());
+        let mut start = 0;
+        for item in replies.items.drain(..) {
+            let reply = &replies.bytes[start..item.end];
+            start = item.end;
+            self.mesh.count_answer();
+            let Origin { index, generation, place, .. } = item.origin;
+            let alive = self.core.connections.get(index).is_some_and(|c| c.generation == generation);
+            let ReplyExtras { waits, slow, overflowed, shared } = item.news.map_or_else(ReplyExtras::default, |news| *news);
+            if let Some(entry) = slow {
+                self.core.keep_slow(*entry, alive.then_some(index));
+            }
+            if let Some((wait, waiter)) = waits {
+                self.mesh.emit(Event::BlockedOn { from, origin: item.origin, wait, waiter });
+                continue;
+            }
+            let Some(connection) = self.core.connections.get_mut(index).filter(|_| alive) else { continue };
+            let most = || connection.client.session.output_max(&self.core.config.client_output_buffer_limit);
+            let overflowed =
+                overflowed || ((reply.len() > LONG_REPLY || !shared.is_empty()) && connection.link.pending_output() > most());
+            let is_shown = match shared.is_empty() {
+                _ if overflowed => connection.link.take_reply(place, &[]),
+                true => connection.link.take_reply(place, reply),
+                false => connection.link.take_shared(place, reply, shared, self.core.config.appendfsync == AppendFsync::Always),
+            };
+            if connection.stall == Stall::AwaitingBlock(place) {
+                connection.stall = Stall::None;
+                self.core.stalled.resume(index);
+            }
+            self.core.want_flush(index);
+            if overflowed && is_shown {
+                self.core.close_for_output(index);
+            }
+        }
+        replies.invalidations.drain(..).for_each(|news| self.core.invalidate(news));
+    }
+
+    /// Sends the reply of a transaction or a gathering to its caller.
+    pub fn answer_caller(&mut self, caller: Caller, mut reply: Vec<u8>) {
+        if let Some(origin) = caller.origin {
+            let mut replies = Box::new(Replies::default());
+            replies.push(origin, &mut reply);
+            self.send_replies(origin.core, replies);
+        } else if caller.is_alive(&self.core) {
+            self.core.resume(caller.index);
+            // Earlier replies may have been held for this one, even if this one is suppressed.
+            self.core.want_flush(caller.index);
+            self.core.take_reply(caller.index, reply);
+        }
+    }
+}
+
+/// Registers a client of core `from` as waiting for keys of this shard, on which its command has just run.
+pub fn add_waiter(
+    core: &mut Core,
+    from: ShardId,
+    session: Session,
+    (command, args): (&Registered, Args<'_>),
+    wait: Wait,
+) -> Arc<Waiter> {
+    let shard = core.shard.as_mut().expect("the command has just run on it");
+    let waiter = Arc::new(new_waiter(shard, from, session, (command, args), wait));
+    shard.waiters.add(waiter.clone(), keys::awaited_keys(command.spec, args).into_iter());
+    waiter
+}
+
+/// Answers a command that is not run.
+#[cold]
+pub fn refuse_item(core: &mut Core, item: &Item, error: &Error, replies: &mut Replies) {
+    let start = replies.bytes.len();
+    Reply::new(&mut replies.bytes, item.session.resp3).error(error);
+    core.counters.commands[item.command.index].rejected += 1;
+    core.counters.error_reply(&replies.bytes[start..]);
+    replies.end(item.origin, None);
+}
+
+/// The waiter for a client of core `core` whose command has found nothing in `shard`.
+pub fn new_waiter(
+    shard: &Shard,
+    core: ShardId,
+    session: Session,
+    (command, args): (&Registered, Args<'_>),
+    wait: Wait,
+) -> Waiter {
+    let Run::Shard(command) = command.run else { unreachable!("only shard commands wait") };
+    let (Session { client, resp3, .. }, db, awaited) = (session, session.db as usize, wait.awaited);
+    let (args, claimed, remote) = (shard.args_to_repeat(db, awaited, args), Arc::default(), AtomicBool::new(false));
+    Waiter { client, core, spec: &command.spec, args, db, resp3, awaited, claimed, remote }
+}

@@ -1,0 +1,196 @@
+//! Runs one command on a shard, for any sender: a client of this core, another core, or a transaction.
+//!
+//! Execution has two steps, between which the caller puts the reply in order: [`Execution::run`] produces the reply and counts an
+//! error; [`Host::finish`] measures the time, counts the call and the changes, publishes events and serves blocked clients.
+
+use super::Host;
+use crate::core::Core;
+use crate::core::counters::{Counters, Ending};
+use crate::core::registry::{Plan, Registered, Run};
+use crate::core::session::Session;
+use crate::core::slot_use::{SlotUse, request_bytes};
+use crate::core::timing::tell_error;
+use crate::dispatch::keys::{KeyHint, scan};
+use crate::dispatch::publish;
+use crate::observe::slowlog::SlowEntry;
+use kvshard::exec::Flushed;
+use kvshard::{Args, Outcome, Request, Shard, ShardId};
+
+/// One run of a shard command.
+pub struct Execution<'a> {
+    pub command: &'static Registered,
+    pub args: Args<'a>,
+    /// The session of the client as the command was accepted.
+    pub session: Session,
+    /// The command may wait for a key.
+    pub may_block: bool,
+    /// The slot and place of the first key, if they are computed already.
+    pub key: Option<KeyHint>,
+    /// Limit on the reply's size in bytes. An oversized reply is dropped, and the client must be disconnected.
+    pub reply_max: usize,
+    pub counted: Counted,
+}
+
+/// How a run of a command shows in the statistics of this core.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Counted {
+    /// As a call.
+    Call,
+    /// As the continuation of a call whose client has blocked.
+    Retry,
+    /// As a part of a call that is counted elsewhere.
+    Elsewhere,
+}
+
+impl<'a> Execution<'a> {
+    /// Runs the command through the callback `on`, which picks the shard, and appends the reply to `out`.
+    #[inline(always)]
+    pub fn run(
+        &self,
+        now: i64,
+        counters: &mut Counters,
+        out: &mut Vec<u8>,
+        on: impl FnOnce(Request<'a>, &mut Vec<u8>) -> Outcome,
+    ) -> Outcome {
+        let Run::Shard(command) = self.command.run else { unreachable!("only shard commands run on shards") };
+        let request = Request {
+            may_block: self.may_block,
+            first_key: self.key.map(|key| key.key(self.args)),
+            reply_max: self.reply_max,
+            ..self.session.request(command, self.args, now)
+        };
+        let start = out.len();
+        let outcome = on(request, out);
+        // A replica's shard refuses clients' writes by itself.
+        #[cfg(test)]
+        if self.counted != Counted::Elsewhere && !out[start..].starts_with(b"-READONLY") {
+            crate::core::witness::runs(self.session, command, self.args, now, self.counted == Counted::Retry);
+        }
+        if outcome.failed {
+            if self.counted != Counted::Elsewhere {
+                counters.error_reply(&out[start..]);
+            }
+            if self.session.is_loader {
+                tell_error(counters, self.session.client, self.command.spec.name, &out[start..]);
+            }
+        }
+        outcome
+    }
+
+    /// Runs the command on `shard`, which is the one with the number `id`.
+    #[inline(always)]
+    pub fn run_on(&self, id: ShardId, shard: &mut Shard, now: i64, counters: &mut Counters, out: &mut Vec<u8>) -> Outcome {
+        self.run_sharing(id, shard, now, counters, out, false)
+    }
+
+    /// Like [`Execution::run_on`]. `may_share`: see [`Request::may_share`].
+    #[inline(always)]
+    pub fn run_sharing(
+        &self,
+        id: ShardId,
+        shard: &mut Shard,
+        now: i64,
+        counters: &mut Counters,
+        out: &mut Vec<u8>,
+        may_share: bool,
+    ) -> Outcome {
+        self.run(now, counters, out, |request, out| on_one(id, shard, self.command, Request { may_share, ..request }, out))
+    }
+}
+
+/// Runs a command on shard `id`, and encodes the shard in the cursor if the command is a scan.
+#[inline]
+pub fn on_one(id: ShardId, shard: &mut Shard, command: &'static Registered, request: Request<'_>, out: &mut Vec<u8>) -> Outcome {
+    let (start, args) = (out.len(), request.args);
+    let outcome = shard.execute(request, out);
+    if command.plan == Plan::Cursor {
+        scan::rewrite_cursor(args, out, start, id, &shard.hasher);
+    }
+    outcome
+}
+
+impl Host {
+    /// Finishes a run on this core's shard after its reply is queued: updates statistics, publishes events and serves blocked
+    /// clients. Returns the command's slow log entry, if any; see [`Core::keep_slow`].
+    #[inline]
+    pub fn finish(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
+        let slow = self.account(run, outcome);
+        self.after_command();
+        slow
+    }
+
+    /// Publishes the events of the commands that have just run on this core's shard, and serves blocked clients.
+    #[inline]
+    pub fn after_command(&mut self) {
+        if let Some(shard) = self.core.shard.as_ref() {
+            let (events, ready) = (shard.has_events(), shard.waiters.has_ready());
+            if events {
+                publish::shard_events(&mut self.core, &mut self.mesh);
+            }
+            if ready {
+                self.serve_blocked();
+            }
+        }
+    }
+
+    /// Records a finished run: its duration since `last_stamp`, its outcome and its changes. Must be called for every run;
+    /// if several commands run as one, events and blocked clients are handled after the last.
+    #[inline]
+    pub fn account(&mut self, run: &Execution<'_>, outcome: &Outcome) -> Option<Box<SlowEntry>> {
+        let Execution { command, counted, .. } = *run;
+        let nanos = self.core.lap();
+        let core = &mut self.core;
+        let mut slow = None;
+        // Commands replayed from files during loading are not counted.
+        if !core.is_loading() {
+            match counted {
+                Counted::Call => core.counters.called(command.index, nanos, Ending::of(outcome)),
+                Counted::Retry => core.counters.resumed(command.index, nanos, Ending::of(outcome)),
+                Counted::Elsewhere => core.counters.took_part(command.index, nanos),
+            }
+            if core.is_notable(nanos, outcome.reply_bytes.max(run.args.extent())) {
+                slow = inspect(&mut self.core, run, outcome, nanos);
+            }
+        }
+        if outcome.has_changed() {
+            self.changed(outcome);
+            if run.session.imports {
+                self.evictor.note_import(&self.core, command, run.args);
+            }
+        }
+        slow
+    }
+
+    /// Counts changes, and handles their effect on snapshots and on imports of slots.
+    #[inline]
+    pub fn changed(&mut self, outcome: &Outcome) {
+        self.core.count_dirty(outcome.dirty);
+        self.core.watch_waiting_records();
+        if outcome.flushed != Flushed::Nothing {
+            self.after_flush(outcome.flushed);
+        }
+    }
+
+    #[cold]
+    fn after_flush(&mut self, flushed: Flushed) {
+        self.evictor.fail_imports(&self.core, "Data was flushed");
+        if flushed == Flushed::All && !self.core.is_loading() {
+            self.core.node.persistence.flushed_all(!self.core.config.save.is_empty());
+        }
+    }
+}
+
+/// Records a command whose duration or size reached the threshold of some log or statistic.
+#[cold]
+fn inspect(core: &mut Core, run: &Execution<'_>, outcome: &Outcome, nanos: u64) -> Option<Box<SlowEntry>> {
+    let Execution { command, args, session, key, counted, .. } = *run;
+    let bytes_in = if counted == Counted::Retry { 0 } else { request_bytes(args) };
+    let bytes_out = if session.is_loader { 0 } else { outcome.reply_bytes as u64 };
+    let used = SlotUse { nanos, bytes_in, bytes_out };
+    if counted != Counted::Elsewhere {
+        core.count_use(command, args, key.map(|key| key.slot), &used);
+    }
+    // A command that blocks is logged when it is served.
+    let is_call = outcome.wait.is_none() && counted != Counted::Elsewhere;
+    if is_call { core.slow_entry(command, args, &used).map(Box::new) } else { None }
+}

@@ -1,0 +1,190 @@
+//! Runs a shard's [batch of fragments](crate::dispatch::mesh::fragments).
+
+use super::Host;
+use super::execute::{Counted, Execution};
+use crate::commands::persistence::LOADING;
+use crate::core::Core;
+use crate::dispatch::admission::slots;
+use crate::dispatch::keys::merge;
+use crate::dispatch::locks::{LockRequest, Ticket};
+use crate::dispatch::mesh::fragments::{Fragment, FragmentResult, Fragments, HeldLocks};
+use crate::dispatch::mesh::message::Answer;
+use crate::dispatch::queue::Work;
+use kvshard::keyspace::IsLocked;
+use kvshard::settings::Replica;
+use kvshard::shard::READ_ONLY;
+use kvshard::{Effects, Flags, Reply, Request};
+
+/// Short in tests, so that the simulated node has such replies.
+const SHARED_REPLIES_MIN: usize = if cfg!(test) { 24 } else { 128 << 10 };
+
+impl Host {
+    /// Runs a batch that has arrived, or queues it.
+    pub fn receive_fragments(&mut self, fragments: Box<Fragments>) {
+        let is_free = || match fragments.lock_request(self.queue.locks()) {
+            LockRequest::Keys(ids) => self.queue.locks().are_free(ids.into_iter()),
+            LockRequest::Shard => false,
+        };
+        if !must_hold(&self.core, &fragments) && !self.core.is_cutting() && (self.queue.locks().is_quiet() || is_free()) {
+            self.run_fragments(None, fragments);
+        } else {
+            self.queue_work(Work::Fragments(fragments));
+        }
+    }
+
+    /// Runs a batch whose keys are free, or locked with `ticket`.
+    pub(super) fn run_fragments(&mut self, ticket: Option<Ticket>, mut fragments: Box<Fragments>) {
+        if self.core.conditions.memory_limited
+            && fragments.list.iter().any(|fragment| fragment.command.flags().has(Flags::DENYOOM))
+        {
+            // The origin core has admitted the fragments, so they run whatever comes of this.
+            let _room = self.evictor.free_memory(&mut self.core, &mut self.mesh, self.queue.locks());
+        }
+        match ticket {
+            Some(ticket) if must_hold(&self.core, &fragments) => {
+                self.core.seal();
+                let (log_bytes, mut effects) = (self.core.log.bytes(), Effects::default());
+                effects.begin();
+                fragments.held = Some(HeldLocks { ticket, log_bytes, effects, events: Vec::new(), served: Vec::new() });
+            }
+            Some(ticket) => self.queue.release(ticket),
+            None => {}
+        }
+        let shard = self.core.shard.as_deref().expect("an unclaimed shard is in place");
+        let is_read_only = shard.settings.replica != Replica::No && fragments.terms.replica_read_only;
+        fragments.refusal = self.core.is_loading().then_some(LOADING).or(is_read_only.then_some(READ_ONLY));
+        fragments.each_key(|db, key| shard.dbs()[db].prefetch(key));
+        fragments.each_key(|db, key| shard.dbs()[db].prefetch_entry(key));
+        self.core.last_stamp = self.core.clock.nanos();
+        let (began, mut first, mut client_began) = (self.core.last_stamp, 0, 0);
+        while let Some(&Fragment { txn, session, .. }) = fragments.list.get(first) {
+            let end = first + fragments.list[first..].iter().take_while(|fragment| fragment.txn == txn).count();
+            if first > 0 && fragments.list[first - 1].session.client != session.client {
+                client_began = fragments.replies.len();
+            }
+            self.run_txn(&mut fragments, first..end, client_began);
+            first = end;
+        }
+        fragments.nanos = self.core.last_stamp - began;
+        fragments.held.iter_mut().for_each(|held| held.effects.end());
+        self.core.counters.mesh.bytes += fragments.replies.len() as u64;
+        if fragments.replies.len() >= SHARED_REPLIES_MIN {
+            fragments.long_replies = std::mem::take(&mut fragments.replies).into();
+        }
+        fragments.count_memory();
+        self.answer_origin(fragments.terms.id.core, Answer::Fragments(fragments));
+    }
+
+    /// Runs the fragments of one transaction. `client_began`: where the replies to its client begin.
+    fn run_txn(&mut self, fragments: &mut Fragments, range: std::ops::Range<usize>, client_began: usize) {
+        let Fragment { session, writes, .. } = fragments.list[range.start];
+        if fragments.refusal.is_some() && !session.is_loader && (writes || self.core.is_loading()) {
+            let result = FragmentResult { reply_end: fragments.replies.len(), is_refused: true, ..FragmentResult::default() };
+            return fragments.list[range].iter_mut().for_each(|fragment| fragment.result = result);
+        }
+        if self.core.slots().is_some() && redirect_txn(&self.core, fragments, range.clone()) {
+            return;
+        }
+        let (last, is_grouped) = (range.end - 1, fragments.held.is_none() && range.len() > 1);
+        self.core.shard.iter_mut().filter(|_| is_grouped).for_each(|shard| shard.effects.begin());
+        range.for_each(|at| self.run_fragment(fragments, at, client_began));
+        let shard = self.core.shard.as_deref_mut().expect("an unclaimed shard is in place");
+        if is_grouped {
+            shard.effects.end();
+        }
+        let Some(held) = &mut fragments.held else {
+            if writes && !session.is_loader && fragments.terms.id.core == self.core.id {
+                self.core.hold_later_reply(session.client);
+            }
+            return self.after_command();
+        };
+        if shard.waiters.has_ready() {
+            let before = held.effects.len();
+            self.serve_held(held);
+            fragments.list[last].result.served_effects = (held.effects.len() - before) as u32;
+        }
+        held.events.extend(self.core.shard.iter_mut().flat_map(|shard| shard.take_events()));
+    }
+
+    fn run_fragment(&mut self, fragments: &mut Fragments, at: usize, client_began: usize) {
+        let Fragments { terms, args, list, keys: hashed, replies, held, .. } = fragments;
+        let Fragment { command, session, key, keys: (from, to), span, writes, .. } = list[at];
+        let prefetched = &hashed[from.into()..to.into()];
+        let (core, args) = (&mut self.core, args.args(span));
+        let shard = core.shard.as_deref_mut().expect("an unclaimed shard is in place");
+        let keys = if terms.is_barrier { shard.dbs()[session.db as usize].len() } else { 0 };
+        let reply_max = match session.output_max(&core.config.client_output_buffer_limit) {
+            usize::MAX => usize::MAX,
+            most => most.saturating_sub(replies.len() - client_began),
+        };
+        let run = Execution { command, args, session, may_block: false, key, reply_max, counted: Counted::Elsewhere };
+        let role = shard.settings.replica;
+        if role == Replica::ReadOnly && writes && !session.is_loader {
+            shard.settings.replica = Replica::Writable;
+        }
+        let outcome = match merge::is_needed(command, args, core.id, keys) {
+            true => run.run(terms.now, &mut core.counters, replies, |request, out| {
+                shard.execute(Request { prefetched, ..request }, out)
+            }),
+            false => Default::default(),
+        };
+        shard.settings.replica = role;
+        let effects = held.as_mut().map_or(0, |held| {
+            let count = shard.effects.len();
+            held.effects.append(&mut shard.effects);
+            count as u32
+        });
+        #[cfg(test)]
+        if !session.is_loader {
+            use crate::core::witness::{Event as Trace, tell};
+            tell(Trace::Piece { operation: terms.id.number(), step: list[at].step, shard: core.id, now: terms.now });
+        }
+        let nanos = self.core.lap();
+        list[at].result = FragmentResult {
+            reply_end: replies.len(),
+            effects,
+            nanos,
+            keys,
+            overflowed: outcome.overflowed,
+            ..FragmentResult::default()
+        };
+        if outcome.has_changed() {
+            self.changed(&outcome);
+        }
+    }
+
+    /// Serves the clients that are blocked on the keys of a held batch, as a part of its transaction.
+    #[cold]
+    fn serve_held(&mut self, held: &mut HeldLocks) {
+        if !self.may_serve() {
+            return;
+        }
+        self.core.now = crate::observe::clock::wall_ms();
+        let (shard, mut served) = (self.core.shard.as_deref_mut().expect("its keys are locked"), Vec::new());
+        let is_foreign: IsLocked<'_> = &|key| !self.queue.locks().is_holder(held.ticket, key);
+        let changes = shard.serve_ready(self.core.now, Some(is_foreign), &mut served);
+        held.effects.append(&mut shard.effects);
+        self.core.count_dirty(changes);
+        let nanos = self.core.lap() / served.len().max(1) as u64;
+        held.served.extend(served.into_iter().map(|one| self.answer_of(one, nanos)));
+    }
+}
+
+/// Recording is switched on and off while one core holds all shards, so all shards of a group agree on this.
+fn must_hold(core: &Core, fragments: &Fragments) -> bool {
+    fragments.terms.is_atomic_write && core.shard.as_ref().is_some_and(|shard| shard.effects.enabled)
+}
+
+/// In a cluster, answers a transaction whose slot has moved since it was admitted. False: it may run.
+fn redirect_txn(core: &Core, fragments: &mut Fragments, range: std::ops::Range<usize>) -> bool {
+    let list = &fragments.list[range.clone()];
+    if !list.iter().any(|fragment| slots::may_be_elsewhere(core, fragment.command, fragment.key)) {
+        return false;
+    }
+    let commands = list.iter().map(|fragment| (fragment.command, fragments.args.args(fragment.span)));
+    let Some(error) = slots::refusal_of_slot(core, list[0].session, commands) else { return false };
+    Reply::new(&mut fragments.replies, false).error(&error);
+    let result = FragmentResult { reply_end: fragments.replies.len(), is_redirected: true, ..FragmentResult::default() };
+    fragments.list[range].iter_mut().for_each(|fragment| fragment.result = result);
+    true
+}

@@ -1,0 +1,236 @@
+//! A shard's side of transactions: it runs the work that its [queue](crate::dispatch::queue) grants, hands keys or itself over, and
+//! takes them back.
+
+use super::{Host, refuse_item};
+#[cfg(test)]
+use crate::core::witness::{Event as Trace, tell};
+use crate::dispatch::locks::Ticket;
+use crate::dispatch::log::{self, effects};
+use crate::dispatch::mesh::batch::{Item, Replies};
+use crate::dispatch::mesh::message::Answer;
+use crate::dispatch::mesh::transfer::{Acquire, Entries, Grant, Granted, LogSwitch, Release, Returned, Scope};
+use crate::dispatch::queue::Work;
+use crate::dispatch::upkeep::evict;
+use crate::dispatch::{invalidate, publish};
+use kvshard::command::ArgsBuf;
+use kvshard::{Error, Shard, ShardId};
+
+impl Host {
+    /// Queues work, and runs it if it need not wait.
+    pub fn queue_work(&mut self, work: Work) {
+        self.queue.push(&mut self.core, work);
+        self.grant_locks();
+    }
+
+    /// Runs all work whose locks have become free, except scripts: see [`Host::begin_granted_script`].
+    pub fn grant_locks(&mut self) {
+        if std::mem::replace(&mut self.is_granting, true) {
+            return;
+        }
+        while let Some((ticket, work)) = self.queue.next_granted(&self.core, &self.mesh) {
+            match work {
+                Work::Command { item, args } => {
+                    let mut replies = self.begin_granted(ticket);
+                    self.run_item(&item, args.args(), &mut replies);
+                    self.send_replies(item.origin.core, replies);
+                }
+                Work::Job { target, job, .. } => {
+                    self.queue.release(ticket);
+                    self.run_job(target, &job);
+                }
+                Work::Fragments(fragments) => self.run_fragments(Some(ticket), fragments),
+                Work::Acquire(acquire) => self.grant(ticket, *acquire),
+            }
+        }
+        self.is_granting = false;
+    }
+
+    /// Unlocks the keys of a command that is about to run: it runs at once, and others are granted only afterwards.
+    fn begin_granted(&mut self, ticket: Ticket) -> Box<Replies> {
+        self.queue.release(ticket);
+        self.core.begin_commands();
+        Box::default()
+    }
+
+    /// The next script whose locks have become free. The caller runs it, and then calls [`Host::end_granted_script`].
+    pub fn begin_granted_script(&mut self) -> Option<(Item, ArgsBuf, Box<Replies>)> {
+        let (ticket, item, args) = self.queue.next_script(&self.core, &self.mesh)?;
+        let replies = self.begin_granted(ticket);
+        (self.is_granting, self.runs_late) = (true, !self.queue.locks().is_quiet());
+        Some((item, args, replies))
+    }
+
+    pub fn end_granted_script(&mut self, item: &Item, replies: Box<Replies>) {
+        (self.is_granting, self.runs_late) = (false, false);
+        self.send_replies(item.origin.core, replies);
+        self.grant_locks();
+    }
+
+    /// Whether the running script has waited, and others still wait behind it. It may then touch only the keys that it has
+    /// locked: on other keys, transactions that follow it in the order may have run already.
+    pub fn runs_late(&self) -> bool {
+        self.runs_late
+    }
+
+    /// Goes on with postponed work, and with barriers whose time has come. Call this once a turn.
+    #[inline]
+    pub fn poll_locks(&mut self) {
+        if self.queue.has_work() || self.queue.locks().has_backlog() || self.queue.is_frozen() {
+            self.retry_waiting();
+        }
+    }
+
+    fn retry_waiting(&mut self) {
+        self.queue.thaw(&self.core);
+        self.queue.encode_unsaved(&mut self.core);
+        self.queue.retry_postponed();
+        self.grant_locks();
+        let now = self.core.clock.nanos();
+        self.queue.withdraw_barriers(now).into_iter().for_each(|work| self.reject(work, None));
+        self.queue.retry_barriers(&mut self.core, now);
+        self.grant_locks();
+    }
+
+    /// If a busy script holds this core's shard, answers the work that waits for it. Work that cannot fail keeps waiting. Call this
+    /// on every turn: work may have begun to wait between two busy scripts, or come late.
+    pub fn refuse_if_busy(&mut self) {
+        if self.core.refresh_busy() {
+            let error = self.core.busy_error();
+            self.queue.withdraw_fallible().into_iter().for_each(|work| self.reject(work, Some(&error)));
+        }
+    }
+
+    /// Ends work that does not get its locks. A job runs without them. `error`: `None` for a barrier that may come again.
+    #[cold]
+    fn reject(&mut self, work: Work, error: Option<&Error>) {
+        match work {
+            Work::Command { item, .. } => {
+                let mut replies = Box::new(Replies::default());
+                refuse_item(&mut self.core, &item, error.expect("a command is refused with an error"), &mut replies);
+                self.send_replies(item.origin.core, replies);
+            }
+            Work::Job { target, job, .. } => self.run_job(target, &job),
+            Work::Fragments(mut fragments) => {
+                (fragments.is_withdrawn, fragments.refusal) = (error.is_none(), error.cloned());
+                fragments.list.iter_mut().for_each(|fragment| fragment.result.is_refused = error.is_some());
+                self.mesh.answer(fragments.terms.id.core, Answer::Fragments(fragments));
+            }
+            Work::Acquire(acquire) => self.mesh.answer(acquire.from.core, Answer::Refused { id: acquire.from }),
+        }
+    }
+
+    /// Hands over what a transaction needs; it is locked for that transaction already.
+    fn grant(&mut self, ticket: Ticket, Acquire { from: id, scope, check_watch, .. }: Acquire) {
+        let shard = self.core.shard.as_mut().expect("an unclaimed shard is in place");
+        let watch_holds_until = check_watch.map_or(i64::MAX, |client| shard.watch_holds_until(client));
+        let granted = match scope {
+            Scope::Shard => Granted::Shard(self.grant_shard()),
+            Scope::Keys { keys, db } => {
+                let (entries, mut waiters) = (Entries::take(shard, &keys, db), Vec::new());
+                for key in keys.iter().filter(|_| !shard.waiters.is_empty()) {
+                    db.map_or(0..shard.dbs().len(), |db| db..db + 1).for_each(|db| shard.waiters.lend(db, key, &mut waiters));
+                }
+                #[cfg(test)]
+                tell(Trace::Lent { core: self.core.id, ticket: ticket.number(), entries: entries.list.len() });
+                Granted::Entries { entries, waiters }
+            }
+        };
+        self.core.seal();
+        let grant = Grant { id, shard_id: self.core.id, ticket, granted, watch_holds_until, log_bytes: self.core.log.bytes() };
+        self.answer_origin(id.core, Answer::Granted(Box::new(grant)));
+    }
+
+    /// Answers a transaction, whose effects must not become durable before the changes that it has read here. This core's own log
+    /// keeps that order by itself.
+    pub(super) fn answer_origin(&mut self, origin: ShardId, answer: Answer) {
+        if origin == self.core.id {
+            return self.mesh.answer(origin, answer);
+        }
+        log::pass_on_refusal(&mut self.core, &mut self.mesh, origin);
+        self.log.answer_when_durable(&mut self.core, &mut self.mesh, origin, answer);
+    }
+
+    /// Takes the shard from the core, after passing on what others must know of it while it is away. Panics if it is away already.
+    pub fn take_shard(&mut self) -> Box<Shard> {
+        invalidate::collect(&mut self.core, &mut self.mesh);
+        evict::publish_candidate(&self.core);
+        let mut shard = self.core.shard.take().expect("an unclaimed shard is in place");
+        self.core.take_effects(&mut shard);
+        self.core.shard_leaves(&shard);
+        shard
+    }
+
+    fn grant_shard(&mut self) -> Box<Shard> {
+        let mut shard = self.take_shard();
+        // The origin core may be this core, and may fix a place in the stream before the turn ends.
+        self.core.send_feed();
+        // The shard may be requested for a pause, so refresh the pause state: see `pause`.
+        self.core.refresh_conditions();
+        shard.settings.keeps_expired = self.core.settings.keeps_expired;
+        shard
+    }
+
+    /// Sends a transaction's release to a shard, which may be this core's.
+    pub fn send_release(&mut self, shard: ShardId, release: Release) {
+        match shard == self.core.id {
+            true => self.release(release),
+            false => self.log.send_release(&mut self.core, &mut self.mesh, shard, release),
+        }
+    }
+
+    /// Takes back the keys or the shard from a transaction, and runs the work that waited for them.
+    pub fn release(&mut self, mut release: Release) {
+        if let Returned::Shard { log_switch, .. } = &mut release.returned
+            && let Some(log_switch) = log_switch.take()
+        {
+            let segment = match log_switch {
+                LogSwitch::To(segment) => Some(*segment),
+                LogSwitch::Off => None,
+            };
+            self.core.log.switch(segment, self.core.config.aof_timestamp_enabled);
+        }
+        release.record.iter().for_each(|record| effects::log_record(&mut self.core, record));
+        let is_shard_back = matches!(release.returned, Returned::Shard { freeze: None, .. });
+        for Release { ticket, returned, record, confirm } in self.queue.due_releases(release) {
+            self.put_back(ticket, returned);
+            let Some(id) = confirm else { continue };
+            self.send_invalidations();
+            let (core, mesh, answer) = (&mut self.core, &mut self.mesh, Answer::Confirmed { id });
+            match record.is_some_and(|record| record.logged.is_only_copy) {
+                true => self.log.answer_when_written(core, mesh, id.core, answer),
+                false => self.log.answer_when_durable(core, mesh, id.core, answer),
+            }
+        }
+        if is_shard_back {
+            self.catch_up_with_shard();
+        }
+        evict::publish_candidate(&self.core);
+        self.serve_left();
+        self.grant_locks();
+    }
+
+    /// Puts back what a transaction has returned, and unlocks it.
+    fn put_back(&mut self, ticket: Ticket, returned: Returned) {
+        match returned {
+            Returned::Shard { shard, freeze, .. } => {
+                self.core.shard_returned(shard);
+                publish::shard_events(&mut self.core, &mut self.mesh);
+                self.is_turn_due |= self.core.is_cutting();
+                if let Some(save) = freeze {
+                    return self.queue.freeze(save, ticket).into_iter().for_each(|job| self.reject(job, None));
+                }
+            }
+            // A transaction without keys here has not kept others from claiming the shard, and returns nothing.
+            Returned::Entries(returned) => {
+                match &mut self.core.shard {
+                    Some(shard) => returned.install(shard),
+                    None => assert!(returned.entries.list.is_empty(), "a shard with locked keys is in place"),
+                }
+                #[cfg(test)]
+                tell(Trace::Lent { core: self.core.id, ticket: ticket.number(), entries: 0 });
+            }
+            Returned::Nothing => {}
+        }
+        self.queue.release(ticket);
+    }
+}

@@ -1,0 +1,125 @@
+//! Jobs: closures that a node command, or this core itself, runs on a core once that has what they [need](Needs).
+
+use super::Host;
+use crate::core::command::Needs;
+use crate::dispatch::locks::LockId;
+use crate::dispatch::mesh::message::{Answer, Job, JobTarget, MeshRequest};
+use crate::dispatch::queue::Work;
+use kvshard::keyspace::ClientId;
+use kvshard::{Shard, ShardId};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// A job with the target of its result.
+type WaitingJob = (JobTarget, Needs, Job);
+
+/// The jobs that wait for something other than locks.
+#[derive(Default)]
+pub struct WaitingJobs {
+    /// They wait until the connections that are moving to this core have arrived.
+    for_arrivals: Vec<WaitingJob>,
+    for_next_turn: Vec<WaitingJob>,
+    /// They wait for the turn after the next, which reads the sockets.
+    for_input: Vec<WaitingJob>,
+}
+
+impl WaitingJobs {
+    pub fn are_due(&self) -> bool {
+        !self.for_next_turn.is_empty() || !self.for_input.is_empty()
+    }
+}
+
+impl Host {
+    pub fn run_job_or_queue(&mut self, target: JobTarget, needs: Needs, job: Job) {
+        if needs.pins_connections() && self.core.own_state().arriving.load(Ordering::SeqCst) > 0 {
+            return self.jobs.for_arrivals.push((target, needs, job));
+        }
+        let may_wait = !self.queue.locks().is_quiet() && !self.queue.is_frozen() && !self.core.shard_is_busy();
+        match needs {
+            Needs::Input => self.jobs.for_input.push((target, Needs::Subscribers, job)),
+            Needs::AllKeys if may_wait => self.queue_work(Work::Job { target: Some(target), job, locks: None }),
+            Needs::Keys(needed) if may_wait => {
+                let (client, keys) = &*needed;
+                let locks = keys.iter().map(|key| self.queue.locks().id(key)).chain([LockId::of_client(*client)]);
+                self.queue_work(Work::Job { target: Some(target), job, locks: Some(locks.collect()) });
+            }
+            _ => self.run_job(Some(target), &job),
+        }
+    }
+
+    pub fn run_job_next_turn(&mut self, target: JobTarget, needs: Needs, job: Job) {
+        self.jobs.for_next_turn.push((target, needs, job));
+    }
+
+    /// Runs the jobs that have waited for this turn.
+    #[inline]
+    pub fn run_due_jobs(&mut self) {
+        if self.jobs.are_due() {
+            let next = std::mem::take(&mut self.jobs.for_input);
+            for (target, needs, job) in std::mem::replace(&mut self.jobs.for_next_turn, next) {
+                self.run_job_or_queue(target, needs, job);
+            }
+        }
+    }
+
+    /// Runs the jobs that have waited for the connections that were moving to this core.
+    pub fn run_jobs_after_arrivals(&mut self) {
+        for (target, needs, job) in std::mem::take(&mut self.jobs.for_arrivals) {
+            self.run_job_or_queue(target, needs, job);
+        }
+    }
+
+    #[cfg(test)]
+    pub fn awaits_arrivals(&self) -> bool {
+        !self.jobs.for_arrivals.is_empty()
+    }
+
+    /// Runs a job at once, and sends its result to `target`, if there is one.
+    pub fn run_job(&mut self, target: Option<JobTarget>, job: &Job) {
+        let began = self.core.clock.nanos();
+        self.core.note_locked_keys(self.queue.locks().has_keys());
+        let result = job(&mut self.core);
+        self.core.refresh_conditions();
+        if let Some(target @ (id, _)) = target {
+            self.mesh.answer(id.core, Answer::JobDone { target, result, nanos: self.core.clock.nanos() - began });
+        }
+    }
+
+    /// Acts on this core's shard now or, while it is away or a barrier waits for it, afterwards.
+    pub fn with_shard_or_later(&mut self, act: impl Fn(&mut Shard) + Send + Sync + 'static) {
+        self.with_shard_after(None, act);
+    }
+
+    /// Like [`Host::with_shard_or_later`], and after the work that holds or awaits `lock`.
+    fn with_shard_after(&mut self, lock: Option<LockId>, act: impl Fn(&mut Shard) + Send + Sync + 'static) {
+        let locks = self.queue.locks();
+        let is_free = lock.map_or(!locks.has_backlog(), |lock| locks.are_free([lock].into_iter())) || self.queue.is_frozen();
+        if let Some(shard) = self.core.shard.as_mut().filter(|_| is_free) {
+            return act(shard);
+        }
+        let job: Job = Arc::new(move |core| {
+            core.shard.iter_mut().for_each(|shard| act(shard));
+            Box::new(())
+        });
+        self.queue_work(Work::Job { target: None, job, locks: Some(Vec::from_iter(lock)) });
+    }
+
+    /// Removes a client's watches from the shards of these keys.
+    pub fn forget_watched(&mut self, client: ClientId, watched: &[(usize, Box<[u8]>)]) {
+        #[cfg(test)]
+        crate::core::witness::tell(crate::core::witness::Event::Unwatched { client });
+        let mut shards: Vec<ShardId> =
+            watched.iter().map(|(_, key)| self.core.hasher.shard_of(kvshard::keyspace::slot::SlotId::of_key(key))).collect();
+        shards.sort_unstable();
+        shards.dedup();
+        shards.into_iter().for_each(|shard| self.unwatch_on(shard, client));
+    }
+
+    /// Removes a client's watches from a shard, after a WATCH of that client that still waits for its keys.
+    pub fn unwatch_on(&mut self, shard: ShardId, client: ClientId) {
+        match shard == self.core.id {
+            true => self.with_shard_after(Some(LockId::of_client(client)), move |shard| shard.watch.unwatch(client)),
+            false => self.mesh.request(shard, MeshRequest::Unwatch(client)),
+        }
+    }
+}

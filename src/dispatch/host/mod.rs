@@ -1,0 +1,225 @@
+//! The host of a shard: runs commands, fragments and jobs on it, and grants its keys to transactions.
+//!
+//! The host has everything that this takes, and no interpreter, so it is `Send`: another core may [`steal`] its work. It hands
+//! scripts to its caller, and leaves what concerns this core's waiting clients and transactions as [`Event`]s.
+
+mod commands;
+pub mod execute;
+mod fragments;
+mod grants;
+mod jobs;
+mod serve;
+pub mod steal;
+
+use crate::core::Core;
+use crate::core::log::LogOperation;
+use crate::core::stalled::WaitsFor;
+use crate::dispatch::log::LogWriter;
+use crate::dispatch::mesh::Mesh;
+use crate::dispatch::mesh::message::{MeshRequest, Message};
+use crate::dispatch::mesh::slice::Slice;
+use crate::dispatch::offload::Offloads;
+use crate::dispatch::queue::{Work, WorkQueue};
+use crate::dispatch::upkeep::evict::{self, Evictor};
+use crate::dispatch::upkeep::reclaim::Reclaimer;
+use crate::dispatch::upkeep::snapshot::CutStream;
+use crate::dispatch::{invalidate, upkeep};
+use crate::observe::clock::wall_ms;
+use kvshard::rope::Rope;
+use kvshard::{Error, ShardId};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+pub use commands::{Demands, add_waiter, new_waiter, refuse_item};
+
+pub struct Host {
+    pub core: Core,
+    pub mesh: Mesh,
+    pub slice: Slice,
+    pub queue: WorkQueue,
+    pub log: LogWriter,
+    pub evictor: Evictor,
+    pub offloads: Offloads,
+    /// Something has happened that may have left work for the next turn.
+    pub is_turn_due: bool,
+    cut: CutStream,
+    reclaimer: Reclaimer,
+    jobs: jobs::WaitingJobs,
+    /// Granted work is running. It may release locks, and must not start further work from within.
+    is_granting: bool,
+    /// See [`Host::runs_late`].
+    runs_late: bool,
+    /// The shard was away when the cron last ran, and (`is_slice_due`) when the last turn began.
+    is_maintenance_due: bool,
+    is_slice_due: bool,
+}
+
+impl Host {
+    pub fn new(core: Core, mesh: Mesh) -> Host {
+        let (log, evictor, offloads, cut, reclaimer, jobs) = Default::default();
+        let (is_turn_due, is_granting, runs_late, is_maintenance_due, is_slice_due) = Default::default();
+        let (slice, queue) = (Slice::new(core.node.cores), WorkQueue::new(core.hasher.clone()));
+        Host {
+            core,
+            mesh,
+            slice,
+            queue,
+            log,
+            evictor,
+            offloads,
+            is_turn_due,
+            cut,
+            reclaimer,
+            jobs,
+            is_granting,
+            runs_late,
+            is_maintenance_due,
+            is_slice_due,
+        }
+    }
+
+    /// Begins a [slice](super::mesh::slice), and reads the time by which its commands go.
+    #[inline]
+    pub fn begin_slice(&mut self) {
+        self.core.now = wall_ms();
+        self.core.last_stamp = self.core.clock.nanos();
+        self.slice.begin(self.core.last_stamp);
+    }
+
+    /// Whether the slice was over when the last command ended.
+    #[inline]
+    pub fn is_slice_over(&self) -> bool {
+        self.slice.is_over(self.core.last_stamp)
+    }
+
+    /// The next message up to `end`, if it `fits`.
+    #[inline]
+    pub fn next_message(&mut self, end: u64, fits: impl FnOnce(&Message) -> bool) -> Option<(ShardId, Message)> {
+        let (from, message) = (!self.mesh.has_handled(end)).then(|| self.mesh.next_if(fits))??;
+        self.is_turn_due |= !message.is_routine();
+        Some((from, message))
+    }
+
+    /// Handles a request of core `from` that concerns the shard, the log or a job. A batch must have no scripts.
+    pub fn handle(&mut self, from: ShardId, request: MeshRequest) {
+        match request {
+            MeshRequest::Batch(mut batch) => {
+                let began = self.begin_batch(&batch);
+                assert!(self.run_items(from, &mut batch, began).is_none(), "the engine runs batches with scripts");
+                self.end_batch(from, batch, began);
+            }
+            MeshRequest::Fragments(fragments) => self.receive_fragments(fragments),
+            MeshRequest::Acquire(acquire) => self.queue_work(Work::Acquire(acquire)),
+            MeshRequest::Release(release) => self.release(*release),
+            MeshRequest::Consumed(bytes) => {
+                self.mesh.was_consumed(from, bytes);
+                self.queue.retry_postponed();
+                self.grant_locks();
+            }
+            MeshRequest::Job { target, needs, job } => self.run_job_or_queue(target, needs, job),
+            MeshRequest::Tell(job) => self.run_job(None, &job),
+            MeshRequest::Unwait(client) => self.end_wait_on(self.core.id, client),
+            MeshRequest::Unwatch(client) => self.unwatch_on(self.core.id, client),
+            MeshRequest::HoldWriters(position) => self.log.hold_writers(&mut self.core, Some(position)),
+            MeshRequest::Evict => _ = self.evictor.continue_eviction(&mut self.core, &mut self.mesh, self.queue.locks()),
+            MeshRequest::CloseGate(_) | MeshRequest::GateClosed(_) | MeshRequest::Adopt(_) | MeshRequest::Arrive(_) => {
+                unreachable!("the engine handles pauses and connections")
+            }
+        }
+    }
+
+    /// Posts all messages. Call this after the log was written and the replication stream was fed.
+    pub fn post_all(&mut self) {
+        self.mesh.post_all();
+        self.core.counters.mesh.add(&self.mesh.take_counters());
+    }
+
+    /// The next write or fsync for the log, if any.
+    pub fn next_log_operation(&mut self, flush: bool) -> Option<LogOperation> {
+        self.log.next_operation(&mut self.core, &mut self.mesh, flush)
+    }
+
+    /// Handles the completion of a log write.
+    pub fn log_written(&mut self, result: Result<usize, i32>, bytes: Rope) {
+        self.log.advance(&mut self.core, &mut self.mesh, |log, now| log.written(now, result, bytes));
+    }
+
+    /// Handles the completion of a log fsync.
+    pub fn log_synced(&mut self, result: Result<usize, i32>) {
+        self.log.advance(&mut self.core, &mut self.mesh, |log, now| log.synced(now, result));
+    }
+
+    /// See [`invalidate::send_invalidations`].
+    #[inline]
+    pub fn send_invalidations(&mut self) {
+        invalidate::send_invalidations(&mut self.core, &mut self.mesh, &mut self.log);
+    }
+
+    /// Frees memory for a command that `needs` some. Returns the command's error if there is none to free.
+    #[inline]
+    pub fn lack_of_memory(&mut self, needs: bool) -> Option<Error> {
+        let freed = (self.core.conditions.memory_limited && needs)
+            .then(|| self.evictor.free_memory(&mut self.core, &mut self.mesh, self.queue.locks()))?;
+        evict::refusal_for(&self.core, freed)
+    }
+
+    /// Does a turn's slice of saving, evicting and freeing; true if there is more to do at once. If the shard is away, the slice
+    /// is done when it returns: transactions on all shards that follow each other closely would starve this work otherwise.
+    pub fn work_on_shard(&mut self) -> bool {
+        self.is_slice_due = self.core.shard.is_none();
+        let has_more = self.cut.advance(&mut self.core)
+            | self.evictor.continue_eviction(&mut self.core, &mut self.mesh, self.queue.locks())
+            | self.reclaimer.free_trash(&mut self.core);
+        has_more | self.core.shard.as_mut().is_some_and(|shard| shard.tracking.free_some())
+    }
+
+    /// Does the work that the shard has missed while it was away.
+    fn catch_up_with_shard(&mut self) {
+        if self.is_maintenance_due {
+            self.maintain_shard();
+        }
+        if self.is_slice_due {
+            let _later_turns_go_on = self.work_on_shard();
+        }
+    }
+
+    /// Does the periodic work that needs the shard. If the shard is away, the work is done when it returns: a core that only
+    /// transactions on all shards wake is without its shard whenever its cron runs.
+    pub fn maintain_shard(&mut self) {
+        self.is_maintenance_due = self.core.shard.is_none();
+        upkeep::expire_cycle(&mut self.core, &mut self.mesh, self.queue.locks());
+        let Some(shard) = &mut self.core.shard else { return };
+        shard.waiters.look_for_claims();
+        self.core.node.per_core[self.core.id].keys.store(shard.key_count(), Ordering::Relaxed);
+        upkeep::warn_of_newer_forms(&mut self.core);
+    }
+
+    /// Frees the buffers that an idle core does not need, and returns free memory to the system. Call this several times a second.
+    pub fn trim(&mut self) {
+        self.mesh.trim();
+        self.queue.trim();
+        self.reclaimer.purge(&self.core);
+    }
+
+    /// Whether the shard has long work that is done a slice at a time.
+    pub fn has_slices(&self) -> bool {
+        self.core.shard.iter().chain([&self.core.scratch]).any(|shard| !shard.trash.is_empty()) || self.queue.has_work()
+    }
+
+    /// The longest that the core may sleep before its part of a snapshot needs attention, if there is a limit.
+    pub fn snapshot_rest(&self) -> Option<Duration> {
+        self.cut.rest(&self.core)
+    }
+
+    /// Whether the host has left work for the engine to do at once.
+    #[inline]
+    pub fn has_left_work(&self) -> bool {
+        self.mesh.has_events() | self.queue.has_scripts() | !self.core.to_unblock.is_empty()
+    }
+
+    /// Whether there is work for the next turn even if nothing arrives.
+    pub fn has_turns_due(&self) -> bool {
+        let has_input = self.core.stalled.has(WaitsFor::NextTurn) || self.core.stalled.has_resumed();
+        has_input || self.is_turn_due || self.jobs.are_due() || self.mesh.has_outgoing() || self.has_left_work()
+    }
+}

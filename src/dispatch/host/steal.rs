@@ -1,0 +1,56 @@
+//! Work stealing: a core that has sent work to a sleeping core does that work itself, with the sleeper's [`Host`].
+//!
+//! Waking a core and waiting for its answer costs more than dozens of commands, and under light load most cores sleep most of the
+//! time. The thief reads the sleeper's mailbox and writes its log exactly as the sleeper would, so stealing adds no rule to the
+//! protocol. It cannot reach what needs the sleeper's own thread (Lua, sockets, the ring), and wakes the sleeper for that. A sleeper
+//! that wakes meanwhile waits until the thief is done, so the thief stays for one [slice](crate::dispatch::mesh::slice).
+
+use super::Host;
+use crate::config::values::AppendFsync;
+use crate::dispatch::mesh::message::Message;
+use crate::dispatch::upkeep::evict::{self, Allowance};
+use std::sync::atomic::Ordering;
+
+impl Host {
+    /// Whether the host's state lets other cores steal its work during the sleep that is about to begin.
+    pub fn allows_stealing(&self) -> bool {
+        // Such work needs the shard in place when the core is awake, so the core must see it come back.
+        let has_own_work = self.has_slices() || self.core.is_cutting() || self.queue.needs_own_thread();
+        self.core.node.cores > 1 && self.core.log.is_idle(false) && !self.core.log.is_failing() && !has_own_work
+    }
+
+    /// Handles a sleeping core's messages, for up to a slice.
+    pub fn steal_mail(&mut self) {
+        self.begin_slice();
+        self.core.refresh_conditions();
+        let (own, end) = (self.evictor.replace_allowance(Allowance::default()), self.mesh.receive());
+        // The senders may have used a newer slot map.
+        self.core.follow_slots();
+        while let Some((from, message)) = self.next_message(end, Message::is_stealable) {
+            let Message::Request(request) = message else { unreachable!("answers are for the core's own thread") };
+            self.handle(from, request);
+            if self.is_slice_over() {
+                break;
+            }
+        }
+        self.serve_left();
+        self.evictor.replace_allowance(own);
+        self.send_invalidations();
+    }
+
+    /// Sends the answers, after the thief has written what it can of the log. False: the core has to wake up.
+    pub fn end_stealing(&mut self) -> bool {
+        let is_written = self.core.log.is_idle(false);
+        // With `always` the answers are held until the disk has their changes.
+        if is_written || self.core.config.appendfsync == AppendFsync::Always {
+            evict::publish_candidate(&self.core);
+            self.core.seal_and_feed();
+            self.post_all();
+        }
+        let core = &self.core;
+        let must_evict =
+            self.core.conditions.memory_limited && core.node.per_core[core.id].asked_bytes.load(Ordering::Relaxed) > 0;
+        let has_work = self.has_turns_due() || self.mesh.has_received() || self.has_slices() || self.queue.locks().has_backlog();
+        is_written && !core.io.needs_ring() && !must_evict && !has_work && !self.core.is_cutting()
+    }
+}

@@ -1,0 +1,148 @@
+//! What follows from a command alone: its keys, the shards that they are on, and whether it concerns the whole data set.
+
+pub mod merge;
+pub mod scan;
+
+use crate::core::registry::{Plan, Registered};
+use crate::core::scripts::KEYS_AT;
+use kvshard::command::{KeyUse, Split, key_uses};
+use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::{Key, KeyHasher, waiters};
+use kvshard::{Args, Flags, Group, ShardId, Spec, table};
+
+/// A command that decodes a value runs on another thread if its arguments take more than this. Few in tests, so that the
+/// simulated node has such commands.
+const LONG_VALUE_BYTES: usize = if cfg!(test) { 64 } else { 128 << 10 };
+
+/// Flags of commands that may change the data set or send something to other nodes.
+pub const MAY_WRITE: Flags = Flags::WRITE.with(Flags::MAY_REPLICATE);
+/// Flags of commands that read or change the data set.
+pub const ON_DATA: Flags = MAY_WRITE.with(Flags::READONLY);
+
+/// The shards that a command needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target {
+    One(ShardId),
+    /// Keys of several shards.
+    Several,
+    AllShards,
+    Node,
+}
+
+/// The shards that a command needs. `uses` is scratch space and holds the command's keys afterwards.
+pub fn target(command: &'static Registered, args: Args<'_>, hasher: &KeyHasher, own: ShardId, uses: &mut Vec<KeyUse>) -> Target {
+    match command.plan {
+        Plan::Node => Target::Node,
+        Plan::AllShards(_) if hasher.shards() == 1 => Target::One(ShardId::FIRST),
+        Plan::AllShards(_) => Target::AllShards,
+        Plan::Cursor => match scan::only_shard(args, hasher) {
+            Some(shard) => Target::One(shard),
+            None if hasher.shards() > 1 && scan::begins(args) => Target::AllShards,
+            None => Target::One(scan::cursor_shard(args.at(1), hasher).unwrap_or(own)),
+        },
+        Plan::OneKey(_) | Plan::Keys => {
+            if has_long_value(command.spec, args) {
+                return Target::Several;
+            }
+            if hasher.shards() == 1 {
+                return Target::One(ShardId::FIRST);
+            }
+            uses.clear();
+            // If no keys can be extracted, the command runs here and reports its own argument error.
+            if key_uses(command.spec, args, uses).is_err() {
+                return Target::One(own);
+            }
+            if command.spec.dynamic_keys.is_some_and(|dynamic| dynamic.possible(args)) {
+                return Target::AllShards;
+            }
+            let mut shards = uses.iter().map(|used| hasher.shard_of(SlotId::of_key(args.at(used.index))));
+            match shards.next() {
+                None => Target::One(own),
+                Some(first) if shards.all(|shard| shard == first) => Target::One(first),
+                Some(_) => Target::Several,
+            }
+        }
+    }
+}
+
+/// Whether another thread has to run a command (see [`Spec::decodes_value`]). A transaction can wait for it.
+pub fn has_long_value(spec: &Spec, args: Args<'_>) -> bool {
+    spec.decodes_value && args.iter().map(<[u8]>::len).sum::<usize>() > LONG_VALUE_BYTES
+}
+
+/// Whether a command changes the data set without touching a key, as changes to the function libraries do.
+pub fn is_about_node(command: &'static Registered) -> bool {
+    command.plan == Plan::Node && command.flags().has(Flags::WRITE) && command.spec.keys.is_empty()
+}
+
+/// Whether a command accesses more than the keys that it names: the whole data set, or keys derived from values (SORT's
+/// patterns).
+pub fn is_about_all(command: &'static Registered, args: Args<'_>) -> bool {
+    match command.plan {
+        Plan::AllShards(_) | Plan::Cursor => true,
+        Plan::Node => is_about_node(command),
+        Plan::OneKey(_) | Plan::Keys => command.spec.dynamic_keys.is_some_and(|dynamic| dynamic.possible(args)),
+    }
+}
+
+/// The keys on which a blocking command waits: those it takes elements from.
+pub fn awaited_keys<'a>(spec: &Spec, args: Args<'a>) -> Vec<&'a [u8]> {
+    waiters::awaited_keys(spec, args).into_iter().map(|index| args.at(index)).collect()
+}
+
+/// A key's precomputed slot and table position, passed along with its command.
+#[derive(Clone, Copy)]
+pub struct KeyHint {
+    /// Index of the key among the arguments.
+    pub at: u32,
+    pub slot: SlotId,
+    pub place: table::Place,
+}
+
+impl KeyHint {
+    #[inline]
+    pub fn key(self, args: Args<'_>) -> Key<'_> {
+        Key { bytes: args.at(self.at as usize), slot: self.slot, place: self.place }
+    }
+
+    /// The key with an empty name, which is enough for prefetching.
+    #[inline]
+    pub fn without_name(self) -> Key<'static> {
+        Key { bytes: &[], slot: self.slot, place: self.place }
+    }
+}
+
+/// Hashes the key of a command or script that has exactly one. `None`: the command has none, may have several, or
+/// [`has_long_value`].
+#[inline]
+pub fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Option<KeyHint> {
+    let at = match command.plan {
+        Plan::OneKey(at) => at,
+        _ if command.spec.decodes_value && !has_long_value(command.spec, args) => command.spec.only_key_at()?,
+        _ if command.is_script() && args.get(KEYS_AT - 1) == Some(b"1") => KEYS_AT,
+        _ => return None,
+    };
+    let key = hasher.key(args.get(at)?);
+    Some(KeyHint { at: at as u32, slot: key.slot, place: key.place })
+}
+/// Whether a node command neither depends on its client's earlier commands nor affects them, nor the node: PING, SELECT, MULTI.
+#[inline]
+pub fn is_harmless(command: &Registered) -> bool {
+    let flags = command.flags();
+    match command.spec.group {
+        Group::Connection => flags.has(Flags::FAST) && !flags.has(Flags::NO_AUTH),
+        Group::Transactions => flags.has(Flags::FAST) && command.spec.keys.is_empty(),
+        _ => false,
+    }
+}
+
+/// Whether a command affects every shard's keys. It must be logged in new segments, which load after all existing ones: a FLUSHALL
+/// in one segment would otherwise delete, or miss, keys from the others.
+pub fn flushes(command: &'static Registered) -> bool {
+    is_about_node(command) || (matches!(command.plan, Plan::AllShards(_)) && command.flags().has(Flags::WRITE))
+}
+
+/// Whether a command gives the value of its first key to its second key.
+pub fn may_move(command: &Registered) -> bool {
+    matches!(command.spec.split, Split::Moves)
+}

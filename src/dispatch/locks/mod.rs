@@ -1,0 +1,230 @@
+//! One shard's locks: a first-come, first-served queue for each key.
+//!
+//! Work asks for all its keys at once, in the order of the shard's mailbox, and is granted when everything ahead of it on these
+//! keys has been released. All shards see transactions in the same order (see [`mesh`](crate::dispatch::mesh)), so no cycle can
+//! form: nothing is aborted, and a hot key is a queue.
+//!
+//! A request for the whole shard is a *barrier*: it waits for all earlier requests, and all later ones wait for it.
+//!
+//! Locks are identified by a keyed hash. A collision makes one request wait for an unrelated earlier one, which is harmless. Each
+//! call costs time in proportion to the keys of the request.
+
+#[cfg(test)]
+mod model;
+
+use hashbrown::HashMap;
+use hashbrown::hash_map::Entry;
+use kvshard::keyspace::{ClientId, KeyHasher};
+use slab::Slab;
+use std::collections::VecDeque;
+use std::hash::Hash;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct LockId(u64);
+
+impl LockId {
+    /// The lock that keeps a client's waiting commands in their order.
+    pub fn of_client(client: ClientId) -> LockId {
+        LockId(client.0)
+    }
+}
+
+/// What a request locks.
+#[derive(Clone)]
+pub enum LockRequest {
+    /// May have duplicates.
+    Keys(Vec<LockId>),
+    Shard,
+}
+
+/// Identifies a granted request until it is released.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
+pub struct Ticket(usize);
+
+#[cfg(test)]
+impl Ticket {
+    pub fn number(self) -> u64 {
+        self.0 as u64
+    }
+}
+
+/// `W`: the work that a request stands for.
+#[derive(Clone)]
+pub struct Locks<W> {
+    hasher: KeyHasher,
+    /// Requests that have no place in the keys' queues yet, because a barrier is ahead of them.
+    backlog: VecDeque<(LockRequest, W)>,
+    queues: HashMap<LockId, KeyQueue>,
+    requests: Slab<Waiting<W>>,
+    /// Requests that are first in all their queues, and have not been granted yet.
+    ready: VecDeque<Ticket>,
+    /// The request that holds the whole shard.
+    claim: Option<Ticket>,
+}
+
+#[derive(Clone)]
+struct KeyQueue {
+    first: Ticket,
+    rest: VecDeque<Ticket>,
+}
+
+#[derive(Clone)]
+struct Waiting<W> {
+    keys: Vec<LockId>,
+    /// The number of keys on which others are ahead.
+    blockers: usize,
+    /// `None` once it is granted.
+    work: Option<W>,
+}
+
+impl<W> Locks<W> {
+    pub fn new(hasher: KeyHasher) -> Self {
+        let (backlog, ready) = Default::default();
+        Locks { hasher, backlog, queues: HashMap::new(), requests: Slab::new(), ready, claim: None }
+    }
+
+    #[inline]
+    pub fn id(&self, key: &[u8]) -> LockId {
+        LockId(self.hasher.member(key).position)
+    }
+
+    /// Nothing is locked and nobody waits: the usual case, in which no key needs to be looked up here.
+    #[inline]
+    pub fn is_quiet(&self) -> bool {
+        self.queues.is_empty() && self.claim.is_none() && self.backlog.is_empty()
+    }
+
+    /// Whether a request for these locks would be granted at once.
+    pub fn are_free(&self, mut ids: impl Iterator<Item = LockId>) -> bool {
+        self.claim.is_none()
+            && self.backlog.is_empty()
+            && (self.queues.is_empty() || !ids.any(|id| self.queues.contains_key(&id)))
+    }
+
+    /// Whether any single key is locked or awaited.
+    pub fn has_keys(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
+    pub fn is_claimed(&self) -> bool {
+        self.claim.is_some()
+    }
+
+    /// Whether a granted request holds this key.
+    pub fn holds(&self, key: &[u8]) -> bool {
+        self.has_keys() && self.queues.get(&self.id(key)).is_some_and(|queue| self.requests[queue.first.0].work.is_none())
+    }
+
+    /// Whether any request holds or awaits this key.
+    pub fn is_wanted(&self, key: &[u8]) -> bool {
+        self.has_keys() && self.queues.contains_key(&self.id(key))
+    }
+
+    /// Whether the request with this ticket holds the key.
+    pub fn is_holder(&self, ticket: Ticket, key: &[u8]) -> bool {
+        self.queues.get(&self.id(key)).is_some_and(|queue| queue.first == ticket)
+    }
+
+    /// Queues a request. Call [`Locks::grant_next`] afterwards.
+    pub fn request(&mut self, request: LockRequest, work: W) {
+        self.backlog.push_back((request, work));
+    }
+
+    /// Grants the next request that waits for nothing, if there is one.
+    pub fn grant_next(&mut self) -> Option<(Ticket, W)> {
+        while self.claim.is_none() {
+            if let Some(ticket) = self.ready.pop_front() {
+                return Some((ticket, self.requests[ticket.0].work.take().expect("a request is granted once")));
+            }
+            if matches!(self.backlog.front()?, (LockRequest::Shard, _)) && self.has_keys() {
+                break;
+            }
+            match self.backlog.pop_front()? {
+                (LockRequest::Shard, work) => return Some((self.claim(), work)),
+                (LockRequest::Keys(keys), work) => self.enter(keys, work),
+            }
+        }
+        None
+    }
+
+    fn enter(&mut self, mut keys: Vec<LockId>, work: W) {
+        let (ticket, mut blockers) = (Ticket(self.requests.vacant_key()), 0);
+        keys.retain(|&key| match self.queues.entry(key) {
+            Entry::Vacant(free) => {
+                free.insert(KeyQueue { first: ticket, rest: VecDeque::new() });
+                true
+            }
+            Entry::Occupied(queue) if *queue.get().rest.back().unwrap_or(&queue.get().first) == ticket => false,
+            Entry::Occupied(mut queue) => {
+                queue.get_mut().rest.push_back(ticket);
+                blockers += 1;
+                true
+            }
+        });
+        self.requests.insert(Waiting { keys, blockers, work: Some(work) });
+        self.ready.extend((blockers == 0).then_some(ticket));
+    }
+
+    /// Locks the whole shard, ahead of all that is not granted yet. Keys that are held stay held. Panics if the shard is claimed.
+    pub fn claim(&mut self) -> Ticket {
+        assert!(self.claim.is_none(), "the shard is in place");
+        *self.claim.insert(Ticket(self.requests.insert(Waiting { keys: Vec::new(), blockers: 0, work: None })))
+    }
+
+    /// Locks one key. Panics if anything is locked or awaited.
+    pub fn lock_now(&mut self, key: &[u8]) -> Ticket {
+        assert!(self.is_quiet(), "nobody is overtaken");
+        let id = self.id(key);
+        let ticket = Ticket(self.requests.insert(Waiting { keys: vec![id], blockers: 0, work: None }));
+        self.queues.insert(id, KeyQueue { first: ticket, rest: VecDeque::new() });
+        ticket
+    }
+
+    /// Unlocks what a request holds. Call [`Locks::grant_next`] afterwards.
+    pub fn release(&mut self, ticket: Ticket) {
+        let Waiting { keys, work, .. } = self.requests.remove(ticket.0);
+        assert!(work.is_none(), "only a granted request is released");
+        self.claim.take_if(|claim| *claim == ticket);
+        for key in keys {
+            let Entry::Occupied(mut queue) = self.queues.entry(key) else { unreachable!("a locked key has a queue") };
+            assert_eq!(queue.get().first, ticket, "who releases a key has locked it");
+            let Some(next) = queue.get_mut().rest.pop_front() else {
+                queue.remove();
+                continue;
+            };
+            queue.get_mut().first = next;
+            let blockers = &mut self.requests[next.0].blockers;
+            *blockers -= 1;
+            self.ready.extend((*blockers == 0).then_some(next));
+        }
+    }
+
+    /// Whether a barrier waits, or anything waits for one.
+    #[inline]
+    pub fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
+    }
+
+    /// Removes and returns the requests of the backlog that `fit`, in order. Call [`Locks::grant_next`] afterwards.
+    pub fn withdraw(&mut self, fit: impl Fn(&W) -> bool) -> Vec<(LockRequest, W)> {
+        if !self.backlog.iter().any(|(_, work)| fit(work)) {
+            return Vec::new();
+        }
+        let (withdrawn, rest) = self.backlog.drain(..).partition::<Vec<_>, _>(|(_, work)| fit(work));
+        self.backlog = rest.into();
+        withdrawn
+    }
+
+    /// All work that is not granted yet.
+    pub fn waiting(&self) -> impl Iterator<Item = &W> {
+        let entered = self.requests.iter().filter_map(|(_, request)| request.work.as_ref());
+        entered.chain(self.backlog.iter().map(|(_, work)| work))
+    }
+
+    /// Frees the tables that a burst has enlarged.
+    pub fn trim(&mut self) {
+        if self.is_quiet() && self.requests.is_empty() {
+            *self = Locks::new(self.hasher.clone());
+        }
+    }
+}

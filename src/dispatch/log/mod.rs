@@ -1,0 +1,300 @@
+//! The append-only file as the dispatcher sees it: effects on their way to this core's log, and replies that wait for the disk.
+//!
+//! With `appendfsync always` no change is visible before it is durable. Everything that leaves a core is tagged with the current
+//! log position and held until that position is on disk: connection output, answers to other cores, and the completion of a
+//! transaction over several shards, which each of its shards confirms. The core itself never blocks. Messages to subscribers and
+//! the replication stream are sent at once and held by the receiver: see [`durability`](crate::core::durability).
+
+pub mod effects;
+mod holding;
+pub mod large_move;
+
+use crate::config::structures::os_reason;
+use crate::config::values::AppendFsync;
+use crate::core::Core;
+use crate::core::connection::Connection;
+use crate::core::log::Log;
+use crate::core::log::{Completed, LogOperation};
+use crate::dispatch::mesh::Mesh;
+use crate::dispatch::mesh::message::{Answer, Job, MeshRequest};
+use crate::dispatch::mesh::transfer::Release;
+use crate::dispatch::publish;
+use crate::exchange::ConnectionId;
+use crate::exchange::durability::{Mark, Until};
+use crate::observe::{events, log};
+use crate::persistence::spanning::SegmentSeq;
+use holding::{Held, Holding};
+use kvshard::ShardId;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Drives a core's [`Log`], and keeps what waits for it.
+#[derive(Default)]
+pub struct LogWriter {
+    holding: Holding,
+    /// When the write that DEBUG AOF-FLUSH-SLEEP delays under `always` may start, milliseconds since 1970.
+    flush_due_ms: Option<i64>,
+}
+
+impl LogWriter {
+    /// Whether a transaction's release waits for this log.
+    pub fn has_releases(&self) -> bool {
+        self.holding.has_releases()
+    }
+
+    #[cfg(test)]
+    pub fn is_at_rest(&self) -> bool {
+        self.holding.is_at_rest()
+    }
+
+    /// Sends a transaction's release to another shard, once the anchor to which its record refers is written.
+    pub fn send_release(&mut self, core: &mut Core, mesh: &mut Mesh, shard: ShardId, release: Release) {
+        let is_anchored = release.record.as_ref().is_some_and(|record| record.anchor.is_some());
+        if release.record.is_some() {
+            pass_on_refusal(core, mesh, shard);
+        }
+        match core.log.hold_position().filter(|_| is_anchored) {
+            Some(position) => self.holding.hold_request(position, shard, MeshRequest::Release(Box::new(release))),
+            None => mesh.request(shard, MeshRequest::Release(Box::new(release))),
+        }
+    }
+
+    /// Makes every core record `mark` in its log, after this core's earlier requests, also those that it holds.
+    pub fn mark_logs(&mut self, core: &mut Core, mesh: &mut Mesh, mark: Arc<Mark>) {
+        core.mark_log(&mark);
+        let job: Job = Arc::new(move |core| {
+            core.mark_log(&mark);
+            Box::new(())
+        });
+        let position = core.log.hold_position().filter(|_| self.holding.has_releases());
+        for to in ShardId::all(core.node.cores).filter(|&to| to != core.id) {
+            match position {
+                Some(position) => self.holding.hold_request(position, to, MeshRequest::Tell(job.clone())),
+                None => mesh.request(to, MeshRequest::Tell(job.clone())),
+            }
+        }
+    }
+
+    /// How many bytes of a connection's output may be sent, given `hold` from [`Core::hold_position`]; the rest is held.
+    pub fn sendable(&mut self, core: &mut Core, index: ConnectionId, hold: Option<u64>) -> usize {
+        self.holding.sendable(hold, core.log.durable(), index, &mut core.connections[index])
+    }
+
+    /// Holds a connection's output until `position` is durable, even though it cannot be sent yet anyway.
+    pub fn hold_output(&mut self, core: &mut Core, index: ConnectionId, position: u64) {
+        self.holding.hold_output(position, index, &mut core.connections[index]);
+    }
+
+    /// Sends an answer that reveals this shard's state, once that state is durable.
+    pub fn answer_when_durable(&mut self, core: &mut Core, mesh: &mut Mesh, to: ShardId, answer: Answer) {
+        let position = core.hold_position();
+        self.answer_at(mesh, position, to, answer);
+    }
+
+    /// Sends an answer once the log so far is written, under any policy. A replica does not wait: it must go on even if its disk
+    /// fails.
+    pub fn answer_when_written(&mut self, core: &mut Core, mesh: &mut Mesh, to: ShardId, answer: Answer) {
+        let is_primary = !core.node.replication.mode().is_replica;
+        let position = core.hold_position().or(core.log.hold_position().filter(|_| is_primary));
+        self.answer_at(mesh, position, to, answer);
+    }
+
+    fn answer_at(&mut self, mesh: &mut Mesh, position: Option<u64>, to: ShardId, answer: Answer) {
+        match position {
+            Some(position) => self.holding.hold_answer(position, to, answer),
+            None => mesh.answer(to, answer),
+        }
+    }
+
+    /// Releases the output and answers whose log position has become durable.
+    fn release_durable(&mut self, core: &mut Core, mesh: &mut Mesh) {
+        let durable = core.log.durable();
+        if core.reach_awaited(durable) {
+            publish::announce_durable(core, mesh);
+        }
+        if core.log.take_dependents() {
+            // A core looks at its log in every turn, so it only has to wake.
+            let wake: Job = Arc::new(|_| Box::new(()));
+            mesh.tell_others(&wake);
+        }
+        while let Some(held) = self.holding.next_durable(durable) {
+            self.pass_on(core, mesh, held);
+        }
+    }
+
+    fn pass_on(&mut self, core: &mut Core, mesh: &mut Mesh, held: Held) {
+        match held {
+            Held::Answer { to, answer } => mesh.answer(to, answer),
+            Held::MeshRequest { to, request } => mesh.request(to, request),
+            Held::Connection { index, generation } => {
+                if let Some(connection) = core.connections.get_mut(index).filter(|found| found.generation == generation) {
+                    Holding::end_empty_hold(core.log.durable(), connection);
+                    core.want_flush(index);
+                }
+            }
+        }
+    }
+
+    // ---- the disk ----
+
+    /// The next write or fsync for the log, if any.
+    pub fn next_operation(&mut self, core: &mut Core, mesh: &mut Mesh, flush: bool) -> Option<LogOperation> {
+        core.seal();
+        if core.log.doubtful().is_some() {
+            self.check_new_base(core, mesh);
+        }
+        if core.log.is_blocked(core.now) {
+            let errno = core.node.persistence.aof_errno.load(Ordering::Acquire);
+            self.advance(core, mesh, |log, now| log.block(now, errno));
+        }
+        if core.log.is_refused() && core.config.appendfsync == AppendFsync::Always {
+            self.release_readers(core, mesh);
+        }
+        if core.log.is_left_failing() {
+            log::warning("Giving up what could not be written to the AOF file, as appending has stopped.");
+            self.advance(core, mesh, |log, _| {
+                log.abandon();
+                Completed::Progress
+            });
+        }
+        let (policy, now) = (core.config.appendfsync, core.now);
+        let flush_sleep = core.flush_sleep;
+        if flush_sleep.is_zero() || flush {
+            return core.log.next_operation(now, policy, flush);
+        }
+        if policy == AppendFsync::Always && core.log.waiting_bytes() > 0 {
+            // DEBUG AOF-FLUSH-SLEEP simulates a slow disk: delay the write without blocking the core.
+            let due_ms = *self.flush_due_ms.get_or_insert(now + flush_sleep.as_millis() as i64);
+            if now < due_ms {
+                return None;
+            }
+            self.flush_due_ms = None;
+        }
+        let next = core.log.next_operation(now, policy, flush);
+        if policy != AppendFsync::Always && matches!(next, Some(LogOperation::Write { .. })) {
+            crate::wait::sleep(flush_sleep);
+        }
+        next
+    }
+
+    /// The next write for the log, if a thread can do it without this core's ring.
+    pub fn next_direct_write(&mut self, core: &mut Core, mesh: &mut Mesh) -> Option<LogOperation> {
+        core.seal();
+        core.log.has_direct_write(core.config.appendfsync).then(|| self.next_operation(core, mesh, false))?
+    }
+
+    /// Tells the log of a completion or a refusal, and releases what waits no longer.
+    pub fn advance(&mut self, core: &mut Core, mesh: &mut Mesh, go_on: impl FnOnce(&mut Log, i64) -> Completed) {
+        let was_failing = core.log.is_failing();
+        match go_on(&mut core.log, core.now) {
+            Completed::Progress => {
+                self.release_durable(core, mesh);
+                core.count_synced_marks();
+            }
+            Completed::Failed { errno, writing } => {
+                let what = if writing { "Error writing to the AOF file" } else { "Fail to fsync the AOF file" };
+                log::warning(&format!("{what}: {}", os_reason(&std::io::Error::from_raw_os_error(errno))));
+                let persistence = &core.node.persistence;
+                persistence.aof_errno.store(errno, Ordering::Release);
+                if let Some(segment) = core.log.doubtful() {
+                    persistence.doubtful_segment.fetch_max(segment.0, Ordering::AcqRel);
+                }
+                self.release_readers(core, mesh);
+            }
+        }
+        let is_failing = core.log.is_failing();
+        if is_failing != was_failing {
+            publish_failure(core, mesh, is_failing);
+        }
+    }
+
+    /// While the disk fails: lets go of all that is held, except the output of clients that may have written. A message may have
+    /// replies for both kinds, so its receiver holds its own writers instead.
+    #[cold]
+    fn release_readers(&mut self, core: &mut Core, mesh: &mut Mesh) {
+        let (connections, is_always) = (&core.connections, core.config.appendfsync == AppendFsync::Always);
+        let only_reads = |index, generation| {
+            connections.get(index).is_none_or(|found| found.generation != generation || !found.link.may_have_written)
+        };
+        let mut told = Vec::new();
+        for mut held in self.holding.take_unwritten(is_always, only_reads) {
+            match &mut held {
+                // The anchor may never be written, so the other shard needs the full record.
+                Held::MeshRequest { request: MeshRequest::Release(release), .. } => {
+                    release.record.iter_mut().for_each(|record| record.anchor = None);
+                }
+                Held::Connection { index, generation } => {
+                    let connection = core.connections.get_mut(*index).filter(|found| found.generation == *generation);
+                    connection.into_iter().for_each(|connection| connection.link.held = None);
+                }
+                Held::Answer { .. } | Held::MeshRequest { .. } => {}
+            }
+            if let Held::Answer { to, .. } | Held::MeshRequest { to, .. } = held
+                && !told.contains(&to)
+            {
+                told.push(to);
+                match core.refused_position() {
+                    Some(position) if to != core.id => mesh.request(to, MeshRequest::HoldWriters(position)),
+                    Some(_) => self.hold_writers(core, None),
+                    None => {}
+                }
+            }
+            self.pass_on(core, mesh, held);
+        }
+    }
+
+    /// Makes the clients that await replies to writes wait for this core's log, and that for `position` of another core's.
+    #[cold]
+    pub fn hold_writers(&mut self, core: &mut Core, position: Option<Until>) {
+        core.seal();
+        position.into_iter().for_each(|position| core.log.depend_on(position));
+        let is_writer = |connection: &Connection| connection.link.may_have_written && !connection.client.session.is_loader;
+        let writers: Vec<ConnectionId> =
+            core.connections.iter().filter(|(_, connection)| is_writer(connection)).map(|(index, _)| index).collect();
+        let Some(position) = writers.first().and_then(|_| core.log.append_nothing()) else { return };
+        for index in writers {
+            core.connections[index].link.has_absent_reply = true;
+            self.hold_output(core, index, position);
+            core.connections[index].link.has_absent_reply = false;
+        }
+    }
+
+    /// Checks whether a new base has replaced the data that a failed fsync may have lost.
+    #[cold]
+    fn check_new_base(&mut self, core: &mut Core, mesh: &mut Mesh) {
+        let first_kept = core.node.persistence.first_kept.load(Ordering::Acquire);
+        self.advance(core, mesh, |log, _| {
+            log.is_founded_anew(SegmentSeq(first_kept));
+            Completed::Progress
+        });
+    }
+}
+
+/// Call this before sending core `to` a transaction's keys, fragments or record. While the disk fails these leave without
+/// waiting for it, so that keys do not stay locked; the other core's log then waits instead.
+#[inline]
+pub fn pass_on_refusal(core: &mut Core, mesh: &mut Mesh, to: ShardId) {
+    if let Some(position) = core.refused_position().filter(|_| to != core.id) {
+        let job: Job = Arc::new(move |core| {
+            core.seal();
+            core.log.depend_on(position.clone());
+            Box::new(())
+        });
+        mesh.request(to, MeshRequest::Tell(job));
+    }
+}
+
+/// Publishes whether this core's log is failing. The node refuses writes while any core's log is.
+#[cold]
+fn publish_failure(core: &mut Core, mesh: &mut Mesh, is_failing: bool) {
+    let persistence = &core.node.persistence;
+    if is_failing {
+        if persistence.failing_logs.fetch_add(1, Ordering::AcqRel) == 0 {
+            events::note(events::Kind::Trouble, "Writing to the append-only file has failed.");
+        }
+        publish::announce_durable(core, mesh);
+    } else if persistence.failing_logs.fetch_sub(1, Ordering::AcqRel) == 1 {
+        log::warning("AOF write error looks solved, Redis can write again.");
+        events::note(events::Kind::Success, "Writing to the append-only file works again.");
+    }
+}

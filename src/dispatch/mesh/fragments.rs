@@ -1,0 +1,189 @@
+//! One shard's batch of fragments: its parts of a group's transactions, which it runs in place and in one go.
+//!
+//! A fragment cannot make another one fail, so no shard waits for another, and one message each way is all that is needed. Only if
+//! a transaction writes to several shards while effects are recorded, the shard keeps the keys locked and returns its effects
+//! instead of logging them: the transaction has to reach the log and the replicas whole, and before any later change of its keys.
+
+use super::batch::{Arena, Reusable, Span};
+use super::message::Answer;
+use super::pending::PendingId;
+use crate::core::registry::{Plan, Registered};
+use crate::core::session::Session;
+use crate::dispatch::keys::KeyHint;
+use crate::dispatch::locks::{LockRequest, Locks, Ticket};
+use crate::observe::memory::{Uncounted, allocated};
+use bytes::Bytes;
+use kvshard::command::key_uses;
+use kvshard::effects::Effect;
+use kvshard::keyspace::Key;
+use kvshard::shard::Event;
+use kvshard::{Args, Effects, Error, ShardId};
+
+/// The batch of one shard. It travels there with the commands, and back with the results.
+#[derive(Default)]
+pub struct Fragments {
+    pub terms: Terms,
+    pub args: Arena,
+    pub list: Vec<Fragment>,
+    /// The hashes of the keys of the fragments that can have several, without names. The shard prefetches them all at once.
+    pub keys: Vec<Key<'static>>,
+    pub replies: Vec<u8>,
+    /// Takes the place of `replies` if these are very long, so that the clients' output can share them.
+    pub long_replies: Bytes,
+    /// Why the fragments with [`FragmentResult::is_refused`] did not run.
+    pub refusal: Option<Error>,
+    /// The batch is a barrier that has given up; nothing has run.
+    pub is_withdrawn: bool,
+    /// How long the fragments have taken together.
+    pub nanos: u64,
+    /// Set if the shard keeps the keys locked until a [`Release`](super::transfer::Release).
+    pub held: Option<HeldLocks>,
+    memory: Uncounted,
+}
+
+/// What holds for all batches of a group.
+#[derive(Clone, Copy)]
+pub struct Terms {
+    pub id: PendingId,
+    /// The time by which all fragments go, milliseconds since 1970.
+    pub now: i64,
+    /// A transaction of the group writes, and has fragments on several shards.
+    pub is_atomic_write: bool,
+    /// The fragments read whole databases.
+    pub is_barrier: bool,
+    /// The origin core's `replica-read-only`. Cores adopt a new value at different moments, and all shards must decide alike.
+    pub replica_read_only: bool,
+}
+
+impl Default for Terms {
+    fn default() -> Terms {
+        Terms {
+            id: PendingId { core: ShardId::FIRST, index: 0, generation: 0 },
+            now: 0,
+            is_atomic_write: false,
+            is_barrier: false,
+            replica_read_only: true,
+        }
+    }
+}
+
+/// A command, or its part for this shard.
+pub struct Fragment {
+    pub command: &'static Registered,
+    pub session: Session,
+    pub key: Option<KeyHint>,
+    /// Its part of [`Fragments::keys`], which may lack the last of its keys.
+    pub keys: (u16, u16),
+    pub span: Span,
+    /// The transaction within the group, and the command within all commands of the group.
+    pub txn: u32,
+    pub step: u32,
+    /// The transaction has a command that writes, here or elsewhere.
+    pub writes: bool,
+    pub result: FragmentResult,
+}
+
+/// The result of a fragment.
+#[derive(Clone, Copy, Default)]
+pub struct FragmentResult {
+    /// End of the reply in [`Fragments::replies`].
+    pub reply_end: usize,
+    /// How many of [`HeldLocks::effects`] are the fragment's own, and how many follow from blocked clients that were served after it.
+    pub effects: u32,
+    pub served_effects: u32,
+    pub nanos: u64,
+    /// The number of keys in the database, before a fragment that reads all of it.
+    pub keys: usize,
+    pub is_refused: bool,
+    /// Another node has the slot of the fragment's transaction. The reply of its first fragment is the error that says so.
+    pub is_redirected: bool,
+    /// The reply exceeded the client's output limit.
+    pub overflowed: bool,
+}
+
+/// What a batch leaves to its origin core while its keys are locked.
+pub struct HeldLocks {
+    pub ticket: Ticket,
+    /// Length of the shard's log segment before the fragments, bytes.
+    pub log_bytes: u64,
+    /// One group.
+    pub effects: Effects,
+    pub events: Vec<Event>,
+    /// Answers for the blocked clients that were served, each with the client's core.
+    pub served: Vec<(ShardId, Answer)>,
+}
+
+impl Fragments {
+    pub fn len(&self) -> usize {
+        self.list.len()
+    }
+
+    pub fn commands(&self) -> impl Iterator<Item = (&'static Registered, Args<'_>)> {
+        self.list.iter().map(|fragment| (fragment.command, self.args.args(fragment.span)))
+    }
+
+    pub fn held_effects(&self) -> Option<impl Iterator<Item = Effect<'_>>> {
+        self.held.as_ref().map(|held| held.effects.iter())
+    }
+
+    pub fn lock_request<W>(&self, locks: &Locks<W>) -> LockRequest {
+        if self.terms.is_barrier {
+            return LockRequest::Shard;
+        }
+        let (mut ids, mut uses) = (Vec::with_capacity(self.len()), Vec::new());
+        for (command, args) in self.commands() {
+            if let Plan::OneKey(at) = command.plan {
+                ids.extend(args.get(at).map(|key| locks.id(key)));
+            } else if key_uses(command.spec, args, &mut uses).is_ok() {
+                ids.extend(uses.iter().map(|used| locks.id(args.at(used.index))));
+            }
+            uses.clear();
+        }
+        LockRequest::Keys(ids)
+    }
+
+    /// Whether the shard may refuse its batch although other shards run theirs.
+    pub fn may_fail(&self) -> bool {
+        !self.terms.is_atomic_write && self.list.iter().all(|fragment| !fragment.session.is_loader)
+    }
+
+    #[inline]
+    pub fn push(&mut self, fragment: Fragment) {
+        self.memory.reserve(&mut self.list, 1);
+        self.list.push(fragment);
+    }
+
+    /// Calls `visit` with the database and the hash of each key that is hashed already.
+    #[inline]
+    pub fn each_key(&self, mut visit: impl FnMut(usize, &Key<'_>)) {
+        for fragment in &self.list {
+            fragment.key.iter().for_each(|key| visit(fragment.session.db as usize, &key.without_name()));
+            self.keys[fragment.keys.0.into()..fragment.keys.1.into()]
+                .iter()
+                .for_each(|key| visit(fragment.session.db as usize, key));
+        }
+    }
+
+    /// Keeps the batch's memory from causing evictions. Call this after its replies have grown.
+    #[inline]
+    pub fn count_memory(&mut self) {
+        self.memory.set(self.capacity() - self.args.capacity());
+    }
+}
+
+impl Reusable for Fragments {
+    #[inline]
+    fn capacity(&self) -> usize {
+        self.args.capacity() + allocated(&self.list) + allocated(&self.keys) + allocated(&self.replies) + self.long_replies.len()
+    }
+
+    fn clear(&mut self) {
+        self.args.clear();
+        self.list.clear();
+        self.keys.clear();
+        self.replies.clear();
+        self.long_replies = Bytes::new();
+        (self.refusal, self.is_withdrawn, self.held, self.nanos) = (None, false, None, 0);
+        self.count_memory();
+    }
+}

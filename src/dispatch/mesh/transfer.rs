@@ -1,0 +1,202 @@
+//! The messages by which a transaction locks keys of other shards, and the entries that travel with them.
+//!
+//! Ownership moves with the messages, so no core accesses memory that another is using.
+
+use super::pending::PendingId;
+use crate::dispatch::locks::Ticket;
+use crate::exchange::durability::Segment;
+use crate::persistence::spanning::{self, SegmentSeq};
+use hashbrown::HashSet;
+use kvshard::keyspace::journal::Journal;
+use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::tracking::Note;
+use kvshard::keyspace::waiters::{DbKey, LentWaiters, Waiter};
+use kvshard::keyspace::{ClientId, Key, KeyHasher, KeyName, OwnedEntry};
+use kvshard::shard::Change;
+use kvshard::{Effects, Shard, ShardId};
+use std::sync::Arc;
+
+/// What a transaction locks, by shard, in the order of the shards.
+pub type LockSet = Vec<(ShardId, Scope)>;
+
+/// What a transaction locks on one shard.
+#[derive(Clone, Debug)]
+pub enum Scope {
+    /// These keys, without duplicates, in one database or (`None`) in all.
+    Keys { keys: Arc<[KeyName]>, db: Option<usize> },
+    /// The shard itself.
+    Shard,
+}
+
+/// Sorts keys by their shards. `db`: `None` for all databases.
+pub fn lock_set(hasher: &KeyHasher, mut keys: Vec<&[u8]>, db: Option<usize>) -> LockSet {
+    let mut seen = HashSet::with_capacity_and_hasher(keys.len(), hasher.state().clone());
+    keys.retain(|key| seen.insert(*key));
+    let mut keys: Vec<(ShardId, &[u8])> = keys.into_iter().map(|key| (hasher.shard_of(SlotId::of_key(key)), key)).collect();
+    keys.sort_unstable_by_key(|(shard, _)| *shard);
+    let scope =
+        |own: &[(ShardId, &[u8])]| Scope::Keys { keys: own.iter().map(|(_, key)| KeyName::from_slice(key)).collect(), db };
+    keys.chunk_by(|one, next| one.0 == next.0).map(|own| (own[0].0, scope(own))).collect()
+}
+
+/// Asks a shard to lock keys, and to send their entries.
+pub struct Acquire {
+    pub from: PendingId,
+    pub scope: Scope,
+    /// The shard is also to say whether a key that this client watches has changed.
+    pub check_watch: Option<ClientId>,
+    /// False: the request waits even for a busy script, as it could neither fail nor be repeated.
+    pub may_be_refused: bool,
+    /// How often the transaction was refused before; see [`patience_nanos`](crate::dispatch::queue::patience_nanos).
+    pub attempt: u32,
+}
+
+/// A shard has locked what a transaction needs of it, until the transaction's [`Release`].
+pub struct Grant {
+    pub id: PendingId,
+    pub shard_id: ShardId,
+    pub ticket: Ticket,
+    pub granted: Granted,
+    /// Last moment before any key that the client watches on this shard expires, milliseconds since 1970; `i64::MIN`: a watched
+    /// key has changed. A deadline is needed because the transaction may start after the grant is sent, and would then see the
+    /// key as expired.
+    pub watch_holds_until: i64,
+    /// Length of the shard's log segment at the time of the grant, including unwritten data, bytes.
+    pub log_bytes: u64,
+}
+
+/// What a transaction holds of a shard.
+pub enum Granted {
+    /// `waiters`: the clients that wait for the locked keys.
+    Entries {
+        entries: Entries,
+        waiters: Vec<LentWaiters>,
+    },
+    Shard(Box<Shard>),
+}
+
+/// Entries on their way between a shard and a scratch shard.
+#[derive(Default)]
+pub struct Entries {
+    /// Of the locked keys, those that exist, with their databases.
+    pub list: Vec<(usize, OwnedEntry)>,
+    journals: Vec<(DbKey, Journal)>,
+}
+
+impl Entries {
+    /// Takes the entries of `keys` out of a shard. `db`: `None` for all databases.
+    pub fn take(shard: &mut Shard, keys: &[KeyName], db: Option<usize>) -> Entries {
+        let mut entries = Entries { list: Vec::with_capacity(keys.len()), journals: Vec::new() };
+        let placed: Vec<Key<'_>> = keys.iter().map(|key| shard.hasher.key(key)).collect();
+        for db in db.map_or(0..shard.dbs().len(), |db| db..db + 1) {
+            shard.dbs()[db].prefetch_all(placed.iter());
+            for key in &placed {
+                entries.list.extend(shard.take_entry(db, key).map(|entry| (db, entry)));
+                entries.journals.extend(shard.journals.take(db, key.bytes));
+            }
+        }
+        entries
+    }
+
+    /// Puts the entries into a shard. `changed`: what has happened to them since they were taken from it.
+    pub fn install(self, shard: &mut Shard, changed: &[Change]) {
+        self.list.into_iter().for_each(|(db, entry)| shard.install(db, entry));
+        changed.iter().for_each(|change| shard.changed_elsewhere(change));
+        // Install the journals after reporting the changes: the journals already contain them.
+        shard.journals.install(self.journals);
+    }
+}
+
+/// Returns granted data to a shard and unlocks it, when a transaction has ended or has to retry.
+pub struct Release {
+    pub ticket: Ticket,
+    pub returned: Returned,
+    /// What the shard has to log, if anything.
+    pub record: Option<LogRecord>,
+    /// The transaction to notify once this shard has sent its invalidations and its log is durable.
+    pub confirm: Option<PendingId>,
+}
+
+/// What comes back to a shard.
+pub enum Returned {
+    Entries(ReturnedEntries),
+    Shard {
+        shard: Box<Shard>,
+        /// Number of the last save (before shutdown) during which the shard stays claimed. `None`: the shard is unlocked.
+        freeze: Option<u32>,
+        /// Switches the shard's log to a new segment, or off. `None`: no change.
+        log_switch: Option<LogSwitch>,
+    },
+    /// The keys were locked in place.
+    Nothing,
+}
+
+#[derive(Default)]
+pub struct ReturnedEntries {
+    pub entries: Entries,
+    /// Keys that were changed, with their databases, in the order of their first change.
+    pub changed: Vec<Change>,
+    /// Reads and changes of the keys, for CLIENT TRACKING. Empty if no client uses tracking.
+    pub notes: Vec<Note>,
+    /// A client that is blocked from now on, and the keys of this shard that it waits for.
+    pub wait: Option<(Arc<Waiter>, Vec<KeyName>)>,
+}
+
+impl ReturnedEntries {
+    /// Puts the entries back into their shard.
+    pub fn install(self, shard: &mut Shard) {
+        self.entries.install(shard, &self.changed);
+        self.notes.iter().for_each(|note| shard.tracking.repeat(&shard.hasher, note));
+        if let Some((waiter, keys)) = self.wait.filter(|(waiter, _)| !waiter.is_claimed()) {
+            shard.waiters.add(waiter, keys.iter().map(|key| &**key));
+        }
+    }
+}
+
+/// Where a shard's effects are logged from now on.
+pub enum LogSwitch {
+    To(Box<Segment>),
+    Off,
+}
+
+impl Release {
+    /// A release that logs nothing, and that nobody waits for.
+    pub fn new(ticket: Ticket, returned: Returned) -> Self {
+        Release { ticket, returned, record: None, confirm: None }
+    }
+
+    /// Gives back what was granted, unchanged.
+    pub fn untouched(ticket: Ticket, granted: Granted) -> Self {
+        let returned = match granted {
+            Granted::Entries { entries, .. } => Returned::Entries(ReturnedEntries { entries, ..Default::default() }),
+            Granted::Shard(shard) => Returned::Shard { shard, freeze: None, log_switch: None },
+        };
+        Release::new(ticket, returned)
+    }
+}
+
+/// A transaction's effects, in the form in which its shards' segments record them.
+pub struct Logged {
+    pub id: spanning::OperationId,
+    /// Per segment: its number, its length in bytes as the transaction saw it, and its effects.
+    pub parts: Vec<(SegmentSeq, u64, Effects)>,
+    /// The shards that have to log something, in order.
+    pub shards: Vec<ShardId>,
+    /// The effects are long, and only the segment of their own shard gets them.
+    pub is_only_copy: bool,
+    /// The origin core's current segment can be the anchor.
+    pub has_anchor: bool,
+}
+
+impl Logged {
+    pub fn concerns(&self, shard: ShardId) -> bool {
+        self.shards.binary_search(&shard).is_ok()
+    }
+}
+
+/// What one shard appends to its segment for a transaction.
+pub struct LogRecord {
+    pub logged: Arc<Logged>,
+    /// The segment that has the full record, and its length with it. `None`: this shard writes the full record.
+    pub anchor: Option<(SegmentSeq, u64)>,
+}

@@ -1,0 +1,236 @@
+//! Jobs on several cores that need no locks: a node command sends a job, each core returns its result, and the results are merged
+//! into the reply.
+//!
+//! Some commands only begin a change that other threads complete, and their replies are *deferred*:
+//!
+//! | command | in force when |
+//! |---|---|
+//! | REPLICAOF, FAILOVER ABORT, CLUSTER REPLICATE, CLUSTER FAILOVER TAKEOVER, CLUSTER RESET | all shards have the new role |
+//! | CLIENT PAUSE, FAILOVER | no paused command is running: see [`pause`](crate::dispatch::pause) |
+//! | DEBUG CHANGE-REPL-ID | the peers executor has the new id |
+//!
+//! A role change and a pause need all shards, so a transaction or script that holds keys cannot wait for them. Such a command
+//! therefore writes its reply at once and marks it as deferred, whether it stands alone or in a transaction. When the whole reply
+//! is complete and all keys are released, the connection stays stalled for two more steps: the peers executor reports that it has
+//! no change pending, and every core refreshes its gate.
+
+use crate::core::Core;
+use crate::core::command::{AsksPeers, Finish, Gather, JobResult, Needs, On, OwnPart};
+use crate::core::connection::Stall;
+use crate::core::registry::Registered;
+use crate::dispatch::host::Host;
+use crate::dispatch::mesh::batch::Replies;
+use crate::dispatch::mesh::message::{Event, JobTarget, MeshRequest};
+use crate::dispatch::mesh::pending::{Caller, Pending, PendingId};
+use crate::dispatch::workspace::migrate;
+use crate::exchange::ConnectionId;
+use crate::exchange::peers::{Question, ToPeers};
+use kvshard::command::ArgsBuf;
+use kvshard::{Reply, ShardId};
+use std::sync::atomic::Ordering;
+
+/// A node command that asks other cores.
+pub struct Query {
+    /// The connection on which the command has run.
+    pub index: ConnectionId,
+    pub gather: Gather,
+    pub command: &'static Registered,
+    pub args: ArgsBuf,
+    /// The command's duration so far, nanoseconds. Time spent waiting for busy cores is not counted.
+    pub nanos: u64,
+}
+
+/// The transaction that contains a node command.
+#[derive(Clone, Copy)]
+pub struct Parent {
+    pub id: PendingId,
+    /// A job must not wait for locks then: it might wait for this transaction.
+    pub holds_keys: bool,
+}
+
+/// A core's node commands that wait for other threads.
+#[derive(Default)]
+pub struct Gatherings(Pending<Awaited>);
+
+enum Awaited {
+    Results(Box<Gathering>),
+    /// The peers executor has to answer [`Question::Settled`] before this reply is sent.
+    Settled(Caller, Vec<u8>),
+}
+
+struct Gathering {
+    caller: Caller,
+    parent: Option<Parent>,
+    command: &'static Registered,
+    args: ArgsBuf,
+    /// Time that the command took before it sent the job, and (`job_nanos`) that of the longest job so far.
+    nanos: u64,
+    job_nanos: u64,
+    /// Cores, and the peers executor, that have not answered.
+    due: usize,
+    results: Vec<Option<JobResult>>,
+    finish: Finish,
+    outlives_client: bool,
+    is_deferred: bool,
+    /// See [`Needs::pins_connections`].
+    pins_connections: bool,
+}
+
+impl Gatherings {
+    /// Sends a command's job. The reply goes to its client or, as [`Event::Gathered`], to `parent`.
+    pub fn begin(&mut self, host: &mut Host, query: Query, parent: Option<Parent>) {
+        let (mut caller, connection) = (Caller::of(&host.core, query.index), &mut host.core.connections[query.index]);
+        if parent.is_none() && query.gather.needs == Needs::Subscribers {
+            let origin = host.mesh.reserve_reply(query.index, connection);
+            connection.link.published = Some(origin.place);
+            caller = Caller::placed(origin, caller.session);
+        } else if parent.is_none() {
+            connection.stall = Stall::Pending;
+        }
+        self.begin_for(host, caller, query, parent);
+    }
+
+    fn begin_for(&mut self, host: &mut Host, caller: Caller, query: Query, parent: Option<Parent>) {
+        let (Query { gather, command, args, nanos, .. }, own) = (query, host.core.id);
+        let Gather { on, needs, asks, own_part, job, finish, outlives_client, is_deferred } = gather;
+        let cores = match on {
+            On::AllCores => ShardId::all(host.core.node.cores).collect(),
+            On::Cores(cores) => cores,
+        };
+        let asks =
+            if matches!(asks, AsksPeers::Figures) && !host.core.node.replication.is_served() { AsksPeers::Nothing } else { asks };
+        let due = cores.len() + usize::from(!matches!(asks, AsksPeers::Nothing));
+        let may_wait = !parent.is_some_and(|parent| parent.holds_keys) || needs == Needs::Subscribers;
+        let needs = if may_wait { needs } else { Needs::Nothing };
+        let (results, pins_connections) = ((0..due).map(|_| None).collect(), needs.pins_connections());
+        let gathering = Gathering {
+            caller,
+            parent,
+            command,
+            args,
+            nanos,
+            job_nanos: 0,
+            due,
+            results,
+            finish,
+            outlives_client,
+            is_deferred,
+            pins_connections,
+        };
+        let id = self.0.add(own, Awaited::Results(Box::new(gathering)));
+        if pins_connections {
+            host.core.node.gatherings.fetch_add(1, Ordering::SeqCst);
+        }
+        let operation = (id.index, id.generation);
+        match asks {
+            AsksPeers::Nothing if due == 0 => return self.end(host, id),
+            AsksPeers::Nothing => {}
+            AsksPeers::Question(question) => host.core.tell_peers(ToPeers::Ask { question, core: own, operation }),
+            AsksPeers::Transfer(transfer) => migrate::send(host, transfer, operation),
+            AsksPeers::Figures => host.core.tell_peers(ToPeers::Publish { core: own, operation }),
+        }
+        host.mesh.expect_answers(cores.len());
+        for (position, &core) in cores.iter().enumerate().filter(|&(_, &core)| core != own) {
+            host.mesh.request(core, MeshRequest::Job { target: (id, position), needs: needs.clone(), job: job.clone() });
+            if needs == Needs::Subscribers {
+                host.mesh.post_atomically();
+            }
+        }
+        if own_part == OwnPart::Together {
+            host.core.seal_and_feed();
+            host.mesh.post_requests();
+            host.mesh.wake_sleepers();
+        }
+        match cores.iter().position(|&core| core == own) {
+            Some(position) if own_part == OwnPart::NextTurn => host.run_job_next_turn((id, position), needs, job),
+            Some(position) => host.run_job_or_queue((id, position), needs, job),
+            None => {}
+        }
+    }
+
+    pub fn job_done(&mut self, host: &mut Host, (id, position): JobTarget, result: JobResult, nanos: u64) {
+        host.mesh.count_answer();
+        let Some(Awaited::Results(gathering)) = self.0.get(id) else { return };
+        (gathering.results[position], gathering.job_nanos) = (Some(result), gathering.job_nanos.max(nanos));
+        self.count_answer(host, id);
+    }
+
+    /// Called when the peers executor has published its state, or has a reply.
+    pub fn peers_have_answered(&mut self, host: &mut Host, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
+        let id = PendingId { core: host.core.id, index, generation };
+        if let (Some(reply), Some(Awaited::Results(gathering))) = (reply, self.0.get(id)) {
+            *gathering.results.last_mut().expect("there is a place for the answer") = Some(Box::new(reply));
+        }
+        self.count_answer(host, id);
+    }
+
+    fn count_answer(&mut self, host: &mut Host, id: PendingId) {
+        match self.0.get(id) {
+            Some(Awaited::Results(gathering)) if gathering.due > 1 => gathering.due -= 1,
+            _ => self.end(host, id),
+        }
+    }
+
+    fn end(&mut self, host: &mut Host, id: PendingId) {
+        let gathering = match self.0.remove(id) {
+            Some(Awaited::Results(gathering)) => *gathering,
+            Some(Awaited::Settled(caller, reply)) => return host.mesh.emit(Event::Settled { caller, reply }),
+            None => return,
+        };
+        if gathering.pins_connections {
+            host.core.node.gatherings.fetch_sub(1, Ordering::SeqCst);
+        }
+        let Gathering { caller, parent, command, args, results, finish, is_deferred, .. } = gathering;
+        let (began, mut out) = (host.core.clock.nanos(), Vec::new());
+        let nanos = |core: &Core| gathering.nanos + gathering.job_nanos + (core.clock.nanos() - began);
+        let resp3 = caller.connection(&host.core).map(|connection| connection.client.session.resp3);
+        if resp3.is_some() || gathering.outlives_client {
+            let mut reply = Reply::new(&mut out, resp3 == Some(true));
+            match finish(&mut host.core, caller.index, results.into_iter().flatten().collect(), &mut reply) {
+                Ok(None) => {}
+                Ok(Some(mut gather)) => {
+                    gather.is_deferred |= is_deferred;
+                    let query = Query { index: caller.index, gather, command, args, nanos: nanos(&host.core) };
+                    return self.begin_for(host, caller, query, parent);
+                }
+                Err(error) => {
+                    reply.out.clear();
+                    reply.error(&error);
+                }
+            }
+            host.core.refresh_conditions();
+        }
+        let nanos = nanos(&host.core);
+        super::count(host, resp3.map(|_| caller.index), command, args.args(), nanos, &out);
+        match (parent, caller.origin) {
+            (Some(parent), _) => host.mesh.emit(Event::Gathered { txn: parent.id, reply: out }),
+            _ if is_deferred => self.defer(host, caller, out),
+            (None, Some(origin)) => {
+                let mut replies = Replies::default();
+                replies.bytes = out;
+                replies.end(origin, None);
+                host.take_replies(origin.core, &mut replies);
+            }
+            (None, None) => host.answer_caller(caller, out),
+        }
+    }
+
+    /// Emits [`Event::Settled`] once the peers executor has completed all changes that were begun so far.
+    pub fn defer(&mut self, host: &mut Host, caller: Caller, reply: Vec<u8>) {
+        if caller.is_alive(&host.core) {
+            host.core.connections[caller.index].stall = Stall::Pending;
+            // The command may be part of a script that has written to this core's shard.
+            host.core.hold_later_reply(caller.session.client);
+        }
+        if !host.core.node.replication.is_served() {
+            return host.mesh.emit(Event::Settled { caller, reply });
+        }
+        let PendingId { core, index, generation } = self.0.add(host.core.id, Awaited::Settled(caller, reply));
+        host.core.tell_peers(ToPeers::Ask { question: Box::new(Question::Settled), core, operation: (index, generation) });
+    }
+
+    #[cfg(test)]
+    pub fn is_at_rest(&self) -> bool {
+        self.0.is_empty()
+    }
+}

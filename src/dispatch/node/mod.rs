@@ -1,0 +1,106 @@
+//! Node commands: calling their handlers, wherever they run, and the jobs that they send to several cores ([`gather`]).
+
+pub mod gather;
+
+use crate::core::KeyspaceFacts;
+use crate::core::client::Special;
+use crate::core::command::{Action, Call, Gather};
+use crate::core::counters::Ending;
+use crate::core::registry::{Registered, Run};
+use crate::core::scripts::Scripts;
+use crate::core::slot_use::{SlotUse, request_bytes};
+use crate::dispatch::host::Host;
+use crate::dispatch::mesh::message::{Event, Job};
+use crate::dispatch::workspace::{Workplace, Workspace};
+use crate::dispatch::{keys, publish};
+use crate::exchange::ConnectionId;
+use crate::exchange::durability::{Undurable, Until};
+use kvshard::{Args, Flags, Reply};
+use std::sync::Arc;
+
+/// Calls a node command's handler for connection `index`; an error replaces the reply. `space`: that of the transaction or script
+/// that contains the command, if any.
+pub fn call(
+    host: &mut Host,
+    scripts: &mut Scripts,
+    index: ConnectionId,
+    (command, args): (&'static Registered, Args<'_>),
+    mut space: Option<&mut Workspace>,
+    reply: &mut Reply<'_>,
+) -> Action {
+    let Run::Node(node_command) = command.run else { unreachable!("a command with the node's route runs on the node") };
+    let until = space.as_ref().and_then(|space| space.undurable.as_ref()).map(Undurable::until);
+    match space.as_deref_mut() {
+        Some(space) => reveal(host, command, space, &until),
+        None => host.core.queue_held_messages(index),
+    }
+    let (in_exec, told_micros) = (space.is_some(), space.as_ref().and_then(|space| space.told_micros));
+    let effects = space.as_deref_mut().and_then(Workspace::open_effects);
+    let mut call = Call { core: &mut host.core, scripts, connection: index, args, command, in_exec, effects, until, told_micros };
+    reply.version = call.core.config.redis_version;
+    let (result, told_micros) = ((node_command.run)(&mut call, reply), call.told_micros);
+    if !keys::is_harmless(command) {
+        host.core.refresh_conditions();
+    }
+    let action = result.unwrap_or_else(|error| {
+        reply.out.clear();
+        reply.error(&error);
+        Action::Done
+    });
+    if let Some(space) = space {
+        space.told_micros = told_micros;
+        space.is_deferred |= matches!(action, Action::Deferred | Action::Gather(Gather { is_deferred: true, .. }));
+    }
+    action
+}
+
+/// Lets a node command see, or come behind, what its transaction has done so far.
+fn reveal(host: &mut Host, command: &Registered, space: &mut Workspace, until: &Option<Until>) {
+    if command.flags().has(Flags::PUBSUB) {
+        let events = space.take_events(&mut host.core.shard);
+        publish::events(&mut host.core, &mut host.mesh, events, until.clone());
+    }
+    match &space.place {
+        _ if !command.flags().has(Flags::SHOWS_KEYSPACE) => {}
+        Workplace::Own | Workplace::Scratch(_) => {}
+        Workplace::Taken(shard) => host.core.shard_leaves(shard),
+        Workplace::All(all) => {
+            let facts: Vec<_> = all.shards.iter().map(|shard| KeyspaceFacts::of(shard)).collect();
+            let job: Job = Arc::new(move |core| {
+                core.remember_facts(facts[core.id].clone());
+                Box::new(())
+            });
+            host.mesh.tell_others(&job);
+            host.run_job(None, &job);
+        }
+    }
+}
+
+/// Records the statistics of a finished node command. `index`: its connection, if still open.
+pub fn count(
+    host: &mut Host,
+    index: Option<ConnectionId>,
+    command: &'static Registered,
+    args: Args<'_>,
+    nanos: u64,
+    reply: &[u8],
+) {
+    let ending = Ending::of_reply(reply);
+    let client = index.and_then(|index| host.core.connections.get(index)).map(|connection| &connection.client);
+    // The client that runs node commands for scripts has no socket either, but has the session of the script's client.
+    let is_for_script = client.is_some_and(|client| client.special.has(Special::LOADER));
+    if let Some(index) = index.filter(|_| client.is_some_and(|client| client.session.is_loader)) {
+        if ending == Ending::Failed {
+            // For example a failed SELECT: the commands that follow would go to the wrong database.
+            host.mesh.emit(Event::ReplayFailed { index, command, reply: reply.to_vec() });
+        }
+        return;
+    }
+    host.core.counters.called(command.index, nanos, ending);
+    host.core.counters.replied(reply);
+    if !is_for_script && host.core.is_notable(nanos, reply.len().max(args.extent())) {
+        let used = SlotUse { nanos, bytes_in: request_bytes(args), bytes_out: reply.len() as u64 };
+        host.core.count_use(command, args, None, &used);
+        host.core.log_slow(command, args, &used, index);
+    }
+}

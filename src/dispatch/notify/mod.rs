@@ -1,4 +1,0 @@
-//! Messages that clients get without a command of their own.
-
-pub mod invalidate;
-pub mod publish;

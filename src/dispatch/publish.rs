@@ -1,0 +1,155 @@
+//! Messages to subscribers and monitors on all cores.
+//!
+//! With `appendfsync always` they are notified of a change only once it is on disk, as in Redis: see
+//! [`durability`](crate::core::durability).
+
+use super::mesh::Mesh;
+use super::mesh::message::{Job, MeshRequest};
+use crate::core::Core;
+use crate::core::connection::Stall;
+use crate::core::registry::Registered;
+use crate::core::stalled::WaitsFor;
+use crate::exchange::ConnectionId;
+use crate::exchange::durability::Until;
+use crate::exchange::peers::ToPeers;
+use kvshard::command::ArgsBuf;
+use kvshard::settings::NotifyFlags;
+use kvshard::shard::Event;
+use kvshard::{Args, Flags, ShardId};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Publishes the keyspace events of this core's shard, if it has any.
+#[inline]
+pub fn pending_events(core: &mut Core, mesh: &mut Mesh) {
+    if core.shard.as_ref().is_some_and(|shard| shard.has_events()) {
+        shard_events(core, mesh);
+    }
+}
+
+/// Publishes the keyspace events of this core's shard.
+#[cold]
+pub fn shard_events(core: &mut Core, mesh: &mut Mesh) {
+    let Some(shard) = &mut core.shard else { return };
+    let taken = shard.take_events();
+    events(core, mesh, taken, None);
+}
+
+/// Publishes keyspace events. `until`: when subscribers may receive them; `None`: as soon as this core's log is on disk.
+pub fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until: Option<Until>) {
+    if events.is_empty() {
+        return;
+    }
+    let notify = core.settings.notify;
+    let mut messages: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
+    for event in events {
+        if notify.any(NotifyFlags::KEYSPACE) {
+            let channel = [format!("__keyspace@{}__:", event.db).as_bytes(), &event.key].concat();
+            messages.push((channel, event.name.into()));
+        }
+        if notify.any(NotifyFlags::KEYEVENT) {
+            messages.push((format!("__keyevent@{}__:{}", event.db, event.name).into_bytes(), event.key.to_vec()));
+        }
+    }
+    let messages = Arc::new(messages);
+    let until = until.unwrap_or_else(|| core.until_durable());
+    for to in ShardId::all(core.node.cores) {
+        let receiver = &core.node.per_core[to];
+        if receiver.subscriptions.load(Ordering::SeqCst) == 0 {
+            continue;
+        }
+        let number = receiver.events_sent.fetch_add(1, Ordering::SeqCst);
+        let (messages, until) = (messages.clone(), until.clone());
+        let show = move |core: &mut Core| {
+            core.show(&until, move |core| {
+                if !core.hears_event(number) {
+                    return;
+                }
+                for (channel, message) in messages.iter() {
+                    core.deliver(false, channel, message);
+                }
+            });
+        };
+        if to == core.id {
+            core.in_order(number, show);
+        } else {
+            let job: Job = Arc::new(move |core| {
+                core.in_order(number, show.clone());
+                Box::new(())
+            });
+            mesh.request(to, MeshRequest::Tell(job));
+        }
+    }
+}
+
+/// Notifies the peers executor and the cores with subscribers or monitors that more changes of this core, or of its
+/// transactions, are on disk.
+pub fn announce_durable(core: &mut Core, mesh: &mut Mesh) {
+    let node = core.node.clone();
+    if node.replication.is_served() {
+        node.replication.tell(ToPeers::Durable);
+    }
+    core.show_later_messages();
+    let is_monitored = node.monitors.load(Ordering::Relaxed) > 0;
+    let job: Job = Arc::new(|core| {
+        core.show_later_messages();
+        Box::new(())
+    });
+    for to in ShardId::all(node.cores).filter(|&to| to != core.id) {
+        if is_monitored || node.per_core[to].subscriptions.load(Ordering::SeqCst) > 0 {
+            mesh.request(to, MeshRequest::Tell(job.clone()));
+        }
+    }
+}
+
+/// Sends an executed command to the MONITOR clients on all cores.
+#[cold]
+pub fn feed_monitors(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, command: &'static Registered, args: Args<'_>) {
+    let connection = &core.connections[index];
+    if command.flags().any(Flags::SKIP_MONITOR | Flags::ADMIN)
+        || connection.client.special.has(crate::core::client::Special::LOADER)
+    {
+        return;
+    }
+    show_to_monitors(core, mesh, index, command, args);
+}
+
+/// Like `feed_monitors`, for commands that choose when they are shown: a script appears before the commands that it runs.
+#[cold]
+pub fn show_to_monitors(core: &mut Core, mesh: &mut Mesh, index: ConnectionId, command: &'static Registered, args: Args<'_>) {
+    let connection = &core.connections[index];
+    let micros = crate::observe::clock::wall_micros();
+    let path = connection.link.peer.strip_suffix(":0").filter(|_| connection.link.is_unix);
+    let from = path.map_or_else(|| connection.link.peer.to_string(), |path| format!("unix:{path}"));
+    let line = format!("+{}.{:06} [{} {from}]", micros / 1_000_000, micros % 1_000_000, connection.client.db());
+    tell_monitors(core, mesh, line, command, args);
+    let connection = &mut core.connections[index];
+    if mesh.is_full() && connection.stall == Stall::None {
+        core.stall(index, WaitsFor::Retry);
+    }
+}
+
+/// Shows a command that a script has run.
+#[cold]
+pub fn show_of_script(core: &mut Core, mesh: &mut Mesh, db: u32, command: &'static Registered, args: Args<'_>) {
+    let micros = crate::observe::clock::wall_micros();
+    tell_monitors(core, mesh, format!("+{}.{:06} [{db} lua]", micros / 1_000_000, micros % 1_000_000), command, args);
+}
+
+fn tell_monitors(core: &mut Core, mesh: &mut Mesh, line: String, command: &'static Registered, args: Args<'_>) {
+    let mut line = line.into_bytes();
+    let redacted = command.redacted(args, core.config.redis_version);
+    for arg in redacted.as_ref().map_or(args, ArgsBuf::args).iter() {
+        line.push(b' ');
+        crate::protocol::quote(arg, &mut line);
+    }
+    line.extend_from_slice(b"\r\n");
+    let (line, until) = (Arc::new(line), core.until_durable());
+    let job: Job = Arc::new(move |core: &mut Core| {
+        let line = line.clone();
+        core.show(&until, move |core| core.tell_monitors(&line));
+        Box::new(())
+    });
+    mesh.tell_others(&job);
+    let _nothing = job(core);
+}

@@ -1,0 +1,333 @@
+//! The queue of a shard's work: commands, jobs and parts of transactions that wait for their [`locks`](super::locks).
+//!
+//! Work that is granted may still be *postponed*, with its locks held: while a save encodes a large value that the work would
+//! change, and while the client's core has too many unread replies.
+//!
+//! A barrier stops all later work of the shard, so it must not wait long for a holder such as a huge MIGRATE. After
+//! [`patience_nanos`] it leaves the queue, and is tried again later with more patience.
+//!
+//! The queue runs nothing: the [host](super::host) takes what is granted.
+
+use super::keys;
+use super::locks::{LockId, LockRequest, Locks, Ticket};
+use super::mesh::Mesh;
+use super::mesh::batch::Item;
+use super::mesh::fragments::Fragments;
+use super::mesh::message::{Job, JobTarget};
+use super::mesh::transfer::{Acquire, Release, Returned, Scope};
+use crate::core::Core;
+use crate::core::registry::{Plan, Registered};
+use crate::exchange::phase::Phase;
+use kvshard::command::ArgsBuf;
+use kvshard::keyspace::{ClientId, KeyHasher, KeyName};
+use kvshard::{Args, Flags, ShardId};
+use std::collections::VecDeque;
+
+/// How long a barrier waits at its first attempt.
+const PATIENCE_NANOS: u64 = 2_000_000;
+/// The longest pause between two attempts.
+const BACKOFF_NANOS_MAX: u64 = 1_000_000_000;
+/// How long a barrier that was refused `attempt` times waits for earlier holders. It doubles, so no barrier starves.
+pub fn patience_nanos(attempt: u32) -> u64 {
+    PATIENCE_NANOS << attempt.min(32)
+}
+
+/// The pause after that attempt, in which the shard serves others.
+pub fn backoff_nanos(attempt: u32) -> u64 {
+    (4 * patience_nanos(attempt)).min(BACKOFF_NANOS_MAX)
+}
+
+/// What a shard does once it has the locks.
+pub enum Work {
+    Command {
+        item: Item,
+        args: ArgsBuf,
+    },
+    /// `target`: `None` if nobody waits for the result. `locks`: `None` for the whole shard.
+    Job {
+        target: Option<JobTarget>,
+        job: Job,
+        locks: Option<Vec<LockId>>,
+    },
+    Fragments(Box<Fragments>),
+    Acquire(Box<Acquire>),
+}
+
+/// Work in the queue of the locks.
+pub struct Queued {
+    work: Work,
+    /// When a barrier gives up, nanoseconds on the core's clock. `u64::MAX` for other work.
+    gives_up_nanos: u64,
+    attempt: u32,
+}
+
+pub type ShardLocks = Locks<Queued>;
+
+pub struct WorkQueue {
+    locks: ShardLocks,
+    postponed: VecDeque<(Ticket, Work)>,
+    /// How many of `postponed`, from the front, are to be tried again.
+    retries: usize,
+    /// Scripts that are granted. Only the core's own thread can run them.
+    scripts: VecDeque<(Ticket, Work)>,
+    /// Commands and jobs that have given up as barriers: when they try again, and their number of attempts.
+    withdrawn: Vec<(u64, u32, Work)>,
+    /// The last save (before shutdown) during which the shard stays claimed although it is back in place, and the claim.
+    frozen: Option<(u32, Ticket)>,
+    /// Set while a script has the shard although others hold some of its keys: what those have released meanwhile.
+    returned_early: Option<Vec<Release>>,
+}
+
+impl Work {
+    fn is_script(&self) -> bool {
+        matches!(self, Work::Command { item, .. } if item.command.is_script())
+    }
+}
+
+impl WorkQueue {
+    pub fn new(hasher: KeyHasher) -> WorkQueue {
+        let (postponed, scripts, withdrawn) = Default::default();
+        WorkQueue { locks: Locks::new(hasher), postponed, retries: 0, scripts, withdrawn, frozen: None, returned_early: None }
+    }
+
+    #[inline]
+    pub fn locks(&self) -> &ShardLocks {
+        &self.locks
+    }
+
+    pub fn is_frozen(&self) -> bool {
+        self.frozen.is_some()
+    }
+
+    /// Whether work is neither running nor in the queue of the locks, and needs looking after once a turn.
+    pub fn has_work(&self) -> bool {
+        !self.postponed.is_empty() || !self.withdrawn.is_empty()
+    }
+
+    #[inline]
+    pub fn has_scripts(&self) -> bool {
+        !self.scripts.is_empty()
+    }
+
+    /// Whether waiting work may run Lua, or a closure that expects the core's own thread.
+    pub fn needs_own_thread(&self) -> bool {
+        let needs = |queued: &Queued| queued.work.is_script() || matches!(queued.work, Work::Job { .. });
+        !self.locks.is_quiet() && self.locks.waiting().any(needs)
+    }
+
+    /// Whether a command for this core's shard has to go through the queue.
+    #[inline]
+    pub fn has_to_queue(&self, core: &Core, client: ClientId, command: &'static Registered, args: Args<'_>) -> bool {
+        (!self.locks.is_quiet() && self.meets_lock(client, command, args)) || unsaved_key_of(core, command, args).is_some()
+    }
+
+    #[inline(never)]
+    fn meets_lock(&self, client: ClientId, command: &'static Registered, args: Args<'_>) -> bool {
+        let are_free =
+            |keys: &[&[u8]]| self.locks.are_free(keys.iter().map(|key| self.locks.id(key)).chain([LockId::of_client(client)]));
+        match command.plan {
+            Plan::OneKey(at) => !are_free(args.get(at).as_slice()),
+            _ => keys::is_about_all(command, args) || !are_free(&command.keys(args)),
+        }
+    }
+
+    /// Queues work. It runs when the host next takes what is granted.
+    pub fn push(&mut self, core: &mut Core, work: Work) {
+        let request = match &work {
+            Work::Command { item, args } if keys::is_about_all(item.command, args.args()) => LockRequest::Shard,
+            Work::Command { item, args } => {
+                let keys = item.command.keys(args.args()).into_iter().map(|key| self.locks.id(key));
+                LockRequest::Keys(keys.chain([LockId::of_client(item.session.client)]).collect())
+            }
+            Work::Job { locks, .. } => locks.clone().map_or(LockRequest::Shard, LockRequest::Keys),
+            Work::Fragments(fragments) => fragments.lock_request(&self.locks),
+            Work::Acquire(acquire) => match &acquire.scope {
+                // The client's lock keeps EXEC behind an earlier UNWATCH that still waits.
+                Scope::Keys { keys, .. } => {
+                    let keys = keys.iter().map(|key| self.locks.id(key));
+                    LockRequest::Keys(keys.chain(acquire.check_watch.map(LockId::of_client)).collect())
+                }
+                Scope::Shard => LockRequest::Shard,
+            },
+        };
+        let attempt = if let Work::Acquire(acquire) = &work { acquire.attempt } else { 0 };
+        self.push_attempt(core, request, work, attempt);
+    }
+
+    fn push_attempt(&mut self, core: &mut Core, request: LockRequest, work: Work, attempt: u32) {
+        let (gives_up_nanos, must_wait) = match &request {
+            LockRequest::Keys(ids) => (u64::MAX, !self.locks.are_free(ids.iter().copied())),
+            LockRequest::Shard => (core.clock.nanos() + patience_nanos(attempt), !self.locks.is_quiet()),
+        };
+        core.counters.mesh.lock_waits += u64::from(must_wait);
+        self.locks.request(request, Queued { work, gives_up_nanos, attempt });
+    }
+
+    /// The next work that has its locks and may run now, other than a script.
+    pub fn next_granted(&mut self, core: &Core, mesh: &Mesh) -> Option<(Ticket, Work)> {
+        loop {
+            let retried = (self.retries > 0).then(|| self.postponed.pop_front()).flatten().inspect(|_| self.retries -= 1);
+            let (ticket, work) = retried.or_else(|| self.locks.grant_next().map(|(ticket, queued)| (ticket, queued.work)))?;
+            if work.is_script() {
+                self.scripts.push_back((ticket, work));
+            } else if self.must_wait(core, mesh, &work) {
+                self.postponed.push_back((ticket, work));
+            } else {
+                return Some((ticket, work));
+            }
+        }
+    }
+
+    /// The next script that has its locks and may run now.
+    pub fn next_script(&mut self, core: &Core, mesh: &Mesh) -> Option<(Ticket, Item, ArgsBuf)> {
+        loop {
+            match self.scripts.pop_front()? {
+                (ticket, work) if self.must_wait(core, mesh, &work) => self.postponed.push_back((ticket, work)),
+                (ticket, Work::Command { item, args }) => return Some((ticket, item, args)),
+                _ => unreachable!("a script is a command"),
+            }
+        }
+    }
+
+    fn must_wait(&self, core: &Core, mesh: &Mesh, work: &Work) -> bool {
+        let is_throttled = matches!(work, Work::Command { item, .. } if is_ahead_of(core, mesh, item.origin.core));
+        // An earlier script may just have taken the shard.
+        is_throttled || self.returned_early.is_some() || unsaved_key(core, work).is_some()
+    }
+
+    /// Unlocks what granted work holds.
+    pub fn release(&mut self, ticket: Ticket) {
+        self.locks.release(ticket);
+    }
+
+    /// See [`Locks::lock_now`].
+    pub fn lock_now(&mut self, key: &[u8]) -> Ticket {
+        self.locks.lock_now(key)
+    }
+
+    /// Has the postponed work checked again.
+    pub fn retry_postponed(&mut self) {
+        self.retries = if self.returned_early.is_none() { self.postponed.len() } else { 0 };
+    }
+
+    /// Frees the shard if the last save for which it was frozen is over.
+    pub fn thaw(&mut self, core: &Core) {
+        let phase = core.conditions.phase;
+        if let Some((_, ticket)) = self.frozen.take_if(|(save, _)| phase != Phase::LastSave(*save)) {
+            self.locks.release(ticket);
+        }
+    }
+
+    /// Encodes a slice of the first value that work waits for. This does not wait for the disk, so the work goes on whatever
+    /// becomes of the save.
+    pub fn encode_unsaved(&self, core: &mut Core) {
+        let key = self.postponed.iter().find_map(|(_, work)| unsaved_key(core, work)).map(KeyName::from_slice);
+        if let Some((key, shard)) = key.zip(core.shard.as_mut()) {
+            let _has_more = shard.cut_ahead(&key);
+        }
+    }
+
+    /// Takes the barriers that have waited for too long out of the queue. Returns the parts of transactions among them, which their
+    /// origin cores have to hear of; the others try again later.
+    pub fn withdraw_barriers(&mut self, now: u64) -> Vec<Work> {
+        // Behind a claim everything waits anyway, but a transaction also holds other shards.
+        let is_claimed = self.locks.is_claimed();
+        let gives_up = |queued: &Queued| now > queued.gives_up_nanos && (!is_claimed || matches!(queued.work, Work::Acquire(_)));
+        let mut of_transactions = Vec::new();
+        for (_, Queued { work, attempt, .. }) in self.locks.withdraw(gives_up) {
+            match work {
+                Work::Acquire(_) | Work::Fragments(_) => of_transactions.push(work),
+                Work::Command { .. } | Work::Job { .. } => self.withdrawn.push((now + backoff_nanos(attempt), attempt + 1, work)),
+            }
+        }
+        of_transactions
+    }
+
+    /// Queues the withdrawn barriers whose time has come.
+    pub fn retry_barriers(&mut self, core: &mut Core, now: u64) {
+        // A pause has not waited for the commands that had left the queue.
+        let is_paused = |work: &Work| match (work, core.conditions.paused) {
+            (Work::Command { item, .. }, Some(writes_only)) if !item.session.is_loader => {
+                !writes_only || item.command.flags().any(keys::MAY_WRITE)
+            }
+            _ => false,
+        };
+        let due: Vec<_> = self.withdrawn.extract_if(.., |(at, _, work)| *at <= now && !is_paused(work)).collect();
+        due.into_iter().for_each(|(_, attempt, work)| self.push_attempt(core, LockRequest::Shard, work, attempt));
+    }
+
+    /// Takes out the work that waits for the whole shard, or behind such work, and that may fail.
+    pub fn withdraw_fallible(&mut self) -> Vec<Work> {
+        let may_fail = |queued: &Queued| match &queued.work {
+            Work::Command { item, .. } => !item.session.is_loader,
+            Work::Job { target, .. } => target.is_some(),
+            Work::Fragments(fragments) => fragments.may_fail(),
+            Work::Acquire(acquire) => acquire.may_be_refused,
+        };
+        self.locks.withdraw(may_fail).into_iter().map(|(_, queued)| queued.work).collect()
+    }
+
+    /// Claims the shard for a script that has begun on it. The script must not use keys that others hold.
+    pub fn claim_for_script(&mut self) -> Ticket {
+        self.returned_early = self.locks.has_keys().then(Vec::new);
+        self.locks.claim()
+    }
+
+    /// The releases that take effect now: none while a script has the shard, and all that have waited when it returns the shard.
+    pub fn due_releases(&mut self, release: Release) -> impl Iterator<Item = Release> + use<> {
+        let is_shard = matches!(release.returned, Returned::Shard { freeze: None, .. });
+        let (first, rest) = match self.returned_early.as_mut().filter(|_| !is_shard) {
+            Some(waiting) => {
+                waiting.push(release);
+                (None, None)
+            }
+            None => (Some(release), self.returned_early.take()),
+        };
+        first.into_iter().chain(rest.into_iter().flatten())
+    }
+
+    /// Leaves the shard claimed during the last save. Returns the waiting jobs: they only look at it, so they run.
+    pub fn freeze(&mut self, save: u32, ticket: Ticket) -> Vec<Work> {
+        self.frozen = Some((save, ticket));
+        let queued = self.locks.withdraw(|queued| matches!(queued.work, Work::Job { .. }));
+        let withdrawn = self.withdrawn.extract_if(.., |(.., work)| matches!(work, Work::Job { .. }));
+        queued.into_iter().map(|(_, queued)| queued.work).chain(withdrawn.map(|(.., work)| work)).collect()
+    }
+
+    /// Frees the tables that a burst has enlarged.
+    pub fn trim(&mut self) {
+        self.locks.trim();
+    }
+}
+
+/// Whether core `to` has to consume replies before this core makes more for it. Those that wait for a failing disk do not
+/// count: reads must go on.
+#[inline]
+pub fn is_ahead_of(core: &Core, mesh: &Mesh, to: ShardId) -> bool {
+    mesh.is_ahead_of(to) && !core.log.is_failing()
+}
+
+/// A large value that a command may change and that the running save has not encoded yet. The shard would do that in one
+/// step, while all its clients wait.
+#[inline]
+fn unsaved_key_of<'a>(core: &Core, command: &'static Registered, args: Args<'a>) -> Option<&'a [u8]> {
+    let shard = core.shard.as_deref().filter(|shard| shard.is_cutting() && !command.flags().has(Flags::READONLY))?;
+    match command.spec.only_key_at() {
+        Some(at) => args.get(at).filter(|key| shard.owes_large(key)),
+        None => command.keys(args).into_iter().find(|key| shard.owes_large(key)),
+    }
+}
+
+/// Like [`unsaved_key_of`]. Granting an entry counts as a change.
+fn unsaved_key<'a>(core: &Core, work: &'a Work) -> Option<&'a [u8]> {
+    let shard = core.shard.as_deref().filter(|shard| shard.is_cutting())?;
+    match work {
+        Work::Command { item, args } => unsaved_key_of(core, item.command, args.args()),
+        Work::Fragments(fragments) => fragments.commands().find_map(|(command, args)| unsaved_key_of(core, command, args)),
+        Work::Acquire(acquire) => match &acquire.scope {
+            Scope::Keys { keys, .. } => keys.iter().map(|key| &**key).find(|key| shard.owes_large(key)),
+            Scope::Shard => None,
+        },
+        Work::Job { .. } => None,
+    }
+}

@@ -1,0 +1,272 @@
+//! A core's part in loading a data set. The coordinator reads the files and sends steps ([`Load`]); the core puts the records into its shard, and runs
+//! the commands.
+//!
+//! Steps wait in a queue of their own, because a step may depend on a message that arrives after it. The core takes a limited
+//! number of bytes of records and commands per turn, so that clients get -LOADING in between. Commands are run by a connection
+//! without a socket, whose replies are dropped; further commands stay in the queue until that connection has run the previous
+//! ones. The core reports the first record or command that cannot be loaded, and ignores all that follow it.
+
+use crate::core::Core;
+use crate::core::connection::Stall;
+use crate::core::registry::Registered;
+use crate::core::timing::tell_error;
+use crate::dispatch::clients;
+use crate::dispatch::clients::blocked::BlockedClients;
+use crate::dispatch::host::Host;
+use crate::dispatch::txn::Transactions;
+use crate::exchange::ConnectionId;
+use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
+use crate::observe::log;
+use crossbeam_channel::Sender;
+use kvshard::codec::ValueLimits;
+use kvshard::codec::rdb::file::{Record, Records};
+use kvshard::keyspace::ClientId;
+use kvshard::keyspace::load::{LoadFault, LoadRules, Taken};
+use kvshard::value::stream::Log;
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+
+/// Approximate bytes of records loaded per turn.
+pub const BYTES_A_TURN: usize = 256 << 10;
+/// Number of records whose table memory is prefetched together.
+const GROUP: usize = 32;
+
+/// Maximum number of skipped empty keys whose names are logged.
+const EMPTY_KEYS_NAMED: u64 = 10;
+
+/// This core's part in loading.
+#[derive(Default)]
+pub struct Loader {
+    begun: Option<LoadState>,
+    /// Steps that were received and have not run yet, the oldest first.
+    steps: VecDeque<Load>,
+}
+
+struct LoadState {
+    rules: LoadRules,
+    to: LoadTo,
+    limits: ValueLimits,
+    reports: Sender<LoadReport>,
+    faulty: bool,
+    /// The connection that runs commands, with its generation.
+    client: Option<(ConnectionId, u32)>,
+}
+
+impl Loader {
+    pub fn push(&mut self, step: Load) {
+        self.steps.push_back(step);
+    }
+
+    pub fn has_steps(&self) -> bool {
+        !self.steps.is_empty()
+    }
+
+    /// The next step, if it can run now, with its bytes of records or commands.
+    pub fn next_step(&mut self, host: &mut Host) -> Option<(Load, usize)> {
+        let load = self.steps.front().is_some_and(|load| self.may_load(host, load)).then(|| self.steps.pop_front())??;
+        let bytes = match &load {
+            Load::Records { batch: bytes, .. } | Load::Commands(bytes) => bytes.len(),
+            Load::StreamNodes(nodes, _) => nodes.bytes_len(),
+            _ => 0,
+        };
+        Some((load, bytes))
+    }
+
+    /// Runs a step. If it returns a connection, the caller runs that one's input, and then calls [`Loader::check_client`].
+    pub fn run(
+        &mut self,
+        host: &mut Host,
+        blocked: &mut BlockedClients,
+        txns: &mut Transactions,
+        load: Load,
+    ) -> Option<ConnectionId> {
+        match load {
+            Load::Begin(begin) => self.begin_load(&mut host.core, begin),
+            Load::Records { db, batch, earlier } => self.load_records(&mut host.core, db, &batch, earlier),
+            Load::StreamNodes(nodes, decoded) => {
+                // The send fails only if the coordinator has given up.
+                self.begun.iter().for_each(|begun| _ = decoded.send(nodes.decode(&begun.limits.stream)));
+                host.core.node.persistence.load.applied_bytes.fetch_add(nodes.bytes_len() as u64, Ordering::Relaxed);
+            }
+            Load::File => self.begin_file(host, blocked),
+            Load::Commands(bytes) => return self.give_commands(&mut host.core, bytes),
+            Load::Flush => self.report(LoadReport::Done),
+            Load::Drain { done } => drop(done),
+            Load::TakeBeside => self.take_beside(host, txns),
+            Load::End { keeps } => {
+                self.forget_client(host, blocked);
+                self.end_load(&mut host.core, keeps);
+                host.core.set_loading(false);
+                self.report(LoadReport::Done);
+                self.begun = None;
+            }
+        }
+        None
+    }
+
+    fn may_load(&self, host: &mut Host, load: &Load) -> bool {
+        // The shard may be away for a transaction that began before.
+        host.core.shard.is_some()
+            && match load {
+                // The files to load may need data that the log has not written yet. And a cancelled transaction returns the keys
+                // that it was granted from this shard; they must not end up in the loaded data.
+                Load::Begin(_) => host.queue.locks().is_quiet() && host.core.log_is_written(),
+                Load::Records { .. } | Load::StreamNodes(..) => true,
+                _ => self.client_is_idle(&host.core, load),
+            }
+    }
+
+    fn begin_load(&mut self, core: &mut Core, begin: BeginLoad) {
+        let BeginLoad { rules, to, reports } = begin;
+        if to != LoadTo::Beside {
+            core.set_loading(true);
+        }
+        let shard = core.shard.as_mut().expect("looked at before every step");
+        match to {
+            LoadTo::Shards => {}
+            LoadTo::EmptiedShards => _ = shard.flush_all(),
+            LoadTo::Beside => shard.begin_beside(),
+        }
+        let limits = ValueLimits::new(&shard.settings, shard.hasher.state());
+        self.begun = Some(LoadState { rules, to, limits, reports, faulty: false, client: None });
+    }
+
+    fn end_load(&mut self, core: &mut Core, keeps: bool) {
+        let (Some(shard), Some(begun)) = (&mut core.shard, &self.begun) else { return };
+        match begun.to {
+            _ if keeps => {}
+            LoadTo::Shards | LoadTo::EmptiedShards => _ = shard.flush_all(),
+            LoadTo::Beside => shard.discard_beside(),
+        }
+    }
+
+    /// Replaces the data set with the one that was loaded beside it.
+    fn take_beside(&mut self, host: &mut Host, txns: &mut Transactions) {
+        let Some(reports) = self.begun.as_ref().map(|begun| begun.reports.clone()) else { return };
+        txns.with_all_shards(host, move |host, shards| {
+            shards.iter_mut().for_each(|shard| shard.take_beside(host.core.now));
+            // The receiver is gone only if the coordinator is shutting down.
+            let _gone = reports.send(LoadReport::Done);
+        });
+    }
+
+    fn report(&self, report: LoadReport) {
+        if let Some(begun) = &self.begun {
+            // The send fails only if the coordinator has given up.
+            let _gone = begun.reports.send(report);
+        }
+    }
+
+    fn load_records(&mut self, core: &mut Core, db: usize, batch: &[u8], mut earlier: Vec<Log>) {
+        let Some(begun) = self.begun.as_mut().filter(|begun| !begun.faulty) else { return };
+        let shard = core.shard.as_mut().expect("looked at before every step");
+        let progress = &core.node.persistence.load;
+        let (mut counts, mut records) = ([0; 3], Records::new(batch));
+        let mut group: Vec<Record<'_>> = Vec::with_capacity(GROUP);
+        let result = loop {
+            // Prefetch the table memory for a group of keys before inserting the first: the file's order is unrelated to the
+            // table's.
+            let mut bad = None;
+            for record in records.by_ref().take(GROUP) {
+                match record {
+                    Ok(record) => {
+                        shard.prefetch_load(db, &record);
+                        group.push(record);
+                    }
+                    Err(error) => bad = Some(LoadFault::Record(error)),
+                }
+            }
+            let taken = group.drain(..).try_for_each(|record| {
+                let taken = shard.load(db, &record, std::mem::take(&mut earlier), &begun.limits, begun.rules, core.now)?;
+                counts[taken as usize] += 1;
+                if taken == Taken::Empty && progress.empty_skipped.fetch_add(1, Ordering::Relaxed) < EMPTY_KEYS_NAMED {
+                    log::notice(&format!(
+                        "rdbLoadObject skipping empty key: {}",
+                        log::user_data(&String::from_utf8_lossy(&record.key))
+                    ));
+                }
+                Ok(())
+            });
+            match taken.and(bad.map_or(Ok(()), Err)) {
+                Ok(()) if records.is_empty() => break Ok(()),
+                Ok(()) => {}
+                Err(fault) => break Err(fault),
+            }
+        };
+        progress.keys_loaded.fetch_add(counts[Taken::Loaded as usize], Ordering::Relaxed);
+        progress.keys_expired.fetch_add(counts[Taken::Expired as usize], Ordering::Relaxed);
+        progress.applied_bytes.fetch_add(batch.len() as u64, Ordering::Relaxed);
+        if let Err(fault) = result {
+            begun.faulty = true;
+            self.report(LoadReport::Fault(Fault::Record(fault)));
+        }
+    }
+
+    // ---- commands ----
+
+    /// Whether the client that runs commands is ready for this step.
+    fn client_is_idle(&self, core: &Core, next: &Load) -> bool {
+        let Some(connection) = self.loading_client(core).and_then(|index| core.connections.get(index)) else { return true };
+        let taken = connection.link.pending_input() == 0 && connection.stall == Stall::None;
+        // More commands may run while replies from other cores are still in flight.
+        taken && (matches!(next, Load::Commands(_)) || connection.link.reorder.is_empty())
+    }
+
+    fn loading_client(&self, core: &Core) -> Option<ConnectionId> {
+        let (index, generation) = self.begun.as_ref()?.client?;
+        core.connections.get(index).filter(|connection| connection.generation == generation).map(|_| index)
+    }
+
+    /// Every file begins as a new client does: in the first database, outside of a transaction.
+    fn begin_file(&mut self, host: &mut Host, blocked: &mut BlockedClients) {
+        self.forget_client(host, blocked);
+        let client = host.core.add_internal_client(ClientId(u64::MAX));
+        if let Some(begun) = &mut self.begun {
+            begun.client = Some(client);
+        }
+    }
+
+    fn forget_client(&mut self, host: &mut Host, blocked: &mut BlockedClients) {
+        if let Some(index) = self.loading_client(&host.core) {
+            clients::connection_ended(host, blocked, index);
+        }
+        if let Some(begun) = &mut self.begun {
+            begun.client = None;
+        }
+    }
+
+    fn give_commands(&mut self, core: &mut Core, bytes: Vec<u8>) -> Option<ConnectionId> {
+        core.node.persistence.load.applied_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.check_client(core);
+        let index = self.loading_client(core).filter(|_| self.begun.as_ref().is_some_and(|begun| !begun.faulty))?;
+        let link = &mut core.connections[index].link;
+        (link.query, link.query_at) = (bytes, 0);
+        Some(index)
+    }
+
+    /// Fails the load if the client that runs its commands has ended.
+    pub fn check_client(&mut self, core: &Core) {
+        let has_ended = self.loading_client(core).is_none_or(|index| core.connections[index].link.closing);
+        if has_ended && self.begun.as_ref().is_some_and(|begun| !begun.faulty) {
+            self.refuse_load("a command has ended the client that runs the file".to_owned());
+        }
+    }
+
+    /// Fails the load if connection `index` runs its file. An error in the primary's stream, which can still be applied while a
+    /// data set is loaded beside the present one, says nothing about that data set.
+    pub fn node_command_failed(&mut self, core: &mut Core, index: ConnectionId, command: &Registered, reply: &[u8]) {
+        if self.loading_client(core) == Some(index) {
+            self.refuse_load(format!("'{}' can't be run", command.spec.name));
+        } else {
+            tell_error(&mut core.counters, ClientId::PRIMARY, command.spec.name, reply);
+        }
+    }
+
+    /// Fails the load because a command of an append-only file cannot be run.
+    fn refuse_load(&mut self, what: String) {
+        if let Some(begun) = &mut self.begun {
+            begun.faulty = true;
+            self.report(LoadReport::Fault(Fault::Command(what)));
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Commands and records that come from no client: a data set that is [`loading`], and the primary's stream ([`apply`]).
+//!
+//! Commands become the input of a connection without a socket. The engine runs that like any other.
+
+pub mod apply;
+pub mod loading;

@@ -1,0 +1,281 @@
+//! The interpreter's loop, and the commands that a script calls.
+
+use super::SLICE_NANOS;
+use super::declared::Declared;
+use super::tentative::Tentative;
+use super::{Rules, Running, ScriptRunner, Stop, admission};
+use crate::acl::Keys;
+use crate::core::Core;
+use crate::core::command::Action;
+use crate::core::counters::Ending;
+use crate::core::registry::{Plan, Registered, Run};
+use crate::core::scripts::{KEYS_AT, Program, log_line};
+use crate::dispatch::host::Host;
+use crate::dispatch::host::execute::{Counted, Execution};
+use crate::dispatch::keys::{self, KeyHint};
+use crate::dispatch::mesh::Mesh;
+use crate::dispatch::node::gather::Query;
+use crate::dispatch::workspace::{Workplace, Workspace};
+use crate::dispatch::{node, publish};
+use crate::exchange::ConnectionId;
+use kvscript::{Start, Step};
+use kvshard::exec::Flushed;
+use kvshard::keyspace::ClientId;
+use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::tracking::Reader;
+use kvshard::undo::Undo;
+use kvshard::{Args, Error, Flags, Outcome, Reply};
+use std::sync::atomic::Ordering;
+
+/// The socketless client that runs node commands on behalf of scripts.
+const SCRIPTS_CLIENT: ClientId = ClientId(u64::MAX - 2);
+pub const NOT_FROM_SCRIPTS: Error = Error::Text("ERR This Redis command is not allowed from script");
+/// A confined script cannot get this error, unless the proof is wrong.
+const UNDECLARED: Error = Error::Text("ERR Script attempted to access a key that was not declared");
+/// Whether a script's workspace has everything that a command needs.
+enum Availability {
+    Yes,
+    /// A transaction has one of the keys at the moment.
+    NotNow,
+    /// The command needs an undeclared key on the only shard of the declared ones.
+    OnItsShard,
+    /// The command needs all shards, and will on later runs too.
+    Never,
+}
+
+impl ScriptRunner {
+    /// Runs a script until it ends or has to wait. `args`: the arguments of the calling command (EVAL, FCALL, ...).
+    pub(super) fn drive(&mut self, host: &mut Host, space: &mut Workspace, running: &mut Running, args: Args<'_>) -> Stop {
+        #[cfg(test)]
+        let _turn = crate::core::witness::TurnGuard::script(running.id());
+        space.now.get_or_insert(host.core.now);
+        let until = *running.until_nanos.get_or_insert_with(|| host.core.clock.nanos() + SLICE_NANOS);
+        let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);
+        let mut step = match running.to_start.take() {
+            Some(callable) => {
+                let (name, keys, session) = (running.program.name().as_bytes(), running.keys, running.rules.caller.session);
+                let reply_max = session.output_max(&host.core.config.client_output_buffer_limit);
+                running
+                    .interpreter
+                    .start(callable, &Start { name, args: args.from(KEYS_AT), keys, resp3: session.resp3, reply_max })
+            }
+            None if std::mem::take(&mut running.repeats_call) => Step::Command,
+            // Check the clock first: a script may do nothing but query other cores.
+            None => Step::Slice,
+        };
+        loop {
+            match step {
+                Step::Ended => return Stop::Ended,
+                Step::Slice => host.core.last_stamp = host.core.clock.nanos(),
+                Step::Log(level) => log_line(level, running.interpreter.reply()),
+                Step::MayRun => admission::check_acl(&host.core, running),
+                Step::Command => {
+                    if let Some(stop) = self.run_command(host, space, running, declared) {
+                        return stop;
+                    }
+                }
+            }
+            if host.core.last_stamp > until {
+                running.until_nanos = None;
+                return Stop::Slice;
+            }
+            step = running.interpreter.go_on();
+        }
+    }
+
+    /// Runs the command that the script has called. `None`: the reply is ready and the script can continue.
+    fn run_command(&mut self, host: &mut Host, space: &mut Workspace, running: &mut Running, declared: Args<'_>) -> Option<Stop> {
+        let Running { interpreter, rules, undo, tentative, program, key_set, .. } = running;
+        let known = Declared { keys: declared, set: key_set };
+        rules.session.resp3 = interpreter.wants_resp3();
+        let hidden = interpreter.hidden();
+        let (args, reply) = interpreter.exchange();
+        let found = host.core.node.registry.find(args);
+        let admitted = admission::refusal_in_script(&host.core, found, args, rules).and_then(|command| {
+            admission::allowed_in_script(&mut host.core, rules, command, args)?;
+            if program.is_confined() && !known.cover(command, args) {
+                return Err(UNDECLARED);
+            }
+            let availability =
+                undo.as_mut().map_or(Availability::Yes, |undo| keep_for_undo(host, space, undo, rules, known, (command, args)));
+            if !has_its_keys(&host.core, availability, program, declared) {
+                return Ok(Err(Stop::Leaves));
+            }
+            admission::check_slots(&mut host.core, space, rules, command, args)?;
+            Ok(admission::for_segments(&host.core, space, rules, command, args).map_or(Ok(command), Err))
+        });
+        let command = match admitted {
+            Ok(Err(stop)) => return Some(stop),
+            Ok(Ok(command)) => command,
+            Err(error) => {
+                Reply::new(reply, false).error(&error);
+                found.into_iter().for_each(|command| host.core.counters.commands[command.index].rejected += 1);
+                host.core.counters.error_reply(reply);
+                undo.iter().for_each(|_| tentative.count(found, None, reply));
+                return None;
+            }
+        };
+        let is_shown = host.core.conditions.monitored && !command.flags().any(Flags::SKIP_MONITOR | Flags::ADMIN);
+        if is_shown && (!tentative.show_later(rules.session.db, command, args) || undo.is_none()) {
+            flush_monitor_lines(&mut host.core, &mut host.mesh, tentative);
+        }
+        rules.has_written |= command.flags().has(Flags::WRITE);
+        if let Run::Node(_) = command.run {
+            return self.run_node_command(host, space, running, command);
+        }
+        let (session, began) = (rules.session, host.core.clock.nanos());
+        host.core.last_stamp = began;
+        let key = running
+            .first_key
+            .filter(|_| command.plan == Plan::OneKey(1) && args.get(1) == declared.get(0))
+            .map(|key| KeyHint { at: 1, ..key });
+        let run = Execution { command, args, session, may_block: false, key, reply_max: usize::MAX, counted: Counted::Call };
+        let outcome = space.execute_hidden(&mut host.core, &run, hidden, reply);
+        // For CLIENT TRACKING in Redis 7.0, any read by the script counts as a read of all declared keys.
+        if let Some(core) =
+            rules.caller.session.caches.filter(|_| session.caches.is_none() && command.flags().has(Flags::READONLY))
+            && !std::mem::replace(&mut running.has_tracked_keys, true)
+        {
+            let reader = Reader { client: session.client, core };
+            declared.iter().for_each(|key| space.shard_of(&mut host.core.shard, key).was_read(key, reader));
+        }
+        // A change ends the tracking of its key.
+        running.has_tracked_keys &= !outcome.has_changed();
+        running.outcome.dirty += outcome.dirty;
+        running.outcome.flushed = running.outcome.flushed.max(outcome.flushed);
+        if let Some(entry) = host.account(&run, &Outcome { dirty: 0, flushed: Flushed::Nothing, ..outcome }) {
+            tentative.log_later(*entry);
+        }
+        undo.iter().for_each(|_| tentative.count(Some(command), Some(host.core.last_stamp - began), reply));
+        None
+    }
+
+    /// Runs a node command for a script, through a hidden internal client.
+    fn run_node_command(
+        &mut self,
+        host: &mut Host,
+        space: &mut Workspace,
+        running: &mut Running,
+        command: &'static Registered,
+    ) -> Option<Stop> {
+        running.rules.has_published |= command.flags().has(Flags::MAY_REPLICATE);
+        // Subscribers must not hear of the script's writes before these are in the log. A transaction has its token from the start.
+        if running.rules.has_published && space.undurable.is_none() {
+            space.undurable = host.core.undurable_transaction();
+        }
+        let index = self.client(&mut host.core);
+        host.core.connections[index].client.session = running.rules.session;
+        let hidden = running.interpreter.hidden();
+        let (args, out) = running.interpreter.exchange();
+        let began = host.core.clock.nanos();
+        let mut reply = Reply::new(out, running.rules.session.resp3);
+        let action = match node::call(host, &mut self.cache, index, (command, args), Some(space), &mut reply) {
+            Action::Move(keys) => space.take_keys(&mut host.core, *keys, running.rules.session, hidden, &mut reply),
+            action => action,
+        };
+        // SELECT applies to the script's later commands, not to its client.
+        running.rules.session.db = host.core.connections[index].client.session.db;
+        match action {
+            Action::Done => {
+                let nanos = host.core.clock.nanos() - began;
+                host.core.counters.called(command.index, nanos, Ending::of_reply(out));
+                host.core.counters.replied(out);
+                super::slow_in_script(&mut host.core, command, args, nanos, out)
+                    .into_iter()
+                    .for_each(|entry| running.tentative.log_later(entry));
+                running.undo.iter().for_each(|_| running.tentative.count(Some(command), Some(nanos), out));
+                None
+            }
+            Action::Gather(gather) => Some(Stop::Asks(Box::new(Query { index, gather, command, args: args.to_buf(), nanos: 0 }))),
+            _ => {
+                out.clear();
+                Reply::new(out, false).error(&NOT_FROM_SCRIPTS);
+                None
+            }
+        }
+    }
+
+    fn client(&mut self, core: &mut Core) -> ConnectionId {
+        let is_there = |&(index, generation): &(ConnectionId, u32)| {
+            core.connections.get(index).is_some_and(|connection| connection.generation == generation)
+        };
+        if let Some((index, _)) = self.client.filter(is_there) {
+            return index;
+        }
+        let client = core.add_internal_client(SCRIPTS_CLIENT);
+        self.client = Some(client);
+        client.0
+    }
+}
+
+/// Whether a script has what its next command needs. If not, notes where its later runs have to begin.
+fn has_its_keys(core: &Core, availability: Availability, program: &Program, declared: Args<'_>) -> bool {
+    let needs = match availability {
+        Availability::Yes => return true,
+        Availability::NotNow => return false,
+        Availability::OnItsShard => &program.reach().needs_shard,
+        // On its shard it needs no copy of the value.
+        Availability::Never if program.is_confined() && are_on_one_shard(core, declared) => &program.reach().needs_shard,
+        Availability::Never => &program.reach().needs_all,
+    };
+    needs.store(true, Ordering::Relaxed);
+    false
+}
+
+fn are_on_one_shard(core: &Core, keys: Args<'_>) -> bool {
+    let shard_of = |key: &[u8]| core.hasher.shard_of(SlotId::of_key(key));
+    keys.iter().all(|key| shard_of(key) == shard_of(keys.at(0)))
+}
+
+pub(super) fn flush_monitor_lines(core: &mut Core, mesh: &mut Mesh, tentative: &mut Tentative) {
+    tentative
+        .take_unshown()
+        .into_iter()
+        .for_each(|(db, command, args)| publish::show_of_script(core, mesh, db, command, args.args()));
+}
+
+/// Copies the values that a script's command is about to change, if the workspace has everything that the command needs.
+fn keep_for_undo(
+    host: &mut Host,
+    space: &mut Workspace,
+    undo: &mut Undo,
+    rules: &Rules,
+    declared: Declared<'_>,
+    (command, args): (&'static Registered, Args<'_>),
+) -> Availability {
+    if let Run::Node(_) = command.run {
+        // Messages to subscribers, replicas and other nodes can't be rolled back.
+        return if command.flags().any(keys::MAY_WRITE | Flags::SHOWS_KEYSPACE) {
+            Availability::Never
+        } else {
+            Availability::Yes
+        };
+    }
+    if keys::is_about_all(command, args) || command.spec.spans_databases {
+        return Availability::Never;
+    }
+    let (db, now) = (rules.session.db, space.now.unwrap_or(host.core.now));
+    for &used in Keys::of(command.spec, args).uses() {
+        let key = args.at(used.index);
+        let is_declared = || declared.contains(key);
+        let shard_of = |key: &[u8]| host.core.hasher.shard_of(SlotId::of_key(key));
+        let is_free =
+            || host.queue.locks().are_free([key].into_iter().map(|key| host.queue.locks().id(key))) && !host.runs_late();
+        let is_here = match space.place {
+            Workplace::Scratch(_) if db == rules.caller.session.db && is_declared() => true,
+            Workplace::Scratch(_)
+                if !declared.keys.is_empty() && declared.keys.iter().all(|other| shard_of(other) == shard_of(key)) =>
+            {
+                return Availability::OnItsShard;
+            }
+            Workplace::Scratch(_) => false,
+            _ if shard_of(key) != rules.shard => false,
+            Workplace::Own if !is_free() && !is_declared() => return Availability::NotNow,
+            _ => true,
+        };
+        if !is_here || !undo.keep(space.only_shard(&mut host.core.shard), db as usize, (command.spec, args), used, now) {
+            return Availability::Never;
+        }
+    }
+    Availability::Yes
+}

@@ -1,0 +1,245 @@
+//! A transaction's way to its locks: asking the shards, being refused, and asking again.
+
+use super::recheck::Recheck;
+use super::run::Run;
+use super::task::{Body, Form, Group, NodeTask, Task};
+use super::{Plan, Transaction, Transactions, Wake, recheck, segments};
+use crate::core::Core;
+use crate::core::connection::GroupKind;
+use crate::core::registry::Registered;
+use crate::dispatch::host::Host;
+use crate::dispatch::mesh::message::MeshRequest;
+use crate::dispatch::mesh::pending::{Caller, PendingId};
+use crate::dispatch::mesh::transfer::{Acquire, Grant, LockSet, Release, Scope, lock_set};
+use crate::dispatch::queue::backoff_nanos;
+use crate::dispatch::script::ScriptRunner;
+use crate::dispatch::workspace::Workspace;
+use crate::exchange::ConnectionId;
+use crate::exchange::durability::Segment;
+use kvshard::keyspace::waiters::Waiter;
+use kvshard::{Shard, ShardId};
+use std::sync::Arc;
+
+impl Transactions {
+    /// Begins a client's commands on their keys, and on the keys that it watches.
+    pub fn begin_on_keys(&mut self, host: &mut Host, body: Body, watched: &[(usize, Box<[u8]>)]) {
+        let locks = locks_of(&host.core, [&body].into_iter(), watched);
+        self.begin(host, Task::Client(body, None), locks, None);
+    }
+
+    /// Begins a client's commands on all shards.
+    pub fn begin_on_all(&mut self, host: &mut Host, body: Body) {
+        self.begin_with_segments(host, Task::Client(body, None));
+    }
+
+    pub fn begin_for_node(&mut self, host: &mut Host, task: NodeTask) {
+        let segments = matches!(task, NodeTask::StopAppending(_)).then(Vec::new);
+        self.begin(host, Task::Node(task), all_shards(&host.core), segments);
+    }
+
+    /// Calls `work` once this core holds all shards.
+    pub fn with_all_shards(&mut self, host: &mut Host, work: impl FnOnce(&mut Host, &mut [Box<Shard>]) + 'static) {
+        self.begin_for_node(host, NodeTask::Call(Box::new(work)));
+    }
+
+    /// Tries a blocked client's command again; it stays blocked meanwhile.
+    pub fn retry_blocked(&mut self, host: &mut Host, index: ConnectionId, command: &'static Registered, waiter: &Waiter) {
+        let mut caller = Caller::of(&host.core, index);
+        (caller.session.db, caller.session.resp3) = (waiter.db as u32, waiter.resp3);
+        let body = Body::of_command(caller, command, waiter.args.clone(), None);
+        self.begin_on_keys(host, Body { form: Form::Retry(waiter.claimed.clone()), ..body }, &[]);
+    }
+
+    /// Asks the shards for everything that a group's transactions need, if any are left.
+    pub fn begin_group(&mut self, host: &mut Host, mut group: Box<Group>) {
+        let Some(first) = group.queue.pop_front() else { return host.mesh.settle(group.weight) };
+        let task = Task::Client(first, Some(group));
+        if task.kind() == Some(GroupKind::AllShards) || task.needs_segments() {
+            return self.begin_with_segments(host, task);
+        }
+        let locks = locks_of(&host.core, task.bodies(), &[]);
+        self.begin(host, task, locks, None);
+    }
+
+    pub(super) fn begin(&mut self, host: &mut Host, task: Task, locks: LockSet, segments: Option<Vec<Segment>>) {
+        let (plan, id) =
+            (Box::new(Plan { task, locks, segments, sequence: self.begun, attempt: 0 }), self.all.reserve(host.core.id));
+        self.begun += 1;
+        host.core.counters.mesh.solos += u64::from(plan.task.kind().is_none());
+        // A group runs once it has asked, so it must not ask behind the back of a pause.
+        match plan.task.kind().is_some_and(GroupKind::may_retry) && self.is_held_back(&host.core, &plan, false) {
+            true => self.wait(id, plan, 0),
+            false => self.ask(host, id, plan),
+        }
+    }
+
+    fn wait(&mut self, id: PendingId, plan: Box<Plan>, until_nanos: u64) {
+        self.all.put(id, Transaction::Waiting { plan, until_nanos });
+        self.waiting.push(id);
+    }
+
+    /// Asks every shard for what the transaction needs of it.
+    fn ask(&mut self, host: &mut Host, id: PendingId, plan: Box<Plan>) {
+        let (due, attempt, check_watch) = (plan.locks.len(), plan.attempt, plan.task.bodies().next().and_then(Body::watcher));
+        let may_be_refused = plan.task.may_fail() || plan.task.kind() != Some(GroupKind::Keys);
+        for (shard, scope) in &plan.locks {
+            let acquire = Acquire { from: id, scope: scope.clone(), check_watch, may_be_refused, attempt };
+            host.mesh.request(*shard, MeshRequest::Acquire(Box::new(acquire)));
+        }
+        host.mesh.expect_answers(due);
+        self.all.put(id, Transaction::Acquiring { plan, due, grants: Some(Vec::with_capacity(due)) });
+    }
+
+    /// Handles a shard's answer; `None`: it has refused.
+    pub fn shard_has_answered(&mut self, host: &mut Host, id: PendingId, grant: Option<Grant>) {
+        host.mesh.count_answer();
+        let Some(Transaction::Acquiring { plan, due, mut grants }) = self.all.take(id) else {
+            unreachable!("a transaction waits until all shards have answered")
+        };
+        match (grant, &mut grants) {
+            (Some(grant), Some(grants)) => grants.push(grant),
+            (grant, grants) => return_grants(host, grants.take().into_iter().flatten().chain(grant)),
+        }
+        let holds_shards = matches!(plan.locks[0].1, Scope::Shard);
+        match grants {
+            _ if due > 1 => self.all.put(id, Transaction::Acquiring { plan, due: due - 1, grants }),
+            Some(grants) => {
+                self.all.put(id, Transaction::Granted { plan, grants });
+                // Every other core waits for a transaction that holds all shards.
+                if holds_shards { self.wake(id, Wake::Turn) } else { self.granted.push_back(id) }
+            }
+            // Later commands of its clients may have run by now.
+            None if plan.task.kind() == Some(GroupKind::Keys) => {
+                let shard = busy_shard(&host.core, &plan).unwrap_or(plan.locks[0].0);
+                self.fail_as_busy(host, id, *plan, shard);
+            }
+            None if holds_shards => {
+                let until_nanos = host.core.clock.nanos() + backoff_nanos(plan.attempt);
+                self.wait(id, Box::new(Plan { attempt: plan.attempt + 1, ..*plan }), until_nanos);
+            }
+            None => self.wait(id, plan, 0),
+        }
+    }
+
+    /// Goes on with the transactions that were refused, paused or have yielded. Call this once a turn. True if any has gone on.
+    pub fn retry(&mut self, host: &mut Host, scripts: &mut ScriptRunner) -> bool {
+        let mut any = !self.yielded.is_empty();
+        self.ready.extend(self.yielded.drain(..).map(|id| (id, Wake::Turn)));
+        if self.waiting.is_empty() || host.queue.is_frozen() {
+            return any;
+        }
+        for id in std::mem::take(&mut self.waiting) {
+            let Some(Transaction::Waiting { plan, until_nanos }) = self.all.take(id) else {
+                unreachable!("it lives until it has run")
+            };
+            let only_reads = recheck::only_reads(&mut host.core, scripts, &plan.task);
+            match busy_shard(&host.core, &plan) {
+                Some(shard) if plan.task.may_fail() => self.fail_as_busy(host, id, *plan, shard),
+                None if host.core.clock.nanos() >= until_nanos && !self.is_held_back(&host.core, &plan, only_reads) => {
+                    self.ask(host, id, plan)
+                }
+                _ => {
+                    self.wait(id, plan, until_nanos);
+                    continue;
+                }
+            }
+            any = true;
+        }
+        any
+    }
+
+    /// Decides on a transaction that holds all that it needs. Returns its run, if a client's commands are to run now.
+    pub(super) fn start(
+        &mut self,
+        host: &mut Host,
+        scripts: &mut ScriptRunner,
+        id: PendingId,
+        mut plan: Box<Plan>,
+        mut grants: Vec<Grant>,
+    ) -> Option<Box<Run>> {
+        let recheck = self.recheck(host, scripts, &plan, &grants);
+        if recheck == Recheck::Paused {
+            return_grants(host, grants);
+            self.wait(id, plan, 0);
+            return None;
+        }
+        if !segments::are_right(&host.core, &mut plan, &grants, recheck == Recheck::Run) {
+            return_grants(host, grants);
+            self.all.remove(id);
+            self.begin_with_segments(host, plan.task);
+            return None;
+        }
+        grants.sort_unstable_by_key(|grant| grant.shard_id);
+        let (Plan { task, locks, segments, .. }, tickets) = (*plan, grants.iter().map(|grant| grant.ticket).collect());
+        let is_watch_broken = grants.iter().any(|grant| host.core.now > grant.watch_holds_until);
+        let first_segment = segments.as_ref().and_then(|segments| Some(segments.first()?.seq));
+        let mut space = Workspace::open(&host.core, &mut self.spare, grants, segments.is_some());
+        if let Some(segments) = segments {
+            let is_blind = task.kind().is_none() && task.bodies().flat_map(Body::commands).all(|(command, _)| command.spec.blind);
+            space.begin_segments(&host.core, segments, is_blind);
+        }
+        match task {
+            Task::Client(body, group) => {
+                let mut run = Box::new(Run::new(body, group, space, locks, tickets));
+                run.admit(&mut host.core, recheck, is_watch_broken);
+                Some(run)
+            }
+            Task::Node(task) => {
+                self.all.remove(id);
+                self.run_for_node(host, task, first_segment, space, (locks, tickets));
+                None
+            }
+        }
+    }
+
+    fn fail_as_busy(&mut self, host: &mut Host, id: PendingId, plan: Plan, shard: ShardId) {
+        self.all.remove(id);
+        fail(host, plan.task, &Recheck::Refused(host.core.node.busy_error_of(shard)));
+    }
+}
+
+/// Answers a task that holds nothing, and the rest of its group, with an error.
+pub(super) fn fail(host: &mut Host, task: Task, refusal: &Recheck) {
+    let Task::Client(first, group) = task else { unreachable!("only a client's commands fail") };
+    if let Some(client) = first.watcher() {
+        #[cfg(test)]
+        crate::core::witness::tell(crate::core::witness::Event::Unwatched { client });
+        ShardId::all(host.core.node.cores).for_each(|shard| host.unwatch_on(shard, client));
+    }
+    group.iter().for_each(|group| host.mesh.settle(group.weight));
+    for mut body in [first].into_iter().chain(group.into_iter().flat_map(|group| group.queue)) {
+        let reply = body.cancel(&mut host.core, refusal);
+        host.answer_caller(body.caller, reply);
+    }
+}
+
+fn return_grants(host: &mut Host, grants: impl IntoIterator<Item = Grant>) {
+    grants.into_iter().for_each(|grant| host.send_release(grant.shard_id, Release::untouched(grant.ticket, grant.granted)));
+}
+
+fn busy_shard(core: &Core, plan: &Plan) -> Option<ShardId> {
+    plan.locks.iter().map(|(shard, _)| *shard).find(|shard| core.node.per_core[*shard].is_busy())
+}
+
+pub(super) fn all_shards(core: &Core) -> LockSet {
+    ShardId::all(core.node.cores).map(|shard| (shard, Scope::Shard)).collect()
+}
+
+/// The keys that commands and a client's watches need. Without keys: an empty set on this core's shard, as a transaction runs when
+/// its last grant arrives.
+fn locks_of<'a>(core: &Core, bodies: impl Iterator<Item = &'a Body>, watched: &'a [(usize, Box<[u8]>)]) -> LockSet {
+    let (mut keys, mut uses, mut only_db, mut spans_databases) = (Vec::new(), Vec::new(), None, false);
+    for body in bodies {
+        let db = body.caller.session.db as usize;
+        for (command, args) in body.commands() {
+            spans_databases |= *only_db.get_or_insert(db) != db || command.spec.spans_databases;
+            keys.extend(command.keys_in(args, &mut uses));
+        }
+    }
+    for (db, key) in watched {
+        spans_databases |= *only_db.get_or_insert(*db) != *db;
+        keys.push(key);
+    }
+    let db = only_db.filter(|_| !spans_databases);
+    if keys.is_empty() { vec![(core.id, Scope::Keys { keys: Arc::default(), db })] } else { lock_set(&core.hasher, keys, db) }
+}

@@ -1,0 +1,189 @@
+//! What follows a transaction's last command: its client is answered or blocked, or its script starts again.
+
+use super::Transactions;
+use super::commit::{Answered, Commit, LastReply};
+use super::run::{End, Run};
+use super::task::{Body, Form, Group, NodeTask};
+use crate::core::Core;
+use crate::core::client::Special;
+use crate::core::connection::GroupKind;
+use crate::dispatch::host::{Host, new_waiter};
+use crate::dispatch::keys::{self, Target};
+use crate::dispatch::locks::Ticket;
+use crate::dispatch::mesh::batch::Item;
+use crate::dispatch::mesh::message::Event;
+use crate::dispatch::mesh::transfer::{LockSet, Release, Returned, Scope};
+use crate::dispatch::script::{self, Restart};
+use crate::dispatch::upkeep::snapshot;
+use crate::dispatch::workspace::{AllShards, Workplace, Workspace};
+use crate::exchange::ConnectionId;
+use crate::exchange::persistence::Saving;
+use crate::persistence::spanning::SegmentSeq;
+use kvshard::Flags;
+use kvshard::keyspace::waiters::{Wait, Waiter};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Transactions {
+    /// Ends a run: returns everything that was granted, and answers the clients.
+    pub(super) fn end(&mut self, host: &mut Host, mut run: Run, end: End) {
+        if matches!(run.space.place, Workplace::Taken(_)) {
+            return self.end_taken(host, run, end);
+        }
+        let (caller, mut answered, mut waiter) = (run.body.caller, Answered::default(), None);
+        let bytes = std::mem::take(&mut run.out);
+        match (&end, &run.body.form, &mut run.group) {
+            (_, _, Some(group)) => {
+                (answered.replies, answered.served) = (std::mem::take(&mut group.replies), std::mem::take(&mut group.served));
+                group.client_began = 0;
+            }
+            _ if caller.origin.is_none() && !caller.is_alive(&host.core) => {}
+            (End::RolledBack(_), ..) => {}
+            (End::Blocked(_), Form::Retry(_), _) => keep_waiting(&mut host.core, caller.index),
+            (End::Blocked(wait), ..) => waiter = Some(block(host, &run, *wait)),
+            // Somebody else has answered the client, or its reply has exceeded the output limit.
+            (End::Replied, Form::Retry(_), _) if bytes.is_empty() => {}
+            (End::Replied, Form::Retry(claimed), _) => {
+                assert!(
+                    !claimed.swap(true, Ordering::AcqRel),
+                    "a client that is served on its own core is answered by nobody else"
+                );
+                answered.last = Some(LastReply::Served(caller.session.client, bytes));
+            }
+            (End::Replied, ..) if run.space.is_deferred => answered.last = Some(LastReply::Deferred(caller, bytes)),
+            (End::Replied, ..) => answered.last = Some(LastReply::Complete(caller, bytes)),
+        }
+        answered.served.extend(run.space.serve_blocked(host));
+        let awaits_invalidations = answered.last.is_some() && may_invalidate_caller(&host.core, &run);
+        let Run { body, group, space, locks, tickets, .. } = run;
+        let mut commit = Commit { answered, awaits_invalidations, ..self.close(&mut host.core, space, (&locks, tickets), None) };
+        if let Some(waiter) = waiter {
+            let mut awaited = keys::awaited_keys(waiter.spec, waiter.args.args());
+            awaited.sort_unstable();
+            for ((_, scope), (_, release)) in locks.iter().zip(&mut commit.releases) {
+                let (Scope::Keys { keys, .. }, Returned::Entries(returned)) = (scope, &mut release.returned) else { continue };
+                let keys = keys.iter().filter(|key| awaited.binary_search(&&key[..]).is_ok());
+                returned.wait = Some((waiter.clone(), keys.cloned().collect()));
+            }
+        }
+        self.commit(host, commit);
+        body.watcher().into_iter().for_each(|client| locks.iter().for_each(|(shard, _)| host.unwatch_on(*shard, client)));
+        match (end, group) {
+            (End::RolledBack(restart), group) => self.restart_script(host, body, restart, group),
+            (_, Some(group)) => self.begin_group(host, group),
+            (_, None) => {}
+        }
+    }
+
+    /// Runs a task for the node, and returns the shards. `first_segment`: that of the new segments, if the task has any.
+    pub(super) fn run_for_node(
+        &mut self,
+        host: &mut Host,
+        task: NodeTask,
+        first_segment: Option<SegmentSeq>,
+        mut space: Workspace,
+        (locks, tickets): (LockSet, Vec<Ticket>),
+    ) {
+        let Workplace::All(AllShards { shards, .. }) = &mut space.place else { unreachable!("such a task has all shards") };
+        let (mut freeze, mut answered) = (None, Answered::default());
+        match task {
+            NodeTask::Call(work) => work(host, shards),
+            NodeTask::Cut(saving) => freeze = snapshot::cut(&mut host.core, shards, saving),
+            NodeTask::Rewrite { .. } => {
+                let first_kept = first_segment.expect("a rewrite has new segments").0;
+                freeze = snapshot::cut(&mut host.core, shards, Saving::Rewrite { first_kept });
+            }
+            NodeTask::StopAppending(done) => drop(done),
+            NodeTask::Reply(caller, bytes) => answered.last = Some(LastReply::Complete(caller, bytes)),
+        }
+        host.is_turn_due = true;
+        let commit = Commit { answered, ..self.close(&mut host.core, space, (&locks, tickets), freeze) };
+        self.commit(host, commit);
+    }
+
+    /// Turns a workspace into the releases of its shards, in the order of `locks`.
+    fn close(
+        &mut self,
+        core: &mut Core,
+        mut space: Workspace,
+        (locks, tickets): (&LockSet, Vec<Ticket>),
+        freeze: Option<u32>,
+    ) -> Commit {
+        let events = space.take_events(&mut core.shard);
+        let returned = tickets.into_iter().zip(space.close(core, &mut self.spare, locks, freeze));
+        let releases =
+            locks.iter().zip(returned).map(|((shard, _), (ticket, returned))| (*shard, Release::new(ticket, returned)));
+        Commit { log: space.log, undurable: space.undurable, events, releases: releases.collect(), ..Commit::default() }
+    }
+
+    /// Ends a script that has taken this core's shard: returns the shard, then either answers the client or restarts the script.
+    fn end_taken(&mut self, host: &mut Host, Run { body, out, space, tickets, .. }: Run, end: End) {
+        let Workplace::Taken(mut shard) = space.place else { return };
+        if !matches!(end, End::RolledBack(_)) {
+            shard.effects.end();
+        }
+        host.release(Release::new(tickets[0], Returned::Shard { shard, freeze: None, log_switch: None }));
+        script::show_held_messages(&mut host.core, space.undurable);
+        match end {
+            End::RolledBack(restart) => self.restart_script(host, body, restart, None),
+            _ if space.is_deferred => host.mesh.emit(Event::Deferred { caller: body.caller, reply: out }),
+            _ => host.answer_caller(body.caller, out),
+        }
+    }
+
+    /// Runs a script again with all shards, and after it the rest of its group. If it has only taken too long for granted keys, it
+    /// goes to its shard instead where possible, so that the other shards stay free.
+    fn restart_script(&mut self, host: &mut Host, mut body: Body, restart: Restart, group: Option<Box<Group>>) {
+        body.needs_segments = restart.needs_segments;
+        let (Some(mut group), Some(origin)) = (group, body.caller.origin) else { return self.begin_on_all(host, body) };
+        host.core.refresh_conditions();
+        let (command, args, session) = (body.commands[0].0, body.commands[0].1.args(), body.caller.session);
+        let is_last = group.queue.iter().all(|other| other.caller.session.client != session.client);
+        let is_unrestricted = body.caller.connection(&host.core).is_some_and(|it| !it.client.special.has(Special::RESTRICTED));
+        let may_send = restart.is_long && is_last && host.core.conditions.paused.is_none() && is_unrestricted;
+        match keys::target(command, args, &host.core.hasher, host.core.id, &mut Vec::new()) {
+            Target::One(shard) if may_send => {
+                host.send_item(shard, Item { origin, session, command, may_block: false, may_restart: true, key: None }, args)
+            }
+            _ => {
+                group.kind = GroupKind::AllShards;
+                group.queue.push_front(body);
+            }
+        }
+        self.begin_group(host, group);
+    }
+}
+
+/// Has the caller marked as blocked, and returns the waiter to register with the shards. The event comes before any release: a
+/// shard may serve the client as soon as it has the waiter.
+fn block(host: &mut Host, Run { body, space, locks, .. }: &Run, wait: Wait) -> Arc<Waiter> {
+    let (command, args) = body.commands().last().expect("a blocking command is its transaction's only one");
+    let Workplace::Scratch(scratch) = &space.place else { unreachable!("a blocking command locks only its keys") };
+    // Serving a command that only takes elements needs one shard at a time; one that also puts them elsewhere needs both.
+    let is_remote = keys::awaited_keys(command.spec, args).len() < command.keys(args).len() && host.core.node.cores > 1;
+    let waiter = new_waiter(scratch, host.core.id, body.caller.session, (command, args), wait);
+    let (waiter, shards) =
+        (Arc::new(Waiter { remote: is_remote.into(), ..waiter }), locks.iter().map(|(shard, _)| *shard).collect());
+    host.mesh.emit(Event::Blocked { index: body.caller.index, command, wait, waiter: waiter.clone(), shards });
+    waiter
+}
+
+/// Records that the retry of a blocked client's command found nothing; the client stays blocked, and keeps its positions in the wait
+/// queues.
+fn keep_waiting(core: &mut Core, index: ConnectionId) {
+    if let Some(blocked) = &mut core.connections[index].client.blocked {
+        blocked.tries_again = false;
+    }
+    core.tell_held(index);
+}
+
+/// Whether a transaction may change keys of other cores that its own client caches.
+fn may_invalidate_caller(core: &Core, Run { body, locks, .. }: &Run) -> bool {
+    // Only a client's own core knows whether it tracks.
+    let may_track = || body.caller.connection(core).is_none_or(|connection| connection.client.tracking.is_some());
+    let may_write = || body.commands.iter().any(|(command, _)| command.is_script() || command.flags().has(Flags::WRITE));
+    core.node.tracking_clients.load(Ordering::Relaxed) > 0
+        && may_track()
+        && may_write()
+        && locks.iter().any(|(shard, _)| *shard != core.id)
+}

@@ -1,0 +1,152 @@
+//! Transactions that begin new log segments: commands that [affect every shard](crate::dispatch::keys::flushes),
+//! [moves of large values](crate::dispatch::log::large_move), and rewrites.
+//!
+//! The coordinator creates the segments before the transaction is ordered among the others. Meanwhile another may have started
+//! newer segments, or logging may have been switched on or off. A transaction whose segments are outdated releases everything and
+//! orders new ones; each such retry means that another one has succeeded.
+
+use super::acquire::{all_shards, fail};
+use super::recheck::Recheck;
+use super::recheck::value_in;
+use super::task::{NodeTask, Task};
+use super::{Plan, Transaction, Transactions, Wake};
+use crate::commands::persistence::LOADING;
+use crate::core::Core;
+use crate::core::connection::GroupKind;
+use crate::dispatch::host::Host;
+use crate::dispatch::log::large_move;
+use crate::dispatch::mesh::pending::PendingId;
+use crate::dispatch::mesh::transfer::Grant;
+use crate::exchange::coordinator::Order;
+use crate::exchange::durability::Segment;
+use crate::exchange::persistence::Saving;
+use crate::exchange::phase::Phase;
+use kvshard::Error;
+
+impl Transactions {
+    /// Starts a rewrite that was already claimed. It replaces the existing append-only file, or creates the first one.
+    pub fn begin_rewrite(&mut self, host: &mut Host, why: &'static str) {
+        let begins_appending = !host.core.is_logging();
+        if begins_appending && !host.core.config.appendonly {
+            // Logging is off, so the file consists of the base alone.
+            return self.begin_for_node(host, NodeTask::Cut(Saving::Rewrite { first_kept: i64::MAX }));
+        }
+        let id = self.all.add(host.core.id, Transaction::AwaitingSegments(Task::Node(NodeTask::Rewrite { begins_appending })));
+        self.order_segments(&host.core, id, begins_appending, why);
+    }
+
+    /// Begins a task on all shards, with new segments if it needs them.
+    pub(super) fn begin_with_segments(&mut self, host: &mut Host, task: Task) {
+        if matches!(task, Task::Node(NodeTask::Rewrite { .. })) {
+            self.begin_rewrite(host, "rewrite");
+        } else if task.needs_segments() && host.core.has_segments() {
+            let id = self.all.add(host.core.id, Transaction::AwaitingSegments(task));
+            self.order_segments(&host.core, id, false, "a change of all cores");
+        } else {
+            self.begin(host, task, all_shards(&host.core), None);
+        }
+    }
+
+    /// Asks the coordinator to create new segments for transaction `id`.
+    pub(super) fn order_segments(&mut self, core: &Core, id: PendingId, turning_on: bool, why: &'static str) {
+        self.awaiting_segments.push_back(Some(id));
+        // If the coordinator is gone, the node is shutting down.
+        let _gone = core.node.to_coordinator.send(Order::OpenSegments { core: core.id, turning_on, why });
+    }
+
+    /// Handles the coordinator's response: the new segments, or an error.
+    pub fn segments_opened(&mut self, host: &mut Host, opened: Result<Vec<Segment>, String>) {
+        let opened = opened.map_err(|why| Error::Owned(format!("MISCONF Errors writing to the AOF file: {why}")));
+        if let Some(id) = self.awaiting_segments.pop_front().expect("segments are made for somebody") {
+            self.resume_with_segments(host, id, opened);
+        }
+    }
+
+    fn resume_with_segments(&mut self, host: &mut Host, id: PendingId, opened: Result<Vec<Segment>, Error>) {
+        if let Some(Transaction::Suspended(..)) = self.all.get(id) {
+            return self.wake(id, Wake::Segments(opened));
+        }
+        let Some(Transaction::AwaitingSegments(task)) = self.all.remove(id) else { unreachable!("it has ordered segments") };
+        match (opened, &task) {
+            (Ok(segments), _) => self.begin(host, task, all_shards(&host.core), Some(segments)),
+            // A replica must apply its primary's commands even if its own disk fails. Its logs are switched off, and logging begins
+            // again with a new base.
+            (Err(_), Task::Client(body, _)) if body.caller.session.is_loader => {
+                self.begin(host, task, all_shards(&host.core), Some(Vec::new()));
+            }
+            (Err(error), Task::Client(..)) => fail(host, task, &Recheck::Failed(error)),
+            (Err(_), Task::Node(_)) => {
+                host.core.node.replication.release_stream();
+                let persistence = &host.core.node.persistence;
+                persistence.rdb().has_ended();
+                let mut aof = persistence.aof();
+                aof.last_try_ms = host.core.now;
+                aof.rewrite_failed();
+            }
+        }
+    }
+
+    /// Keeps the replication stream and scripts from waiting for segments during a load, which would deadlock. The coordinator
+    /// creates none then. It needs the shards that a script holds, and gets the end of a primary's data set only once the earlier
+    /// stream is fully applied. Call this several times a second.
+    pub fn free_stream_of_segments(&mut self, host: &mut Host) {
+        let phase = host.core.node.persistence.phase();
+        for at in 0..self.awaiting_segments.len() {
+            let Some(id) = self.awaiting_segments[at] else { continue };
+            let goes_on = match self.all.get(id) {
+                Some(Transaction::Suspended(..)) => phase.is_loading(),
+                _ if !matches!(phase, Phase::LoadingBeside { .. }) => false,
+                Some(Transaction::AwaitingSegments(Task::Client(body, _))) => body.caller.session.is_loader,
+                _ => {
+                    host.core.node.replication.release_stream();
+                    false
+                }
+            };
+            if goes_on {
+                self.awaiting_segments[at] = None;
+                self.resume_with_segments(host, id, Err(LOADING));
+            }
+        }
+    }
+
+    /// Whether a transaction that switches logging off is under way.
+    pub fn is_stopping_to_append(&self) -> bool {
+        self.all.iter().filter_map(Transaction::plan).any(|plan| matches!(plan.task, Task::Node(NodeTask::StopAppending(_))))
+    }
+}
+
+/// Whether a transaction that has all its grants has the segments that it needs. If not, its task says what it needs now. `runs`:
+/// its commands are admitted.
+pub fn are_right(core: &Core, plan: &mut Plan, grants: &[Grant], runs: bool) -> bool {
+    if runs
+        && has_large_move(core, &plan.task, grants)
+        && let Task::Client(body, group) = &mut plan.task
+    {
+        body.needs_segments = true;
+        group.iter_mut().for_each(|group| group.kind = GroupKind::AllShards);
+        return false;
+    }
+    match (plan.segments.as_deref(), &plan.task) {
+        (None, task) => !(core.has_segments() && task.needs_segments()),
+        (Some([]), _) => true,
+        (Some([first, ..]), _) if core.is_logging() => {
+            core.node.persistence.segments().last().is_none_or(|newest| *newest < first.seq)
+        }
+        (Some(_), Task::Node(task)) => matches!(task, NodeTask::Rewrite { begins_appending: true }),
+        (Some(_), Task::Client(..)) => {
+            plan.segments = None;
+            true
+        }
+    }
+}
+
+fn has_large_move(core: &Core, task: &Task, grants: &[Grant]) -> bool {
+    // A group of that kind cannot ask again: its clients' later commands may have run.
+    if !core.has_segments() || task.needs_segments() || task.kind() == Some(GroupKind::Keys) {
+        return false;
+    }
+    task.bodies().any(|body| {
+        let db = body.caller.session.db as usize;
+        body.commands().any(|(command, args)| large_move::is_large(core, command, args, |key| value_in(grants, db, key)))
+    })
+}

@@ -1,0 +1,155 @@
+//! What a transaction does once it has its locks: a client's commands, those of a whole group, or something for the node.
+
+use crate::core::connection::GroupKind;
+use crate::core::registry::Registered;
+use crate::core::scripts::ScriptCall;
+use crate::dispatch::host::{Demands, Host};
+use crate::dispatch::keys;
+use crate::dispatch::mesh::batch::Replies;
+use crate::dispatch::mesh::message::Answer;
+use crate::dispatch::mesh::pending::Caller;
+use crate::exchange::persistence::Saving;
+use crate::observe::memory::Uncounted;
+use crossbeam_channel::Sender;
+use kvshard::command::ArgsBuf;
+use kvshard::keyspace::ClientId;
+use kvshard::{Args, Shard, ShardId};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// A transaction's work.
+pub enum Task {
+    /// With the rest of its group, whose transactions use the same locks in turn.
+    Client(Body, Option<Box<Group>>),
+    Node(NodeTask),
+}
+
+/// Work that needs all shards at rest, and runs no command.
+pub enum NodeTask {
+    Call(OnAllShards),
+    /// The cut of a snapshot.
+    Cut(Saving),
+    /// The cut of a rewrite, at the beginning of new segments. `begins_appending`: logging was off when it was requested.
+    Rewrite {
+        begins_appending: bool,
+    },
+    /// Switches all logs off, and drops the sender.
+    StopAppending(Option<Sender<()>>),
+    /// Sends a reply that has waited for all running commands.
+    Reply(Caller, Vec<u8>),
+}
+
+pub type OnAllShards = Box<dyn FnOnce(&mut Host, &mut [Box<Shard>])>;
+
+/// Commands of one client that run as one.
+pub struct Body {
+    pub caller: Caller,
+    pub commands: Vec<(&'static Registered, ArgsBuf)>,
+    pub form: Form,
+    /// The commands must be logged in new segments: see [`keys::flushes`].
+    pub needs_segments: bool,
+}
+
+pub enum Form {
+    /// One command, with the script that it names if that was looked up already.
+    Command(Option<ScriptCall>),
+    /// MULTI/EXEC: the replies are one array, and no command blocks. `shown`: the EXEC command, if there are monitors. They are
+    /// shown each queued command as it runs, and then this.
+    Exec { is_watching: bool, shown: Option<(&'static Registered, ArgsBuf)> },
+    /// The command of a client that is blocked in it, with the flag that is claimed to answer the client.
+    Retry(Arc<AtomicBool>),
+}
+
+/// The transactions of a group that locks keys or shards, apart from the one that is first.
+pub struct Group {
+    pub kind: GroupKind,
+    pub(super) queue: VecDeque<Body>,
+    /// The replies of those that have run, and where those for the current client begin.
+    pub(super) replies: Replies,
+    pub(super) client_began: usize,
+    /// Answers for the blocked clients that they have served, each with the client's core.
+    pub(super) served: Vec<(ShardId, Answer)>,
+    /// A pause of writes concerns one of them.
+    pub(super) may_write: bool,
+    /// One of them is from a file or the primary, and must not fail.
+    has_loader: bool,
+    /// See [`Mesh::reserve`](crate::dispatch::mesh::Mesh::reserve).
+    pub weight: usize,
+    memory: Uncounted,
+}
+
+/// A group reports its memory in steps of this many bytes, as all cores share that counter.
+const UNCOUNTED_STEP: usize = 16 << 10;
+
+impl Task {
+    pub fn kind(&self) -> Option<GroupKind> {
+        if let Task::Client(_, Some(group)) = self { Some(group.kind) } else { None }
+    }
+
+    /// The first transaction and the rest of its group.
+    pub fn bodies(&self) -> impl Iterator<Item = &Body> {
+        let (first, group) = if let Task::Client(body, group) = self { (Some(body), group.as_deref()) } else { (None, None) };
+        first.into_iter().chain(group.into_iter().flat_map(|group| &group.queue))
+    }
+
+    pub fn needs_segments(&self) -> bool {
+        self.bodies().any(|body| body.needs_segments)
+    }
+
+    /// Whether no client waits for the task. A core runs such tasks in the order in which it has begun them.
+    pub fn is_for_nobody(&self) -> bool {
+        matches!(self, Task::Node(task) if !matches!(task, NodeTask::Reply(..)))
+    }
+
+    /// Whether the task answers BUSY if a busy script holds one of its shards. An empty transaction needs no data.
+    pub fn may_fail(&self) -> bool {
+        let Task::Client(body, group) = self else { return false };
+        let has_loader = body.caller.session.is_loader || group.as_ref().is_some_and(|group| group.has_loader);
+        !(has_loader || matches!(body.form, Form::Retry(_)) || body.commands.is_empty())
+    }
+}
+
+impl Body {
+    /// One command. `script`: what it runs, if that was looked up already.
+    pub fn of_command(caller: Caller, command: &'static Registered, args: ArgsBuf, script: Option<ScriptCall>) -> Body {
+        Body { caller, commands: vec![(command, args)], form: Form::Command(script), needs_segments: keys::flushes(command) }
+    }
+
+    pub fn commands(&self) -> impl Iterator<Item = (&'static Registered, Args<'_>)> + Clone {
+        self.commands.iter().map(|(command, args)| (*command, args.args()))
+    }
+
+    pub fn demands(&self) -> Demands {
+        Demands::of(self.commands.iter().map(|(command, _)| *command))
+    }
+
+    pub fn is_exec(&self) -> bool {
+        matches!(self.form, Form::Exec { .. })
+    }
+
+    /// The client, if the commands run only as long as the keys that it watches have not changed.
+    pub fn watcher(&self) -> Option<ClientId> {
+        matches!(self.form, Form::Exec { is_watching: true, .. }).then_some(self.caller.session.client)
+    }
+}
+
+impl Group {
+    pub fn new(kind: GroupKind) -> Box<Group> {
+        let (queue, replies, served, memory) = Default::default();
+        Box::new(Group { kind, queue, replies, client_began: 0, served, may_write: false, has_loader: false, weight: 0, memory })
+    }
+
+    /// Adds a transaction whose commands have this [weight](crate::dispatch::mesh::weight).
+    pub fn push(&mut self, body: Body, weight: usize) {
+        self.may_write |= body.demands().any.any(keys::MAY_WRITE);
+        self.has_loader |= body.caller.session.is_loader;
+        self.queue.push_back(body);
+        self.weight += weight;
+        self.memory.set(self.weight & !(UNCOUNTED_STEP - 1));
+    }
+
+    pub fn len(&self) -> usize {
+        self.queue.len()
+    }
+}

@@ -1,0 +1,534 @@
+//! Eviction: keys are evicted while the node uses more memory than `maxmemory`.
+//!
+//! Memory usage and eviction order are both node-wide. Each shard knows its own best candidate ([`kvshard::keyspace::evict`]),
+//! and its core publishes that candidate's score. A core that needs memory compares the scores: if its own candidate is the best,
+//! it evicts keys itself; otherwise it asks the core with the best one to free a number of bytes. The evicting core continues
+//! until these are freed or another core has a better candidate; then the choice is made again.
+//!
+//! To find good candidates, every shard must sample keys, even while it is not evicting. So each core samples for the other
+//! cores' evictions, in proportion to its number of keys.
+//!
+//! Nothing waits for another core while holding keys. A command is admitted while other cores still owe memory (were asked to
+//! free it and have not yet), as long as the amount is small ([`OWED_BYTES_MAX`]). Above that, a client's next command waits at
+//! the gate, where it holds nothing, until some core has evicted something. A command is refused only when no core has anything
+//! to evict or to free; keys held by transactions do not count. While a script is busy the error is BUSY, as in Redis, and not OOM.
+//!
+//! Cost while memory suffices: one look at the thread's own counter per command that may need more, and a few values published per turn.
+
+use crate::cluster::slot_map::SlotMap;
+use crate::config::values::MaxmemoryPolicy;
+use crate::core::Core;
+use crate::core::registry::Registered;
+use crate::dispatch::admission::gate::OUT_OF_MEMORY;
+use crate::dispatch::mesh::Mesh;
+use crate::dispatch::mesh::message::MeshRequest;
+use crate::dispatch::publish;
+use crate::dispatch::queue::ShardLocks;
+use crate::exchange::peers::ToPeers;
+use crate::observe::memory;
+use hashbrown::HashSet;
+use kvshard::keyspace::evict::NOT_LOOKED;
+use kvshard::keyspace::slot::SlotId;
+use kvshard::{Args, Error, Flags, ShardId};
+use std::sync::atomic::Ordering;
+
+/// Elements of a value freed in one step.
+const FREE_BUDGET: usize = 1000;
+/// Keys evicted between two reads of the clock.
+const KEYS_A_LOOK: u64 = 16;
+/// With several cores, an excess of up to this many bytes is tolerated, so that no core is woken for every key.
+const LEFT_BYTES_MAX: u64 = 2 << 10;
+/// In a full cache, each of several cores adds this part of its share of `maxmemory` before it evicts again, up to so many bytes.
+/// Looking at the other cores costs as much as evicting a key.
+const ALLOWED_PER_LIMIT: u64 = 512;
+const ALLOWED_BYTES_MAX: u64 = 16 << 10;
+/// Memory that cores may owe when a command is admitted, bytes.
+const OWED_BYTES_MAX: u64 = 256 << 10;
+/// Under a random policy, the most bytes that one randomly chosen core has to free. Larger amounts are divided among all cores.
+const DRAWN_BYTES_MAX: u64 = 8 << 10;
+/// Maximum rounds of candidate sampling that a core does per turn for other cores' evictions.
+const DRAWS_A_TURN: u64 = 64;
+
+/// How long an [`Allowance`] lasts.
+const ALLOWANCE_NANOS: u64 = 500_000;
+
+/// A core's part in eviction.
+#[derive(Default)]
+pub struct Evictor {
+    allowance: Allowance,
+    /// The node's eviction count up to which this core has sampled candidates; and (`admitted_at`) the count when a command was
+    /// last admitted while other cores still had memory to free.
+    evictions_seen: u64,
+    admitted_at: u64,
+    /// This core's evictions that its share of the sampling has not been set against.
+    evicted: u64,
+    /// Keys of importing slots that must not be evicted; see [`Evictor::note_import`].
+    arriving_keys: HashSet<Box<[u8]>>,
+}
+
+/// A core's share of the free memory, which it may use without adding up all threads' counters again.
+#[derive(Clone, Copy, Default)]
+pub struct Allowance {
+    /// The `maxmemory` for which it holds.
+    of_limit: u64,
+    /// It ends at this value of [`memory::of_this_thread`], or at this time of the core's clock.
+    until_bytes: i64,
+    until_nanos: u64,
+}
+
+/// The result of trying to free memory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Headroom {
+    /// The memory in use is within the limit.
+    Enough,
+    /// Usage is still above the limit, but some core can evict or free something, and has been asked to if the amount is worth
+    /// it.
+    Coming,
+    /// No core has anything to evict.
+    Nowhere,
+    /// A busy script holds this shard, and no available shard has anything to evict.
+    Busy(ShardId),
+}
+
+/// Why a core has stopped evicting its keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stopped {
+    /// The memory is free, or another core has better keys.
+    Done,
+    /// The time limit was reached with this many bytes still to free.
+    Late(u64),
+    /// The keys that are left are locked.
+    Stuck,
+}
+
+/// Time that one command may spend evicting keys, in nanoseconds: grows to 500 µs at a `maxmemory-eviction-tenacity` of 10, then
+/// by 15 % per step; 100 means unlimited.
+fn time_limit_nanos(tenacity: u32) -> u64 {
+    match tenacity {
+        0..=10 => 50_000 * u64::from(tenacity),
+        11..=99 => (500_000.0 * 1.15f64.powi(tenacity as i32 - 10)) as u64,
+        _ => u64::MAX,
+    }
+}
+
+impl Evictor {
+    /// Frees memory for a command that may need some.
+    #[inline]
+    pub fn free_memory(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
+        let (limit, cores) = (core.config.maxmemory, core.node.cores as u64);
+        let Allowance { of_limit, until_bytes, until_nanos } = self.allowance;
+        if of_limit == limit && memory::of_this_thread() < until_bytes && core.last_stamp < until_nanos {
+            return Headroom::Enough;
+        }
+        let free = limit.checked_sub(memory::used());
+        let headroom = if free.is_some() { Headroom::Enough } else { self.evict(core, mesh, locks) };
+        let evicts = core.config.maxmemory_policy != MaxmemoryPolicy::NoEviction;
+        let bytes = match headroom {
+            Headroom::Enough | Headroom::Coming if cores > 1 && !has_backlog(core) => (free.unwrap_or(0) / cores)
+                .max(if evicts { (limit / cores / ALLOWED_PER_LIMIT).clamp(LEFT_BYTES_MAX, ALLOWED_BYTES_MAX) } else { 0 }),
+            _ => 0,
+        };
+        let until_nanos = if bytes > 0 { core.last_stamp + ALLOWANCE_NANOS } else { 0 };
+        self.allowance =
+            Allowance { of_limit: limit, until_bytes: memory::of_this_thread().saturating_add_unsigned(bytes), until_nanos };
+        headroom
+    }
+
+    /// Like `free_memory`, for a client's command at the gate. `None`: the command must wait because cores owe too much memory. One
+    /// command is admitted whenever eviction has made progress, so clients neither outrun eviction nor wait for all of it.
+    pub fn free_memory_or_wait(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Option<Headroom> {
+        let headroom = self.free_memory(core, mesh, locks);
+        if headroom != Headroom::Coming || !has_backlog(core) {
+            return Some(headroom);
+        }
+        let evicted = core.node.evictions.keys.load(Ordering::Relaxed);
+        let has_gone_on = std::mem::replace(&mut self.admitted_at, evicted) != evicted;
+        has_gone_on.then_some(headroom)
+    }
+
+    /// Exchanges the allowance. One goes by the counter of one thread, so a thread that steals work brings its own.
+    pub fn replace_allowance(&mut self, allowance: Allowance) -> Allowance {
+        std::mem::replace(&mut self.allowance, allowance)
+    }
+
+    /// Evicts keys on the cores with the best candidates, which may include this one.
+    #[cold]
+    fn evict(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
+        // While busy scripts hold all shards, commands get BUSY, not OOM.
+        if !may_evict(core) || core.node.per_core.iter().all(|core| core.is_busy()) {
+            return Headroom::Enough;
+        }
+        let began = core.clock.nanos();
+        let limit_nanos = time_limit_nanos(core.config.maxmemory_eviction_tenacity);
+        let headroom = loop {
+            let excess = excess_bytes(core);
+            if excess == 0 {
+                break Headroom::Enough;
+            }
+            let Some(best) = best_core(core) else { break result_without_candidate(core) };
+            let due = excess.saturating_sub(core.node.evictions.owed_bytes.load(Ordering::Relaxed));
+            if due == 0 || due <= LEFT_BYTES_MAX && core.node.cores > 1 {
+                break Headroom::Coming;
+            }
+            if due > DRAWN_BYTES_MAX && are_all_keys_alike(core, best) {
+                divide_eviction(core, mesh, due);
+                break Headroom::Coming;
+            }
+            let is_in_time = core.clock.nanos() - began <= limit_nanos;
+            if best != core.id || !is_in_time || core.shard.is_none() {
+                request_eviction(core, mesh, best, due);
+                break Headroom::Coming;
+            }
+            // Meanwhile no other core must evict for the same excess.
+            core.node.evictions.owed_bytes.fetch_add(due, Ordering::Relaxed);
+            let stopped = self.evict_here(core, locks, due, limit_nanos);
+            core.node.evictions.owed_bytes.fetch_sub(due, Ordering::Relaxed);
+            if stopped == Stopped::Stuck {
+                request_eviction(core, mesh, best, due);
+                break Headroom::Coming;
+            }
+        };
+        // Memory that cores may owe while they evict does not count as excess.
+        let allowed = if core.node.cores > 1 { LEFT_BYTES_MAX + OWED_BYTES_MAX } else { 0 };
+        note_excess(
+            core,
+            matches!(headroom, Headroom::Nowhere | Headroom::Busy(_))
+                || headroom == Headroom::Coming && excess_bytes(core) > allowed,
+        );
+        let nanos = core.clock.nanos() - began;
+        if core.latency.wants(nanos) {
+            core.latency.add("eviction-cycle", core.now / 1000, nanos / 1_000_000);
+        }
+        publish::pending_events(core, mesh);
+        headroom
+    }
+
+    /// Evicts keys of this core until `bytes` are freed, another core has a better candidate, or the time limit is reached.
+    fn evict_here(&mut self, core: &mut Core, locks: &ShardLocks, bytes: u64, limit_nanos: u64) -> Stopped {
+        let (began, before, mut evicted) = (core.clock.nanos(), memory::of_this_thread(), 0u64);
+        let (mut stopped, mut best) = (Stopped::Done, 0);
+        let left = || bytes.saturating_add_signed(memory::of_this_thread() - before);
+        while left() > 0 {
+            // Values evicted or deleted earlier count only once they are freed.
+            let frees = free_some(core);
+            let looks = frees || evicted.is_multiple_of(KEYS_A_LOOK) && evicted > 0;
+            if looks && core.clock.nanos() - began > limit_nanos {
+                stopped = Stopped::Late(left());
+                break;
+            }
+            if frees {
+                continue;
+            }
+            if evicted.is_multiple_of(KEYS_A_LOOK) {
+                let others = core.node.each_core().filter(|&(other, _)| other != core.id);
+                best = others.map(|(_, other)| other.candidate().0).max().unwrap_or(0);
+            }
+            let Some(shard) = &mut core.shard else { break };
+            let score = shard.best_score(core.now);
+            if score == 0 || score < best {
+                break;
+            }
+            if !shard.evict_one(core.now, &|key| locks.holds(key) || self.arriving_keys.contains(key)) {
+                // If only imported keys are left, no later eviction will make room either.
+                if shard.evictable() > 0 && shard.evictable() <= self.arriving_keys.len() {
+                    self.fail_imports(core, "The keys do not fit into maxmemory");
+                }
+                stopped = Stopped::Stuck;
+                break;
+            }
+            evicted += 1;
+        }
+        // Freeing a slice of a large value counts as progress too.
+        let progress = evicted.max(1);
+        core.node.evictions.keys.fetch_add(progress, Ordering::Relaxed);
+        self.evicted += progress;
+        stopped
+    }
+
+    /// Frees the memory requested of this core, and samples candidates for other cores' evictions. True if there is more to do at
+    /// once.
+    pub fn continue_eviction(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> bool {
+        if core.shard_is_busy() {
+            // The script may never end, so the other cores must free the memory.
+            let (node, own) = (&core.node, core.id);
+            node.evictions.owed_bytes.fetch_sub(node.take_asked(own), Ordering::Relaxed);
+        }
+        if !core.conditions.memory_limited || core.shard.is_none() {
+            return false;
+        }
+        let evicted = core.node.evictions.keys.load(Ordering::Relaxed);
+        if evicted != self.evictions_seen {
+            self.sample_candidates(core, evicted - self.evictions_seen);
+            self.evictions_seen = evicted;
+        }
+        let asked_bytes = |core: &Core| core.own_state().asked_bytes.load(Ordering::Relaxed);
+        if asked_bytes(core) == 0 {
+            return false;
+        }
+        let bytes = core.node.take_asked(core.id);
+        let due = bytes.min(excess_bytes(core));
+        if due > 0
+            && may_evict(core)
+            && let Stopped::Late(left) =
+                self.evict_here(core, locks, due, time_limit_nanos(core.config.maxmemory_eviction_tenacity))
+            && are_all_keys_alike(core, core.id)
+        {
+            // The other cores have already freed their shares.
+            request_eviction(core, mesh, core.id, left);
+        }
+        core.node.evictions.owed_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        // Any remaining excess goes to the core that has the best candidates by now.
+        if due > 0 {
+            self.evict(core, mesh, locks);
+        }
+        asked_bytes(core) > 0
+    }
+
+    /// Samples this core's share of candidates for `evictions` evictions on all cores. Its own evictions have sampled already.
+    #[cold]
+    fn sample_candidates(&mut self, core: &mut Core, evictions: u64) {
+        let Some(shard) = &mut core.shard else { return };
+        let cores = &core.node.per_core;
+        let keys = cores.iter().map(|core| core.candidate().1 as u64).sum::<u64>().max(1);
+        // Round the fractional part up or down at random.
+        let draws = (evictions * shard.evictable() as u64 + shard.random.below(keys)) / keys;
+        // What it has sampled beyond its share counts for later evictions.
+        let credit = self.evicted;
+        self.evicted = credit.saturating_sub(draws).min(DRAWS_A_TURN);
+        for _ in 0..draws.saturating_sub(credit).min(DRAWS_A_TURN) {
+            shard.draw_candidates(core.now);
+        }
+    }
+
+    /// Remembers the keys that the source of a slot migration builds with several commands. If such a key were evicted, the next
+    /// command would create it again, with only a part of its value.
+    #[cold]
+    pub fn note_import(&mut self, core: &Core, command: &'static Registered, args: Args<'_>) {
+        // A whole value comes in a command that implies ASKING.
+        let Some(map) = core.slots().filter(|_| !command.flags().has(Flags::ASKING)) else { return };
+        let keys = command.keys(args).into_iter().filter(|key| map.is_importing(SlotId::of_key(key)));
+        self.arriving_keys.extend(keys.map(Box::from));
+    }
+
+    /// Fails the slot migrations to this node, because it has deleted keys that their sources will not send again.
+    #[cold]
+    pub fn fail_imports(&mut self, core: &Core, why: &'static str) {
+        self.arriving_keys.clear();
+        if core.slots().is_some() {
+            core.node.replication.tell(ToPeers::FailImports(why));
+        }
+    }
+
+    /// Forgets the arriving keys of the slots that are no longer being imported.
+    pub fn follow_imports(&mut self, map: &SlotMap) {
+        self.arriving_keys.retain(|key| map.is_importing(SlotId::of_key(key)));
+    }
+}
+
+/// What [`Evictor::free_memory`] would return, without evicting anything.
+pub fn forecast(core: &Core) -> Headroom {
+    let is_above = core.conditions.memory_limited && may_evict(core) && excess_bytes(core) > 0;
+    if is_above { result_without_candidate(core) } else { Headroom::Enough }
+}
+
+/// The error for a command that needs memory. `None`: it may run.
+#[inline]
+pub fn refusal_for(core: &Core, headroom: Headroom) -> Option<Error> {
+    match headroom {
+        Headroom::Enough | Headroom::Coming => None,
+        Headroom::Nowhere => Some(Error::Text(OUT_OF_MEMORY)),
+        Headroom::Busy(shard) => Some(core.node.busy_error_of(shard)),
+    }
+}
+
+/// Whether cores owe so much memory that clients may have to wait.
+#[inline]
+pub fn has_backlog(core: &Core) -> bool {
+    core.node.evictions.owed_bytes.load(Ordering::Relaxed) > OWED_BYTES_MAX
+}
+
+/// Memory in use beyond the limit, bytes.
+fn excess_bytes(core: &Core) -> u64 {
+    let (config, node) = (&core.config, &core.node);
+    // A buffer may come or go between two of these reads.
+    let before = memory::uncounted();
+    let excess = memory::used().saturating_sub(config.maxmemory);
+    if excess == 0 { 0 } else { excess.saturating_sub(node.uncounted_memory(config).max(before)) }
+}
+
+/// Records that memory usage is back within the limit, or above it with eviction disabled, in case no command notices. One
+/// core calls this several times a second. It evicts nothing, because the other cores' published scores may be stale.
+pub fn check_memory(core: &Core) {
+    let is_above = core.conditions.memory_limited && excess_bytes(core) > 0;
+    if !is_above || core.config.maxmemory_policy == MaxmemoryPolicy::NoEviction || core.config.import_mode {
+        note_excess(core, is_above);
+    }
+}
+
+fn note_excess(core: &Core, is_above: bool) {
+    let node = &core.node;
+    node.evictions.exceeded.note(is_above, || node.uptime_micros());
+}
+
+/// The data set must not change while clients are paused. The role is read afresh: the node may have become a replica during
+/// this turn, while the shard was away, and evictions after that would be in no replication stream.
+fn may_evict(core: &Core) -> bool {
+    !core.conditions.is_still() && !core.ignores_maxmemory()
+}
+
+/// The result of an eviction for which no core had a candidate.
+fn result_without_candidate(core: &Core) -> Headroom {
+    let cores = &core.node.per_core;
+    match cores.iter().position(|core| core.is_busy()) {
+        Some(shard) => Headroom::Busy(ShardId::at(shard)),
+        // A busy script has ended since the search.
+        None if cores.iter().any(|core| core.candidate_score.load(Ordering::Relaxed) > 0) => Headroom::Coming,
+        None => Headroom::Nowhere,
+    }
+}
+
+/// Frees a slice of the evicted or deleted values; false if there are none.
+fn free_some(core: &mut Core) -> bool {
+    let shards = [core.shard.as_deref_mut(), Some(&mut *core.scratch)];
+    let full = shards.into_iter().flatten().find(|shard| !shard.trash.is_empty());
+    full.map(|shard| shard.trash.free_some(FREE_BUDGET)).is_some()
+}
+
+/// The core with the best eviction candidate. This core wins a tie, as it need not ask anybody. Other ties, and all
+/// under a random policy, are broken at random, weighted by the number of keys.
+fn best_core(core: &mut Core) -> Option<ShardId> {
+    let cores = &core.node.per_core;
+    if let Some(shard) = &mut core.shard {
+        let frees = !shard.trash.is_empty() || !core.scratch.trash.is_empty();
+        let score = if frees { NOT_LOOKED } else { shard.best_score(core.now) };
+        cores[core.id].publish_candidate(score, shard.evictable());
+        let is_random = shard.settings.maxmemory_policy.is_random();
+        if score > 0 && !is_random && cores.iter().all(|other| other.candidate().0 <= score) {
+            return Some(core.id);
+        }
+    }
+    let (mut best, mut keys, mut chosen) = (0, 0, None);
+    for (at, published) in cores.iter().enumerate() {
+        let (score, evictable) = published.candidate();
+        if score == 0 || score < best {
+            continue;
+        }
+        if score > best {
+            (best, keys) = (score, 0);
+        }
+        let share = evictable.max(1) as u64;
+        keys += share;
+        if core.random.below(keys) < share {
+            chosen = Some(ShardId::at(at));
+        }
+    }
+    chosen
+}
+
+/// Whether `best` was chosen purely by chance: there are several cores, the policy is random, and no core has values to free.
+fn are_all_keys_alike(core: &Core, best: ShardId) -> bool {
+    let node = &core.node;
+    let is_random = core.settings.maxmemory_policy.is_random();
+    is_random && node.cores > 1 && node.per_core[best].candidate_score.load(Ordering::Relaxed) != NOT_LOOKED
+}
+
+/// Asks each core to free a share of `bytes`, in proportion to its number of keys.
+fn divide_eviction(core: &Core, mesh: &mut Mesh, bytes: u64) {
+    let keys: Vec<usize> = core.node.per_core.iter().map(|core| core.candidate().1).collect();
+    let bytes_a_key = bytes as f64 / keys.iter().sum::<usize>() as f64;
+    for (to, keys) in ShardId::all(keys.len()).zip(keys).filter(|&(_, keys)| keys > 0) {
+        request_eviction(core, mesh, to, (bytes_a_key * keys as f64).ceil() as u64);
+    }
+}
+
+/// Asks a core to free `bytes` as soon as it can.
+fn request_eviction(core: &Core, mesh: &mut Mesh, to: ShardId, bytes: u64) {
+    let is_first = core.node.ask_for_room(to, bytes);
+    if is_first && to != core.id {
+        mesh.request(to, MeshRequest::Evict);
+    }
+}
+
+/// Publishes this core's best score and number of evictable keys for cores that need memory. Call it after the turn's
+/// commands have run, when keys return, and before the shard leaves: a stale score of 0 makes the node refuse writes.
+pub fn publish_candidate(core: &Core) {
+    let Some(shard) = core.shard.as_ref().filter(|_| core.config.maxmemory > 0) else { return };
+    let evictable = shard.evictable();
+    let frees = !shard.trash.is_empty() || !core.scratch.trash.is_empty();
+    let score = match evictable {
+        _ if frees => NOT_LOOKED,
+        0 => 0,
+        _ => shard.last_score(),
+    };
+    core.node.per_core[core.id].publish_candidate(score, evictable);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::dispatch::host::Host;
+    use crate::exchange::replication::Mode;
+    use crate::simulation::node::{lone_engine, run_on};
+    use kvshard::Shard;
+    use kvshard::keyspace::ClientId;
+    use std::sync::Arc;
+
+    fn shard(host: &mut Host) -> &mut Shard {
+        host.core.shard.as_mut().expect("the shard is in place")
+    }
+
+    /// A core with the key "a", above its memory limit.
+    fn full(maxmemory_policy: MaxmemoryPolicy) -> Host {
+        let mut host = lone_engine().0.host;
+        run_on(shard(&mut host), "SET a 1");
+        host.core.apply_config(Arc::new(Config { maxmemory: 1, maxmemory_policy, ..Config::default() }));
+        host.core.refresh_conditions();
+        publish_candidate(&host.core);
+        host
+    }
+
+    #[test]
+    fn a_core_that_is_asked_for_memory_evicts_nothing_during_a_pause() {
+        for is_paused in [true, false] {
+            let mut host = full(MaxmemoryPolicy::AllkeysRandom);
+            host.core.node.replication.pauses_writes.store(is_paused, Ordering::Release);
+            host.core.refresh_conditions();
+            request_eviction(&host.core, &mut host.mesh, ShardId(0), 1 << 20);
+            host.work_on_shard();
+            assert_eq!(shard(&mut host).key_count(), usize::from(is_paused));
+        }
+    }
+
+    #[test]
+    fn evicting_a_watched_key_breaks_the_transaction() {
+        let mut host = full(MaxmemoryPolicy::AllkeysRandom);
+        let (client, now) = (ClientId(1), host.core.now);
+        shard(&mut host).watch_key(client, 0, b"a", now);
+        assert!(!shard(&mut host).watch_is_broken(client, now));
+        host.evictor.evict_here(&mut host.core, host.queue.locks(), 1 << 20, u64::MAX);
+        assert!(shard(&mut host).watch_is_broken(client, now));
+    }
+
+    #[test]
+    fn a_core_that_knows_of_no_limit_does_not_say_that_it_has_nothing() {
+        let host = lone_engine().0.host;
+        publish_candidate(&host.core);
+        assert_eq!(host.core.node.per_core[0].candidate_score.load(Ordering::Relaxed), NOT_LOOKED);
+    }
+
+    #[test]
+    fn a_node_evicts_nothing_from_the_moment_it_is_a_replica() {
+        let host = lone_engine().0.host;
+        assert!(may_evict(&host.core));
+        host.core.node.replication.set_mode(Mode { feeds: false, is_replica: true });
+        assert!(!may_evict(&host.core), "also before the core's next turn");
+    }
+
+    #[test]
+    fn the_time_for_evictions_grows_with_the_tenacity() {
+        assert_eq!([0, 1, 10].map(time_limit_nanos), [0, 50_000, 500_000]);
+        assert!((570_000..580_000).contains(&time_limit_nanos(11)) && time_limit_nanos(99) > 60_000_000_000);
+        assert_eq!(time_limit_nanos(100), u64::MAX);
+    }
+}

@@ -1,0 +1,98 @@
+//! Frees deleted values a slice at a time, and returns free memory to the system.
+
+use crate::core::Core;
+use crate::observe::memory;
+
+/// Elements of deleted values that one turn frees.
+const FREE_BUDGET: usize = 1000;
+/// Once this many bytes of trash have been freed in a row, memory is returned to the system as it is freed: in steps of
+/// `PURGE_BUDGET` elements, for `PURGE_NANOS` per turn.
+const WORTH_PURGING: i64 = 4 << 20;
+const PURGE_BUDGET: usize = 32;
+const PURGE_NANOS: u64 = 100_000;
+/// Time spent on trash after which an idle core sleeps briefly: a thread that wakes on its CPU would wait for the scheduler's tick.
+const FREE_NANOS_MAX: u64 = 400_000;
+/// Memory usage in bytes up to which a core searches for free memory to return to the system. The search walks all of it, about
+/// 0.2 ms for 64 MiB.
+const TIDIED_BYTES_MAX: u64 = 256 << 20;
+/// The same limit for an idle core after much has been freed.
+const TIDIED_AT_REST_MAX: u64 = 4 << 30;
+/// Bytes freed process-wide after which an idle core, or (`WORTH_INTERRUPTING`) a busy one, searches for memory to return. The
+/// count is process-wide because one core may free another's blocks.
+const WORTH_TIDYING: u64 = 1 << 20;
+const WORTH_INTERRUPTING: u64 = 64 << 20;
+
+/// What a core has freed, and whether it was idle at the last cron run.
+#[derive(Default)]
+pub struct Reclaimer {
+    /// Commands and reads so far.
+    processed: u64,
+    /// There have been commands or reads since memory was last tidied.
+    is_untidy: bool,
+    /// The most bytes that the process had in use since memory was last tidied.
+    used_most: u64,
+    /// Bytes freed since the trash was last empty.
+    trash_freed: i64,
+    /// Time spent on trash without a pause.
+    trash_nanos: u64,
+}
+
+impl Reclaimer {
+    /// Frees a slice of the deleted values. True if the next one is to follow at once.
+    pub fn free_trash(&mut self, core: &mut Core) -> bool {
+        let mut has_more = false;
+        for shard in core.shard.iter_mut().chain([&mut core.scratch]).filter(|shard| !shard.trash.is_empty()) {
+            let (trash, used, began) = (&mut shard.trash, memory::of_this_thread(), core.clock.nanos());
+            if self.trash_freed < WORTH_PURGING {
+                // In steps, as a few long elements may be worth purging.
+                let enough = used - WORTH_PURGING + self.trash_freed;
+                let steps = (0..FREE_BUDGET / PURGE_BUDGET).take_while(|_| memory::of_this_thread() > enough);
+                steps.for_each(|_| trash.free_some(PURGE_BUDGET));
+            } else {
+                // Limited by time: each of the last members of a set frees a whole page.
+                let until = began + PURGE_NANOS;
+                memory::purging(|| {
+                    trash.free_some(PURGE_BUDGET);
+                    while !trash.is_empty() && core.clock.nanos() < until {
+                        trash.free_some(PURGE_BUDGET);
+                    }
+                });
+            }
+            self.trash_freed += used - memory::of_this_thread();
+            self.trash_nanos += core.clock.nanos() - began;
+            has_more |= !trash.is_empty();
+        }
+        if !has_more {
+            self.trash_freed = 0;
+        }
+        let goes_on = has_more && self.trash_nanos < FREE_NANOS_MAX;
+        if !goes_on {
+            self.trash_nanos = 0;
+        }
+        goes_on
+    }
+
+    /// Returns free memory to the system when the core has just become idle or much has been freed, unless there is too much
+    /// memory to search.
+    pub fn purge(&mut self, core: &Core) {
+        // The allocator would walk over every block of a value that is half freed: 100 ms for 3 million.
+        if self.trash_freed > 0 {
+            return;
+        }
+        let processed = core.counters.commands_processed + core.counters.reads_processed;
+        let used = memory::used();
+        let freed = self.used_most.saturating_sub(used);
+        let is_at_rest = processed == self.processed;
+        let is_due = if is_at_rest { self.is_untidy || freed > WORTH_TIDYING } else { freed > WORTH_INTERRUPTING };
+        let looks_through = if is_at_rest && freed > used / 8 { TIDIED_AT_REST_MAX } else { TIDIED_BYTES_MAX };
+        if is_due && used <= looks_through {
+            memory::purge();
+        }
+        *self = Reclaimer {
+            processed,
+            is_untidy: !is_at_rest,
+            used_most: if is_due { used } else { used.max(self.used_most) },
+            ..*self
+        };
+    }
+}

@@ -1,0 +1,201 @@
+//! Snapshots as the cores see them: one instant for all shards, then each shard's records in pieces to the coordinator.
+//!
+//! The cut is made like FLUSHALL, by a transaction that holds all shards, so no other one is half done at that
+//! instant. Afterwards each core writes its own shard's records, one slice per turn, while it serves clients. When the
+//! coordinator accepts no more pieces, writing pauses but clients continue, unless they change so much that the buffered records
+//! would grow without bound.
+//!
+//! The cut of the last save before shutdown returns the shards to their cores but keeps them claimed: later changes would not be
+//! in the file, so none may be acknowledged.
+
+use crate::core::Core;
+use crate::exchange::coordinator::Snapshot;
+use crate::exchange::coordinator::{Order, QUEUED_BYTES_MAX};
+use crate::exchange::peers::ToPeers;
+use crate::exchange::persistence::{Piece, Saving};
+use crate::exchange::phase::Phase;
+use crate::observe::{log, memory};
+use crossbeam_channel::{bounded, unbounded};
+use kvshard::Shard;
+use kvshard::codec::rdb::{Compression, Dialect, Encoding, RDB_VERSION};
+use kvshard::keyspace::cut::CutForm;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Entries of the shard's cut written per turn, and bytes of records per piece.
+const SLICE_ENTRIES: usize = 256;
+const PIECE_BYTES: usize = 64 << 10;
+/// See [`CutForm::slice_weight`]: about 0.2 ms of work.
+const SLICE_WEIGHT: usize = 1024;
+/// Records buffered in all shards together may take 1/`WAITING_PART` of the memory in use. Their buffers may be twice as large,
+/// and records queued or being written come on top; the total must stay well below a tenth. Each shard may buffer at least
+/// `WAITING_BYTES_MIN`.
+const WAITING_PART: usize = 64;
+const WAITING_BYTES_MIN: usize = 256 << 10;
+/// Polling interval while the coordinator's queue is full.
+pub const COORDINATOR_LOOK: Duration = Duration::from_millis(1);
+/// A core that has run no command for so many nanoseconds has no clients for which its cut would have to make way.
+const QUIET_NANOS: u64 = 5_000_000;
+/// Most bytes that such a core queues for the coordinator: enough to go on encoding while the coordinator syncs the file.
+const QUIET_QUEUED_BYTES_MAX: usize = 4 << 20;
+
+#[cfg(test)]
+thread_local! {
+    /// Lets the small values of a simulated node count as large.
+    pub static SIMULATED_SLICE_WEIGHT: std::cell::Cell<Option<usize>> = const { std::cell::Cell::new(None) };
+}
+
+/// This core's part of the snapshot under way.
+#[derive(Default)]
+pub struct CutStream {
+    /// The coordinator's queue is full.
+    waits: bool,
+
+    /// There is more to write, but not before this moment of the core's clock, nanoseconds.
+    rests_until: Option<u64>,
+    /// The core's count of commands at the last slice.
+    commands: u64,
+    /// The moment from which the core counts as quiet unless that count changes; the core's clock, nanoseconds.
+    quiet_from: u64,
+}
+
+impl CutStream {
+    /// Writes a slice of this shard's cut, if one is in progress and a slice is due; true if there is more to do at once. A core
+    /// that is serving commands then pauses the cut for as long as the slice took, for the sake of its clients and other users of
+    /// its CPU: a save that used the whole CPU would finish sooner, but clients would wait milliseconds to be scheduled.
+    pub fn advance(&mut self, core: &mut Core) -> bool {
+        if !core.is_cutting() {
+            self.rests_until = None;
+            core.watch_waiting_records();
+            return false;
+        }
+        let began = core.clock.nanos();
+        if self.rests_until.is_some_and(|until| began < until) && !core.is_cut_full() {
+            return false;
+        }
+        let commands = core.counters.commands_processed;
+        if std::mem::replace(&mut self.commands, commands) != commands {
+            self.quiet_from = began + QUIET_NANOS;
+        }
+        let is_quiet = began >= self.quiet_from;
+        let more = self.write_slice(core, is_quiet);
+        let ended = core.clock.nanos();
+        self.rests_until = more.then_some(if is_quiet { ended } else { ended + (ended - began) });
+        core.watch_waiting_records();
+        more && (is_quiet || core.is_cut_full())
+    }
+
+    /// The longest that the core may sleep before its cut needs attention, if there is a limit.
+    pub fn rest(&self, core: &Core) -> Option<Duration> {
+        if self.waits {
+            return Some(COORDINATOR_LOOK);
+        }
+        self.rests_until.map(|until| Duration::from_nanos(until.saturating_sub(core.clock.nanos())))
+    }
+
+    fn write_slice(&mut self, core: &mut Core, is_quiet: bool) -> bool {
+        self.waits = false;
+        let Some(shard) = core.shard.as_mut().filter(|shard| shard.is_cutting()) else { return false };
+        let persistence = &core.node.persistence;
+        let Some(to_coordinator) = persistence.rdb().pieces.clone() else {
+            // The coordinator has stopped receiving: abandon the rest of the cut.
+            shard.give_up_cut();
+            let ended = shard.continue_cut(SLICE_ENTRIES, PIECE_BYTES, &mut Vec::new()).ended;
+            persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
+            return !ended;
+        };
+        // Without writes, the memory that records may take in the shard is free for the queue.
+        let spare = if is_quiet { persistence.waiting_bytes_max.load(Ordering::Relaxed).min(QUIET_QUEUED_BYTES_MAX) } else { 0 };
+        if persistence.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX.max(spare) {
+            self.waits = true;
+            return false;
+        }
+        let mut records = Vec::new();
+        let step = shard.continue_cut(SLICE_ENTRIES, PIECE_BYTES, &mut records);
+        let (ended, piece) = (step.ended, Piece { records, step });
+        persistence.cutting_shards.fetch_sub(usize::from(ended), Ordering::Release);
+        persistence.queued_bytes.fetch_add(piece.bytes(), Ordering::Relaxed);
+        // If the save has just been aborted, the next slice will notice.
+        let _gone = to_coordinator.send(piece);
+        !ended
+    }
+}
+
+/// Makes the cut: every shard starts its snapshot, and the coordinator is told what to expect. Returns the number of the
+/// [last save](Phase::LastSave) during which the shards stay claimed, if this is one.
+pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
+    let persistence = &core.node.persistence;
+    let compression = if core.config.rdbcompression { Compression::Lzf } else { Compression::None };
+    let dialect = match saving {
+        Saving::Replicas { contents, .. } => contents.dialect,
+        // The coordinator turns these records into commands.
+        Saving::Rewrite { .. } if !core.config.aof_use_rdb_preamble => Dialect::Redis,
+        _ => core.config.dialect(),
+    };
+    let form = CutForm {
+        encoding: Encoding { compression, dialect },
+        policy: shards[0].settings.maxmemory_policy,
+        now: core.now,
+        slice_weight: SLICE_WEIGHT,
+    };
+    #[cfg(test)]
+    let form = CutForm { slice_weight: SIMULATED_SLICE_WEIGHT.get().unwrap_or(SLICE_WEIGHT), ..form };
+    let mut databases = vec![(0, 0); shards[0].dbs().len()];
+    let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
+    let cores = if without_data { 0 } else { shards.len() };
+    let format = dialect.version(file_version(&shards[..cores]));
+    for shard in &mut shards[..cores] {
+        for (sum, db) in databases.iter_mut().zip(shard.dbs()) {
+            *sum = (sum.0 + db.len() as u64, sum.1 + db.volatile() as u64);
+        }
+        shard.begin_cut(form);
+    }
+    let (sender, pieces) = unbounded();
+    let most = (memory::used() as usize / WAITING_PART / shards.len()).max(WAITING_BYTES_MIN);
+    persistence.waiting_bytes_max.store(most, Ordering::Relaxed);
+    persistence.queued_bytes.store(0, Ordering::Relaxed);
+    persistence.cutting_shards.store(cores, Ordering::Release);
+    {
+        let mut rdb = persistence.rdb();
+        rdb.pieces = Some(sender);
+        if let Some(running) = &mut rdb.running {
+            running.keys = databases.iter().map(|(keys, _)| keys).sum();
+        }
+    }
+    // A cut that was begun on a primary has not paused the stream, and the node may have become a replica since. Without an offset
+    // a file needs a full synchronization after a restart, and a snapshot for replicas is made again.
+    let is_within_part = core.node.replication.is_within_part.load(Ordering::Acquire);
+    let standing = ((core.is_feeding() || core.node.replication.is_replica()) && !is_within_part).then(|| {
+        let (standing, at) = bounded(1);
+        let for_replicas = matches!(saving, Saving::Replicas { .. });
+        core.node.replication.tell(ToPeers::Cut { for_replicas, standing });
+        at
+    });
+    // Resume the primary's stream if it was paused for this cut.
+    core.node.replication.release_stream();
+    // Use an absolute path: the working directory may change before the file is complete.
+    let path = core.config.dir.resolve(core.config.dbfilename.path());
+    let changes = core.node.changes();
+    let key_delay_us = core.config.rdb_key_save_delay;
+    let without_functions = matches!(saving, Saving::Replicas { contents, .. } if contents.without_functions);
+    let functions = if without_functions { Arc::default() } else { core.node.functions.get() };
+    let snapshot =
+        Snapshot { saving, path, compression, functions, key_delay_us, pieces, cores, databases, format, changes, standing };
+    // If the coordinator is gone, the node is shutting down; the cores will find the queue disconnected.
+    let _gone = core.node.to_coordinator.send(Order::Snapshot(Box::new(snapshot)));
+    match persistence.phase() {
+        Phase::LastSave(number) if matches!(saving, Saving::Shutdown) => Some(number),
+        _ => None,
+    }
+}
+
+/// The oldest RDB version that supports the forms of all values. Logs the reason if it is newer than Redis 7.0's.
+fn file_version(shards: &[Box<Shard>]) -> u16 {
+    let dbs = shards.iter().flat_map(|shard| shard.dbs().iter().enumerate());
+    let Some(((form, key), db)) = dbs.filter_map(|(number, db)| Some((db.newest_form()?, number))).max() else {
+        return RDB_VERSION;
+    };
+    log::notice(&format!("Older servers cannot load this snapshot: {}.", log::user_data(&form.describe(db, key))));
+    form.file_version()
+}

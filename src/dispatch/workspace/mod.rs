@@ -1,0 +1,250 @@
+//! Where the commands of a transaction or a script find their keys, and what they leave there: effects, events, filled keys.
+//!
+//! Granted entries are put into a scratch shard, where the ordinary handlers run ([`scratch`]); granted shards are used as they
+//! are ([`whole`]). A workspace knows nothing of whose commands it runs, or of how it got its locks.
+
+pub mod migrate;
+mod scratch;
+mod serve;
+mod whole;
+
+use crate::core::Core;
+use crate::dispatch::host::execute::{Execution, on_one};
+use crate::dispatch::log::effects::TxnLog;
+use crate::dispatch::mesh::transfer::{Grant, Granted, LockSet, LogSwitch, Returned};
+use crate::exchange::durability::{Segment, Undurable};
+use kvshard::effects::Hidden;
+use kvshard::keyspace::Value;
+use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::waiters::DbKey;
+use kvshard::shard::Event as KeyspaceEvent;
+use kvshard::{Effects, Flags, Outcome, Settings, Shard, ShardId};
+use std::sync::atomic::Ordering;
+
+pub use scratch::SpareShards;
+
+#[derive(Default)]
+pub struct Workspace {
+    pub place: Workplace,
+    /// The effects so far. `None`: none are kept, or they stay in this core's own shard.
+    pub log: Option<TxnLog>,
+    /// Token that keeps others from being told of the effects before they are on disk.
+    pub undurable: Option<Undurable>,
+    /// The time for all commands of the present transaction, milliseconds since 1970: no key expires amid a transaction or a script.
+    /// `None`: none has run yet.
+    pub now: Option<i64>,
+    /// What TIME has told in the present transaction, microseconds since 1970.
+    pub told_micros: Option<i64>,
+    /// A node command has begun a change that other threads complete: see [`gather`](super::node::gather).
+    pub is_deferred: bool,
+    /// Keyspace events that were taken from the shards, in their order.
+    events: Vec<KeyspaceEvent>,
+    /// Keys that MIGRATE has sent to another node, which has not answered yet.
+    in_transit: Option<Box<migrate::InTransit>>,
+}
+
+/// The shards of a workspace.
+#[derive(Default)]
+pub enum Workplace {
+    /// This core's own shard.
+    #[default]
+    Own,
+    /// This core's own shard, taken out of the core, which serves others meanwhile.
+    Taken(Box<Shard>),
+    /// A shard that holds the granted entries and nothing else.
+    Scratch(Box<Shard>),
+    All(AllShards),
+}
+
+pub struct AllShards {
+    #[expect(clippy::vec_box, reason = "a shard is large, and moves as its box")]
+    pub shards: Vec<Box<Shard>>,
+    /// Keys that the commands have filled and that blocked clients wait for, each with its shard, in the order they were filled.
+    filled: Vec<(ShardId, DbKey)>,
+    /// New log segments, one per shard, which the shards use from now on. An empty list turns logging off.
+    segments: Option<Vec<Segment>>,
+}
+
+impl Workspace {
+    /// Brings a transaction's grants together, which are in the order of their shards, and opens its log. `has_new_segments`:
+    /// [`Workspace::begin_segments`] follows.
+    pub fn open(core: &Core, spare: &mut SpareShards, grants: Vec<Grant>, has_new_segments: bool) -> Workspace {
+        // New segments are made only for commands that affect all shards, and for cuts, which change nothing.
+        let is_divided = core.has_segments() && !has_new_segments;
+        let seen_bytes = || grants.iter().map(|grant| (grant.shard_id, grant.log_bytes)).collect();
+        let log = core.keeps_effects().then(|| TxnLog::new(seen_bytes(), core.is_feeding(), is_divided));
+        let mut place = match grants[0].granted {
+            Granted::Shard(_) => {
+                Workplace::All(AllShards { shards: Vec::with_capacity(grants.len()), filled: Vec::new(), segments: None })
+            }
+            Granted::Entries { .. } => Workplace::Scratch(spare.open(core)),
+        };
+        for grant in grants {
+            match (grant.granted, &mut place) {
+                (Granted::Shard(shard), Workplace::All(all)) => all.shards.push(shard),
+                (Granted::Entries { entries, waiters }, Workplace::Scratch(scratch)) => {
+                    entries.install(scratch, &[]);
+                    waiters.into_iter().for_each(|waiters| scratch.waiters.borrow(waiters));
+                }
+                _ => unreachable!("all shards or none are granted whole"),
+            }
+        }
+        Workspace { place, log, undurable: core.undurable_transaction(), ..Workspace::default() }
+    }
+
+    /// Makes new segments the node's. The workspace must have all shards. `is_blind`: the commands do not depend on the data that
+    /// they find.
+    pub fn begin_segments(&mut self, core: &Core, segments: Vec<Segment>, is_blind: bool) {
+        let Workplace::All(all) = &mut self.place else { unreachable!("segments change while one core holds all shards") };
+        let (persistence, records) = (&core.node.persistence, core.is_feeding() || !segments.is_empty());
+        self.log.iter_mut().filter(|_| !is_blind).for_each(|log| log.begins_after(persistence.segments()));
+        persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
+        persistence.logging.store(!segments.is_empty(), Ordering::Release);
+        if segments.is_empty() {
+            persistence.aof().begins_anew = false;
+        }
+        all.shards.iter_mut().for_each(|shard| shard.effects.enabled = records);
+        self.log.take_if(|_| !records);
+        all.segments = Some(segments);
+    }
+
+    /// Whether the workspace has all shards, and would log a command in their present segments.
+    pub fn lacks_new_segments(&self, core: &Core) -> bool {
+        matches!(&self.place, Workplace::All(all) if all.segments.is_none()) && core.has_segments()
+    }
+
+    /// What goes back to each shard of `locks`. `freeze`: see [`Returned::Shard`].
+    pub fn close(&mut self, core: &mut Core, spare: &mut SpareShards, locks: &LockSet, freeze: Option<u32>) -> Vec<Returned> {
+        match std::mem::take(&mut self.place) {
+            Workplace::Scratch(scratch) => spare.close(core, scratch, locks).into_iter().map(Returned::Entries).collect(),
+            Workplace::All(AllShards { shards, segments, .. }) => {
+                // An empty list of segments switches all logs off.
+                let mut segments = segments.map(Vec::into_iter);
+                let mut switch =
+                    || segments.as_mut().map(|rest| rest.next().map_or(LogSwitch::Off, |to| LogSwitch::To(Box::new(to))));
+                shards.into_iter().map(|shard| Returned::Shard { shard, freeze, log_switch: switch() }).collect()
+            }
+            Workplace::Own | Workplace::Taken(_) => unreachable!("the workspace was opened with grants"),
+        }
+    }
+
+    /// Keeps the keyspace events so far apart from those of a script that may be rolled back. `own`: the shard of this core.
+    pub fn collect_events(&mut self, own: &mut Option<Box<Shard>>) {
+        if !self.has_all_shards() {
+            let mut newest = self.only_shard(own).take_events();
+            self.events.append(&mut newest);
+        }
+    }
+
+    pub fn take_events(&mut self, own: &mut Option<Box<Shard>>) -> Vec<KeyspaceEvent> {
+        self.collect_events(own);
+        std::mem::take(&mut self.events)
+    }
+
+    /// Runs a command where its keys are. Its reply is appended to `out`, and its effects go to the log.
+    pub fn execute(&mut self, core: &mut Core, run: &Execution<'_>, out: &mut Vec<u8>) -> Outcome {
+        let Workspace { place, log, events, now, .. } = self;
+        run.run(*now.get_or_insert(core.now), &mut core.counters, out, |request, out| match place {
+            Workplace::Own => {
+                let shard = core.shard.as_mut().expect("local commands run with the shard in place");
+                on_one(core.id, shard, run.command, request, out)
+            }
+            Workplace::Taken(shard) => on_one(core.id, shard, run.command, request, out),
+            Workplace::Scratch(scratch) => {
+                let outcome = scratch.execute(request, out);
+                log.iter_mut().for_each(|log| log.take_from_scratch(scratch));
+                outcome
+            }
+            Workplace::All(AllShards { shards, filled, .. }) => {
+                let (outcome, used) = whole::run_on_all(shards, &mut core.scratch, run.command, request, log, out);
+                events.append(&mut core.scratch.take_events());
+                for (at, shard) in used.clone().zip(&mut shards[used]) {
+                    events.append(&mut shard.take_events());
+                    filled.extend(shard.waiters.take_ready().into_iter().map(|key| (ShardId::at(at), key)));
+                }
+                outcome
+            }
+        })
+    }
+
+    /// Like [`Workspace::execute`], but the effects may be hidden from the log or from replicas (`redis.set_repl`).
+    #[inline(always)]
+    pub fn execute_hidden(&mut self, core: &mut Core, run: &Execution<'_>, hidden: Hidden, out: &mut Vec<u8>) -> Outcome {
+        // Only writes are hidden: the log and replicas must always see the expired keys that a read removes.
+        let hides = hidden != Hidden::default() && run.command.flags().has(Flags::WRITE);
+        if hides {
+            self.hide_effects(core, hidden);
+        } else if let (Workplace::Own, Some(shard), Some(now)) = (&self.place, &mut core.shard, self.now) {
+            // The way of nearly all commands of scripts.
+            return run.run_on(core.id, shard, now, &mut core.counters, out);
+        }
+        let outcome = self.execute(core, run, out);
+        if hides {
+            self.hide_effects(core, Hidden::default());
+        }
+        outcome
+    }
+
+    fn hide_effects(&mut self, core: &mut Core, hidden: Hidden) {
+        match self.place {
+            Workplace::Own | Workplace::Taken(_) => self.only_shard(&mut core.shard).effects.hidden = hidden,
+            Workplace::Scratch(_) | Workplace::All(_) => self.log.iter_mut().for_each(|log| log.hide(hidden)),
+        }
+    }
+
+    /// The effects to which a command without keys is added, unless they are in the core's own shard or none are recorded.
+    pub fn open_effects(&mut self) -> Option<&mut Effects> {
+        match &mut self.place {
+            Workplace::Own => None,
+            Workplace::Taken(shard) => Some(&mut shard.effects),
+            Workplace::Scratch(_) | Workplace::All(_) => self.log.as_mut().and_then(TxnLog::whole),
+        }
+    }
+
+    /// Gives the shards the core's settings, which CONFIG SET may have changed amid a transaction. The role and the pause stay as
+    /// they were when the transaction was admitted.
+    pub fn follow_settings(&mut self, newest: &Settings) {
+        let shards = match &mut self.place {
+            Workplace::Own => return,
+            Workplace::Taken(shard) | Workplace::Scratch(shard) => std::slice::from_mut(shard),
+            Workplace::All(all) => &mut all.shards,
+        };
+        for shard in shards {
+            let Settings { active_expire, replica, keeps_expired, .. } = shard.settings;
+            shard.settings = Settings { active_expire, replica, keeps_expired, ..newest.clone() };
+        }
+    }
+
+    /// The shard in which a key is. `own`: that of this core.
+    pub fn shard_of<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>, key: &[u8]) -> &'a mut Shard {
+        match &mut self.place {
+            Workplace::Own => own.as_mut().expect("local commands run with the shard in place"),
+            Workplace::Taken(shard) | Workplace::Scratch(shard) => shard,
+            Workplace::All(AllShards { shards, .. }) => {
+                let owner = shards[0].hasher.shard_of(SlotId::of_key(key));
+                &mut shards[owner]
+            }
+        }
+    }
+
+    /// The shard of a workspace that does not have all shards.
+    pub fn only_shard<'a>(&'a mut self, own: &'a mut Option<Box<Shard>>) -> &'a mut Shard {
+        debug_assert!(!self.has_all_shards());
+        self.shard_of(own, b"")
+    }
+
+    /// The value of a key, if the workspace has all shards.
+    pub fn value_in_shards(&self, db: usize, key: &[u8]) -> Option<Value<'_>> {
+        let Workplace::All(AllShards { shards, .. }) = &self.place else { return None };
+        let key = shards[0].hasher.key(key);
+        shards[shards[0].hasher.shard_of(key.slot)].dbs()[db].value(&key)
+    }
+
+    pub fn has_all_shards(&self) -> bool {
+        matches!(self.place, Workplace::All(_))
+    }
+
+    pub fn is_scratch(&self) -> bool {
+        matches!(self.place, Workplace::Scratch(_))
+    }
+}

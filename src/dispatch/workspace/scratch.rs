@@ -1,0 +1,68 @@
+//! An entry's trip through a scratch shard: it is taken from its shard, commands run on it beside entries of other shards, and it
+//! returns with the news of what has happened to it.
+
+use crate::core::Core;
+use crate::dispatch::mesh::transfer::{Entries, LockSet, ReturnedEntries, Scope};
+use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::waiters::Waiters;
+use kvshard::{Settings, Shard, ShardId};
+use std::sync::atomic::Ordering;
+
+/// Unused scratch shards that a core keeps from one cron run to the next.
+const SPARE_MAX: usize = 4;
+
+/// Empty shards for transactions to work in.
+#[derive(Default)]
+#[expect(clippy::vec_box, reason = "a shard is large, and moves as its box")]
+pub struct SpareShards(Vec<Box<Shard>>);
+
+impl SpareShards {
+    pub(super) fn open(&mut self, core: &Core) -> Box<Shard> {
+        let mut scratch = self.0.pop().unwrap_or_else(|| core.new_scratch());
+        begin(&mut scratch, &core.settings, core.node.tracking_clients.load(Ordering::SeqCst) > 0, core.keeps_effects());
+        // This core may not have noticed yet a role change that was made while all shards were in one place.
+        scratch.settings.replica = core.role(&core.config);
+        scratch
+    }
+
+    pub(super) fn close(&mut self, core: &mut Core, mut scratch: Box<Shard>, locks: &LockSet) -> Vec<ReturnedEntries> {
+        let returned = end(&mut scratch, locks);
+        scratch.waiters = Waiters::default();
+        core.scratch.take_over(&mut scratch);
+        self.0.push(scratch);
+        returned
+    }
+
+    pub fn trim(&mut self) {
+        self.0.truncate(SPARE_MAX);
+    }
+}
+
+/// Prepares an empty shard for the entries of other shards. `is_tracked`: some client caches keys.
+pub fn begin(scratch: &mut Shard, settings: &Settings, is_tracked: bool, keeps_effects: bool) {
+    scratch.settings.clone_from(settings);
+    scratch.begin_recording();
+    if is_tracked {
+        scratch.tracking.begin_notes();
+    }
+    scratch.effects.enabled = keeps_effects;
+}
+
+/// Empties a scratch shard. Returns what goes back to each shard of `locks`.
+pub fn end(scratch: &mut Shard, locks: &LockSet) -> Vec<ReturnedEntries> {
+    let take = |(_, scope): &(ShardId, Scope)| match scope {
+        Scope::Keys { keys, db } => ReturnedEntries { entries: Entries::take(scratch, keys, *db), ..ReturnedEntries::default() },
+        Scope::Shard => unreachable!("whole shards are not in a scratch shard"),
+    };
+    let mut returned: Vec<ReturnedEntries> = locks.iter().map(take).collect();
+    let (changes, notes) = (scratch.end_recording(), scratch.tracking.end_notes());
+    let owner = |key: &[u8]| {
+        let shard = scratch.hasher.shard_of(SlotId::of_key(key));
+        locks.binary_search_by_key(&shard, |(shard, _)| *shard).expect("a transaction keeps to its keys")
+    };
+    changes.into_iter().for_each(|change| returned[owner(&change.key)].changed.push(change));
+    notes.into_iter().for_each(|note| returned[owner(note.key())].notes.push(note));
+    assert!(scratch.dbs().iter().all(|db| db.is_empty()), "a transaction keeps to its keys");
+    assert!(scratch.effects.is_empty(), "all that a transaction has done is in its log");
+    returned
+}

@@ -1,0 +1,154 @@
+//! Commands that run while one core holds every shard of the node.
+//!
+//! A single-shard command runs on its shard. A command for all shards runs on each, and the replies are merged. For a command
+//! with keys on several shards, the keys are moved into a scratch shard, as granted keys are, but without further locks.
+
+use super::scratch;
+use crate::core::registry::{Plan, Registered};
+use crate::dispatch::host::execute::on_one;
+use crate::dispatch::keys::merge::{self, ShardReply};
+use crate::dispatch::keys::{self, Target};
+use crate::dispatch::log::effects::TxnLog;
+use crate::dispatch::mesh::transfer::{Entries, Scope, lock_set};
+use kvshard::keyspace::slot::SlotId;
+use kvshard::{Outcome, Reply, Request, Shard, ShardId};
+use std::ops::Range;
+
+/// Runs one command while this core holds every shard. Also returns the shards that it may have changed.
+pub fn run_on_all(
+    shards: &mut [Box<Shard>],
+    scratch: &mut Shard,
+    command: &'static Registered,
+    request: Request<'_>,
+    log: &mut Option<TxnLog>,
+    out: &mut Vec<u8>,
+) -> (Outcome, Range<usize>) {
+    let target = match command.plan {
+        Plan::OneKey(at) => Target::One(scratch.hasher.shard_of(SlotId::of_key(request.args.at(at)))),
+        _ => keys::target(command, request.args, &scratch.hasher, ShardId::FIRST, &mut Vec::new()),
+    };
+    let (outcome, used) = match (target, command.plan) {
+        (Target::One(shard), _) => (on_one(shard, &mut shards[shard], command, request, out), shard.index()..shard.index() + 1),
+        (_, Plan::AllShards(_) | Plan::Cursor) => (run_on_each(shards, scratch, command, request, out), 0..shards.len()),
+        _ => (run_gathered(shards, scratch, command, request, log, out), 0..shards.len()),
+    };
+    log.iter_mut().for_each(|log| used.clone().map(ShardId::at).for_each(|id| log.take_from_shard(id, &mut shards[id])));
+    (outcome, used)
+}
+
+/// Runs a command on each shard and joins the replies.
+fn run_on_each(
+    shards: &mut [Box<Shard>],
+    scratch: &mut Shard,
+    command: &Registered,
+    request: Request<'_>,
+    out: &mut Vec<u8>,
+) -> Outcome {
+    let (mut total, mut bytes, mut ranges) = (Outcome::default(), Vec::new(), Vec::with_capacity(shards.len()));
+    for (id, shard) in ShardId::all(shards.len()).zip(shards.iter_mut()) {
+        let (start, keys) = (bytes.len(), shard.dbs()[request.db].len());
+        if !total.failed && merge::is_needed(command, request.args, id, keys) {
+            let outcome = shard.execute(Request { ..request }, &mut bytes);
+            (total.dirty, total.flushed) = (total.dirty + outcome.dirty, total.flushed.max(outcome.flushed));
+            (total.failed, total.overflowed) = (outcome.failed, total.overflowed || outcome.overflowed);
+        }
+        ranges.push((start..bytes.len(), keys));
+    }
+    if !total.overflowed {
+        let parts: Vec<ShardReply<'_>> =
+            ranges.into_iter().map(|(range, keys)| ShardReply { reply: &bytes[range], keys }).collect();
+        let (start, mut reply) = (out.len(), Reply::bounded(out, request.resp3, request.reply_max));
+        merge::of_all_shards(command, request.args, &parts, (&scratch.hasher, &mut scratch.random), &mut reply);
+        total.overflowed = reply.is_dropped();
+        total.reply_bytes = out.len() - start;
+    }
+    total
+}
+
+/// Moves a command's keys into the scratch shard, runs the command, and moves them back.
+fn run_gathered(
+    shards: &mut [Box<Shard>],
+    scratch: &mut Shard,
+    command: &'static Registered,
+    request: Request<'_>,
+    log: &mut Option<TxnLog>,
+    out: &mut Vec<u8>,
+) -> Outcome {
+    scratch::begin(scratch, &shards[0].settings, shards.iter().any(|shard| shard.tracking.is_used()), log.is_some());
+    let db = (!command.spec.spans_databases).then_some(request.db);
+    // A key that is in the scratch shard already is not found again.
+    let mut gather = |scratch: &mut Shard, keys: Vec<&[u8]>| {
+        let locks = lock_set(&scratch.hasher, keys, db);
+        for (shard, scope) in &locks {
+            if let Scope::Keys { keys, db } = scope {
+                Entries::take(&mut shards[*shard], keys, *db).install(scratch, &[]);
+            }
+        }
+        locks
+    };
+    let mut locks = gather(scratch, command.keys(request.args));
+    if let Some(dynamic) = command.spec.dynamic_keys {
+        let derived = scratch.dynamic_keys(dynamic, &request);
+        locks = gather(scratch, command.keys(request.args).into_iter().chain(derived.iter().map(|key| &key[..])).collect());
+    }
+    let outcome = scratch.execute(request, out);
+    log.iter_mut().for_each(|log| log.take_from_scratch(scratch));
+    locks.iter().zip(scratch::end(scratch, &locks)).for_each(|((shard, _), returned)| returned.install(&mut shards[*shard]));
+    outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands;
+    use crate::config::Mode;
+    use crate::core::registry::{Registry, Run};
+    use crate::core::session::Session;
+    use kvshard::Settings;
+    use kvshard::command::ArgsBuf;
+    use kvshard::keyspace::{KeyHasher, NewValue, OwnedEntry};
+    use std::collections::HashSet;
+
+    /// Runs SCAN from `cursor`. Returns the next cursor and the keys found.
+    fn scan(registry: &Registry, shards: &mut [Box<Shard>], scratch: &mut Shard, cursor: u64) -> (u64, Vec<String>) {
+        let args = ArgsBuf::from_slices(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", b"40"]);
+        let command = registry.find(args.args()).expect("exists");
+        let Run::Shard(handler) = command.run else { panic!("a command on shards") };
+        let request = Session::NOBODY.request(handler, args.args(), 0);
+        let mut out = Vec::new();
+        run_on_all(shards, scratch, command, request, &mut None, &mut out);
+        let text = String::from_utf8(out).expect("text");
+        // Every other line is a length.
+        let lines: Vec<&str> = text.lines().collect();
+        (lines[2].parse().expect("a number"), lines[4..].iter().skip(1).step_by(2).map(|key| key.to_string()).collect())
+    }
+
+    /// Lua prints numbers with 14 digits.
+    #[test]
+    fn cursors_have_14_digits_however_many_shards_there_are() {
+        let registry = commands::registry(Mode::Standalone);
+        for count in [1, 3, 9, 64, 255, 256, 1024] {
+            let hasher = KeyHasher::new([1, 2, 3, 4], count);
+            let new = |seed| Box::new(Shard::new(hasher.clone(), 1, Settings::default(), seed));
+            let (mut shards, mut scratch): (Vec<_>, _) = ((0..u64::from(count)).map(new).collect(), new(7));
+            // Every other key is in one slot, whose pages lie deep.
+            let names: Vec<String> =
+                (0..60_000).map(|i| if i % 2 == 0 { format!("{{tag}}{i}") } else { format!("{i}") }).collect();
+            for name in &names {
+                let key = hasher.key(name.as_bytes());
+                shards[hasher.shard_of(key.slot)].install(0, OwnedEntry::new(key.bytes, NewValue::Integer(1), None));
+            }
+            let (mut found, mut cursor) = (HashSet::new(), 0);
+            loop {
+                let (next, keys) = scan(&registry, &mut shards, &mut scratch, cursor);
+                assert!(next < 10u64.pow(14) && (next > cursor || next == 0), "{count} shards: {next} after {cursor}");
+                found.extend(keys);
+                cursor = next;
+                if cursor == 0 {
+                    break;
+                }
+            }
+            assert_eq!(found.len(), names.len(), "{count} shards");
+        }
+    }
+}

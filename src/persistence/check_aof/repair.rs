@@ -1,0 +1,121 @@
+//! What `--check-aof` knows beyond redis-check-aof: the rules by which a node's start refuses or cuts files, and how to cut several
+//! files at once.
+
+use super::{Check, Stop};
+use crate::config::structures::os_reason;
+use crate::persistence::aof_reader::{AofReader, End, Step};
+use crate::persistence::cut::cut_off;
+use crate::persistence::disk::Disk;
+use crate::persistence::recovery::{Contents, Survey, recover};
+use crate::persistence::spanning::SegmentSeq;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+const CHUNK_BYTES: u64 = 1 << 20;
+
+/// A file that was checked.
+pub struct Checked {
+    /// As printed.
+    pub name: String,
+    pub path: PathBuf,
+    pub size: u64,
+    /// Where it is to end.
+    pub end: u64,
+    /// The operations up to there, if it is an incremental file that a start's rules were applied to.
+    pub contents: Option<Contents>,
+}
+
+/// A file as a start reads it.
+pub struct Reading {
+    /// Up to the first damage.
+    pub contents: Contents,
+    pub damage: Option<String>,
+}
+
+/// Reads the commands in `range` of a file. `segment`: its number in the manifest, if that is known.
+pub fn read_as_start(path: &Path, range: Range<u64>, segment: Option<SegmentSeq>) -> io::Result<Reading> {
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(range.start))?;
+    let (mut file, mut chunk) = (file.take(range.end - range.start), Vec::new());
+    let mut reader = AofReader::at(range.start).with_annotations();
+    let mut survey = segment.map_or_else(Survey::of_unknown_segment, Survey::new);
+    // The end of the latest whole block, or of a command or annotation outside one; `begun`: the beginning of the latest.
+    let mut whole = range.start;
+    let (end, damage) = loop {
+        let begun;
+        let surveyed = match reader.next() {
+            Ok(Step::Command(command)) => {
+                begun = command.transaction.unwrap_or(command.offset);
+                whole = if command.transaction.is_none() || command.args.is(0, "exec") { command.end } else { begun };
+                survey.command(&command)
+            }
+            Ok(Step::Annotation(annotation)) => {
+                begun = annotation.transaction.unwrap_or(annotation.offset);
+                whole = annotation.transaction.unwrap_or(annotation.end);
+                survey.annotation(&annotation)
+            }
+            Ok(Step::NeedMore | Step::Preamble) => {
+                chunk.clear();
+                if file.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
+                    reader.feed(&chunk);
+                    continue;
+                }
+                let is_whole = matches!(reader.finish(), Ok(End::Whole { .. }));
+                break (whole, (!is_whole).then(|| "unexpected end of file".to_owned()));
+            }
+            Err(corrupt) => break (whole, Some(corrupt.fault.to_string())),
+        };
+        if let Err(damage) = surveyed {
+            break (begun, Some(damage.to_string()));
+        }
+    };
+    Ok(Reading { contents: survey.finish(end), damage })
+}
+
+impl Check<'_> {
+    /// Also cuts what goes on from the parts that other files have lost, or are about to lose.
+    pub(super) fn cut_dependents(&mut self, files: &mut [Checked]) -> Result<(), Stop> {
+        let contents: Vec<Contents> = files.iter().filter_map(|file| file.contents.clone()).collect();
+        let recovery = recover(&contents).or_else(|disagreement| self.stop(&format!("{disagreement}\n")))?;
+        for file in files {
+            let Some(&offset) = file.contents.as_ref().and_then(|contents| recovery.cuts.get(&contents.segment)) else {
+                continue;
+            };
+            self.say(&format!("AOF {} goes on, at offset {offset}, from what other files have lost\n", file.name));
+            if !self.fix && self.to_timestamp == 0 {
+                return self.stop(&format!("AOF {} is not valid. Use the --fix option to try fixing it.\n", file.name));
+            }
+            file.end = offset;
+        }
+        Ok(())
+    }
+
+    /// Cuts the files that are to be shorter, after one question. The last is cut first, like a start does it.
+    pub(super) fn cut_all(&mut self, files: &[Checked]) -> Result<(), Stop> {
+        let (files, to): (Vec<&Checked>, _) = (files.iter().filter(|file| file.end < file.size).collect(), self.to_timestamp);
+        if to == 0 && !files.is_empty() {
+            for Checked { name, size, end, .. } in &files {
+                self.say(&format!(
+                    "This will shrink the AOF {name} from {size} bytes, with {} bytes, to {end} bytes\n",
+                    size - end
+                ));
+            }
+            if !self.confirmed() {
+                return self.stop("Aborting...\n");
+            }
+        }
+        for Checked { name, path, end, .. } in files.into_iter().rev() {
+            match cut_off(&mut Disk, path, *end) {
+                Ok(kept) => kept.iter().for_each(|kept| eprintln!("What is cut off {name} is kept in {}", kept.display())),
+                Err(error) => return self.stop(&format!("Failed to truncate AOF {name}: {}\n", os_reason(&error))),
+            }
+            self.say(&match to {
+                0 => format!("Successfully truncated AOF {name}\n"),
+                to => format!("Successfully truncated AOF {name} to timestamp {to}\n"),
+            });
+        }
+        Ok(())
+    }
+}
