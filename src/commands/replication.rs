@@ -233,8 +233,8 @@ fn failover(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         return Err(Error::Text("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."));
     }
     let args: Vec<&[u8]> = c.args.iter().skip(1).collect();
-    let wish = Ask::parse(&args).map_err(|text| Error::Owned(format!("ERR {text}")))?;
-    Ok(Action::Gather(Gather::of_peers(Question::Failover(wish))).deferred())
+    let ask = Ask::parse(&args).map_err(|text| Error::Owned(format!("ERR {text}")))?;
+    Ok(Action::Gather(Gather::of_peers(Question::Failover(ask))).deferred())
 }
 
 pub static WAIT: NodeCommand = Command {

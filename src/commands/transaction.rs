@@ -142,7 +142,7 @@ fn watch(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         for key in &needed.1 {
             if shard.hasher.shard_of(SlotId::of_key(key)) == own {
                 #[cfg(test)]
-                crate::core::witness::tell(crate::core::witness::Event::Watched { client: id, db, key, now });
+                crate::core::trace::tell(crate::core::trace::Event::Watched { client: id, db, key, now });
                 shard.watch_key(id, db, key, now);
             }
         }

@@ -32,17 +32,17 @@ impl Body {
     /// An RDB, whose header goes to `out`.
     pub fn rdb(checksum: Checksum, aof_base: bool, snapshot: &Snapshot, out: &mut Vec<u8>) -> Body {
         let mut writer = FileWriter::new(checksum, snapshot.compression);
-        let standing = snapshot.standing();
+        let position = snapshot.position();
         let preamble = Preamble {
             redis_version: REDIS_VERSION,
             format: snapshot.format,
             created_s: (clock::wall_ms() / 1000) as u64,
             used_memory_bytes: memory::used(),
             aof_base,
-            replication: standing.as_ref().map(|standing| Replication {
-                stream_db: standing.db.into(),
-                id: standing.id.as_str(),
-                offset: standing.offset.0,
+            replication: position.as_ref().map(|position| Replication {
+                stream_db: position.db.into(),
+                id: position.id.as_str(),
+                offset: position.offset.0,
             }),
         };
         writer.header(&preamble, out);

@@ -152,7 +152,7 @@ impl Coordinator {
             databases: Vec::new(),
             format: RDB_VERSION,
             changes: 0,
-            standing: None,
+            position: None,
         };
         write(disk, &snapshot, Target { temporary: &temporary_base(), path, form }, self.checksum(), |_| Ok(()), |_, _| {})
     }
@@ -512,7 +512,7 @@ mod tests {
             databases: vec![(keys as u64, 0)],
             format: RDB_VERSION,
             changes: 0,
-            standing: None,
+            position: None,
         }
     }
 

@@ -64,7 +64,7 @@ pub struct Log {
     /// The newest chunk that another core's log depends on, until it is durable.
     depended_on: Option<u64>,
     /// From when on a wait for another core's log is reported as a failure.
-    blocked_at_ms: i64,
+    report_at_ms: i64,
     /// The number of the newest chunk.
     last: u64,
     /// Newest chunk that is written (with `always`: on disk). Replies need not wait for chunks up to this one.
@@ -275,7 +275,9 @@ impl Log {
 
     /// Whether other cores' logs may be waiting for this one. Call this whenever more has become durable.
     pub fn take_dependents(&mut self) -> bool {
-        self.depended_on.take_if(|end| *end <= self.durable).or(self.depended_on).is_some()
+        let has_dependents = self.depended_on.is_some();
+        self.depended_on = self.depended_on.filter(|end| *end > self.durable);
+        has_dependents
     }
 
     #[inline]
@@ -286,12 +288,12 @@ impl Log {
     /// Whether a write is due that has to wait for another core's log. The caller reports it with [`Log::block`].
     #[inline]
     pub fn is_blocked(&self, now_ms: i64) -> bool {
-        self.awaits_other_log() && self.writing.is_none() && now_ms >= self.blocked_at_ms
+        self.awaits_other_log() && self.writing.is_none() && now_ms >= self.report_at_ms
     }
 
     /// Records that the next chunk waits for another core's log, which has failed with `errno`.
     pub fn block(&mut self, now_ms: i64, errno: i32) -> Completed {
-        self.blocked_at_ms = now_ms + RETRY_MS;
+        self.report_at_ms = now_ms + RETRY_MS;
         self.refuse(errno)
     }
 
@@ -454,7 +456,7 @@ impl Log {
             },
         }
         if self.refused_at.take().is_some() || !chunk.dependencies.is_empty() {
-            self.blocked_at_ms = now_ms + CATCH_UP_MS;
+            self.report_at_ms = now_ms + CATCH_UP_MS;
         }
         self.finish(chunk, len);
         self.settle();
@@ -520,7 +522,7 @@ impl Log {
     pub fn abandon(&mut self) {
         self.queue.clear();
         self.unsynced.clear();
-        (self.refused_at, self.doubtful, self.retry_at_ms, self.blocked_at_ms) = (None, None, 0, 0);
+        (self.refused_at, self.doubtful, self.retry_at_ms, self.report_at_ms) = (None, None, 0, 0);
         (self.durable, self.synced) = (self.last, self.last);
     }
 
@@ -536,304 +538,4 @@ impl Log {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn segment(seq: i64) -> Segment {
-        Segment { file: tempfile::tempfile().expect("a temporary file").into(), seq: SegmentSeq(seq), bytes: 0.into() }
-    }
-
-    fn effects(key: &str) -> Effects {
-        let mut effects = Effects::default();
-        effects.push(0, None, [&b"DEL"[..], key.as_bytes()].into_iter());
-        effects
-    }
-
-    /// Completes a write successfully.
-    fn written(log: &mut Log, operation: Option<LogOperation>) -> String {
-        let Some(LogOperation::Write { bytes, offset, .. }) = operation else { panic!("{operation:?} is no write") };
-        let text = format!("{offset}: {}", String::from_utf8_lossy(&bytes.clone().into_vec()).replace("\r\n", " "));
-        assert_eq!(log.written(0, Ok(bytes.len()), bytes), Completed::Progress);
-        text
-    }
-
-    #[test]
-    fn what_comes_during_a_write_goes_together_with_the_next() {
-        let policy = AppendFsync::Always;
-        let mut log = Log::default();
-        log.append(0, &mut effects("lost"));
-        assert!(!log.is_pending() && log.next_operation(0, policy, false).is_none());
-        log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        let first = log.hold_position().expect("something to wait for");
-        let write = log.next_operation(0, policy, false);
-        assert!(matches!(write, Some(LogOperation::Write { how: How::Through, .. })) && log.writes_through());
-        log.append(0, &mut effects("b"));
-        log.append(0, &mut effects("c"));
-        assert!(log.durable() < first && log.next_operation(0, policy, false).is_none(), "one at a time");
-        let text = written(&mut log, write);
-        assert!(text.starts_with("0: *2 $6 SELECT") && text.ends_with("$1 a "), "{text}");
-        assert!(log.durable() == first && log.is_pending());
-        let write = log.next_operation(0, policy, false);
-        assert_eq!(written(&mut log, write), "43: *2 $3 DEL $1 b *2 $3 DEL $1 c ");
-        assert!(!log.is_pending() && log.is_idle(true));
-        assert_eq!(log.bytes(), 43 + 40);
-    }
-
-    /// Regression: if more was appended after a failed write, replies to reads were held until the disk recovered.
-    #[test]
-    fn reads_do_not_wait_for_a_disk_that_refuses() {
-        let mut log = Log::default();
-        log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        let Some(LogOperation::Write { bytes, .. }) = log.next_operation(0, AppendFsync::Always, false) else {
-            panic!("a write")
-        };
-        log.written(0, Err(libc::ENOSPC), bytes);
-        log.turn_ends();
-        assert_eq!(log.hold_position(), None);
-        log.append(0, &mut effects("b"));
-        assert!(log.hold_position().is_some(), "whoever has written that waits");
-        log.turn_ends();
-        assert_eq!(log.hold_position(), None);
-    }
-
-    #[test]
-    fn a_mark_is_reached_when_all_before_it_is_on_disk() {
-        let mut log = Log::default();
-        let [nothing, first, second] = [(); 3].map(|()| Mark::new(1));
-        log.mark(&nothing);
-        assert!(log.next_synced_mark().is_some_and(|mark| Arc::ptr_eq(&mark, &nothing)), "nothing is logged");
-        log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        log.mark(&first);
-        let write = log.next_operation(10, AppendFsync::EverySec, false);
-        written(&mut log, write);
-        assert!(!log.is_synced() && log.next_synced_mark().is_none(), "written is not on disk");
-        assert!(matches!(log.next_operation(SYNC_MS, AppendFsync::EverySec, false), Some(LogOperation::Sync { .. })));
-        log.append(0, &mut effects("b"));
-        log.mark(&second);
-        log.mark(&Mark::new(1));
-        log.synced(SYNC_MS, Ok(0));
-        assert!(log.next_synced_mark().is_some_and(|mark| Arc::ptr_eq(&mark, &first)));
-        let write = log.next_operation(SYNC_MS, AppendFsync::No, false);
-        written(&mut log, write);
-        assert!(log.next_synced_mark().is_none());
-        log.switch(Some(segment(2)), false);
-        log.append(0, &mut effects("c"));
-        assert!(matches!(log.next_operation(SYNC_MS, AppendFsync::No, false), Some(LogOperation::Sync { .. })));
-        log.synced(SYNC_MS, Ok(0));
-        assert!(log.next_synced_mark().is_some_and(|mark| Arc::ptr_eq(&mark, &second)));
-        let write = log.next_operation(SYNC_MS, AppendFsync::Always, false);
-        written(&mut log, write);
-        assert!(log.is_synced() && log.next_synced_mark().is_none() && log.marks.is_empty(), "nobody waits for the last one");
-    }
-
-    /// Syncing the first segment does not make the second one durable.
-    #[test]
-    fn each_segment_is_synced() {
-        let mut log = Log::default();
-        log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        let write = log.next_operation(0, AppendFsync::No, false);
-        written(&mut log, write);
-        log.switch(Some(segment(2)), false);
-        log.append(0, &mut effects("b"));
-        let is_sync = |operation: Option<LogOperation>, seq| matches!(operation, Some(LogOperation::Sync { segment }) if segment.seq.0 == seq);
-        assert!(is_sync(log.next_operation(0, AppendFsync::No, false), 1));
-        let write = log.next_operation(0, AppendFsync::No, false);
-        written(&mut log, write);
-        log.synced(0, Ok(0));
-        assert!(!log.is_synced());
-        // The second segment says that the first one is on disk.
-        let write = log.next_operation(0, AppendFsync::No, false);
-        written(&mut log, write);
-        assert!(is_sync(log.next_operation(0, AppendFsync::No, true), 2));
-        log.synced(0, Ok(0));
-        assert!(log.is_synced());
-    }
-
-    #[test]
-    fn a_segment_is_settled_only_when_all_before_it_are_synced() {
-        let mut log = Log::default();
-        for seq in 1..=3 {
-            log.switch(Some(segment(seq)), false);
-            log.append(0, &mut effects("a"));
-            if seq == 2 {
-                assert!(matches!(log.next_operation(0, AppendFsync::No, false), Some(LogOperation::Sync { .. })));
-            }
-            let write = log.next_operation(0, AppendFsync::No, false);
-            written(&mut log, write);
-        }
-        log.synced(0, Ok(0));
-        assert!(!log.is_pending(), "the second segment is only written");
-        let sync = log.next_operation(0, AppendFsync::No, false);
-        assert!(matches!(sync, Some(LogOperation::Sync { segment }) if segment.seq.0 == 2));
-        log.synced(0, Ok(0));
-        let write = log.next_operation(0, AppendFsync::No, false);
-        assert!(written(&mut log, write).ends_with(": #KVSETTLED "));
-    }
-
-    #[test]
-    fn a_failure_is_tried_again_from_the_same_place() {
-        let policy = AppendFsync::Always;
-        let mut log = Log::default();
-        log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        for (round, errno) in [(0, libc::ENOSPC), (1, libc::EIO)] {
-            let Some(LogOperation::Write { bytes, offset: 0, .. }) = log.next_operation(round * RETRY_MS, policy, false) else {
-                panic!("a write")
-            };
-            assert!(log.hold_position().is_some() || round > 0);
-            let completed = log.written(round * RETRY_MS, Err(errno), bytes);
-            assert_eq!(completed, Completed::Failed { errno, writing: true });
-            assert!(log.hold_position().is_some() || round > 0, "who has written in this turn waits, too");
-            log.turn_ends();
-            assert!(log.hold_position().is_none() && log.is_pending(), "reads go on, the writer waits");
-            assert!(log.next_operation((round + 1) * RETRY_MS - 1, policy, false).is_none() && log.is_pending());
-        }
-        log.append(0, &mut effects("b"));
-        assert!(log.hold_position().is_some(), "what slips in is waited for");
-        let write = log.next_operation(2 * RETRY_MS, policy, false);
-        assert!(written(&mut log, write).starts_with("0: "));
-        let write = log.next_operation(2 * RETRY_MS, policy, false);
-        assert_eq!(written(&mut log, write), "43: *2 $3 DEL $1 b ");
-        assert!(!log.is_pending());
-    }
-
-    #[test]
-    fn only_what_follows_a_dependency_waits_for_it() {
-        let (mut log, other) = (Log::default(), crate::exchange::durability::Undurable::default());
-        log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        log.depend_on(other.until());
-        log.encode(|_, _| {});
-        log.append(0, &mut effects("b"));
-        assert!(!log.is_blocked(0));
-        let write = log.next_operation(0, AppendFsync::Always, false);
-        assert!(written(&mut log, write).ends_with("DEL $1 a ") && log.is_blocked(0));
-        drop(other);
-        assert!(!log.is_blocked(0));
-    }
-
-    /// Regression: each dependency cost a second, so a node refused writes for minutes after its disk had room again.
-    #[test]
-    fn a_blocked_log_goes_on_as_soon_as_the_other_has_written() {
-        let (mut log, others) = (Log::default(), [(); 3].map(|()| crate::exchange::durability::Undurable::default()));
-        log.switch(Some(segment(1)), false);
-        for other in &others {
-            log.depend_on(other.until());
-            log.append(0, &mut effects("a"));
-        }
-        log.block(0, libc::ENOSPC);
-        let [first, second, _third] = others;
-        for other in [first, second] {
-            assert!(log.next_operation(0, AppendFsync::Always, false).is_none());
-            drop(other);
-            let write = log.next_operation(0, AppendFsync::Always, false);
-            written(&mut log, write);
-            assert!(!log.is_failing() && !log.is_blocked(0));
-        }
-        assert!(log.is_blocked(CATCH_UP_MS), "readers do not wait long for a disk that still fails");
-    }
-
-    /// Regression: such a chunk waited for a sync although other cores had already seen its changes. Losing it made recovery drop
-    /// all their later changes too.
-    #[test]
-    fn what_was_appended_before_always_is_written_at_once() {
-        let mut log = Log::default();
-        log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        log.begin_always();
-        log.append(0, &mut effects("b"));
-        let write = log.next_operation(10, AppendFsync::Always, false);
-        assert!(matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. })), "{write:?}");
-        assert!(written(&mut log, write).ends_with("$1 a ") && log.is_pending());
-        assert!(matches!(log.next_operation(10, AppendFsync::Always, false), Some(LogOperation::Sync { .. })));
-    }
-
-    /// Regression: data written before CONFIG SET appendfsync always was not synced until the next write, if at all.
-    #[test]
-    fn what_was_written_before_always_is_synced_first() {
-        let mut log = Log::default();
-        log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        let write = log.next_operation(10, AppendFsync::EverySec, false);
-        written(&mut log, write);
-        log.append(0, &mut effects("b"));
-        let first = log.next_operation(11, AppendFsync::Always, false);
-        assert!(matches!(first, Some(LogOperation::Sync { .. })), "{first:?}");
-        assert!(log.next_operation(11, AppendFsync::Always, false).is_none(), "it is not overtaken");
-        log.synced(12, Ok(0));
-        let then = log.next_operation(12, AppendFsync::Always, false);
-        assert!(matches!(then, Some(LogOperation::Write { how: How::Through, .. })), "{then:?}");
-        written(&mut log, then);
-        assert!(log.is_synced());
-    }
-
-    #[test]
-    fn a_second_passes_between_syncs_and_a_segment_is_synced_before_the_next() {
-        let policy = AppendFsync::EverySec;
-        let mut log = Log::default();
-        log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        let write = log.next_operation(10, policy, false);
-        written(&mut log, write);
-        assert!(!log.is_pending() && log.next_operation(SYNC_MS - 1, policy, false).is_none());
-        assert!(matches!(log.next_operation(SYNC_MS, policy, false), Some(LogOperation::Sync { .. })));
-        log.append(0, &mut effects("b"));
-        let write = log.next_operation(SYNC_MS + 1, policy, false);
-        assert!(matches!(write, Some(LogOperation::Write { how: How::Beside, .. })), "{write:?}");
-        log.append(0, &mut effects("c"));
-        assert!(log.next_operation(SYNC_MS + DELAYED_MS, policy, false).is_none());
-        assert!(log.next_operation(SYNC_MS + DELAYED_MS + 1, policy, false).is_none());
-        assert_eq!(log.delayed_syncs, 1);
-        written(&mut log, write);
-        log.synced(4000, Ok(0));
-        assert!(!log.is_idle(true) && !log.is_synced(), "what was written beside the sync is not in it");
-        let write = log.next_operation(4000, policy, false);
-        assert!(matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. })), "{write:?}");
-        written(&mut log, write);
-        log.switch(Some(segment(2)), false);
-        log.append(0, &mut effects("d"));
-        assert!(matches!(log.next_operation(4001, policy, false), Some(LogOperation::Sync { .. })));
-        let write = log.next_operation(4001, policy, false);
-        assert!(matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. })), "another file: {write:?}");
-        let text = written(&mut log, write);
-        assert!(text.starts_with("0: #KVAFTER:@1^83 *2 $6 SELECT"), "{text}");
-        log.synced(4001, Ok(0));
-        let write = log.next_operation(4001, policy, false);
-        assert!(written(&mut log, write).ends_with(": #KVSETTLED "));
-        assert!(matches!(log.next_operation(4002, policy, true), Some(LogOperation::Sync { .. })), "the end does not wait");
-    }
-
-    #[test]
-    fn what_a_failed_sync_has_lost_is_not_called_synced_before_a_base_has_it() {
-        let policy = AppendFsync::EverySec;
-        let mut log = Log::default();
-        log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        let mark = Mark::new(1);
-        log.mark(&mark);
-        let write = log.next_operation(0, policy, false);
-        written(&mut log, write);
-        assert!(matches!(log.next_operation(SYNC_MS, policy, false), Some(LogOperation::Sync { .. })));
-        assert_eq!(log.synced(SYNC_MS, Err(libc::EIO)), Completed::Failed { errno: libc::EIO, writing: false });
-        // The kernel reports the error only once; the next sync has nothing to do.
-        let again = SYNC_MS + RETRY_MS;
-        assert!(matches!(log.next_operation(again, policy, false), Some(LogOperation::Sync { .. })));
-        assert_eq!(log.synced(again, Ok(0)), Completed::Progress);
-        assert!(log.is_failing() && log.next_synced_mark().is_none());
-        log.switch(Some(segment(2)), false);
-        log.append(0, &mut effects("b"));
-        let write = log.next_operation(again, policy, false);
-        written(&mut log, write);
-        log.is_founded_anew(SegmentSeq(1));
-        assert!(log.is_failing() && log.next_synced_mark().is_none(), "the base does not have that segment");
-        log.is_founded_anew(SegmentSeq(2));
-        assert!(!log.is_failing() && !log.is_synced());
-        assert!(matches!(log.next_operation(again, policy, false), Some(LogOperation::Sync { .. })));
-        assert_eq!(log.synced(again, Ok(0)), Completed::Progress);
-        assert!(log.next_synced_mark().is_some_and(|synced| Arc::ptr_eq(&synced, &mark)));
-    }
-}
+mod tests;

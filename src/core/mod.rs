@@ -29,9 +29,9 @@ pub mod slot_use;
 pub mod spare;
 pub mod stalled;
 pub mod timing;
-pub mod tracking;
 #[cfg(test)]
-pub mod witness;
+pub mod trace;
+pub mod tracking;
 
 use crate::acl::Users;
 use crate::cluster::slot_map::{Closed, SlotMap};

@@ -318,11 +318,11 @@ pub struct Shutdown {
     replicas_done: AtomicBool,
     /// Number of cores that have no cross-core work in flight any more.
     quiet: AtomicUsize,
-    wish: Mutex<Wish>,
+    pending: Mutex<PendingShutdown>,
 }
 
 #[derive(Default)]
-struct Wish {
+struct PendingShutdown {
     options: ShutdownOptions,
     /// Clients that get an error if the shutdown fails or is aborted; if it succeeds, their connections just close.
     askers: Vec<Asker>,
@@ -356,21 +356,21 @@ impl Shutdown {
                 supervisor::tell("STOPPING=1");
             }
         }
-        let mut wish = self.wish();
-        wish.options = options;
-        wish.askers.extend(asker);
+        let mut pending = self.pending();
+        pending.options = options;
+        pending.askers.extend(asker);
         self.wanted.store(true, Ordering::SeqCst);
     }
 
     #[inline]
     pub fn wanted(&self) -> Option<ShutdownOptions> {
-        self.wanted.load(Ordering::Relaxed).then(|| self.wish().options)
+        self.wanted.load(Ordering::Relaxed).then(|| self.pending().options)
     }
 
     /// Runs `step` if a shutdown is pending (wanted, but neither aborted nor decided); that state cannot change meanwhile. Every
     /// shutdown step goes through here, so none runs after an acknowledged SHUTDOWN ABORT.
     pub fn if_pending<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
-        let _unchanged = self.wish();
+        let _unchanged = self.pending();
         (self.wanted.load(Ordering::SeqCst) && !self.is_aborted() && !self.is_requested()).then(step)
     }
 
@@ -392,7 +392,7 @@ impl Shutdown {
 
     /// Number of clients that have sent SHUTDOWN and wait for its outcome.
     pub fn askers(&self) -> usize {
-        self.wish().askers.len()
+        self.pending().askers.len()
     }
 
     /// From now on writes wait, until the node ends or [`Node::call_off_shutdown`].
@@ -424,8 +424,8 @@ impl Shutdown {
         self.quiet.load(Ordering::SeqCst)
     }
 
-    fn wish(&self) -> MutexGuard<'_, Wish> {
-        self.wish.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    fn pending(&self) -> MutexGuard<'_, PendingShutdown> {
+        self.pending.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     #[inline]
@@ -471,7 +471,7 @@ impl Node {
             ));
         }
         #[cfg(test)]
-        super::witness::tell(super::witness::Event::Kill);
+        super::trace::tell(super::trace::Event::Kill);
         if core.request_kill() { Ok(()) } else { Err(NOT_BUSY) }
     }
 
@@ -507,13 +507,13 @@ impl Node {
     /// Cancels the shutdown, and sends an error to the clients that asked for it.
     pub fn call_off_shutdown(&self, to_cores: &ToCores) {
         let shutdown = &self.shutdown;
-        let mut wish = shutdown.wish();
+        let mut pending = shutdown.pending();
         shutdown.wanted.store(false, Ordering::SeqCst);
         self.persistence.release_data();
         shutdown.until_ms.store(0, Ordering::SeqCst);
         shutdown.replicas_done.store(false, Ordering::SeqCst);
         shutdown.aborted.store(false, Ordering::SeqCst);
-        for to in wish.askers.drain(..) {
+        for to in pending.askers.drain(..) {
             let reply = b"-ERR Errors trying to SHUTDOWN. Check logs.\r\n".to_vec();
             to_cores.tell(to.core, ToCore::Reply { to, reply });
         }
@@ -525,7 +525,7 @@ impl Node {
         if self.shutdown.is_aborted() {
             return;
         }
-        if !is_whole && !self.shutdown.wish().options.force {
+        if !is_whole && !self.shutdown.pending().options.force {
             supervisor::tell("STATUS=Error trying to save the DB, can't exit.");
             tell_end_failed("Error trying to save the DB, can't exit.");
             if self.shutdown.abort() {
@@ -694,11 +694,11 @@ pub fn shard_settings(config: &Config) -> Settings {
         lazyfree_lazy_user_del: config.lazyfree_lazy_user_del,
         cluster_enabled: config.cluster_enabled,
         #[cfg(test)]
-        removed: super::witness::removed,
+        removed: super::trace::removed,
         #[cfg(not(test))]
         removed: |_, _, _| {},
         #[cfg(test)]
-        fields_removed: super::witness::fields_removed,
+        fields_removed: super::trace::fields_removed,
         #[cfg(not(test))]
         fields_removed: |_, _, _| {},
     }

@@ -182,7 +182,7 @@ impl Router<'_> {
             Target::AllShards if is_global => Some(GroupKind::ScatterRead),
             Target::AllShards => Some(GroupKind::AllShards),
             Target::One(_) if keys::is_about_all(command, args) => None,
-            Target::Several if !spec.pieces.is_some_and(|per_key| per_key.fits(args)) => Some(self.kind_that_locks(command)),
+            Target::Several if !spec.fragments.is_some_and(|per_key| per_key.fits(args)) => Some(self.kind_that_locks(command)),
             Target::One(_) | Target::Several | Target::Node => Some(GroupKind::Fragments),
         };
         Shape { target, kind, writes }
@@ -207,7 +207,7 @@ impl Router<'_> {
             fills += usize::from(flags.has(Flags::WRITE) && command.spec.acl.any(FILLS));
             kind = kind.max(match target {
                 _ if needs_all => GroupKind::AllShards,
-                Target::Several if !command.spec.pieces.is_some_and(|per_key| per_key.fits(args)) => {
+                Target::Several if !command.spec.fragments.is_some_and(|per_key| per_key.fits(args)) => {
                     self.kind_that_locks(command)
                 }
                 _ => GroupKind::Fragments,

@@ -10,7 +10,7 @@ use super::functions::Functions;
 use super::persistence::{Piece, Reload, Saving};
 use super::phase::Phase;
 use crate::cluster::departure::Export;
-use crate::replication::history::Standing;
+use crate::replication::history::Position;
 use crate::wait;
 use crossbeam_channel::{Receiver, Sender};
 use kvshard::ShardId;
@@ -97,13 +97,13 @@ pub struct Snapshot {
     /// Changes counted up to the cut.
     pub changes: u64,
     /// Delivers the cut's position in the replication stream, if there is a stream.
-    pub standing: Option<Receiver<Standing>>,
+    pub position: Option<Receiver<Position>>,
 }
 
 impl Snapshot {
     /// The cut's position in the replication stream. The peers executor, which knows it, answers immediately.
-    pub fn standing(&self) -> Option<Standing> {
-        wait::receive(self.standing.as_ref()?).ok()
+    pub fn position(&self) -> Option<Position> {
+        wait::receive(self.position.as_ref()?).ok()
     }
 }
 
@@ -125,10 +125,10 @@ pub enum ToCore {
     Mark(Arc<Mark>),
     /// The primary's stream ends here, possibly inside a MULTI block. For the first core.
     ForgetStream,
-    /// The replication state has been published for this operation; see
+    /// The replication state has been published for this gathering; see
     /// [`ToPeers::Publish`](crate::exchange::peers::ToPeers::Publish). `reply`: the answer to
     /// [`ToPeers::Ask`](crate::exchange::peers::ToPeers::Ask).
-    Published { operation: (u32, u32), reply: Option<Vec<u8>> },
+    Published { gathering: (u32, u32), reply: Option<Vec<u8>> },
     /// The worker has completed a job of this core.
     Offloaded,
     /// Report which slots contain keys.

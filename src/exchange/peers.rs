@@ -9,7 +9,7 @@ use crate::config::structures::PrimaryAddress;
 use crate::replication::backlog::Chunk;
 use crate::replication::encoded::Encoded;
 use crate::replication::failover::Ask;
-use crate::replication::history::Standing;
+use crate::replication::history::Position;
 use crate::replication::link::Address;
 use crate::replication::primary::request::{About, SyncRequest};
 use crate::sentinel;
@@ -43,7 +43,7 @@ pub enum ToPeers {
         /// True if the snapshot is for replicas, false if the node saves it for itself.
         for_replicas: bool,
         /// Receives the snapshot's place in the replication stream; dropped without an answer if there is no stream.
-        standing: Sender<Standing>,
+        position: Sender<Position>,
     },
     /// Progress of the snapshot for replicas.
     Snapshot(SnapshotStep),
@@ -63,9 +63,9 @@ pub enum ToPeers {
     Publish {
         core: ShardId,
         /// The command's index among the core's operations, and its generation.
-        operation: (u32, u32),
+        gathering: (u32, u32),
     },
-    /// FAILOVER's pause of this number ([`Wishes::pause`](super::replication::Wishes::pause)) is in effect: all writes of the shards were fed before
+    /// FAILOVER's pause of this number ([`PendingRequests::pause`](super::replication::PendingRequests::pause)) is in effect: all writes of the shards were fed before
     /// this message.
     WritesPaused(u64),
     /// SHUTDOWN waits until the replicas have acknowledged the whole stream.
@@ -81,10 +81,10 @@ pub enum ToPeers {
     Kill(Vec<u64>),
     /// DEBUG CHANGE-REPL-ID.
     ChangeId,
-    /// The answer goes to the core's operation, as with [`ToPeers::Publish`].
-    Ask { question: Box<Question>, core: ShardId, operation: (u32, u32) },
-    /// MIGRATE. The core's operation is notified as with [`ToPeers::Publish`] when the outcome is ready.
-    Migrate { transfer: Box<Transfer>, core: ShardId, operation: (u32, u32) },
+    /// The answer goes to the core's gathering, as with [`ToPeers::Publish`].
+    Ask { question: Box<Question>, core: ShardId, gathering: (u32, u32) },
+    /// MIGRATE. The core's gathering is notified as with [`ToPeers::Publish`] when the outcome is ready.
+    Migrate { transfer: Box<Transfer>, core: ShardId, gathering: (u32, u32) },
     /// PUBLISH in a cluster: forward the message to the subscribers of other nodes.
     Broadcast { is_shard: bool, channel: Box<[u8]>, message: Box<[u8]> },
     /// One core's answer to [`ToCore::TellSlots`](super::coordinator::ToCore::TellSlots).
@@ -130,11 +130,11 @@ pub enum ToPeers {
     /// All shards have switched to the requested [`Mode`](super::replication::Mode).
     Switched,
     /// At the start of a primary, before its data set is loaded: the data set's place in a replication stream.
-    Restore(Standing),
+    Restore(Position),
     /// At the start of a replica, when its data set is loaded: it may connect to its primary.
     Started {
         /// The data set's place in a replication stream, if its file names one.
-        stored: Option<Standing>,
+        stored: Option<Position>,
     },
     /// The node ends.
     Exit,

@@ -27,9 +27,9 @@ pub struct Replication {
     pub feeding: AtomicBool,
     /// Whether the node is a replica. Changed only by [`Replication::set_mode`].
     is_replica: AtomicBool,
-    wishes: Mutex<Wishes>,
-    /// Whether `wishes` holds a request, so that the first core need not lock it every turn.
-    has_wishes: AtomicBool,
+    pending: Mutex<PendingRequests>,
+    /// Whether `pending` holds a request, so that the first core need not lock it every turn.
+    has_pending: AtomicBool,
     /// Number of saves waiting for the shards to be between two parts of the primary's stream. While it is nonzero, the first
     /// core starts no new part.
     pub stream_holds: AtomicUsize,
@@ -63,7 +63,7 @@ pub struct Replication {
 
 /// Pending requests from [`Peers`](crate::peers::Peers) to the shards. The first core checks for them every turn.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Wishes {
+pub struct PendingRequests {
     /// Switch all shards to this mode atomically; answered by [`ToPeers::Switched`].
     pub mode: Option<Mode>,
     /// A snapshot for replicas, to be begun as soon as no other save is under way.
@@ -185,8 +185,8 @@ impl Replication {
         };
         let replication = Replication {
             feeding: AtomicBool::new(false),
-            wishes: Mutex::default(),
-            has_wishes: AtomicBool::new(false),
+            pending: Mutex::default(),
+            has_pending: AtomicBool::new(false),
             stream_holds: AtomicUsize::new(0),
             is_stream_held: AtomicBool::new(false),
             is_within_part: AtomicBool::new(false),
@@ -376,23 +376,26 @@ impl Replication {
         Mode { feeds: self.feeding.load(Ordering::Acquire), is_replica: self.is_replica.load(Ordering::Acquire) }
     }
 
-    /// Adds a request to the [`Wishes`]. The caller has to wake the first core.
-    pub fn wish(&self, add: impl FnOnce(&mut Wishes)) {
-        add(&mut self.wishes.lock().unwrap_or_else(PoisonError::into_inner));
-        self.has_wishes.store(true, Ordering::Release);
+    /// Adds a request to the [`PendingRequests`]. The caller has to wake the first core.
+    pub fn request(&self, add: impl FnOnce(&mut PendingRequests)) {
+        add(&mut self.pending.lock().unwrap_or_else(PoisonError::into_inner));
+        self.has_pending.store(true, Ordering::Release);
     }
 
     #[inline]
-    pub fn has_wishes(&self) -> bool {
-        self.has_wishes.load(Ordering::Relaxed)
+    pub fn has_pending(&self) -> bool {
+        self.has_pending.load(Ordering::Relaxed)
     }
 
     /// Takes the pending requests. A snapshot request stays pending unless `can_save`.
-    pub fn take_wishes(&self, can_save: bool) -> Wishes {
-        let mut wishes = self.wishes.lock().unwrap_or_else(PoisonError::into_inner);
-        let taken =
-            Wishes { mode: wishes.mode.take(), snapshot: wishes.snapshot.take_if(|_| can_save), pause: wishes.pause.take() };
-        self.has_wishes.store(wishes.snapshot.is_some(), Ordering::Relaxed);
+    pub fn take_pending(&self, can_save: bool) -> PendingRequests {
+        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let taken = PendingRequests {
+            mode: pending.mode.take(),
+            snapshot: pending.snapshot.take_if(|_| can_save),
+            pause: pending.pause.take(),
+        };
+        self.has_pending.store(pending.snapshot.is_some(), Ordering::Relaxed);
         taken
     }
 
@@ -414,7 +417,7 @@ impl Replication {
     }
 
     /// Withdraws the snapshot request. Returns false if there was none, because the first core has already taken it.
-    pub fn give_up_snapshot_wish(&self) -> bool {
-        self.wishes.lock().unwrap_or_else(PoisonError::into_inner).snapshot.take().is_some()
+    pub fn cancel_snapshot_request(&self) -> bool {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner).snapshot.take().is_some()
     }
 }

@@ -15,7 +15,7 @@ use crate::exchange::durability::Mark;
 use crate::exchange::peers::PeerConnection;
 use crate::observe::{log, supervisor};
 use crate::replication::failover::Ask;
-use crate::replication::history::Standing;
+use crate::replication::history::Position;
 use crate::replication::link::{self, Address, HistoryChange, Input, Output};
 use crate::replication::replicator::ALREADY_CONNECTED;
 use crossbeam_channel::{Sender, unbounded};
@@ -101,13 +101,13 @@ impl<T: Transport> Peers<T> {
     // ---- the role ----
 
     /// The node starts as a primary and is about to load a data set, which ends at this place of a history.
-    pub(super) fn restore(&mut self, stored: Standing) {
+    pub(super) fn restore(&mut self, stored: Position) {
         self.machine.restore_as_primary(self.now, stored, &mut self.outputs);
         self.settle();
     }
 
     /// The node has started as a replica and has loaded its data set.
-    pub(super) fn started(&mut self, stored: Option<Standing>) {
+    pub(super) fn started(&mut self, stored: Option<Position>) {
         self.following.is_starting = false;
         if let Some(primary) = self.config.replicaof.clone() {
             self.machine.start_as_replica(self.now, address(primary), stored, &mut self.outputs);
@@ -173,7 +173,7 @@ impl<T: Transport> Peers<T> {
         self.following.pauses += 1;
         self.node.replication.pauses_writes.store(true, Ordering::Release);
         let number = self.following.pauses;
-        self.node.replication.wish(|wishes| wishes.pause = Some(number));
+        self.node.replication.request(|pending| pending.pause = Some(number));
         self.to_cores.wake(ShardId::FIRST);
     }
 

@@ -17,7 +17,7 @@ const KEPT_MS: i64 = 10_000;
 /// Longest line of an answer.
 const LINE_MAX: usize = 64 << 10;
 
-/// The core and the operation that wait for a transfer.
+/// The core and the gathering that wait for a transfer.
 type Asker = (ShardId, (u32, u32));
 
 /// A transfer whose keys were sent.
@@ -185,7 +185,7 @@ impl Sent {
     /// `failure`: why answers are missing.
     fn end(self, failure: Option<&str>, done: &mut Vec<Asker>) {
         let error = self.error.or_else(|| failure.map(str::to_owned));
-        // The operation is waiting for this outcome.
+        // The gathering is waiting for this outcome.
         let _has_ended = self.transfer.outcome.try_send(Moved { entries: self.transfer.entries, has_it: self.has_it, error });
         done.push(self.asker);
     }

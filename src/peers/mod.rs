@@ -83,12 +83,12 @@ pub struct Peers<T> {
     awaiting_role: Vec<Asking>,
 }
 
-/// A core's operation that waits for the answer to a [`Question`].
+/// A core's gathering that waits for the answer to a [`Question`].
 #[derive(Clone, Copy)]
 struct Asking {
     core: ShardId,
-    /// The operation's index and generation.
-    operation: (u32, u32),
+    /// The gathering's index and generation.
+    gathering: (u32, u32),
 }
 
 impl<T: Transport> Peers<T> {
@@ -189,14 +189,14 @@ impl<T: Transport> Peers<T> {
                 self.node.replication.queued_bytes.fetch_sub(done.bytes_len(), Ordering::Relaxed);
                 self.machine.feed(done);
             }
-            ToPeers::Cut { for_replicas, standing } => self.cut(for_replicas, &standing),
+            ToPeers::Cut { for_replicas, position } => self.cut(for_replicas, &position),
             ToPeers::Snapshot(step) => self.snapshot(step),
             ToPeers::Wait(wait) => self.wait(wait),
             ToPeers::Marked => self.settle(),
-            ToPeers::Publish { core, operation } => {
+            ToPeers::Publish { core, gathering } => {
                 self.stream_on();
                 self.settle();
-                self.to_cores.tell(core, ToCore::Published { operation, reply: None });
+                self.to_cores.tell(core, ToCore::Published { gathering, reply: None });
             }
             ToPeers::WritesPaused(number) => self.writes_paused(number),
             ToPeers::Ending { until_ms, is_paused } => self.ending(until_ms, is_paused),
@@ -219,10 +219,10 @@ impl<T: Transport> Peers<T> {
             ToPeers::Hello { message, own_address } => self.holder.hear(self.node.steady_ms(), &message, &own_address),
             ToPeers::ResetCounts => self.machine.endpoint_mut().primary_mut().counts = Counts::default(),
             ToPeers::Adopt(departed) => self.adopt(*departed),
-            ToPeers::Ask { question, core, operation } => self.ask(*question, Asking { core, operation }),
-            ToPeers::Migrate { transfer, core, operation } => {
+            ToPeers::Ask { question, core, gathering } => self.ask(*question, Asking { core, gathering }),
+            ToPeers::Migrate { transfer, core, gathering } => {
                 let new_id = || self.node.new_client_id();
-                self.migrations.begin(self.now, *transfer, (core, operation), new_id);
+                self.migrations.begin(self.now, *transfer, (core, gathering), new_id);
                 self.perform_for_migrations();
             }
             ToPeers::Broadcast { is_shard, channel, message } => self.broadcast(is_shard, &channel, &message),
@@ -248,8 +248,8 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    fn reply(&self, Asking { core, operation }: Asking, reply: Vec<u8>) {
-        self.to_cores.tell(core, ToCore::Published { operation, reply: Some(reply) });
+    fn reply(&self, Asking { core, gathering }: Asking, reply: Vec<u8>) {
+        self.to_cores.tell(core, ToCore::Published { gathering, reply: Some(reply) });
     }
 
     /// Answers [`Question::Settled`], if no role change is pending.
@@ -301,7 +301,7 @@ impl<T: Transport> Peers<T> {
                     Output::PauseWrites(true) => self.pause_writes(),
                     Output::PauseWrites(false) => self.node.replication.pauses_writes.store(false, Ordering::Release),
                     Output::Switch(mode) => {
-                        self.node.replication.wish(|wishes| wishes.mode = Some(mode));
+                        self.node.replication.request(|pending| pending.mode = Some(mode));
                         self.to_cores.wake(ShardId::FIRST);
                     }
                     Output::Apply(StreamPart { bytes, end }) => {
@@ -320,7 +320,7 @@ impl<T: Transport> Peers<T> {
         let (actions, done) = self.migrations.take();
         self.migrations.count_in(&self.node.migrate_sockets);
         actions.into_iter().for_each(|action| sentinel::act(&mut self.transport, action, Purpose::Cluster));
-        done.into_iter().for_each(|(core, operation)| self.to_cores.tell(core, ToCore::Published { operation, reply: None }));
+        done.into_iter().for_each(|(core, gathering)| self.to_cores.tell(core, ToCore::Published { gathering, reply: None }));
     }
 
     fn migration_closed(&mut self, connection: ClientId) {

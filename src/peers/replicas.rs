@@ -7,7 +7,7 @@ use crate::config::Config;
 use crate::exchange::peers::{Departed, Disks, SnapshotStep, Wait};
 use crate::exchange::persistence::Saving;
 use crate::observe::log;
-use crate::replication::history::{Offset, Standing};
+use crate::replication::history::{Offset, Position};
 use crate::replication::primary::{self, Close, Input, OtherSave, Output, ReplicaId};
 use crossbeam_channel::Sender;
 use kvshard::ShardId;
@@ -83,7 +83,7 @@ impl<T: Transport> Peers<T> {
                 }
             }
             Output::BeginSnapshot { target, contents } => {
-                self.node.replication.wish(|wishes| wishes.snapshot = Some((target, contents)));
+                self.node.replication.request(|pending| pending.snapshot = Some((target, contents)));
                 self.to_cores.wake(ShardId::FIRST);
             }
             Output::GiveUpSnapshot => self.give_up_snapshot(),
@@ -109,11 +109,11 @@ impl<T: Transport> Peers<T> {
     }
 
     /// The shards have fixed the contents of a snapshot; see [`ToPeers::Cut`](crate::exchange::peers::ToPeers::Cut).
-    pub(super) fn cut(&mut self, for_replicas: bool, standing: &Sender<Standing>) {
+    pub(super) fn cut(&mut self, for_replicas: bool, position: &Sender<Position>) {
         self.stream_on();
-        if let Some(at) = self.machine.standing() {
+        if let Some(at) = self.machine.position() {
             // The receiver is gone if the snapshot has been aborted.
-            let _gone = standing.send(at);
+            let _gone = position.send(at);
         }
         if for_replicas {
             (self.replicas.pieces, self.replicas.is_whole) = (VecDeque::new(), false);
@@ -179,7 +179,7 @@ impl<T: Transport> Peers<T> {
     }
 
     fn give_up_snapshot(&mut self) {
-        if self.node.replication.give_up_snapshot_wish() {
+        if self.node.replication.cancel_snapshot_request() {
             return self.machine.step_replicas(self.now, Input::SnapshotFailed, &mut self.outputs);
         }
         let persistence = &self.node.persistence;

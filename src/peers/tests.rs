@@ -77,7 +77,7 @@ impl Script {
 
     /// Acts as the first core: performs the mode switch, if one is requested.
     fn switch(&mut self) {
-        if let Some(mode) = self.node.replication.take_wishes(false).mode {
+        if let Some(mode) = self.node.replication.take_pending(false).mode {
             self.node.replication.set_mode(mode);
             self.take(ToPeers::Switched);
         }
@@ -119,14 +119,14 @@ impl Script {
 fn replicas_attach_are_fed_and_acknowledge() {
     let mut script = Script::new();
     script.attach(7, "?", -1);
-    let wishes = script.node.replication.take_wishes(true);
-    let (mode, snapshot) = (wishes.mode.expect("the stream is wanted"), wishes.snapshot);
+    let pending = script.node.replication.take_pending(true);
+    let (mode, snapshot) = (pending.mode.expect("the stream is wanted"), pending.snapshot);
     assert!(mode.feeds && !mode.is_replica && snapshot.is_some());
     script.node.replication.set_mode(mode);
     script.take(ToPeers::Switched);
     script.feed("SET before 1", Until::default());
-    let (standing, cut) = crossbeam_channel::bounded(1);
-    script.take(ToPeers::Cut { for_replicas: true, standing });
+    let (position, cut) = crossbeam_channel::bounded(1);
+    script.take(ToPeers::Cut { for_replicas: true, position });
     let cut = cut.recv().expect("a place");
     script.take(ToPeers::Snapshot(SnapshotStep::Bytes(b"REDIS".to_vec())));
     script.take(ToPeers::Snapshot(SnapshotStep::Whole));

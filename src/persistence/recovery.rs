@@ -1,7 +1,7 @@
 //! Repairs operations that span segments, after a crash and before anything is loaded.
 //!
 //! An operation over several shards appends one block to the segment of each. A crash may leave some of these blocks and lose
-//! others, with the tail of their segment. Before anything is loaded the segments are mended ([`recover`]): as the anchor holds all
+//! others, with the tail of their segment. Before anything is loaded the segments are repaired ([`recover`]): as the anchor holds all
 //! effects, it is enough to complete the rest, at the end of the segment that has lost them:
 //!
 //! ```text
@@ -508,18 +508,18 @@ mod tests {
     }
 
     /// The segments after startup has repaired the remains of a crash.
-    fn mended(left: &[&[u8]]) -> Vec<Vec<u8>> {
+    fn repaired(left: &[&[u8]]) -> Vec<Vec<u8>> {
         let contents: Vec<Contents> =
             left.iter().enumerate().map(|(seq, bytes)| survey(seq as i64, bytes).expect("good")).collect();
         let recovery = recover(&contents).expect("agreement");
-        let mend = |contents: &Contents| {
+        let repair = |contents: &Contents| {
             let end = recovery.cuts.get(&contents.segment).unwrap_or(&contents.bytes);
             let mut bytes = left[contents.segment.0 as usize][..*end as usize].to_vec();
             let completions = recovery.completions.iter().filter(|completion| completion.segment == contents.segment);
             completions.for_each(|completion| SegmentEncoder::new(false).completion(0, completion, &mut bytes));
             bytes
         };
-        contents.iter().map(mend).collect()
+        contents.iter().map(repair).collect()
     }
 
     proptest! {
@@ -529,8 +529,8 @@ mod tests {
         fn what_a_crash_leaves_is_made_whole(steps in proptest::collection::vec(1usize..8, 0..12), lost in [0usize..400, 0..400, 0..400]) {
             let segments = written(&steps);
             let left: Vec<&[u8]> = segments.iter().zip(lost).map(|(bytes, lost)| &bytes[..bytes.len().saturating_sub(lost)]).collect();
-            let mended = mended(&left);
-            let found: Vec<Vec<usize>> = mended.iter().map(|bytes| steps_in(bytes)).collect();
+            let repaired = repaired(&left);
+            let found: Vec<Vec<usize>> = repaired.iter().map(|bytes| steps_in(bytes)).collect();
             for (step, who) in steps.iter().enumerate() {
                 let changed: Vec<usize> = (0..3).filter(|segment| who >> segment & 1 == 1).collect();
                 let held = changed.iter().filter(|&&segment| found[segment].contains(&step)).count();
@@ -541,8 +541,8 @@ mod tests {
                     prop_assert_eq!(&found[segment][..at], before, "step {} of {:?}", step, steps);
                 }
             }
-            let again: Vec<&[u8]> = mended.iter().map(Vec::as_slice).collect();
-            prop_assert_eq!(super::tests::mended(&again), mended.clone(), "nothing is left to mend");
+            let again: Vec<&[u8]> = repaired.iter().map(Vec::as_slice).collect();
+            prop_assert_eq!(super::tests::repaired(&again), repaired.clone(), "nothing is left to repair");
         }
     }
 }

@@ -4,7 +4,7 @@
 //! execute. A replica's stream is its primary's, byte by byte, so that its own replicas have the same history.
 
 use super::failover::Failover;
-use super::history::{Offset, Standing};
+use super::history::{Offset, Position};
 use super::link::{self, Address, HistoryChange, Link};
 use super::primary::request::SyncRequest;
 use super::primary::{self, Primary, Upstream};
@@ -71,7 +71,7 @@ impl Endpoint {
     /// REPLICAOF host port.
     pub fn replica_of(&mut self, now: i64, primary: Address, out: &mut Vec<Output>) {
         let history = self.primary.history();
-        let own = Standing { id: history.id(), offset: history.offset(), db: 0 };
+        let own = Position { id: history.id(), offset: history.offset(), db: 0 };
         if !self.is_replica() {
             self.may_diverge_from = Some(self.primary.acknowledged());
         }
@@ -79,7 +79,7 @@ impl Endpoint {
     }
 
     /// The node starts as a replica. `stored`: the place of the data set that it has loaded, if the RDB file names one.
-    pub fn start_as_replica(&mut self, now: i64, primary: Address, stored: Option<Standing>, out: &mut Vec<Output>) {
+    pub fn start_as_replica(&mut self, now: i64, primary: Address, stored: Option<Position>, out: &mut Vec<Output>) {
         if let Some(stored) = stored {
             self.primary.restore_as_replica(stored);
         }
@@ -87,13 +87,13 @@ impl Endpoint {
     }
 
     /// The node starts as a primary with a data set whose RDB file names its place in a history.
-    pub fn restore_as_primary(&mut self, now: i64, stored: Standing, out: &mut Vec<Output>) {
+    pub fn restore_as_primary(&mut self, now: i64, stored: Position, out: &mut Vec<Output>) {
         self.with_primary(out, |primary, out| primary.restore(now, stored, out));
     }
 
-    fn follow(&mut self, now: i64, primary: Address, standing: Option<Standing>, out: &mut Vec<Output>) {
+    fn follow(&mut self, now: i64, primary: Address, position: Option<Position>, out: &mut Vec<Output>) {
         self.primary.set_upstream(Upstream::Down);
-        self.step_link(now, link::Input::ReplicaOf { primary, standing }, out);
+        self.step_link(now, link::Input::ReplicaOf { primary, position }, out);
         self.forward(Vec::new(), out);
     }
 
@@ -244,11 +244,11 @@ impl Endpoint {
     }
 
     /// The place of the node's data in its history, as an RDB file stores it. `merged_db`: the database selected at the end of a primary's stream.
-    pub fn standing(&self, merged_db: Option<usize>) -> Option<Standing> {
+    pub fn position(&self, merged_db: Option<usize>) -> Option<Position> {
         let history = self.primary.history();
-        let own = || Standing { id: history.id(), offset: history.offset(), db: merged_db.unwrap_or_default() as u32 };
+        let own = || Position { id: history.id(), offset: history.offset(), db: merged_db.unwrap_or_default() as u32 };
         match self.is_replica() {
-            true => self.link.standing(),
+            true => self.link.position(),
             false => self.primary.is_fed().then(own),
         }
     }
@@ -334,7 +334,7 @@ mod tests {
     /// A replica at offset 100 of its primary's history.
     fn replica(out: &mut Vec<Output>) -> Endpoint {
         let mut node = node();
-        let stored = Standing { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };
+        let stored = Position { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };
         node.start_as_replica(0, address(), Some(stored), out);
         node.step_link(0, link::Input::Connected, out);
         receive(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n", out);
@@ -377,10 +377,10 @@ mod tests {
         receive(&mut node, &full, &mut out);
         assert_eq!(node.primary().replica_count(), 1, "nothing is replaced yet");
         receive(&mut node, "R", &mut out);
-        assert_eq!((node.primary().replica_count(), node.primary().is_fed(), node.standing(None)), (0, false, None));
+        assert_eq!((node.primary().replica_count(), node.primary().is_fed(), node.position(None)), (0, false, None));
         node.step_link(0, link::Input::LoadFinished { db: Some(3) }, &mut out);
-        let standing = Standing { id: ReplId::from_random([0x5a; 20]), offset: Offset(50), db: 3 };
-        assert_eq!((node.standing(None), node.offset(), node.primary().is_fed()), (Some(standing), Offset(50), true));
+        let position = Position { id: ReplId::from_random([0x5a; 20]), offset: Offset(50), db: 3 };
+        assert_eq!((node.position(None), node.offset(), node.primary().is_fed()), (Some(position), Offset(50), true));
     }
 
     #[test]

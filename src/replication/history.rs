@@ -91,7 +91,7 @@ impl fmt::Display for Offset {
 
 /// The place of a data set in a history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Standing {
+pub struct Position {
     pub id: ReplId,
     pub offset: Offset,
     /// The database that is selected in the stream at that place.
@@ -177,14 +177,14 @@ impl History {
 
     /// A node starts as a primary with a data set whose RDB file names this place. Its own history begins there, and the stored id becomes the
     /// second.
-    pub fn restore_as_primary(&mut self, stored: Standing) {
+    pub fn restore_as_primary(&mut self, stored: Position) {
         self.second_id = stored.id;
         self.second_offset = Some(stored.offset);
         self.offset = stored.offset;
     }
 
     /// Continues the history stored in the RDB file, for a node that starts as a replica.
-    pub fn restore_as_replica(&mut self, stored: Standing) {
+    pub fn restore_as_replica(&mut self, stored: Position) {
         self.adopt(stored.id, stored.offset);
     }
 
@@ -210,13 +210,13 @@ pub fn signed(offset: u64) -> i64 {
 
 /// Collects the auxiliary fields of an RDB file that name the data set's place.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct StoredStanding {
+pub struct StoredPosition {
     id: Option<ReplId>,
     offset: Option<u64>,
     db: Option<u32>,
 }
 
-impl StoredStanding {
+impl StoredPosition {
     /// Records an auxiliary field. Only `repl-id`, `repl-offset` and `repl-stream-db` are used.
     pub fn field(&mut self, name: &[u8], value: &[u8]) {
         fn number<T: std::str::FromStr>(value: &[u8]) -> Option<T> {
@@ -231,8 +231,8 @@ impl StoredStanding {
     }
 
     /// The place, if all three fields were there and valid. `repl-stream-db` is -1 if no database was selected, which is not valid.
-    pub fn standing(&self) -> Option<Standing> {
-        Some(Standing { id: self.id?, offset: Offset(self.offset?), db: self.db? })
+    pub fn position(&self) -> Option<Position> {
+        Some(Position { id: self.id?, offset: Offset(self.offset?), db: self.db? })
     }
 
     /// The selected database, even if the other fields are missing: after a full synchronization only this one is needed.
@@ -290,21 +290,21 @@ mod tests {
 
     #[test]
     fn an_rdb_file_restores_where_it_stands() {
-        let (mut stored, nine) = (StoredStanding::default(), id(9));
+        let (mut stored, nine) = (StoredPosition::default(), id(9));
         for (name, value) in
             [("redis-ver", "7.0.15"), ("repl-stream-db", "3"), ("repl-id", nine.as_str()), ("repl-offset", "700")]
         {
-            assert_eq!(stored.standing(), None);
+            assert_eq!(stored.position(), None);
             stored.field(name.as_bytes(), value.as_bytes());
         }
-        let standing = stored.standing().unwrap();
-        assert_eq!(standing, Standing { id: id(9), offset: Offset(700), db: 3 });
+        let position = stored.position().unwrap();
+        assert_eq!(position, Position { id: id(9), offset: Offset(700), db: 3 });
         let mut primary = History::new(id(1));
-        primary.restore_as_primary(standing);
+        primary.restore_as_primary(position);
         assert_eq!((primary.id(), primary.offset(), primary.second_repl_offset()), (id(1), Offset(700), 701));
         assert_eq!(primary.may_continue(id(9).as_str().as_bytes(), 701), Ok(()));
         let mut replica = History::new(id(1));
-        replica.restore_as_replica(standing);
+        replica.restore_as_replica(position);
         assert_eq!((replica.id(), replica.offset(), replica.second_repl_offset()), (id(9), Offset(700), -1));
     }
 
@@ -313,10 +313,10 @@ mod tests {
         for (name, value) in
             [("repl-stream-db", "-1"), ("repl-offset", "-1"), ("repl-offset", "99999999999999999999"), ("repl-id", "x")]
         {
-            let (mut stored, nine) = (StoredStanding::default(), id(9));
+            let (mut stored, nine) = (StoredPosition::default(), id(9));
             let good = [("repl-stream-db", "0"), ("repl-id", nine.as_str()), ("repl-offset", "1")];
             good.into_iter().chain([(name, value)]).for_each(|(name, value)| stored.field(name.as_bytes(), value.as_bytes()));
-            assert_eq!(stored.standing(), None, "{name} {value}");
+            assert_eq!(stored.position(), None, "{name} {value}");
         }
     }
 }

@@ -11,7 +11,7 @@ use super::applying::{Applying, StreamPart};
 use super::encoded::Encoded;
 use super::endpoint::{self, Endpoint};
 use super::failover::Ask;
-use super::history::{Offset, Standing};
+use super::history::{Offset, Position};
 use super::link::{self, Address, LoadTo};
 use super::primary;
 use super::primary::request::{About, SyncRequest};
@@ -150,11 +150,11 @@ impl Replicator {
 
     /// The shards' place with the replication id, as an RDB file stores it; `None`: there is no stream, or the shards do not send all commands to
     /// it yet.
-    pub fn standing(&self) -> Option<Standing> {
-        let standing = self.endpoint.standing(self.selected)?;
+    pub fn position(&self) -> Option<Position> {
+        let position = self.endpoint.position(self.selected)?;
         match self.endpoint.is_replica() {
-            true => Some(Standing { offset: self.place_of_shards(), db: self.applying.applied_db(), ..standing }),
-            false => self.feeds.then_some(standing),
+            true => Some(Position { offset: self.place_of_shards(), db: self.applying.applied_db(), ..position }),
+            false => self.feeds.then_some(position),
         }
     }
 
@@ -180,13 +180,13 @@ impl Replicator {
 
     /// Called when the node starts as a primary, before it loads a data set. The node's history continues from `stored`. The
     /// shards have [`Mode::feeds`] set from the start.
-    pub fn restore_as_primary(&mut self, now: i64, stored: Standing, out: &mut Vec<Output>) {
+    pub fn restore_as_primary(&mut self, now: i64, stored: Position, out: &mut Vec<Output>) {
         self.feeds = true;
         self.act(now, out, |endpoint, said| endpoint.restore_as_primary(now, stored, said));
     }
 
     /// The node has started as a replica and has loaded its data set. `stored`: the data set's place, if its file names one.
-    pub fn start_as_replica(&mut self, now: i64, primary: Address, stored: Option<Standing>, out: &mut Vec<Output>) {
+    pub fn start_as_replica(&mut self, now: i64, primary: Address, stored: Option<Position>, out: &mut Vec<Output>) {
         self.applying.stand_in(stored.map_or(0, |stored| stored.db));
         self.act(now, out, |endpoint, said| endpoint.start_as_replica(now, primary, stored, said));
     }
@@ -570,7 +570,7 @@ mod tests {
     #[test]
     fn a_transaction_that_a_lost_connection_has_cut_short_is_discarded() {
         let (mut node, mut out) = (Replicator::new(node()), Vec::new());
-        let stored = Standing { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };
+        let stored = Position { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };
         node.start_as_replica(0, address(), Some(stored), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
         let begun = "*1\r\n$5\r\nMULTI\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n";
@@ -583,7 +583,7 @@ mod tests {
     #[test]
     fn a_continued_stream_runs_in_the_stored_database() {
         let (mut node, mut out) = (Replicator::new(node()), Vec::new());
-        let stored = Standing { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 3 };
+        let stored = Position { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 3 };
         node.start_as_replica(0, address(), Some(stored), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
         let delete = "*2\r\n$3\r\nDEL\r\n$1\r\na\r\n";
@@ -654,7 +654,7 @@ mod tests {
     /// A replica whose shards have not executed the stream's last command, which ends at offset 120.
     fn lagging(out: &mut Vec<Output>) -> (Replicator, ReplId) {
         let (mut node, id) = (Replicator::new(node()), ReplId::from_random([9; 20]));
-        node.start_as_replica(0, address(), Some(Standing { id, offset: Offset(100), db: 0 }), out);
+        node.start_as_replica(0, address(), Some(Position { id, offset: Offset(100), db: 0 }), out);
         node.step_link(0, link::Input::Connected, out);
         received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n", out);
         (node, id)
@@ -705,7 +705,7 @@ mod tests {
     #[test]
     fn the_old_primary_is_answered_when_the_shards_take_writes() {
         let (mut node, mut out) = (Replicator::new(node()), Vec::new());
-        let stored = Standing { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };
+        let stored = Position { id: ReplId::from_random([9; 20]), offset: Offset(100), db: 0 };
         node.start_as_replica(0, address(), Some(stored), &mut out);
         node.step_link(0, link::Input::Connected, &mut out);
         received(&mut node, "+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n", &mut out);

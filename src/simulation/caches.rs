@@ -1,8 +1,8 @@
 //! The caches of clients with CLIENT TRACKING. Once the clients rest, no cache may hold a value that has changed.
 
 use super::history::History;
-use super::speech;
 use super::state::State;
+use super::workload;
 use crate::acl::Keys;
 use kvshard::keyspace::{ClientId, Value};
 use kvshard::{Flags, Request, Shard};
@@ -10,7 +10,7 @@ use std::collections::HashMap;
 
 /// A key as a command has read it.
 pub struct Read {
-    /// The key's index in [`speech::all_keys`].
+    /// The key's index in [`workload::all_keys`].
     key: usize,
     state: State,
     /// When the command ran, milliseconds since 1970.
@@ -29,7 +29,7 @@ pub fn reads(request: &Request<'_>, shard: &Shard, history: &History) -> Vec<Rea
     let is_stream = |key| matches!(shard.dbs()[request.db].value(&shard.hasher.key(key)), Some(Value::Stream(_)));
     let named = Keys::of(spec, request.args);
     let keys = named.uses().iter().map(|used| request.args.at(used.index)).filter(|key| !is_stream(key));
-    let keys = keys.filter_map(|key| speech::index_of(request.db, key));
+    let keys = keys.filter_map(|key| workload::index_of(request.db, key));
     keys.map(|key| Read { key, state: history.latest(key).clone(), at: request.now }).collect()
 }
 
@@ -51,9 +51,10 @@ impl Caches {
     /// Applies `reply` if it is an invalidation, which names keys of any database. False: it is something else.
     pub fn invalidate(&mut self, client: ClientId, reply: &[u8]) -> bool {
         let Some(keys) = reply.strip_prefix(b">2\r\n$10\r\ninvalidate\r\n") else { return false };
-        let names = speech::items(keys);
-        let is_named =
-            |read: &Read, name: &Vec<u8>| speech::bulk(name) == Some(speech::KEYS[read.key % speech::KEYS.len()].as_bytes());
+        let names = workload::items(keys);
+        let is_named = |read: &Read, name: &Vec<u8>| {
+            workload::bulk(name) == Some(workload::KEYS[read.key % workload::KEYS.len()].as_bytes())
+        };
         let stays = |read: &Read| names.as_ref().is_some_and(|names| !names.iter().any(|name| is_named(read, name)));
         self.0.entry(client).or_default().retain(stays);
         true
@@ -62,6 +63,6 @@ impl Caches {
     /// Describes a value in the client's cache that has changed since.
     pub fn stale(&self, client: ClientId, history: &History) -> Option<String> {
         let read = self.0.get(&client)?.iter().find(|read| !read.state.allows(history.latest(read.key), read.at))?;
-        Some(format!("client {} keeps a stale value of {}", client.0, speech::key_name(read.key)))
+        Some(format!("client {} keeps a stale value of {}", client.0, workload::key_name(read.key)))
     }
 }

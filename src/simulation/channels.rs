@@ -5,7 +5,7 @@
 //! its changes, without gaps.
 
 use super::session::{Command, Does, Kind};
-use super::speech;
+use super::workload;
 use kvshard::keyspace::ClientId;
 use kvshard::shard::Event;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,8 +103,8 @@ impl Subscription {
             is_over && self.is_for(published.is_shard, &published.channel) && !self.messages.contains(&message)
         };
         let lost = (first..channels.published.len()).find(is_lost)?;
-        let channel = speech::text(&channels.published[lost].channel);
-        Some(format!("message {lost} on {channel} is lost for the subscriber to {}", speech::text(&self.name)))
+        let channel = workload::text(&channels.published[lost].channel);
+        Some(format!("message {lost} on {channel} is lost for the subscriber to {}", workload::text(&self.name)))
     }
 
     /// Describes a key whose events did not arrive correctly, if there is one. `ends`: the subscription is ending, so the last
@@ -129,9 +129,9 @@ impl Subscription {
                 true => got.is_empty() || all.windows(got.len()).any(|part| part == got),
                 false => got.len() >= due && got.len() <= all.len() && all[all.len() - got.len()..] == got,
             };
-            let shown = |events: &[&[u8]]| events.iter().map(|name| speech::text(name)).collect::<Vec<_>>().join(" ");
+            let shown = |events: &[&[u8]]| events.iter().map(|name| workload::text(name)).collect::<Vec<_>>().join(" ");
             (!is_right).then(|| {
-                let (channel, got, all) = (speech::text(channel), shown(&got), shown(&all));
+                let (channel, got, all) = (workload::text(channel), shown(&got), shown(&all));
                 format!("events on {channel}: {got}\n  instead of the last {due} of {all}")
             })
         })
@@ -174,7 +174,7 @@ impl Listener {
     /// Checks and records a received message. `parts` are the elements of its array.
     pub fn hears(&mut self, parts: &[Vec<u8>], channels: &Channels) -> Result<(), String> {
         let wrong =
-            |why: &str| Err(format!("{why}: {}", parts.iter().map(|part| speech::text(part)).collect::<Vec<_>>().join(" ")));
+            |why: &str| Err(format!("{why}: {}", parts.iter().map(|part| workload::text(part)).collect::<Vec<_>>().join(" ")));
         let words: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
         let (kind, name, channel, text) = match &words[..] {
             [b"message", channel, text] => (Kind::Channel, channel, channel, text),

@@ -8,8 +8,8 @@ use super::random::Random;
 use super::runs::Plan;
 use super::scan::Iteration;
 use super::session::{Command, Does, Session};
-use super::speech::{self, Grammar};
 use super::tls::{self, Tunnel};
+use super::workload::{self, Grammar};
 use crate::observe::{clock, story};
 use kvshard::keyspace::ClientId;
 use std::collections::VecDeque;
@@ -65,7 +65,7 @@ impl Client {
 
     /// Describes the pending replies, for a failure message.
     pub fn shown(&self) -> String {
-        let first = self.sent.front().map(|sent| speech::shown(&sent.command.words)).unwrap_or_default();
+        let first = self.sent.front().map(|sent| workload::shown(&sent.command.words)).unwrap_or_default();
         format!("client {:?} waits for {} replies, the first to: {first}", self.id.map(|id| id.0), self.sent.len())
     }
 
@@ -150,7 +150,7 @@ impl Client {
     pub fn listen(&mut self, world: &mut World, oracle: &mut Oracle) {
         self.dozes_until = Duration::ZERO;
         if self.sent.back().is_some_and(|last| !last.is_heard) {
-            self.send(world, oracle, 1, |_, _| Command::new(speech::REPLY_ON));
+            self.send(world, oracle, 1, |_, _| Command::new(workload::REPLY_ON));
         }
     }
 
@@ -174,7 +174,7 @@ impl Client {
             self.commands += 1;
         }
         let shown =
-            || self.sent.iter().skip(before).map(|sent| speech::shown(&sent.command.words)).collect::<Vec<_>>().join("; ");
+            || self.sent.iter().skip(before).map(|sent| workload::shown(&sent.command.words)).collect::<Vec<_>>().join("; ");
         story::note(|| format!("client {:?} sends {}", self.id.map(|id| id.0), shown()));
         self.write(world, socket, &bytes);
     }
@@ -208,7 +208,7 @@ impl Client {
             }
             let (mut unread, mut used) = (std::mem::take(&mut self.unread), 0);
             unread.append(&mut bytes);
-            while let Some(len) = speech::reply_len(&unread[used..]) {
+            while let Some(len) = workload::reply_len(&unread[used..]) {
                 self.answered(&unread[used..used + len], oracle)?;
                 used += len;
             }
@@ -242,16 +242,16 @@ impl Client {
         if is_monitored || self.id.is_some_and(|id| oracle.caches.invalidate(id, reply)) {
             return Ok(());
         }
-        if let Some(message) = speech::message(reply) {
+        if let Some(message) = workload::message(reply) {
             let is_right = (reply[0] == b'>') == self.heard.resp3;
-            let wrong = || format!("client {:?} speaks another protocol: {}", self.id, speech::text(reply));
+            let wrong = || format!("client {:?} speaks another protocol: {}", self.id, workload::text(reply));
             return if is_right { self.listener.hears(&message, &oracle.channels) } else { Err(wrong()) };
         }
         if let Some(expected) = self.confirmations.pop_front() {
             return if expected == reply {
                 Ok(())
             } else {
-                Err(format!("{} instead of {}", speech::text(reply), speech::text(&expected)))
+                Err(format!("{} instead of {}", workload::text(reply), workload::text(&expected)))
             };
         }
         while self.sent.front().is_some_and(|sent| !sent.is_heard)
@@ -262,22 +262,22 @@ impl Client {
                 let _unheard = oracle.expected(id, &command.words, &self.heard);
             }
         }
-        let sent = self.sent.pop_front().ok_or_else(|| format!("nobody has asked for {}", speech::text(reply)))?;
+        let sent = self.sent.pop_front().ok_or_else(|| format!("nobody has asked for {}", workload::text(reply)))?;
         self.check_reply(sent, reply, oracle)
     }
 
     fn check_reply(&mut self, Sent { command, moment, at, .. }: Sent, reply: &[u8], oracle: &mut Oracle) -> Result<(), String> {
         oracle.answered += 1;
         let Some(id) = self.id else {
-            let number = speech::text(reply).trim_start_matches(':').trim_end().parse();
-            self.id = Some(ClientId(number.map_err(|_| format!("CLIENT ID: {}", speech::text(reply)))?));
+            let number = workload::text(reply).trim_start_matches(':').trim_end().parse();
+            self.id = Some(ClientId(number.map_err(|_| format!("CLIENT ID: {}", workload::text(reply)))?));
             return Ok(());
         };
         if reply.starts_with(b"-OOM") && !oracle.memory.may_refuse(moment) {
-            return Err(format!("client {}: there is memory for {}", id.0, speech::shown(&command.words)));
+            return Err(format!("client {}: there is memory for {}", id.0, workload::shown(&command.words)));
         }
         oracle.check_error(&command.words, moment, reply)?;
-        if speech::is_refusal(reply) {
+        if workload::is_refusal(reply) {
             // If the command ran anyway, the check when the clients rest reports it. A transaction with a refused command does
             // not run.
             if command.does == Does::Runs {
@@ -304,8 +304,8 @@ impl Client {
             return Ok(());
         }
         if command.does == Does::Echoes {
-            let is_right = speech::bulk(reply) == Some(&command.words[1]);
-            return if is_right { Ok(()) } else { Err(format!("client {}: ECHO is answered {}", id.0, speech::text(reply))) };
+            let is_right = workload::bulk(reply) == Some(&command.words[1]);
+            return if is_right { Ok(()) } else { Err(format!("client {}: ECHO is answered {}", id.0, workload::text(reply))) };
         }
         self.confirmations = self.heard.confirmations(&command);
         let confirmation = self.confirmations.pop_front().map(Expected::Reply);
@@ -318,7 +318,7 @@ impl Client {
             oracle.caches.clear(id);
         }
         if command.does == Does::Pauses {
-            let length: i64 = speech::text(&command.words[2]).parse().expect("a time");
+            let length: i64 = workload::text(&command.words[2]).parse().expect("a time");
             oracle.is_paused(at + length);
         }
         if command.does == Does::Publishes {
@@ -340,14 +340,14 @@ impl Client {
         if matches!(reply, b"*-1\r\n" | b"_\r\n") {
             return Ok(());
         }
-        let shown = || queued.iter().map(|command| speech::shown(&command.words)).collect::<Vec<_>>().join("; ");
-        let Some(replies) = speech::items(reply).filter(|replies| replies.len() == queued.len()) else {
-            return Err(format!("client {}: EXEC of {} is answered {}", id.0, shown(), speech::text(reply)));
+        let shown = || queued.iter().map(|command| workload::shown(&command.words)).collect::<Vec<_>>().join("; ");
+        let Some(replies) = workload::items(reply).filter(|replies| replies.len() == queued.len()) else {
+            return Err(format!("client {}: EXEC of {} is answered {}", id.0, shown(), workload::text(reply)));
         };
         for (command, reply) in queued.iter().zip(replies) {
             oracle.check_error(&command.words, sent, &reply)?;
             // A script can still be refused when EXEC reaches it. If it ran anyway, the check when the clients rest reports it.
-            if command.does == Does::RunsScript && speech::is_refusal(&reply) {
+            if command.does == Does::RunsScript && workload::is_refusal(&reply) {
                 continue;
             }
             let expected = oracle.expected(id, &command.words, &self.heard);
@@ -371,6 +371,6 @@ fn check(id: ClientId, words: &[Vec<u8>], reply: &[u8], expected: &Expected) -> 
     if expected.is(reply) {
         return Ok(());
     }
-    let (command, reply) = (speech::shown(words), speech::text(reply));
+    let (command, reply) = (workload::shown(words), workload::text(reply));
     Err(format!("client {}: {command}\n  is answered  {reply}\n  instead of   {expected}", id.0))
 }

@@ -1,6 +1,6 @@
 //! The replies that the oracle accepts for a command.
 
-use super::speech;
+use super::workload;
 
 /// The expected reply to a client's command.
 pub enum Expected {
@@ -31,12 +31,12 @@ impl Expected {
             Expected::Reply(expected) => expected == reply,
             Expected::Unordered(expected) => sorted_lines(expected) == sorted_lines(reply),
             Expected::Between(least, most) => {
-                speech::number(reply).is_some_and(|count| (*least..=*most).contains(&(count as usize)))
+                workload::number(reply).is_some_and(|count| (*least..=*most).contains(&(count as usize)))
             }
             Expected::Waits => is_null || reply.starts_with(b"-UNBLOCKED"),
             Expected::Null => is_null,
             Expected::OrKilled(expected) => expected.is(reply) || reply.starts_with(b"-ERR Script killed"),
-            Expected::Success => !reply.starts_with(b"-") || speech::is_not_saved(reply),
+            Expected::Success => !reply.starts_with(b"-") || workload::is_not_saved(reply),
             Expected::Anything => true,
             Expected::Nothing => false,
         }
@@ -52,7 +52,7 @@ fn sorted_lines(reply: &[u8]) -> Vec<&[u8]> {
 impl std::fmt::Display for Expected {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Expected::Reply(reply) | Expected::Unordered(reply) => out.write_str(&speech::text(reply)),
+            Expected::Reply(reply) | Expected::Unordered(reply) => out.write_str(&workload::text(reply)),
             Expected::Between(least, most) => write!(out, "{least} to {most}"),
             Expected::OrKilled(expected) => expected.fmt(out),
             Expected::Waits => out.write_str("nothing, as it waits"),

@@ -6,7 +6,7 @@
 
 use super::random::Random;
 use super::session::{Does, Replies, Session};
-use super::speech::{SCRIPT, SHEBANG, some};
+use super::workload::{SCRIPT, SHEBANG, some};
 
 type Line = (&'static str, Does);
 

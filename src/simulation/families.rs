@@ -1,7 +1,7 @@
 //! Additional commands on keys, by family, beyond those that all simulations draw from. Each simulation picks a few families, so
 //! that their commands interact.
 //!
-//! Placeholders for keys and values are as in [`speech`](super::speech). Commands that pick random elements are asked for all of
+//! Placeholders for keys and values are as in [`workload`](super::workload). Commands that pick random elements are asked for all of
 //! them.
 
 use kvshard::types::TYPES;

@@ -3,7 +3,7 @@
 //!
 //! The node's production code runs, each thread as a [coroutine](crate::coroutines). The simulation decides which thread runs next,
 //! which bytes arrive, when disk operations complete, and what time it is ([`kernel`], [`disk`]). Clients send random commands
-//! ([`client`], [`speech`]). An [`oracle`] knows the correct replies, and the [`history`] knows which writes a crash may lose.
+//! ([`client`], [`workload`]). An [`oracle`] knows the correct replies, and the [`history`] knows which writes a crash may lose.
 //!
 //! The histories of a [`fleet`] run the same nodes with simpler clients and more data: slow replicas, and clusters.
 //!
@@ -35,15 +35,15 @@ mod runs;
 mod scan;
 mod scripts;
 mod session;
-mod speech;
 mod state;
 mod tls;
 mod traffic;
 mod watch;
+mod workload;
 
 use crate::config::Config;
 use crate::config::values::AppendFsync;
-use crate::core::witness;
+use crate::core::trace;
 use crate::coroutines::{self, Wait};
 use crate::observe::{clock, story};
 use crate::wait;
@@ -56,11 +56,11 @@ use oracle::Oracle;
 use random::Random;
 use replica::Replica;
 use runs::{Plan, Tally};
-use speech::{Grammar, key_name};
 use state::State;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
+use workload::{Grammar, key_name};
 
 /// How long a client may wait for a reply that is due, in simulated time.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -132,7 +132,7 @@ impl Simulation {
         let grammar = Grammar::new(&mut Random::new(plan.grammar), config.appendonly && !plan.disk_fails, extras);
         let oracle = Rc::new(RefCell::new(Oracle::new(&config)));
         let sees = oracle.clone();
-        witness::set(Some(Box::new(move |event| sees.borrow_mut().see(event))));
+        trace::set(Some(Box::new(move |event| sees.borrow_mut().see(event))));
         let clients = (0..plan.clients).map(|_| Client::default()).collect();
         Simulation {
             plan,
@@ -172,7 +172,7 @@ impl Simulation {
         self.oracle.borrow_mut().goes_by(&self.config);
         self.full_syncs = None;
         self.life = Some(Life::begin(&self.world, self.config.clone(), cores));
-        self.life().is_witnessed = true;
+        self.life().is_traced = true;
     }
 
     /// Restarts the node from the files on disk. The oracle does not know yet which data set it loads.
@@ -318,7 +318,7 @@ impl Simulation {
         // These commands are refused when memory is full, and change nothing.
         let lines = ["LPUSHX none1 1", "LPUSHX none2 1", "LPUSHX none3 1", "LMOVE none1 none2 LEFT RIGHT"].map(str::to_owned);
         // After a disk fault the node may refuse writes for a while longer.
-        self.ask_until(&self.world.clone(), &lines, |reply| !speech::is_refusal(reply) || reply.starts_with(b"-OOM"))?;
+        self.ask_until(&self.world.clone(), &lines, |reply| !workload::is_refusal(reply) || reply.starts_with(b"-OOM"))?;
         let is_done = |simulation: &mut Self| !simulation.oracle.borrow().memory.is_to_evict();
         self.wait_for(is_done, |_| "the node uses more memory than it may, and does not evict".to_owned())?;
         self.outlast_allowances()?;
@@ -329,7 +329,7 @@ impl Simulation {
             return self.make_room();
         }
         match replies.iter().zip(&lines).find(|(reply, _)| reply.starts_with(b"-OOM") != is_full) {
-            Some((reply, line)) => Err(format!("{line} is answered {}; memory is full: {is_full}", speech::text(reply))),
+            Some((reply, line)) => Err(format!("{line} is answered {}; memory is full: {is_full}", workload::text(reply))),
             None => Ok(()),
         }
     }
@@ -374,13 +374,13 @@ impl Simulation {
         let (mut count, mut read) = (0, 0);
         let is_done = |_: &mut Self| {
             let socket = &world.borrow().sockets[socket];
-            while let Some(len) = speech::reply_len(&socket.to_client[read..]) {
+            while let Some(len) = workload::reply_len(&socket.to_client[read..]) {
                 (count, read) = (count + 1, read + len);
             }
             socket.is_closed || count >= lines.len()
         };
         self.wait_for(is_done, |_| format!("nobody answers {}", lines.join("; ")))?;
-        let replies = speech::replies(&world.borrow().sockets[socket].to_client);
+        let replies = workload::replies(&world.borrow().sockets[socket].to_client);
         world.borrow_mut().client_leaves(socket);
         // A CLIENT KILL from a client that has since disconnected may have closed this connection. Retry in that case.
         if replies.len() < lines.len() { self.ask(world, lines) } else { Ok(replies) }
@@ -388,7 +388,7 @@ impl Simulation {
 
     /// Repeats [`Self::ask`] until no command is refused.
     fn ask_until_heard(&mut self, world: &RefCell<World>, lines: &[String]) -> Result<Vec<Vec<u8>>, String> {
-        self.ask_until(world, lines, |reply| !speech::is_refusal(reply))
+        self.ask_until(world, lines, |reply| !workload::is_refusal(reply))
     }
 
     /// Repeats [`Self::ask`] until every reply satisfies `is_it`.
@@ -399,7 +399,7 @@ impl Simulation {
             match replies.iter().find(|reply| !is_it(reply)) {
                 None => return Ok(replies),
                 Some(reply) if clock::simulated::now() > until => {
-                    return Err(format!("{} is still answered {}", lines.join("; "), speech::text(reply)));
+                    return Err(format!("{} is still answered {}", lines.join("; "), workload::text(reply)));
                 }
                 Some(_) => self.pass_time(false)?,
             }
@@ -410,18 +410,18 @@ impl Simulation {
     fn data_set(&mut self, world: &RefCell<World>) -> Result<(Vec<State>, Vec<Dump>), String> {
         let each = |(db, key): (usize, &str)| [format!("SELECT {db}"), format!("PEXPIRETIME {key}"), format!("DUMP {key}")];
         let of_libraries = self.plan.has_extras.then(|| "FUNCTION DUMP".to_owned());
-        let lines: Vec<String> = speech::all_keys().flat_map(each).chain(of_libraries).collect();
+        let lines: Vec<String> = workload::all_keys().flat_map(each).chain(of_libraries).collect();
         let since = clock::wall_ms();
         let replies = self.ask_until_heard(world, &lines)?;
-        let of_keys = replies.chunks_exact(3).map(|replies| match (speech::number(&replies[1]), speech::bulk(&replies[2])) {
+        let of_keys = replies.chunks_exact(3).map(|replies| match (workload::number(&replies[1]), workload::bulk(&replies[2])) {
             (Some(-2), _) | (_, None) => (State::default(), None),
             (expiry, Some(dump)) => (State::of_dump(dump, expiry.filter(|&expiry| expiry >= 0)), Some(dump.to_vec())),
         });
         let (mut states, dumps): (Vec<State>, Vec<Dump>) = of_keys.unzip();
-        let codes = replies.get(3 * states.len()).map(|reply| read_payload(speech::bulk(reply).unwrap_or_default()));
+        let codes = replies.get(3 * states.len()).map(|reply| read_payload(workload::bulk(reply).unwrap_or_default()));
         let codes = codes.transpose().map_err(|why| format!("the reply to FUNCTION DUMP is unreadable: {why:?}"))?;
         states.push(State::of_libraries(codes.iter().flatten().map(Vec::as_slice)));
-        match states.iter().zip(speech::all_keys()).find(|(state, _)| state.expiry.is_some_and(|expiry| expiry < since)) {
+        match states.iter().zip(workload::all_keys()).find(|(state, _)| state.expiry.is_some_and(|expiry| expiry < since)) {
             Some((state, (db, key))) => Err(format!("{key} in database {db} is shown after its time: {state:?}")),
             None => Ok((states, dumps)),
         }
@@ -447,7 +447,7 @@ impl Simulation {
             !socket.to_client.is_empty() || (socket.is_closed && !is_heard)
         };
         let has_ended = |simulation: &mut Self| simulation.life().end().is_some() || is_refused(simulation);
-        let reply = |simulation: &Self| speech::text(&simulation.world.borrow().sockets[socket].to_client);
+        let reply = |simulation: &Self| workload::text(&simulation.world.borrow().sockets[socket].to_client);
         let why = |simulation: &Self| format!("SHUTDOWN does not end the node: {}", reply(simulation));
         // Clients keep sending: writes acknowledged up to the shutdown must be durable too.
         let until = self.steps + random.below(1000) as u64;
@@ -535,7 +535,7 @@ impl Simulation {
 
 /// Removes the simulation's hooks from the current thread.
 fn leave() {
-    witness::set(None);
+    trace::set(None);
     wait::simulated::set(None);
     clock::simulated::set(None);
     clock::simulated::preempt_one_in(0);
@@ -543,7 +543,7 @@ fn leave() {
 
 fn config(world: &mut World) -> Config {
     let random = &mut world.random;
-    let mut config = Config { databases: speech::DATABASES as u32, port: 0, ..Config::default() };
+    let mut config = Config { databases: workload::DATABASES as u32, port: 0, ..Config::default() };
     config.enable_debug_command = crate::config::values::ProtectedAction::Yes;
     let mut set = |name: &str, value: &str| {
         let context = crate::config::SetContext::default();

@@ -10,7 +10,7 @@ use crate::core::Core;
 use crate::core::registry::Registry;
 use crate::core::session::Session;
 use crate::core::shared::Node;
-use crate::core::witness;
+use crate::core::trace;
 use crate::coroutines::node::{Started, Surroundings, listen, start};
 use crate::coroutines::{self, Thread, Wait, pause};
 use crate::dispatch::Engine;
@@ -64,7 +64,7 @@ pub struct Life {
     pub has_sent_scripts: Vec<bool>,
     cores: usize,
     /// Whether clients talk to this node. If so, its shards report what they do to the oracle.
-    pub is_witnessed: bool,
+    pub is_traced: bool,
     /// The offset added to this node's thread numbers in stories.
     first_actor: usize,
     /// A thread that is not scheduled while any other is runnable.
@@ -108,7 +108,7 @@ impl Life {
             wakes,
             has_sent_scripts,
             cores,
-            is_witnessed: false,
+            is_traced: false,
             first_actor,
             starved: None,
             folder,
@@ -175,15 +175,15 @@ impl Life {
             // Cores open no files.
             coroutines::enter(&self.folder);
         }
-        let oracle = if self.is_witnessed { None } else { witness::set(None) };
+        let oracle = if self.is_traced { None } else { trace::set(None) };
         story::acts(Some(self.first_actor + thread));
         self.threads[thread].run();
         story::acts(None);
-        if let Some(has) = witness::HAS_SENT_SCRIPTS.take() {
+        if let Some(has) = trace::HAS_SENT_SCRIPTS.take() {
             self.has_sent_scripts[thread] = has;
         }
-        if !self.is_witnessed {
-            witness::set(oracle);
+        if !self.is_traced {
+            trace::set(oracle);
         }
         if thread < self.cores && self.threads[..self.cores].iter().all(Thread::has_ended) {
             self.node.persistence.give_up.store(true, Ordering::Relaxed);
@@ -255,9 +255,9 @@ impl Drop for Life {
     /// Simulates killing the process.
     fn drop(&mut self) {
         coroutines::enter(&self.folder);
-        let oracle = witness::set(None);
+        let oracle = trace::set(None);
         self.threads.clear();
-        witness::set(oracle);
+        trace::set(oracle);
     }
 }
 

@@ -4,7 +4,7 @@
 //! The differential tests check that shard against redis-server. So any deviation caused by a core, a multi-shard operation, a
 //! wait or a restart shows up as a different reply or data set.
 
-mod pieces;
+mod fragments;
 
 use super::caches::{self, Caches, Read};
 use super::channels::Channels;
@@ -14,13 +14,13 @@ use super::memory::{self, Memory};
 use super::order::Order;
 use super::scripts::ScriptErrors;
 use super::session::{Command, Does, Session as Known};
-use super::speech::{self, KEYS, LIBRARIES, is_key};
 use super::state::State;
+use super::workload::{self, KEYS, LIBRARIES, is_key};
 use super::{extras, families, scan};
 use crate::config::Config;
 use crate::core::session::Session;
 use crate::core::shared::shard_settings;
-use crate::core::witness::{Event, ExpiredFields, ScriptId};
+use crate::core::trace::{Event, ExpiredFields, ScriptId};
 use crate::dispatch::keys;
 use crate::observe::{clock, story};
 use kvshard::command::ArgsBuf;
@@ -75,8 +75,8 @@ pub struct Oracle {
     expired: Vec<(usize, Box<[u8]>)>,
     /// Like `expired`, for hash fields.
     expired_fields: Vec<ExpiredFields>,
-    /// The commands that are under way in pieces, by operation and step.
-    in_pieces: BTreeMap<(u64, u32), pieces::InPieces>,
+    /// The commands that are under way in fragments, by transaction and step.
+    in_fragments: BTreeMap<(u64, u32), fragments::InFragments>,
     order: Order,
     /// The client whose script's commands are being run.
     in_turn: Option<ScriptId>,
@@ -134,15 +134,15 @@ struct Ran {
     resp3: bool,
     /// The value of [`Oracle::commands`] when it ran.
     moment: u64,
-    /// For a command in pieces: its operation and step, and the moment for each key whose piece has run.
+    /// For a command in fragments: its transaction and step, and the moment for each key whose fragment has run.
     step: Option<(u64, u32)>,
     moments: Vec<(Vec<u8>, u64)>,
 }
 
 impl Ran {
     fn moment_on(&self, key: &[u8]) -> u64 {
-        let of_piece = || self.moments.iter().find(|(of, _)| of == key).map_or(u64::MAX, |(_, moment)| *moment);
-        if self.step.is_some() { of_piece() } else { self.moment }
+        let of_fragment = || self.moments.iter().find(|(of, _)| of == key).map_or(u64::MAX, |(_, moment)| *moment);
+        if self.step.is_some() { of_fragment() } else { self.moment }
     }
 }
 
@@ -177,7 +177,7 @@ impl Oracle {
             changes: Changes::default(),
             expired: Vec::new(),
             expired_fields: Vec::new(),
-            in_pieces: BTreeMap::new(),
+            in_fragments: BTreeMap::new(),
             order: Order::default(),
             in_turn: None,
             of_scripts: Vec::new(),
@@ -208,12 +208,12 @@ impl Oracle {
         let _of_the_load = self.shard.take_events();
         self.expired.clear();
         self.expired_fields.clear();
-        (self.in_pieces, self.order) = Default::default();
+        (self.in_fragments, self.order) = Default::default();
         (self.in_turn, self.of_scripts) = (None, Vec::new());
         self.ran.clear();
         self.blocks.clear();
         self.resting_blocks.clear();
-        let states = speech::all_keys().map(|(db, key)| self.state(db, key)).chain([self.libraries.clone()]).collect();
+        let states = workload::all_keys().map(|(db, key)| self.state(db, key)).chain([self.libraries.clone()]).collect();
         self.history = History::new(states);
     }
 
@@ -286,11 +286,11 @@ impl Oracle {
             Event::Command { session, command, args, now, again } => {
                 self.run(Request { may_block: true, ..session.request(command, args, now) }, again);
             }
-            Event::Split { operation, first_step, session, commands, hasher } => {
-                self.split((operation, first_step), session, commands, hasher)
+            Event::Split { txn_id, first_step, session, commands, hasher } => {
+                self.split((txn_id, first_step), session, commands, hasher)
             }
-            Event::Piece { operation, step, shard, now } => self.run_piece((operation, step), shard, now),
-            Event::SplitEnds { operation, is_void } => self.end_split(operation, is_void),
+            Event::Fragment { txn_id, step, shard, now } => self.run_fragment((txn_id, step), shard, now),
+            Event::SplitEnds { txn_id, is_void } => self.end_split(txn_id, is_void),
             Event::Script { script, session, args } => self.script_has_ended(script, session, args),
             Event::Busy { core, is_busy } => self.script_errors.set_busy(core, is_busy, self.channels.moment),
             Event::Kill => self.script_errors.kill(self.channels.moment),
@@ -338,7 +338,7 @@ impl Oracle {
             Event::ScriptTurn { script, rests } => self.in_turn = (!rests).then_some(script),
             Event::ScriptBreaksOff { script, undone: true } => self.of_scripts.retain(|(of, ..)| *of != script),
             Event::ScriptBreaksOff { script, undone: false } => _ = self.take_over_script(script),
-            Event::Lent { core, ticket, entries } => self.memory.lent(core, ticket, entries),
+            Event::Granted { core, ticket, entries } => self.memory.lent(core, ticket, entries),
             Event::Turn { core, under_way, shard } => {
                 // The first turn since the clients have come to rest.
                 if self.under_way.insert(core, under_way).is_none() {
@@ -442,7 +442,7 @@ impl Oracle {
             return;
         }
         let (db, key) = (fields.db, self.shard.hasher.key(&fields.key));
-        let shown = format!("{} in database {db} loses the fields {}", speech::text(key.bytes), speech::shown(&fields.names));
+        let shown = format!("{} in database {db} loses the fields {}", workload::text(key.bytes), workload::shown(&fields.names));
         story::note(|| shown.clone());
         let has_expired = |name: &Vec<u8>| match self.shard.dbs()[db].value(&key) {
             Some(Value::Hash(hash)) => is_past(hash.time_of(name).flatten(), clock::wall_ms()),
@@ -454,7 +454,7 @@ impl Oracle {
         self.remove_fields(&fields);
         let events = self.shard.take_events();
         self.publish(events);
-        self.note_removal(db, key.bytes, self.state(db, &speech::text(key.bytes)));
+        self.note_removal(db, key.bytes, self.state(db, &workload::text(key.bytes)));
     }
 
     fn remove_fields(&mut self, ExpiredFields { db, key, names }: &ExpiredFields) {
@@ -465,7 +465,7 @@ impl Oracle {
 
     /// Records in the history that a key, or a part of it, was removed. `left` is the key's remaining state.
     fn note_removal(&mut self, db: usize, key: &[u8], left: State) {
-        let at = speech::index_of(db, key).expect("a key of the simulation");
+        let at = workload::index_of(db, key).expect("a key of the simulation");
         self.groups += 1;
         let what = format!("{} is removed", String::from_utf8_lossy(key));
         let effect = Effect { group: self.groups, keys: 1 << at, is_answered: false, is_blind: false, what };
@@ -549,7 +549,7 @@ impl Oracle {
 
     /// Checks that a finished script ran the commands it was given, applies them, and records its expected reply.
     fn script_has_ended(&mut self, script: ScriptId, session: Session, args: Args<'_>) {
-        let (client, wanted) = (session.client, speech::commands_of_script(args));
+        let (client, wanted) = (session.client, workload::commands_of_script(args));
         let steps = self.of_scripts.iter().filter(|(of, _)| *of == script);
         let ran = steps.filter_map(|(_, step)| if let Step::Command { args, .. } = step { Some(args.args()) } else { None });
         let ran: Vec<Vec<&[u8]>> = ran.map(|args| args.iter().collect()).collect();
@@ -567,7 +567,7 @@ impl Oracle {
         });
         let (replies, effect) = self.take_over_script(script);
         let head = format!("*{}\r\n", replies.len()).into_bytes();
-        let replies = replies.iter().flat_map(|reply| speech::as_of_script(reply, session.resp3));
+        let replies = replies.iter().flat_map(|reply| workload::as_of_script(reply, session.resp3));
         let reply = if is_whole { head.into_iter().chain(replies).collect() } else { Vec::new() };
         let (reply, args) = (Some(reply), args.to_buf());
         self.commands += 1;
@@ -609,7 +609,7 @@ impl Oracle {
         self.publish(events);
         // The data set comparison sends these for every key, so leave them out of the story.
         if !matches!(&args[0], b"DUMP" | b"PEXPIRETIME") {
-            story::note(|| format!("client {} in database {db}: {} -> {}", client.0, shown(args), speech::text(reply)));
+            story::note(|| format!("client {} in database {db}: {} -> {}", client.0, shown(args), workload::text(reply)));
         }
         changes.then(|| self.note_effect(client, db, command, args))
     }
@@ -617,10 +617,10 @@ impl Oracle {
     fn note_effect(&mut self, client: ClientId, db: usize, command: &ShardCommand, args: Args<'_>) -> usize {
         let named: HashSet<&[u8]> = args.iter().skip(1).collect();
         let concerns_all = !KEYS.iter().any(|key| named.contains(key.as_bytes()));
-        let touched = speech::all_keys().enumerate().filter(|(_, (_, key))| concerns_all || named.contains(key.as_bytes()));
+        let touched = workload::all_keys().enumerate().filter(|(_, (_, key))| concerns_all || named.contains(key.as_bytes()));
         let states: Vec<(usize, State)> = touched.map(|(at, (db, key))| (at, self.state(db, key))).collect();
         // A blind write counts as changing its keys, even if their values stay the same.
-        let is_written = |key: usize| command.spec.blind && speech::all_keys().nth(key).is_some_and(|(of, _)| of == db);
+        let is_written = |key: usize| command.spec.blind && workload::all_keys().nth(key).is_some_and(|(of, _)| of == db);
         let changed = states.iter().filter(|(key, state)| is_written(*key) || self.history.latest(*key) != state);
         let keys = changed.fold(0, |all, (key, _)| all | 1 << key);
         self.record(client, keys, command.spec.blind, args, states)
@@ -646,12 +646,12 @@ impl Oracle {
 
     /// The keys that have not been removed, whether their time has run out or not.
     pub fn present(&self) -> Vec<bool> {
-        speech::all_keys().map(|(db, key)| self.shard.dbs()[db].contains(&self.shard.hasher.key(key.as_bytes()))).collect()
+        workload::all_keys().map(|(db, key)| self.shard.dbs()[db].contains(&self.shard.hasher.key(key.as_bytes()))).collect()
     }
 
     /// Returns the expected reply to the command `args`, whose reply the client is reading, and marks the command as answered.
     pub fn expected(&mut self, client: ClientId, args: &[Vec<u8>], session: &Known) -> Expected {
-        if speech::is_the_nodes(args) {
+        if workload::is_the_nodes(args) {
             return if extras::is_unpredictable(args) { Expected::Anything } else { Expected::Success };
         }
         let Some(ran) = self.ran.get_mut(&client) else { return Expected::Nothing };
@@ -666,14 +666,14 @@ impl Oracle {
         // A script whose commands were refused has not touched their keys.
         let is_whole = |ran: &&Ran| ran.reply.as_ref().is_none_or(|reply| !reply.is_empty());
         if let Some(earlier) = ran.iter().filter(is_whole).find(is_earlier) {
-            let (earlier, later) = (shown(earlier.args.args()), speech::shown(args));
+            let (earlier, later) = (shown(earlier.args.args()), workload::shown(args));
             self.faults.push(format!("client {}: {earlier} has run before {later}, and was sent after it", client.0));
         }
         let Some(Ran { reply, effect, living, reads, is_unsure, is_killable, db, resp3, .. }) = ran.remove(at) else {
             return Expected::Nothing;
         };
         if (db, resp3) != (session.db, session.resp3) {
-            let command = speech::shown(args);
+            let command = workload::shown(args);
             self.faults
                 .push(format!("client {}: {command} has run in database {db}, RESP3 {resp3}, instead of {session:?}", client.0));
         }
@@ -684,7 +684,9 @@ impl Oracle {
             self.caches.fill(client, reads);
         }
         let expected = match reply {
-            Some(reply) if args[0] == b"DBSIZE" => Expected::Between(living, speech::number(&reply).unwrap_or_default() as usize),
+            Some(reply) if args[0] == b"DBSIZE" => {
+                Expected::Between(living, workload::number(&reply).unwrap_or_default() as usize)
+            }
             Some(_) if is_unsure || extras::is_unpredictable(args) => Expected::Anything,
             Some(reply) if reply.is_empty() => Expected::Success,
             Some(reply) if args.iter().any(|word| families::is_unordered(word)) => Expected::Unordered(reply),
@@ -712,7 +714,7 @@ impl Oracle {
         }
         let now = clock::wall_ms();
         let is_past = |&(db, key): &(usize, &str)| self.shard.is_overdue(db, &self.shard.hasher.key(key.as_bytes()), now);
-        if let Some((db, key)) = speech::all_keys().find(is_past).filter(|_| !self.changes.expiry) {
+        if let Some((db, key)) = workload::all_keys().find(is_past).filter(|_| !self.changes.expiry) {
             return Some(format!("{key} in database {db} lives on after its time"));
         }
         let (core, left) = self.under_way.iter().find(|(_, under_way)| !under_way.is_empty())?;
@@ -721,7 +723,7 @@ impl Oracle {
 
     /// Loads the node's data set into the oracle, after it has been checked.
     pub fn take_over(&mut self, states: &[State], dumps: Vec<Option<Vec<u8>>>) -> Result<(), String> {
-        for (((db, key), state), dump) in speech::all_keys().zip(states).zip(dumps) {
+        for (((db, key), state), dump) in workload::all_keys().zip(states).zip(dumps) {
             let expiry = state.expiry.unwrap_or(0).to_string();
             let args: Vec<&[u8]> = match &dump {
                 None => vec![b"DEL", key.as_bytes()],
@@ -735,7 +737,7 @@ impl Oracle {
             if taken != *state {
                 return Err(format!(
                     "DUMP of {key} in database {db} is not what the key has: {state:?}, {taken:?}: {}",
-                    speech::text(&reply)
+                    workload::text(&reply)
                 ));
             }
         }
@@ -769,5 +771,5 @@ pub fn command_of(name: &[u8]) -> &'static ShardCommand {
 }
 
 fn shown(args: Args<'_>) -> String {
-    speech::shown_args(args.iter())
+    workload::shown_args(args.iter())
 }

@@ -1,4 +1,4 @@
-//! Checks that transactions whose pieces run at different moments still have a serial order.
+//! Checks that transactions whose fragments run at different moments still have a serial order.
 //!
 //! Whatever uses a key after a transaction comes after that transaction, as does whatever uses a key after that. A transaction must
 //! never come after one that comes after it. Sets of keys are bit sets.
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 #[derive(Default)]
 pub struct Order {
-    /// The transactions that may have pieces left.
+    /// The transactions that may have fragments left.
     open: BTreeMap<usize, Followers>,
     /// The keys that each transaction has used since the oldest open one began.
     used: HashMap<usize, u64>,

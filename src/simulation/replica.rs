@@ -94,8 +94,8 @@ impl Replica {
         std::mem::swap(&mut self.config, config);
         (self.config.replicaof, config.replicaof) = (address(world.borrow().port), None);
         self.is_astray = false;
-        for (life, is_witnessed) in [(&mut self.life, false), (life, true)] {
-            life.as_mut().expect("both run").is_witnessed = is_witnessed;
+        for (life, is_traced) in [(&mut self.life, false), (life, true)] {
+            life.as_mut().expect("both run").is_traced = is_traced;
         }
     }
 

@@ -115,7 +115,7 @@ impl Simulation {
         self.gather_replicas()?;
         let before = self.oracle.borrow().present();
         let info = self.ask(&self.world.clone(), &["INFO replication".to_owned()])?;
-        let offset = speech::field(&info[0], "master_repl_offset");
+        let offset = workload::field(&info[0], "master_repl_offset");
         for at in 0..self.replicas.len() {
             let state = |simulation: &Self| simulation.replicas.iter().map(Replica::shown).collect::<Vec<_>>().join("\n");
             let has_all = |simulation: &mut Self| {
@@ -261,11 +261,11 @@ impl Simulation {
     /// Checks that a replica keeps each key, even an expired one, until its primary removes it. The replica must have every key
     /// that the oracle still has, and none that was absent `before`.
     fn compare_present(&mut self, replica: &RefCell<World>, before: &[bool]) -> Result<(), String> {
-        let lines = speech::all_keys().flat_map(|(db, key)| [format!("SELECT {db}"), format!("DEBUG DIGEST-VALUE {key}")]);
+        let lines = workload::all_keys().flat_map(|(db, key)| [format!("SELECT {db}"), format!("DEBUG DIGEST-VALUE {key}")]);
         let replies = self.ask(replica, &lines.collect::<Vec<_>>())?;
         let now = self.oracle.borrow().present();
-        for (at, ((db, key), reply)) in speech::all_keys().zip(replies.chunks(2)).enumerate() {
-            let is_there = !speech::text(&reply[1]).contains(&"0".repeat(40));
+        for (at, ((db, key), reply)) in workload::all_keys().zip(replies.chunks(2)).enumerate() {
+            let is_there = !workload::text(&reply[1]).contains(&"0".repeat(40));
             if is_there && !before[at] || !is_there && now[at] {
                 return Err(format!("{key} in database {db} is there: {is_there}; its primary has it: {}", now[at]));
             }

@@ -3,7 +3,7 @@
 use super::disk::Fault;
 use super::kernel::World;
 use super::random::Random;
-use super::speech::Grammar;
+use super::workload::Grammar;
 use super::{End, Simulation};
 use crate::config::values::AppendFsync;
 use crate::observe::{clock, story};

@@ -3,8 +3,8 @@
 
 use super::history::History;
 use super::session::{Command, Does};
-use super::speech;
 use super::state::State;
+use super::workload;
 use crate::observe::clock;
 use kvshard::Args;
 
@@ -27,10 +27,10 @@ impl Iteration {
 
     /// Takes the reply to a call that has run in database `db`. `None`: the iteration is over.
     pub fn answered(mut self, db: usize, reply: &[u8], history: &History) -> Result<Option<Iteration>, String> {
-        let parts = speech::items(reply).unwrap_or_default();
-        let [cursor, keys] = &parts[..] else { return Err(format!("SCAN is answered {}", speech::text(reply))) };
-        self.cursor = speech::text(speech::bulk(cursor).unwrap_or_default());
-        self.found.extend(speech::items(keys).iter().flatten().filter_map(|key| speech::bulk(key)).map(<[u8]>::to_vec));
+        let parts = workload::items(reply).unwrap_or_default();
+        let [cursor, keys] = &parts[..] else { return Err(format!("SCAN is answered {}", workload::text(reply))) };
+        self.cursor = workload::text(workload::bulk(cursor).unwrap_or_default());
+        self.found.extend(workload::items(keys).iter().flatten().filter_map(|key| workload::bulk(key)).map(<[u8]>::to_vec));
         match () {
             () if db != self.db => Ok(None),
             () if self.cursor == "0" => self.check(history).map(|()| None),
@@ -39,7 +39,7 @@ impl Iteration {
     }
 
     fn check(&self, history: &History) -> Result<(), String> {
-        for (at, (db, key)) in speech::all_keys().enumerate().filter(|(_, (db, _))| *db == self.db) {
+        for (at, (db, key)) in workload::all_keys().enumerate().filter(|(_, (db, _))| *db == self.db) {
             let (is_found, mut states) = (self.found.iter().any(|found| found == key.as_bytes()), history.since(at, self.began));
             let is_right = match is_found {
                 true => states.any(|state| *state != State::default()),

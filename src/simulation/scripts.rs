@@ -1,6 +1,6 @@
 //! Errors that scripts and functions cause. A client may get one only if its cause existed after the command was sent.
 
-use super::speech;
+use super::workload;
 use kvshard::ShardId;
 use std::collections::BTreeSet;
 
@@ -40,7 +40,7 @@ impl ScriptErrors {
         let busy = if words.get(1).is_some_and(|word| word == b"KILL") { LASTS } else { self.busy };
         let causes = [("BUSY ", busy), ("ERR Script killed", self.killed), ("ERR Function not found", self.no_library)];
         if causes.iter().any(|(start, last)| error.starts_with(start.as_bytes()) && *last < Some(sent)) {
-            return Err(format!("an error without a cause: {} for {}", speech::text(reply), speech::shown(words)));
+            return Err(format!("an error without a cause: {} for {}", workload::text(reply), workload::shown(words)));
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The client's model of its connection state, and of how its commands change that state.
 
-use super::speech;
+use super::workload;
 use std::collections::VecDeque;
 
 pub type Words = Vec<Vec<u8>>;
@@ -118,7 +118,7 @@ impl Session {
         match command.does {
             Does::Begins => self.queued = Some(Vec::new()),
             Does::Runs | Does::Discards => self.queued = None,
-            Does::Selects => self.db = speech::text(&command.words[1]).parse().expect("a database"),
+            Does::Selects => self.db = workload::text(&command.words[1]).parse().expect("a database"),
             Does::Speaks { resp3 } => self.resp3 = resp3,
             Does::Replies(replies) => self.replies = replies,
             Does::Tracks => self.tracks = true,
@@ -161,14 +161,14 @@ impl Session {
             _ => return VecDeque::new(),
         };
         let mut then = Session { subscriptions: self.subscriptions.clone(), ..Session::default() };
-        let (head, word) = (if self.resp3 { '>' } else { '*' }, speech::text(&command.words[0]).to_lowercase());
+        let (head, word) = (if self.resp3 { '>' } else { '*' }, workload::text(&command.words[0]).to_lowercase());
         let mut confirmation = |name: Option<&Vec<u8>>| {
             if let Some(name) = name {
                 then.subscribe(kind, name, begins);
             }
             let count = then.subscriptions.iter().filter(|(other, _)| (*other == Kind::Shard) == (kind == Kind::Shard)).count();
             let null = if self.resp3 { "_".to_owned() } else { "$-1".to_owned() };
-            let name = name.map_or(null, |name| format!("${}\r\n{}", name.len(), speech::text(name)));
+            let name = name.map_or(null, |name| format!("${}\r\n{}", name.len(), workload::text(name)));
             format!("{head}3\r\n${}\r\n{word}\r\n{name}\r\n:{count}\r\n", word.len()).into_bytes()
         };
         let names = self.named(kind, command);

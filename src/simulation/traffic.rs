@@ -2,7 +2,7 @@
 
 use super::node::Life;
 use super::runs::scripted;
-use super::{Simulation, speech};
+use super::{Simulation, workload};
 
 const CORES: [usize; 4] = [2, 8, 32, 64];
 /// Commands that each client sends at once. Each core has one client.
@@ -24,7 +24,7 @@ impl Simulation {
     }
 
     fn counters(&mut self) -> Result<[f64; COUNTERS.len()], String> {
-        self.info("stats").map(|info| COUNTERS.map(|name| speech::field(&info, name) as f64))
+        self.info("stats").map(|info| COUNTERS.map(|name| workload::field(&info, name) as f64))
     }
 
     /// Runs a pipeline of `line` on each core. Each `?` becomes a key of its own.
@@ -47,7 +47,7 @@ impl Simulation {
         }
         let is_answered = |simulation: &mut Self| {
             let world = simulation.world.borrow();
-            sockets.iter().all(|&socket| speech::replies(&world.sockets[socket].to_client).len() == PIPELINE)
+            sockets.iter().all(|&socket| workload::replies(&world.sockets[socket].to_client).len() == PIPELINE)
         };
         self.wait_for(is_answered, |_| format!("nobody answers {line}"))?;
         // Asking for the counters takes messages too.

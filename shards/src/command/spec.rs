@@ -44,7 +44,7 @@ pub struct Spec {
     /// The databases for which its user needs permission.
     pub databases: Databases,
     /// Set if the command treats each key independently, so that each shard can run it on its own keys.
-    pub pieces: Option<PerKey>,
+    pub fragments: Option<PerKey>,
     /// How the command's effect is divided when its keys are on several shards.
     pub split: Split,
     /// Whether the command is a blind write: a key's new value depends neither on other keys nor on the old value. The write may
@@ -125,7 +125,7 @@ impl Spec {
         route: Route::Keys,
         spans_databases: false,
         databases: Databases::Selected,
-        pieces: None,
+        fragments: None,
         split: Split::Values,
         blind: false,
         dynamic_keys: None,
@@ -257,7 +257,7 @@ pub type FindKeysBy = fn(Args<'_>, &mut Vec<KeyUse>) -> Result<(), InvalidKeys>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Route {
     /// The shards of its keys. If that is one shard the command runs there. If there are several, their entries are locked and
-    /// lent to one core, or each shard runs its piece ([`Spec::pieces`]).
+    /// granted to one core, or each shard runs its fragment ([`Spec::fragments`]).
     Keys,
     /// Every shard runs the command on all its keys. [`Merge`] says how their replies are combined.
     AllShards(Merge),
@@ -267,8 +267,8 @@ pub enum Route {
     Node,
 }
 
-/// How a command falls into pieces. A shard's piece is the same command with that shard's keys. No piece may fail, and the reply
-/// must not depend on the order of the pieces.
+/// How a command falls into fragments. A shard's fragment is the same command with that shard's keys. No fragment may fail, and the reply
+/// must not depend on the order of the fragments.
 #[derive(Clone, Copy)]
 pub struct PerKey {
     /// All arguments after the name form groups of this size, each beginning with a key.

@@ -4,11 +4,11 @@
 //! sends them in chunks of whole commands to the first core. A client without a socket runs them there, so routing and operations
 //! over several shards work as for any client.
 //!
-//! The incremental files are repaired first (see [`mend`](super::mend)), so that any program would load the same data from them:
+//! The incremental files are repaired first (see [`repair`](super::repair)), so that any program would load the same data from them:
 //! complete commands, and operations that are complete in all files. As in Redis, a base that ends unexpectedly may be truncated
 //! if no file follows it.
 
-use super::mend::{cut_tail, mend};
+use super::repair::{cut_tail, repair};
 use super::source::Source;
 use super::{LoadError, Loaded, Session, leftovers};
 use crate::config::Config;
@@ -100,7 +100,7 @@ impl Coordinator {
         let bytes = total_bytes(&place, &manifest)?;
         // Only startup needs to repair files; those of a running node are intact.
         let next_operation = match to {
-            LoadTo::Shards => mend(disk, &self.node, &config, &place, &manifest)?,
+            LoadTo::Shards => repair(disk, &self.node, &config, &place, &manifest)?,
             LoadTo::EmptiedShards | LoadTo::Beside => OperationId::default(),
         };
         let mut session = Session::begin(self, bytes, rules, to);

@@ -7,13 +7,13 @@
 //! Loading never guesses: any inconsistency stops the node, with one sentence that says what is wrong and where.
 //!
 //! Memory: a chunk of the file, a batch for each core, and [`WINDOW_BYTES`] in flight to the cores, or one record or command if
-//! that is larger. For the cost of an append-only file's annotations, see [`mend`].
+//! that is larger. For the cost of an append-only file's annotations, see [`repair`].
 
 mod aof;
 mod edits;
 mod leftovers;
-mod mend;
 mod rdb;
+mod repair;
 mod source;
 
 use super::Coordinator;
@@ -31,7 +31,7 @@ use crate::observe::{log, memory};
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::Manifest;
 use crate::persistence::spanning::OperationId;
-use crate::replication::history::{Standing, StoredStanding};
+use crate::replication::history::{Position, StoredPosition};
 use crate::wait;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kvshard::ShardId;
@@ -61,7 +61,7 @@ pub struct Loaded {
     /// The first id that no operation over several segments has used.
     pub next_operation: OperationId,
     /// The data set's position in a replication stream; `None` if the file records none.
-    pub stored: Option<Standing>,
+    pub stored: Option<Position>,
 }
 
 /// Why loading failed.
@@ -90,7 +90,7 @@ impl Coordinator {
         }
         let began = Moment::now();
         let path = config.dbfilename.path();
-        let (is_replica, stored) = (self.node.replication.is_replica(), rdb::standing_of(path));
+        let (is_replica, stored) = (self.node.replication.is_replica(), rdb::position_of(path));
         // Replicas may resume from the file's position, so every key removal and every later change must be propagated to them.
         let rules = LoadRules { keeps_expired: is_replica || stored.is_some(), ..LoadRules::default() };
         if let Some(stored) = stored
@@ -234,7 +234,7 @@ struct Session<'c> {
     told: Moment,
     delay: Delay,
     /// The replication position, as far as it has been read from the data set.
-    stored: StoredStanding,
+    stored: StoredPosition,
     /// The function libraries loaded so far, and the destination of the data set.
     functions: Functions,
     to: LoadTo,
@@ -272,7 +272,7 @@ impl<'c> Session<'c> {
             let begin = BeginLoad { rules, to, reports: sender.clone() };
             to_cores.tell(core, ToCore::Load(Load::Begin(begin)));
         }
-        let stored = StoredStanding::default();
+        let stored = StoredPosition::default();
         let functions = match to {
             LoadTo::Shards => Functions::clone(&node.functions.get()),
             LoadTo::EmptiedShards | LoadTo::Beside => Functions::default(),

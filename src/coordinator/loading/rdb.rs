@@ -7,7 +7,7 @@ use crate::coordinator::Coordinator;
 use crate::exchange::coordinator::{Load, LoadTo};
 use crate::exchange::functions::Library;
 use crate::observe::{clock, log};
-use crate::replication::history::{Standing, StoredStanding};
+use crate::replication::history::{Position, StoredPosition};
 use crossbeam_channel::{Receiver, bounded};
 use kvscript::Interpreter;
 use kvshard::ShardId;
@@ -29,7 +29,7 @@ const HUGE_STREAM_BYTES: usize = 3 << 19;
 
 impl Coordinator {
     /// Loads a standalone RDB file, and returns its replication metadata; `None` if the file does not exist.
-    pub(super) fn load_rdb(&self, path: &Path, rules: LoadRules, to: LoadTo) -> Result<Option<StoredStanding>, LoadError> {
+    pub(super) fn load_rdb(&self, path: &Path, rules: LoadRules, to: LoadTo) -> Result<Option<StoredPosition>, LoadError> {
         let mut source = match Source::open(path) {
             Ok(source) => source,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -41,7 +41,7 @@ impl Coordinator {
     }
 
     /// Loads a data set as it arrives from a primary. Keeps all of it or nothing.
-    pub(super) fn load_stream(&self, mut source: Source, rules: LoadRules, to: LoadTo) -> Result<StoredStanding, LoadError> {
+    pub(super) fn load_stream(&self, mut source: Source, rules: LoadRules, to: LoadTo) -> Result<StoredPosition, LoadError> {
         let mut session = Session::begin(self, source.len, rules, to);
         let read = session.read_rdb(&mut source).and_then(|()| session.expect_end(&mut source));
         let taken = read.and_then(|()| if to == LoadTo::Beside { session.take_beside() } else { Ok(()) });
@@ -51,14 +51,14 @@ impl Coordinator {
 }
 
 /// Reads the replication position from the fields before the file's first key. Errors are ignored here; loading reports them.
-pub(super) fn standing_of(path: &Path) -> Option<Standing> {
-    let (mut reader, mut stored) = (FileReader::new(Checksum::Off), StoredStanding::default());
+pub(super) fn position_of(path: &Path) -> Option<Position> {
+    let (mut reader, mut stored) = (FileReader::new(Checksum::Off), StoredPosition::default());
     let mut source = Source::open(path).ok()?;
     let chunk = source.next().ok()?;
     while let Ok(Some(Event::Aux { name, value })) = reader.next(chunk) {
         stored.field(&name, &value);
     }
-    stored.standing()
+    stored.position()
 }
 
 impl Session<'_> {

@@ -11,7 +11,7 @@ use crate::dispatch::txn::Transactions;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
 use crate::exchange::phase::Phase;
-use crate::exchange::replication::{Mode, Wishes};
+use crate::exchange::replication::{Mode, PendingRequests};
 use crate::observe::log;
 use crate::replication::primary::Target;
 use kvshard::Shard;
@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 
 /// Handles the peers executor's requests for a pause, a role change or a snapshot. The first core calls this every turn.
 pub fn check_replication(host: &mut Host, txns: &mut Transactions, pauses: &mut Pauses) {
-    if !host.core.node.replication.has_wishes() {
+    if !host.core.node.replication.has_pending() {
         return;
     }
     let node = host.core.node.clone();
@@ -27,7 +27,7 @@ pub fn check_replication(host: &mut Host, txns: &mut Transactions, pauses: &mut 
     if persistence.phase() != Phase::Serving {
         return;
     }
-    let Wishes { mode, snapshot, pause } = replication.take_wishes(persistence.may_save().is_ok());
+    let PendingRequests { mode, snapshot, pause } = replication.take_pending(persistence.may_save().is_ok());
     if let Some(number) = pause {
         pauses.when_paused(host, txns, move |core| core.tell_peers(ToPeers::WritesPaused(number)));
     }
@@ -46,7 +46,7 @@ pub fn check_replication(host: &mut Host, txns: &mut Transactions, pauses: &mut 
             });
             host.core.to_save.push(saving);
         } else {
-            replication.wish(|wishes| wishes.snapshot = wishes.snapshot.or(snapshot));
+            replication.request(|pending| pending.snapshot = pending.snapshot.or(snapshot));
         }
     }
 }

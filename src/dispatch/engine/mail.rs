@@ -200,7 +200,7 @@ impl Engine {
                 ToCore::Probe { answer } => drop(answer.try_send(self.admission())),
                 ToCore::Configure => self.host.core.apply_config(self.host.core.node.current_config()),
                 ToCore::Load(load) => self.loader.push(load),
-                ToCore::Published { operation, reply } => self.gatherings.peers_have_answered(&mut self.host, operation, reply),
+                ToCore::Published { gathering, reply } => self.gatherings.peers_have_answered(&mut self.host, gathering, reply),
                 ToCore::Offloaded => self.take_completion(),
                 ToCore::TellSlots => cluster::report_slots(&mut self.host),
                 ToCore::DropKeys(slots) => self.cluster.drop_keys(&self.host.core, &slots),
@@ -222,8 +222,8 @@ impl Engine {
     fn take_completion(&mut self) {
         match self.host.offloads.take() {
             Completion::Command(id, offloaded) => self.txns.wake(id, Wake::Offloaded(offloaded)),
-            Completion::Transfer(operation, transfer) => {
-                self.host.core.tell_peers(ToPeers::Migrate { transfer, core: self.host.core.id, operation });
+            Completion::Transfer(gathering, transfer) => {
+                self.host.core.tell_peers(ToPeers::Migrate { transfer, core: self.host.core.id, gathering });
             }
             Completion::Snapshot { entry, copy } => self.cluster.finish_snapshot(&mut self.host, entry, copy),
         }

@@ -89,7 +89,7 @@ fn nobody_is_served_from_a_locked_key() {
 }
 
 #[test]
-fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_lent_again() {
+fn a_shard_that_has_missed_the_cron_is_tended_before_it_is_granted_again() {
     let (mut engine, _to_peers) = lone_engine();
     run_on(shard(&mut engine), "SET a 1 PXAT 5");
     engine.host.core.now = 1000;
@@ -112,7 +112,7 @@ fn a_mode_switch_that_was_refused_is_not_overtaken_by_the_next() {
     let node = engine.host.core.node.clone();
     node.persistence.open();
     let switch = |engine: &mut Engine, feeds, is_over: fn(&Engine) -> bool| {
-        node.replication.wish(|wishes| wishes.mode = Some(Mode { feeds, is_replica: false }));
+        node.replication.request(|pending| pending.mode = Some(Mode { feeds, is_replica: false }));
         control::check_replication(&mut engine.host, &mut engine.txns, &mut engine.pauses);
         while !is_over(engine) {
             engine.host.poll_locks();
@@ -137,12 +137,12 @@ fn the_expiry_cycle_breaks_a_watch() {
 }
 
 #[test]
-fn writing_and_deleting_a_lent_key_breaks_a_watch_from_after_its_expiry() {
+fn writing_and_deleting_a_granted_key_breaks_a_watch_from_after_its_expiry() {
     let (mut engine, _to_peers) = lone_engine();
     let (mut scratch, shard) = (engine.host.core.new_scratch(), shard(&mut engine));
     run_on(shard, "SET a 1 PXAT 5");
     shard.watch_key(ClientId(1), 0, b"a", 1000);
-    let _lent = shard.take_entry(0, &shard.hasher.key(b"a"));
+    let _granted = shard.take_entry(0, &shard.hasher.key(b"a"));
     scratch.begin_recording();
     ["SET a 2", "DEL a"].into_iter().for_each(|line| run_on(&mut scratch, line));
     scratch.end_recording().iter().for_each(|change| shard.changed_elsewhere(change));
@@ -173,7 +173,7 @@ fn a_write_that_has_left_the_queue_stays_out_during_a_pause() {
 
 /// The origin core may make a cut for replicas, which would get these effects both in the snapshot and in the stream.
 #[test]
-fn a_shard_s_effects_are_in_the_stream_before_it_is_lent_whole() {
+fn a_shard_s_effects_are_in_the_stream_before_it_is_granted_whole() {
     let (mut engine, to_peers) = lone_engine();
     engine.host.core.node.replication.feeding.store(true, Ordering::Release);
     shard(&mut engine).effects = groups(&[&[(0, "INCR a")]]);

@@ -48,7 +48,7 @@ impl Engine {
         self.cluster.continue_dropping(&mut self.host);
         busy |= self.host.work_on_shard() | self.cluster.continue_export(&mut self.host);
         #[cfg(test)]
-        crate::core::witness::tell(crate::core::witness::Event::Turn {
+        crate::core::trace::tell(crate::core::trace::Event::Turn {
             core: self.host.core.id,
             under_way: self.under_way(),
             shard: self.host.core.shard.as_deref(),

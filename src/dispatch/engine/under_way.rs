@@ -1,7 +1,7 @@
 //! Lists a core's pending work. The simulation checks that none is left when all clients are idle.
 
 use crate::core::connection::{Connection, Stall};
-use crate::core::witness::SENT_SCRIPTS;
+use crate::core::trace::SENT_SCRIPTS;
 use crate::dispatch::Engine;
 
 impl Engine {

@@ -1,6 +1,6 @@
 //! The origin core's side of fragments: divides a group's commands among their shards, and puts the results together.
 //!
-//! A command on one shard is one fragment. A command with [`Spec::pieces`](kvshard::Spec::pieces) becomes the same command with each
+//! A command on one shard is one fragment. A command with [`Spec::fragments`](kvshard::Spec::fragments) becomes the same command with each
 //! shard's own keys. A command on whole databases goes to every shard.
 
 use super::Groups;
@@ -109,12 +109,12 @@ impl Scatter {
                 writes,
                 result: FragmentResult::default(),
             };
-            let target = match (key, command.spec.pieces) {
+            let target = match (key, command.spec.fragments) {
                 (Some(key), _) => Target::One(hasher.shard_of(key.slot)),
                 (None, Some(per_key)) if per_key.fits(args) => Target::Several,
                 (None, _) => keys::target(command, args, hasher, origin.core, &mut self.uses),
             };
-            match (target, command.spec.pieces) {
+            match (target, command.spec.fragments) {
                 (Target::Several, Some(per_key)) => {
                     for at in (1..args.len()).step_by(per_key.step) {
                         let Key { slot, place, .. } = hasher.key(args.at(at));
@@ -259,7 +259,7 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
     /// The command of the current step as the client sent it.
     fn whole_args(&self, step: &Step) -> ArgsBuf {
         let first = self.readers[self.involved[0]].args();
-        let (Target::Several, Some(per_key)) = (step.target, step.command.spec.pieces) else { return first.to_buf() };
+        let (Target::Several, Some(per_key)) = (step.target, step.command.spec.fragments) else { return first.to_buf() };
         let (mut whole, mut next) = (first.slice(0, 1).to_buf(), vec![1; self.readers.len()]);
         for batch in self.scatter.order[step.order.clone()].iter().map(|&batch| usize::from(batch)) {
             self.readers[batch].args().slice(next[batch], next[batch] + per_key.step).iter().for_each(|arg| whole.push(arg));
@@ -269,7 +269,7 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
     }
 
     fn write_reply(&mut self, step: &Step, core: &mut Core, reply: &mut Reply<'_>) {
-        let merge = step.command.spec.pieces.map(|per_key| per_key.merge);
+        let merge = step.command.spec.fragments.map(|per_key| per_key.merge);
         if let [only] = self.involved[..]
             && step.target != Target::AllShards
         {
@@ -326,7 +326,7 @@ impl Groups {
         let id = self.scattered.reserve(host.core.id);
         scatter.terms = Terms { id, now: wall_ms(), replica_read_only: host.core.config.replica_read_only, ..scatter.terms };
         #[cfg(test)]
-        scatter.tell_witness(&host.core.hasher);
+        scatter.trace(&host.core.hasher);
         scatter.due = scatter.batches.len();
         host.mesh.expect_answers(scatter.due);
         for (shard, batch) in &mut scatter.batches {
@@ -353,10 +353,7 @@ impl Groups {
     fn end(&mut self, host: &mut Host, txns: &mut Transactions, id: PendingId) {
         let Some(mut scatter) = self.scattered.remove(id) else { return };
         #[cfg(test)]
-        crate::core::witness::tell(crate::core::witness::Event::SplitEnds {
-            operation: id.number(),
-            is_void: scatter.is_withdrawn(),
-        });
+        crate::core::trace::tell(crate::core::trace::Event::SplitEnds { txn_id: id.number(), is_void: scatter.is_withdrawn() });
         if scatter.is_withdrawn() {
             txns.begin_group(host, scatter.to_group());
         } else {
@@ -488,8 +485,8 @@ impl Scatter {
     }
 
     #[cfg(test)]
-    fn tell_witness(&self, hasher: &KeyHasher) {
-        use crate::core::witness::{Event as Trace, tell};
+    fn trace(&self, hasher: &KeyHasher) {
+        use crate::core::trace::{Event as Trace, tell};
         let reader = |batch| Reader { batch, next: 0, reply: &[], reply_len: 0, effects: Fragments::held_effects(batch) };
         let readers = self.returned().map(reader).collect();
         let mut merger = Merger {
@@ -506,10 +503,10 @@ impl Scatter {
                 merger.begin_step(at);
                 merger.whole_args(&self.steps[at])
             };
-            let (operation, first_step, commands) =
+            let (txn_id, first_step, commands) =
                 (self.terms.id.number(), txn.steps.start as u32, txn.steps.clone().map(whole).collect());
             if !txn.session.is_loader {
-                tell(Trace::Split { operation, first_step, session: txn.session, commands, hasher });
+                tell(Trace::Split { txn_id, first_step, session: txn.session, commands, hasher });
             }
         }
     }

@@ -64,7 +64,7 @@ impl<'a> Execution<'a> {
         // A replica's shard refuses clients' writes by itself.
         #[cfg(test)]
         if self.counted != Counted::Elsewhere && !out[start..].starts_with(b"-READONLY") {
-            crate::core::witness::runs(self.session, command, self.args, now, self.counted == Counted::Retry);
+            crate::core::trace::runs(self.session, command, self.args, now, self.counted == Counted::Retry);
         }
         if outcome.failed {
             if self.counted != Counted::Elsewhere {

@@ -136,8 +136,8 @@ impl Host {
         });
         #[cfg(test)]
         if !session.is_loader {
-            use crate::core::witness::{Event as Trace, tell};
-            tell(Trace::Piece { operation: terms.id.number(), step: list[at].step, shard: core.id, now: terms.now });
+            use crate::core::trace::{Event as Trace, tell};
+            tell(Trace::Fragment { txn_id: terms.id.number(), step: list[at].step, shard: core.id, now: terms.now });
         }
         let nanos = self.core.lap();
         list[at].result = FragmentResult {

@@ -3,7 +3,7 @@
 
 use super::{Host, refuse_item};
 #[cfg(test)]
-use crate::core::witness::{Event as Trace, tell};
+use crate::core::trace::{Event as Trace, tell};
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::log::{self, effects};
 use crate::dispatch::mesh::batch::{Item, Replies};
@@ -131,7 +131,7 @@ impl Host {
                     db.map_or(0..shard.dbs().len(), |db| db..db + 1).for_each(|db| shard.waiters.lend(db, key, &mut waiters));
                 }
                 #[cfg(test)]
-                tell(Trace::Lent { core: self.core.id, ticket: ticket.number(), entries: entries.list.len() });
+                tell(Trace::Granted { core: self.core.id, ticket: ticket.number(), entries: entries.list.len() });
                 Granted::Entries { entries, waiters }
             }
         };
@@ -227,7 +227,7 @@ impl Host {
                     None => assert!(returned.entries.list.is_empty(), "a shard with locked keys is in place"),
                 }
                 #[cfg(test)]
-                tell(Trace::Lent { core: self.core.id, ticket: ticket.number(), entries: 0 });
+                tell(Trace::Granted { core: self.core.id, ticket: ticket.number(), entries: 0 });
             }
             Returned::Nothing => {}
         }

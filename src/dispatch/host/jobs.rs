@@ -107,7 +107,7 @@ impl Host {
     /// Removes a client's watches from the shards of these keys.
     pub fn forget_watched(&mut self, client: ClientId, watched: &[(usize, Box<[u8]>)]) {
         #[cfg(test)]
-        crate::core::witness::tell(crate::core::witness::Event::Unwatched { client });
+        crate::core::trace::tell(crate::core::trace::Event::Unwatched { client });
         let mut shards: Vec<ShardId> =
             watched.iter().map(|(_, key)| self.core.hasher.shard_of(kvshard::keyspace::slot::SlotId::of_key(key))).collect();
         shards.sort_unstable();

@@ -63,11 +63,7 @@ impl Host {
         match served {
             Served::Done { waiter, keys: _keys, reply } => {
                 #[cfg(test)]
-                crate::core::witness::tell(crate::core::witness::Event::Served {
-                    waiter: &waiter,
-                    keys: &_keys,
-                    now: self.core.now,
-                });
+                crate::core::trace::tell(crate::core::trace::Event::Served { waiter: &waiter, keys: &_keys, now: self.core.now });
                 let slow = count_served(&mut self.core, &waiter, nanos, &reply);
                 (waiter.core, Answer::Served { client: waiter.client, reply, slow })
             }

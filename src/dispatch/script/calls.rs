@@ -47,7 +47,7 @@ impl ScriptRunner {
     /// Runs a script until it ends or has to wait. `args`: the arguments of the calling command (EVAL, FCALL, ...).
     pub(super) fn drive(&mut self, host: &mut Host, space: &mut Workspace, running: &mut Running, args: Args<'_>) -> Stop {
         #[cfg(test)]
-        let _turn = crate::core::witness::TurnGuard::script(running.id());
+        let _turn = crate::core::trace::TurnGuard::script(running.id());
         space.now.get_or_insert(host.core.now);
         let until = *running.until_nanos.get_or_insert_with(|| host.core.clock.nanos() + SLICE_NANOS);
         let declared = args.slice(KEYS_AT, KEYS_AT + running.keys);

@@ -9,7 +9,7 @@ use super::{Running, ScriptRunner};
 use crate::core::Core;
 use crate::core::shared::ScriptFacts;
 #[cfg(test)]
-use crate::core::witness::{Event as Trace, tell};
+use crate::core::trace::{Event as Trace, tell};
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::pending::PendingId;
 use crate::dispatch::mesh::transfer::LockSet;

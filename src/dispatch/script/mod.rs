@@ -333,7 +333,7 @@ impl ScriptRunner {
         let is_counted = running.interpreter.error_is_counted();
         #[cfg(test)]
         if !caller.session.is_loader {
-            use crate::core::witness::{Event as Trace, tell};
+            use crate::core::trace::{Event as Trace, tell};
             tell(Trace::Script { script: running.id(), session: caller.session, args });
         }
         calls::flush_monitor_lines(&mut host.core, &mut host.mesh, &mut running.tentative);
@@ -360,7 +360,7 @@ impl ScriptRunner {
     fn roll_back(&mut self, core: &mut Core, space: &mut Workspace, mut running: Running) -> Restart {
         #[cfg(test)]
         {
-            use crate::core::witness::{Event as Trace, tell};
+            use crate::core::trace::{Event as Trace, tell};
             tell(Trace::ScriptBreaksOff { script: running.id(), undone: running.undo.is_some() });
         }
         if let Some(undo) = running.undo.take() {
@@ -395,7 +395,7 @@ impl Running {
     }
 
     #[cfg(test)]
-    fn id(&self) -> crate::core::witness::ScriptId {
+    fn id(&self) -> crate::core::trace::ScriptId {
         (self.rules.session.client, self.began_nanos)
     }
 }

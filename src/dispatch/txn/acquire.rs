@@ -203,7 +203,7 @@ pub(super) fn fail(host: &mut Host, task: Task, refusal: &Recheck) {
     let Task::Client(first, group) = task else { unreachable!("only a client's commands fail") };
     if let Some(client) = first.watcher() {
         #[cfg(test)]
-        crate::core::witness::tell(crate::core::witness::Event::Unwatched { client });
+        crate::core::trace::tell(crate::core::trace::Event::Unwatched { client });
         ShardId::all(host.core.node.cores).for_each(|shard| host.unwatch_on(shard, client));
     }
     group.iter().for_each(|group| host.mesh.settle(group.weight));

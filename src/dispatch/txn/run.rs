@@ -16,7 +16,7 @@ use crate::core::io_queue::Io;
 use crate::core::registry::{Registered, Run as Handler};
 use crate::core::scripts::Scripts;
 #[cfg(test)]
-use crate::core::witness::{Event as Trace, TurnGuard, tell};
+use crate::core::trace::{Event as Trace, TurnGuard, tell};
 use crate::dispatch::admission::gate;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};

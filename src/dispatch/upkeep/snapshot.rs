@@ -166,10 +166,10 @@ pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option
     // A cut that was begun on a primary has not paused the stream, and the node may have become a replica since. Without an offset
     // a file needs a full synchronization after a restart, and a snapshot for replicas is made again.
     let is_within_part = core.node.replication.is_within_part.load(Ordering::Acquire);
-    let standing = ((core.is_feeding() || core.node.replication.is_replica()) && !is_within_part).then(|| {
-        let (standing, at) = bounded(1);
+    let position = ((core.is_feeding() || core.node.replication.is_replica()) && !is_within_part).then(|| {
+        let (position, at) = bounded(1);
         let for_replicas = matches!(saving, Saving::Replicas { .. });
-        core.node.replication.tell(ToPeers::Cut { for_replicas, standing });
+        core.node.replication.tell(ToPeers::Cut { for_replicas, position });
         at
     });
     // Resume the primary's stream if it was paused for this cut.
@@ -181,7 +181,7 @@ pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option
     let without_functions = matches!(saving, Saving::Replicas { contents, .. } if contents.without_functions);
     let functions = if without_functions { Arc::default() } else { core.node.functions.get() };
     let snapshot =
-        Snapshot { saving, path, compression, functions, key_delay_us, pieces, cores, databases, format, changes, standing };
+        Snapshot { saving, path, compression, functions, key_delay_us, pieces, cores, databases, format, changes, position };
     // If the coordinator is gone, the node is shutting down; the cores will find the queue disconnected.
     let _gone = core.node.to_coordinator.send(Order::Snapshot(Box::new(snapshot)));
     match persistence.phase() {

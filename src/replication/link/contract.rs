@@ -2,7 +2,7 @@
 
 use super::Address;
 use crate::observe::log::Level;
-use crate::replication::history::{Offset, ReplId, Standing};
+use crate::replication::history::{Offset, Position, ReplId};
 
 /// The directives that a link needs, by their names.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +39,7 @@ pub enum Input<'a> {
     ReplicaOf {
         primary: Address,
         /// The place of the node's data: in its own history as a primary, or as its RDB file names it at the start.
-        standing: Option<Standing>,
+        position: Option<Position>,
     },
     /// REPLICAOF NO ONE. Not before the shards have executed every command that was fetched.
     NoOne,

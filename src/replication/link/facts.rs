@@ -1,7 +1,7 @@
 //! The state of the link to the primary, as INFO and ROLE show it.
 
 use super::{Address, Link, State};
-use crate::replication::history::{Offset, Standing};
+use crate::replication::history::{Offset, Position};
 
 /// The progress of a data set that is being received or loaded (`master_sync_…` in INFO).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,8 +53,8 @@ impl Link {
     }
 
     /// The place in the primary's history up to which commands were fetched; `None`: the node has no data that could be continued from.
-    pub fn standing(&self) -> Option<Standing> {
-        self.standing
+    pub fn position(&self) -> Option<Position> {
+        self.position
     }
 
     /// `slave_read_repl_offset` and `slave_repl_offset`; without a primary's history both are shown as 1.

@@ -143,7 +143,7 @@ impl Link {
     /// `PSYNC … FAILOVER` would promote it all the same, and the newer writes would be lost.
     fn info_line(&mut self, text: &str, out: &mut Vec<Output>) -> bool {
         let offset = text.strip_prefix("master_repl_offset:").and_then(|number| number.parse().ok()).map(Offset);
-        if offset.zip(self.standing).is_some_and(|(offset, own)| offset < own.offset) {
+        if offset.zip(self.position).is_some_and(|(offset, own)| offset < own.offset) {
             out.push(Output::FailoverAnswered(Err("Failover target has lost writes that it had acknowledged")));
             return false;
         }
@@ -189,9 +189,9 @@ impl Link {
     }
 
     fn send_psync(&mut self, out: &mut Vec<Output>) {
-        let (id, offset) = match self.standing {
-            Some(standing) => {
-                let (id, offset) = (standing.id.to_string(), standing.offset.next_byte().to_string());
+        let (id, offset) = match self.position {
+            Some(position) => {
+                let (id, offset) = (position.id.to_string(), position.offset.next_byte().to_string());
                 notice(out, &format!("Trying a partial resynchronization (request {id}:{offset})."));
                 (id, offset)
             }
@@ -212,7 +212,7 @@ impl Link {
             // The primary keeps the connection alive until it can reply.
             return true;
         }
-        let is_partial = text.starts_with("+CONTINUE") && self.standing.is_some();
+        let is_partial = text.starts_with("+CONTINUE") && self.position.is_some();
         if self.hand_over.is_some() {
             let accepted = is_partial || text.starts_with("+FULLRESYNC");
             out.push(Output::FailoverAnswered(if accepted { Ok(()) } else { Err("Failover target rejected psync request") }));
@@ -261,11 +261,11 @@ impl Link {
 
     fn resume(&mut self, id: &str, out: &mut Vec<Output>) {
         notice(out, "Successful partial resynchronization with master.");
-        if let (Some(standing), Some(id)) = (&mut self.standing, ReplId::parse(id.as_bytes()))
-            && standing.id != id
+        if let (Some(position), Some(id)) = (&mut self.position, ReplId::parse(id.as_bytes()))
+            && position.id != id
         {
             warning(out, format!("Master replication ID changed to {id}"));
-            standing.id = id;
+            position.id = id;
             out.push(Output::History(HistoryChange::ContinueAs(id)));
         }
         notice(out, "MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.");

@@ -10,7 +10,7 @@
 //!            └───────────────────────────────── anything fails ──────────────────────────────────────────────────┘
 //! ```
 //!
-//! The node's place in its primary's history is its [`Standing`]. It is kept when a connection is lost and when the node gets another primary. It is
+//! The node's place in its primary's history is its [`Position`]. It is kept when a connection is lost and when the node gets another primary. It is
 //! given up only when the node's data is about to be replaced, or when the stream turns out to be corrupt.
 //!
 //! Log lines are those of redis-server 7.0.15. Time is in milliseconds of any clock that does not go back.
@@ -26,7 +26,7 @@ mod transfer;
 pub use contract::{Config, HistoryChange, Input, LoadTo, Output};
 pub use stream::Fetched;
 
-use super::history::{Offset, Standing};
+use super::history::{Offset, Position};
 use crate::observe::log::Level;
 use handshake::Step;
 use stream::Stream;
@@ -91,7 +91,7 @@ pub struct Link {
     primary: Option<Address>,
     state: State,
     /// The position in the primary's history up to which commands were fetched; `None`: no partial resync is possible.
-    standing: Option<Standing>,
+    position: Option<Position>,
     /// Bytes received that were not used yet.
     stream: Stream,
     /// The offset up to which the shards have executed the stream.
@@ -128,7 +128,7 @@ impl Link {
             config,
             primary: None,
             state: State::None,
-            standing: None,
+            position: None,
             stream: Stream::default(),
             applied: Offset(0),
             acknowledged: Offset(0),
@@ -149,7 +149,7 @@ impl Link {
 
     pub fn step(&mut self, now: i64, input: Input<'_>, out: &mut Vec<Output>) {
         match input {
-            Input::ReplicaOf { primary, standing } => self.follow(now, primary, standing, out),
+            Input::ReplicaOf { primary, position } => self.follow(now, primary, position, out),
             Input::NoOne => self.stand_alone(out),
             Input::Connected => self.connected(now, out),
             Input::ConnectFailed(reason) => self.connect_failed(&reason, out),
@@ -165,10 +165,10 @@ impl Link {
 
     // ---- the role ----
 
-    fn follow(&mut self, now: i64, primary: Address, own: Option<Standing>, out: &mut Vec<Output>) {
+    fn follow(&mut self, now: i64, primary: Address, own: Option<Position>, out: &mut Vec<Output>) {
         self.hang_up(out);
         if self.primary.is_none() {
-            self.standing = own;
+            self.position = own;
             if let Some(own) = own {
                 self.applied = own.offset;
                 notice(
@@ -187,15 +187,15 @@ impl Link {
             return;
         }
         self.hang_up(out);
-        self.discard_standing(out);
+        self.discard_position(out);
         self.state = State::None;
         self.down_since_ms = None;
         out.push(Output::History(HistoryChange::Promote));
     }
 
     /// Forgets the node's position, so that no partial resync is attempted from it.
-    fn discard_standing(&mut self, out: &mut Vec<Output>) {
-        if self.standing.take().is_some() {
+    fn discard_position(&mut self, out: &mut Vec<Output>) {
+        if self.position.take().is_some() {
             notice(out, "Discarding previously cached master state.");
         }
     }
@@ -211,9 +211,9 @@ impl Link {
         if matches!(self.state, State::Connected) {
             warning(out, "Connection with master lost.".to_owned());
             if self.is_old {
-                self.standing = None;
+                self.position = None;
             }
-            if self.standing.is_some() {
+            if self.position.is_some() {
                 notice(out, "Caching the disconnected master state.");
             }
             out.push(Output::History(HistoryChange::LinkDown));
@@ -298,7 +298,7 @@ impl Link {
     pub fn give_up_if_corrupt(&mut self, now: i64, out: &mut Vec<Output>) {
         if let Some(line) = self.corruption.take() {
             warning(out, line);
-            self.standing = None;
+            self.position = None;
             self.lost(now, out);
         }
     }

@@ -137,8 +137,8 @@ impl Link {
         if !matches!(self.state, State::Connected) || self.corruption.is_some() {
             return None;
         }
-        let mut standing = self.standing?;
-        let (from, before) = (self.stream.at, standing.offset.plus((self.stream.at - self.stream.boundary) as u64));
+        let mut position = self.position?;
+        let (from, before) = (self.stream.at, position.offset.plus((self.stream.at - self.stream.boundary) as u64));
         let input = self.stream.bytes.get(from..).unwrap_or_default();
         let consumed = match self.stream.parser.parse(input, &Limits::new(u64::MAX, u64::MAX, true), args) {
             Parsed::Incomplete { .. } => return None,
@@ -159,16 +159,16 @@ impl Link {
             }
             Parsed::Command { consumed } => consumed,
         };
-        let mut db = if self.stream.in_block { self.stream.block_db } else { standing.db };
+        let mut db = if self.stream.in_block { self.stream.block_db } else { position.db };
         let (kind, end) = (self.understand(&mut db, before, args, from, out), before.plus(consumed as u64));
         self.stream.at = from + consumed;
         if self.stream.in_block {
             self.stream.block_db = db;
         } else {
-            (standing.offset, standing.db) = (end, db);
+            (position.offset, position.db) = (end, db);
             self.stream.boundary = self.stream.at;
         }
-        self.standing = Some(standing);
+        self.position = Some(position);
         Some((Fetched { kind, db, end }, from..from + consumed))
     }
 
@@ -195,7 +195,7 @@ impl Link {
             }
             Some(b'd') if is("discard") => {
                 self.stream.in_block = false;
-                *db = self.standing.map_or(0, |standing| standing.db);
+                *db = self.position.map_or(0, |position| position.db);
                 Kind::Discard
             }
             Some(b'p') if is("ping") => Kind::Own,
@@ -232,6 +232,6 @@ impl Link {
     /// The offset up to which bytes were received (`slave_read_repl_offset`).
     pub(super) fn read_offset(&self) -> Option<Offset> {
         let read = if matches!(self.state, State::Connected) { self.stream.bytes.len() - self.stream.boundary } else { 0 };
-        self.standing.map(|standing| standing.offset.plus(read as u64))
+        self.position.map(|position| position.offset.plus(read as u64))
     }
 }

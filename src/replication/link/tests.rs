@@ -16,8 +16,8 @@ fn id(byte: u8) -> ReplId {
     ReplId::from_random([byte; 20])
 }
 
-fn standing(byte: u8, offset: u64) -> Option<Standing> {
-    Some(Standing { id: id(byte), offset: Offset(offset), db: 0 })
+fn position(byte: u8, offset: u64) -> Option<Position> {
+    Some(Position { id: id(byte), offset: Offset(offset), db: 0 })
 }
 
 impl Script {
@@ -34,13 +34,13 @@ impl Script {
         self.step(Input::Received(bytes.as_ref()))
     }
 
-    fn follow(&mut self, standing: Option<Standing>) -> &mut Self {
-        self.step(Input::ReplicaOf { primary: address(), standing })
+    fn follow(&mut self, position: Option<Position>) -> &mut Self {
+        self.step(Input::ReplicaOf { primary: address(), position })
     }
 
     /// Runs the handshake until PSYNC is sent.
-    fn shake_hands(&mut self, standing: Option<Standing>) -> &mut Self {
-        self.follow(standing).step(Input::Connected).receive("+PONG\r\n").receive("+OK\r\n+OK\r\n+OK\r\n")
+    fn shake_hands(&mut self, position: Option<Position>) -> &mut Self {
+        self.follow(position).step(Input::Connected).receive("+PONG\r\n").receive("+OK\r\n+OK\r\n+OK\r\n")
     }
 
     fn seconds(&mut self, seconds: i64) -> &mut Self {
@@ -83,7 +83,7 @@ impl Script {
 
 fn online() -> Script {
     let mut script = Script::new(Config::default());
-    script.shake_hands(standing(1, 100)).receive("+CONTINUE\r\n").said();
+    script.shake_hands(position(1, 100)).receive("+CONTINUE\r\n").said();
     script
 }
 
@@ -175,7 +175,7 @@ fn it_says_who_it_is() {
 #[test]
 fn what_it_has_is_continued_over_connections_and_primaries() {
     let mut script = Script::new(Config::default());
-    let said = script.shake_hands(standing(1, 100)).said();
+    let said = script.shake_hands(position(1, 100)).said();
     assert!(said[0].starts_with("Before turning into a replica, using my own master parameters to synthesize a cached master"));
     assert!(said.contains(&format!("Trying a partial resynchronization (request {}:101).", id(1))), "{said:?}");
     let wanted = [
@@ -200,7 +200,7 @@ fn what_it_has_is_continued_over_connections_and_primaries() {
     assert_eq!(script.step(Input::Closed("reset".to_owned())).said(), wanted);
     assert_eq!((script.link.offsets(), script.link.down_since_s(5000)), ((114, 114), Some(5)), "half a command is worth nothing");
     let other = Address { host: "other".to_owned(), port: 1 };
-    let said = script.step(Input::ReplicaOf { primary: other, standing: standing(9, 9) }).step(Input::Connected).done();
+    let said = script.step(Input::ReplicaOf { primary: other, position: position(9, 9) }).step(Input::Connected).done();
     assert_eq!(said[..2], ["Close", "connect other:1"]);
     let said = script.receive("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n").said();
     assert!(said.contains(&format!("Trying a partial resynchronization (request {}:115).", id(2))), "{said:?}");
@@ -241,7 +241,7 @@ fn a_transfer_that_goes_wrong_is_tried_again_at_once() {
     };
     let started = |rest: &str| {
         let mut script = Script::new(Config::default());
-        script.shake_hands(standing(1, 5)).receive(format!("+FULLRESYNC {} 1\r\n{rest}", id(2))).said();
+        script.shake_hands(position(1, 5)).receive(format!("+FULLRESYNC {} 1\r\n{rest}", id(2))).said();
         script
     };
     let bad =
@@ -251,11 +251,11 @@ fn a_transfer_that_goes_wrong_is_tried_again_at_once() {
     assert_eq!(started("").step(Input::Closed("x".to_owned())).said(), again("I/O error reading bulk count from MASTER: x"));
     let mut script = started("$100\r\nREDIS");
     assert_eq!(script.step(Input::Closed("x".to_owned())).done(), ["LoadAborted", "Close", "connect 10.0.0.1:6379"]);
-    assert_eq!(script.link.standing(), standing(1, 5), "nothing of the old data was touched");
+    assert_eq!(script.link.position(), position(1, 5), "nothing of the old data was touched");
     let mut script = started("$5\r\nREDIS");
     let done = script.step(Input::LoadFailed("bad".to_owned())).said();
     assert_eq!(done[0], "Failed trying to load the MASTER synchronization DB from disk: bad");
-    assert_eq!((script.link.standing(), script.link.offsets()), (None, (1, 1)));
+    assert_eq!((script.link.position(), script.link.offsets()), (None, (1, 1)));
     let mut script = started("$100\r\nREDIS");
     assert!(script.seconds(61).said()[0].starts_with("Timeout receiving bulk data from MASTER... If the problem persists"));
     let mut script = online();
@@ -296,10 +296,10 @@ fn blocks_count_when_they_are_whole() {
     let (seen, stream) = script.receive(block).fetch();
     let kinds: Vec<_> = seen.iter().map(|(kind, db, _)| (*kind, *db)).collect();
     assert_eq!(kinds, [(Kind::Own, 3), (Kind::Multi, 3), (Kind::Own, 4), (Kind::Command, 4)]);
-    assert_eq!((stream.len(), script.link.standing().unwrap().offset), (23, Offset(123)), "up to the block");
+    assert_eq!((stream.len(), script.link.position().unwrap().offset), (23, Offset(123)), "up to the block");
     let (seen, stream) = script.receive(b"*1\r\n$4\r\nEXEC\r\n").fetch();
     assert_eq!(
-        (seen[0].0, stream.len(), script.link.standing().unwrap().offset.0),
+        (seen[0].0, stream.len(), script.link.position().unwrap().offset.0),
         (Kind::Exec, block.len() - 23 + 14, 114 + block.len() as u64)
     );
     script.receive(b"*1\r\n$5\r\nMULTI\r\n*1\r\n$1\r\nx\r\n").fetch();
@@ -343,14 +343,14 @@ fn a_stream_that_is_none_ends_the_link_and_what_it_was_built_on() {
         let (seen, stream) = script.receive(b"*1\r\n$1\r\nx\r\n").receive(text).fetch();
         assert_eq!((seen.len(), stream.len()), (1, 11), "what was good before it counts");
         assert!(script.done().ends_with(&["Close".to_owned(), "connect 10.0.0.1:6379".to_owned()]));
-        assert_eq!(script.link.standing(), None);
+        assert_eq!(script.link.position(), None);
     }
 }
 
 #[test]
 fn loading_beside_the_old_data_keeps_it_until_the_end() {
     let mut script = Script::new(Config { load_to: LoadTo::Beside, ..Config::default() });
-    script.shake_hands(standing(1, 5)).receive(format!("+FULLRESYNC {} 9\r\n$3\r\nabc", id(1)));
+    script.shake_hands(position(1, 5)).receive(format!("+FULLRESYNC {} 9\r\n$3\r\nabc", id(1)));
     let done = script.done();
     assert!(done.contains(&"LoadBegins { bytes: Some(3), to: Beside, is_same_history: true }".to_owned()), "{done:?}");
     assert!(!done.contains(&"History(Drop)".to_owned()));
@@ -368,7 +368,7 @@ fn a_broken_block_has_selected_nothing() {
     assert_eq!(dbs, [2, 2, 2, 5, 5]);
     let place = 100 + select(2).len() as u64;
     script.step(Input::Closed("reset".to_owned()));
-    assert_eq!(script.link.standing().map(|standing| (standing.offset.0, standing.db)), Some((place, 2)));
+    assert_eq!(script.link.position().map(|position| (position.offset.0, position.db)), Some((place, 2)));
     script.step(Input::Connected).receive("+PONG\r\n").receive("+OK\r\n+OK\r\n+OK\r\n").receive("+CONTINUE\r\n");
     script.receive(multi.to_owned() + set + &select(5) + exec + set);
     let dbs: Vec<u32> = script.fetch().0.iter().map(|(_, db, _)| *db).collect();

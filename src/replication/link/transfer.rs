@@ -2,7 +2,7 @@
 
 use super::handshake::LINE_BYTES_MAX;
 use super::{HistoryChange, Link, LoadTo, Output, State, notice, warning};
-use crate::replication::history::{ID_DIGITS, Offset, ReplId, Standing};
+use crate::replication::history::{ID_DIGITS, Offset, Position, ReplId};
 
 /// A data set that is being received or loaded.
 #[derive(Debug)]
@@ -107,7 +107,7 @@ impl Link {
         }
         transfer.to = to;
         let bytes = if let End::After(length) = transfer.end { Some(length) } else { None };
-        let is_same_history = self.standing.is_some_and(|standing| transfer.goal.is_some_and(|(id, _)| standing.id == id));
+        let is_same_history = self.position.is_some_and(|position| transfer.goal.is_some_and(|(id, _)| position.id == id));
         if to == LoadTo::Memory {
             self.replace_data(out);
         } else if to == LoadTo::Beside {
@@ -119,7 +119,7 @@ impl Link {
 
     /// The node's data is about to be dropped: neither replicas nor this link can continue from its place.
     fn replace_data(&mut self, out: &mut Vec<Output>) {
-        self.discard_standing(out);
+        self.discard_position(out);
         out.push(Output::History(HistoryChange::Drop));
         notice(out, "MASTER <-> REPLICA sync: Flushing old data");
         notice(out, "MASTER <-> REPLICA sync: Loading DB in memory");
@@ -170,20 +170,20 @@ impl Link {
         let with_mark = matches!(transfer.end, End::Mark(_));
         self.last_sync_ms = Some(now.saturating_sub(transfer.began_ms).max(0));
         if to == LoadTo::Beside {
-            self.discard_standing(out);
+            self.discard_position(out);
             out.push(Output::History(HistoryChange::Drop));
             notice(out, "MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
             notice(out, "MASTER <-> REPLICA sync: Discarding old DB in background");
         }
         match goal {
             Some((id, offset)) => {
-                self.standing = Some(Standing { id, offset, db: db.unwrap_or_default() });
+                self.position = Some(Position { id, offset, db: db.unwrap_or_default() });
                 self.applied = offset;
                 out.push(Output::History(HistoryChange::Adopt { id, offset }));
             }
             None => {
                 // The stream's offset is not known. The node can follow it, but not continue it after a lost connection.
-                self.standing = Some(Standing { id: ReplId::NONE, offset: Offset(0), db: db.unwrap_or_default() });
+                self.position = Some(Position { id: ReplId::NONE, offset: Offset(0), db: db.unwrap_or_default() });
                 self.applied = Offset(0);
                 out.push(Output::History(HistoryChange::AdoptUnnamed));
             }

@@ -28,7 +28,7 @@ pub use contract::{Close, Config, Counts, Input, OtherSave, Output, Target, Upst
 pub use replica::ReplicaId;
 
 use super::backlog::Backlog;
-use super::history::{History, Mismatch, Offset, ReplId, Standing, signed};
+use super::history::{History, Mismatch, Offset, Position, ReplId, signed};
 use crate::observe::log::Level;
 use full_sync::Snapshot;
 use kvshard::rope::Piece;
@@ -175,7 +175,7 @@ impl Primary {
     }
 
     /// The node starts as a primary with a data set whose RDB file names this place.
-    pub fn restore(&mut self, now: i64, stored: Standing, out: &mut Vec<Output>) {
+    pub fn restore(&mut self, now: i64, stored: Position, out: &mut Vec<Output>) {
         self.history.restore_as_primary(stored);
         self.backlog = None;
         self.acknowledged = stored.offset;
@@ -228,7 +228,7 @@ impl Primary {
     }
 
     /// The node starts as a replica with a data set whose RDB file names this place.
-    pub fn restore_as_replica(&mut self, stored: Standing) {
+    pub fn restore_as_replica(&mut self, stored: Position) {
         self.history.restore_as_replica(stored);
         self.backlog.iter_mut().for_each(|backlog| *backlog = Backlog::new(self.config.repl_backlog_size, stored.offset));
     }

@@ -3,7 +3,7 @@
 use super::super::applying::StreamPart;
 use super::super::encoded::Encoded;
 use super::super::endpoint::Endpoint;
-use super::super::history::{Offset, ReplId, Standing};
+use super::super::history::{Offset, Position, ReplId};
 use super::super::link::{self, Address, Link, LoadTo};
 use super::super::primary::request::Contents;
 use super::super::primary::{self, Primary, Target};
@@ -51,7 +51,7 @@ pub struct Host {
     replica_of: Option<Option<usize>>,
     pub slow_until: i64,
     /// The saved data set and its stream position, which a restart loads.
-    disk: Option<(Data, Option<Standing>)>,
+    disk: Option<(Data, Option<Position>)>,
 }
 
 /// The client that runs the primary's stream on the shards.
@@ -200,7 +200,7 @@ impl Host {
     /// Saves the data and its stream position for a restart.
     pub fn save(&mut self) {
         if self.loads.is_empty() {
-            self.disk = Some((self.data.clone(), self.machine.standing()));
+            self.disk = Some((self.data.clone(), self.machine.position()));
         }
     }
 
@@ -208,9 +208,9 @@ impl Host {
     pub fn restarted(&mut self, now: i64, follows: Option<usize>, random: &mut Random, out: &mut Vec<Output>) {
         let disk = self.disk.take().filter(|_| random.chance(75));
         *self = Host::new(now, random);
-        let stored = disk.and_then(|(data, standing)| {
+        let stored = disk.and_then(|(data, position)| {
             self.data = data;
-            standing
+            position
         });
         self.mode.is_replica = follows.is_some();
         match (follows, stored) {
@@ -258,7 +258,7 @@ impl Host {
             }
             None if !self.loads.is_empty() || self.ordered.is_some() => return,
             None => {
-                let db = self.machine.standing().map_or(0, |standing| standing.db);
+                let db = self.machine.position().map_or(0, |position| position.db);
                 saving.bytes = Some((encode(&self.data, db), 0));
                 return self.machine.snapshot_begun(now, out);
             }
@@ -328,8 +328,8 @@ impl Host {
 
     /// The history id and offset that the host's data corresponds to, if known.
     pub fn place(&self) -> Option<(ReplId, Offset)> {
-        let standing = if self.loads.is_empty() { self.machine.standing() } else { None };
-        standing.map(|standing| (standing.id, standing.offset))
+        let position = if self.loads.is_empty() { self.machine.position() } else { None };
+        position.map(|position| (position.id, position.offset))
     }
 }
 

@@ -11,7 +11,7 @@
 
 use crate::protocol::Args;
 use crate::replication::endpoint::{Endpoint, Output};
-use crate::replication::history::{Offset, ReplId, Standing};
+use crate::replication::history::{Offset, Position, ReplId};
 use crate::replication::link::{self, Address, Link, LoadTo};
 use crate::replication::primary::facts::ReplicaFacts;
 use crate::replication::primary::request::{About, SyncRequest};
@@ -100,7 +100,7 @@ pub struct Verdict {
     pub outputs: Vec<String>,
     loaded: Vec<u8>,
     commands: Vec<(link::Fetched, Vec<Vec<u8>>)>,
-    end: Option<(Offset, Option<Standing>, Vec<ReplicaFacts>)>,
+    end: Option<(Offset, Option<Position>, Vec<ReplicaFacts>)>,
 }
 
 struct Talk {
@@ -170,7 +170,7 @@ impl Talk {
 
     fn end(mut self) -> Verdict {
         let replicas = self.node.primary().replicas(self.now).collect();
-        self.verdict.end = Some((self.node.offset(), self.node.link().standing(), replicas));
+        self.verdict.end = Some((self.node.offset(), self.node.link().position(), replicas));
         self.verdict
     }
 }

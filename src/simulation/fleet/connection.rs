@@ -3,7 +3,7 @@
 use super::{BOUND, Fleet, port_of};
 use crate::observe::clock::simulated::now;
 use crate::simulation::kernel::ClientEnd;
-use crate::simulation::speech;
+use crate::simulation::workload;
 use std::time::Duration;
 
 pub struct Connection {
@@ -52,7 +52,7 @@ impl Connection {
         let Some(socket) = self.socket.filter(|_| self.waits()) else { return Heard::Nothing };
         let is_closed = {
             let socket = &mut fleet.worlds[self.node].borrow_mut().sockets[socket];
-            let replies = speech::replies(&socket.to_client);
+            let replies = workload::replies(&socket.to_client);
             socket.to_client.drain(..replies.iter().map(Vec::len).sum::<usize>());
             self.replies.extend(replies);
             socket.is_closed

@@ -8,7 +8,7 @@ use super::{Fleet, port_of};
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
 use crate::simulation::random::Random;
-use crate::simulation::speech;
+use crate::simulation::workload;
 use kvshard::keyspace::slot::SlotId;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,7 +62,7 @@ impl Key {
         let fitting: BTreeSet<usize> =
             outcomes.filter(|(_, right)| right.as_bytes() == reply).map(|(length, _)| length).collect();
         if fitting.is_empty() {
-            let (name, lengths, reply) = (&self.name, &self.lengths, speech::text(reply));
+            let (name, lengths, reply) = (&self.name, &self.lengths, workload::text(reply));
             return Err(format!("{operation:?} of {name} is answered {reply}, and its length was one of {lengths:?}"));
         }
         self.lengths = fitting;
@@ -144,7 +144,7 @@ impl Client {
             }
             Heard::Replies(mut replies) => replies.pop().expect("one for each command"),
         };
-        let (text, port) = (speech::text(&reply), port_of(self.node));
+        let (text, port) = (workload::text(&reply), port_of(self.node));
         story::note(|| format!("{operation:?} of {} on node {port}: {text}", key.name));
         match text.split(' ').next() {
             Some(kind @ ("-MOVED" | "-ASK")) => {
@@ -192,7 +192,7 @@ impl Client {
 
 /// The node that a MOVED or ASK names.
 pub fn redirected_to(reply: &[u8]) -> Option<usize> {
-    let text = speech::text(reply);
+    let text = workload::text(reply);
     let (_, port) = text.rsplit_once(':').filter(|_| text.starts_with("-MOVED") || text.starts_with("-ASK"))?;
     Some(port.trim().parse::<usize>().ok()? - 1)
 }

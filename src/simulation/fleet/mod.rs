@@ -15,7 +15,7 @@ mod slots;
 use super::kernel::World;
 use super::random::Random;
 use super::runs::Tally;
-use super::speech;
+use super::workload;
 use crate::config::load::{Sources, load};
 use crate::observe::clock::simulated::{self, now};
 use connection::{Connection, Heard};
@@ -127,7 +127,7 @@ impl Fleet {
             }
             self.step(workload)?;
         }
-        Err(format!("node {} does not answer {}", port_of(node), speech::text(lines[0].as_bytes())))
+        Err(format!("node {} does not answer {}", port_of(node), workload::text(lines[0].as_bytes())))
     }
 
     /// Repeats a command until the reply is no error, and returns that reply.
@@ -139,7 +139,7 @@ impl Fleet {
                 return Ok(reply);
             }
             if now() > until {
-                return Err(format!("node {} still answers {line} with {}", port_of(node), speech::text(&reply)));
+                return Err(format!("node {} still answers {line} with {}", port_of(node), workload::text(&reply)));
             }
             self.run_for(workload, Duration::from_millis(100))?;
         }

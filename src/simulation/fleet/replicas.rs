@@ -9,7 +9,7 @@ use super::{BOUND, Fleet, Workload, port_of};
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
 use crate::simulation::kernel::ClientEnd;
-use crate::simulation::{End, network, speech};
+use crate::simulation::{End, network, workload};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -104,7 +104,7 @@ fn compare(fleet: &mut Fleet, clients: &mut Clients) -> Result<(), String> {
     let shows_all = |_: &Fleet, clients: &Clients| clients.readers.iter().all(|reader| reader.seen == latest);
     fleet.wait_for(clients, "a node does not show the last writes", shows_all)?;
     for node in 0..fleet.hosts.len() {
-        let keys = speech::number(&fleet.order(clients, node, "DBSIZE")?);
+        let keys = workload::number(&fleet.order(clients, node, "DBSIZE")?);
         if keys != Some((BALLAST_KEYS + latest.iter().filter(|value| **value > 0).count()) as i64) {
             return Err(format!("node {} has {keys:?} keys", port_of(node)));
         }
@@ -207,7 +207,7 @@ fn has_succeeded(connection: &mut Connection, fleet: &Fleet) -> Result<bool, Str
         Heard::Nothing => connection.check_wait(fleet).map(|()| false),
         Heard::Closed => Err("the primary has closed a connection".to_owned()),
         Heard::Replies(replies) => match replies.iter().find(|reply| reply.starts_with(b"-")) {
-            Some(error) => Err(format!("the primary refuses a write: {}", speech::text(error))),
+            Some(error) => Err(format!("the primary refuses a write: {}", workload::text(error))),
             None => Ok(true),
         },
     }
@@ -225,7 +225,7 @@ impl Writer {
             lines.extend(counters.write(self.counters.start + at, partner));
         }
         assert!(self.connection.send(fleet, &lines), "the primary listens");
-        story::note(|| format!("a writer sends {}; it closes: {closes}", speech::text(lines.join("; ").as_bytes())));
+        story::note(|| format!("a writer sends {}; it closes: {closes}", workload::text(lines.join("; ").as_bytes())));
         if closes {
             let end = *fleet.random.pick(&[ClientEnd::Closed, ClientEnd::Finished]);
             self.connection.close(fleet, end);
@@ -267,8 +267,10 @@ impl Reader {
         if reply.starts_with(b"-LOADING") && self.connection.node != PRIMARY {
             return Ok(());
         }
-        let values = speech::items(&reply).ok_or_else(|| format!("node {port} answers MGET with {}", speech::text(&reply)))?;
-        let count = |value: &Vec<u8>| speech::bulk(value).map_or(0, |digits| speech::text(digits).parse().expect("a counter"));
+        let values =
+            workload::items(&reply).ok_or_else(|| format!("node {port} answers MGET with {}", workload::text(&reply)))?;
+        let count =
+            |value: &Vec<u8>| workload::bulk(value).map_or(0, |digits| workload::text(digits).parse().expect("a counter"));
         let found: Vec<usize> = values.iter().map(count).collect();
         counters.check(&found).map_err(|why| format!("node {port} shows {found:?}: {why}"))?;
         if found.iter().zip(&self.seen).any(|(found, seen)| found < seen) {

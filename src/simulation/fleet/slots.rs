@@ -12,7 +12,7 @@ use super::{Fleet, PATIENCE, Workload, port_of};
 use crate::cluster::slot_map::SlotMap;
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
-use crate::simulation::{End, network, speech};
+use crate::simulation::{End, network, workload};
 use kvshard::keyspace::slot::SlotId;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -247,7 +247,7 @@ impl Cluster {
     fn form(&mut self, fleet: &mut Fleet) -> Result<(), String> {
         for node in 0..fleet.hosts.len() {
             let id = fleet.order(self, node, "CLUSTER MYID")?;
-            self.ids.push(speech::text(speech::bulk(&id).unwrap_or_default()));
+            self.ids.push(workload::text(workload::bulk(&id).unwrap_or_default()));
             fleet.order(self, node, &format!("CLUSTER SET-CONFIG-EPOCH {}", node + 1))?;
             if let Some(range) = RANGES.get(node) {
                 fleet.order(self, node, &format!("CLUSTER ADDSLOTSRANGE {range}"))?;
@@ -316,8 +316,8 @@ impl Cluster {
         fleet.order(self, *source, &format!("CLUSTER SETSLOT {slot} MIGRATING {to}"))?;
         loop {
             let keys =
-                speech::items(&fleet.order(self, *source, &format!("CLUSTER GETKEYSINSLOT {slot} 4"))?).unwrap_or_default();
-            let keys: Vec<String> = keys.iter().filter_map(|key| speech::bulk(key)).map(speech::text).collect();
+                workload::items(&fleet.order(self, *source, &format!("CLUSTER GETKEYSINSLOT {slot} 4"))?).unwrap_or_default();
+            let keys: Vec<String> = keys.iter().filter_map(|key| workload::bulk(key)).map(workload::text).collect();
             if keys.is_empty() {
                 break;
             }
@@ -382,11 +382,11 @@ impl Cluster {
             }
             let mut owners = Vec::new();
             for (tag, replies) in TAGS.iter().zip(replies[2..].chunks(2)) {
-                let Some(owner) = speech::number(&replies[0]).map(|_| node).or_else(|| redirected_to(&replies[0])) else {
-                    return Ok(Some(format!("node {port} answers {}", speech::text(&replies[0]))));
+                let Some(owner) = workload::number(&replies[0]).map(|_| node).or_else(|| redirected_to(&replies[0])) else {
+                    return Ok(Some(format!("node {port} answers {}", workload::text(&replies[0]))));
                 };
-                if owner % SHARDS != node % SHARDS && speech::number(&replies[1]) != Some(0) {
-                    return Ok(Some(format!("node {port} keeps keys of {{{tag}}}: {}", speech::text(&replies[1]))));
+                if owner % SHARDS != node % SHARDS && workload::number(&replies[1]) != Some(0) {
+                    return Ok(Some(format!("node {port} keeps keys of {{{tag}}}: {}", workload::text(&replies[1]))));
                 }
                 owners.push(owner);
             }

@@ -22,7 +22,7 @@ pub static DEL: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RM.with(KeyAccess::DELETE))],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        pieces: Some(PerKey { step: 1, merge: Merge::Sum }),
+        fragments: Some(PerKey { step: 1, merge: Merge::Sum }),
         split: Split::PerKey { name: b"DEL", step: 1, keys: SplitKeys::Changed },
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         ..Spec::DEFAULT
@@ -42,7 +42,7 @@ pub static UNLINK: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RM.with(KeyAccess::DELETE))],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        pieces: Some(PerKey { step: 1, merge: Merge::Sum }),
+        fragments: Some(PerKey { step: 1, merge: Merge::Sum }),
         split: Split::PerKey { name: b"UNLINK", step: 1, keys: SplitKeys::Changed },
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         ..Spec::DEFAULT
@@ -73,7 +73,7 @@ pub static EXISTS: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RO)],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        pieces: Some(PerKey { step: 1, merge: Merge::Sum }),
+        fragments: Some(PerKey { step: 1, merge: Merge::Sum }),
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         history: &[("3.0.3", "Takes several keys.")],
         ..Spec::DEFAULT
@@ -99,7 +99,7 @@ pub static TOUCH: ShardCommand = Command {
         acl: AclCategory::KEYSPACE,
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RO)],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-        pieces: Some(PerKey { step: 1, merge: Merge::Sum }),
+        fragments: Some(PerKey { step: 1, merge: Merge::Sum }),
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         ..Spec::DEFAULT
     },

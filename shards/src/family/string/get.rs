@@ -50,7 +50,7 @@ pub static MGET: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RO.with(KeyAccess::ACCESS))],
         tips: &["request_policy:multi_shard"],
-        pieces: Some(PerKey { step: 1, merge: Merge::ByKey }),
+        fragments: Some(PerKey { step: 1, merge: Merge::ByKey }),
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         ..Spec::DEFAULT
     },

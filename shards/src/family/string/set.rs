@@ -309,7 +309,7 @@ pub static MSET: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::range(1, -1, 2, KeyAccess::OW.with(KeyAccess::UPDATE))],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
-        pieces: Some(PerKey { step: 2, merge: Merge::First }),
+        fragments: Some(PerKey { step: 2, merge: Merge::First }),
         split: Split::PerKey { name: b"MSET", step: 2, keys: SplitKeys::All },
         blind: true,
         args: &[Arg::new("key_value", ArgKind::Block(&[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)]))

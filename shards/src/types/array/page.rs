@@ -19,7 +19,7 @@ pub const TEXT_BYTES_MAX: usize = 8 << 10;
 const _: () = assert!(TEXT_BYTES_MAX <= u16::MAX as usize, "a start has 16 bits");
 
 /// An element's position in a page, or else the position that it would get.
-pub type Place = Result<usize, usize>;
+pub type Lookup = Result<usize, usize>;
 
 #[derive(Clone, Default)]
 pub struct Page {
@@ -60,7 +60,7 @@ impl Page {
         &self.text[self.start(at)..self.start(at + 1)]
     }
 
-    pub fn find(&self, index: u64) -> Place {
+    pub fn find(&self, index: u64) -> Lookup {
         let Some(offset) = index.checked_sub(self.first) else { return Err(0) };
         if self.width == 0 {
             return if offset < self.count() as u64 { Ok(offset as usize) } else { Err(self.count()) };
@@ -79,13 +79,13 @@ impl Page {
     }
 
     /// Whether the page stays within its limits if a value of `value_bytes` is put at `place`.
-    pub fn fits(&self, place: Place, value_bytes: usize) -> bool {
+    pub fn fits(&self, place: Lookup, value_bytes: usize) -> bool {
         let (count, replaced) = place.map_or((self.count() + 1, 0), |at| (self.count(), self.value(at).len()));
         count == 1 || count <= COUNT_MAX && self.text.len() - replaced + value_bytes <= TEXT_BYTES_MAX
     }
 
     /// Sets an element. `place` is what [`Page::find`] returns for `index`, and the value must [fit](Page::fits).
-    pub fn put(&mut self, place: Place, index: u64, value: &[u8]) {
+    pub fn put(&mut self, place: Lookup, index: u64, value: &[u8]) {
         debug_assert!(self.fits(place, value.len()));
         let at = place.unwrap_or_else(|at| {
             self.insert_index(at, index);

@@ -6,7 +6,7 @@
 //!
 //! Only an empty array has an empty page. Reading or changing an element is O(log N); a range is O(log N + its elements).
 
-use super::page::{Page, Place, TEXT_BYTES_MAX};
+use super::page::{Lookup, Page, TEXT_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 
@@ -171,7 +171,7 @@ fn bounds_within(indexes: &RangeInclusive<u64>) -> (Bound<u64>, Bound<u64>) {
 }
 
 /// Where to split a page that has no room for a value at `place`.
-fn split_position(page: &Page, place: Place, value_bytes: usize) -> usize {
+fn split_position(page: &Page, place: Lookup, value_bytes: usize) -> usize {
     match place {
         // Pages that are filled from one end stay full.
         Err(at) if at == 0 || at == page.count() => at,

@@ -1,4 +1,4 @@
-//! Mends the incremental files before they are loaded: after a crash each may have lost its tail, and an operation over several shards
+//! Repairs the incremental files before they are loaded: after a crash each may have lost its tail, and an operation over several shards
 //! may be in some of them only.
 //!
 //! Every file is scanned, several in parallel. Then
@@ -46,7 +46,7 @@ struct Surveyed<'p> {
 }
 
 /// Repairs the incremental files of `manifest`, and returns the next unused operation id.
-pub(super) fn mend(
+pub(super) fn repair(
     disk: &mut impl FileLayer,
     node: &Node,
     config: &Config,
@@ -88,7 +88,7 @@ pub(super) fn mend(
         let fails = |error| fatal(format!("Fail to fsync AOF directory {}: {}", directory.display(), os_reason(&error)));
         disk.sync_directory(directory).or_else(fails)?;
     }
-    repair(disk, config, &recovery, &contents, &subjects)?;
+    apply(disk, config, &recovery, &contents, &subjects)?;
     Ok(recovery.next_operation)
 }
 
@@ -96,7 +96,7 @@ pub(super) fn mend(
 ///
 /// Truncation comes first, since a completed file looks as if it had lost less. It goes from the last file to the first, since
 /// the reason to truncate a core's later file may be a block in its earlier one.
-fn repair(
+fn apply(
     disk: &mut impl FileLayer,
     config: &Config,
     recovery: &Recovery,
@@ -289,7 +289,7 @@ mod tests {
         std::fs::write(entries[0].path(&directory), "").expect("written");
         let (engine, mut disk) = (lone_engine().0, Noting::default());
         let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
-        assert!(mend(&mut disk, &engine.host.core.node, &Config::default(), &place, &files).is_ok());
+        assert!(repair(&mut disk, &engine.host.core.node, &Config::default(), &place, &files).is_ok());
         assert_eq!(disk.0, ["sync".to_owned(), format!("sync {}", folder.path().display()), "sync .".to_owned()]);
     }
 
@@ -307,7 +307,7 @@ mod tests {
         let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem };
         let node = lone_engine().0.host.core.node.clone();
         for _start in 0..2 {
-            assert!(mend(&mut Noting::default(), &node, &Config::default(), &place, &files).is_ok());
+            assert!(repair(&mut Noting::default(), &node, &Config::default(), &place, &files).is_ok());
             assert_eq!(std::fs::read(path(&second)).expect("read"), [&text, SETTLED].concat());
         }
     }
@@ -342,7 +342,7 @@ mod tests {
         }
 
         fn rename(&mut self, _: &Path, _: &Path) -> io::Result<()> {
-            unreachable!("files are mended in place")
+            unreachable!("files are repaired in place")
         }
     }
 
@@ -399,7 +399,7 @@ mod tests {
                     std::fs::write(path, text).expect("written");
                 }
                 let [first, second] =
-                    [steps, usize::MAX].map(|steps| mend(&mut Dying(steps), &node, &config, &place, &files).is_ok());
+                    [steps, usize::MAX].map(|steps| repair(&mut Dying(steps), &node, &config, &place, &files).is_ok());
                 assert!(second, "seed {seed}, after {steps} steps");
                 (first, paths.iter().map(|path| std::fs::read_to_string(path).expect("read")).collect::<Vec<_>>())
             };

@@ -1,11 +1,11 @@
-//! Commands that the node runs in pieces. The oracle divides and merges them by rules of its own, and runs each piece when the
+//! Commands that the node runs in fragments. The oracle divides and merges them by rules of its own, and runs each fragment when the
 //! node's shard does.
 
 use super::{Oracle, Ran, shown};
 use crate::core::registry::Run;
 use crate::core::session::Session;
 use crate::simulation::node::REGISTRY;
-use crate::simulation::speech::{self, KEYS};
+use crate::simulation::workload::{self, KEYS};
 use crate::simulation::{caches, scan};
 use kvshard::command::ArgsBuf;
 use kvshard::exec::ShardCommand;
@@ -17,17 +17,17 @@ use std::collections::BTreeMap;
 /// Operation and step.
 type StepId = (u64, u32);
 
-pub struct InPieces {
+pub struct InFragments {
     session: Session,
     args: ArgsBuf,
     hasher: KeyHasher,
     /// The effect group of its transaction.
     group: usize,
-    /// The replies of the pieces that have run, by shard.
+    /// The replies of the fragments that have run, by shard.
     replies: BTreeMap<ShardId, Vec<u8>>,
 }
 
-impl InPieces {
+impl InFragments {
     fn shard_of(&self, key: &[u8]) -> ShardId {
         self.hasher.shard_of(SlotId::of_key(key))
     }
@@ -51,7 +51,7 @@ impl InPieces {
         self.args.args().iter().skip(1).step_by(step).map(|key| self.shard_of(key))
     }
 
-    fn piece(&self, shard: ShardId) -> ArgsBuf {
+    fn fragment(&self, shard: ShardId) -> ArgsBuf {
         let (args, Some(step)) = (self.args.args(), self.step()) else { return self.args.clone() };
         let words: Vec<&[u8]> = args.iter().skip(1).collect();
         let own = words.chunks(step).filter(|group| self.shard_of(group[0]) == shard).flatten();
@@ -78,7 +78,7 @@ impl InPieces {
                     .for_each(|shard| reply.encoded(rests.get_mut(&shard).and_then(Iterator::next).expect("one for each key")));
             }
             b"DEL" | b"UNLINK" | b"EXISTS" | b"TOUCH" | b"DBSIZE" => {
-                reply.integer(self.replies.values().filter_map(|part| speech::number(part)).sum());
+                reply.integer(self.replies.values().filter_map(|part| workload::number(part)).sum());
             }
             name @ (b"KEYS" | b"SCAN") => {
                 // Such a SCAN asks for more keys than there are.
@@ -101,7 +101,7 @@ impl InPieces {
 }
 
 fn command_of(args: Args<'_>) -> &'static ShardCommand {
-    let Some(Run::Shard(command)) = REGISTRY.find(args).map(|command| command.run) else { panic!("only shards run pieces") };
+    let Some(Run::Shard(command)) = REGISTRY.find(args).map(|command| command.run) else { panic!("only shards run fragments") };
     command
 }
 
@@ -118,22 +118,22 @@ fn elements(reply: &[u8]) -> Vec<&[u8]> {
 }
 
 impl Oracle {
-    pub(super) fn split(&mut self, (operation, first): StepId, session: Session, commands: Vec<ArgsBuf>, hasher: &KeyHasher) {
+    pub(super) fn split(&mut self, (txn_id, first): StepId, session: Session, commands: Vec<ArgsBuf>, hasher: &KeyHasher) {
         self.groups += 1;
         self.order.begin(self.groups);
         for (step, args) in (first..).zip(commands).filter(|(_, args)| !scan::is_call(args.args())) {
-            let command = InPieces { session, args, hasher: hasher.clone(), group: self.groups, replies: BTreeMap::new() };
-            self.in_pieces.insert((operation, step), command);
+            let command = InFragments { session, args, hasher: hasher.clone(), group: self.groups, replies: BTreeMap::new() };
+            self.in_fragments.insert((txn_id, step), command);
         }
     }
 
-    pub(super) fn run_piece(&mut self, id: StepId, shard: ShardId, now: i64) {
-        let Some(mut whole) = self.in_pieces.remove(&id) else { return };
-        let (Session { client, db, resp3, .. }, piece) = (whole.session, whole.piece(shard));
-        let (db, command) = (db as usize, command_of(piece.args()));
-        let request = whole.session.request(command, piece.args(), now);
+    pub(super) fn run_fragment(&mut self, id: StepId, shard: ShardId, now: i64) {
+        let Some(mut whole) = self.in_fragments.remove(&id) else { return };
+        let (Session { client, db, resp3, .. }, fragment) = (whole.session, whole.fragment(shard));
+        let (db, command) = (db as usize, command_of(fragment.args()));
+        let request = whole.session.request(command, fragment.args(), now);
         if command.spec.flags.has(Flags::WRITE) && self.is_still() {
-            self.faults.push(format!("client {} writes during a pause: {}", client.0, shown(piece.args())));
+            self.faults.push(format!("client {} writes during a pause: {}", client.0, shown(fragment.args())));
         }
         let (is_unsure, reads) = (self.is_unsure(command, db, request.args), caches::reads(&request, &self.shard, &self.history));
         let is_own = |key: &[u8]| whole.shard_of(key) == shard;
@@ -162,21 +162,21 @@ impl Oracle {
                 ..Ran::default()
             });
         }
-        let ran = all.iter_mut().rfind(|ran| ran.step == Some(id)).expect("it was added with the first piece");
-        ran.moments.extend(piece.args().iter().skip(1).map(|key| (key.to_vec(), self.commands)));
+        let ran = all.iter_mut().rfind(|ran| ran.step == Some(id)).expect("it was added with the first fragment");
+        ran.moments.extend(fragment.args().iter().skip(1).map(|key| (key.to_vec(), self.commands)));
         (ran.effect, ran.living, ran.is_unsure) = (effect.or(ran.effect), ran.living + living, ran.is_unsure || is_unsure);
         ran.reads.extend(reads);
         if whole.replies.insert(shard, reply).is_some() {
-            self.faults.push(format!("shard {shard} runs {} twice", shown(piece.args())));
+            self.faults.push(format!("shard {shard} runs {} twice", shown(fragment.args())));
         }
-        self.in_pieces.insert(id, whole);
+        self.in_fragments.insert(id, whole);
     }
 
     /// Completes the replies of an operation. A transaction that some shard has refused must not have changed anything, unless
     /// the node is replacing its data set.
-    pub(super) fn end_split(&mut self, operation: u64, is_void: bool) {
-        let ids: Vec<StepId> = self.in_pieces.range((operation, 0)..=(operation, u32::MAX)).map(|(id, _)| *id).collect();
-        let steps: Vec<(StepId, InPieces)> = ids.iter().filter_map(|id| self.in_pieces.remove_entry(id)).collect();
+    pub(super) fn end_split(&mut self, txn_id: u64, is_void: bool) {
+        let ids: Vec<StepId> = self.in_fragments.range((txn_id, 0)..=(txn_id, u32::MAX)).map(|(id, _)| *id).collect();
+        let steps: Vec<(StepId, InFragments)> = ids.iter().filter_map(|id| self.in_fragments.remove_entry(id)).collect();
         for (id, whole) in &steps {
             self.order.end(whole.group);
             let all = self.ran.entry(whole.session.client).or_default();

@@ -10,10 +10,10 @@ use kvshard::{Args, Shard, ShardId};
 use std::cell::{Cell, RefCell};
 
 /// A running script, by its client and the clock's reading at its start, which no other script shares. Several scripts of one
-/// pipeline may be under way at once, even on one core: one that is suspended on the core's shard, and one on lent keys.
+/// pipeline may be under way at once, even on one core: one that is suspended on the core's shard, and one on granted keys.
 pub type ScriptId = (ClientId, u64);
 
-/// The entry of [`Event::Turn`]'s `under_way` for scripts of other cores' clients that have become operations.
+/// The entry of [`Event::Turn`]'s `under_way` for scripts of other cores' clients that have become transactions.
 pub const SENT_SCRIPTS: &str = "scripts of other cores' clients";
 
 /// An atomic step of a shard: no client sees a part of it. `now`: milliseconds since 1970.
@@ -26,24 +26,24 @@ pub enum Event<'a> {
         now: i64,
         again: bool,
     },
-    /// A transaction is sent to the shards in pieces. Its commands are the steps of `operation` from `first_step` on.
+    /// A transaction is sent to the shards in fragments. Its commands are the steps of `txn_id` from `first_step` on.
     Split {
-        operation: u64,
+        txn_id: u64,
         first_step: u32,
         session: Session,
         commands: Vec<ArgsBuf>,
         hasher: &'a KeyHasher,
     },
-    /// A shard runs its piece of a step.
-    Piece {
-        operation: u64,
+    /// A shard runs its fragment of a step.
+    Fragment {
+        txn_id: u64,
         step: u32,
         shard: ShardId,
         now: i64,
     },
     /// All shards have answered. `is_void`: the transactions only read, and will be run again.
     SplitEnds {
-        operation: u64,
+        txn_id: u64,
         is_void: bool,
     },
     /// A script starts or resumes running commands, or (`rests`) stops. Events in between belong to the script.
@@ -114,8 +114,8 @@ pub enum Event<'a> {
     },
     /// The same for fields of a hash.
     FieldsRemoved(ExpiredFields),
-    /// A core has lent so many entries to the operation with this ticket; 0: they are back.
-    Lent {
+    /// A core has granted so many entries to the transaction with this ticket; 0: they are back.
+    Granted {
         core: ShardId,
         ticket: u64,
         entries: usize,
@@ -145,29 +145,29 @@ impl ExpiredFields {
     }
 }
 
-type Witness = Box<dyn FnMut(Event<'_>)>;
+type Tracer = Box<dyn FnMut(Event<'_>)>;
 
 thread_local! {
-    static WITNESS: RefCell<Option<Witness>> = const { RefCell::new(None) };
-    /// Whether the last turn had [`SENT_SCRIPTS`] under way. Also set without a witness. `None`: no turn since it was taken.
+    static TRACER: RefCell<Option<Tracer>> = const { RefCell::new(None) };
+    /// Whether the last turn had [`SENT_SCRIPTS`] under way. Also set without a tracer. `None`: no turn since it was taken.
     pub static HAS_SENT_SCRIPTS: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
 /// Installs the callback for all events of this thread, or removes it (`None`). Returns the previous callback.
 ///
-/// Without a witness, a simulated node's keys count as using no memory, so it evicts nothing.
-pub fn set(witness: Option<Witness>) -> Option<Witness> {
-    crate::observe::memory::simulated::HAS_KEYS.set(witness.is_some());
-    WITNESS.replace(witness)
+/// Without a tracer, a simulated node's keys count as using no memory, so it evicts nothing.
+pub fn set(tracer: Option<Tracer>) -> Option<Tracer> {
+    crate::observe::memory::simulated::HAS_KEYS.set(tracer.is_some());
+    TRACER.replace(tracer)
 }
 
 pub fn tell(event: Event<'_>) {
     if let Event::Turn { under_way, .. } = &event {
         HAS_SENT_SCRIPTS.set(Some(under_way.contains(&SENT_SCRIPTS)));
     }
-    WITNESS.with_borrow_mut(|witness| {
-        if let Some(witness) = witness {
-            witness(event);
+    TRACER.with_borrow_mut(|tracer| {
+        if let Some(tracer) = tracer {
+            tracer(event);
         }
     });
 }
