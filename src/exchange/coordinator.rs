@@ -128,7 +128,7 @@ pub enum ToCore {
     /// The replication state has been published for this gathering; see
     /// [`ToPeers::Publish`](crate::exchange::peers::ToPeers::Publish). `reply`: the answer to
     /// [`ToPeers::Ask`](crate::exchange::peers::ToPeers::Ask).
-    Published { gathering: (u32, u32), reply: Option<Vec<u8>> },
+    Published { gathering_id: (u32, u32), reply: Option<Vec<u8>> },
     /// The worker has completed a job of this core.
     Offloaded,
     /// Report which slots contain keys.

@@ -63,7 +63,7 @@ pub enum ToPeers {
     Publish {
         core: ShardId,
         /// The command's index among the core's operations, and its generation.
-        gathering: (u32, u32),
+        gathering_id: (u32, u32),
     },
     /// FAILOVER's pause of this number ([`PendingRequests::pause`](super::replication::PendingRequests::pause)) is in effect: all writes of the shards were fed before
     /// this message.
@@ -82,9 +82,9 @@ pub enum ToPeers {
     /// DEBUG CHANGE-REPL-ID.
     ChangeId,
     /// The answer goes to the core's gathering, as with [`ToPeers::Publish`].
-    Ask { question: Box<Question>, core: ShardId, gathering: (u32, u32) },
+    Ask { question: Box<Question>, core: ShardId, gathering_id: (u32, u32) },
     /// MIGRATE. The core's gathering is notified as with [`ToPeers::Publish`] when the outcome is ready.
-    Migrate { transfer: Box<Transfer>, core: ShardId, gathering: (u32, u32) },
+    Migrate { transfer: Box<Transfer>, core: ShardId, gathering_id: (u32, u32) },
     /// PUBLISH in a cluster: forward the message to the subscribers of other nodes.
     Broadcast { is_shard: bool, channel: Box<[u8]>, message: Box<[u8]> },
     /// One core's answer to [`ToCore::TellSlots`](super::coordinator::ToCore::TellSlots).

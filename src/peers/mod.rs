@@ -88,7 +88,7 @@ pub struct Peers<T> {
 struct Asking {
     core: ShardId,
     /// The gathering's index and generation.
-    gathering: (u32, u32),
+    gathering_id: (u32, u32),
 }
 
 impl<T: Transport> Peers<T> {
@@ -193,10 +193,10 @@ impl<T: Transport> Peers<T> {
             ToPeers::Snapshot(step) => self.snapshot(step),
             ToPeers::Wait(wait) => self.wait(wait),
             ToPeers::Marked => self.settle(),
-            ToPeers::Publish { core, gathering } => {
+            ToPeers::Publish { core, gathering_id } => {
                 self.stream_on();
                 self.settle();
-                self.to_cores.tell(core, ToCore::Published { gathering, reply: None });
+                self.to_cores.tell(core, ToCore::Published { gathering_id, reply: None });
             }
             ToPeers::WritesPaused(number) => self.writes_paused(number),
             ToPeers::Ending { until_ms, is_paused } => self.ending(until_ms, is_paused),
@@ -219,10 +219,10 @@ impl<T: Transport> Peers<T> {
             ToPeers::Hello { message, own_address } => self.holder.hear(self.node.steady_ms(), &message, &own_address),
             ToPeers::ResetCounts => self.machine.endpoint_mut().primary_mut().counts = Counts::default(),
             ToPeers::Adopt(departed) => self.adopt(*departed),
-            ToPeers::Ask { question, core, gathering } => self.ask(*question, Asking { core, gathering }),
-            ToPeers::Migrate { transfer, core, gathering } => {
+            ToPeers::Ask { question, core, gathering_id } => self.ask(*question, Asking { core, gathering_id }),
+            ToPeers::Migrate { transfer, core, gathering_id } => {
                 let new_id = || self.node.new_client_id();
-                self.migrations.begin(self.now, *transfer, (core, gathering), new_id);
+                self.migrations.begin(self.now, *transfer, (core, gathering_id), new_id);
                 self.perform_for_migrations();
             }
             ToPeers::Broadcast { is_shard, channel, message } => self.broadcast(is_shard, &channel, &message),
@@ -248,8 +248,8 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    fn reply(&self, Asking { core, gathering }: Asking, reply: Vec<u8>) {
-        self.to_cores.tell(core, ToCore::Published { gathering, reply: Some(reply) });
+    fn reply(&self, Asking { core, gathering_id }: Asking, reply: Vec<u8>) {
+        self.to_cores.tell(core, ToCore::Published { gathering_id, reply: Some(reply) });
     }
 
     /// Answers [`Question::Settled`], if no role change is pending.
@@ -320,7 +320,8 @@ impl<T: Transport> Peers<T> {
         let (actions, done) = self.migrations.take();
         self.migrations.count_in(&self.node.migrate_sockets);
         actions.into_iter().for_each(|action| sentinel::act(&mut self.transport, action, Purpose::Cluster));
-        done.into_iter().for_each(|(core, gathering)| self.to_cores.tell(core, ToCore::Published { gathering, reply: None }));
+        done.into_iter()
+            .for_each(|(core, gathering_id)| self.to_cores.tell(core, ToCore::Published { gathering_id, reply: None }));
     }
 
     fn migration_closed(&mut self, connection: ClientId) {

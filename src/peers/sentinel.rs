@@ -82,9 +82,9 @@ impl<T: Transport> Driver<T> {
         match message {
             ToPeers::AskSentinel { request, args, resp3, asker } => self.answer(now, request, &args, resp3, asker),
             // A Sentinel has no role that could be changing.
-            ToPeers::Publish { core, gathering } | ToPeers::Ask { core, gathering, .. } => {
+            ToPeers::Publish { core, gathering_id } | ToPeers::Ask { core, gathering_id, .. } => {
                 self.publish(now);
-                self.to_cores.tell(core, ToCore::Published { gathering, reply: None });
+                self.to_cores.tell(core, ToCore::Published { gathering_id, reply: None });
             }
             ToPeers::Ending { .. } => {
                 // A Sentinel has no replicas for SHUTDOWN to wait for.

@@ -243,12 +243,21 @@ pub fn run_on(shard: &mut Shard, line: &str) {
 
 /// Builds the engine of a one-core node for tests of single steps, and the receiver of its messages to `Peers`.
 pub fn lone_engine() -> (Engine, Receiver<ToPeers>) {
+    let ([engine], to_peers) = engines();
+    (engine, to_peers)
+}
+
+/// Like [`lone_engine`], for a node with several cores.
+pub fn engines<const CORES: usize>() -> ([Engine; CORES], Receiver<ToPeers>) {
     let (mode, config, registry) = (Mode::Standalone, Config::default(), REGISTRY.clone());
     let (replication, to_peers) = Replication::new(new_id(&mut Random::new(1)), &config);
-    let node = Arc::new(new_node(mode, config, None, 1, registry, crossbeam_channel::unbounded().0, replication));
-    let mesh = Mesh::new(ShardId::FIRST, Arc::new([Mailbox::new(Wake::simulated())]));
+    let node = Arc::new(new_node(mode, config, None, CORES, registry, crossbeam_channel::unbounded().0, replication));
+    let mailboxes: Arc<[Mailbox]> = ShardId::all(CORES).map(|_| Mailbox::new(Wake::simulated())).collect();
     let hasher = KeyHasher::new([1, 2, 3, 4], node.partition);
-    (Engine::new(Core::new(ShardId::FIRST, &node, hasher, 1, crossbeam_channel::unbounded().1), mesh), to_peers)
+    let engine = |id| {
+        Engine::new(Core::new(id, &node, hasher.clone(), 1, crossbeam_channel::unbounded().1), Mesh::new(id, mailboxes.clone()))
+    };
+    (std::array::from_fn(ShardId::at).map(engine), to_peers)
 }
 
 impl Drop for Life {

@@ -388,6 +388,20 @@ fn a_late_end_does_not_take_reclaimed_slots() {
     assert_eq!(world.machine(1).arrivals[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
 }
 
+/// END arrives just before the source reclaims the slots. No epoch tells the target of that yet, only the time that END has taken.
+#[test]
+fn an_end_that_may_cross_the_reclaim_is_refused() {
+    for (eighths, outcome, owner) in [(1, Outcome::Success, 1), (7, Outcome::Failed, 0)] {
+        let mut world = World::with_cluster(7, 3, 1);
+        hold_back_end(&mut world);
+        let delay_ms = world.machine(0).reclaim_delay_ms() / 8 * eighths;
+        world.run(delay_ms);
+        recover(&mut world);
+        assert_eq!(world.machine(1).arrivals[0].outcome, Some(outcome), "{}", world.story(20));
+        assert_eq!(world.owner(2, 0), Some(world.id(owner)));
+    }
+}
+
 /// The target has taken the slots and acknowledges writes, but no node has heard of that yet. `data` checks that the writes stay.
 #[test]
 fn a_manual_failover_of_the_source_waits_for_the_handover() {

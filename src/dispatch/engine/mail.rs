@@ -200,7 +200,9 @@ impl Engine {
                 ToCore::Probe { answer } => drop(answer.try_send(self.admission())),
                 ToCore::Configure => self.host.core.apply_config(self.host.core.node.current_config()),
                 ToCore::Load(load) => self.loader.push(load),
-                ToCore::Published { gathering, reply } => self.gatherings.peers_have_answered(&mut self.host, gathering, reply),
+                ToCore::Published { gathering_id, reply } => {
+                    self.gatherings.peers_have_answered(&mut self.host, gathering_id, reply)
+                }
                 ToCore::Offloaded => self.take_completion(),
                 ToCore::TellSlots => cluster::report_slots(&mut self.host),
                 ToCore::DropKeys(slots) => self.cluster.drop_keys(&self.host.core, &slots),
@@ -222,8 +224,8 @@ impl Engine {
     fn take_completion(&mut self) {
         match self.host.offloads.take() {
             Completion::Command(id, offloaded) => self.txns.wake(id, Wake::Offloaded(offloaded)),
-            Completion::Transfer(gathering, transfer) => {
-                self.host.core.tell_peers(ToPeers::Migrate { transfer, core: self.host.core.id, gathering });
+            Completion::Transfer(gathering_id, transfer) => {
+                self.host.core.tell_peers(ToPeers::Migrate { transfer, core: self.host.core.id, gathering_id });
             }
             Completion::Snapshot { entry, copy } => self.cluster.finish_snapshot(&mut self.host, entry, copy),
         }

@@ -1,5 +1,7 @@
 //! What the rooms do together, step by step, on the engine of a node with one core.
 
+mod two_cores;
+
 use super::Engine;
 use crate::cluster::Cluster;
 use crate::cluster::slot_map::Closed;
@@ -44,10 +46,11 @@ use std::time::Duration;
 const FROM: PendingId = PendingId { core: ShardId::FIRST, index: 0, generation: 0 };
 
 impl Engine {
-    /// Does what the loop of a node with one core does, until nothing more happens.
+    /// Does what the loop of a core does, until nothing more happens.
     fn finish_work(&mut self) {
         loop {
             let has_retried = self.txns.retry(&mut self.host, &mut self.scripts);
+            self.close_groups();
             self.host.post_all();
             self.host.begin_slice();
             let has_mail = self.collect_mail().map(|end| self.read_mail(end)).is_some();

@@ -121,13 +121,13 @@ impl Gatherings {
         if pins_connections {
             host.core.node.gatherings.fetch_add(1, Ordering::SeqCst);
         }
-        let gathering = (id.index, id.generation);
+        let gathering_id = (id.index, id.generation);
         match asks {
             AsksPeers::Nothing if due == 0 => return self.end(host, id),
             AsksPeers::Nothing => {}
-            AsksPeers::Question(question) => host.core.tell_peers(ToPeers::Ask { question, core: own, gathering }),
-            AsksPeers::Transfer(transfer) => migrate::send(host, transfer, gathering),
-            AsksPeers::Figures => host.core.tell_peers(ToPeers::Publish { core: own, gathering }),
+            AsksPeers::Question(question) => host.core.tell_peers(ToPeers::Ask { question, core: own, gathering_id }),
+            AsksPeers::Transfer(transfer) => migrate::send(host, transfer, gathering_id),
+            AsksPeers::Figures => host.core.tell_peers(ToPeers::Publish { core: own, gathering_id }),
         }
         host.mesh.expect_answers(cores.len());
         for (position, &core) in cores.iter().enumerate().filter(|&(_, &core)| core != own) {
@@ -226,7 +226,7 @@ impl Gatherings {
             return host.mesh.emit(Event::Settled { caller, reply });
         }
         let PendingId { core, index, generation } = self.0.add(host.core.id, Awaited::Settled(caller, reply));
-        host.core.tell_peers(ToPeers::Ask { question: Box::new(Question::Settled), core, gathering: (index, generation) });
+        host.core.tell_peers(ToPeers::Ask { question: Box::new(Question::Settled), core, gathering_id: (index, generation) });
     }
 
     #[cfg(test)]

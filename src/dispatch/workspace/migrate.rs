@@ -120,15 +120,15 @@ impl Workspace {
 }
 
 /// Encodes the keys of a transfer, on the worker if they are large, and has the peers executor send them.
-pub fn send(host: &mut Host, mut transfer: Box<Transfer>, gathering: (u32, u32)) {
+pub fn send(host: &mut Host, mut transfer: Box<Transfer>, gathering_id: (u32, u32)) {
     let (now, core) = (host.core.now, host.core.id);
     let values = || transfer.entries.iter().map(OwnedEntry::value);
     if !values().any(|value| value.outweighs(WEIGHT_MAX)) && values().map(Value::encoding_weight).sum::<usize>() < WEIGHT_MAX {
         transfer.encode(now);
-        return host.core.tell_peers(ToPeers::Migrate { transfer, core, gathering });
+        return host.core.tell_peers(ToPeers::Migrate { transfer, core, gathering_id });
     }
     host.offloads.start(&host.core, move || {
         transfer.encode(now);
-        Completion::Transfer(gathering, transfer)
+        Completion::Transfer(gathering_id, transfer)
     });
 }

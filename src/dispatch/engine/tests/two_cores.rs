@@ -1,0 +1,78 @@
+//! Steps between the engines of a node with two cores. Key "b" belongs to the first core, and key "a" to the second.
+
+use super::{connection, shard};
+use crate::core::log::LogOperation;
+use crate::dispatch::Engine;
+use crate::exchange::ConnectionId;
+use crate::exchange::durability::Segment;
+use crate::persistence::spanning::SegmentSeq;
+use crate::simulation::node::{engines, run_on};
+
+/// Two cores that serve, and a client of the first.
+fn two_cores() -> ([Engine; 2], ConnectionId) {
+    let (mut cores, _to_peers) = engines::<2>();
+    cores[0].host.core.node.persistence.open();
+    cores.iter_mut().for_each(|engine| engine.host.core.refresh_conditions());
+    let client = cores[0].host.core.add_connection(connection());
+    (cores, client)
+}
+
+/// Lets both cores work until neither has anything left to do, and takes the client's replies.
+fn replies(cores: &mut [Engine; 2], client: ConnectionId) -> String {
+    loop {
+        cores.iter_mut().for_each(Engine::finish_work);
+        if !cores[0].host.mesh.has_mail() {
+            let out = std::mem::take(&mut cores[0].host.core.connections[client].link.out);
+            return String::from_utf8_lossy(&out).replace("\r\n", " ");
+        }
+    }
+}
+
+#[test]
+fn a_stolen_write_is_answered_only_once_it_is_logged() {
+    let ([mut thief, mut sleeper], client) = two_cores();
+    let file = tempfile::tempfile().expect("a temporary file");
+    sleeper.host.core.log.switch(Some(Segment { file: file.into(), seq: SegmentSeq(1), bytes: Default::default() }), false);
+    shard(&mut sleeper).effects.enabled = true;
+    thief.receive(client, b"SET a 1\r\n");
+    thief.finish_work();
+
+    let host = &mut sleeper.host;
+    host.steal_mail();
+    let Some(LogOperation::Write { bytes, .. }) = host.log.next_direct_write(&mut host.core, &mut host.mesh) else {
+        panic!("the thief has run the write")
+    };
+    assert!(!host.end_stealing(), "the sleeper has to wake for its log");
+    assert!(!thief.host.mesh.has_mail());
+
+    host.log.advance(&mut host.core, &mut host.mesh, |log, now| log.written(now, Ok(bytes.len()), bytes));
+    assert!(host.end_stealing());
+    assert!(thief.host.mesh.has_mail());
+}
+
+#[test]
+fn a_client_s_transactions_in_groups_of_two_kinds_keep_their_order() {
+    let (mut cores, client) = two_cores();
+    run_on(shard(&mut cores[1]), "SADD a member");
+    cores[0].receive(client, b"SUNIONSTORE b a\r\nDBSIZE\r\n");
+    assert_eq!(replies(&mut cores, client), ":1 :2 ");
+}
+
+#[test]
+fn a_watched_key_that_expires_after_its_grant_breaks_the_transaction() {
+    const EXPIRES_AT_MS: i64 = 1 << 45;
+    for (now, expected) in [(EXPIRES_AT_MS, "*1 +OK "), (EXPIRES_AT_MS + 1, "*-1 ")] {
+        let (mut cores, client) = two_cores();
+        run_on(shard(&mut cores[1]), &format!("SET a 1 PXAT {EXPIRES_AT_MS}"));
+        cores[0].receive(client, b"WATCH a\r\nMULTI\r\nSET b 1\r\n");
+        assert_eq!(replies(&mut cores, client), "+OK +OK +QUEUED ");
+
+        cores[0].receive(client, b"EXEC\r\n");
+        cores.iter_mut().for_each(Engine::finish_work);
+        let end = cores[0].collect_mail().expect("the second core has granted its key");
+        cores[0].host.core.now = now;
+        cores[0].read_mail(end);
+        cores[0].run_granted_transactions();
+        assert_eq!(replies(&mut cores, client), expected);
+    }
+}
