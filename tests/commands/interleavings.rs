@@ -59,6 +59,8 @@ fn nobody_is_served_who_has_gone() {
     for round in 0..200u64 {
         let key = key_of(round as usize % 2, 2, &format!("list{round}:"));
         let mut goes = server.client();
+        // A client that the node has not accepted yet would seem to have gone.
+        goes.run("PING");
         goes.send(&["BLPOP", &key, "0"]);
         spin(Duration::from_micros(50 * (round % 7)));
         if round % 3 == 0 {
@@ -185,13 +187,16 @@ fn what_was_parked_looks_at_the_locks_again() {
         std::thread::sleep(MOMENT / 5);
         second.send(&["RPUSH", &source, "v4"]);
         busy.ends();
-        assert_eq!(moves.reply(), Value::bulk("v1"), "round {round}");
+        // Neither push was answered before the other was sent, so either may be first. The moved element tells which.
+        let moved = moves.reply();
+        let order = if moved == Value::bulk("v4") { ["v4", "v1", "v2", "v3"] } else { ["v1", "v2", "v3", "v4"] }.map(Value::bulk);
+        assert_eq!(moved, order[0], "round {round}");
         first.reply();
         second.reply();
         wait_until("all is pushed", || client.command(&["LLEN", &source]) == Value::Integer(3));
         let left = client.command(&["LRANGE", &source, "0", "-1"]);
-        assert_eq!(left.items(), ["v2", "v3", "v4"].map(Value::bulk), "round {round}");
-        assert_eq!(client.command(&["LRANGE", &target, "0", "-1"]).items(), [Value::bulk("v1")]);
+        assert_eq!(left.items(), order[1..], "round {round}");
+        assert_eq!(client.command(&["LRANGE", &target, "0", "-1"]).items(), [moved]);
     }
 }
 

@@ -114,17 +114,23 @@ fn what_the_shards_run_apart_is_one_command() {
 fn debug_sleep_stops_all_cores_and_is_measured() {
     let server = Server::kvcore(2, &["--latency-monitor-threshold", "50", "--enable-debug-command", "yes"]);
     let (mut sleeper, mut other) = (server.client(), server.client());
-    let began = Instant::now();
+    let mut times = vec![Instant::now(); 2];
     sleeper.send(&["DEBUG", "SLEEP", "0.2"]);
-    std::thread::sleep(Duration::from_millis(30));
-    for key in 0..8 {
-        other.run(&format!("GET key:{key}"));
+    let mut reply = None;
+    while reply.is_none() {
+        (0..8).for_each(|key| _ = other.run(&format!("GET key:{key}")));
+        reply = sleeper.message_within(Duration::from_millis(5));
+        times.push(Instant::now());
     }
-    let passed = began.elapsed();
-    assert!(passed >= Duration::from_millis(195), "a core went on after {passed:?}");
-    assert_eq!(sleeper.reply(), Value::ok());
-    let slow = sleeper.run("SLOWLOG GET 1").items()[0].items();
-    assert!(slow[2].integer() >= 200_000, "{slow:?}");
+    // No round of reads fits into the sleep, whenever that begins. So two rounds span it.
+    let longest = times.windows(3).map(|times| times[2] - times[0]).max();
+    assert!(longest >= Some(Duration::from_millis(195)), "a core went on after {longest:?}");
+    assert_eq!(reply, Some(Value::ok()));
+    let slow = sleeper.run("SLOWLOG GET -1").items();
+    assert!(
+        slow.iter().map(Value::items).any(|entry| entry[3].items()[0].text() == "DEBUG" && entry[2].integer() >= 200_000),
+        "{slow:?}"
+    );
     let latest = sleeper.run("LATENCY LATEST").items()[0].items();
     assert_eq!(latest[0].text(), "command");
     assert!(latest[2].integer() >= 200);

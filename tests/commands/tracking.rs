@@ -168,7 +168,7 @@ fn whatever_removes_a_key_is_told() {
                 "{what}"
             );
         };
-        writer.run("SET k 1 PX 20");
+        writer.run("SET k 1 PX 500");
         client.run("GET k");
         hears(&mut client, "the key has expired", &["k"]);
         for line in ["FLUSHDB", "FLUSHALL ASYNC", "SWAPDB 0 1"] {
