@@ -91,6 +91,8 @@ impl Life {
         let mut node = new_node(mode, config, None, cores, Registry::clone(registry), to_coordinator, replication);
         node.slots = member.as_mut().map(|member| NewestSlots::new(member.map()));
         node.tls = world.borrow().tls.clone();
+        // A Sentinel chooses among equal replicas by their run ids.
+        node.run_id = format!("{:040x}", seeds[0]);
         let (node, entrances, outside) = (Arc::new(node), entrances(&mut world.borrow_mut()), world.clone());
         let surroundings = Surroundings {
             kernel: |core: ShardId| SimulatedKernel::new(core.index(), world.clone()),

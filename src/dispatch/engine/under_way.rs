@@ -18,6 +18,7 @@ impl Engine {
             ("values that are not freed", shard.is_some_and(|shard| !shard.trash.is_empty()) || !core.scratch.trash.is_empty()),
             ("entries in the scratch shard", core.scratch.dbs().iter().any(|db| !db.is_empty())),
             ("stalled connections", any(|connection| connection.stall != Stall::None)),
+            ("connections that go on with their input", core.stalled.has_resumed()),
             ("blocked clients", any(|connection| connection.client.blocked.is_some())),
             ("replies that are awaited", any(|connection| !connection.link.reorder.is_empty())),
             ("output that is held", any(|connection| connection.link.held.is_some())),

@@ -31,13 +31,13 @@ pub fn history(fleet: &mut Fleet) -> Result<(), String> {
     let fill: Vec<String> = (0..BALLAST_KEYS).map(|at| format!("SETRANGE ballast{at} {BALLAST_BYTES} x")).collect();
     fleet.order(&mut clients, PRIMARY, "DBSIZE")?;
     fleet.ask(&mut clients, PRIMARY, &fill)?;
-    clients.readers.push(Reader::on(PRIMARY));
+    clients.readers.push(Reader::on(PRIMARY, None));
     clients.rests = false;
     for round in 0..ROUNDS {
         // The second replica may follow the first.
         let replica = if round == 0 || round == 1 && fleet.random.chance(50) {
             let follows = fleet.random.below(fleet.hosts.len());
-            clients.readers.push(Reader::on(fleet.hosts.len()));
+            clients.readers.push(Reader::on(fleet.hosts.len(), Some(follows)));
             add_node(fleet, Some(follows))
         } else {
             1 + fleet.random.below(fleet.hosts.len() - 1)
@@ -73,6 +73,7 @@ fn disturb(fleet: &mut Fleet, clients: &mut Clients, replica: usize) -> Result<(
             fleet.hosts[replica].crash(&fleet.worlds, End::Killed, time);
             // A restarted replica may have less than before.
             clients.readers[replica].leave(fleet);
+            clients.readers.iter_mut().for_each(|reader| reader.may_fall_back = reader.upstream == Some(replica));
         }
         _ => {}
     }
@@ -109,6 +110,7 @@ fn compare(fleet: &mut Fleet, clients: &mut Clients) -> Result<(), String> {
             return Err(format!("node {} has {keys:?} keys", port_of(node)));
         }
     }
+    clients.readers.iter_mut().for_each(|reader| reader.may_fall_back = false);
     clients.rests = false;
     Ok(())
 }
@@ -140,6 +142,10 @@ struct Reader {
     sends_at: Duration,
     /// The counters' values in the last reply.
     seen: Vec<usize>,
+    /// The node that the reader's node follows.
+    upstream: Option<usize>,
+    /// That node has restarted. Until it has caught up, its snapshot may set the reader's node back once, as in Redis.
+    may_fall_back: bool,
 }
 
 impl Clients {
@@ -248,8 +254,14 @@ impl Writer {
 }
 
 impl Reader {
-    fn on(node: usize) -> Reader {
-        Reader { connection: Connection::to(node), sends_at: Duration::ZERO, seen: vec![0; WRITERS * COUNTERS_EACH] }
+    fn on(node: usize, upstream: Option<usize>) -> Reader {
+        Reader {
+            connection: Connection::to(node),
+            sends_at: Duration::ZERO,
+            seen: vec![0; WRITERS * COUNTERS_EACH],
+            upstream,
+            may_fall_back: false,
+        }
     }
 
     fn leave(&mut self, fleet: &Fleet) {
@@ -273,7 +285,7 @@ impl Reader {
             |value: &Vec<u8>| workload::bulk(value).map_or(0, |digits| workload::text(digits).parse().expect("a counter"));
         let found: Vec<usize> = values.iter().map(count).collect();
         counters.check(&found).map_err(|why| format!("node {port} shows {found:?}: {why}"))?;
-        if found.iter().zip(&self.seen).any(|(found, seen)| found < seen) {
+        if found.iter().zip(&self.seen).any(|(found, seen)| found < seen) && !std::mem::take(&mut self.may_fall_back) {
             return Err(format!("node {port} shows {found:?} after {:?}", self.seen));
         }
         let is_behind = self.connection.node != PRIMARY && found != self.seen && found != counters.latest();
