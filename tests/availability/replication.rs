@@ -337,6 +337,37 @@ fn a_replica_reloads_its_append_only_file_between_two_parts_of_the_stream() {
     check_same(&primary, &[&replica]);
 }
 
+/// Regression: a replica loaded the files of its former data set, and applied its primary's stream to that.
+#[test]
+fn files_of_a_former_data_set_are_not_reloaded() {
+    for (program, is_replica) in [(ONE, true), (THREE, true), (TWO, false)] {
+        let options = ["--appendonly", if is_replica { "yes" } else { "no" }];
+        let (primary, node) = (Server::following(ONE, &[]), Server::following(program, &options));
+        let mut client = node.client();
+        client.run("SET key former");
+        // No base can be written while a directory has the name of its temporary file.
+        let obstacle = node.dir.path().join(format!("temp-rewriteaof-bg-{}.aof", node.process_id()));
+        harness::make_directory(&obstacle);
+        if is_replica {
+            primary.client().run("SET key present");
+            node.follow(primary.port);
+            node.linked();
+        } else {
+            ["SET key present", "CONFIG SET appendonly yes"].iter().for_each(|line| harness::ok(&mut client, line));
+        }
+        wait_until("the base has failed", || node.info("aof_last_bgrewrite_status") == "err");
+        assert!(client.run("DEBUG LOADAOF").is_error());
+        assert_eq!(client.run("GET key"), Value::bulk("present"));
+
+        std::fs::remove_dir(obstacle).expect("removed");
+        client.run("BGREWRITEAOF");
+        wait_until("the base is written", || node.info("aof_last_bgrewrite_status") == "ok");
+        wait_until("the log has begun", || node.info("aof_rewrite_in_progress") == "0");
+        harness::ok(&mut client, "DEBUG LOADAOF");
+        assert_eq!(client.run("GET key"), Value::bulk("present"));
+    }
+}
+
 /// Regression: until the first core's next cron, the new stream was appended to the files of the former data set.
 #[test]
 fn a_replica_that_is_killed_before_its_new_base_has_its_former_data_set() {

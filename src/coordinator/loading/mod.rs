@@ -140,7 +140,11 @@ impl Coordinator {
 
     /// Runs DEBUG LOADAOF; its handler has restricted the node in the same way.
     pub(super) fn reload_append_only(&self, disk: &mut impl FileLayer, asker: Asker) {
-        let loaded = self.load_append_only(disk, LoadTo::EmptiedShards);
+        // After a full synchronization or `appendonly yes`, the files hold a former data set until the new base is complete.
+        let loaded = match self.node.current_config().appendonly && !self.node.persistence.is_appended() {
+            true => Err(LoadError::Fatal("DEBUG LOADAOF is refused: the AOF has no base of this data set yet".to_owned())),
+            false => self.load_append_only(disk, LoadTo::EmptiedShards),
+        };
         match &loaded {
             Ok(_) => log::warning("Append Only File loaded by DEBUG LOADAOF"),
             Err(LoadError::NodeEnds) => {}
