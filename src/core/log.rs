@@ -370,6 +370,12 @@ impl Log {
         !is_under_way && self.queue.is_empty() && (!synced || self.unsynced.is_empty())
     }
 
+    /// Whether logging is off and has left nothing behind: no write, no sync, and no failure that is still to be given up.
+    #[inline]
+    pub fn is_closed(&self) -> bool {
+        !self.is_on() && self.is_idle(true) && !self.is_failing()
+    }
+
     /// Whether data that is appended now reaches the file before the core sends anything that depends on it, without waiting for
     /// a sync that it does not need.
     pub fn is_prompt(&self, is_always: bool) -> bool {

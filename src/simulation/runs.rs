@@ -429,6 +429,31 @@ fn a_node_can_be_shut_down_at_any_step_of_its_first_start() {
     });
 }
 
+/// Regression: a log whose sync had failed, and that had nothing left to write, stayed failing after `appendonly no`.
+#[test]
+fn a_failed_sync_is_forgotten_when_appending_stops() {
+    scripted(10, 0, 1, |simulation| {
+        let config = &mut simulation.config;
+        (config.appendonly, config.appendfsync, config.maxmemory) = (true, AppendFsync::EverySec, 0);
+        simulation.begin();
+        simulation.wait_for_log()?;
+        let (world, node) = (simulation.world.clone(), simulation.life().node.clone());
+        // The second write comes just after a sync, so its own sync is a second away.
+        for line in ["SET a 1", "WAITAOF 1 0 0", "SET a 2"] {
+            simulation.ask_until_heard(&world, &[line.to_owned()])?;
+        }
+        world.borrow_mut().disk.fault = Some(Fault::Broken);
+        simulation.wait_for(|_| node.persistence.aof().consecutive_failures > 0, |_| "no rewrite fails".to_owned())?;
+        world.borrow_mut().disk.fault = None;
+        // The sync is repeated after a second, and the rewrite after five.
+        let until_ms = clock::wall_ms() + 2000;
+        simulation.wait_for(|_| clock::wall_ms() > until_ms, |_| "no time passes".to_owned())?;
+        assert!(node.persistence.aof_error().is_some());
+        simulation.ask_until_heard(&world, &["CONFIG SET appendonly no".to_owned()])?;
+        simulation.wait_for(|_| node.persistence.aof_error().is_none(), |_| "the error stays".to_owned())
+    });
+}
+
 /// If the first base is in place but its directory cannot be synced, the node must retry. Otherwise a power cut could lose the
 /// whole log.
 #[test]

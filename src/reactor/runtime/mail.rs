@@ -79,7 +79,7 @@ impl<K: Kernel> Runtime<K> {
         self.engine.close_groups();
         self.engine.host.send_invalidations();
         let began = has_work.then(|| self.engine.host.core.clock.nanos());
-        if self.engine.host.core.log.is_on() || !self.engine.host.core.log.is_idle(true) {
+        if !self.engine.host.core.log.is_closed() {
             self.serve_log(false);
         }
         evict::publish_candidate(&self.engine.host.core);
