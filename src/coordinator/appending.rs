@@ -110,7 +110,8 @@ impl Coordinator {
         if !disable_gc {
             aof.remove_history(disk);
         }
-        let settled = aof.settled(cores);
+        // As in Redis, growth counts from the size of all files. Otherwise the segments' headers could be enough for the next rewrite.
+        let (settled, all) = (aof.settled(cores), aof.settled(0));
         // With appending off, no segments follow the base.
         if first_kept < i64::MAX {
             self.node.persistence.first_kept.store(first_kept, Ordering::Release);
@@ -118,7 +119,7 @@ impl Coordinator {
         let mut status = self.node.persistence.aof();
         // Stays false if the log is about to be disabled and restarted: nothing may rely on the log until then.
         self.node.persistence.is_founded.store(!status.begins_anew, Ordering::Release);
-        (status.settled, status.base_bytes) = (settled, settled.bytes);
+        (status.settled, status.base_bytes) = (settled, all.bytes);
         Ok(())
     }
 

@@ -454,6 +454,22 @@ fn a_failed_sync_is_forgotten_when_appending_stops() {
     });
 }
 
+/// Regression: the headers of new segments counted as growth, so a small log was rewritten for ever, and no save had its turn.
+#[test]
+fn a_log_without_writes_is_not_rewritten_again() {
+    scripted(10, 0, 1, |simulation| {
+        let config = &mut simulation.config;
+        (config.appendonly, config.auto_aof_rewrite_percentage, config.auto_aof_rewrite_min_size) = (true, 1, 1);
+        simulation.begin();
+        simulation.wait_for_log()?;
+        simulation.ask_until_heard(&simulation.world.clone(), &["SET a 1".to_owned()])?;
+        let until_ms = clock::wall_ms() + 5000;
+        simulation.wait_for(|_| clock::wall_ms() > until_ms, |_| "no time passes".to_owned())?;
+        let rewrites = simulation.life().node.persistence.aof().rewrites;
+        if (1..=3).contains(&rewrites) { Ok(()) } else { Err(format!("{rewrites} rewrites")) }
+    });
+}
+
 /// If the first base is in place but its directory cannot be synced, the node must retry. Otherwise a power cut could lose the
 /// whole log.
 #[test]

@@ -136,6 +136,10 @@ pub fn check_appending(host: &mut Host, txns: &mut Transactions) {
     let grown = logging && may_try && percentage > 0 && bytes > least && growth >= percentage;
     let begins = appends && !logging && may_try;
     let doubts = logging && may_try && persistence.has_doubts();
+    if grown && !(scheduled || doubts) {
+        // A save that is due comes first: after a failed one writes are refused, and rewrites may follow each other without a gap.
+        check_save_points(&mut host.core);
+    }
     if !(begins || scheduled || grown || doubts)
         || persistence.begin_save(Saving::Rewrite { first_kept: 0 }, host.core.now / 1000).is_err()
     {
