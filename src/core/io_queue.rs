@@ -60,8 +60,10 @@ impl Core {
     /// Closes a connection at the end of this turn. With `after_output`, its pending output is sent first.
     pub fn close(&mut self, index: ConnectionId, after_output: bool) {
         if let Some(connection) = self.connections.get_mut(index) {
-            connection.link.closing = true;
-            connection.link.close_after_output = after_output;
+            let link = &mut connection.link;
+            // Output that has been given up is not flushed any more, so a later call must not wait for it.
+            link.close_after_output = after_output && (link.close_after_output || !link.closing);
+            link.closing = true;
             self.io.push(Io::Close, index);
         }
     }
