@@ -380,6 +380,7 @@ pub fn new_node(
         worker: Worker::default(),
         peak_memory: memory::Peak::default(),
         evictions: Evictions::default(),
+        defrag: Default::default(),
         startup_memory: AtomicU64::new(0),
         relisten: OnceLock::new(),
     }

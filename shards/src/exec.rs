@@ -334,8 +334,11 @@ impl<'s> Exec<'s> {
     pub fn get(&mut self, key: &Key<'_>) -> Option<Value<'_>> {
         let (now, no_touch) = (self.now, self.no_touch);
         let mut live = self.live(key, Counted::Yes)?;
-        if !no_touch && !live.settings.maxmemory_policy.is_lrm() {
-            live.touch(now);
+        if !no_touch {
+            live.entry.note_use(key);
+            if !live.settings.maxmemory_policy.is_lrm() {
+                live.touch(now);
+            }
         }
         Some(live.entry.into_value())
     }
@@ -387,6 +390,7 @@ impl<'s> Exec<'s> {
     fn value_to_change(&mut self, key: &Key<'_>) -> Option<(ValueMut<'_>, &mut Schemas)> {
         let (now, no_touch) = (self.now, self.no_touch);
         let mut live = self.live(key, Counted::No)?;
+        live.entry.note_use(key);
         if !no_touch {
             live.touch(now);
         }
@@ -496,6 +500,7 @@ impl<'s> Exec<'s> {
             Some(Value::Long(_)) => None,
             Some(Value::Integer(number)) => Some(itoa::Buffer::new().format(number).as_bytes().to_vec()),
             Some(Value::Short(bytes)) => Some(bytes.to_vec()),
+            Some(Value::Compressed(string)) => Some(string.to_vec()),
             None => Some(Vec::new()),
             Some(_) => return Err(Error::WrongType),
         };

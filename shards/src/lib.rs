@@ -9,6 +9,7 @@
 mod bytewise;
 pub mod codec;
 pub mod command;
+pub mod defrag;
 pub mod effects;
 pub mod error;
 pub mod exec;

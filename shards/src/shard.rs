@@ -3,6 +3,7 @@
 use crate::effects::Effects;
 use crate::error::Error;
 use crate::keyspace::departing::Departing;
+use crate::keyspace::dictionaries::Dictionaries;
 use crate::keyspace::feed::{Feed, FeedEvent, Follower};
 use crate::keyspace::journal::Journals;
 use crate::keyspace::pool::Pool;
@@ -31,6 +32,7 @@ pub struct Shard {
     pub shared_reply: Option<bytes::Bytes>,
     pub trash: Trash,
     pub random: Random,
+    pub dictionaries: Dictionaries,
     /// Candidates for eviction.
     pub(crate) pool: Pool,
     /// The sequences of field names that this shard's small hashes share.
@@ -71,6 +73,17 @@ pub struct Stats {
     /// Running average of the share of expired keys among the keys that the active expiry cycle examines, 0 to 1 (INFO's
     /// expired_stale_perc).
     pub expired_stale_share: f64,
+    /// Blocks that defragmentation has moved and left, and the same for keys.
+    pub defrag_hits: u64,
+    pub defrag_misses: u64,
+    pub defrag_key_hits: u64,
+    pub defrag_key_misses: u64,
+    /// Attempts to compress a cold value, and those of them that gained too little.
+    pub compressions: u64,
+    pub incompressible: u64,
+    pub decompressions: u64,
+    /// Time spent on the walks for cold values, and on training.
+    pub compression_nanos: u64,
 }
 
 impl Stats {
@@ -85,6 +98,14 @@ impl Stats {
         self.expire_cycle_nanos += other.expire_cycle_nanos;
         self.evicted_keys += other.evicted_keys;
         self.expired_time_cap_reached += other.expired_time_cap_reached;
+        self.defrag_hits += other.defrag_hits;
+        self.defrag_misses += other.defrag_misses;
+        self.defrag_key_hits += other.defrag_key_hits;
+        self.defrag_key_misses += other.defrag_key_misses;
+        self.compressions += other.compressions;
+        self.incompressible += other.incompressible;
+        self.decompressions += other.decompressions;
+        self.compression_nanos += other.compression_nanos;
     }
 }
 
@@ -141,6 +162,7 @@ impl Shard {
             shared_reply: None,
             trash: Trash::default(),
             random: Random::new(seed),
+            dictionaries: Dictionaries::default(),
             pool: Pool::default(),
             schemas: Schemas::default(),
             expire_db: 0,

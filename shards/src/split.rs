@@ -93,7 +93,7 @@ impl Division<'_> {
         let part = self.parts.of(self.shard.hasher.shard_of(key.slot));
         let value = self.shard.dbs[db].value(key);
         // Strings are written with SET, which replaces the old value, so they need no DEL.
-        if !matches!(value, Some(Value::Integer(_) | Value::Short(_) | Value::Long(_))) {
+        if !matches!(value, Some(Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_))) {
             part.push(db, None, [&b"DEL"[..], key.bytes].into_iter());
         }
         if let Some(value) = value {

@@ -228,6 +228,7 @@ pub static CONFIG_RESETSTAT: NodeCommand = Command {
 fn reset_statistics(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     c.core.node.replication.reset_counts();
     c.core.node.evictions.exceeded.reset();
+    c.core.node.defrag.running.reset();
     c.core.node.acl_log().counts.fill(0);
     Ok(Action::Gather(Gather::all_ok(Core::reset_statistics)))
 }

@@ -3,7 +3,7 @@
 use super::help::{container, write_help};
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
-use crate::observe::memory;
+use crate::observe::{memory, slabs};
 use kvshard::command::Command;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::fmt::Write;
@@ -178,13 +178,13 @@ fn write_stats(usage: &Usage, r: &mut Reply<'_>) {
     share(r, "dataset.percentage", 100.0 * ratio(dataset, usage.net()));
     share(r, "peak.percentage", 100.0 * ratio(used, peak));
     r.integer_entry("allocator.allocated", used as i64);
-    // mimalloc does not report which resident memory it holds in reserve: all that is not in use counts as fragmentation.
-    r.integer_entry("allocator.active", resident as i64);
+    let active = used + slabs::usage().reclaimable as u64;
+    r.integer_entry("allocator.active", active as i64);
     r.integer_entry("allocator.resident", resident as i64);
-    share(r, "allocator-fragmentation.ratio", ratio(resident, used));
-    r.integer_entry("allocator-fragmentation.bytes", beyond(resident, used));
-    share(r, "allocator-rss.ratio", 1.0);
-    r.integer_entry("allocator-rss.bytes", 0);
+    share(r, "allocator-fragmentation.ratio", ratio(active, used));
+    r.integer_entry("allocator-fragmentation.bytes", beyond(active, used));
+    share(r, "allocator-rss.ratio", ratio(resident, active));
+    r.integer_entry("allocator-rss.bytes", beyond(resident, active));
     share(r, "rss-overhead.ratio", 1.0);
     r.integer_entry("rss-overhead.bytes", 0);
     share(r, "fragmentation", ratio(resident, used));
@@ -227,8 +227,8 @@ fn report(usage: &Usage) -> String {
     if ratio(resident, used) > DOCTOR_RSS_RATIO && resident.saturating_sub(used) > DOCTOR_RSS_BYTES {
         let _into_a_string = writeln!(
             text,
-            " * Resident memory: the process takes {} MiB of the machine's memory for {} MiB in use. After a peak this is normal; \
-             otherwise values of many different sizes come and go.\n",
+            " * Resident memory: the process takes {} MiB of the machine's memory for {} MiB in use. With activedefrag on, \
+             allocator_frag_bytes of INFO go back to the system in the background.\n",
             mib(resident),
             mib(used)
         );
@@ -259,7 +259,10 @@ pub static MEMORY_PURGE: NodeCommand = Command {
 };
 
 fn purge(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    Ok(Action::Gather(Gather::all_ok(|_| memory::purge())))
+    Ok(Action::Gather(Gather::all_ok(|_| {
+        slabs::release_all();
+        memory::purge();
+    })))
 }
 
 pub static MEMORY_MALLOC_STATS: NodeCommand = Command {

@@ -169,13 +169,14 @@ directives! {
     set_max_listpack_value: usize = 64, "set-max-listpack-value", memory(0, I64_MAX).own();
     locale_collate: Text = Text::default(), "locale-collate", value().own().accepted("texts are compared byte by byte");
     activerehashing: bool = true, "activerehashing", value().accepted(NO_REHASH);
-    activedefrag: bool = false, "activedefrag", value().accepted(NO_JEMALLOC);
-    active_defrag_ignore_bytes: u64 = 100 << 20, "active-defrag-ignore-bytes", memory(1, I64_MAX).accepted(NO_JEMALLOC);
-    active_defrag_threshold_lower: u32 = 10, "active-defrag-threshold-lower", number(0, 1000).accepted(NO_JEMALLOC);
-    active_defrag_threshold_upper: u32 = 100, "active-defrag-threshold-upper", number(0, 1000).accepted(NO_JEMALLOC);
-    active_defrag_cycle_min: u32 = 1, "active-defrag-cycle-min", number(1, 99).accepted(NO_JEMALLOC);
-    active_defrag_cycle_max: u32 = 25, "active-defrag-cycle-max", number(1, 99).accepted(NO_JEMALLOC);
-    active_defrag_max_scan_fields: u64 = 1000, "active-defrag-max-scan-fields", number(1, I64_MAX).accepted(NO_JEMALLOC);
+    activedefrag: bool = true, "activedefrag", value();
+    active_defrag_ignore_bytes: u64 = 1 << 20, "active-defrag-ignore-bytes", memory(1, I64_MAX);
+    active_defrag_threshold_lower: u32 = 2, "active-defrag-threshold-lower", number(0, 1000);
+    active_defrag_threshold_upper: u32 = 100, "active-defrag-threshold-upper", number(0, 1000);
+    active_defrag_cycle_min: u32 = 1, "active-defrag-cycle-min", number(1, 99);
+    active_defrag_cycle_max: u32 = 25, "active-defrag-cycle-max", number(1, 99);
+    active_defrag_max_scan_fields: u64 = 1000, "active-defrag-max-scan-fields", number(1, I64_MAX);
+    compress_idle_ms: u32 = 0, "compress-idle-ms", number(0, I32_MAX).own();
     jemalloc_bg_thread: bool = true, "jemalloc-bg-thread", value().accepted(NO_JEMALLOC);
 
     // Scripts and propagation.
@@ -319,7 +320,7 @@ directives! {
     rdb_version_check: VersionCheck = VersionCheck::Strict, "rdb-version-check", value().own().accepted("a file of any version is read if it holds only known types");
     log_format: LogFormat = LogFormat::Legacy, "log-format", value().own().accepted(LOG_OF_REDIS);
     log_timestamp_format: TimestampFormat = TimestampFormat::Legacy, "log-timestamp-format", value().own().accepted(LOG_OF_REDIS);
-    active_defrag_cycle_us: u32 = 500, "active-defrag-cycle-us", number(0, 100_000).own().accepted(NO_JEMALLOC);
+    active_defrag_cycle_us: u32 = 500, "active-defrag-cycle-us", number(0, 100_000).own();
     aof_load_corrupt_tail_max_size: u64 = 0, "aof-load-corrupt-tail-max-size", memory(0, I64_MAX).own().accepted("only --check-aof --fix cuts off a damaged end");
     array_slice_size: u32 = 4096, "array-slice-size", number(256, 65_536).own().accepted(ARRAYS_IN_PAGES);
     array_sparse_kmax: u32 = 10, "array-sparse-kmax", number(0, 256).own().accepted(ARRAYS_IN_PAGES);

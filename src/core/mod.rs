@@ -7,6 +7,7 @@ pub mod affinity;
 pub mod client;
 pub mod client_line;
 pub mod command;
+pub mod compaction;
 pub mod conditions;
 pub mod connection;
 pub mod connections;
@@ -56,6 +57,7 @@ use crossbeam_channel::Receiver;
 use hashbrown::HashMap;
 use hot_keys::HotKeys;
 use io_queue::IoQueue;
+use kvshard::keyspace::dictionaries::CompressedFacts;
 use kvshard::keyspace::evict::NOT_LOOKED;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{ClientId, Db, KeyHasher};
@@ -180,6 +182,7 @@ pub struct KeyspaceFacts {
     /// Objects waiting to be freed incrementally, and objects freed that way since startup.
     pub trash_pending: usize,
     pub trash_freed: u64,
+    pub compressed: CompressedFacts,
     /// Number of keys tracked for client-side caching, and number of (key, client) pairs.
     pub tracked: (usize, usize),
 }
@@ -230,6 +233,7 @@ impl KeyspaceFacts {
             table_bytes: shard.dbs().iter().map(|db| db.table_bytes()).sum(),
             trash_pending: shard.trash.pending(),
             trash_freed: shard.trash.freed,
+            compressed: shard.dictionaries.facts(),
             tracked: (shard.tracking.keys(), shard.tracking.items()),
         }
     }

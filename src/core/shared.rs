@@ -81,6 +81,7 @@ pub struct Node {
     /// Memory in use when the node had started, bytes.
     pub startup_memory: AtomicU64,
     pub evictions: Evictions,
+    pub defrag: super::compaction::defrag::Cycles,
     /// Set once, before the cores begin.
     pub relisten: OnceLock<Relisten>,
 }
@@ -243,7 +244,7 @@ pub struct Evictions {
     pub exceeded: Exceeded,
 }
 
-/// How long the memory in use has been above `maxmemory`. Times are microseconds since the node's start.
+/// How long memory has been above a limit: `maxmemory`, or that of fragmentation. Times are microseconds since the node's start.
 #[derive(Default)]
 pub struct Exceeded {
     /// When memory use last rose above the limit; 0: it is not above.

@@ -3,13 +3,15 @@
 //! Each thread counts for itself, on a cache line of its own; the sum over all threads is what is in use. Memory allocated on
 //! one core and freed on another shows as plus there and minus here, so only the sum has a meaning.
 //!
-//! mimalloc provides the small blocks. The largest are mappings of their own: when such a buffer grows, the kernel moves its
-//! pages instead of copying them, which would take the memory twice.
+//! Blocks of up to 64 KiB come from [`slabs`], and larger ones from mimalloc. The largest are mappings of their own: when such a buffer
+//! grows, the kernel moves its pages instead of copying them, which would take the memory twice.
 
 use super::mimalloc::{
-    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_get, mi_option_set, mi_realloc, mi_realloc_aligned,
-    mi_stats_print_out, mi_zalloc, mi_zalloc_aligned,
+    mi_collect, mi_free, mi_malloc_aligned, mi_option_get, mi_option_set, mi_realloc_aligned, mi_stats_print_out,
+    mi_zalloc_aligned,
 };
+use super::slabs;
+use kvheap::Class;
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_long, c_void};
@@ -171,18 +173,15 @@ fn system_figure(name: i32) -> u64 {
     unsafe { libc::sysconf(name) }.max(0) as u64
 }
 
-/// The size an allocation of `size` bytes takes: classes every 8 bytes up to 64, then four per doubling.
+/// The size an allocation of `size` bytes takes. Above the slabs' classes there are four per doubling.
 #[inline]
 fn class_size(size: usize) -> i64 {
-    if size <= 64 {
-        return size.next_multiple_of(8) as i64;
+    match Class::of_size(size) {
+        Some(class) => class.bytes() as i64,
+        None if size == 0 => 0,
+        None => size.next_multiple_of(1 << ((size - 1).ilog2() - 2)) as i64,
     }
-    let step = 1usize << ((size - 1).ilog2() - 2);
-    size.next_multiple_of(step) as i64
 }
-
-/// Alignment that mimalloc gives every allocation by itself (`MI_MAX_ALIGN_SIZE`, set in `build.rs`).
-const NATURAL_ALIGN: usize = 8;
 
 /// Blocks from this size on are mappings, bytes. Creating one costs little compared with filling it.
 const MAPPED_BYTES_MIN: usize = 32 << 20;
@@ -197,7 +196,7 @@ fn is_mapped(size: usize, align: usize) -> bool {
 
 /// A new mapping, zeroed; null if there is no memory.
 #[cold]
-fn map(size: usize) -> *mut u8 {
+pub(super) fn map(size: usize) -> *mut u8 {
     let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
     // SAFETY: the kernel chooses an unused address range.
     given(unsafe { libc::mmap(std::ptr::null_mut(), size, access, kind, -1, 0) })
@@ -218,13 +217,13 @@ pub fn free_in_slices() {
     FREES_IN_SLICES.set(true);
 }
 
-/// Frees a block that may be a mapping.
+/// Frees a block that is too large for a slab.
 ///
 /// # Safety
 /// As for [`GlobalAlloc::dealloc`].
 #[cold]
 unsafe fn free_large(pointer: *mut u8, layout: Layout) {
-    if FREES_IN_SLICES.get() {
+    if layout.size() >= LARGE_BYTES_MIN && FREES_IN_SLICES.get() {
         let (first, mut offer_cpu) = (pointer.align_offset(SLICE_BYTES), crate::wait::yielding());
         for slice in 0..layout.size().saturating_sub(first) / SLICE_BYTES {
             // SAFETY: these pages lie within the block, whose contents nobody needs any more.
@@ -241,16 +240,20 @@ unsafe fn free_large(pointer: *mut u8, layout: Layout) {
     }
 }
 
-/// Changes the size of a block that is a mapping, becomes one, or both. Null if there is no memory: the block is then as it was.
+/// Changes the size of a block that is and stays too large for a slab. Null if there is no memory: the block is then as it was.
 ///
 /// # Safety
 /// As for [`GlobalAlloc::realloc`].
 #[cold]
 unsafe fn resize(pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+    add(class_size(new_size) - class_size(layout.size()));
     let (is_mapped, will_be) = (is_mapped(layout.size(), layout.align()), is_mapped(new_size, layout.align()));
     // SAFETY: the caller guarantees that `pointer` is a block of `layout`; the new block is large enough for the copied bytes,
     // and does not overlap the old one.
     unsafe {
+        if !is_mapped && !will_be {
+            return mi_realloc_aligned(pointer.cast(), new_size, layout.align()).cast();
+        }
         if is_mapped && will_be {
             return given(libc::mremap(pointer.cast(), layout.size(), new_size, libc::MREMAP_MAYMOVE));
         }
@@ -263,76 +266,94 @@ unsafe fn resize(pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
     }
 }
 
-// SAFETY: the largest blocks are mappings, which is known by their layout alone. Every other call is passed on to mimalloc with the
-// layout's size and, where it asks for more than the natural alignment, its
-// alignment; mimalloc's functions keep GlobalAlloc's contract. Counting touches no memory of the caller's and does not
-// allocate (the thread-local is const-initialised and has no destructor).
+/// A block that is too large for a slab: a mapping, or one from this function of mimalloc.
+#[cold]
+fn allocate_large(layout: Layout, allocate: unsafe extern "C" fn(usize, usize) -> *mut c_void) -> *mut u8 {
+    add(class_size(layout.size()));
+    if is_mapped(layout.size(), layout.align()) {
+        return map(layout.size());
+    }
+    // SAFETY: any size is valid; the alignment is a power of two, by Layout.
+    unsafe { allocate(layout.size(), layout.align()).cast() }
+}
+
+// SAFETY: a block's layout alone says whether it is a slab's, mimalloc's or a mapping, and each of these has the layout's size and
+// alignment. Counting touches no memory of the caller's. Neither it nor the slabs allocate: their thread-locals are const-initialised
+// and have no destructor.
 unsafe impl GlobalAlloc for CountingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        add(class_size(layout.size()));
-        if is_mapped(layout.size(), layout.align()) {
-            return map(layout.size());
-        }
-        // SAFETY: any size is valid; the alignment is a power of two, by Layout.
-        unsafe {
-            match layout.align() {
-                ..=NATURAL_ALIGN => mi_malloc(layout.size()).cast(),
-                align => mi_malloc_aligned(layout.size(), align).cast(),
-            }
-        }
+        let Some(class) = Class::of(layout) else { return allocate_large(layout, mi_malloc_aligned) };
+        add(class.bytes() as i64);
+        slabs::allocate(class)
     }
 
     #[inline]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        add(-class_size(layout.size()));
-        if layout.size() >= LARGE_BYTES_MIN {
-            // SAFETY: the caller of this function gives the same guarantees.
-            return unsafe { free_large(pointer, layout) };
+        let class = Class::of(layout);
+        add(-class.map_or_else(|| class_size(layout.size()), |class| class.bytes() as i64));
+        // SAFETY: the caller guarantees that `pointer` came from this allocator with this layout.
+        unsafe {
+            match class {
+                Some(class) => slabs::free(class, pointer),
+                None => free_large(pointer, layout),
+            }
         }
-        // SAFETY: the caller guarantees that `pointer` came from this allocator, so here from one of mimalloc's allocation
-        // functions.
-        unsafe { mi_free(pointer.cast()) }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        add(class_size(layout.size()));
-        if is_mapped(layout.size(), layout.align()) {
-            return map(layout.size());
+        if Class::of(layout).is_none() {
+            return allocate_large(layout, mi_zalloc_aligned);
         }
-        // SAFETY: as in `alloc`.
+        // SAFETY: the caller of this function gives the same guarantees, and the block has the layout's size.
         unsafe {
-            match layout.align() {
-                ..=NATURAL_ALIGN => mi_zalloc(layout.size()).cast(),
-                align => mi_zalloc_aligned(layout.size(), align).cast(),
+            let new = self.alloc(layout);
+            if !new.is_null() {
+                new.write_bytes(0, layout.size());
             }
+            new
         }
     }
 
     #[inline]
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        add(class_size(new_size) - class_size(layout.size()));
-        if is_mapped(layout.size().max(new_size), layout.align()) {
-            // SAFETY: the caller of this function gives the same guarantees.
-            return unsafe { resize(pointer, layout, new_size) };
-        }
-        // SAFETY: as in `dealloc` and `alloc`.
+        // SAFETY: the caller guarantees that `pointer` is a block of `layout`, and that the new layout is valid. A new block does
+        // not overlap the old one, and both have the bytes that are copied.
         unsafe {
-            match layout.align() {
-                ..=NATURAL_ALIGN => mi_realloc(pointer.cast(), new_size).cast(),
-                align => mi_realloc_aligned(pointer.cast(), new_size, align).cast(),
+            let new_layout = Layout::from_size_align_unchecked(new_size, layout.align());
+            match (Class::of(layout), Class::of(new_layout)) {
+                (None, None) => resize(pointer, layout, new_size),
+                (old, new) if old == new => pointer,
+                _ => {
+                    let new = self.alloc(new_layout);
+                    if !new.is_null() {
+                        new.copy_from_nonoverlapping(pointer, layout.size().min(new_size));
+                        self.dealloc(pointer, layout);
+                    }
+                    new
+                }
             }
         }
     }
 }
 
-/// Gives memory that is free back to the system, as far as this thread can (MEMORY PURGE).
+/// Gives mimalloc's free memory back to the system, as far as this thread can.
 pub fn purge() {
     collect(true);
 }
 
-/// Lets this thread reuse its blocks that other threads have freed. The allocator checks for those only every hundred new pages,
+/// Makes the large blocks of C libraries mappings from now on. glibc would otherwise raise that threshold with each one that is
+/// freed, and then keep megabytes for each thread.
+pub fn map_large_c_blocks() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes numbers, and affects only later allocations.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10);
+    }
+}
+
+/// Lets this thread reuse its large blocks that other threads have freed. mimalloc checks for those only every hundred new pages,
 /// regardless of their size.
 pub fn reclaim() {
     collect(false);
@@ -348,7 +369,7 @@ fn collect(force: bool) {
     unsafe { mi_collect(force) }
 }
 
-/// Runs `free`, and returns each page freed meanwhile to the system immediately. Otherwise the allocator would return them all
+/// Runs `free`, and returns each large block freed meanwhile to the system immediately. Otherwise mimalloc would return them all
 /// later in one pause of 130 ms per GiB.
 pub fn purging(free: impl FnOnce()) {
     /// `mi_option_purge_delay` of `mimalloc.h`.
@@ -377,7 +398,8 @@ pub fn allocator_report() -> String {
         // SAFETY: mimalloc passes a C string, and `out` as it was given below: the `Vec` that lives in the caller's frame.
         unsafe { (*out.cast::<Vec<u8>>()).extend_from_slice(CStr::from_ptr(text).to_bytes()) };
     }
-    let mut out: Vec<u8> = Vec::new();
+    let kvheap::Usage { active, reclaimable, dirty } = slabs::usage();
+    let mut out = format!("slabs: {active} bytes active, {reclaimable} reclaimable, {dirty} empty and resident\n").into_bytes();
     // SAFETY: `append` expects the argument passed with it, and is called before this returns, on this thread.
     unsafe { mi_stats_print_out(Some(append), (&raw mut out).cast()) };
     String::from_utf8_lossy(&out).into_owned()

@@ -10,6 +10,7 @@ pub mod log;
 pub mod memory;
 mod mimalloc;
 pub mod rates;
+pub mod slabs;
 pub mod slowlog;
 #[cfg(test)]
 pub mod story;

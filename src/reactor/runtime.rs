@@ -137,6 +137,7 @@ impl<K: Kernel> Runtime<K> {
 
     /// Runs the core's loop until shutdown is requested.
     pub fn run(mut self) -> std::io::Result<()> {
+        crate::observe::slabs::enable_cache();
         loop {
             self.follow_listening();
             let mut busy = self.engine.turn();

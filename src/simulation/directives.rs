@@ -16,6 +16,8 @@ pub const BYTES_MAX: u64 = 2 << 20;
 const LEFT_OUT: &[&str] = &[
     // The grammar has its own lines for these, because the oracle must know about them.
     "appendonly appendfsync maxmemory maxmemory-policy save",
+    // It has a line beside the commands that make long values.
+    "compress-idle-ms",
     // They act on the real process, which all simulated nodes and other tests share.
     "port bind maxclients oom-score-adj* loglevel crash-log-enabled tls-* rdb-key-save-delay key-load-delay",
     // They would permanently lock clients, replicas or the Sentinel out of a node.

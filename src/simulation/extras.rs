@@ -56,13 +56,15 @@ pub struct Extras {
     /// How clients switch tracking on. `None`: they do not cache.
     tracking: Option<&'static str>,
     pub has_monitors: bool,
+    compacts: bool,
     /// Percent of a client's sends that are the next call of a SCAN iteration.
     pub scans: usize,
 }
 
 impl Extras {
-    pub fn new(random: &mut Random) -> Extras {
+    pub fn new(random: &mut Random, compacts: bool) -> Extras {
         Extras {
+            compacts,
             commands: some(random, ANYWHERE, 1),
             percent: [0, 2, 10][random.below(3)],
             tracking: *random.pick(&[None, None, Some("CLIENT TRACKING ON"), Some("CLIENT TRACKING ON BCAST")]),
@@ -85,6 +87,9 @@ impl Extras {
             }
         }
         let may_send = said.replies == Replies::On && said.subscriptions.is_empty();
+        if may_send && self.compacts && random.chance(10) {
+            return Some((*random.pick(&super::compaction::LINES), Does::Nothing));
+        }
         (may_send && random.chance(self.percent)).then(|| *random.pick(&self.commands))
     }
 

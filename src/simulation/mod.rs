@@ -13,6 +13,7 @@
 mod caches;
 mod channels;
 mod client;
+mod compaction;
 mod directives;
 mod disk;
 mod expected;
@@ -124,7 +125,10 @@ impl Simulation {
             let random = &mut Random::new(!plan.grammar);
             clock::simulated::preempt_one_in(*random.pick(&[0, 5, 20, 200]));
             config.busy_reply_threshold = *random.pick(&[1, 1, 5000]);
-            Extras::new(random)
+            if plan.compacts {
+                compaction::configure(&mut config);
+            }
+            Extras::new(random, plan.compacts)
         });
         if plan.has_tls {
             world.borrow_mut().tls = tls::settings(&mut Random::new(plan.grammar.rotate_left(32)));

@@ -47,10 +47,13 @@ pub struct Replica {
 
 impl Replica {
     /// Starts a replica with an empty disk. `logs` forces `appendonly` on.
-    pub fn new(seed: u64, port: u16, follows: u16, logs: bool, tls: &crate::tls::Current) -> Replica {
-        let mut world = World::new(seed ^ u64::from(port), port);
+    pub fn new(plan: &super::runs::Plan, port: u16, follows: u16, logs: bool, tls: &crate::tls::Current) -> Replica {
+        let mut world = World::new(plan.seed ^ u64::from(port), port);
         world.tls = tls.clone();
-        let config = Config { replicaof: address(follows), ..config(&mut world) };
+        let mut config = Config { replicaof: address(follows), ..config(&mut world) };
+        if plan.has_extras && plan.compacts {
+            super::compaction::configure(&mut config);
+        }
         // Only a snapshot tells a starting node its position in its primary's history.
         let appendonly = logs || (config.appendonly && world.random.chance(50));
         let config = Config { appendonly, ..config };

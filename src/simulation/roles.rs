@@ -21,12 +21,11 @@ impl Simulation {
         if !self.plan.has_replica {
             return;
         }
-        let seed = self.plan.seed;
-        let mut random = Random::new(seed);
+        let mut random = Random::new(self.plan.seed);
         let (logs, tls) = (self.grammar.loads_logs(), self.world.borrow().tls.clone());
-        self.replicas.push(Replica::new(seed, PORT + 1, PORT, logs, &tls));
+        self.replicas.push(Replica::new(&self.plan, PORT + 1, PORT, logs, &tls));
         if random.chance(40) {
-            self.replicas.push(Replica::new(seed, PORT + 2, if random.chance(70) { PORT + 1 } else { PORT }, logs, &tls));
+            self.replicas.push(Replica::new(&self.plan, PORT + 2, if random.chance(70) { PORT + 1 } else { PORT }, logs, &tls));
         }
     }
 

@@ -29,6 +29,9 @@ const EXTRAS_PERCENT: u64 = 50;
 /// Percentage of the histories with extras that have [`Plan::has_tls`]. `KVCORE_SIMULATE_TLS` overrides it.
 const TLS_PERCENT: u64 = 20;
 
+/// The same for [`Plan::compacts`] and `KVCORE_SIMULATE_COMPACTION`.
+const COMPACTION_PERCENT: u64 = 25;
+
 /// Time limits for shrinking: the search among other seeds, per history length (`LOOKING`), and the reduction of the best history
 /// found (`REDUCING`).
 const LOOKING: Duration = Duration::from_secs(8);
@@ -60,6 +63,8 @@ pub struct Plan {
     pub has_extras: bool,
     /// Some connections use [`tls`](super::tls).
     pub has_tls: bool,
+    /// With extras: all nodes run [`compaction`](super::compaction).
+    pub compacts: bool,
     /// Steps in which the chosen client does not act. Used to shrink a failing history.
     pub skipped: BTreeSet<u64>,
 }
@@ -79,12 +84,14 @@ impl Plan {
             has_replica: random.chance(30),
             has_extras: false,
             has_tls: false,
+            compacts: false,
             skipped: BTreeSet::new(),
         };
         // Under load queues fill, values outgrow their compact forms, and the log and the backlog reach their limits.
         let is_loaded = random.chance(number("KVCORE_SIMULATE_LOADED").unwrap_or(LOADED_PERCENT) as usize);
         plan.has_extras = random.chance(number("KVCORE_SIMULATE_EXTRAS").unwrap_or(EXTRAS_PERCENT) as usize);
         plan.has_tls = plan.has_extras && random.chance(number("KVCORE_SIMULATE_TLS").unwrap_or(TLS_PERCENT) as usize);
+        plan.compacts = random.chance(number("KVCORE_SIMULATE_COMPACTION").unwrap_or(COMPACTION_PERCENT) as usize);
         if is_loaded { Plan { pipeline: 8 * plan.pipeline, pipelining: 90, calm: STEPS, ..plan } } else { plan }
     }
 }
@@ -341,6 +348,13 @@ fn watch_waits_for_the_shard_of_a_script_that_has_just_ended() {
 fn exec_follows_an_earlier_unwatch() {
     keep_panics();
     assert_eq!(run(&Plan::new(711_464_863_452_157)).failure, None);
+}
+
+/// Regression: a blocked client that was killed, and whose input ended in the same turn, stayed connected for ever.
+#[test]
+fn a_killed_client_is_closed_also_if_its_input_ends() {
+    keep_panics();
+    assert_eq!(run(&Plan { compacts: false, ..Plan::new(907_908_353_916_500) }).failure, None);
 }
 
 /// Regression: a write got OOM while a busy script held the only shard with keys.

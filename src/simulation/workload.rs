@@ -426,6 +426,7 @@ impl Grammar {
         match word {
             "k" => random.pick(&self.keys).as_bytes().to_vec(),
             "u" => (random.next() >> 20).to_string().into_bytes(),
+            "compressible" => format!("text{}", random.below(30)).repeat(20 + 1700 * usize::from(random.chance(2))).into_bytes(),
             "nothing" => Vec::new(),
             "library" => extras::library(random).into_bytes(),
             "often" => b"1 1".to_vec(),

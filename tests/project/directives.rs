@@ -45,6 +45,19 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["daemonize", "pidfile", "logfile", "unixsocket", "unixsocketperm"], PROCESS, "a_daemon_has_its_files_where_dir_says"),
     (&["supervised"], PROCESS, "a_service_manager_hears_what_redis_tells_it"),
     (&["dir"], SAVING, "every_type_and_encoding_reaches_redis"),
+    (&["activedefrag"], "tests/project/memory.rs", "values_of_every_type_leave_sparse_slabs"),
+    (&["compress-idle-ms"], "tests/project/memory.rs", "cold_values_shrink_and_hot_ones_become_plain"),
+    (
+        &[
+            "active-defrag-ignore-bytes",
+            "active-defrag-threshold-lower",
+            "active-defrag-threshold-upper",
+            "active-defrag-cycle-min",
+            "active-defrag-cycle-max",
+        ],
+        "src/core/compaction/defrag.rs",
+        "the_effort_follows_the_thresholds",
+    ),
     (&["disable-thp"], PROCESS, "huge_pages_are_off_unless_wanted"),
     (&["oom-score-adj", "oom-score-adj-values"], PROCESS, "the_kernel_knows_whom_to_kill_first"),
     (&["always-show-logo", "port"], PROCESS, "the_log_begins_with_what_scripts_wait_for"),
@@ -197,8 +210,9 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["min-replicas-to-write", "min-replicas-max-lag"], ROLES, "writes_are_refused_while_too_few_replicas_follow"),
 ];
 
-/// Honoured directives whose effect depends on chance or takes minutes: the test only looks for code that reads them.
-const ONLY_READ: &[&str] = &["maxmemory-samples", "lfu-decay-time", "active-expire-effort"];
+/// Honoured directives whose effect depends on chance or on timing, or takes minutes: the test only looks for code that reads them.
+const ONLY_READ: &[&str] =
+    &["maxmemory-samples", "lfu-decay-time", "active-expire-effort", "active-defrag-cycle-us", "active-defrag-max-scan-fields"];
 
 /// A row of `src/config/table.rs`.
 struct Row {

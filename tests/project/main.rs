@@ -8,6 +8,7 @@ mod clients;
 mod directives;
 mod image;
 mod manual;
+mod memory;
 mod metrics;
 mod metrics_port;
 mod packaging;

@@ -48,6 +48,11 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// Files that may hold `unsafe`.
 const UNSAFE_FILES: &[&str] = &[
+    "heap/src/arena.rs",
+    "heap/src/free_list.rs",
+    "heap/src/heap.rs",
+    "heap/src/segment.rs",
+    "heap/src/tests.rs",
     "lua/build.rs",
     "lua/src/convert.rs",
     "lua/src/environments.rs",
@@ -70,6 +75,7 @@ const UNSAFE_FILES: &[&str] = &[
     "lua/src/redis.rs",
     "lua/src/sandbox.rs",
     "lua/src/stack.rs",
+    "shards/src/defrag.rs",
     "shards/src/keyspace/db.rs",
     "shards/src/keyspace/entry.rs",
     "shards/src/reborrow.rs",
@@ -78,6 +84,7 @@ const UNSAFE_FILES: &[&str] = &[
     "shards/src/table/pointers.rs",
     "shards/src/value/member.rs",
     "shards/src/value/scored.rs",
+    "shards/src/value/set/table.rs",
     "shards/src/value/sorted_set/tree.rs",
     "shards/src/value/thin.rs",
     "src/commands/info/node.rs",
@@ -88,6 +95,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/observe/log.rs",
     "src/observe/memory.rs",
     "src/observe/mimalloc.rs",
+    "src/observe/slabs.rs",
     "src/peers/tasks.rs",
     "src/reactor/buffers.rs",
     "src/reactor/enter.rs",
@@ -287,7 +295,7 @@ fn the_shard_has_no_outside() {
 #[test]
 fn files_are_short() {
     let (mut wrong, long) = (Vec::new(), Exceptions::new(LONG_FILES));
-    for source in sources(&["src", "shards/src", "lua", "ops", "tests", "benches"]) {
+    for source in sources(&["src", "heap/src", "shards/src", "lua", "ops", "tests", "benches"]) {
         let lines = source.body().lines().count();
         if lines > LINES_MAX && !long.excuse(&source.path) {
             wrong.push(format!("{}: {lines} lines before its tests; split it along a seam", source.path));
@@ -299,7 +307,7 @@ fn files_are_short() {
 #[test]
 fn functions_fit_a_screen() {
     let mut wrong = Vec::new();
-    for source in sources(&["src", "shards/src", "lua/src", "ops/src"]).iter().filter(|source| !source.is_test()) {
+    for source in sources(&["src", "heap/src", "shards/src", "lua/src", "ops/src"]).iter().filter(|source| !source.is_test()) {
         let lines: Vec<&str> = source.body().lines().collect();
         for (index, line) in lines.iter().enumerate() {
             let code = line.trim_start();
@@ -323,7 +331,7 @@ fn functions_fit_a_screen() {
 
 #[test]
 fn files_say_what_they_are() {
-    let wrong = sources(&["src", "shards/src", "lua", "ops", "tests", "benches"])
+    let wrong = sources(&["src", "heap/src", "shards/src", "lua", "ops", "tests", "benches"])
         .iter()
         .filter(|source| !source.is_test() && !source.text.starts_with("//! "))
         .map(|source| source.path.clone())
@@ -332,7 +340,7 @@ fn files_say_what_they_are() {
     let nameless = |path: &str| path.split(['/', '.']).any(|part| NAMES_OF_NOTHING.contains(&part));
     none(
         "names that say nothing",
-        sources(&["src", "shards/src", "lua", "ops", "tests", "benches"])
+        sources(&["src", "heap/src", "shards/src", "lua", "ops", "tests", "benches"])
             .into_iter()
             .map(|source| source.path)
             .filter(|path| nameless(path))
@@ -344,7 +352,7 @@ fn files_say_what_they_are() {
 fn unsafe_stands_only_where_listed() {
     let word = concat!("un", "safe");
     let (mut wrong, listed) = (Vec::new(), Exceptions::new(UNSAFE_FILES));
-    for source in sources(&["src", "shards/src", "lua", "ops", "tests", "benches"]) {
+    for source in sources(&["src", "heap/src", "shards/src", "lua", "ops", "tests", "benches"]) {
         let uses = source.code().any(|(_, line)| {
             line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').any(|name| name == word) && !line.contains("#![")
         });
@@ -371,7 +379,7 @@ fn nothing_is_left_behind() {
         [["to", "do!("], ["unimple", "mented!("], ["db", "g!("], ["FIX", "ME"], ["XX", "X "], ["TO", "DO"], ["#[ign", "ore"]]
             .map(|parts| parts.concat());
     let mut wrong = Vec::new();
-    for source in sources(&["src", "shards/src", "lua", "ops", "tests", "benches"]) {
+    for source in sources(&["src", "heap/src", "shards/src", "lua", "ops", "tests", "benches"]) {
         for (index, line) in source.text.lines().enumerate() {
             wrong.extend(
                 marks
@@ -388,7 +396,7 @@ fn nothing_is_left_behind() {
 fn nothing_unwraps_outside_tests() {
     let call = concat!(".un", "wrap()");
     let mut wrong = Vec::new();
-    for source in sources(&["src", "shards/src", "lua/src", "ops/src"]).iter().filter(|source| !source.is_test()) {
+    for source in sources(&["src", "heap/src", "shards/src", "lua/src", "ops/src"]).iter().filter(|source| !source.is_test()) {
         for (index, line) in source.body().lines().enumerate() {
             let code = line.split("//").next().unwrap_or("");
             if code.contains(call) {

@@ -28,6 +28,7 @@ pub fn write_value(key: &[u8], value: Value<'_>, expiry: Option<i64>, out: &mut 
         Value::Integer(number) => batches.set(itoa::Buffer::new().format(number).as_bytes()),
         Value::Short(bytes) => batches.set(bytes),
         Value::Long(bytes) => batches.set(bytes),
+        Value::Compressed(string) => batches.set(&string.to_vec()),
         Value::List(list) => {
             batches.left = list.len();
             list.iter().for_each(|element| {
@@ -148,7 +149,7 @@ pub fn write_part(key: &[u8], value: Value<'_>, from: PartStart, out: &mut Vec<u
     let mut push = |word: Item<'_>| word.with_bytes(|bytes| words.push(bytes));
     let mut begin = |command: &[u8]| [command, key].into_iter().for_each(|word| push(Item::Bytes(word)));
     let next = match value {
-        Value::Integer(_) | Value::Short(_) => unreachable!("short strings have no parts"),
+        Value::Integer(_) | Value::Short(_) | Value::Compressed(_) => unreachable!("short and compressed strings have no parts"),
         Value::Stream(stream) => {
             let part = if let PartStart::Stream(part) = start { part } else { StreamPart::START };
             return write_stream_part(key, stream, part, out).map(PartStart::Stream);
@@ -161,13 +162,13 @@ pub fn write_part(key: &[u8], value: Value<'_>, from: PartStart, out: &mut Vec<u
             begin(b"APPEND");
             let end = bytes.len().min(from.position as usize + PART_BYTES);
             push(Item::Bytes(&bytes[from.position as usize..end]));
-            (end < bytes.len()).then_some(Cursor { position: end as u64, order: 0 })
+            (end < bytes.len()).then_some(Cursor::at(end as u64))
         }
         Value::List(list) => {
             begin(b"RPUSH");
             let at = from.position as usize;
             list.range(at, PART_ELEMENTS).for_each(push);
-            let next = Cursor { position: (at + PART_ELEMENTS) as u64, order: 0 };
+            let next = Cursor::at((at + PART_ELEMENTS) as u64);
             (at + PART_ELEMENTS < list.len()).then_some(next)
         }
         Value::Set(set) => {

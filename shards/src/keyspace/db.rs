@@ -13,6 +13,7 @@ use crate::random::Random;
 use crate::table::{Cursor, Place, PointerTable, Table};
 use crate::types::Identity;
 use crate::value::Hash;
+use crate::value::compressed::HOT_READS;
 use crate::value::timed::Timed;
 use ahash::RandomState;
 use std::cell::Cell;
@@ -112,6 +113,8 @@ pub enum Expiry {
 
 /// Entries that a cut examines between two checks of its budget.
 const CUT_STEP: usize = 32;
+/// Further hot strings wait for the next walk.
+const HOT_MAX: usize = 1024;
 
 /// Index entry of a hash with expiring fields: its earliest field expiry (milliseconds since 1970), and the place of its key.
 pub(crate) type Listed = (i64, Place);
@@ -145,6 +148,8 @@ pub struct Db {
     pub(crate) stale_share: f64,
     /// Running average of the remaining time of keys with an expiry, in milliseconds (INFO's avg_ttl).
     pub avg_ttl_ms: i64,
+    /// The places of compressed strings that have become hot.
+    pub(super) hot: Vec<Place>,
     cut: CutState,
 }
 
@@ -154,6 +159,7 @@ pub(crate) struct EntryMut<'a> {
     /// Nothing else is borrowed from the entry.
     entry: Entry<'a>,
     cut: &'a mut CutState,
+    hot: &'a mut Vec<Place>,
 }
 
 impl<'a> EntryMut<'a> {
@@ -167,9 +173,28 @@ impl<'a> EntryMut<'a> {
         self.entry.value()
     }
 
+    /// Records that a command uses the value, which is therefore not cold.
+    #[inline]
+    pub(crate) fn note_use(&mut self, key: &Key<'_>) {
+        if self.entry.is_idle() {
+            EntryMut { entry: self.entry, cut: self.cut, hot: self.hot }.note_use_of_idle(key.place);
+        }
+    }
+
+    #[cold]
+    fn note_use_of_idle(self, place: Place) {
+        // SAFETY: as in `into_value_mut`; the borrow ends with this call.
+        let ValueMut::Compressed(string) = (unsafe { self.entry.value_mut() }) else { return self.entry.set_idle(false) };
+        string.set_reads(string.reads().saturating_add(1));
+        if string.reads() == HOT_READS && self.hot.len() < HOT_MAX {
+            self.hot.push(place);
+        }
+    }
+
     /// The value, to be changed. If a cut still has to write the value, it does so first.
     pub(crate) fn into_value_mut(self) -> ValueMut<'a> {
         self.cut.before_change(self.entry);
+        self.entry.clear_incompressible();
         // SAFETY: `Db::find_mut` has borrowed the database mutably for 'a, and `get` gives handles only while `self` is borrowed.
         unsafe { self.entry.value_mut() }
     }
@@ -189,6 +214,7 @@ impl Db {
             expire_cursor: Cursor::START,
             stale_share: 0.0,
             avg_ttl_ms: 0,
+            hot: Vec::new(),
             cut: CutState::default(),
         }
     }
@@ -271,7 +297,7 @@ impl Db {
     #[inline]
     pub(crate) fn find_mut(&mut self, key: &Key<'_>) -> Option<EntryMut<'_>> {
         let entry = self.table.get(key.place, |entry| entry.key() == key.bytes)?;
-        Some(EntryMut { entry, cut: &mut self.cut })
+        Some(EntryMut { entry, cut: &mut self.cut, hot: &mut self.hot })
     }
 
     #[inline]
@@ -303,7 +329,8 @@ impl Db {
         let beside = match entry.value() {
             Value::Integer(_) | Value::Short(_) => 0,
             Value::Long(bytes) => size_of_val(bytes) + bytes.capacity(),
-            Value::List(list) => size_of_val(list) + list.bytes(),
+            Value::Compressed(string) => string.heap_bytes(),
+            Value::List(list) => list.bytes(),
             Value::Hash(hash) => hash.bytes(),
             Value::Set(set) => set.bytes(),
             Value::SortedSet(zset) => zset.bytes(),
@@ -313,7 +340,7 @@ impl Db {
         Some(entry.bytes() + beside + self.table_bytes().div_ceil(self.len().max(1)))
     }
 
-    /// An address within the key's entry, for DEBUG OBJECT. It stays the same while the value is changed in place.
+    /// An address within the key's entry, for DEBUG OBJECT. Changing the value in place does not change it.
     pub fn address(&self, key: &Key<'_>) -> Option<usize> {
         self.find(key).map(|entry| entry.key().as_ptr().addr())
     }
@@ -327,7 +354,7 @@ impl Db {
             Expiry::Clear => None,
             Expiry::At(at_ms) => Some(at_ms),
         };
-        if let Some(EntryMut { entry, cut }) = old {
+        if let Some(EntryMut { entry, cut, .. }) = old {
             cut.before_change(entry);
             // SAFETY: the database is borrowed mutably, so nothing is borrowed from the entry, and `value` cannot be.
             if unsafe { entry.overwrite(&value, at_ms.is_some()) } {
@@ -341,6 +368,12 @@ impl Db {
         let mut new = OwnedEntry::new(key.bytes, value, at_ms);
         new.set_access(access);
         self.put(key, new)
+    }
+
+    /// Stores a number that [`IntegerMut::set`](super::entry::IntegerMut::set) has refused, as if it were changed in place.
+    #[cold]
+    pub(crate) fn widen(&mut self, key: &Key<'_>, number: i64) {
+        self.table.update(key.place, |entry| entry.key() == key.bytes, |entry| entry.replace_value(NewValue::Integer(number)));
     }
 
     /// Adds an entry. Returns the entry that had the same key, if there was one.
@@ -475,9 +508,19 @@ impl Db {
         self.table.get(place, |entry| self.hasher.key(entry.key()).place == place).map(|entry| entry.key())
     }
 
+    /// The table, for changing how entries are stored. Their keys, expiries, marks and contents must stay.
+    pub(super) fn storage(&mut self) -> (&mut PointerTable<OwnedEntry>, &KeyHasher) {
+        (&mut self.table, &self.hasher)
+    }
+
+    /// As [`Db::storage`], for the entry at a place.
+    pub(super) fn update_at<R>(&mut self, place: Place, update: impl FnOnce(&mut OwnedEntry) -> R) -> Option<R> {
+        self.table.update(place, |entry| self.hasher.key(entry.key()).place == place, update)
+    }
+
     /// Sets or removes the expiry of a key; false when the key does not exist.
     pub fn set_expiry(&mut self, key: &Key<'_>, expiry: Option<i64>) -> bool {
-        let Some(EntryMut { entry, cut }) = self.find_mut(key) else { return false };
+        let Some(EntryMut { entry, cut, .. }) = self.find_mut(key) else { return false };
         cut.before_change(entry);
         match (entry.has_expiry(), expiry) {
             (true, Some(at_ms)) => entry.set_expiry(at_ms),
@@ -541,7 +584,7 @@ impl Db {
 
     /// Writes a slice of the key's value, if the cut has yet to write it; true if more follow.
     pub(super) fn cut_ahead(&mut self, key: &Key<'_>) -> bool {
-        self.find_mut(key).is_some_and(|EntryMut { entry, cut }| cut.write_slice(entry))
+        self.find_mut(key).is_some_and(|EntryMut { entry, cut, .. }| cut.write_slice(entry))
     }
 
     /// Bytes of records that wait to be taken.
@@ -609,7 +652,7 @@ impl Db {
                 Some(next) => cursor = next,
                 None => {
                     slot = self.next_slot(self.hasher.partition.number_in_shard(slot) + 1).filter(|slot| slot.0 < end)?;
-                    cursor = Cursor { position: self.hasher.slot_positions(slot).0, order: 0 };
+                    cursor = Cursor::at(self.hasher.slot_positions(slot).0);
                 }
             }
         }
@@ -622,7 +665,7 @@ impl Db {
         if number >> hasher.slot_bits > 0 {
             return None;
         }
-        let start = Cursor { position: number << (64 - hasher.slot_bits), order: 0 };
+        let start = Cursor::at(number << (64 - hasher.slot_bits));
         let (found, mut cursor) = (Cell::new(None), Some(start));
         let mut look = |entry: Entry<'_>| {
             let slot = SlotId::of_key(entry.key());
@@ -650,8 +693,7 @@ impl Db {
         visit: &mut dyn FnMut(Entry<'a>),
     ) -> Option<Cursor> {
         let (first, last) = self.hasher.slot_positions(slot);
-        let cursor = if (first..=last).contains(&cursor.position) { cursor } else { Cursor { position: first, order: 0 } };
-        let next = self.table.scan_below(cursor, want, last, &mut |entry| {
+        let next = self.table.scan_below(cursor.within((first, last)), want, last, &mut |entry| {
             if SlotId::of_key(entry.key()) == slot {
                 visit(entry);
             }

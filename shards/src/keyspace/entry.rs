@@ -2,22 +2,23 @@
 //!
 //! ```text
 //!  0        4          8          [16]         …
-//!  ├─ meta ─┼─ lengths ┼─ expiry? ┼─ value ─┼─ key ─┤      integer (8), object (16 bytes: a tagged or a wide pointer)
+//!  ├─ meta ─┼─ lengths ┼─ expiry? ┼─ value ─┼─ key ─┤      narrow integer (0 bytes), integer (8), object (8 to 24)
 //!  ├─ meta ─┼─ lengths ┼─ expiry? ┼─ key ─┼─ bytes ─┤      short string
 //!
 //!  meta      bits 0–3 kind, bit 4 has an expiry, bit 5 mark (see `cut`), bit 6 expires here (see `expire`),
-//!            bits 8–31 access clock (LRU seconds, or LFU minutes and counter)
-//!  lengths   short string: 16 bits key, 16 bits bytes; else 32 bits key
+//!            bit 7 idle (see `compression`), bits 8–31 access clock (LRU seconds, or LFU minutes and counter)
+//!  lengths   short string: 16 bits key, 16 bits bytes; narrow integer: 8 bits key, 24 bits value; else 32 bits key
 //!  expiry    i64, milliseconds since 1970
 //! ```
 //!
 //! The size is rounded up to 8 bytes. [`OwnedEntry`] owns the allocation, in a table or outside. [`Entry`] is a handle that borrows
 //! the owner or its table: it cannot outlive the entry, nor see its value change.
 
+use crate::defrag::Mover;
 use crate::table::{self, Pointer};
 use crate::types::{DataType, Identity};
 use crate::value::timed::Timed;
-use crate::value::{Hash, List, LongString, Object, Set, SortedSet, Stream};
+use crate::value::{Compressed, Hash, List, LongString, Object, Set, SortedSet, Stream};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
@@ -40,7 +41,14 @@ enum Kind {
     SortedSet = 6,
     Stream = 7,
     Extension = 8,
+    Compressed = 11,
+    /// An integer inside the header.
+    Narrow = 12,
 }
+
+/// Added to [`Kind::Short`] and [`Kind::Long`] when compression has gained nothing.
+const INCOMPRESSIBLE: u32 = 8;
+const NARROW_INTS: std::ops::Range<i64> = -(1 << 23)..1 << 23;
 
 /// The kind selects the type as which the value area is read, so bits that name no kind must not be taken for one.
 #[cold]
@@ -52,12 +60,14 @@ fn unknown_kind() -> ! {
 const HAS_EXPIRY: u32 = 1 << 4;
 const MARK: u32 = 1 << 5;
 const EXPIRES_HERE: u32 = 1 << 6;
+const IDLE: u32 = 1 << 7;
 const HEADER: usize = 8;
 const OBJECT: usize = 16;
 
 const _: () = assert!(size_of::<Hash>() <= OBJECT && size_of::<Set>() <= OBJECT && size_of::<SortedSet>() <= OBJECT);
 const _: () = assert!(align_of::<Hash>() <= 8 && align_of::<Set>() <= 8 && align_of::<SortedSet>() <= 8);
 const _: () = assert!(size_of::<Box<dyn DataType>>() <= OBJECT && align_of::<Box<dyn DataType>>() <= 8);
+const _: () = assert!(size_of::<Compressed>() <= OBJECT && align_of::<Compressed>() <= 8 && align_of::<List>() <= 8);
 
 /// A value, borrowed.
 #[derive(Clone, Copy)]
@@ -67,6 +77,8 @@ pub enum Value<'a> {
     Short(&'a [u8]),
     /// A long or modified string (`raw`).
     Long(&'a LongString),
+    /// A cold string (`raw`). Never an integer or a HyperLogLog.
+    Compressed(&'a Compressed),
     List(&'a List),
     Hash(&'a Hash),
     Set(&'a Set),
@@ -80,7 +92,7 @@ impl Value<'_> {
     /// The type name that TYPE returns.
     pub fn type_name(self) -> &'static str {
         match self {
-            Value::Integer(_) | Value::Short(_) | Value::Long(_) => "string",
+            Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => "string",
             Value::List(_) => "list",
             Value::Hash(_) => "hash",
             Value::Set(_) => "set",
@@ -96,6 +108,7 @@ impl Value<'_> {
             Value::Integer(_) => 1,
             Value::Short(bytes) => bytes.len() / BYTES_PER_ELEMENT,
             Value::Long(bytes) => bytes.len() / BYTES_PER_ELEMENT,
+            Value::Compressed(string) => string.plain_len() / BYTES_PER_ELEMENT,
             Value::List(list) => list.len(),
             Value::Hash(hash) => hash.len(),
             Value::Set(set) => set.len(),
@@ -109,8 +122,8 @@ impl Value<'_> {
     /// value's pages.
     pub fn encoding_weight(self) -> usize {
         let heap_bytes = match self {
-            Value::Integer(_) | Value::Short(_) | Value::Long(_) => 0,
-            Value::List(list) => list.bytes(),
+            Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => 0,
+            Value::List(list) => list.uncompressed_bytes(),
             Value::Hash(hash) => hash.bytes(),
             Value::Set(set) => set.bytes(),
             Value::SortedSet(zset) => zset.bytes(),
@@ -132,7 +145,8 @@ impl Value<'_> {
             Value::Integer(number) => NewValue::Integer(number),
             Value::Short(bytes) => NewValue::Bytes(bytes),
             Value::Long(bytes) => NewValue::Object(Object::String(Box::new(bytes.clone()))),
-            Value::List(list) => NewValue::Object(Object::List(Box::new(list.clone()))),
+            Value::Compressed(string) => NewValue::Object(Object::Compressed(string.clone())),
+            Value::List(list) => NewValue::Object(Object::List(list.clone())),
             Value::Hash(hash) => NewValue::Object(Object::Hash(hash.clone())),
             Value::Set(set) => NewValue::Object(Object::Set(set.clone())),
             Value::SortedSet(zset) => NewValue::Object(Object::SortedSet(zset.clone())),
@@ -146,17 +160,49 @@ impl Value<'_> {
 /// Number of string bytes that take as long to encode as one element.
 const BYTES_PER_ELEMENT: usize = 32;
 
-/// A value, borrowed to be changed. Integers and short strings cannot be changed in place: set the key's value instead.
+/// A value, borrowed to be changed. Short and compressed strings cannot change their length: set the key's value instead.
 pub enum ValueMut<'a> {
-    Integer(&'a mut i64),
+    Integer(IntegerMut<'a>),
     Short(&'a mut [u8]),
     Long(&'a mut LongString),
+    Compressed(&'a mut Compressed),
     List(&'a mut List),
     Hash(&'a mut Hash),
     Set(&'a mut Set),
     SortedSet(&'a mut SortedSet),
     Stream(&'a mut Stream),
     Extension(&'a mut dyn DataType),
+}
+
+/// An entry's integer, borrowed to be changed.
+pub struct IntegerMut<'a>(Width<'a>);
+
+enum Width<'a> {
+    /// The header's word of lengths.
+    Narrow(&'a mut i32),
+    Wide(&'a mut i64),
+}
+
+impl IntegerMut<'_> {
+    #[inline]
+    pub fn get(&self) -> i64 {
+        match &self.0 {
+            Width::Narrow(word) => (**word >> 8).into(),
+            Width::Wide(number) => **number,
+        }
+    }
+
+    /// False, and nothing is changed, if the number needs a larger entry.
+    #[inline]
+    #[must_use]
+    pub fn set(&mut self, new: i64) -> bool {
+        match &mut self.0 {
+            Width::Narrow(_) if !NARROW_INTS.contains(&new) => return false,
+            Width::Narrow(word) => **word = **word & 0xFF | (new as i32) << 8,
+            Width::Wide(number) => **number = new,
+        }
+        true
+    }
 }
 
 /// The value of a new entry.
@@ -198,9 +244,10 @@ impl Shape {
     fn key_offset(self) -> usize {
         self.value_offset()
             + match self.kind {
-                Kind::Short => 0,
-                Kind::Integer | Kind::Long => 8,
-                Kind::List | Kind::Hash | Kind::Set | Kind::SortedSet | Kind::Stream | Kind::Extension => OBJECT,
+                Kind::Short | Kind::Narrow => 0,
+                Kind::Integer | Kind::Long | Kind::Stream => 8,
+                Kind::Compressed | Kind::Hash | Kind::Set | Kind::SortedSet | Kind::Extension => OBJECT,
+                Kind::List => size_of::<List>(),
             }
     }
 
@@ -215,17 +262,20 @@ impl Shape {
 
 /// The bit in a table's word that says that the entry has an expiry.
 pub const VOLATILE: u64 = 1;
+/// The bit that says that the entry's value may have further allocations.
+pub const OWNS_BLOCKS: u64 = 4;
 
 // SAFETY: the word is the allocation's address, which is a multiple of 8 and no more than 47 bits long, with flags in the low 3 bits.
-// An entry keeps its size and whether it has an expiry, so the flags stay right.
+// An entry keeps its size, its kind and whether it has an expiry, so the flags stay right.
 unsafe impl Pointer for OwnedEntry {
     type Ref<'a> = Entry<'a>;
 
     fn into_payload(self) -> u64 {
         let (entry, start) = (self.entry(), self.0.as_ptr());
         let flags = if entry.has_expiry() { VOLATILE } else { 0 } | table::long_bit(start, entry.bytes());
+        let owns = if matches!(entry.kind(), Kind::Narrow | Kind::Integer | Kind::Short) { 0 } else { OWNS_BLOCKS };
         std::mem::forget(self);
-        start as u64 | flags
+        start as u64 | flags | owns
     }
 
     #[inline]
@@ -263,15 +313,17 @@ impl<'a> Entry<'a> {
     #[inline]
     fn kind(self) -> Kind {
         match self.meta() & 15 {
+            code if code & !INCOMPRESSIBLE == 1 => Kind::Short,
             0 => Kind::Integer,
-            1 => Kind::Short,
-            2 => Kind::Long,
+            2 | 10 => Kind::Long,
             3 => Kind::List,
             4 => Kind::Hash,
             5 => Kind::Set,
             6 => Kind::SortedSet,
             7 => Kind::Stream,
             8 => Kind::Extension,
+            11 => Kind::Compressed,
+            12 => Kind::Narrow,
             _ => unknown_kind(),
         }
     }
@@ -282,8 +334,10 @@ impl<'a> Entry<'a> {
         let has_expiry = self.has_expiry();
         match kind {
             Kind::Short => Shape { kind, has_expiry, key_len: lengths & 0xFFFF, bytes_len: lengths >> 16 },
+            Kind::Narrow => Shape { kind, has_expiry, key_len: lengths & 0xFF, bytes_len: 0 },
             Kind::Integer
             | Kind::Long
+            | Kind::Compressed
             | Kind::List
             | Kind::Hash
             | Kind::Set
@@ -351,6 +405,36 @@ impl<'a> Entry<'a> {
         self.set_meta(self.meta() & !EXPIRES_HERE | if here { EXPIRES_HERE } else { 0 });
     }
 
+    /// Whether no command has used the entry since the walk for cold values came by. A compressed string stays idle.
+    #[inline]
+    pub(super) fn is_idle(self) -> bool {
+        self.meta() & IDLE != 0
+    }
+
+    pub(super) fn set_idle(self, is_idle: bool) {
+        if is_idle != self.is_idle() {
+            self.set_meta(self.meta() ^ IDLE);
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_incompressible(self) -> bool {
+        matches!(self.meta() & 15, 9 | 10)
+    }
+
+    pub(super) fn set_incompressible(self) {
+        assert!(matches!(self.kind(), Kind::Short | Kind::Long));
+        self.set_meta(self.meta() | INCOMPRESSIBLE);
+    }
+
+    /// To be called when the value changes.
+    #[inline]
+    pub(super) fn clear_incompressible(self) {
+        if self.is_incompressible() {
+            self.set_meta(self.meta() & !INCOMPRESSIBLE);
+        }
+    }
+
     /// The access clock, 24 bits (see [`access`](super::access)).
     pub fn access(self) -> u32 {
         self.meta() >> 8
@@ -376,8 +460,10 @@ impl<'a> Entry<'a> {
             match shape.kind {
                 Kind::Short => Value::Short(self.slice(shape.key_offset() + shape.key_len, shape.bytes_len)),
                 Kind::Integer => Value::Integer(*self.area::<i64>().as_ref()),
+                Kind::Narrow => Value::Integer((self.lengths() as i32 >> 8).into()),
+                Kind::Compressed => Value::Compressed(self.area::<Compressed>().as_ref()),
                 Kind::Long => Value::Long(self.area::<Box<LongString>>().as_ref()),
-                Kind::List => Value::List(self.area::<Box<List>>().as_ref()),
+                Kind::List => Value::List(self.area::<List>().as_ref()),
                 Kind::Hash => Value::Hash(self.area::<Hash>().as_ref()),
                 Kind::Set => Value::Set(self.area::<Set>().as_ref()),
                 Kind::SortedSet => Value::SortedSet(self.area::<SortedSet>().as_ref()),
@@ -430,9 +516,11 @@ impl<'a> Entry<'a> {
                     let start = self.0.as_ptr().add(shape.key_offset() + shape.key_len);
                     ValueMut::Short(std::slice::from_raw_parts_mut(start, shape.bytes_len))
                 }
-                Kind::Integer => ValueMut::Integer(self.area::<i64>().as_mut()),
+                Kind::Integer => ValueMut::Integer(IntegerMut(Width::Wide(self.area::<i64>().as_mut()))),
+                Kind::Narrow => ValueMut::Integer(IntegerMut(Width::Narrow(self.0.cast::<i32>().add(1).as_mut()))),
+                Kind::Compressed => ValueMut::Compressed(self.area::<Compressed>().as_mut()),
                 Kind::Long => ValueMut::Long(self.area::<Box<LongString>>().as_mut()),
-                Kind::List => ValueMut::List(self.area::<Box<List>>().as_mut()),
+                Kind::List => ValueMut::List(self.area::<List>().as_mut()),
                 Kind::Hash => ValueMut::Hash(self.area::<Hash>().as_mut()),
                 Kind::Set => ValueMut::Set(self.area::<Set>().as_mut()),
                 Kind::SortedSet => ValueMut::SortedSet(self.area::<SortedSet>().as_mut()),
@@ -453,10 +541,10 @@ impl<'a> Entry<'a> {
             return false;
         }
         match (shape.kind, value) {
-            (Kind::Integer, NewValue::Integer(number)) => {
-                // SAFETY: the value area of an integer entry is its i64.
-                unsafe { self.area::<i64>().write(*number) };
-                true
+            (Kind::Integer | Kind::Narrow, NewValue::Integer(number)) => {
+                // SAFETY: no earlier borrow is used afterwards, as the caller promises.
+                let ValueMut::Integer(mut old) = (unsafe { self.value_mut() }) else { unknown_kind() };
+                old.set(*number)
             }
             (Kind::Short, NewValue::Bytes(bytes)) if bytes.len() <= SHORT_MAX => {
                 let new = Shape { bytes_len: bytes.len(), ..shape };
@@ -470,6 +558,7 @@ impl<'a> Entry<'a> {
                     std::ptr::copy_nonoverlapping(bytes.as_ptr(), start, bytes.len());
                     self.0.cast::<u32>().add(1).write((new.key_len | new.bytes_len << 16) as u32);
                 }
+                self.set_meta(self.meta() & !(INCOMPRESSIBLE | IDLE));
                 true
             }
             _ => false,
@@ -485,9 +574,11 @@ impl<'a> Entry<'a> {
 impl OwnedEntry {
     pub fn new(key: &[u8], value: NewValue<'_>, expiry: Option<i64>) -> Self {
         let (kind, bytes) = match &value {
+            NewValue::Integer(number) if NARROW_INTS.contains(number) && key.len() <= 0xFF => (Kind::Narrow, &[][..]),
             NewValue::Integer(_) => (Kind::Integer, &[][..]),
             NewValue::Bytes(bytes) if bytes.len() <= SHORT_MAX && key.len() <= SHORT_KEY_MAX => (Kind::Short, *bytes),
             NewValue::Bytes(_) | NewValue::Object(Object::String(_)) => (Kind::Long, &[][..]),
+            NewValue::Object(Object::Compressed(_)) => (Kind::Compressed, &[][..]),
             NewValue::Object(Object::List(_)) => (Kind::List, &[][..]),
             NewValue::Object(Object::Hash(_)) => (Kind::Hash, &[][..]),
             NewValue::Object(Object::Set(_)) => (Kind::Set, &[][..]),
@@ -511,6 +602,9 @@ impl OwnedEntry {
             std::ptr::copy_nonoverlapping(key.as_ptr(), start.as_ptr().add(shape.key_offset()), key.len());
             let end_of_key = start.as_ptr().add(shape.key_offset() + key.len());
             match value {
+                NewValue::Integer(number) if kind == Kind::Narrow => {
+                    start.cast::<u32>().add(1).write(lengths | (number as u32) << 8)
+                }
                 NewValue::Integer(number) => entry.area::<i64>().write(number),
                 NewValue::Bytes(_) if kind == Kind::Short => {
                     std::ptr::copy_nonoverlapping(bytes.as_ptr(), end_of_key, bytes.len());
@@ -519,7 +613,11 @@ impl OwnedEntry {
                     entry.area::<Box<LongString>>().write(Box::new(LongString::Shared(bytes.to_vec().into())))
                 }
                 NewValue::Object(Object::String(string)) => entry.area::<Box<LongString>>().write(string),
-                NewValue::Object(Object::List(list)) => entry.area::<Box<List>>().write(list),
+                NewValue::Object(Object::Compressed(string)) => {
+                    entry.area::<Compressed>().write(string);
+                    entry.set_idle(true);
+                }
+                NewValue::Object(Object::List(list)) => entry.area::<List>().write(list),
                 NewValue::Object(Object::Hash(hash)) => entry.area::<Hash>().write(hash),
                 NewValue::Object(Object::Set(set)) => entry.area::<Set>().write(set),
                 NewValue::Object(Object::SortedSet(zset)) => entry.area::<SortedSet>().write(zset),
@@ -604,6 +702,44 @@ impl OwnedEntry {
         new
     }
 
+    /// Replaces the value by another form of it. Key, expiry, mark and access clock stay.
+    pub(super) fn replace_value(&mut self, value: NewValue<'_>) {
+        let new = OwnedEntry::new(self.key(), value, self.expiry());
+        new.entry().set_meta(new.entry().meta() | self.entry().meta() & !(15 | IDLE));
+        *self = new;
+    }
+
+    /// Moves the entry, a box in it, and a string's bytes.
+    pub(super) fn defragment(&mut self, mover: &mut Mover) {
+        if mover.examine(self.0.addr().get()) {
+            let layout = self.entry().shape().layout();
+            // SAFETY: both blocks have this layout. The value moves with its bytes, and the old block is freed without dropping it.
+            unsafe {
+                let Some(new) = NonNull::new(alloc(layout)) else { handle_alloc_error(layout) };
+                new.copy_from_nonoverlapping(self.0, layout.size());
+                dealloc(std::mem::replace(&mut self.0, new).as_ptr(), layout);
+            }
+            mover.moved(layout.size());
+        }
+        let entry = self.entry();
+        // SAFETY: the value area has the type of its kind, and the owner is borrowed mutably. `rebox` only allocates, which never
+        // unwinds, so the box that is read out is replaced.
+        unsafe {
+            match entry.kind() {
+                Kind::Long => mover.boxed(entry.area::<Box<LongString>>().as_mut()).defragment(mover),
+                Kind::Compressed => entry.area::<Compressed>().as_mut().defragment(mover),
+                Kind::Stream => _ = mover.boxed(entry.area::<Box<Stream>>().as_mut()),
+                Kind::Extension => {
+                    let area = entry.area::<Box<dyn DataType>>();
+                    if mover.wants(&**area.as_ref()) {
+                        area.write(area.read().rebox());
+                    }
+                }
+                Kind::Narrow | Kind::Integer | Kind::Short | Kind::List | Kind::Hash | Kind::Set | Kind::SortedSet => {}
+            }
+        }
+    }
+
     /// Takes the object out and frees the entry; `None` for integers and short strings, which have none.
     pub fn into_object(self) -> Option<Object> {
         let owner = ManuallyDrop::new(self);
@@ -612,9 +748,10 @@ impl OwnedEntry {
         // not dropped, and no handle can have outlived it.
         unsafe {
             let object = match entry.kind() {
-                Kind::Integer | Kind::Short => None,
+                Kind::Narrow | Kind::Integer | Kind::Short => None,
+                Kind::Compressed => Some(Object::Compressed(entry.area::<Compressed>().read())),
                 Kind::Long => Some(Object::String(entry.area::<Box<LongString>>().read())),
-                Kind::List => Some(Object::List(entry.area::<Box<List>>().read())),
+                Kind::List => Some(Object::List(entry.area::<List>().read())),
                 Kind::Hash => Some(Object::Hash(entry.area::<Hash>().read())),
                 Kind::Set => Some(Object::Set(entry.area::<Set>().read())),
                 Kind::SortedSet => Some(Object::SortedSet(entry.area::<SortedSet>().read())),
@@ -656,6 +793,7 @@ mod tests {
                     assert_eq!((entry.key(), entry.expiry()), (key, expiry));
                     let mut moved = entry.with_expiry(Some(7)).renamed(b"other");
                     moved.set_access(0xABCDEF);
+                    moved.defragment(&mut Mover::new(|_| true, 1));
                     assert_eq!((moved.key(), moved.expiry(), moved.access()), (&b"other"[..], Some(7), 0xABCDEF));
                     let plain = moved.with_expiry(None);
                     assert_eq!((plain.expiry(), plain.access()), (None, 0xABCDEF));
@@ -669,6 +807,7 @@ mod tests {
         let pile = Pile { label: 7, items: vec![b"item"[..].into()] };
         let mut entry = OwnedEntry::new(b"key", NewValue::Object(Object::Extension(Box::new(pile))), None);
         assert_eq!(entry.bytes(), 32);
+        entry.defragment(&mut Mover::new(|_| true, 1));
         let ValueMut::Extension(value) = entry.value_mut() else { panic!("another kind") };
         value.downcast_mut::<Pile>().unwrap().label = 8;
         let copy = entry.value().to_entry(b"copy", None);
@@ -693,6 +832,20 @@ mod tests {
     #[test]
     fn a_small_entry_has_eight_bytes_of_overhead() {
         assert_eq!(OwnedEntry::new(&[b'k'; 14], NewValue::Bytes(&[b'v'; 16]), None).bytes(), 40);
-        assert_eq!(OwnedEntry::new(&[b'k'; 14], NewValue::Integer(123), None).bytes(), 32);
+        assert_eq!(OwnedEntry::new(&[b'k'; 14], NewValue::Integer(1 << 23), None).bytes(), 32);
+        assert_eq!(OwnedEntry::new(&[b'k'; 14], NewValue::Integer(123), None).bytes(), 24);
+    }
+
+    #[test]
+    fn an_integer_changes_in_place_while_it_fits() {
+        for (key, first, is_wide) in [(&[b'k'; 255][..], -1, false), (&[b'k'; 256], -1, true), (b"", 1 << 23, true)] {
+            for (new, is_narrow) in [(-(1 << 23), true), ((1 << 23) - 1, true), (1 << 23, false), (-(1 << 23) - 1, false)] {
+                let mut entry = OwnedEntry::new(key, NewValue::Integer(first), None);
+                let ValueMut::Integer(mut number) = entry.value_mut() else { panic!("another kind") };
+                assert_eq!((number.get(), number.set(new)), (first, is_wide || is_narrow));
+                let expected = if is_wide || is_narrow { new } else { first };
+                assert!(entry.key() == key && matches!(entry.value(), Value::Integer(number) if number == expected));
+            }
+        }
     }
 }

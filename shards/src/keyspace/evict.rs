@@ -167,7 +167,7 @@ fn sample(db: &Db, random: &mut Random, policy: EvictionPolicy, wanted: usize, v
     }
     if policy.volatile_only() {
         let Some(place) = db.random(random).map(|entry| db.hasher().key(entry.key()).place) else { return };
-        return walk_volatile(db, Cursor { position: place.position, order: place.order }, wanted, visit);
+        return walk_volatile(db, Cursor { position: place.position, order: place.order, depth: 0 }, wanted, visit);
     }
     // The entries are drawn first and read together, so that their cache misses overlap.
     let mut drawn = [None; DRAWN_TOGETHER];

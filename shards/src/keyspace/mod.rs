@@ -2,10 +2,13 @@
 //! key or watch it.
 
 pub mod access;
+pub mod compression;
 pub mod cut;
 mod databases;
 pub mod db;
+mod defrag;
 pub mod departing;
+pub mod dictionaries;
 pub mod entry;
 pub mod evict;
 pub mod expire;
@@ -21,6 +24,7 @@ pub mod sizes;
 pub mod slot;
 pub mod tracking;
 pub mod waiters;
+pub mod walk;
 pub mod watch;
 
 pub use db::{Db, Expiry, Key, KeyHasher};

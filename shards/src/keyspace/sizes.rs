@@ -41,6 +41,7 @@ impl KeySizes {
             Value::Integer(number) => (0, itoa::Buffer::new().format(number).len()),
             Value::Short(bytes) => (0, bytes.len()),
             Value::Long(bytes) => (0, bytes.len()),
+            Value::Compressed(string) => (0, string.plain_len()),
             Value::List(list) => (1, list.len()),
             Value::Set(set) => (2, set.len()),
             Value::SortedSet(set) => (3, set.len()),

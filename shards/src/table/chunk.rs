@@ -26,6 +26,14 @@ const _: () = assert!(size_of::<Chunk>() == 128);
 #[derive(Clone, Copy)]
 pub struct Matches(u32);
 
+impl Matches {
+    pub const NONE: Matches = Matches(0);
+
+    pub fn insert(&mut self, at: usize) {
+        self.0 |= 1 << at;
+    }
+}
+
 impl Iterator for Matches {
     type Item = usize;
     #[inline]
@@ -62,8 +70,8 @@ impl Chunk {
         self.words[at]
     }
 
-    pub fn set_word(&mut self, at: usize, word: u64) {
-        self.words[at] = word;
+    pub fn word_mut(&mut self, at: usize) -> &mut u64 {
+        &mut self.words[at]
     }
 
     pub fn tag(&self, at: usize) -> u8 {

@@ -6,11 +6,11 @@
 //! live in small *pages* (at most [`page::PAGE_MAX`] elements), and growing means splitting one page at a time, some tens of
 //! microseconds. A directory (extendible hashing) finds the page by the top bits of an element's *position*. In the keyspace the
 //! position begins with the slot, so that a page covers a run of slots or a part of one. Work on a slot reads only that slot's
-//! pages. A scan's cursor is a position too, and stays valid when pages are split.
+//! pages. A scan's cursor is a position too, and stays valid when pages are split or merged.
 //!
 //! # Stored words
 //!
-//! An element is one 64-bit word: a pointer of 48 bits (8-byte aligned; its low 3 bits belong to the owner) and, in the top 16
+//! An element is one 64-bit word: a pointer of 48 bits (the low bits that its alignment leaves free belong to the owner) and, in the top 16
 //! bits, the element's *order*: hash bits that place it inside its page. Growing a page does not read the elements; only a split
 //! asks the owner for positions.
 //!
@@ -20,9 +20,14 @@
 //! bytes for 14 words; at the usual fill these are 10 to 12 bytes an element.
 
 mod chunk;
+mod cursor;
+mod merge;
 mod page;
 mod pointers;
 
+use crate::defrag::Mover;
+pub use cursor::Cursor;
+use cursor::last_position;
 use page::Page;
 pub use page::{PAGE_MAX, prefetch};
 pub use pointers::{Pointer, PointerTable};
@@ -53,11 +58,11 @@ impl Place {
     }
 }
 
-/// The bits of a word that the owner stores (a pointer and 3 flag bits).
+/// The bits of a word that the owner stores (a pointer and its flags).
 pub const PAYLOAD: u64 = (1 << 48) - 1;
 
 /// Bit of a payload: the element is longer than the memory that is prefetched for every element, and the next cache line should
-/// be prefetched too.
+/// be prefetched too. In a member's word it is a bit of the address, and at worst fetches a line in vain.
 const LONG: u64 = 2;
 const COMPARED: usize = 40;
 const LINE: usize = 64;
@@ -66,38 +71,6 @@ const LINE: usize = 64;
 pub fn long_bit(start: *const u8, bytes: usize) -> u64 {
     let start = start as usize;
     if (start + bytes - 1) / LINE > (start + COMPARED) / LINE { LONG } else { 0 }
-}
-
-/// How far a scan has come: everything before the cursor has been visited. A scan begins at [`Cursor::START`]; at its end there
-/// is no cursor.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Cursor {
-    /// Start of a page, by position.
-    pub position: u64,
-    /// Orders below this one have been visited within that page.
-    pub order: u16,
-}
-
-impl Cursor {
-    pub const START: Cursor = Cursor { position: 0, order: 0 };
-    /// Bits of a cursor that clients get. Lua and its cjson print numbers with 14 digits, and 2^46 has no more.
-    pub const BITS: u32 = 46;
-    /// A scan stops only at orders that are multiples of `1 << (16 - ORDER_BITS)`.
-    const ORDER_BITS: u32 = 9;
-
-    /// The cursor as a number below 2^`bits`; the start is 0. The number has the top `bits - 9` bits of the position. They must
-    /// suffice for the deepest page: there are 37 bits for the members of a value, and at least 22 within a slot
-    /// ([`KeyHasher::cursor_bits`](crate::keyspace::KeyHasher::cursor_bits)), enough for four million pages.
-    pub fn to_number(self, bits: u32) -> u64 {
-        let order = u64::from(self.order >> (u16::BITS - Self::ORDER_BITS));
-        (self.position >> (64 - (bits - Self::ORDER_BITS))) << Self::ORDER_BITS | order
-    }
-
-    /// The cursor for a number. Any number gives a valid cursor; bits above the lowest `bits` are ignored.
-    pub fn from_number(number: u64, bits: u32) -> Self {
-        let order = (number << (u16::BITS - Self::ORDER_BITS)) as u16;
-        Cursor { position: (number >> Self::ORDER_BITS) << (64 - (bits - Self::ORDER_BITS)), order }
-    }
 }
 
 /// Most bits that index the directory. A full page that already uses them all becomes a table of its own, so that one slot with
@@ -112,6 +85,8 @@ pub struct Table {
     depth: u8,
     /// How many top bits of the position are the same for all elements, as outer tables have used them already.
     base: u8,
+    /// How many pages use all bits of the directory.
+    deepest: u16,
     /// Chunks of all pages, without those of inner tables.
     chunks: u32,
     len: usize,
@@ -133,6 +108,8 @@ struct Node {
     page: Page,
     /// How many of the directory's bits are the same for all elements of the page.
     depth: u8,
+    /// Those bits, filled up with zeros to [`DEPTH_MAX`].
+    prefix: u16,
     nested: Option<Box<Table>>,
 }
 
@@ -162,15 +139,20 @@ impl Table {
     /// A table with the pages that `len` elements will need, so that adding them seldom grows or splits one.
     pub fn with_capacity(len: usize) -> Self {
         let depth = len.div_ceil(PAGE_MAX).next_power_of_two().ilog2().min(DEPTH_MAX.into()) as u8;
-        let pages = (0..1 << depth).map(|_| Node { page: Page::with_capacity(len >> depth), depth, nested: None });
+        let pages = (0..1 << depth).map(|number| Node {
+            page: Page::with_capacity(len >> depth),
+            depth,
+            prefix: number << (DEPTH_MAX - depth),
+            nested: None,
+        });
         let pages: Vec<Node> = pages.collect();
         let chunks = pages[0].page.chunks() << depth;
-        Table { directory: (0..1 << depth).collect(), pages, depth, base: 0, chunks, len: 0, inner: None }
+        Table { directory: (0..1 << depth).collect(), pages, depth, base: 0, deepest: 1 << depth, chunks, len: 0, inner: None }
     }
 
     fn with_base(base: u8) -> Self {
-        let root = Node { page: Page::default(), depth: 0, nested: None };
-        Table { directory: vec![0], pages: vec![root], depth: 0, base, chunks: 0, len: 0, inner: None }
+        let root = Node { page: Page::default(), depth: 0, prefix: 0, nested: None };
+        Table { directory: vec![0], pages: vec![root], depth: 0, base, deepest: 1, chunks: 0, len: 0, inner: None }
     }
 
     pub fn len(&self) -> usize {
@@ -239,11 +221,8 @@ impl Table {
     /// Replaces the payload for which `is` holds by `payload`, and returns the old one. `None`, and nothing is changed, when
     /// there is none.
     pub fn replace(&mut self, place: Place, is: impl FnMut(u64) -> bool, payload: u64) -> Option<u64> {
-        let page = &mut self.node_mut(place).page;
-        let at = page.find(place, is)?;
-        let old = page.word(at) & PAYLOAD;
-        page.set_payload(at, payload);
-        Some(old)
+        let word = self.word_mut(place, is)?;
+        Some(std::mem::replace(word, *word & !PAYLOAD | payload) & PAYLOAD)
     }
 
     /// Adds an element that is not there yet. `position_of` must return the position of any stored payload; a split of a page
@@ -277,7 +256,7 @@ impl Table {
                 inner.len += nested.len;
                 node.nested = Some(Box::new(nested));
             } else {
-                self.split(index, place.position, position_of);
+                self.split(index, position_of);
             }
         }
     }
@@ -300,28 +279,60 @@ impl Table {
                 self.chunks += node.page.chunks();
                 payload
             }),
-        };
-        self.len -= usize::from(payload.is_some());
-        payload
+        }?;
+        self.len -= 1;
+        self.shrink(index, place.position);
+        Some(payload)
     }
 
-    fn split(&mut self, index: usize, position: u64, position_of: impl Fn(u64) -> u64) {
+    fn split(&mut self, index: usize, position_of: impl Fn(u64) -> u64) {
         let depth = self.pages[index].depth;
         if depth == self.depth {
             self.directory = self.directory.iter().flat_map(|&page| [page, page]).collect();
-            self.depth += 1;
+            (self.depth, self.deepest) = (self.depth + 1, 0);
         }
         let bit = 63 - u32::from(self.base + depth);
         let (low, high) = self.pages[index].page.split(|payload| position_of(payload) >> bit & 1 == 1);
         self.chunks = self.chunks + low.chunks() + high.chunks() - self.pages[index].page.chunks();
-        self.pages[index] = Node { page: low, depth: depth + 1, nested: None };
-        let upper = self.pages.len() as u32;
-        self.pages.push(Node { page: high, depth: depth + 1, nested: None });
-        // All directory entries that begin with the page's bits point to it, one after another. The upper half of them gets the
-        // new page.
-        let run = 1usize << (self.depth - depth);
-        let start = ((position << self.base) >> (64 - self.depth)) as usize & !(run - 1);
-        self.directory[start + run / 2..start + run].fill(upper);
+        let prefix = self.pages[index].prefix;
+        self.pages[index] = Node { page: low, depth: depth + 1, prefix, nested: None };
+        self.pages.push(Node { page: high, depth: depth + 1, prefix: prefix | 1 << (DEPTH_MAX - depth - 1), nested: None });
+        self.deepest += if depth + 1 == self.depth { 2 } else { 0 };
+        self.point_to(self.pages.len() - 1);
+    }
+
+    /// Makes all directory entries that begin with a page's bits point to it.
+    fn point_to(&mut self, index: usize) {
+        let Node { depth, prefix, .. } = self.pages[index];
+        self.directory[usize::from(prefix >> (DEPTH_MAX - self.depth))..][..1 << (self.depth - depth)].fill(index as u32);
+    }
+
+    /// The word whose payload satisfies `is`, for replacing the payload.
+    fn word_mut(&mut self, place: Place, is: impl FnMut(u64) -> bool) -> Option<&mut u64> {
+        let page = &mut self.node_mut(place).page;
+        Some(page.word_mut(page.find(place, is)?))
+    }
+
+    /// The page that has a position, and how many top bits its positions share.
+    fn page_mut(&mut self, position: u64) -> (&mut Page, u8) {
+        let index = self.index_of(position);
+        match &mut self.pages[index] {
+            Node { nested: Some(nested), .. } => nested.page_mut(position),
+            Node { page, depth, .. } => (page, self.base + *depth),
+        }
+    }
+
+    /// Moves the page that has a position, and the blocks on the way to it.
+    fn defragment(&mut self, position: u64, mover: &mut Mover) {
+        if position << self.base == 0 {
+            mover.vec(&mut self.directory);
+            mover.vec(&mut self.pages);
+        }
+        let index = self.index_of(position);
+        match &mut self.pages[index] {
+            Node { nested: Some(nested), .. } => mover.boxed(nested).defragment(position, mover),
+            Node { page, .. } => page.defragment(mover),
+        }
     }
 
     /// Visits every element, in the order of [`Table::iter`].
@@ -364,19 +375,20 @@ impl Table {
                 visited += 1;
                 visit(payload);
             };
+            let depth = self.base + node.depth;
             let next = match &node.nested {
                 Some(nested) => nested.scan_page(cursor, want, last, &mut count),
-                None => node.page.scan(cursor.order, want, &mut count).map(|order| Cursor { order, ..cursor }),
+                None => node.page.scan(cursor.order_at(depth), want, &mut count).map(|order| Cursor { order, depth, ..cursor }),
             };
             if next.is_some() {
                 return next;
             }
             empty_pages += usize::from(node.page.len() == 0);
-            let page_last = last_position(cursor.position, self.base + node.depth);
+            let page_last = last_position(cursor.position, depth);
             if page_last >= last_position(cursor.position, self.base) || page_last >= last {
                 return None;
             }
-            cursor = Cursor { position: page_last + 1, order: 0 };
+            cursor = Cursor::at(page_last + 1);
             // Passing empty pages takes time too: eight of them count as one visited element, so that a call stays short.
             if visited + empty_pages / 8 >= want {
                 return Some(cursor);
@@ -510,16 +522,14 @@ impl Table {
             len += node.page.len();
             let entries = self.directory.iter().filter(|&&page| page as usize == index).count();
             assert_eq!(entries, 1 << (self.depth - node.depth));
+            assert_eq!(self.directory[usize::from(node.prefix >> (DEPTH_MAX - self.depth))] as usize, index);
+            assert_eq!(node.nested.is_some(), self.inner.iter().any(|inner| inner.pages.contains(&(index as u32))));
         }
+        assert_eq!(usize::from(self.deepest), self.pages.iter().filter(|node| node.depth == self.depth).count());
         assert_eq!((len, self.chunks), (self.len, self.pages.iter().map(|node| node.page.chunks()).sum()));
         let tables = self.pages.iter().filter_map(|node| node.nested.as_ref());
         assert_eq!(self.inner.as_ref().map_or(0, |inner| inner.len), tables.map(|table| table.len).sum());
     }
-}
-
-/// The last position that shares the top `bits` bits with `position`.
-fn last_position(position: u64, bits: u8) -> u64 {
-    if bits == 0 { u64::MAX } else { position | u64::MAX >> bits }
 }
 
 /// How many slots [`Table::random`] draws before it walks through the pages instead. At the usual fill one draw in three finds an
@@ -537,12 +547,12 @@ mod tests {
         Random::new(payload).next()
     }
 
-    fn of_hash(payload: u64) -> Place {
+    pub fn of_hash(payload: u64) -> Place {
         Place::of_hash(hash(payload))
     }
 
     /// All in one slot of 14 bits: the directory must nest.
-    fn of_slot(payload: u64) -> Place {
+    pub fn of_slot(payload: u64) -> Place {
         Place::of_key(5 << 50, 14, hash(payload))
     }
 

@@ -7,8 +7,9 @@
 
 use super::chunk::{Chunk, Matches, SLOTS};
 use super::{PAYLOAD, Place};
+use crate::defrag::Mover;
 
-/// Chunk counts a page grows through: exactly the allocator's size classes (4 per doubling), so that nothing is wasted.
+/// Chunk counts a page grows through: 4 per doubling, each exactly a size class of the allocator.
 const STEPS: [usize; 21] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 40, 48, 56, 64];
 /// Fill at which a page of more than one chunk grows: 12 of 14, above which displaced elements become common.
 const FILL: usize = 12;
@@ -17,6 +18,9 @@ pub const PAGE_MAX: usize = STEPS[STEPS.len() - 1] * FILL;
 
 /// Slots of a page of the largest size.
 pub const SLOTS_MAX: usize = STEPS[STEPS.len() - 1] * SLOTS;
+
+/// Chunks whose elements [`Page::update_some`] prefetches together.
+const UPDATED_CHUNKS: usize = 8;
 
 /// Where an element stands in its page.
 #[derive(Clone, Copy, Debug)]
@@ -104,11 +108,9 @@ impl Page {
         self.chunks[at.chunk as usize].word(at.slot as usize)
     }
 
-    /// Replaces the payload, keeping the order bits.
-    pub fn set_payload(&mut self, at: At, payload: u64) {
-        let chunk = &mut self.chunks[at.chunk as usize];
-        let order = chunk.word(at.slot as usize) & !PAYLOAD;
-        chunk.set_word(at.slot as usize, order | payload);
+    /// The word, whose order bits must stay.
+    pub fn word_mut(&mut self, at: At) -> &mut u64 {
+        self.chunks[at.chunk as usize].word_mut(at.slot as usize)
     }
 
     /// Adds an element that is not there yet. The page must not be full.
@@ -145,8 +147,8 @@ impl Page {
         self.len -= 1;
         if self.len == 0 {
             *self = Page::default();
-        } else if self.step > 2 && self.len() * 3 < capacity(usize::from(self.step)) {
-            self.resize(step_for(self.len() * 3 / 2));
+        } else if self.step > 2 && self.len() * 2 < capacity(usize::from(self.step)) {
+            self.resize(step_for(self.len() * 5 / 4));
         }
         word & PAYLOAD
     }
@@ -156,7 +158,11 @@ impl Page {
         self.chunks = vec![Chunk::EMPTY; STEPS[step]].into_boxed_slice();
         self.step = step as u8;
         self.len = 0;
-        for chunk in &old {
+        self.place_all(&old);
+    }
+
+    fn place_all(&mut self, chunks: &[Chunk]) {
+        for chunk in chunks {
             for slot in chunk.occupied() {
                 let word = chunk.word(slot);
                 self.place(order_of(word), chunk.tag(slot), word);
@@ -185,6 +191,43 @@ impl Page {
             side.place(order_of(word), tag, word);
         }
         (low, high)
+    }
+
+    /// One page with the elements of two.
+    pub fn merged(&self, other: &Page) -> Page {
+        let mut merged = Page::with_capacity(self.len() + other.len());
+        [self, other].into_iter().for_each(|page| merged.place_all(&page.chunks));
+        merged
+    }
+
+    pub fn defragment(&mut self, mover: &mut Mover) {
+        mover.slice(&mut self.chunks);
+    }
+
+    /// Hands the selected words of a few chunks to `update`, from the home chunk of order `from` on. If that returns false, the
+    /// present chunk is the last. Returns the order to go on from, or `None` at the page's end.
+    #[inline]
+    pub fn update_some<C>(
+        &mut self,
+        from: u16,
+        context: &mut C,
+        mut selects: impl FnMut(&mut C, u64) -> bool,
+        mut update: impl FnMut(&mut C, &mut u64) -> bool,
+    ) -> Option<u16> {
+        let (mut next, count, mut selected) = (self.home(from), self.chunks.len(), [Matches::NONE; UPDATED_CHUNKS]);
+        for (chunk, slots) in self.chunks[next..].iter().zip(&mut selected) {
+            for slot in chunk.occupied().filter(|&slot| selects(context, chunk.word(slot) & PAYLOAD)) {
+                super::prefetch_target(chunk.word(slot) & PAYLOAD);
+                slots.insert(slot);
+            }
+        }
+        for (chunk, slots) in self.chunks[next..].iter_mut().zip(selected) {
+            next += 1;
+            if slots.filter(|&slot| !update(context, chunk.word_mut(slot))).count() > 0 {
+                break;
+            }
+        }
+        (next < count).then(|| (next << 16).div_ceil(count) as u16)
     }
 
     /// Removes about `budget` elements; true when none is left. Each leaves the page before `take` receives it.

@@ -5,7 +5,9 @@
 //!
 //! All closures may panic. An owner that a closure has received is freed by it; all other elements stay in the table.
 
-use super::{Cursor, Place, Table, prefetch_target};
+use super::cursor::last_position;
+use super::{Cursor, PAYLOAD, Place, Table, prefetch_target};
+use crate::defrag::{Mover, Progress};
 use crate::random::Random;
 use std::marker::PhantomData;
 
@@ -31,6 +33,12 @@ pub unsafe trait Pointer: Sized + 'static {
     ///
     /// `payload` must come from [`Pointer::into_payload`], and [`Pointer::from_payload`] must not be called for it during `'a`.
     unsafe fn borrow<'a>(payload: u64) -> Self::Ref<'a>;
+
+    /// False for a word that holds its element itself.
+    #[inline]
+    fn is_address(_payload: u64) -> bool {
+        true
+    }
 }
 
 /// A [`Table`] of owners.
@@ -107,6 +115,67 @@ impl<P: Pointer> PointerTable<P> {
         Some(unsafe { P::from_payload(payload) })
     }
 
+    /// Removes a random element; each is equally likely. `place_of` must return its place.
+    pub fn remove_random(&mut self, random: &mut Random, place_of: impl FnOnce(P::Ref<'_>) -> Place) -> Option<P> {
+        let drawn = self.words.random(random)?;
+        // SAFETY: the word is this table's, and the handle ends with the call.
+        let payload = self.words.remove(place_of(unsafe { P::borrow(drawn) }), |payload| payload == drawn)?;
+        // SAFETY: the word has just left the table, and no handle can have outlived the exclusive borrow.
+        Some(unsafe { P::from_payload(payload) })
+    }
+
+    /// Lends the owner of the element for which `is` holds to `update`, which may replace it by one with the same place.
+    pub fn update<R>(&mut self, place: Place, is: impl Fn(P::Ref<'_>) -> bool, update: impl FnOnce(&mut P) -> R) -> Option<R> {
+        // SAFETY: `word_mut` asks about words of this table, and the handle ends with the call.
+        let word = self.words.word_mut(place, |payload| is(unsafe { P::borrow(payload) }))?;
+        // SAFETY: the word is this table's, which is borrowed exclusively.
+        Some(unsafe { with_owner(word, update) })
+    }
+
+    /// As [`PointerTable::update`], for those of about a hundred elements from `cursor` on whose words are selected. If `update`
+    /// returns false, at most 13 more follow. Unlike a scan, a run of calls may miss elements of a page that changes in between.
+    #[inline]
+    pub fn update_some<C>(
+        &mut self,
+        cursor: Cursor,
+        context: &mut C,
+        selects: impl FnMut(&mut C, u64) -> bool,
+        mut update: impl FnMut(&mut C, &mut P) -> bool,
+    ) -> Option<Cursor> {
+        let (page, depth) = self.words.page_mut(cursor.position);
+        // SAFETY: the word is this table's, which is borrowed exclusively.
+        let update = |context: &mut C, word: &mut u64| unsafe { with_owner(word, |owner| update(context, owner)) };
+        match page.update_some(cursor.order_at(depth), context, selects, update) {
+            Some(order) => Some(Cursor { order, depth, ..cursor }),
+            None => last_position(cursor.position, depth).checked_add(1).map(Cursor::at),
+        }
+    }
+
+    /// Moves the table's own blocks for the page that begins at `cursor`, if one does.
+    pub fn defragment_page(&mut self, cursor: Cursor, mover: &mut Mover) {
+        mover.spend(1);
+        if cursor.order == 0 {
+            self.words.defragment(cursor.position, mover);
+        }
+    }
+
+    /// A step of moving the table and its elements. `relocate` gets those that are to move.
+    pub fn defragment(
+        &mut self,
+        from: Progress,
+        mover: &mut Mover,
+        mut relocate: impl FnMut(&mut P, &mut Mover),
+    ) -> Option<Progress> {
+        let cursor = Cursor::of_progress(from);
+        self.defragment_page(cursor, mover);
+        let selects = |mover: &mut Mover, payload| P::is_address(payload) && mover.examine(payload as usize);
+        let next = self.update_some(cursor, mover, selects, |mover, element| {
+            relocate(element, mover);
+            !mover.is_spent()
+        });
+        next.map(|next| from.at(next.to_index()))
+    }
+
     /// A random element; each is equally likely.
     pub fn random(&self, random: &mut Random) -> Option<P::Ref<'_>> {
         // SAFETY: the word is this table's, which is borrowed as long as the handle.
@@ -118,7 +187,7 @@ impl<P: Pointer> PointerTable<P> {
     pub fn for_each<'a>(&'a self, visit: &mut impl FnMut(P::Ref<'a>)) {
         // SAFETY: the word is this table's, which is borrowed for 'a.
         let mut delay = Delay::new(|payload| visit(unsafe { P::borrow(payload) }));
-        self.words.for_each(&mut |payload| delay.push(payload));
+        self.words.for_each(&mut |payload| delay.push::<P>(payload));
         delay.finish();
     }
 
@@ -143,7 +212,7 @@ impl<P: Pointer> PointerTable<P> {
     ) -> Option<Cursor> {
         // SAFETY: the word is this table's, which is borrowed for 'a.
         let mut delay = Delay::new(|payload| visit(unsafe { P::borrow(payload) }));
-        let next = self.words.scan_below(cursor, want, last, &mut |payload| delay.push(payload));
+        let next = self.words.scan_below(cursor, want, last, &mut |payload| delay.push::<P>(payload));
         delay.finish();
         next
     }
@@ -190,6 +259,24 @@ impl<P: Pointer> PointerTable<P> {
     }
 }
 
+/// Lends the owner of a word's element to `update`, and stores the owner that it leaves, also if it panics.
+///
+/// # Safety
+/// The word must be in a table of `P` from which nothing is borrowed.
+#[inline]
+unsafe fn with_owner<P: Pointer, R>(word: &mut u64, update: impl FnOnce(&mut P) -> R) -> R {
+    struct Lent<'a, P: Pointer>(&'a mut u64, Option<P>);
+
+    impl<P: Pointer> Drop for Lent<'_, P> {
+        fn drop(&mut self) {
+            self.1.take().into_iter().for_each(|owner| *self.0 = *self.0 & !PAYLOAD | owner.into_payload());
+        }
+    }
+    // SAFETY: nobody reads the word until `Lent` has overwritten it.
+    let owner = unsafe { P::from_payload(*word & PAYLOAD) };
+    update(Lent(word, None).1.insert(owner))
+}
+
 /// How many elements are prefetched ahead of the one that is visited.
 const AHEAD: usize = 16;
 
@@ -207,8 +294,10 @@ impl<F: FnMut(u64)> Delay<F> {
     }
 
     #[inline(always)]
-    fn push(&mut self, payload: u64) {
-        prefetch_target(payload);
+    fn push<P: Pointer>(&mut self, payload: u64) {
+        if P::is_address(payload) {
+            prefetch_target(payload);
+        }
         let oldest = std::mem::replace(&mut self.ring[self.pushed % AHEAD], payload);
         self.pushed += 1;
         if self.pushed > AHEAD {
@@ -321,6 +410,18 @@ mod tests {
         drop(table);
         assert_eq!(drops[0].get(), 2, "the new element has the number of another");
         assert!(drops[1..].iter().all(|count| count.get() == 1));
+    }
+
+    #[test]
+    fn a_panic_after_an_element_was_replaced_leaves_the_new_one_in_the_table() {
+        let (mut table, drops) = filled(10, place);
+        let replace = |element: &mut Box<Counted>| {
+            drop(std::mem::replace(element, Box::new(Counted(4, drops.clone()))));
+            panic!("after the old one is freed");
+        };
+        assert!(catch_unwind(AssertUnwindSafe(|| table.update(place(4), |element| element.0 == 4, replace))).is_err());
+        drop(table);
+        assert_eq!(drops.iter().map(Cell::get).collect::<Vec<_>>(), [1, 1, 1, 1, 2, 1, 1, 1, 1, 1]);
     }
 
     #[test]

@@ -3,13 +3,14 @@
 use super::Identity;
 use crate::codec::rdb::ValueWriter;
 use crate::command::ArgsBuf;
+use crate::defrag::{Mover, Progress};
 use std::any::Any;
 
 /// A value of an extension type. It is `Send` because entries move between cores, and to the worker.
 ///
 /// [`DataType::encode`] and [`DataType::rewrite`] work in slices. The first call gets [`Position::START`], and each further call
 /// the position that the call before has returned. The value does not change in between.
-pub trait DataType: Any + Send {
+pub trait DataType: Any + Send + Rebox {
     fn identity(&self) -> &'static Identity;
 
     /// What OBJECT ENCODING returns.
@@ -30,6 +31,10 @@ pub trait DataType: Any + Send {
     /// first call the value is only freed further, or dropped.
     fn free_some(&mut self, budget: usize) -> bool;
 
+    /// Moves a few of the value's blocks with the mover's functions, and changes nothing else. Returns where the next step begins;
+    /// `None` after the last.
+    fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress>;
+
     /// Writes the next slice of the value's RDB encoding: about `want` of its weight, and at least something. `want` may be
     /// `usize::MAX`. Returns where the next slice begins; `None` after the last.
     ///
@@ -46,6 +51,17 @@ pub trait DataType: Any + Send {
 
     /// Adds the value's contents to a digest of DEBUG DIGEST, as redis-server does.
     fn digest(&self, digest: &mut dyn Digest);
+}
+
+/// Moves a value to a new box. Every [`DataType`] has this.
+pub trait Rebox {
+    fn rebox(self: Box<Self>) -> Box<dyn DataType>;
+}
+
+impl<T: DataType> Rebox for T {
+    fn rebox(self: Box<Self>) -> Box<dyn DataType> {
+        Box::new(*self)
+    }
 }
 
 /// Where a slice of a value begins. Only the value's type gives the fields a meaning.

@@ -11,26 +11,45 @@
 //! A push writes into the gap at its side. When that is used up, the elements slide inside the buffer if enough is free at the
 //! other side, and otherwise move to a somewhat larger buffer: a chunk has little slack, at a few copies per byte.
 //!
-//! A chunk that is not in use can be made compact ([`front`](super::front)); it must be opened before a push or a pop.
+//! A chunk that is not in use can be made compact: [`front`](super::front)-coded or, when it is cold, [`Compressed`]. A push or a pop
+//! opens it.
 
+use super::compressed::Compressed;
 use super::front;
 use super::item::{Encoded, Item};
 use super::list_entry::{entry_size, first, last, offset, write_entry};
 use super::thin::{Thin, fill_class};
+use crate::defrag::Mover;
+use std::cell::Cell;
 use std::ops::Range;
 
 /// A run of elements. The buffer's tag is the end of the elements in it. Invariant: `start..end` is `count` whole elements.
-/// If compact, `start` is COMPACT, the buffer their compact form, and the tag the bytes they take when expanded.
+/// If compact, `start` is COMPACT. Unless they are compressed, the buffer is then their front coding, and the tag their expanded bytes.
 #[derive(Clone, Default)]
 pub struct Chunk {
     buffer: Thin,
     start: u32,
-    count: u32,
+    /// An element takes two bytes or more, and several take less than 64 KiB.
+    count: u16,
+    pub age: Age,
+    /// Reads since [`Chunk::take_reads`].
+    reads: Cell<u8>,
+    compressed: Option<Box<Compressed>>,
 }
 
-const _: () = assert!(size_of::<Chunk>() == 16);
+/// What the walk for cold values knows of a chunk since it was last rewritten.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Age {
+    #[default]
+    New,
+    /// The walk has come by.
+    Old,
+    Incompressible,
+}
 
-/// Smallest buffer made, in bytes of elements: a block of 32 bytes.
+const _: () = assert!(size_of::<Chunk>() == 24);
+
+/// Smallest buffer made, in bytes.
 const AREA_MIN: usize = 24;
 /// A pop shrinks the buffer if the elements fill less than 1/`SPARSE` of it.
 const SPARSE: usize = 4;
@@ -53,7 +72,7 @@ pub struct Growth {
 
 impl Chunk {
     pub const fn new() -> Self {
-        Chunk { buffer: Thin::new(), start: 0, count: 0 }
+        Chunk { buffer: Thin::new(), start: 0, count: 0, age: Age::New, reads: Cell::new(0), compressed: None }
     }
 
     /// A chunk without slack that holds `entries`, which must be `count` whole ones.
@@ -71,7 +90,11 @@ impl Chunk {
     /// Bytes of the elements, when expanded.
     #[inline]
     pub fn used(&self) -> usize {
-        if self.is_compact() { self.end() } else { self.end() - self.start as usize }
+        if self.is_compact() {
+            self.compressed().map_or(self.end(), Compressed::plain_len)
+        } else {
+            self.end() - self.start as usize
+        }
     }
 
     #[inline]
@@ -80,7 +103,33 @@ impl Chunk {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        self.buffer.heap_bytes()
+        self.buffer.heap_bytes() + self.compressed().map_or(0, |entries| size_of::<Compressed>() + entries.heap_bytes())
+    }
+
+    pub fn compressed(&self) -> Option<&Compressed> {
+        self.compressed.as_deref()
+    }
+
+    /// Replaces the elements by their compressed form.
+    pub fn set_compressed(&mut self, entries: Compressed) {
+        assert_eq!(entries.plain_len(), self.used());
+        (self.buffer, self.start, self.compressed) = (Thin::new(), COMPACT, Some(Box::new(entries)));
+    }
+
+    pub fn take_reads(&mut self) -> u8 {
+        self.reads.take()
+    }
+
+    #[inline]
+    fn count_read(&self) {
+        self.reads.set(self.reads.get().saturating_add(1));
+    }
+
+    pub fn defragment(&mut self, mover: &mut Mover) {
+        match &mut self.compressed {
+            Some(entries) => mover.boxed(entries).defragment(mover),
+            None => self.buffer.defragment(mover),
+        }
     }
 
     /// The elements; if compact, expanded into `scratch`.
@@ -98,6 +147,13 @@ impl Chunk {
         /// Room for elements above the average size, and for copies of a fixed size.
         const SPARE: usize = 64;
         debug_assert!(self.is_compact());
+        self.count_read();
+        if let Some(entries) = self.compressed() {
+            *out = entries.to_vec();
+            out.truncate(offset(out, self.count(), elements.end));
+            out.drain(..offset(out, elements.end, elements.start));
+            return;
+        }
         out.clear();
         out.reserve(self.used() * elements.len() / self.count() + SPARE);
         front::expand(self.buffer.bytes(), elements, out);
@@ -106,7 +162,8 @@ impl Chunk {
     /// False if no element has the encoding `item`. Much faster than a walk over the elements.
     pub fn may_contain(&self, item: &[u8]) -> bool {
         if self.is_compact() {
-            front::contains(self.buffer.bytes(), item)
+            self.count_read();
+            self.compressed.is_some() || front::contains(self.buffer.bytes(), item)
         } else {
             memchr::memmem::find(self.entries(), item).is_some()
         }
@@ -117,6 +174,10 @@ impl Chunk {
     pub fn splice(&mut self, index: usize, removed: usize, item: &Encoded<'_>, admits: impl Fn(usize, usize) -> bool) -> bool {
         let (size, count) = (entry_size(item.size()), self.count() + 1 - removed);
         let admits = |used: usize| admits(used, count) && u32::try_from(used).is_ok();
+        if self.compressed.is_some() {
+            self.open();
+        }
+        self.age = Age::New;
         if self.is_compact() {
             let edit = front::edit(self.buffer.bytes(), index, removed, &item.to_vec());
             let used = self.used() - edit.removed_bytes + size;
@@ -125,7 +186,7 @@ impl Chunk {
             }
             self.resize_range(edit.range, edit.codes.len()).copy_from_slice(&edit.codes);
             self.buffer.set_tag(used as u32);
-            self.count = count as u32;
+            self.count = count as u16;
             if !front::is_worth(used, self.buffer.len()) {
                 self.open();
             }
@@ -140,7 +201,7 @@ impl Chunk {
         self.shrink();
         write_entry(item, self.resize_range(from..to, size));
         self.buffer.set_tag(used as u32);
-        self.count = count as u32;
+        self.count = count as u16;
         true
     }
 
@@ -170,25 +231,33 @@ impl Chunk {
         }
     }
 
-    /// Undoes `compress`.
+    /// Undoes `compress` and `set_compressed`.
+    #[inline]
     pub fn open(&mut self) {
         if self.is_compact() {
-            let mut scratch = Vec::new();
-            self.read(&mut scratch);
-            self.set(&scratch, self.count());
+            self.open_compact();
         }
+    }
+
+    #[cold]
+    fn open_compact(&mut self) {
+        let mut scratch = Vec::new();
+        self.read(&mut scratch);
+        self.set(&scratch, self.count());
     }
 
     /// The elements of a chunk that is not compact.
     #[inline]
     pub fn entries(&self) -> &[u8] {
         debug_assert!(!self.is_compact());
+        self.count_read();
         &self.buffer.bytes()[self.start as usize..self.end()]
     }
 
     /// Adds an element. False if the buffer would exceed 4 GiB.
     #[inline]
     pub fn push(&mut self, end: End, item: &Encoded<'_>, growth: Growth) -> bool {
+        self.open();
         let size = entry_size(item.size());
         let room = match end {
             End::Front => self.start as usize,
@@ -216,6 +285,7 @@ impl Chunk {
     /// Hands the element at an end to `f` and removes it.
     #[inline]
     pub fn pop<R>(&mut self, end: End, f: impl FnOnce(Item<'_>) -> R) -> Option<R> {
+        self.open();
         let entries = self.entries();
         let (item, size) = match end {
             End::Front => first(entries)?,
@@ -228,6 +298,7 @@ impl Chunk {
 
     /// Removes `count` elements from an end.
     pub fn drop_items(&mut self, end: End, count: usize) {
+        self.open();
         let count = count.min(self.count());
         let entries = self.entries();
         let bytes = match end {
@@ -239,12 +310,12 @@ impl Chunk {
 
     /// Replaces everything, without slack.
     pub fn set(&mut self, entries: &[u8], count: usize) {
-        debug_assert!(entries.len() <= u32::MAX as usize && count <= u32::MAX as usize);
+        assert!(entries.len() <= u32::MAX as usize && count <= u16::MAX as usize);
         let len = entries.len() as u32;
         self.buffer.resize(len);
         self.buffer.set_tag(len);
         self.buffer.bytes_mut().copy_from_slice(entries);
-        (self.start, self.count) = (0, count as u32);
+        (self.start, self.count, self.age, self.compressed) = (0, count as u16, Age::New, None);
     }
 
     /// Frees the unused capacity.
@@ -277,7 +348,7 @@ impl Chunk {
 
     #[inline]
     fn drop_bytes(&mut self, end: End, bytes: usize, count: usize) {
-        self.count -= count as u32;
+        self.count -= count as u16;
         match end {
             End::Front => self.start += bytes as u32,
             End::Back => self.buffer.set_tag((self.end() - bytes) as u32),
@@ -318,7 +389,7 @@ impl Chunk {
         }
         self.buffer.bytes_mut().copy_within(start..end, to);
         self.buffer.resize(area);
-        self.start = to as u32;
+        (self.start, self.age) = (to as u32, Age::New);
         self.buffer.set_tag((to + end - start) as u32);
     }
 }
@@ -338,7 +409,7 @@ mod tests {
         for item in ["a", "b", "c", "1", "2"] {
             assert!(chunk.push(End::Back, &Encoded::new(item.as_bytes()), SMALL));
         }
-        assert_eq!((chunk.used(), chunk.heap_bytes()), (13, 32));
+        assert_eq!((chunk.used(), chunk.heap_bytes()), (13, 24));
         for _ in 0..200 {
             chunk.push(End::Back, &Encoded::new(b"element-0000000001"), TIGHT);
         }

@@ -15,6 +15,7 @@ use super::member::{Chooser, Members};
 use super::packed::{self, Packed, Pos};
 use super::schema::SchemaId;
 use super::timed::Timed;
+use crate::defrag::{Mover, Progress};
 use crate::random::Random;
 use crate::settings::Settings;
 use crate::table::{Cursor, Table};
@@ -26,7 +27,7 @@ pub enum Hash {
     Packed(Packed),
     /// The values of the schema's fields, in their order. When a field is added or removed the hash gets its own names again.
     Shared(SchemaId, Packed),
-    Table(Box<Members<true>>),
+    Table(Box<Members>),
     /// Fields may expire.
     Timed(Box<Timed>),
 }
@@ -110,7 +111,7 @@ impl Hash {
     pub fn bytes(&self) -> usize {
         match self {
             Hash::Packed(packed) | Hash::Shared(_, packed) => packed.bytes(),
-            Hash::Table(fields) => size_of::<Members<true>>() + fields.bytes(),
+            Hash::Table(fields) => size_of::<Members>() + fields.bytes(),
             Hash::Timed(timed) => timed.bytes(),
         }
     }
@@ -373,6 +374,16 @@ impl Hash {
         }
     }
 
+    /// Moves some of the blocks. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        match self {
+            Hash::Packed(packed) | Hash::Shared(_, packed) => packed.defragment(mover),
+            Hash::Table(fields) => return mover.boxed(fields).defragment(from, mover),
+            Hash::Timed(timed) => return mover.boxed(timed).defragment(from, mover),
+        }
+        None
+    }
+
     /// Frees about `budget` fields; true when none is left.
     pub fn free_some(&mut self, budget: usize) -> bool {
         match self {
@@ -471,16 +482,16 @@ mod tests {
         let limits = limits(512, 64);
         let mut small = Hash::new();
         (10..20).for_each(|i| assert!(small.set(format!("fld:{i}").as_bytes(), b"val:xx", &limits)));
-        assert_eq!(small.bytes(), 160);
+        assert_eq!(small.bytes(), 144);
         let mut schemas = Schemas::default();
         schemas.learn(&small);
         schemas.fit(&mut small);
-        assert_eq!(small.bytes(), 80);
+        assert_eq!(small.bytes(), 72);
         let mut large = Hash::new();
         let count = 100_000;
         (0..count).for_each(|i| assert!(large.set(format!("f{i:010}").as_bytes(), b"value", &limits)));
         let per_field = large.bytes() as f64 / f64::from(count);
-        assert!(per_field < 36.5, "{per_field}");
+        assert!(per_field < 30.5, "{per_field}");
     }
 
     proptest! {

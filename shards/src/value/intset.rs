@@ -7,6 +7,7 @@
 //! A look-up is a binary search, an edit one memmove besides.
 
 use super::thin::Thin;
+use crate::defrag::Mover;
 
 /// Sorted distinct integers behind one pointer. Invariant: the buffer is `tag` times 2, 4 or 8 bytes.
 #[derive(Clone, Default)]
@@ -77,6 +78,10 @@ impl IntSet {
         self.0.resize(((count - 1) * width) as u32);
         self.0.set_tag(count as u32 - 1);
         true
+    }
+
+    pub fn defragment(&mut self, mover: &mut Mover) {
+        self.0.defragment(mover);
     }
 
     /// Panics unless the members ascend and the width is one of the three. For tests.
@@ -173,7 +178,7 @@ mod tests {
     #[test]
     fn widths_and_sizes() {
         let mut set: IntSet = [5, -1, 3].into_iter().collect();
-        assert_eq!((set.bytes(), set.iter().collect::<Vec<_>>()), (16, vec![-1, 3, 5]));
+        assert_eq!((set.bytes(), set.iter().collect::<Vec<_>>()), (8, vec![-1, 3, 5]));
         assert!(set.insert(40_000) && !set.insert(5));
         assert_eq!((set.width(), set.get(3), set.get(4)), (4, Some(40_000), None));
         assert!(set.insert(i64::MIN) && set.insert(i64::MAX));

@@ -65,7 +65,7 @@ impl std::hash::Hash for Item<'_> {
 }
 
 impl<'a> Item<'a> {
-    /// The item as an integer, if it is one. Tables keep integers as their digits.
+    /// The item as an integer, if it is one. Tables may keep integers as their digits.
     #[inline]
     pub fn canonical(self) -> Self {
         match self {

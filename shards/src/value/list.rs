@@ -17,9 +17,10 @@ use std::collections::VecDeque;
 use super::chunk::{Chunk, End, Growth};
 use super::item::{Encoded, Item};
 use super::list_entry::{entry_size, first, offset};
+use crate::defrag::{Mover, Progress};
 pub use walk::Walk;
 
-/// A list of byte strings. Invariant: no chunk of a ring is empty, a ring has two or more, its ends are not compact.
+/// A list of byte strings. Invariant: no chunk of a ring is empty, a ring has two or more, its ends are not front-coded.
 #[derive(Clone)]
 pub struct List(Repr);
 
@@ -35,7 +36,7 @@ struct Ring {
     len: usize,
 }
 
-const _: () = assert!(size_of::<List>() == 16);
+const _: () = assert!(size_of::<List>() == 24);
 
 /// How large a chunk may grow. A single element larger than that has a chunk of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +122,12 @@ impl List {
                 slots + ring.chunks.iter().map(Chunk::heap_bytes).sum::<usize>()
             }
         }
+    }
+
+    /// About what [`List::bytes`] would be if no chunk were compressed.
+    pub fn uncompressed_bytes(&self) -> usize {
+        let chunks = (0..self.chunks()).map(|index| self.chunk(index));
+        chunks.map(|chunk| if chunk.compressed().is_some() { chunk.used() } else { chunk.heap_bytes() }).sum()
     }
 
     /// Adds an element in front; false, with nothing changed, only if it is too large for any buffer (about 4 GiB).
@@ -213,6 +220,20 @@ impl List {
         self.drop_items(End::Front, start);
     }
 
+    /// Moves some of the blocks. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        if let (Repr::Many(ring), 0) = (&mut self.0, from.index) {
+            let chunks = &mut mover.boxed(ring).chunks;
+            if mover.wants(chunks.as_slices().0) {
+                let mut new = VecDeque::with_capacity(chunks.capacity());
+                new.append(chunks);
+                *chunks = new;
+            }
+        }
+        self.stored_chunk(from.index as usize)?.defragment(mover);
+        (from.index as usize + 1 < self.chunks()).then(|| from.at(from.index + 1))
+    }
+
     /// Frees about `budget` elements (whole chunks, at least one), so that a huge list can be dropped in slices. True when empty.
     pub fn free_some(&mut self, budget: usize) -> bool {
         match &mut self.0 {
@@ -235,7 +256,8 @@ impl List {
     pub fn check_invariants(&self, limit: ListLimit) {
         if let Repr::Many(ring) = &self.0 {
             assert!(ring.chunks.len() > 1);
-            assert!(!ring.chunks[0].is_compact() && !ring.chunks[ring.chunks.len() - 1].is_compact());
+            let ends = [&ring.chunks[0], &ring.chunks[ring.chunks.len() - 1]];
+            assert!(ends.iter().all(|end| !end.is_compact() || end.compressed().is_some()));
             assert_eq!(ring.len, ring.chunks.iter().map(Chunk::count).sum::<usize>());
         }
         for index in 0..self.chunks() {
@@ -291,12 +313,25 @@ impl List {
 
     /// Makes a chunk compact if it is far enough from both ends and that saves enough space.
     fn compress(&mut self, index: usize) {
-        if let Repr::Many(ring) = &mut self.0
-            && index >= OPEN_CHUNKS
-            && index + OPEN_CHUNKS < ring.chunks.len()
-        {
-            ring.chunks[index].compress();
+        if self.is_inner(index) {
+            self.chunk_mut(index).compress();
         }
+    }
+
+    /// Whether a chunk is far from both ends.
+    pub(crate) fn is_inner(&self, index: usize) -> bool {
+        (OPEN_CHUNKS..self.chunks().saturating_sub(OPEN_CHUNKS)).contains(&index)
+    }
+
+    /// A chunk, for changing how its elements are stored.
+    pub(crate) fn stored_chunk(&mut self, index: usize) -> Option<&mut Chunk> {
+        (index < self.chunks()).then(|| self.chunk_mut(index))
+    }
+
+    /// Gives a compressed chunk the form that it had before.
+    pub(crate) fn expand_chunk(&mut self, index: usize) {
+        self.chunk_mut(index).open();
+        self.compress(index);
     }
 
     /// Drops the chunk at an end of a ring, whose elements are no longer in the ring's `len`.
@@ -325,6 +360,9 @@ impl List {
                 _ => {
                     ring.end_mut(End::Front).open();
                     ring.end_mut(End::Back).open();
+                    if ring.chunks.len() * 8 < ring.chunks.capacity() {
+                        ring.chunks.shrink_to(ring.chunks.len() * 2);
+                    }
                 }
             }
         }

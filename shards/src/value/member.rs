@@ -1,10 +1,10 @@
-//! The large form of sets and hashes: a table of members, each in ONE allocation with its value, if it has one.
+//! The large form of hashes: a table of fields, each in ONE allocation with its value. Large sets use such blocks without a value.
 //!
-//! Owns the blocks' layout and all unsafe code of sets and hashes. Knows neither encoding names nor thresholds.
+//! Owns the blocks' layout and the unsafe code that reads it. Knows neither encoding names nor thresholds.
 //!
 //! ```text
-//! set    [len][member]                        rounded up to 8 bytes
-//! hash   [time?][len][len][field][value]      rounded up to 8 bytes
+//! set    [len][member]                        rounded up to 2 bytes
+//! hash   [time?][len][len][field][value]      rounded up to 2 bytes
 //!
 //! len    00..=fc        the length itself
 //!        fe u16         little endian
@@ -13,10 +13,10 @@
 //!        fd ff*6 i64    a time that needs more bits
 //! ```
 //!
-//! So a set's member of 11 bytes takes 16 bytes and its share of the table, 10 to 12 bytes. A block's size follows from its
+//! So a set's member of 11 bytes takes 12 bytes and its share of the table, 10 to 12 bytes. A block's size follows from its
 //! head and is stored nowhere; a value that is replaced by one of the same rounded size is overwritten in place.
 
-use super::item::Item;
+use crate::defrag::{Mover, Progress};
 use crate::random::Random;
 use crate::table::{Cursor, Place, Pointer, PointerTable, Table};
 use ahash::RandomState;
@@ -25,20 +25,15 @@ use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 
-/// Most candidates of [`Members::sieve`].
-pub const BATCH: usize = 64;
-/// Fewer members are likely to be in the cache after their first use, and searching twice in order to prefetch them would not pay.
-const UNCACHED_MIN: usize = 4096;
-
-/// Members without an order. With `VALUED` each has a value: these are the fields of a hash.
-pub struct Members<const VALUED: bool> {
-    table: PointerTable<OwnedBlock<VALUED>>,
+/// The fields of a hash with their values, without an order.
+pub struct Members {
+    table: PointerTable<OwnedBlock<true>>,
     hasher: RandomState,
     /// Bytes of all blocks.
     block_bytes: usize,
 }
 
-impl<const VALUED: bool> Members<VALUED> {
+impl Members {
     pub fn new(hasher: RandomState) -> Self {
         Members::with_capacity(0, hasher)
     }
@@ -61,7 +56,7 @@ impl<const VALUED: bool> Members<VALUED> {
         self.table.bytes() + self.block_bytes
     }
 
-    /// The value of a member (empty in a set); `None` when it is not there.
+    /// The value of a member; `None` when it is not there.
     #[inline]
     pub fn get(&self, member: &[u8]) -> Option<&[u8]> {
         self.table.get(self.place(member), |block| block.member() == member).map(Block::value)
@@ -72,52 +67,33 @@ impl<const VALUED: bool> Members<VALUED> {
         self.table.get(self.place(member), |block| block.member() == member).is_some()
     }
 
-    /// Keeps those of at most [`BATCH`] candidates whose presence here equals `is_present`. The cache misses of their lookups overlap.
-    pub fn sieve(&self, candidates: &mut Vec<Item<'_>>, is_present: bool) {
-        let mut places = [Place::of_hash(0); BATCH];
-        for (place, candidate) in places.iter_mut().zip(&*candidates) {
-            *place = candidate.with_bytes(|member| self.place(member));
-            self.table().prefetch(*place);
-        }
-        if self.len() >= UNCACHED_MIN {
-            places[..candidates.len()].iter().for_each(|&place| self.table().prefetch_payload(place));
-        }
-        let mut places = places.into_iter();
-        candidates.retain(|candidate| {
-            let place = places.next().expect("a batch has at most BATCH candidates");
-            candidate.with_bytes(|member| self.table.get(place, |block| block.member() == member)).is_some() == is_present
-        });
-    }
-
     /// The table, for prefetching. [`KeyHasher::member`](crate::keyspace::KeyHasher::member) computes the places of members.
     #[inline]
     pub fn table(&self) -> &Table {
         self.table.words()
     }
 
-    /// Sets the value of a member, which need not exist and does not expire from then on. In a set the value is empty. True if the
-    /// member is new.
+    /// Sets the value of a member, which need not exist and does not expire from then on. True if the member is new.
     pub fn put(&mut self, member: &[u8], value: &[u8]) -> bool {
         self.put_until(member, value, None)
     }
 
     /// As [`Members::put`], for a field that expires at `at_ms`, milliseconds since 1970.
     pub fn put_until(&mut self, member: &[u8], value: &[u8], at_ms: Option<i64>) -> bool {
-        debug_assert!(VALUED || value.is_empty());
         let place = self.place(member);
         let Some(block) = self.table.get(place, |block| block.member() == member) else {
             self.add(place, member, value, at_ms);
             return true;
         };
         // SAFETY: the table is borrowed exclusively, so nothing is borrowed from its blocks, and `value` cannot be.
-        if VALUED && (block.time() != at_ms || !unsafe { block.overwrite(value) }) {
+        if block.time() != at_ms || !unsafe { block.overwrite(value) } {
             self.replace(place, member, OwnedBlock::new(member, value, at_ms));
         }
         false
     }
 
     /// Puts a new block in the place of a member's present one.
-    fn replace(&mut self, place: Place, member: &[u8], new: OwnedBlock<VALUED>) {
+    fn replace(&mut self, place: Place, member: &[u8], new: OwnedBlock<true>) {
         self.block_bytes += new.block().size();
         let old = self.table.replace(place, |block| block.member() == member, new);
         self.has_left(&old.unwrap_or_else(|_| unreachable!("a member just found can be replaced")));
@@ -137,34 +113,9 @@ impl<const VALUED: bool> Members<VALUED> {
         self.table.random(random).map(Block::parts)
     }
 
-    /// Calls `visit` with a random member, each being equally likely, and then removes the member; false when there is none.
-    pub fn pop(&mut self, random: &mut Random, visit: &mut dyn FnMut(&[u8])) -> bool {
-        let Some(block) = self.table.random(random) else { return false };
-        let (place, start) = (self.place(block.member()), block.0);
-        visit(block.member());
-        let removed = self.table.remove(place, |block| block.0 == start);
-        self.has_left(&removed.expect("a member just drawn can be removed"));
-        true
-    }
-
     /// Visits `count` different random members, or all if there are fewer. Every choice is equally likely.
     pub fn sample(&self, count: usize, random: &mut Random, visit: &mut dyn FnMut(&[u8], &[u8])) {
-        if count.saturating_mul(SPARSE) > self.len() {
-            let mut chooser = Chooser::new(count, self.len());
-            return self.for_each(&mut |member, value| {
-                if chooser.takes_next(random) {
-                    visit(member, value);
-                }
-            });
-        }
-        let mut seen = hashbrown::HashSet::with_capacity_and_hasher(count, self.hasher.clone());
-        while seen.len() < count {
-            let block = self.table.random(random).expect("count is below the length, so there is a member");
-            if seen.insert(block.0) {
-                let (member, value) = block.parts();
-                visit(member, value);
-            }
-        }
+        sample(&self.table, count, (random, &self.hasher), |block| block.0, |block| visit(block.member(), block.value()));
     }
 
     /// Visits every member with its value.
@@ -195,12 +146,15 @@ impl<const VALUED: bool> Members<VALUED> {
         self.table.drain_some(budget, &mut |old| *bytes -= old.block().size())
     }
 
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        self.table.defragment(from, mover, OwnedBlock::relocate)
+    }
+
     /// Panics unless every member is found where it belongs, and the bytes add up. For tests.
     pub fn check_invariants(&self) {
         self.table.check_invariants(&|block| self.place(block.member()).position);
         let mut bytes = 0;
         self.table.for_each(&mut |block| {
-            assert!(VALUED || block.value().is_empty());
             assert_eq!(self.get(block.member()), Some(block.value()));
             bytes += block.size();
         });
@@ -220,7 +174,7 @@ impl<const VALUED: bool> Members<VALUED> {
         self.table.insert(place, new, |block| Place::of_hash(hasher.hash_one(block.member())).position);
     }
 
-    fn has_left(&mut self, old: &OwnedBlock<VALUED>) {
+    fn has_left(&mut self, old: &OwnedBlock<true>) {
         self.block_bytes -= old.block().size();
     }
 }
@@ -229,7 +183,7 @@ impl<const VALUED: bool> Members<VALUED> {
 pub type TimedField<'a> = (&'a [u8], &'a [u8], Option<i64>);
 
 /// Fields that expire.
-impl Members<true> {
+impl Members {
     /// The value of a field, and when it expires.
     pub fn get_timed(&self, field: &[u8]) -> Option<(&[u8], Option<i64>)> {
         let block = self.table.get(self.place(field), |block| block.member() == field)?;
@@ -272,7 +226,7 @@ impl Members<true> {
     }
 }
 
-impl<const VALUED: bool> Clone for Members<VALUED> {
+impl Clone for Members {
     fn clone(&self) -> Self {
         let mut copy = Members::with_capacity(self.len(), self.hasher.clone());
         self.table.for_each(&mut |block| {
@@ -286,6 +240,31 @@ impl<const VALUED: bool> Clone for Members<VALUED> {
 /// If fewer than one in this many members is wanted, drawing random members until enough differ is cheaper than walking through
 /// all.
 const SPARSE: usize = 3;
+
+/// Visits `count` random elements whose `identity` differs, or all if there are fewer. Every choice is equally likely.
+pub(super) fn sample<'a, P: Pointer, I: Eq + std::hash::Hash>(
+    table: &'a PointerTable<P>,
+    count: usize,
+    (random, hasher): (&mut Random, &RandomState),
+    identity: impl Fn(P::Ref<'a>) -> I,
+    mut visit: impl FnMut(P::Ref<'a>),
+) {
+    if count.saturating_mul(SPARSE) > table.len() {
+        let mut chooser = Chooser::new(count, table.len());
+        return table.for_each(&mut |element| {
+            if chooser.takes_next(random) {
+                visit(element);
+            }
+        });
+    }
+    let mut seen = hashbrown::HashSet::with_capacity_and_hasher(count, hasher.clone());
+    while seen.len() < count {
+        let element = table.random(random).expect("count is below the length, so there is an element");
+        if seen.insert(identity(element)) {
+            visit(element);
+        }
+    }
+}
 
 /// Chooses `wanted` out of `left` elements that are visited one after another. Every choice is equally likely.
 pub struct Chooser {
@@ -308,11 +287,11 @@ impl Chooser {
 }
 
 /// The owner of a block; frees it on drop.
-struct OwnedBlock<const VALUED: bool>(NonNull<u8>);
+pub(super) struct OwnedBlock<const VALUED: bool>(NonNull<u8>);
 
 /// A live block, borrowed from its owner or from the table.
 #[derive(Clone, Copy)]
-struct Block<'a, const VALUED: bool>(NonNull<u8>, PhantomData<&'a [u8]>);
+pub(super) struct Block<'a, const VALUED: bool>(NonNull<u8>, PhantomData<&'a [u8]>);
 
 // SAFETY: a block is plain bytes, which only its owner changes (see `overwrite`).
 unsafe impl<const VALUED: bool> Send for OwnedBlock<VALUED> {}
@@ -329,8 +308,8 @@ const FAR: i64 = (1 << 48) - 1;
 const FAR_TIME_BYTES: usize = TIME_BYTES + 8;
 /// Bytes of the longest head: a time and two lengths.
 const HEAD_MAX: usize = FAR_TIME_BYTES + 2 * 5;
-/// Size and address step of blocks: the table needs 3 free bits in a pointer.
-const ALIGN: usize = 8;
+/// Size and address step of blocks: a set needs a free bit in a pointer.
+const ALIGN: usize = 2;
 
 /// Lengths and the place of the first byte behind them.
 #[derive(Clone, Copy)]
@@ -347,7 +326,7 @@ impl Head {
 }
 
 impl<const VALUED: bool> OwnedBlock<VALUED> {
-    fn new(member: &[u8], value: &[u8], at_ms: Option<i64>) -> Self {
+    pub fn new(member: &[u8], value: &[u8], at_ms: Option<i64>) -> Self {
         let value = if VALUED { value } else { b"" };
         let (mut head_bytes, mut end) = ([0u8; HEAD_MAX], 0);
         if let Some(at_ms) = at_ms.filter(|_| VALUED) {
@@ -377,6 +356,17 @@ impl<const VALUED: bool> OwnedBlock<VALUED> {
         }
     }
 
+    pub fn size(&self) -> usize {
+        self.block().size()
+    }
+
+    /// Moves to a new block.
+    pub fn relocate(&mut self, mover: &mut Mover) {
+        let (member, value, at_ms) = self.block().timed_parts();
+        *self = OwnedBlock::new(member, value, at_ms);
+        mover.moved(self.size());
+    }
+
     #[inline]
     fn block(&self) -> Block<'_, VALUED> {
         Block(self.0, PhantomData)
@@ -390,7 +380,7 @@ impl<const VALUED: bool> Drop for OwnedBlock<VALUED> {
     }
 }
 
-// SAFETY: the word is the block's address, a multiple of 8 of at most 47 bits.
+// SAFETY: the word is the block's address, which has at most 47 bits.
 unsafe impl<const VALUED: bool> Pointer for OwnedBlock<VALUED> {
     type Ref<'a> = Block<'a, VALUED>;
 
@@ -484,7 +474,7 @@ impl<'a, const VALUED: bool> Block<'a, VALUED> {
     }
 
     #[inline]
-    fn member(self) -> &'a [u8] {
+    pub fn member(self) -> &'a [u8] {
         self.parts().0
     }
 
@@ -562,23 +552,20 @@ mod tests {
     #[test]
     fn blocks_are_as_tight_as_drawn() {
         for (member, value, size) in
-            [(11, 5, 24), (0, 0, 8), (252, 0, 256), (253, 0, 264), (65_535, 1, 65_544), (65_536, 300, 65_848)]
+            [(11, 5, 18), (0, 0, 2), (252, 0, 254), (253, 0, 258), (65_535, 1, 65_540), (65_536, 300, 65_844)]
         {
-            let mut members = Members::<true>::new(hasher());
+            let mut members = Members::new(hasher());
             let (member, value) = (vec![b'm'; member], vec![b'v'; value]);
             assert!(members.put(&member, &value) && !members.put(&member, &value));
             assert_eq!((members.get(&member), members.block_bytes), (Some(&value[..]), size));
             members.check_invariants();
         }
-        let mut set = Members::<false>::new(hasher());
-        assert!(set.put(b"member:1234", b""));
-        assert_eq!(set.block_bytes, 16);
     }
 
     #[test]
     fn a_time_takes_eight_bytes_at_most() {
-        let mut members = Members::<true>::new(hasher());
-        for (at_ms, value, size) in [(None, "value", 24), (Some(1 << 47), "value", 32), (Some(0), "other", 32), (None, "v", 16)] {
+        let mut members = Members::new(hasher());
+        for (at_ms, value, size) in [(None, "value", 18), (Some(1 << 47), "value", 26), (Some(0), "other", 26), (None, "v", 14)] {
             members.put_until(b"field:12345", value.as_bytes(), at_ms);
             assert_eq!((members.get_timed(b"field:12345"), members.block_bytes), (Some((value.as_bytes(), at_ms)), size));
             members.check_invariants();
@@ -589,18 +576,6 @@ mod tests {
         assert_eq!(members.clone().iter_timed().collect::<Vec<_>>(), [(&b"field:12345"[..], &b"v"[..], Some(7))]);
     }
 
-    #[test]
-    fn a_panic_while_a_member_is_shown_leaves_it_there() {
-        let mut set = Members::<false>::new(hasher());
-        (0..10u32).for_each(|i| assert!(set.put(&i.to_le_bytes(), b"")));
-        let popped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            set.pop(&mut Random::new(1), &mut |_| panic!("a visitor"));
-        }));
-        assert!(popped.is_err());
-        assert_eq!(set.len(), 10);
-        set.check_invariants();
-    }
-
     /// Regression: a set's block was allocated with the value, and freed with a size that did not include it.
     #[test]
     fn a_set_s_block_has_no_value_whatever_it_is_given() {
@@ -609,7 +584,7 @@ mod tests {
 
     #[test]
     fn a_large_one_is_freed_in_slices() {
-        let mut members = Members::<false>::new(hasher());
+        let mut members = Members::new(hasher());
         (0..miri::size(10_000u32, 800)).for_each(|i| assert!(members.put(&i.to_le_bytes(), b"")));
         let mut slices = 1;
         while !members.free_some(100) {
@@ -621,7 +596,7 @@ mod tests {
 
     #[test]
     fn samples_differ_and_are_even() {
-        let mut members = Members::<false>::new(hasher());
+        let mut members = Members::new(hasher());
         (0..200u32).for_each(|i| assert!(members.put(&i.to_le_bytes(), b"")));
         let mut random = Random::new(3);
         let rounds = miri::size(2000, 2);
@@ -648,16 +623,11 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_as_a_map(steps in prop::collection::vec((bytes(), bytes(), 0u8..4), 0..miri::size(300, 60))) {
-            let (mut members, mut model) = (Members::<true>::new(hasher()), BTreeMap::new());
-            let mut random = Random::new(1);
+            let (mut members, mut model) = (Members::new(hasher()), BTreeMap::new());
             for (member, value, action) in steps {
                 match action {
                     0 => prop_assert_eq!(members.remove(&member), model.remove(&member).is_some()),
-                    1 if value.is_empty() => {
-                        let had_members = !model.is_empty();
-                        let popped = members.pop(&mut random, &mut |member| assert!(model.remove(member).is_some()));
-                        prop_assert_eq!(popped, had_members);
-                    }
+                    1 => _ = members.defragment(Progress::START, &mut Mover::new(|_| true, 100)),
                     _ => {
                         prop_assert_eq!(members.put(&member, &value), !model.contains_key(&member));
                         model.insert(member.clone(), value);

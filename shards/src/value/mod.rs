@@ -2,6 +2,7 @@
 
 pub mod bptree;
 pub mod chunk;
+pub mod compressed;
 pub mod fields;
 pub mod fitting;
 mod front;
@@ -21,6 +22,7 @@ mod string;
 pub mod thin;
 pub mod timed;
 
+pub use compressed::Compressed;
 pub use fields::Fields;
 pub use hash::Hash;
 pub use list::List;
@@ -35,7 +37,9 @@ use crate::types::DataType;
 pub enum Object {
     /// A string longer than an entry holds, or one that has been modified in place.
     String(Box<LongString>),
-    List(Box<List>),
+    /// A cold string.
+    Compressed(Compressed),
+    List(List),
     Hash(Hash),
     Set(Set),
     SortedSet(SortedSet),
@@ -48,7 +52,7 @@ impl Object {
     /// How many elements must be freed one by one.
     pub fn elements(&self) -> usize {
         match self {
-            Object::String(_) => 1,
+            Object::String(_) | Object::Compressed(_) => 1,
             Object::List(list) => list.len(),
             Object::Hash(hash) => hash.len(),
             Object::Set(set) => set.len(),
@@ -61,7 +65,7 @@ impl Object {
     /// Frees about `budget` elements; true when nothing is left. The value must not be used otherwise afterwards.
     pub fn free_some(&mut self, budget: usize) -> bool {
         match self {
-            Object::String(_) => true,
+            Object::String(_) | Object::Compressed(_) => true,
             Object::List(list) => list.free_some(budget),
             Object::Hash(hash) => hash.free_some(budget),
             Object::Set(set) => set.free_some(budget),

@@ -10,6 +10,7 @@
 
 use super::item::{Encoded, Item, encoded_size};
 use super::thin::Thin;
+use crate::defrag::Mover;
 
 /// A sequence of byte strings behind one pointer. Invariant: the buffer holds `tag` whole elements and nothing else.
 #[derive(Clone, Default)]
@@ -192,6 +193,10 @@ impl Packed {
         self.splice(pos.0 as usize, count, None)
     }
 
+    pub fn defragment(&mut self, mover: &mut Mover) {
+        self.0.defragment(mover);
+    }
+
     pub fn clear(&mut self) {
         self.0 = Thin::new();
     }
@@ -302,7 +307,7 @@ mod tests {
     fn a_small_hash() {
         let mut hash = packed(&["name", "x", "x", "name", "17", "-3"]);
         assert_eq!(hash.encoded_bytes(), 5 + 2 + 2 + 5 + 1 + 2);
-        assert_eq!(hash.bytes(), 32);
+        assert_eq!(hash.bytes(), 18);
         let x = hash.find(b"x", 2).unwrap();
         assert_eq!(hash.seek(2), Some(x));
         assert_eq!(hash.seek(1), hash.find(b"x", 1));

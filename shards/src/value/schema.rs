@@ -22,13 +22,25 @@ struct Schema {
     /// A byte for each name that is different for most other names: a search compares it first.
     fingerprints: Box<[u8]>,
     places: Box<[Pos]>,
+    /// The plain address of the names, without which a leak checker does not find them.
+    #[cfg(test)]
+    _start: Option<usize>,
 }
 
 impl Schema {
     fn new(names: Packed) -> Schema {
         let fingerprints = names.iter().map(|name| name.with_bytes(fingerprint)).collect();
         let places = std::iter::successors(names.first(), |&pos| names.next(pos)).collect();
-        Schema { names, fingerprints, places }
+        Schema {
+            #[cfg(test)]
+            _start: {
+                let first = names.encoded(1).next();
+                first.map(|name| name.as_ptr().addr())
+            },
+            names,
+            fingerprints,
+            places,
+        }
     }
 }
 
@@ -66,7 +78,7 @@ impl SchemaId {
     /// The index of the field with this name.
     #[inline]
     pub fn index_of(self, name: &[u8]) -> Option<usize> {
-        let Schema { names, fingerprints, places } = self.schema();
+        let Schema { names, fingerprints, places, .. } = self.schema();
         let name = (fingerprint(name), Encoded::new(name));
         memchr::memchr_iter(name.0, fingerprints).find(|&index| names.is_at(places[index], &name.1))
     }

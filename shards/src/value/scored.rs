@@ -33,7 +33,7 @@ const LEN_BITS: u8 = 0x7F;
 /// Value of the length in the head that says that a length of 4 bytes follows.
 const LONG: u8 = LEN_BITS;
 const LONG_LEN: usize = size_of::<u32>();
-const ALIGN: usize = 8;
+const ALIGN: usize = 2;
 
 // SAFETY: a block is plain bytes, which only its owner changes (see `set_score`).
 unsafe impl Send for OwnedScored {}
@@ -87,7 +87,7 @@ impl Drop for OwnedScored {
     }
 }
 
-// SAFETY: the word is the block's address, a multiple of 8 of at most 47 bits.
+// SAFETY: the word is the block's address, which has at most 47 bits.
 unsafe impl Pointer for OwnedScored {
     type Ref<'a> = Scored<'a>;
 

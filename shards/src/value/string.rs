@@ -1,5 +1,6 @@
 //! Strings that have an allocation of their own.
 
+use crate::defrag::Mover;
 use bytes::Bytes;
 
 /// A string longer than [`SHORT_MAX`](crate::keyspace::entry::SHORT_MAX), or one that has been modified in place.
@@ -19,6 +20,15 @@ impl LongString {
         }
         let LongString::Own(bytes) = self else { unreachable!("just converted") };
         bytes
+    }
+
+    /// A reply that is under way keeps the old block until it is sent.
+    pub fn defragment(&mut self, mover: &mut Mover) {
+        match self {
+            LongString::Shared(bytes) if mover.wants(&**bytes) => *bytes = Bytes::copy_from_slice(bytes),
+            LongString::Shared(_) => {}
+            LongString::Own(bytes) => mover.vec(bytes),
+        }
     }
 
     /// Bytes allocated, roughly.

@@ -2,30 +2,34 @@
 //!
 //! Owns the allocation of the packed values, and with it all of their unsafe code. Does not interpret the bytes. A `Vec<u8>`
 //! costs 24 bytes besides its heap block, which for a hash of ten fields is a tenth of the value; here the length and one spare
-//! word (`tag`, used as an element count) are stored in the block itself:
+//! number (`tag`, used as an element count) are stored in the pointer's top 16 bits if both are below 256, and else in the block:
 //!
 //! ```text
-//! pointer ──► len: u32 │ tag: u32 │ byte 0 … byte len-1 │ slack up to the allocator's size class
+//! short   len: u8 │ tag: u8 │ address ──► byte 0 … byte len-1 │ slack up to the allocator's size class
+//! long          0 │       0 │ address ──► len: u32 │ tag: u32 │ byte 0 … byte len-1 │ slack
 //! ```
 //!
-//! The capacity is not stored: it is `class(8 + len)`, the size class the allocator would hand out anyway, so growing
-//! inside a class is free and growing past it is one realloc. An empty buffer has no block and a tag of 0.
+//! The capacity is not stored: it is the size class the allocator would hand out anyway, so growing inside a class is free and
+//! growing past it is one realloc. An empty buffer has no block and a tag of 0.
 
+use crate::defrag::Mover;
+use kvheap::Class;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
-use std::ptr::{self, NonNull};
+use std::ptr::NonNull;
 
 /// Heap buffer of at most `u32::MAX` bytes with one free `u32` beside them.
-pub struct Thin(NonNull<Header>);
+pub struct Thin(NonNull<u8>);
 
-#[repr(C, align(8))]
+#[derive(Clone, Copy)]
+#[repr(C)]
 struct Header {
     len: u32,
     tag: u32,
 }
 
 const HEADER: usize = size_of::<Header>();
-/// From here on the allocator works in pages, and rounding to a quarter of a power of two would only cost address space.
-const PAGED_FROM: usize = 128 << 10;
+const SHORT_MAX: usize = u8::MAX as usize;
+const ADDRESS_BITS: u32 = 48;
 const PAGE: usize = 4096;
 /// What an empty buffer points at: never written, never freed.
 static EMPTY: Header = Header { len: 0, tag: 0 };
@@ -38,14 +42,28 @@ unsafe impl Send for Thin {}
 // SAFETY: as above; `&Thin` only gives out shared access.
 unsafe impl Sync for Thin {}
 
+/// These are for a buffer that is not empty.
+impl Header {
+    #[inline]
+    fn is_short(self) -> bool {
+        (self.len | self.tag) as usize <= SHORT_MAX
+    }
+
+    #[inline]
+    fn layout(self) -> Layout {
+        let size = class(self.len as usize + if self.is_short() { 0 } else { HEADER });
+        Layout::from_size_align(size, 1).expect("a block is far below isize::MAX")
+    }
+}
+
 impl Thin {
     pub const fn new() -> Self {
-        Thin(NonNull::new((&raw const EMPTY).cast_mut()).expect("a static has an address"))
+        Thin(NonNull::from_ref(&EMPTY).cast())
     }
 
     #[inline]
     pub fn len(&self) -> usize {
-        self.header().len as usize
+        self.parts().0.len as usize
     }
 
     #[inline]
@@ -55,95 +73,120 @@ impl Thin {
 
     #[inline]
     pub fn tag(&self) -> u32 {
-        self.header().tag
+        self.parts().0.tag
     }
 
     /// Sets the tag. An empty buffer has no memory for it, and keeps the tag 0.
     #[inline]
     pub fn set_tag(&mut self, tag: u32) {
-        if !self.is_empty() {
-            // SAFETY: a non-empty buffer owns its block, `&mut self` makes the access exclusive, and the header was
-            // initialised when the block was allocated.
-            unsafe { (*self.0.as_ptr()).tag = tag }
+        let old = self.parts().0;
+        match (Header { tag, ..old }) {
+            _ if old.len == 0 => {}
+            // SAFETY: the block is this buffer's, and its layout stays.
+            new if new.is_short() == old.is_short() => self.0 = unsafe { pointer(self.block(), new) },
+            new => *self = self.copy(new),
         }
     }
 
     /// Bytes of heap this buffer occupies.
     pub fn heap_bytes(&self) -> usize {
-        if self.is_empty() { 0 } else { class(HEADER + self.len()) }
+        if self.is_empty() { 0 } else { self.parts().0.layout().size() }
     }
 
     #[inline]
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: see `data`; for an empty buffer the length is 0 and the pointer, one past EMPTY, is non-null and aligned.
-        unsafe { std::slice::from_raw_parts(self.data(), self.len()) }
+        let (header, data) = self.parts();
+        // SAFETY: `len` bytes are initialised and owned; for an empty buffer the pointer, one past EMPTY, is not null.
+        unsafe { std::slice::from_raw_parts(data, header.len as usize) }
     }
 
     #[inline]
     pub fn bytes_mut(&mut self) -> &mut [u8] {
+        let (header, data) = self.parts();
         // SAFETY: as in `bytes`, and `&mut self` makes the access exclusive.
-        unsafe { std::slice::from_raw_parts_mut(self.data(), self.len()) }
+        unsafe { std::slice::from_raw_parts_mut(data, header.len as usize) }
     }
 
     /// Changes the length; bytes below both lengths stay, new ones are zero. The tag stays unless the length becomes 0.
     pub fn resize(&mut self, len: u32) {
-        let old = self.header().len;
-        if len == old {
+        let old = self.parts().0;
+        let new = Header { len, ..old };
+        if len == old.len {
             return;
         }
-        if len == 0 {
-            *self = Thin::new();
+        if len == 0 || old.len == 0 || new.is_short() != old.is_short() {
+            *self = self.copy(new);
             return;
         }
-        let (old_class, new_class) = (class(HEADER + old as usize), class(HEADER + len as usize));
-        let layout = layout_of(new_class);
-        // SAFETY: both layouts have a non-zero size. In the second arm the buffer is not empty, so its block came from this
-        // allocator with the layout of its class, which is what is passed back to it.
-        let block = unsafe {
-            if old == 0 {
-                alloc(layout)
-            } else if old_class != new_class {
-                realloc(self.0.as_ptr().cast(), layout_of(old_class), new_class)
-            } else {
-                self.0.as_ptr().cast()
-            }
-        };
-        let Some(block) = NonNull::new(block.cast::<Header>()) else { handle_alloc_error(layout) };
-        self.0 = block;
-        // SAFETY: the block is aligned to 8 and holds at least HEADER + len bytes; it is exclusively ours. A fresh block gets
-        // its whole header here; one that grew keeps the tag and the bytes below `old`. Bytes `old..len` are initialised
-        // by the zeroing, so that every byte below `len` is initialised at all times.
+        let (from, to) = (old.layout(), new.layout());
+        // SAFETY: the block is this buffer's and has the layout `from`; then it has `to`, with the bytes at the same offset. The
+        // zeroing initialises the new ones.
         unsafe {
-            if old == 0 {
-                block.as_ptr().write(Header { len, tag: 0 });
-            } else {
-                (*block.as_ptr()).len = len;
-            }
-            if len > old {
-                ptr::write_bytes(self.data().add(old as usize), 0, (len - old) as usize);
+            self.0 = pointer(if from == to { self.block() } else { realloc(self.block(), from, to.size()) }, new);
+            if len > old.len {
+                self.parts().1.add(old.len as usize).write_bytes(0, (len - old.len) as usize);
             }
         }
     }
 
-    #[inline]
-    fn header(&self) -> &Header {
-        // SAFETY: the pointer is EMPTY or an owned block whose header is initialised.
-        unsafe { self.0.as_ref() }
+    pub fn defragment(&mut self, mover: &mut Mover) {
+        if mover.wants(self.bytes()) {
+            *self = self.clone();
+        }
     }
 
-    /// Start of the bytes: `len` of them are initialised and owned.
-    #[inline]
-    fn data(&self) -> *mut u8 {
-        // SAFETY: one header past the pointer is inside the block, or the end of EMPTY.
-        unsafe { self.0.as_ptr().cast::<u8>().add(HEADER) }
+    /// A buffer with this header and these bytes, cut or filled up with zeros.
+    fn copy(&self, header: Header) -> Thin {
+        let len = header.len as usize;
+        if len == 0 {
+            return Thin::new();
+        }
+        let kept = len.min(self.len());
+        // SAFETY: the layout's size is not 0. The new block has room for `len` bytes, which are all written.
+        unsafe {
+            let new = Thin(pointer(alloc(header.layout()), header));
+            new.parts().1.copy_from_nonoverlapping(self.parts().1, kept);
+            new.parts().1.add(kept).write_bytes(0, len - kept);
+            new
+        }
     }
+
+    #[inline]
+    fn block(&self) -> *mut u8 {
+        self.0.as_ptr().map_addr(|word| word % (1 << ADDRESS_BITS))
+    }
+
+    /// The header, and the start of the bytes.
+    #[inline]
+    fn parts(&self) -> (Header, *mut u8) {
+        match (self.0.addr().get() >> ADDRESS_BITS) as u32 {
+            // SAFETY: the pointer is EMPTY or an owned block that begins with its header.
+            0 => unsafe { (self.0.cast::<Header>().read_unaligned(), self.0.as_ptr().add(HEADER)) },
+            short => (Header { len: short >> 8, tag: short & 0xff }, self.block()),
+        }
+    }
+}
+
+/// Stores a header in a block or in its pointer, and returns the pointer.
+///
+/// # Safety
+/// The length must not be 0. `block` must be the caller's own and have the header's layout, or be null after a failed allocation.
+#[inline]
+unsafe fn pointer(block: *mut u8, header: Header) -> NonNull<u8> {
+    let Some(block) = NonNull::new(block) else { handle_alloc_error(header.layout()) };
+    if header.is_short() {
+        return block.map_addr(|address| address | ((header.len << 8 | header.tag) as usize) << ADDRESS_BITS);
+    }
+    // SAFETY: the layout begins with room for the header.
+    unsafe { block.cast::<Header>().write_unaligned(header) };
+    block
 }
 
 impl Drop for Thin {
     fn drop(&mut self) {
         if !self.is_empty() {
             // SAFETY: a non-empty buffer owns a block of exactly this layout, and nobody uses it after drop.
-            unsafe { dealloc(self.0.as_ptr().cast(), layout_of(class(HEADER + self.len()))) }
+            unsafe { dealloc(self.block(), self.parts().0.layout()) }
         }
     }
 }
@@ -156,31 +199,20 @@ impl Default for Thin {
 
 impl Clone for Thin {
     fn clone(&self) -> Self {
-        let mut copy = Thin::new();
-        copy.resize(self.header().len);
-        copy.set_tag(self.tag());
-        copy.bytes_mut().copy_from_slice(self.bytes());
-        copy
+        self.copy(self.parts().0)
     }
 }
 
-/// The largest length whose allocation is not larger than that for `len`. A growing structure can use it at no cost.
+/// The largest length whose allocation is not larger than that for `len`, with a tag of at most the length. A growing structure can
+/// use it at no cost.
 pub fn fill_class(len: usize) -> usize {
-    class(HEADER + len) - HEADER
+    if len <= SHORT_MAX { class(len).min(SHORT_MAX) } else { class(HEADER + len) - HEADER }
 }
 
-/// The allocator's size class for a block: every 8 bytes up to 64, four per doubling above, whole pages when large.
+/// The allocator's size class for a block; whole pages when it is large.
+#[inline]
 fn class(size: usize) -> usize {
-    let step = match size {
-        0..=64 => 8,
-        65..PAGED_FROM => 1 << ((size - 1).ilog2() - 2),
-        _ => PAGE,
-    };
-    size.next_multiple_of(step)
-}
-
-fn layout_of(class: usize) -> Layout {
-    Layout::from_size_align(class, align_of::<Header>()).expect("a block is far below isize::MAX")
+    Class::of_size(size).map_or_else(|| size.next_multiple_of(PAGE), Class::bytes)
 }
 
 #[cfg(test)]
@@ -190,7 +222,7 @@ mod tests {
 
     #[test]
     fn classes_are_the_allocators() {
-        for (size, want) in [(9, 16), (16, 16), (57, 64), (65, 80), (80, 80), (128, 128), (129, 160), (8185, 8192)] {
+        for (size, want) in [(1, 8), (9, 10), (57, 58), (65, 72), (80, 80), (128, 128), (257, 272), (8185, 8192)] {
             assert_eq!(class(size), want, "{size}");
         }
         for size in 1..miri::size(400_000, 400) {
@@ -198,7 +230,21 @@ mod tests {
             assert!(class_size >= size && class(class_size) == class_size, "{size}");
             assert!(class(size + 1) >= class_size, "{size}");
         }
-        assert_eq!(fill_class(17), 24);
+        assert_eq!([17, 250, 256].map(fill_class), [18, 255, 264]);
+    }
+
+    #[test]
+    fn only_a_long_buffer_or_a_large_tag_needs_a_header() {
+        let mut thin = Thin::new();
+        thin.resize(1);
+        thin.bytes_mut()[0] = 7;
+        for (len, tag, heap_bytes) in [(20, 0, 20), (20, 256, 28), (30, 256, 38), (255, 255, 256), (256, 0, 272), (20, 255, 20)] {
+            thin.resize(len);
+            thin.set_tag(tag);
+            thin.defragment(&mut Mover::new(|_| true, 1));
+            assert_eq!((thin.len(), thin.tag(), thin.heap_bytes()), (len as usize, tag, heap_bytes));
+            assert!(thin.bytes()[0] == 7 && thin.bytes()[1..].iter().all(|&byte| byte == 0));
+        }
     }
 
     #[test]

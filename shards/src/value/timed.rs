@@ -15,6 +15,7 @@ use super::bptree::BPlusTree;
 use super::item::Item;
 use super::member::{Members, TimedField};
 use super::packed::{Packed, Pos};
+use crate::defrag::{Mover, Progress};
 use crate::random::Random;
 use crate::table::{Cursor, Table};
 use ahash::RandomState;
@@ -31,7 +32,7 @@ pub struct Timed {
 enum Form {
     /// Field, value, time, field, value, time…
     Packed(Packed),
-    Table(Box<Members<true>>, Box<Order>),
+    Table(Box<Members>, Box<Order>),
 }
 
 /// The times of a large hash, each with the hash of its field's name.
@@ -58,7 +59,7 @@ impl Timed {
     }
 
     /// A large hash, whose fields do not expire yet.
-    pub fn of_members(fields: Box<Members<true>>) -> Self {
+    pub fn of_members(fields: Box<Members>) -> Self {
         Timed { form: Form::Table(fields, Box::default()), listed_ms: None }
     }
 
@@ -92,7 +93,7 @@ impl Timed {
         size_of::<Self>()
             + match &self.form {
                 Form::Packed(packed) => packed.bytes(),
-                Form::Table(fields, order) => size_of::<Members<true>>() + fields.bytes() + size_of::<Order>() + order.bytes(),
+                Form::Table(fields, order) => size_of::<Members>() + fields.bytes() + size_of::<Order>() + order.bytes(),
             }
     }
 
@@ -257,6 +258,18 @@ impl Timed {
                 None
             }
             Form::Table(fields, _) => fields.scan_timed(cursor, want, &mut |field| visit(as_items(field))),
+        }
+    }
+
+    /// Moves some of the blocks. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        match &mut self.form {
+            Form::Packed(packed) => {
+                packed.defragment(mover);
+                None
+            }
+            Form::Table(fields, _) if from.stage == 0 => mover.boxed(fields).defragment(from, mover).or(Some(from.next_stage())),
+            Form::Table(_, order) => mover.boxed(order).defragment(from, mover),
         }
     }
 

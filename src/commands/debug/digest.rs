@@ -84,7 +84,7 @@ const STREAM: u32 = 6;
 
 fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Version) {
     let kind = match value {
-        Value::Integer(_) | Value::Short(_) | Value::Long(_) => STRING,
+        Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => STRING,
         Value::List(_) => LIST,
         Value::Set(_) => SET,
         Value::SortedSet(_) => SORTED_SET,
@@ -97,6 +97,7 @@ fn add_value(digest: &mut Digest, value: Value<'_>, expires: bool, version: Vers
         Value::Integer(number) => digest.mix(number.to_string().as_bytes()),
         Value::Short(bytes) => digest.mix(bytes),
         Value::Long(bytes) => digest.mix(bytes),
+        Value::Compressed(string) => digest.mix(&string.to_vec()),
         Value::List(list) => list.iter().for_each(|item| digest.mix_item(item)),
         Value::Set(set) => set.for_each(&mut |member| member.with_bytes(|bytes| digest.xor(bytes))),
         Value::SortedSet(zset) => zset.iter().for_each(|(member, score)| {

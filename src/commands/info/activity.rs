@@ -33,6 +33,7 @@ pub fn stats(f: &Figures, text: &mut String) {
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     let syncs = f.node.replication.facts().counts;
     let (exceeded_micros, exceeded_now_micros) = f.node.evictions.exceeded.lengths(f.node.uptime_micros());
+    let (defrag_micros, defrag_now_micros) = f.node.defrag.running.lengths(f.node.uptime_micros());
     text.push_str("# Stats\r\n");
     lines!(text,
         "total_connections_received" => counters.connections_received,
@@ -72,12 +73,12 @@ pub fn stats(f: &Figures, text: &mut String) {
         "total_forks" => 0,
         "migrate_cached_sockets" => f.node.migrate_sockets.load(Ordering::Relaxed),
         "slave_expires_tracked_keys" => 0,
-        "active_defrag_hits" => 0,
-        "active_defrag_misses" => 0,
-        "active_defrag_key_hits" => 0,
-        "active_defrag_key_misses" => 0,
-        "total_active_defrag_time" => 0,
-        "current_active_defrag_time" => 0,
+        "active_defrag_hits" => stats.defrag_hits,
+        "active_defrag_misses" => stats.defrag_misses,
+        "active_defrag_key_hits" => stats.defrag_key_hits,
+        "active_defrag_key_misses" => stats.defrag_key_misses,
+        "total_active_defrag_time" => defrag_micros / 1000,
+        "current_active_defrag_time" => defrag_now_micros / 1000,
         "tracking_total_keys" => f.cores.iter().map(|core| core.keyspace.tracked.0).sum::<usize>(),
         "tracking_total_items" => f.cores.iter().map(|core| core.keyspace.tracked.1).sum::<usize>(),
         "tracking_total_prefixes" => f.tracked_prefixes,
@@ -112,6 +113,10 @@ fn stats_of_kvcore(f: &Figures, text: &mut String) {
         "kvcore_mesh_wakes" => counters.mesh.wakes,
         "kvcore_mesh_visits" => counters.mesh.visits,
         "kvcore_lock_waits" => counters.mesh.lock_waits,
+        "kvcore_compressions" => f.stats.compressions,
+        "kvcore_compressions_without_gain" => f.stats.incompressible,
+        "kvcore_decompressions" => f.stats.decompressions,
+        "kvcore_compression_cpu_milliseconds" => f.stats.compression_nanos / 1_000_000,
     );
     if let Some(duration_ms) = f.node.replication.facts().upstream.as_ref().and_then(|upstream| upstream.last_sync_ms) {
         lines!(text, "kvcore_master_last_sync_ms" => duration_ms,);

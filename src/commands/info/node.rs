@@ -9,9 +9,11 @@ use crate::exchange::persistence::{LoadProgress, Saving};
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::Upstream;
 use crate::observe::cpu::CpuTime;
+use crate::observe::slabs;
 use crate::observe::{clock, memory};
 use crate::replication::link::facts::TransferFacts;
 use crate::replication::primary::facts::ReplicaFacts;
+use kvshard::keyspace::dictionaries::CompressedFacts;
 use std::ffi::CStr;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -165,7 +167,7 @@ fn pause(f: &Figures) -> (&'static str, &'static str, i64) {
 
 pub fn memory(f: &Figures, text: &mut String) {
     let (used, peak) = (f.memory_used, f.memory_peak);
-    let resident = memory::resident().unwrap_or(used);
+    let (active, resident) = (used + slabs::usage().reclaimable as u64, memory::resident().unwrap_or(used));
     let startup = f.node.startup_memory.load(Ordering::Relaxed);
     let stream_bytes = f.node.replication.stream_bytes();
     let overhead = startup + f.table_bytes as u64 + f.clients.memory as u64 + stream_bytes;
@@ -189,7 +191,7 @@ pub fn memory(f: &Figures, text: &mut String) {
         "used_memory_dataset" => dataset,
         "used_memory_dataset_perc" => percent(dataset, used.saturating_sub(startup)),
         "allocator_allocated" => used,
-        "allocator_active" => resident,
+        "allocator_active" => active,
         "allocator_resident" => resident,
         "allocator_muzzy" => 0,
         "total_system_memory" => total_system,
@@ -210,10 +212,10 @@ pub fn memory(f: &Figures, text: &mut String) {
         "maxmemory" => f.config.maxmemory,
         "maxmemory_human" => human(f.config.maxmemory),
         "maxmemory_policy" => directive(f, "maxmemory-policy"),
-        "allocator_frag_ratio" => ratio(resident, used),
-        "allocator_frag_bytes" => beyond(resident, used),
-        "allocator_rss_ratio" => ratio(1, 1),
-        "allocator_rss_bytes" => 0,
+        "allocator_frag_ratio" => ratio(active, used),
+        "allocator_frag_bytes" => beyond(active, used),
+        "allocator_rss_ratio" => ratio(resident, active),
+        "allocator_rss_bytes" => beyond(resident, active),
         "rss_overhead_ratio" => ratio(1, 1),
         "rss_overhead_bytes" => 0,
         "mem_fragmentation_ratio" => ratio(resident, used),
@@ -226,6 +228,8 @@ pub fn memory(f: &Figures, text: &mut String) {
 }
 
 fn memory_by_use(f: &Figures, text: &mut String) {
+    let compressed =
+        |figure: fn(CompressedFacts) -> u64| f.cores.iter().map(|core| figure(core.keyspace.compressed)).sum::<u64>();
     lines!(text,
         "mem_replica_full_sync_buffer" => 0,
         "mem_clients_slaves" => 0,
@@ -239,9 +243,13 @@ fn memory_by_use(f: &Figures, text: &mut String) {
         "mem_aof_buffer" => 0,
         "mem_allocator" => "mimalloc",
         "mem_overhead_db_hashtable_rehashing" => 0,
-        "active_defrag_running" => 0,
+        "active_defrag_running" => f.node.defrag.effort.load(Ordering::Relaxed),
         "lazyfree_pending_objects" => f.trash_pending,
         "lazyfreed_objects" => f.trash_freed,
+        "kvcore_compressed_values" => compressed(|facts| facts.values),
+        "kvcore_compressed_plain_bytes" => compressed(|facts| facts.plain_bytes),
+        "kvcore_compressed_stored_bytes" => compressed(|facts| facts.stored_bytes),
+        "kvcore_compression_dictionaries" => compressed(|facts| facts.dictionaries),
     );
 }
 

@@ -160,7 +160,7 @@ impl Exporting {
         }
         match shard.living(key.0, &key.1, now) {
             None => batch.delete(&key),
-            Some((value, expiry)) if value.weight() < LARGE_WEIGHT || matches!(value, Value::Short(_)) => {
+            Some((value, expiry)) if value.weight() < LARGE_WEIGHT || matches!(value, Value::Short(_) | Value::Compressed(_)) => {
                 batch.restore(&key, value, expiry)
             }
             Some(_) => {
@@ -181,7 +181,7 @@ impl Exporting {
             None => shard.dbs()[db].value(&shard.hasher.key(key)),
         };
         let next = match (value, changes) {
-            (Some(Value::Integer(_) | Value::Short(_)) | None, _) | (_, None) => {
+            (Some(Value::Integer(_) | Value::Short(_) | Value::Compressed(_)) | None, _) | (_, None) => {
                 // The key is in the set of changed keys, so it will be copied again.
                 shard.journals.get(db, key).into_iter().for_each(|journal| journal.commands = None);
                 None

@@ -131,7 +131,7 @@ impl Engine {
             (pause_until - wall_ms()).max(1) as u64
         };
         let wanted = Duration::from_millis(cron.min(deadline + u64::from(deadline > 0)).min(pause_end));
-        let rest = if self.saves.are_due(&self.host.core) { Some(COORDINATOR_LOOK) } else { self.host.snapshot_rest() };
+        let rest = if self.saves.are_due(&self.host.core) { Some(COORDINATOR_LOOK) } else { self.host.rest() };
         rest.map_or(wanted, |rest| rest.min(wanted))
     }
 

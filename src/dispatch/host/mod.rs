@@ -12,6 +12,7 @@ mod serve;
 pub mod steal;
 
 use crate::core::Core;
+use crate::core::compaction::Compaction;
 use crate::core::log::LogOperation;
 use crate::core::stalled::WaitsFor;
 use crate::dispatch::log::LogWriter;
@@ -44,6 +45,7 @@ pub struct Host {
     pub is_turn_due: bool,
     cut: CutStream,
     reclaimer: Reclaimer,
+    compaction: Compaction,
     jobs: jobs::WaitingJobs,
     /// Granted work is running. It may release locks, and must not start further work from within.
     is_granting: bool,
@@ -56,7 +58,7 @@ pub struct Host {
 
 impl Host {
     pub fn new(core: Core, mesh: Mesh) -> Host {
-        let (log, evictor, offloads, cut, reclaimer, jobs) = Default::default();
+        let (log, evictor, offloads, cut, reclaimer, compaction, jobs) = Default::default();
         let (is_turn_due, is_granting, runs_late, is_maintenance_due, is_slice_due) = Default::default();
         let (slice, queue) = (Slice::new(core.node.cores), WorkQueue::new(core.hasher.clone()));
         Host {
@@ -70,6 +72,7 @@ impl Host {
             is_turn_due,
             cut,
             reclaimer,
+            compaction,
             jobs,
             is_granting,
             runs_late,
@@ -167,10 +170,16 @@ impl Host {
     /// is done when it returns: transactions on all shards that follow each other closely would starve this work otherwise.
     pub fn work_on_shard(&mut self) -> bool {
         self.is_slice_due = self.core.shard.is_none();
+        self.compact();
         let has_more = self.cut.advance(&mut self.core)
             | self.evictor.continue_eviction(&mut self.core, &mut self.mesh, self.queue.locks())
             | self.reclaimer.free_trash(&mut self.core);
         has_more | self.core.shard.as_mut().is_some_and(|shard| shard.tracking.free_some())
+    }
+
+    /// Does the compaction that is due. A long turn calls this between its slices, or writes could outrun it.
+    pub fn compact(&mut self) {
+        self.compaction.advance(&mut self.core, || self.mesh.ring_all());
     }
 
     /// Does the work that the shard has missed while it was away.
@@ -188,6 +197,7 @@ impl Host {
     pub fn maintain_shard(&mut self) {
         self.is_maintenance_due = self.core.shard.is_none();
         upkeep::expire_cycle(&mut self.core, &mut self.mesh, self.queue.locks());
+        self.compaction.maintain(&mut self.core);
         let Some(shard) = &mut self.core.shard else { return };
         shard.waiters.look_for_claims();
         self.core.node.per_core[self.core.id].keys.store(shard.key_count(), Ordering::Relaxed);
@@ -206,9 +216,9 @@ impl Host {
         self.core.shard.iter().chain([&self.core.scratch]).any(|shard| !shard.trash.is_empty()) || self.queue.has_work()
     }
 
-    /// The longest that the core may sleep before its part of a snapshot needs attention, if there is a limit.
-    pub fn snapshot_rest(&self) -> Option<Duration> {
-        self.cut.rest(&self.core)
+    /// The longest that the core may sleep before its part of a snapshot or of compaction needs attention, if there is a limit.
+    pub fn rest(&self) -> Option<Duration> {
+        self.cut.rest(&self.core).into_iter().chain(self.compaction.rest(&self.core)).min()
     }
 
     /// Whether the host has left work for the engine to do at once.

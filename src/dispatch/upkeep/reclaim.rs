@@ -1,4 +1,5 @@
-//! Frees deleted values a slice at a time, and returns free memory to the system.
+//! Frees deleted values a slice at a time, and returns the memory of large blocks to the system. Slabs are
+//! [compaction](crate::core::compaction)'s.
 
 use crate::core::Core;
 use crate::observe::memory;
@@ -49,7 +50,7 @@ impl Reclaimer {
                 let steps = (0..FREE_BUDGET / PURGE_BUDGET).take_while(|_| memory::of_this_thread() > enough);
                 steps.for_each(|_| trash.free_some(PURGE_BUDGET));
             } else {
-                // Limited by time: each of the last members of a set frees a whole page.
+                // Limited by time: each long element takes a system call.
                 let until = began + PURGE_NANOS;
                 memory::purging(|| {
                     trash.free_some(PURGE_BUDGET);
@@ -75,7 +76,7 @@ impl Reclaimer {
     /// Returns free memory to the system when the core has just become idle or much has been freed, unless there is too much
     /// memory to search.
     pub fn purge(&mut self, core: &Core) {
-        // The allocator would walk over every block of a value that is half freed: 100 ms for 3 million.
+        // `free_trash` is returning memory in smaller steps.
         if self.trash_freed > 0 {
             return;
         }

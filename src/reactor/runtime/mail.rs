@@ -70,6 +70,7 @@ impl<K: Kernel> Runtime<K> {
         }
         self.rouse_sleepers(true);
         self.ring.submit();
+        self.engine.host.compact();
         self.engine.host.begin_slice();
     }
 

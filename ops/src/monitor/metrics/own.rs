@@ -27,6 +27,12 @@ const OF_NODE: &[Row] = &[
     ("kvcore_transaction_groups", "kvcore_transaction_groups_total", "Groups in which transactions have travelled."),
     ("kvcore_mesh_messages", "kvcore_mesh_messages_total", "Messages between cores."),
     ("kvcore_mesh_bytes", "kvcore_mesh_bytes_total", "Bytes of commands and replies between cores."),
+    ("kvcore_compressed_values", "kvcore_compressed_values", "Strings and list chunks that are compressed."),
+    ("kvcore_compressed_plain_bytes", "kvcore_compressed_plain_bytes", "Length of the compressed values."),
+    ("kvcore_compressed_stored_bytes", "kvcore_compressed_stored_bytes", "Memory of the compressed values."),
+    ("kvcore_compressions", "kvcore_compressions_total", "Attempts to compress a value."),
+    ("kvcore_compressions_without_gain", "kvcore_compressions_without_gain_total", "Attempts that have gained too little."),
+    ("kvcore_decompressions", "kvcore_decompressions_total", "Reads of compressed values."),
     ("master_sync_read_bytes", "kvcore_full_sync_received_bytes", "Bytes received of the full synchronization under way."),
     ("fencing_sentinels", "kvcore_fencing_sentinels", "Sentinels that confirm this primary."),
 ];
@@ -57,6 +63,8 @@ pub fn info(out: &mut Families, info: &Fields<'_>) {
         out.gauge("kvcore_tls_certificate_expires_in_seconds", help, &labels, seconds);
     }
     out.gauge("kvcore_loaded_ratio", "Progress of the load under way.", &[], info.divided("loading_loaded_perc", 100.0));
+    let seconds = info.divided("kvcore_compression_cpu_milliseconds", 1e3);
+    out.counter("kvcore_compression_cpu_seconds_total", "Time spent on compressing and on training dictionaries.", &[], seconds);
     replication(out, info);
 }
 

@@ -90,7 +90,7 @@ pub fn decode_value<'a>(
     let object = match kind {
         kind::STRING => return string(reader),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
-            Object::List(Box::new(list(kind, reader, limits)?))
+            Object::List(list(kind, reader, limits)?)
         }
         // A stream may be without entries.
         _ if kind::is_stream(kind) => {

@@ -45,7 +45,7 @@ fn is_listpack(timed: &Timed) -> bool {
 /// The type number of what [`encode_value`] writes.
 pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
     match value {
-        Value::Integer(_) | Value::Short(_) | Value::Long(_) => kind::STRING,
+        Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => kind::STRING,
         Value::List(_) => kind::LIST_QUICKLIST_2,
         Value::Hash(Hash::Timed(timed)) if timed.next().is_some() => {
             if dialect == Dialect::Valkey {
@@ -81,7 +81,7 @@ pub fn version_of(value: Value<'_>) -> u16 {
         Value::Stream(stream) if stream.has_released() => RELEASED_VERSION,
         Value::Stream(stream) if stream.producers.is_some() => PRODUCERS_VERSION,
         Value::Extension(value) => value.identity().rdb_version,
-        Value::Integer(_) | Value::Short(_) | Value::Long(_) => RDB_VERSION,
+        Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => RDB_VERSION,
         Value::List(_) | Value::Hash(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => RDB_VERSION,
     }
 }
@@ -94,6 +94,7 @@ pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut V
         Value::Integer(number) => encoder.item(Item::Int(number)),
         Value::Short(bytes) => encoder.string(bytes),
         Value::Long(bytes) => encoder.string(bytes),
+        Value::Compressed(string) => encoder.string(&string.to_vec()),
         Value::List(list) => encoder.list(list),
         Value::Hash(Hash::Timed(timed)) if value_type(value, dialect) == kind::HASH_TIMED_EARLY => {
             encoder.length(timed.len());

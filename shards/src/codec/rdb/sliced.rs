@@ -40,7 +40,7 @@ impl Sliced {
         let (Some(from), mut slice) = (self.next, Vec::new()) else { return false };
         let (want, start, mut encoder) = (self.slice_len, from.position as usize, Encoder::new(&mut slice, self.compression));
         let end = self.len.min(start.saturating_add(want));
-        self.next = (end < self.len).then_some(Cursor { position: end as u64, order: 0 });
+        self.next = (end < self.len).then_some(Cursor::at(end as u64));
         match (value, value_type(value, self.dialect)) {
             // Pieces of LZF data may be joined: a match only refers to the bytes just before it.
             (Value::Long(bytes), _) if self.compression == Compression::Lzf => {

@@ -33,6 +33,7 @@ pub(super) fn contents(value: Value<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
         Value::Integer(int) => out.push((int.to_string().into_bytes(), Vec::new())),
         Value::Short(bytes) => out.push((bytes.to_vec(), Vec::new())),
         Value::Long(bytes) => out.push((bytes.to_vec(), Vec::new())),
+        Value::Compressed(string) => out.push((string.to_vec(), Vec::new())),
         Value::List(list) => {
             sort = false;
             list.iter().for_each(|item| out.push((item.to_vec(), Vec::new())));
@@ -113,7 +114,7 @@ pub(super) fn samples() -> Vec<OwnedEntry> {
         let mut timed = hash.clone();
         (0..n).step_by(3).for_each(|i| assert!(timed.set_time(&element(i), Some(1_700_000_000_000 + (i as i64 * 7919) % 1000))));
         let hashes = [hash, shared, timed].map(Object::Hash);
-        let others = [Object::List(Box::new(list)), Object::Set(set), Object::SortedSet(zset), Object::Set(ints)];
+        let others = [Object::List(list), Object::Set(set), Object::SortedSet(zset), Object::Set(ints)];
         entries.extend(hashes.into_iter().chain(others).map(|object| entry(NewValue::Object(object))));
         entries.push(entry(NewValue::Object(Object::Stream(Box::new(stream(n))))));
         entries.push(entry(NewValue::Object(Object::Stream(Box::new(with_producer(stream(n % 10)))))));

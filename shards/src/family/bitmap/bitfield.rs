@@ -6,7 +6,7 @@ use crate::command::{
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::family::string::{grow, string_bytes, string_mut};
+use crate::family::string::{StringBuffer, grow, string_bytes, string_mut};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
@@ -174,10 +174,10 @@ fn bitfield_ro(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
 }
 
 fn read_fields(x: &mut Exec<'_>, a: Args<'_>, operations: &[Operation], r: &mut Reply<'_>) -> CommandResult {
-    let mut digits = itoa::Buffer::new();
+    let mut buffer = StringBuffer::default();
     let bytes = match x.get(&x.key(a.at(1))) {
         None => &[],
-        Some(value) => string_bytes(value, &mut digits)?,
+        Some(value) => string_bytes(value, &mut buffer)?,
     };
     r.array(operations.len());
     for operation in operations {

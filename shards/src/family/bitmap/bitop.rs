@@ -5,8 +5,8 @@
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::family::string::string_bytes;
-use crate::keyspace::{Expiry, NewValue};
+use crate::family::string::{StringBuffer, string_bytes};
+use crate::keyspace::{Expiry, NewValue, Value};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::value::Object;
@@ -113,12 +113,22 @@ impl Operation {
 
 fn bitop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let operation = Operation::parse(a)?;
-    let (keys, mut digits) = (a.from(3), vec![itoa::Buffer::new(); a.len() - 3]);
+    let (keys, mut buffer) = (a.from(3), vec![StringBuffer::default(); a.len() - 3]);
+    // A key that is named many times must not take memory for each.
+    let mut decompressed = std::collections::BTreeMap::new();
     for key in keys.iter() {
-        x.get(&x.key(key)).map(|value| string_bytes(value, &mut digits[0])).transpose()?;
+        match x.get(&x.key(key)) {
+            Some(Value::Compressed(string)) => _ = decompressed.entry(key).or_insert_with(|| string.to_vec()),
+            Some(value) => _ = string_bytes(value, &mut buffer[0])?,
+            None => {}
+        }
     }
-    let read = |(key, digits)| x.looked_up(&x.key(key)).map_or(Ok(&[][..]), |value| string_bytes(value, digits));
-    let sources = keys.iter().zip(&mut digits).map(read).collect::<Result<Vec<_>, Error>>()?;
+    let read = |(key, buffer)| match x.looked_up(&x.key(key)) {
+        Some(Value::Compressed(_)) => Ok(&decompressed[key][..]),
+        Some(value) => string_bytes(value, buffer),
+        None => Ok(&[][..]),
+    };
+    let sources = keys.iter().zip(&mut buffer).map(read).collect::<Result<Vec<_>, Error>>()?;
     let result = combine_all(operation, sources);
     store(x, a, result, operation, r);
     Ok(())

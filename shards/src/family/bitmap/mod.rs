@@ -4,7 +4,7 @@ mod bitfield;
 mod bitop;
 mod scan;
 
-use super::string::{grow, string_bytes, string_mut};
+use super::string::{StringBuffer, grow, string_bytes, string_mut};
 use crate::command::{AclCategory, Arg, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -77,10 +77,10 @@ pub static GETBIT: ShardCommand = Command {
 
 fn getbit(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let offset = bit_offset(x, a.at(2))?;
-    let mut digits = itoa::Buffer::new();
+    let mut buffer = StringBuffer::default();
     let bytes = match x.get(&x.key(a.at(1))) {
         None => &[],
-        Some(value) => string_bytes(value, &mut digits)?,
+        Some(value) => string_bytes(value, &mut buffer)?,
     };
     let on = bytes.get(offset / 8).is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0);
     r.integer(on.into());

@@ -4,7 +4,7 @@ use crate::Change;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::family::string::{clip_to, string_bytes};
+use crate::family::string::{StringBuffer, clip_to, string_bytes};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::vector::{Level, bits};
@@ -53,13 +53,13 @@ fn bitcount(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         count_range(a, 0)?;
         Unit::parse(a, 4)?;
     }
-    let mut digits = itoa::Buffer::new();
+    let mut buffer = StringBuffer::default();
     let bytes = match x.get(&x.key(a.at(1))) {
         None => {
             r.integer(0);
             return Ok(());
         }
-        Some(value) => string_bytes(value, &mut digits)?,
+        Some(value) => string_bytes(value, &mut buffer)?,
     };
     let count = match count_range(a, bytes.len())? {
         Some((first, last)) => count_ones(bytes, first, last),
@@ -142,13 +142,13 @@ fn bitpos(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if x.has(Change::BitArgumentsFirst) {
         position_range(a)?;
     }
-    let mut digits = itoa::Buffer::new();
+    let mut buffer = StringBuffer::default();
     let bytes = match x.get(&x.key(a.at(1))) {
         None => {
             r.integer(if bit { -1 } else { 0 });
             return Ok(());
         }
-        Some(value) => string_bytes(value, &mut digits)?,
+        Some(value) => string_bytes(value, &mut buffer)?,
     };
     let (start, unit, end) = position_range(a)?;
     let found = match unit.clip(start, end.unwrap_or(-1), bytes.len()) {

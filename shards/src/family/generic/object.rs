@@ -89,7 +89,7 @@ pub fn encoding(value: Value<'_>, settings: &Settings) -> &'static str {
         Value::Set(set) if has_listpacks && is_small(set) => "listpack",
         Value::Integer(_) => "int",
         Value::Short(bytes) if bytes.len() <= EMBSTR_MAX => "embstr",
-        Value::Short(_) | Value::Long(_) => "raw",
+        Value::Short(_) | Value::Long(_) | Value::Compressed(_) => "raw",
         Value::List(_) => "quicklist",
         Value::Hash(hash) => hash.encoding(),
         Value::Set(set) => set.encoding(),

@@ -225,6 +225,7 @@ impl<'a> Pattern<'a> {
             (Some(Value::Integer(number)), None) => out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
             (Some(Value::Short(bytes)), None) => out.extend_from_slice(bytes),
             (Some(Value::Long(bytes)), None) => out.extend_from_slice(bytes),
+            (Some(Value::Compressed(string)), None) => out.extend_from_slice(&string.to_vec()),
             (Some(Value::Hash(hash)), Some(field)) => {
                 let hash = Fields::new(hash, now);
                 let item = hash.get(field);
@@ -459,7 +460,7 @@ fn store(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], na
     }
     let (key, len) = (x.key(name), list.len());
     if len > 0 {
-        x.overwrite(&key, NewValue::Object(Object::List(Box::new(list))), Expiry::Clear);
+        x.overwrite(&key, NewValue::Object(Object::List(list)), Expiry::Clear);
         x.changed_by(&key, len as u64);
         x.event(NotifyFlags::LIST, "sortstore", &key);
     } else if x.delete_even_expired(&key) {
@@ -526,7 +527,7 @@ mod tests {
                 put(&mut s, &format!("h_{element}"), Object::Hash(hash));
             }
         }
-        put(&mut s, "l", Object::List(Box::new(list)));
+        put(&mut s, "l", Object::List(list));
         put(&mut s, "s", Object::Set(set));
         put(&mut s, "z", Object::SortedSet(zset));
         s.effects();

@@ -164,7 +164,7 @@ fn check(value: Value<'_>) -> Result<&[u8], Error> {
     match value {
         Value::Short(bytes) => sketch::check(bytes),
         Value::Long(bytes) => sketch::check(bytes),
-        Value::Integer(_) => Err(sketch::NOT_A_SKETCH),
+        Value::Integer(_) | Value::Compressed(_) => Err(sketch::NOT_A_SKETCH),
         _ => Err(Error::WrongType),
     }
 }
@@ -175,7 +175,7 @@ fn open_or_make<'x>(x: &'x mut Exec<'_>, key: &Key<'_>) -> Result<(&'x mut Vec<u
         None => true,
         Some(ValueMut::Short(bytes)) => sketch::check(bytes).map(|_| false)?,
         Some(ValueMut::Long(bytes)) => sketch::check(bytes).map(|_| false)?,
-        Some(ValueMut::Integer(_)) => return Err(sketch::NOT_A_SKETCH),
+        Some(ValueMut::Integer(_) | ValueMut::Compressed(_)) => return Err(sketch::NOT_A_SKETCH),
         Some(_) => return Err(Error::WrongType),
     };
     let value = string_mut(x, key)?;

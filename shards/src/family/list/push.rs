@@ -78,7 +78,7 @@ fn push(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, end: End, only_existin
         None => {
             let mut list = List::new();
             let len = push_all(&mut list, elements, end, limit);
-            x.store(&key, NewValue::Object(Object::List(Box::new(list))), Expiry::Clear);
+            x.store(&key, NewValue::Object(Object::List(list)), Expiry::Clear);
             len
         }
     };

@@ -175,7 +175,7 @@ fn shift(x: &mut Exec<'_>, a: Args<'_>, from: End, to: End, r: &mut Reply<'_>) -
         None => {
             let mut list = List::new();
             list.push(to, element, limit);
-            x.store(&destination, NewValue::Object(Object::List(Box::new(list))), Expiry::Clear);
+            x.store(&destination, NewValue::Object(Object::List(list)), Expiry::Clear);
         }
     }
     x.changed_by(&destination, 0);

@@ -190,9 +190,10 @@ fn increment<N: Number>(x: &mut Exec<'_>, a: Args<'_>, options: &Options<'_>, r:
     let key = x.key(a.at(1));
     let old = match x.get_mut(&key) {
         None => N::from(0),
-        Some(ValueMut::Integer(number)) => N::from(*number),
+        Some(ValueMut::Integer(number)) => N::from(number.get()),
         Some(ValueMut::Short(bytes)) => parse("value", bytes)?,
         Some(ValueMut::Long(bytes)) => parse("value", bytes)?,
+        Some(ValueMut::Compressed(string)) => parse("value", &string.to_vec())?,
         Some(_) => return Err(Error::WrongType),
     };
     if !old.is_finite() {

@@ -94,12 +94,16 @@ fn add(x: &mut Exec<'_>, a: Args<'_>, increment: i64, r: &mut Reply<'_>) -> Comm
     let key = x.key(a.at(1));
     let sum = |old: i64| old.checked_add(increment).ok_or(Error::Overflow);
     let (new, in_place) = match x.get_mut(&key) {
-        Some(ValueMut::Integer(number)) => {
-            *number = sum(*number)?;
-            (*number, true)
+        Some(ValueMut::Integer(mut number)) => {
+            let new = sum(number.get())?;
+            if !number.set(new) {
+                x.database().widen(&key, new);
+            }
+            (new, true)
         }
         Some(ValueMut::Short(bytes)) => (sum(parse_i64(bytes).ok_or(Error::NotInteger)?)?, false),
         Some(ValueMut::Long(bytes)) => (sum(parse_i64(bytes).ok_or(Error::NotInteger)?)?, false),
+        Some(ValueMut::Compressed(_)) => return Err(Error::NotInteger),
         Some(_) => return Err(Error::WrongType),
         None => (increment, false),
     };
@@ -131,9 +135,10 @@ pub static INCRBYFLOAT: ShardCommand = Command {
 fn incrbyfloat(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));
     let old = match x.get_mut(&key) {
-        Some(ValueMut::Integer(number)) => LongDouble::from(*number),
+        Some(ValueMut::Integer(number)) => LongDouble::from(number.get()),
         Some(ValueMut::Short(bytes)) => LongDouble::parse(bytes).ok_or(Error::NotFloat)?,
         Some(ValueMut::Long(bytes)) => LongDouble::parse(bytes).ok_or(Error::NotFloat)?,
+        Some(ValueMut::Compressed(string)) => LongDouble::parse(&string.to_vec()).ok_or(Error::NotFloat)?,
         Some(_) => return Err(Error::WrongType),
         None => LongDouble::ZERO,
     };

@@ -3,7 +3,7 @@
 //!
 //! A digest is the XXH3 hash of the string in 16 hexadecimal digits. It lets a client compare a long string without sending it.
 
-use super::string_bytes;
+use super::{StringBuffer, string_bytes};
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Spec,
 };
@@ -49,8 +49,8 @@ impl<'a> Condition<'a> {
     pub fn is_met_by(self, value: Option<Value<'_>>) -> Result<bool, Error> {
         let wants_equal = matches!(self.comparison, Comparison::Equal | Comparison::EqualDigest);
         let Some(value) = value else { return Ok(!wants_equal) };
-        let mut digits = itoa::Buffer::new();
-        let bytes = string_bytes(value, &mut digits)?;
+        let mut buffer = StringBuffer::default();
+        let bytes = string_bytes(value, &mut buffer)?;
         let is_equal = match self.comparison {
             Comparison::Equal | Comparison::Different => bytes == self.operand,
             Comparison::EqualDigest | Comparison::DifferentDigest if self.operand.len() != DIGEST_LEN => {
@@ -105,7 +105,7 @@ pub static DIGEST: ShardCommand = Command {
 fn digest(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     match x.get(&x.key(a.at(1))) {
         None => r.null(),
-        Some(value) => r.bulk(digest_of(string_bytes(value, &mut itoa::Buffer::new())?).as_bytes()),
+        Some(value) => r.bulk(digest_of(string_bytes(value, &mut StringBuffer::default())?).as_bytes()),
     }
     Ok(())
 }
@@ -144,7 +144,7 @@ fn delex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         2 => true,
         4 => match x.get(&key) {
             None => false,
-            Some(Value::Integer(_) | Value::Short(_) | Value::Long(_)) => {
+            Some(Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_)) => {
                 let condition = Condition::parse(a, 2, None);
                 let condition = condition.ok_or(Error::Text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?;
                 condition.is_met_by(x.looked_up(&key))?

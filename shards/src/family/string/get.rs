@@ -1,6 +1,6 @@
 //! Commands that read strings: GET, MGET, GETRANGE, GETDEL, GETEX, STRLEN.
 
-use super::{GivenExpiry, PREFETCHED, clip_range, is_string, prefetched, string_bytes, write_string};
+use super::{GivenExpiry, PREFETCHED, StringBuffer, clip_range, is_string, prefetched, string_bytes, write_string};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Merge, PerKey, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -222,10 +222,10 @@ pub static GETRANGE: ShardCommand = Command {
 fn getrange(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let start = parse_i64(a.at(2)).ok_or(Error::NotInteger)?;
     let end = parse_i64(a.at(3)).ok_or(Error::NotInteger)?;
-    let mut digits = itoa::Buffer::new();
+    let mut buffer = StringBuffer::default();
     let bytes = match x.get(&x.key(a.at(1))) {
         None => &[],
-        Some(value) => string_bytes(value, &mut digits)?,
+        Some(value) => string_bytes(value, &mut buffer)?,
     };
     r.bulk(match clip_range(start, end, bytes.len()) {
         Some((first, last)) => &bytes[first..=last],
@@ -268,10 +268,11 @@ pub static STRLEN: ShardCommand = Command {
 };
 
 fn strlen(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let mut digits = itoa::Buffer::new();
+    let mut buffer = StringBuffer::default();
     let len = match x.get(&x.key(a.at(1))) {
         None => 0,
-        Some(value) => string_bytes(value, &mut digits)?.len(),
+        Some(Value::Compressed(string)) => string.plain_len(),
+        Some(value) => string_bytes(value, &mut buffer)?.len(),
     };
     r.integer(len as i64);
     Ok(())

@@ -4,7 +4,7 @@
 //! (Crochemore, Iliopoulos, Pinzon and Reid, "A fast and practical bit-vector algorithm for the longest common subsequence
 //! problem", 2001).
 
-use super::string_bytes;
+use super::{StringBuffer, string_bytes};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -105,10 +105,10 @@ fn lcs(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 
 /// The string of a key, empty if there is none; `None` if it holds something else.
 fn copy_of(x: &mut Exec<'_>, key: &[u8]) -> Option<Vec<u8>> {
-    let mut digits = itoa::Buffer::new();
+    let mut buffer = StringBuffer::default();
     match x.get(&x.key(key)) {
         None => Some(Vec::new()),
-        Some(value) => string_bytes(value, &mut digits).ok().map(<[u8]>::to_vec),
+        Some(value) => string_bytes(value, &mut buffer).ok().map(<[u8]>::to_vec),
     }
 }
 

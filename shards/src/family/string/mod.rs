@@ -51,7 +51,7 @@ pub static COMMANDS: &[&ShardCommand] = &[
 // ---- reading a string ----
 
 fn is_string(value: Value<'_>) -> bool {
-    matches!(value, Value::Short(_) | Value::Long(_) | Value::Integer(_))
+    matches!(value, Value::Short(_) | Value::Long(_) | Value::Compressed(_) | Value::Integer(_))
 }
 
 /// Writes a string value as a bulk string.
@@ -60,6 +60,7 @@ fn write_string(value: Value<'_>, r: &mut Reply<'_>) -> CommandResult {
     match value {
         Value::Short(bytes) => r.bulk(bytes),
         Value::Long(bytes) => r.bulk(bytes),
+        Value::Compressed(string) => r.bulk(&string.to_vec()),
         Value::Integer(number) => r.bulk_integer(number),
         _ => return Err(Error::WrongType),
     }
@@ -76,13 +77,24 @@ fn write_or_null(value: Option<Value<'_>>, r: &mut Reply<'_>) -> CommandResult {
     }
 }
 
-/// The bytes of a string value; `digits` holds them where it is an integer.
+/// Holds the bytes of a string that is stored as an integer, or compressed.
+#[derive(Clone, Default)]
+pub(super) struct StringBuffer {
+    digits: itoa::Buffer,
+    plain: Vec<u8>,
+}
+
+/// The bytes of a string value.
 #[inline]
-pub(super) fn string_bytes<'a>(value: Value<'a>, digits: &'a mut itoa::Buffer) -> Result<&'a [u8], Error> {
+pub(super) fn string_bytes<'a>(value: Value<'a>, buffer: &'a mut StringBuffer) -> Result<&'a [u8], Error> {
     match value {
         Value::Short(bytes) => Ok(bytes),
         Value::Long(bytes) => Ok(bytes),
-        Value::Integer(number) => Ok(digits.format(number).as_bytes()),
+        Value::Integer(number) => Ok(buffer.digits.format(number).as_bytes()),
+        Value::Compressed(string) => {
+            buffer.plain = string.to_vec();
+            Ok(&buffer.plain)
+        }
         _ => Err(Error::WrongType),
     }
 }
@@ -131,7 +143,8 @@ fn string_len(x: &mut Exec<'_>, key: &Key<'_>) -> Result<Option<usize>, Error> {
         None => Ok(None),
         Some(ValueMut::Short(bytes)) => Ok(Some(bytes.len())),
         Some(ValueMut::Long(bytes)) => Ok(Some(bytes.len())),
-        Some(ValueMut::Integer(number)) => Ok(Some(itoa::Buffer::new().format(*number).len())),
+        Some(ValueMut::Compressed(string)) => Ok(Some(string.plain_len())),
+        Some(ValueMut::Integer(number)) => Ok(Some(itoa::Buffer::new().format(number.get()).len())),
         Some(_) => Err(Error::WrongType),
     }
 }
@@ -142,7 +155,8 @@ pub(super) fn string_mut<'x>(x: &'x mut Exec<'_>, key: &Key<'_>) -> Result<&'x m
     let made = match x.get_mut(key) {
         None => Some(Vec::new()),
         Some(ValueMut::Short(bytes)) => Some(bytes.to_vec()),
-        Some(ValueMut::Integer(number)) => Some(itoa::Buffer::new().format(*number).as_bytes().to_vec()),
+        Some(ValueMut::Integer(number)) => Some(itoa::Buffer::new().format(number.get()).as_bytes().to_vec()),
+        Some(ValueMut::Compressed(string)) => Some(string.to_vec()),
         Some(ValueMut::Long(_)) => None,
         Some(_) => return Err(Error::WrongType),
     };

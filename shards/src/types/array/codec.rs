@@ -16,6 +16,7 @@ use super::value::{Array, Element, INDEX_MAX};
 use crate::codec::commands::ITEMS_PER_COMMAND;
 use crate::codec::rdb::{CodecError, Reader, ValueWriter};
 use crate::command::ArgsBuf;
+use crate::defrag::{Mover, Progress};
 use crate::types::{DataType, Decoding, Digest, Identity, Position};
 
 const TAG_STRING: u64 = 0;
@@ -54,6 +55,10 @@ impl DataType for Array {
 
     fn free_some(&mut self, budget: usize) -> bool {
         self.drop_pages(budget)
+    }
+
+    fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        self.defragment_page(from.index as u64, mover).map(|bound| from.at(bound.into()))
     }
 
     fn encode(&self, from: Position, want: usize, out: &mut ValueWriter<'_>) -> Option<Position> {

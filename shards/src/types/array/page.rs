@@ -11,6 +11,7 @@
 //! without gaps, and by binary search in any other. A change moves at most [`TEXT_BYTES_MAX`] bytes; a longer value has a page of
 //! its own.
 
+use crate::defrag::Mover;
 use std::ops::{Range, RangeInclusive};
 
 pub const COUNT_MAX: usize = 128;
@@ -43,6 +44,12 @@ impl Page {
 
     pub fn heap_bytes(&self) -> usize {
         self.offsets.capacity() + self.starts.capacity() * size_of::<u16>() + self.text.capacity()
+    }
+
+    pub fn defragment(&mut self, mover: &mut Mover) {
+        mover.vec(&mut self.offsets);
+        mover.vec(&mut self.starts);
+        mover.vec(&mut self.text);
     }
 
     pub fn index(&self, at: usize) -> u64 {

@@ -7,6 +7,7 @@
 //! Only an empty array has an empty page. Reading or changing an element is O(log N); a range is O(log N + its elements).
 
 use super::page::{Lookup, Page, TEXT_BYTES_MAX};
+use crate::defrag::Mover;
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 
@@ -42,6 +43,15 @@ impl Array {
         // The nodes of the tree are about two thirds full.
         let tree = self.rest.len() * size_of::<(u64, Page)>() * 3 / 2;
         tree + self.head.heap_bytes() + self.rest.values().map(Page::heap_bytes).sum::<usize>()
+    }
+
+    /// Moves the page of an index, and returns the next page's bound.
+    pub fn defragment_page(&mut self, index: u64, mover: &mut Mover) -> Option<u64> {
+        if index == 0 {
+            mover.map(&mut self.rest);
+        }
+        self.page_mut(index).defragment(mover);
+        self.rest.range((Bound::Excluded(index), Bound::Unbounded)).next().map(|(bound, _)| *bound)
     }
 
     pub fn get(&self, index: u64) -> Option<&[u8]> {

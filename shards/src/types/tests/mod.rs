@@ -314,6 +314,17 @@ fn a_copy_is_equal_and_independent() {
 }
 
 #[test]
+fn blocks_move_in_steps_and_nothing_changes() {
+    for_each_value(|description, s| {
+        let (before, mut walk) = (state(description, s, "k"), Default::default());
+        let steps = (0..).take_while(|_| s.shard.defragment(&mut walk, crate::defrag::Mover::new(|_| true, 1))).count();
+        // Each empty database takes a step.
+        assert!(steps > s.shard.dbs.len() + extension(s, "k").weight() / 500, "{steps}");
+        assert_eq!((s.shard.stats.defrag_key_hits, state(description, s, "k")), (1, before));
+    });
+}
+
+#[test]
 fn memory_is_accounted_for() {
     for description in TYPES {
         let [(small, _), (large, s)] = [0, LARGE].map(|size| {

@@ -3,6 +3,7 @@
 use crate::codec::commands::ITEMS_PER_COMMAND;
 use crate::codec::rdb::{CodecError, RDB_VERSION, Reader, ValueWriter};
 use crate::command::{Args, ArgsBuf, Command, Flags, Group, KeyAccess, KeySpec, Spec};
+use crate::defrag::{Mover, Progress};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::number::parse_i64;
@@ -73,6 +74,14 @@ impl DataType for Pile {
     fn free_some(&mut self, budget: usize) -> bool {
         self.items.truncate(self.items.len().saturating_sub(budget.max(1)));
         self.items.is_empty()
+    }
+
+    fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        if from == Progress::START {
+            mover.vec(&mut self.items);
+        }
+        mover.slice(self.items.get_mut(from.index as usize)?);
+        Some(from.at(from.index + 1))
     }
 
     fn encode(&self, from: Position, want: usize, out: &mut ValueWriter<'_>) -> Option<Position> {

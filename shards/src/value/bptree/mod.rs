@@ -23,6 +23,7 @@ mod node;
 
 pub use iter::Range;
 
+use crate::defrag::{Mover, Progress};
 use node::{Inner, Inserted, Leaf, Node, Tally};
 use std::cmp::Ordering;
 use std::ops;
@@ -175,6 +176,13 @@ impl<T: Copy> BPlusTree<T> {
     /// Drops all nodes at once; see [`Self::free_some`] for a large tree.
     pub fn clear(&mut self) {
         *self = Self::new();
+    }
+
+    /// Moves some of the blocks. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        let rank = usize::try_from(from.index).ok().filter(|&rank| rank < self.len)?;
+        let next = rank + self.root.as_mut()?.defragment(rank, mover);
+        (next < self.len).then_some(from.at(next as u128))
     }
 
     /// Frees up to `leaves` leaves with their items, from the end. Returns whether the tree is empty now. The tree stays valid.

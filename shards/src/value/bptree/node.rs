@@ -4,6 +4,7 @@
 //! of a leaf is an item; an entry of an inner node is a child with its first item and its number of items. Slots behind `len`
 //! hold stale copies in the item arrays (never read) and `None` in the child array.
 
+use crate::defrag::Mover;
 use std::cmp::Ordering;
 
 /// Items a leaf holds: with 8-byte items and the length a leaf is 512 bytes, an exact size class of the allocator.
@@ -448,6 +449,17 @@ impl<T: Copy> Node<T> {
                 Some(std::mem::replace(&mut leaf.items[at], item))
             }
             Node::Inner(inner) => inner.replace(item, probe),
+        }
+    }
+
+    /// Moves the nodes on the way to the item of this rank. Returns how many items its leaf has from that one on.
+    pub fn defragment(&mut self, rank: usize, mover: &mut Mover) -> usize {
+        match self {
+            Node::Leaf(leaf) => usize::from(mover.boxed(leaf).len) - rank,
+            Node::Inner(inner) => {
+                let (i, rank) = mover.boxed(inner).child_of_rank(rank);
+                inner.child_mut(i).defragment(rank, mover)
+            }
         }
     }
 

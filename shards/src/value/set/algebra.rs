@@ -2,9 +2,9 @@
 //!
 //! A missing key is an empty set: callers leave it out, or pass an empty one. The same set may be given several times.
 
+use super::table::BATCH;
 use super::{Set, SetLimits};
 use crate::value::item::Item;
-use crate::value::member::BATCH;
 use hashbrown::HashSet;
 
 /// Visits the members that all of `sets` have until `visit` returns false. Reorders `sets`: walks through the smallest, and looks

@@ -1,7 +1,7 @@
 //! Sets of byte strings.
 //!
 //! There are three forms: a sorted array if all members are integers; one allocation with all members for a few others; for
-//! anything larger a table with an allocation for each member.
+//! anything larger a [`table`].
 //!
 //! To a client there are two encodings, as in Redis 7.0: `intset`, and `hashtable` for the other two. A set never goes back
 //! to a smaller form.
@@ -9,23 +9,26 @@
 //! Cost: integers, a binary search; few members, a walk; otherwise one table lookup.
 
 mod algebra;
+mod table;
 
 use super::intset::IntSet;
 use super::item::Item;
-use super::member::{Chooser, Members};
+use super::member::Chooser;
 use super::packed::Packed;
+use crate::defrag::{Mover, Progress};
 use crate::number::parse_i64;
 use crate::random::Random;
 use crate::settings::Settings;
 use crate::table::{Cursor, Table};
 use ahash::RandomState;
 pub use algebra::{difference, difference_set, intersect, union};
+use table::SetTable;
 
 #[derive(Clone)]
 pub enum Set {
     Ints(IntSet),
     Packed(Packed),
-    Table(Box<Members<false>>),
+    Table(Box<SetTable>),
 }
 
 const _: () = assert!(size_of::<Set>() <= 16);
@@ -64,7 +67,7 @@ impl Set {
     /// The set that adding these distinct members in their order would give.
     pub fn of(members: &[Item<'_>], limits: &SetLimits) -> Self {
         let mut set = match Set::needs_table(members, limits) {
-            true => Set::Table(Box::new(Members::with_capacity(members.len(), limits.hasher.clone()))),
+            true => Set::Table(Box::new(SetTable::with_capacity(members.len(), limits.hasher.clone()))),
             false => Set::new(),
         };
         members.iter().for_each(|&member| _ = set.add_item(member, limits));
@@ -108,7 +111,7 @@ impl Set {
         match self {
             Set::Ints(ints) => ints.bytes(),
             Set::Packed(packed) => packed.bytes(),
-            Set::Table(members) => size_of::<Members<false>>() + members.bytes(),
+            Set::Table(members) => size_of::<SetTable>() + members.bytes(),
         }
     }
 
@@ -129,7 +132,7 @@ impl Set {
         }
     }
 
-    /// Keeps those of at most [`BATCH`](super::member::BATCH) candidates whose presence in this set equals `is_present`.
+    /// Keeps those of at most [`BATCH`](table::BATCH) candidates whose presence in this set equals `is_present`.
     fn sieve(&self, candidates: &mut Vec<Item<'_>>, is_present: bool) {
         match self {
             Set::Table(members) => members.sieve(candidates, is_present),
@@ -162,14 +165,17 @@ impl Set {
             self.convert_to_table(limits);
         }
         match self {
-            Set::Table(members) => members.put(member, b""),
+            Set::Table(members) => members.add(Item::Bytes(member)),
             Set::Ints(_) | Set::Packed(_) => unreachable!("made a table above"),
         }
     }
 
     /// As [`Set::add`], for a member of another set.
     pub fn add_item(&mut self, member: Item<'_>, limits: &SetLimits) -> bool {
-        member.with_bytes(|member| self.add(member, limits))
+        match self {
+            Set::Table(members) => members.add(member),
+            Set::Ints(_) | Set::Packed(_) => member.with_bytes(|member| self.add(member, limits)),
+        }
     }
 
     /// True if the member was there.
@@ -187,7 +193,7 @@ impl Set {
         match self {
             Set::Ints(ints) => ints.iter().for_each(|int| visit(Item::Int(int))),
             Set::Packed(packed) => packed.iter().for_each(visit),
-            Set::Table(members) => members.for_each(&mut |member, _| visit(Item::Bytes(member))),
+            Set::Table(members) => members.for_each(visit),
         }
     }
 
@@ -196,7 +202,7 @@ impl Set {
         let (ints, packed, members) = match self {
             Set::Ints(ints) => (Some(ints.iter().map(Item::Int)), None, None),
             Set::Packed(packed) => (None, Some(packed.iter()), None),
-            Set::Table(members) => (None, None, Some(members.iter().map(|(member, _)| Item::Bytes(member)))),
+            Set::Table(members) => (None, None, Some(members.iter())),
         };
         ints.into_iter().flatten().chain(packed.into_iter().flatten()).chain(members.into_iter().flatten())
     }
@@ -206,7 +212,7 @@ impl Set {
         match self {
             Set::Ints(ints) => ints.get(random.below(ints.len() as u64) as usize).map(Item::Int),
             Set::Packed(packed) => packed.get(random.below(packed.len() as u64) as usize),
-            Set::Table(members) => members.random(random).map(|(member, _)| Item::Bytes(member)),
+            Set::Table(members) => members.random(random),
         }
     }
 
@@ -223,7 +229,7 @@ impl Set {
                 packed.at(at).into_iter().for_each(visit);
                 packed.remove(at, 1)
             }
-            Set::Table(members) => members.pop(random, &mut |member| visit(Item::Bytes(member))),
+            Set::Table(members) => members.pop(random, visit),
         }
     }
 
@@ -233,19 +239,29 @@ impl Set {
         match self {
             Set::Ints(ints) => ints.iter().filter(|_| chooser.takes_next(random)).for_each(|int| visit(Item::Int(int))),
             Set::Packed(packed) => packed.iter().filter(|_| chooser.takes_next(random)).for_each(visit),
-            Set::Table(members) => members.sample(count, random, &mut |member, _| visit(Item::Bytes(member))),
+            Set::Table(members) => members.sample(count, random, visit),
         }
     }
 
     /// Visits about `want` members from `cursor` on (all of them, unless there is a table). `None`: the end was reached.
     pub fn scan(&self, cursor: Cursor, want: usize, visit: &mut dyn FnMut(Item<'_>)) -> Option<Cursor> {
         match self {
-            Set::Table(members) => members.scan(cursor, want, &mut |member, _| visit(Item::Bytes(member))),
+            Set::Table(members) => members.scan(cursor, want, visit),
             Set::Ints(_) | Set::Packed(_) => {
                 self.for_each(visit);
                 None
             }
         }
+    }
+
+    /// Moves some of the blocks. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        match self {
+            Set::Ints(ints) => ints.defragment(mover),
+            Set::Packed(packed) => packed.defragment(mover),
+            Set::Table(members) => return mover.boxed(members).defragment(from, mover),
+        }
+        None
     }
 
     /// Frees about `budget` members; true when none is left.
@@ -286,8 +302,8 @@ impl Set {
     }
 
     fn convert_to_table(&mut self, limits: &SetLimits) {
-        let mut members = Members::with_capacity(self.len(), limits.hasher.clone());
-        self.for_each(&mut |item| _ = item.with_bytes(|member| members.put(member, b"")));
+        let mut members = SetTable::with_capacity(self.len(), limits.hasher.clone());
+        self.for_each(&mut |item| _ = members.add(item));
         *self = Set::Table(Box::new(members));
     }
 }
@@ -340,7 +356,7 @@ mod tests {
         let count = 100_000;
         (0..count).for_each(|i| assert!(set.add(format!("m{i:010}").as_bytes(), &limits)));
         let per_member = set.bytes() as f64 / f64::from(count);
-        assert!(per_member < 28.5, "{per_member}");
+        assert!(per_member < 24.5, "{per_member}");
     }
 
     proptest! {

@@ -15,6 +15,7 @@ pub use bounds::{LexBound, LexRange, ScoreRange};
 use super::item::Item;
 use super::packed::Packed;
 use super::scored::Scored;
+use crate::defrag::{Mover, Progress};
 use crate::random::Random;
 use crate::table::{Cursor, Table};
 use ahash::RandomState;
@@ -323,6 +324,17 @@ impl SortedSet {
                 None
             }
             Form::Tree(tree) => tree.scan(cursor, want, visit),
+        }
+    }
+
+    /// Moves some of the blocks. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        match &mut self.0 {
+            Form::Packed(packed) => {
+                packed.defragment(mover);
+                None
+            }
+            Form::Tree(tree) => mover.boxed(tree).defragment(from, mover),
         }
     }
 

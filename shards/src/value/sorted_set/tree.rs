@@ -4,6 +4,7 @@
 //! where those parts are equal, which at a million members is the difference between one cache miss a level and a dozen.
 
 use super::bounds::{LexRange, ScoreRange};
+use crate::defrag::{Mover, Progress};
 use crate::number::sort_key;
 use crate::random::Random;
 use crate::table::{Cursor, Place, Pointer, PointerTable, Table};
@@ -16,6 +17,8 @@ use std::ops::Range;
 
 /// Freeing a leaf of the order counts as freeing this many members.
 const LEAF_ITEMS: usize = 64;
+/// A search in the order takes as long as a [`Mover`] needs to examine this many blocks.
+const SEARCH_WORK: usize = 50;
 
 /// A sorted set's large form.
 pub struct Tree {
@@ -296,6 +299,23 @@ impl Tree {
     #[inline]
     pub fn table(&self) -> &Table {
         self.table.words()
+    }
+
+    /// Moves some of the blocks. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        if from.stage > 0 {
+            return self.order.defragment(from, mover);
+        }
+        let next = self.table.defragment(from, mover, |old, mover| {
+            let new = OwnedScored::new(old.block().member(), old.block().score());
+            // SAFETY: the order's items point to live blocks.
+            let replaced = self.order.replace(Ranked::new(new.block()), unsafe { probe(old.block()) });
+            assert!(replaced.is_some(), "an item that stays behind would point to a freed block");
+            mover.moved(new.block().bytes());
+            mover.spend(SEARCH_WORK);
+            *old = new;
+        });
+        next.or(Some(from.next_stage()))
     }
 
     /// Frees about `budget` members; true when nothing is left.

@@ -22,6 +22,7 @@
 
 use super::id::StreamId;
 use super::sorted::HasId;
+use crate::defrag::Mover;
 use crate::settings::Settings;
 use crate::value::item::{Encoded, Item, append_like, encoded_size, form_len};
 
@@ -92,6 +93,10 @@ impl Block {
 
     pub fn len(&self) -> usize {
         (self.count - self.removed) as usize
+    }
+
+    pub fn defragment(&mut self, mover: &mut Mover) {
+        mover.vec(&mut self.data);
     }
 
     pub fn is_empty(&self) -> bool {

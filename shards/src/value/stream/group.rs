@@ -6,6 +6,7 @@
 use super::id::StreamId;
 use super::log::Log;
 use super::sorted::{HasId, Sorted};
+use crate::defrag::{Mover, Progress};
 use crate::{Change, Version};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -259,6 +260,24 @@ impl Group {
         let pending = self.pending.remove(id)?;
         self.disown(pending.consumer, id);
         Some(pending)
+    }
+
+    /// Moves some of the blocks. The lower 32 bits of the stage are 0 for the group's own, and then count its consumers.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        let part = from.stage as u32 as usize;
+        let next = if part == 0 {
+            if from.index == 0 {
+                mover.vec(&mut self.consumers);
+                mover.named(&mut self.by_name);
+            }
+            self.pending.defragment(from, mover, |_, _| {})
+        } else {
+            self.consumers.get_mut(part - 1)?.as_mut().and_then(|consumer| {
+                mover.slice(&mut consumer.name);
+                consumer.pending.defragment(from, mover, |_, _| {})
+            })
+        };
+        next.or(Some(from.next_stage()))
     }
 
     /// Frees some of the pending entries. False: there are none any more. The group must not be used otherwise afterwards.

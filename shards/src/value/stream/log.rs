@@ -3,6 +3,7 @@
 use super::block::{Block, BlockLimits, Entry};
 use super::id::StreamId;
 use super::sorted::{HasId, Sorted};
+use crate::defrag::{Mover, Progress};
 use crate::value::item::Item;
 use crate::{Change, Version};
 
@@ -206,6 +207,11 @@ impl Log {
         let gone = self.added.wrapping_sub(self.len as u64);
         let is_whole = self.max_deleted_id == StreamId::MIN || self.max_deleted_id < first;
         (is_whole && id <= first).then(|| gone.wrapping_add(u64::from(id == first)))
+    }
+
+    /// Moves some of the blocks. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        self.blocks.defragment(from, mover, Block::defragment)
     }
 
     /// Frees some of the entries. False: there are none any more.

@@ -16,6 +16,7 @@ pub use id::StreamId;
 pub use log::{Keep, Log};
 pub use producers::{Producers, Window};
 
+use crate::defrag::{Mover, Progress};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default)]
@@ -70,6 +71,21 @@ impl Stream {
         self.log.len() + messages + self.groups.values().map(|group| 1 + group.pending().len()).sum::<usize>()
     }
 
+    /// Moves some of the blocks. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
+        // The upper 32 bits of the stage are 0 for the entries, and then count the groups.
+        let part = (from.stage >> 32) as usize;
+        if from == Progress::START {
+            mover.named(&mut self.groups);
+        }
+        mover.spend(part);
+        let next = match part.checked_sub(1) {
+            None => self.log.defragment(from, mover),
+            Some(group) => self.groups.values_mut().nth(group)?.defragment(from, mover),
+        };
+        next.or((part < self.groups.len().min(MOVED_GROUPS_MAX)).then_some(Progress { stage: (part as u64 + 1) << 32, index: 0 }))
+    }
+
     /// Frees blocks and runs of pending entries, about `budget` elements. True when nothing is left.
     pub fn free_some(&mut self, budget: usize) -> bool {
         for _ in 0..budget.div_ceil(FREED_TOGETHER) {
@@ -97,6 +113,8 @@ impl Stream {
     }
 }
 
+/// Defragmentation finds a group by counting, and so leaves out those behind this many.
+const MOVED_GROUPS_MAX: usize = 1024;
 /// Number of elements that one freeing step counts as.
 const FREED_TOGETHER: usize = 64;
 

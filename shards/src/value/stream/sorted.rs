@@ -10,6 +10,7 @@
 //! Cost: O(log N) to find the run, then a search within it; adding or removing amid a run moves the elements behind.
 
 use super::id::StreamId;
+use crate::defrag::{Mover, Progress};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -166,6 +167,31 @@ impl<T: HasId + Clone> Sorted<T> {
         }
         self.len -= taken.len;
         taken
+    }
+
+    /// Moves at most one run, and with `each` what its elements own. A run that a clone shares stays.
+    pub fn defragment(&mut self, from: Progress, mover: &mut Mover, each: fn(&mut T, &mut Mover)) -> Option<Progress> {
+        if from.index == 0 {
+            mover.map(&mut self.runs);
+        }
+        let first = StreamId { ms: (from.index >> 64) as u64, seq: from.index as u64 };
+        let at = |id: StreamId| from.at(u128::from(id.ms) << 64 | u128::from(id.seq));
+        let key = self.runs.range(..=first).next_back().map_or(first, |(key, _)| *key);
+        let mut runs = self.runs.range_mut(key..);
+        let (_, shared) = runs.next()?;
+        if let Some(run) = Arc::get_mut(shared) {
+            for (number, element) in run.iter_mut().filter(|element| element.id() >= first).enumerate() {
+                if number > 0 && mover.is_spent() {
+                    return Some(at(element.id()));
+                }
+                each(element, mover);
+            }
+            mover.vec(run);
+            if mover.wants::<Vec<T>>(run) {
+                *shared = Arc::new(std::mem::take(run));
+            }
+        }
+        runs.next().map(|(key, _)| at(*key))
     }
 
     /// Frees the last run. `None`: there is none any more.

@@ -22,6 +22,7 @@ pub fn panel(info: &Fields<'_>, admission: &Admission) -> Panel {
     .map(|(name, field)| (name, info.amount(field)));
     // Not `used_memory_dataset`, which leaves out the tables: the parts must add up.
     let parts = [("Data and the rest", used - others.iter().map(|(_, size)| size).sum::<f64>())].into_iter().chain(others);
+    let plain = info.amount("kvcore_compressed_plain_bytes");
     let body = html! {
         table.parts { tbody { @for (name, size) in parts {
             tr { th scope="row" { (name) } td.wide { (bar(share(size, used))) } td.n { (bytes(size)) } }
@@ -31,7 +32,17 @@ pub fn panel(info: &Fields<'_>, admission: &Admission) -> Panel {
             ("Peak", bytes(info.amount("used_memory_peak"))),
             ("Evicted keys", whole(info.amount("evicted_keys"))),
             ("Expired keys", whole(info.amount("expired_keys"))),
+            ("Fragmented", bytes(info.amount("allocator_frag_bytes"))),
+            ("Blocks defragmented", whole(info.amount("active_defrag_hits"))),
         ]))
+        @if plain + info.amount("kvcore_compressions") > 0.0 {
+            (figures(&[
+                ("Compressed values", whole(info.amount("kvcore_compressed_values"))),
+                ("Saved by compression", bytes(plain - info.amount("kvcore_compressed_stored_bytes"))),
+                ("Compression CPU", format!("{:.1} s", info.amount("kvcore_compression_cpu_milliseconds") / 1e3)),
+                ("Decompressions", whole(info.amount("kvcore_decompressions"))),
+            ]))
+        }
     };
     let counted = used - info.amount("mem_not_counted_for_evict");
     let summary = if limit > 0.0 {

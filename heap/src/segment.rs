@@ -1,0 +1,221 @@
+//! Segments and their slabs. A segment is aligned to its size, so an address leads to the header, which takes the first slab's place.
+//!
+//! ```text
+//! header: arena, slab size, a mark and a record for each slab │ slab 1 │ slab 2 │ …
+//! ```
+//!
+//! Segments are never unmapped. An empty one keeps at most 24 KiB resident.
+
+use crate::class::{Class, SLAB_BYTES};
+use crate::free_list::{Block, FreeList};
+use std::cell::Cell;
+use std::ptr::{self, NonNull};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+const SEGMENT_BYTES: usize = if cfg!(miri) { 1 << 20 } else { 32 << 20 };
+const SLABS_MAX: usize = SEGMENT_BYTES / SLAB_BYTES[0];
+/// Linux maps nothing above 48 bits unless it is asked to.
+const ADDRESSES: usize = if cfg!(miri) { 1 << 34 } else { 1 << 48 };
+
+/// A bit for each place where a segment can be. Only the pages with set bits are resident.
+static IS_SEGMENT: [AtomicU64; ADDRESSES / SEGMENT_BYTES / 64] = [const { AtomicU64::new(0) }; _];
+
+/// Where a heap gets its memory.
+///
+/// # Safety
+/// [`System::map`] must return zeroed memory that is aligned to its size and belongs to the caller for ever. Neither function may use the heap.
+pub unsafe trait System {
+    /// `bytes` is a power of two. `None`: there is no memory.
+    fn map(bytes: usize) -> Option<NonNull<u8>>;
+
+    /// Returns the physical memory of a range, which stays usable.
+    ///
+    /// # Safety
+    /// The range must be mapped by [`System::map`] and aligned to 64 KiB, and nobody may use it during the call or need its contents.
+    unsafe fn release(start: *mut u8, bytes: usize);
+}
+
+/// A segment's header. All zeros are a valid one. `slabs` is used only under the arena's lock.
+#[repr(C)]
+pub(crate) struct Segment {
+    pub arena: usize,
+    slab_shift: u32,
+    /// Apart from the slabs' records, so that a walk over all data reads few cache lines, which nobody writes.
+    marks: [AtomicBool; SLABS_MAX],
+    slabs: [Slab; SLABS_MAX],
+}
+
+const _: () = assert!(size_of::<Segment>() <= SLAB_BYTES[0]);
+
+impl Segment {
+    pub fn map<S: System>(arena: usize, tier: usize) -> Option<&'static Segment> {
+        let start = S::map(SEGMENT_BYTES)?.as_ptr();
+        let (number, header) = (start.expose_provenance() / SEGMENT_BYTES, start.cast::<Segment>());
+        // SAFETY: the memory is zeroed, aligned, large enough, and ours for ever. No other thread knows of it yet.
+        let segment = unsafe {
+            ((*header).arena, (*header).slab_shift) = (arena, SLAB_BYTES[tier].ilog2());
+            &*header
+        };
+        IS_SEGMENT.get(number / 64)?.fetch_or(1 << (number % 64), Ordering::Release);
+        Some(segment)
+    }
+
+    /// The segment that contains an address, which may be any number.
+    #[inline]
+    pub fn find(address: usize) -> Option<&'static Segment> {
+        let number = address / SEGMENT_BYTES;
+        let is_segment = IS_SEGMENT.get(number / 64)?.load(Ordering::Acquire) & 1 << (number % 64) != 0;
+        // SAFETY: the bit is set after the header is written.
+        is_segment.then(|| unsafe { Segment::around(address) })
+    }
+
+    #[inline]
+    pub fn of(block: &Block) -> &'static Segment {
+        // SAFETY: a block lies in a segment.
+        unsafe { Segment::around(block.address()) }
+    }
+
+    /// # Safety
+    /// The address must lie in a segment.
+    #[inline]
+    unsafe fn around(address: usize) -> &'static Segment {
+        // SAFETY: the header is at the segment's start, and is never freed. Its fields are constant, atomic, or cells.
+        unsafe { &*ptr::with_exposed_provenance(address & !(SEGMENT_BYTES - 1)) }
+    }
+
+    #[inline]
+    fn index(&self, address: usize) -> usize {
+        (address % SEGMENT_BYTES) >> self.slab_shift
+    }
+
+    #[inline]
+    pub fn is_marked(&self, address: usize) -> bool {
+        self.marks[self.index(address)].load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub fn slab_of(&self, block: &Block) -> &Slab {
+        &self.slabs[self.index(block.address())]
+    }
+
+    /// Starts to use the slab with this index, from 1 on. `None` behind the last.
+    pub fn open(&self, index: usize) -> Option<&Slab> {
+        let offset = Some(index << self.slab_shift).filter(|offset| (1..SEGMENT_BYTES).contains(offset))?;
+        self.slabs[index].start.set(ptr::from_ref(self).addr() + offset);
+        Some(&self.slabs[index])
+    }
+}
+
+/// A slab's record.
+pub(crate) struct Slab {
+    start: Cell<usize>,
+    /// The free blocks among the first `carved`. The memory behind these has not been touched.
+    free: FreeList,
+    carved: Cell<u16>,
+    /// Blocks that are allocated, in a cache, or on their way back from another thread.
+    used: Cell<u16>,
+    class: Cell<Class>,
+    /// Its neighbours in a [`SlabList`].
+    previous: Cell<Option<&'static Slab>>,
+    next: Cell<Option<&'static Slab>>,
+}
+
+impl Slab {
+    /// Gives an empty slab a class of its tier.
+    pub fn reset(&self, class: Class) {
+        assert!(self.used() == 0 && class.slab_bytes() == 1 << self.segment().slab_shift);
+        self.free.clear();
+        self.carved.set(0);
+        self.class.set(class);
+    }
+
+    #[inline]
+    pub fn class(&self) -> Class {
+        self.class.get()
+    }
+
+    #[inline]
+    pub fn used(&self) -> u32 {
+        self.used.get().into()
+    }
+
+    /// Moves up to `want` blocks to `out`, and returns their number.
+    #[inline]
+    pub fn take(&self, want: u32, out: &FreeList) -> u32 {
+        let mut taken = 0;
+        while taken < want
+            && let Some(block) = self.free.pop()
+        {
+            out.push(block);
+            taken += 1;
+        }
+        if taken == 0 {
+            let (carved, bytes) = (u32::from(self.carved.get()), self.class().bytes());
+            taken = want.min(self.class().per_slab() - carved);
+            for number in (carved..carved + taken).rev() {
+                // SAFETY: the block lies within the slab, and has not been handed out since the slab was empty.
+                out.push(unsafe { Block::at(self.start.get() + number as usize * bytes) });
+            }
+            self.carved.set((carved + taken) as u16);
+        }
+        self.used.set((self.used() + taken) as u16);
+        taken
+    }
+
+    /// Takes one of its blocks back.
+    #[inline]
+    pub fn give(&self, block: Block) {
+        self.free.push(block);
+        self.used.set(self.used.get() - 1);
+    }
+
+    pub fn set_marked(&self, is_marked: bool) {
+        let segment = self.segment();
+        segment.marks[segment.index(self.start.get())].store(is_marked, Ordering::Relaxed);
+    }
+
+    /// Returns the memory of an empty slab that is in no list. This needs no lock, as no other thread can reach the slab.
+    pub fn release<S: System>(&self) {
+        assert_eq!(self.used(), 0);
+        // SAFETY: the range is the slab, of which no block is used. `reset` precedes its next use, and reads none of it.
+        unsafe { S::release(ptr::with_exposed_provenance_mut(self.start.get()), self.class().slab_bytes()) }
+    }
+
+    fn segment(&self) -> &'static Segment {
+        // SAFETY: a record is a part of a segment's header.
+        unsafe { Segment::around(ptr::from_ref(self).addr()) }
+    }
+}
+
+/// A doubly linked list of slabs. A slab is in at most one.
+pub(crate) struct SlabList(Option<&'static Slab>);
+
+impl SlabList {
+    pub const fn new() -> Self {
+        SlabList(None)
+    }
+
+    #[inline]
+    pub fn first(&self) -> Option<&'static Slab> {
+        self.0
+    }
+
+    pub fn push(&mut self, slab: &'static Slab) {
+        slab.previous.set(None);
+        slab.next.set(self.0);
+        self.0.replace(slab).inspect(|next| next.previous.set(Some(slab)));
+    }
+
+    pub fn pop(&mut self) -> Option<&'static Slab> {
+        self.0.inspect(|first| self.remove(first))
+    }
+
+    pub fn remove(&mut self, slab: &Slab) {
+        let (previous, next) = (slab.previous.get(), slab.next.get());
+        next.inspect(|next| next.previous.set(previous));
+        match previous {
+            Some(previous) => previous.next.set(next),
+            None => self.0 = next,
+        }
+    }
+}

@@ -1,0 +1,176 @@
+use crate::{BLOCK_BYTES_MAX, Cache, Class, Heap, Sweep, System, Usage};
+use std::alloc::{Layout, alloc_zeroed};
+use std::ptr::{self, NonNull};
+use std::sync::atomic::AtomicPtr;
+use std::sync::{Mutex, mpsc};
+
+struct Mock;
+
+// SAFETY: the memory is zeroed and aligned as demanded, and never freed.
+unsafe impl System for Mock {
+    fn map(bytes: usize) -> Option<NonNull<u8>> {
+        /// Keeps segments from counting as leaks.
+        static SEGMENTS: Mutex<Vec<AtomicPtr<u8>>> = Mutex::new(Vec::new());
+        // SAFETY: the size is not 0.
+        let start = unsafe { alloc_zeroed(Layout::from_size_align(bytes, bytes).unwrap()) };
+        SEGMENTS.lock().unwrap().push(start.into());
+        NonNull::new(start)
+    }
+
+    unsafe fn release(start: *mut u8, bytes: usize) {
+        // SAFETY: the caller gives the contents up.
+        unsafe { start.write_bytes(0xdd, bytes) }
+    }
+}
+
+/// A block that has its own address in its first and last word.
+struct Stamped(usize, Class);
+
+impl Stamped {
+    fn new(heap: &Heap<Mock>, cache: &Cache, class: Class) -> Self {
+        let block = Stamped(heap.allocate(cache, class).addr(), class);
+        // SAFETY: the words are the block's.
+        block.words().into_iter().for_each(|word| unsafe { word.write_unaligned(block.0) });
+        block
+    }
+
+    fn words(&self) -> [*mut usize; 2] {
+        [0, self.1.bytes() - 8].map(|offset| ptr::with_exposed_provenance_mut(self.0 + offset))
+    }
+
+    fn free(self, heap: &Heap<Mock>, cache: &Cache) {
+        // SAFETY: the block is this value's.
+        unsafe {
+            assert_eq!(self.words().map(|word| word.read_unaligned()), [self.0; 2]);
+            heap.free(cache, self.1, self.words()[0].cast());
+        }
+    }
+}
+
+fn enabled() -> Cache {
+    let cache = Cache::new();
+    cache.enable();
+    cache
+}
+
+fn sweep(step: impl Fn(&mut Sweep) -> bool) -> usize {
+    let mut sweep = Sweep::default();
+    while step(&mut sweep) {}
+    sweep.bytes
+}
+
+fn release(heap: &Heap<Mock>, cache: &Cache) -> usize {
+    heap.age();
+    sweep(|sweep| heap.release_some(cache, sweep))
+}
+
+/// Moves the marked blocks, and returns the bytes of the slabs that stay.
+fn evacuate(heap: &Heap<Mock>, cache: &Cache, blocks: &mut [Stamped]) -> usize {
+    sweep(|sweep| heap.mark_some(sweep));
+    heap.flush(cache);
+    for block in blocks.iter_mut().filter(|block| heap.is_marked(block.0 + 7)) {
+        std::mem::replace(block, Stamped::new(heap, cache, block.1)).free(heap, cache);
+    }
+    heap.flush(cache);
+    sweep(|sweep| heap.unmark_some(sweep))
+}
+
+/// Fills 8 slabs, and frees three blocks of four.
+fn thinned(heap: &Heap<Mock>, cache: &Cache, class: Class) -> Vec<Stamped> {
+    let mut blocks: Vec<_> = (0..8 * class.per_slab()).map(|_| Stamped::new(heap, cache, class)).collect();
+    let mut numbers = 0..;
+    blocks.extract_if(.., |_| numbers.next().unwrap() % 4 > 0).for_each(|block| block.free(heap, cache));
+    heap.flush(cache);
+    blocks
+}
+
+#[test]
+fn a_class_is_the_smallest_with_the_size_and_alignment() {
+    let mut below = 0;
+    for class in Class::all() {
+        assert_eq!([below + 1, class.bytes()].map(Class::of_size), [Some(class); 2]);
+        assert!(class.bytes() - below <= (below / 16).max(8) && class.per_slab() >= 4);
+        for align in [4, 8, 16, 4096] {
+            assert_eq!(Class::of(Layout::from_size_align(below + 1, align).unwrap()).unwrap().bytes() % align, 0);
+        }
+        below = class.bytes();
+    }
+    assert_eq!((below, Class::of_size(below + 1), Class::of_size(0)), (BLOCK_BYTES_MAX, None, None));
+}
+
+#[test]
+fn an_evacuation_frees_all_that_is_reclaimable_also_in_another_arena() {
+    static HEAP: Heap<Mock> = Heap::new();
+    let (first, second) = (enabled(), enabled());
+    let sizes: &[usize] = if cfg!(miri) { &[32 << 10] } else { &[8, 64, 2048, 8192, 32 << 10] };
+    for (class, mover) in sizes.iter().flat_map(|&bytes| [&first, &second].map(|mover| (Class::of_size(bytes).unwrap(), mover))) {
+        let (mut blocks, slab) = (thinned(&HEAP, &first, class), class.slab_bytes());
+        assert_eq!(HEAP.usage(), Usage { active: 8 * slab, reclaimable: 6 * slab, dirty: 0 });
+        assert_eq!(evacuate(&HEAP, mover, &mut blocks), 0);
+        assert_eq!(HEAP.usage(), Usage { active: 2 * slab, reclaimable: 0, dirty: 6 * slab });
+        blocks.into_iter().for_each(|block| block.free(&HEAP, mover));
+        HEAP.flush(mover);
+        assert_eq!([release(&HEAP, mover), release(&HEAP, mover)], [0, 8 * slab], "after a whole period without use");
+    }
+}
+
+#[test]
+fn slabs_whose_blocks_stay_are_used_again() {
+    static HEAP: Heap<Mock> = Heap::new();
+    let (cache, class) = (enabled(), Class::of_size(BLOCK_BYTES_MAX).unwrap());
+    let mut blocks = thinned(&HEAP, &cache, class);
+    assert_eq!(evacuate(&HEAP, &cache, &mut []), 6 * class.slab_bytes());
+    assert!(!blocks.iter().map(|block| block.0).chain([0, 8, usize::MAX]).any(|address| HEAP.is_marked(address)));
+    blocks.extend((0..24).map(|_| Stamped::new(&HEAP, &cache, class)));
+    assert_eq!(HEAP.usage(), Usage { active: 8 * class.slab_bytes(), reclaimable: 0, dirty: 0 });
+}
+
+#[test]
+fn threads_free_each_other_s_blocks_while_slabs_are_evacuated_and_released() {
+    static HEAP: Heap<Mock> = Heap::new();
+    let (rounds, kept) = if cfg!(miri) { (60, 20) } else { (200_000, 3000) };
+    let (mut senders, receivers): (Vec<_>, Vec<_>) = (0..3).map(|_| mpsc::channel::<Stamped>()).unzip();
+    senders.rotate_left(1);
+    let run = |thread: usize, next: mpsc::Sender<Stamped>, received: mpsc::Receiver<Stamped>| {
+        let (cache, mut blocks, mut random) = (if thread < 2 { enabled() } else { Cache::new() }, Vec::new(), thread);
+        for round in 1..=rounds {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            blocks.push(Stamped::new(&HEAP, &cache, Class::of_size([18, 1000, 2000, 3000][random >> 62]).unwrap()));
+            if round % 3 > 0 || blocks.len() > kept {
+                next.send(blocks.swap_remove((random >> 32) % blocks.len())).unwrap();
+            }
+            received.try_iter().for_each(|block| block.free(&HEAP, &cache));
+            match (thread, round % kept) {
+                (0, 0) => _ = evacuate(&HEAP, &cache, &mut blocks),
+                (1, 0) => _ = release(&HEAP, &cache),
+                _ => {}
+            }
+        }
+        drop(next);
+        blocks.into_iter().chain(received).for_each(|block| block.free(&HEAP, &cache));
+        HEAP.flush(&cache);
+    };
+    std::thread::scope(|scope| {
+        for (thread, (next, received)) in senders.into_iter().zip(receivers).enumerate() {
+            scope.spawn(move || run(thread, next, received));
+        }
+    });
+    (0..3).for_each(|_| _ = release(&HEAP, &enabled()));
+    assert_eq!(HEAP.usage(), Usage::default());
+}
+
+#[test]
+fn without_memory_there_is_no_block() {
+    struct Exhausted;
+    // SAFETY: it gives no memory.
+    unsafe impl System for Exhausted {
+        fn map(_: usize) -> Option<NonNull<u8>> {
+            None
+        }
+
+        unsafe fn release(_: *mut u8, _: usize) {}
+    }
+    static HEAP: Heap<Exhausted> = Heap::new();
+    assert!(HEAP.allocate(&enabled(), Class::of_size(8).unwrap()).is_null());
+    assert_eq!(HEAP.usage(), Usage::default());
+}

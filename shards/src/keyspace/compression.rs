@@ -1,0 +1,184 @@
+//! Compression of cold strings and list chunks: a [`Walk`] that works like the clock algorithm of page replacement.
+//!
+//! The walk marks an entry as idle, and a command that uses it clears the mark. So an entry that is still idle at the next walk has not
+//! been used in between, whatever the eviction policy does with its access clock. Reading a compressed value leaves it compressed, so
+//! that one pass over all keys does not multiply the memory; [`HOT_READS`] between two walks make it plain.
+
+use super::dictionaries::Dictionaries;
+use super::walk::{Visitor, Walk};
+use super::{NewValue, OwnedEntry, Value, ValueMut};
+use crate::defrag::Progress;
+use crate::shard::{Shard, Stats};
+use crate::table::{Cursor, PointerTable};
+use crate::value::chunk::{Age, Chunk};
+use crate::value::compressed::{COMPRESSED_LENGTHS, Compressed, HOT_READS};
+use crate::value::{List, Object};
+
+/// Bytes that a step compresses: some tens of microseconds. A visit counts as [`VISIT_BYTES`].
+const STEP_BYTES: usize = 4 << 10;
+const VISIT_BYTES: usize = 8;
+
+/// What a step may do.
+#[derive(Clone, Copy, Debug)]
+pub struct CompressionRules {
+    /// False: all values become plain.
+    pub is_on: bool,
+    /// Whether there is memory for making values plain.
+    pub has_room: bool,
+}
+
+impl Shard {
+    /// Whether values may change between their plain and compressed forms. A cut and a slot export write them in slices, by form.
+    pub fn may_compress(&self) -> bool {
+        !self.is_cutting() && self.departing.is_none() && !self.settings.loading
+    }
+
+    /// Does a step of a walk; false at the end. Only if [`Shard::may_compress`].
+    pub fn compress_cold(&mut self, walk: &mut Walk, rules: CompressionRules) -> bool {
+        assert!(self.may_compress());
+        let mut visitor = ColdValues { dictionaries: &mut self.dictionaries, stats: &mut self.stats, rules, work: 0 };
+        walk.step(&mut self.dbs, &mut visitor)
+    }
+
+    /// Makes one of the strings plain that have become hot, ahead of the walk; false if there is none. Only if [`Shard::may_compress`].
+    pub fn expand_hot(&mut self) -> bool {
+        assert!(self.may_compress());
+        let Some((place, db)) = self.dbs.iter_mut().find_map(|db| Some((db.hot.pop()?, db))) else { return false };
+        db.update_at(place, expand);
+        true
+    }
+}
+
+fn expand(entry: &mut OwnedEntry) {
+    if let Value::Compressed(string) = entry.value() {
+        let plain = string.to_vec();
+        entry.replace_value(NewValue::Bytes(&plain));
+    }
+}
+
+struct ColdValues<'a> {
+    dictionaries: &'a mut Dictionaries,
+    stats: &'a mut Stats,
+    rules: CompressionRules,
+    /// In bytes.
+    work: usize,
+}
+
+/// The result of offering plain bytes for compression.
+enum Attempt {
+    Skipped,
+    Failed,
+    Done(Compressed),
+}
+
+impl Visitor for ColdValues<'_> {
+    fn enter(&mut self, _: &mut PointerTable<OwnedEntry>, _: Cursor) {
+        self.work += VISIT_BYTES;
+    }
+
+    fn selects(&mut self, _: u64) -> bool {
+        true
+    }
+
+    fn visit(&mut self, entry: &mut OwnedEntry, from: Progress) -> Option<Progress> {
+        self.work += VISIT_BYTES;
+        let is_idle = entry.entry().is_idle();
+        match entry.value_mut() {
+            ValueMut::Short(_) | ValueMut::Long(_) => self.string(entry, is_idle),
+            ValueMut::Compressed(string) => {
+                let is_hot = string.reads() >= HOT_READS;
+                string.set_reads(0);
+                if self.expands(string, is_hot) {
+                    expand(entry);
+                    self.string(entry, !is_hot);
+                }
+            }
+            ValueMut::List(list) => {
+                let has_more = self.list(list, from.index as usize, is_idle);
+                if has_more {
+                    return Some(from.at(from.index + 1));
+                }
+            }
+            _ => return None,
+        }
+        entry.entry().set_idle(self.rules.is_on || matches!(entry.value(), Value::Compressed(_)));
+        None
+    }
+
+    fn is_spent(&self) -> bool {
+        self.work >= STEP_BYTES
+    }
+}
+
+impl ColdValues<'_> {
+    fn string(&mut self, entry: &mut OwnedEntry, is_cold: bool) {
+        let plain = match entry.value() {
+            Value::Short(plain) => plain,
+            Value::Long(plain) => plain,
+            _ => return,
+        };
+        // A HyperLogLog is dense already, and even counting changes it.
+        if entry.entry().is_incompressible() || plain.starts_with(b"HYLL") {
+            return;
+        }
+        match self.attempt(plain, is_cold) {
+            Attempt::Skipped => {}
+            Attempt::Failed => entry.entry().set_incompressible(),
+            Attempt::Done(string) => entry.replace_value(NewValue::Object(Object::Compressed(string))),
+        }
+    }
+
+    /// Visits the chunk with this number; true if more follow. The ends of a list that is in use stay plain.
+    fn list(&mut self, list: &mut List, index: usize, is_idle: bool) -> bool {
+        let is_inner = list.is_inner(index);
+        let Some(chunk) = list.stored_chunk(index) else { return false };
+        // Saves read chunks too, but do not use the key.
+        let reads = Some(chunk.take_reads()).filter(|_| !is_idle).unwrap_or(0);
+        match chunk.compressed() {
+            Some(entries) if self.expands(entries, reads >= HOT_READS) => list.expand_chunk(index),
+            Some(_) => {}
+            None => self.chunk(chunk, is_idle || is_inner && chunk.age == Age::Old && reads < HOT_READS / 2),
+        }
+        index + 1 < list.chunks()
+    }
+
+    fn chunk(&mut self, chunk: &mut Chunk, is_cold: bool) {
+        if chunk.age == Age::Incompressible {
+            return;
+        }
+        chunk.age = Age::Old;
+        if self.rules.is_on && (is_cold || !self.dictionaries.is_trained()) {
+            match self.attempt(chunk.read(&mut Vec::new()), is_cold) {
+                Attempt::Skipped => {}
+                // Front coding may be better.
+                Attempt::Done(entries) if entries.heap_bytes() < chunk.heap_bytes() => chunk.set_compressed(entries),
+                Attempt::Done(_) | Attempt::Failed => chunk.age = Age::Incompressible,
+            }
+            chunk.take_reads();
+        }
+    }
+
+    /// Compresses cold bytes. The first sample takes any, so that there is a dictionary when they have become cold.
+    fn attempt(&mut self, plain: &[u8], is_cold: bool) -> Attempt {
+        let is_trained = self.dictionaries.is_trained();
+        if !self.rules.is_on || !COMPRESSED_LENGTHS.contains(&plain.len()) || is_trained && !is_cold {
+            return Attempt::Skipped;
+        }
+        self.work += plain.len();
+        self.dictionaries.observe(plain);
+        if !is_trained {
+            return Attempt::Skipped;
+        }
+        let compressed = self.dictionaries.compress(plain);
+        self.stats.compressions += 1;
+        self.stats.incompressible += u64::from(compressed.is_none());
+        compressed.map_or(Attempt::Failed, Attempt::Done)
+    }
+
+    /// Whether a value is to become plain now.
+    fn expands(&mut self, value: &Compressed, is_hot: bool) -> bool {
+        let expands = (is_hot || !self.rules.is_on || self.dictionaries.is_straggler(value)) && self.rules.has_room;
+        self.work += if expands { value.plain_len() } else { 0 };
+        expands
+    }
+}

@@ -1,0 +1,240 @@
+//! When the cores defragment, and when empty slabs go back to the system.
+//!
+//! A slab may hold blocks of several shards, as entries move between cores and cores steal work. So a cycle is node-wide:
+//!
+//! 1. Every [`LOOK_MS`] one core looks at the heap. It releases the slabs that have stayed empty and, if enough is to gain, marks the
+//!    sparsest ones.
+//! 2. Each core walks its shard and moves the blocks in marked slabs.
+//! 3. The last core unmarks the slabs that are left. Their blocks are not a shard's, or were missed.
+
+use super::pace::{Pace, REST_MIN, run_slice};
+use crate::config::Config;
+use crate::core::Core;
+use crate::core::shared::Exceeded;
+use crate::observe::{memory, slabs};
+use kvheap::Sweep;
+use kvshard::defrag::Mover;
+use kvshard::keyspace::walk::Walk;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+const LOOK_MS: u64 = 10;
+/// The length of a slice of releasing, marking or unmarking.
+const SWEEP_MICROS: u32 = 200;
+/// Most blocks that are examined between two looks at the clock.
+const STEP_BLOCKS_MAX: u64 = 10_000;
+/// How long the slabs that a cycle has left are no reason for another. It doubles with each cycle that has left most.
+const RETRY_MS_MIN: u64 = 500;
+const RETRY_MS_MAX: u64 = 600_000;
+/// Fragmentation beyond `maxmemory`, in percent of it, at which a cycle must keep up with the writes: the host may have little more.
+const PRESSING_PERCENT: u64 = 4;
+
+/// What the cores share.
+#[derive(Default)]
+pub struct Cycles {
+    /// The share of its time that each core may take, percent. 0: no cycle is under way.
+    pub effort: AtomicU32,
+    /// How long cycles have been under way.
+    pub running: Exceeded,
+    looked_ms: AtomicI64,
+    /// The number of cycles whose walks have begun, and the cores that have not finished the last one.
+    begun: AtomicU64,
+    walkers: AtomicUsize,
+    /// Its lock also orders the changes of `effort`.
+    backoff: Mutex<Backoff>,
+}
+
+/// Keeps blocks that cannot move from causing one cycle after the other.
+#[derive(Default)]
+struct Backoff {
+    /// Bytes of slabs that the last cycle has marked, and that it has left.
+    marked: usize,
+    pinned: usize,
+    ended_ms: i64,
+    retry_ms: u64,
+}
+
+impl Backoff {
+    /// The bytes that a cycle can be expected to free.
+    fn gain(&mut self, reclaimable: usize, now: i64) -> usize {
+        self.pinned = if now.abs_diff(self.ended_ms) >= self.retry_ms { 0 } else { self.pinned.min(reclaimable) };
+        reclaimable - self.pinned
+    }
+
+    fn end_cycle(&mut self, pinned: usize, now: i64) {
+        let retry_ms = if pinned > self.marked / 2 { 2 * self.retry_ms } else { 0 };
+        (self.pinned, self.ended_ms, self.retry_ms) = (pinned, now, retry_ms.clamp(RETRY_MS_MIN, RETRY_MS_MAX));
+    }
+}
+
+/// The share of a core's time that freeing `gain` bytes is worth, percent; 0 if none.
+fn effort(config: &Config, gain: u64, used: u64) -> u32 {
+    let (lower, upper) = (config.active_defrag_threshold_lower, config.active_defrag_threshold_upper);
+    let (least, most) = (config.active_defrag_cycle_min, config.active_defrag_cycle_max);
+    let excess = ((used + gain).saturating_sub(config.maxmemory).min(gain) * 100).checked_div(config.maxmemory).unwrap_or(0);
+    match u32::try_from(gain * 100 / used.max(1)).unwrap_or(u32::MAX) {
+        percent if !config.activedefrag || gain < config.active_defrag_ignore_bytes || percent < lower => 0,
+        _ if excess >= 2 * PRESSING_PERCENT => (3 * most).min(99),
+        percent if percent >= upper || least > most || excess >= PRESSING_PERCENT => most,
+        percent => least + (most - least) * (percent - lower) / (upper - lower),
+    }
+}
+
+/// One core's part.
+#[derive(Default)]
+pub struct Defragmenter {
+    phase: Phase,
+    /// The last cycle whose walk this core has begun.
+    joined: u64,
+    releasing: Option<Sweep>,
+    /// When its next slice may begin, on the core's clock. It takes at most half of the time.
+    release_nanos: u64,
+    pace: Pace,
+}
+
+#[derive(Default)]
+enum Phase {
+    #[default]
+    Idle,
+    Marking(Sweep),
+    Walking(Walk),
+    Unmarking(Sweep),
+}
+
+impl Defragmenter {
+    #[inline]
+    pub fn advance(&mut self, core: &mut Core, wake_all: impl Fn()) {
+        let cycles = &core.node.defrag;
+        let looked_ms = cycles.looked_ms.load(Relaxed);
+        if core.now.abs_diff(looked_ms) >= LOOK_MS
+            && cycles.looked_ms.compare_exchange(looked_ms, core.now, Relaxed, Relaxed).is_ok()
+        {
+            self.look(core, &wake_all);
+        }
+        if let Some(sweep) = self.releasing.as_mut().filter(|_| core.last_stamp >= self.release_nanos) {
+            match finishes(core, sweep, slabs::release_some) {
+                true => self.releasing = None,
+                false => self.release_nanos = core.clock.nanos() + u64::from(SWEEP_MICROS) * 1000,
+            }
+        }
+        match &mut self.phase {
+            Phase::Idle if cycles.begun.load(Acquire) == self.joined => {}
+            Phase::Idle => {
+                slabs::flush_cache();
+                (self.phase, self.joined) = (Phase::Walking(Walk::default()), self.joined + 1);
+            }
+            Phase::Marking(sweep) => {
+                if finishes(core, sweep, slabs::mark_some) {
+                    cycles.backoff.lock().unwrap_or_else(PoisonError::into_inner).marked = sweep.bytes;
+                    cycles.walkers.store(core.node.cores, Relaxed);
+                    cycles.begun.fetch_add(1, Release);
+                    self.phase = Phase::Idle;
+                    wake_all();
+                }
+            }
+            Phase::Walking(walk) => {
+                if !core.config.activedefrag || !continue_walk(core, walk, &mut self.pace) {
+                    let is_last = core.node.defrag.walkers.fetch_sub(1, AcqRel) == 1;
+                    self.phase = if is_last { Phase::Unmarking(Sweep::default()) } else { Phase::Idle };
+                }
+            }
+            Phase::Unmarking(sweep) => {
+                if finishes(core, sweep, slabs::unmark_some) {
+                    let mut backoff = cycles.backoff.lock().unwrap_or_else(PoisonError::into_inner);
+                    backoff.end_cycle(sweep.bytes, core.now);
+                    cycles.running.note(false, || core.node.uptime_micros());
+                    cycles.effort.store(0, Relaxed);
+                    self.phase = Phase::Idle;
+                }
+            }
+        }
+    }
+
+    #[cold]
+    fn look(&mut self, core: &Core, wake_all: &dyn Fn()) {
+        // The heap is the process's. A Sentinel beside a data node would end that node's evacuations.
+        if core.node.is_embedded() {
+            return;
+        }
+        slabs::age();
+        self.releasing.get_or_insert_default();
+        let cycles = &core.node.defrag;
+        let Ok(mut backoff) = cycles.backoff.try_lock() else { return };
+        let effort = effort(&core.config, backoff.gain(slabs::usage().reclaimable, core.now) as u64, memory::used());
+        // A cycle frees most at its end, so it does not slow down before.
+        let before = cycles.effort.load(Relaxed);
+        cycles.effort.store(before.min(3 * core.config.active_defrag_cycle_max).max(effort), Relaxed);
+        cycles.running.note(before.max(effort) > 0, || core.node.uptime_micros());
+        if before == 0 && effort > 0 {
+            assert!(matches!(self.phase, Phase::Idle), "one cycle at a time");
+            self.phase = Phase::Marking(Sweep::default());
+        } else if effort > 2 * before {
+            wake_all();
+        }
+    }
+
+    pub fn rest(&self, core: &Core) -> Option<Duration> {
+        match self.phase {
+            _ if self.releasing.is_some() => Some(REST_MIN),
+            Phase::Idle => (core.node.defrag.begun.load(Relaxed) != self.joined).then_some(REST_MIN),
+            Phase::Marking(_) | Phase::Unmarking(_) => Some(REST_MIN),
+            Phase::Walking(_) => core.shard.is_some().then(|| self.pace.rest(core.clock.nanos())),
+        }
+    }
+}
+
+/// Does a slice of a sweep; true if that was the last.
+#[inline(never)]
+fn finishes(core: &Core, sweep: &mut Sweep, step: fn(&mut Sweep) -> bool) -> bool {
+    !step(sweep) || !run_slice(&core.clock, SWEEP_MICROS, || step(sweep)).0
+}
+
+/// Does a slice of the walk, if it is due; false at the end.
+#[inline(never)]
+fn continue_walk(core: &mut Core, walk: &mut Walk, pace: &mut Pace) -> bool {
+    pace.set_share(core.node.defrag.effort.load(Relaxed));
+    let Some(shard) = core.shard.as_mut().filter(|_| pace.is_due(core.last_stamp)) else { return true };
+    let budget = core.config.active_defrag_max_scan_fields.min(STEP_BLOCKS_MAX) as usize;
+    let step = || shard.defragment(walk, Mover::new(slabs::is_marked, budget));
+    let (has_more, nanos) = run_slice(&core.clock, core.config.active_defrag_cycle_us, step);
+    // The next command must not be charged for this time.
+    core.last_stamp = core.clock.nanos();
+    pace.charge(core.last_stamp, nanos);
+    if core.latency.wants(nanos) {
+        core.latency.add("active-defrag-cycle", core.now / 1000, nanos / 1_000_000);
+    }
+    has_more
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_effort_follows_the_thresholds() {
+        let with = |name: &str, value: &str, gain_mb: u64| {
+            let mut config = Config::default();
+            config.set(&[(name.as_bytes(), value.as_bytes())], Default::default()).unwrap();
+            effort(&config, gain_mb << 20, 100 << 20)
+        };
+        assert_eq!([1, 2, 55, 100, 900].map(|gain| with("activedefrag", "yes", gain)), [0, 1, 13, 25, 25]);
+        assert_eq!([with("activedefrag", "no", 55), with("active-defrag-ignore-bytes", "56mb", 55)], [0, 0]);
+        assert_eq!([with("active-defrag-threshold-lower", "56", 55), with("active-defrag-threshold-upper", "0", 55)], [0, 25]);
+        assert_eq!([with("active-defrag-cycle-min", "99", 55), with("active-defrag-cycle-max", "99", 55)], [25, 54]);
+        assert_eq!(["100mb", "105mb", "1gb"].map(|limit| with("maxmemory", limit, 10)), [75, 25, 2]);
+    }
+
+    #[test]
+    fn blocks_that_cannot_move_are_tried_ever_more_seldom_but_hide_no_new_gain() {
+        let (mut backoff, mut cycles) = (Backoff { marked: 100, ..Backoff::default() }, 0);
+        for now in (0..3_600_000).step_by(100) {
+            if backoff.gain(100, now) > 0 {
+                backoff.end_cycle(100, now);
+                cycles += 1;
+            }
+        }
+        assert_eq!((cycles, backoff.gain(130, 3_600_000)), (16, 30));
+    }
+}

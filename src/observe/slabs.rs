@@ -1,0 +1,106 @@
+//! The process's slab heap ([`kvheap`]): its memory from the kernel, and each thread's cache.
+//!
+//! All simulated nodes share the real heap, whose state no seed determines. They see one in which every block is always to move.
+
+use kvheap::{Cache, Class, Heap, Sweep, System, Usage};
+use std::ptr::NonNull;
+
+static HEAP: Heap<Mappings> = Heap::new();
+
+thread_local! {
+    static CACHE: Cache = const { Cache::new() };
+}
+
+struct Mappings;
+
+// SAFETY: an anonymous mapping is zeroed, and its aligned part is never unmapped.
+unsafe impl System for Mappings {
+    fn map(bytes: usize) -> Option<NonNull<u8>> {
+        let start = NonNull::new(super::memory::map(2 * bytes))?;
+        // The kernel maps downwards, so the upper part adjoins the last segment, and both count as one mapping.
+        let before = bytes - start.addr().get() % bytes;
+        // SAFETY: both ranges lie in the new mapping, outside the part that is returned. An empty one is refused without effect.
+        unsafe {
+            libc::munmap(start.as_ptr().cast(), before);
+            libc::munmap(start.add(before + bytes).as_ptr().cast(), bytes - before);
+            Some(start.add(before))
+        }
+    }
+
+    unsafe fn release(start: *mut u8, bytes: usize) {
+        // SAFETY: these are whole pages, whose contents nobody needs.
+        unsafe { libc::madvise(start.cast(), bytes, libc::MADV_DONTNEED) };
+    }
+}
+
+#[inline]
+pub(super) fn allocate(class: Class) -> *mut u8 {
+    CACHE.with(|cache| HEAP.allocate(cache, class))
+}
+
+/// # Safety
+/// As for [`Heap::free`].
+#[inline]
+pub(super) unsafe fn free(class: Class, pointer: *mut u8) {
+    // SAFETY: the caller's promise.
+    CACHE.with(|cache| unsafe { HEAP.free(cache, class, pointer) });
+}
+
+/// For a core's thread; see [`Cache::enable`].
+pub fn enable_cache() {
+    CACHE.with(Cache::enable);
+}
+
+pub fn flush_cache() {
+    CACHE.with(|cache| HEAP.flush(cache));
+}
+
+#[inline]
+fn is_simulated() -> bool {
+    #[cfg(test)]
+    return super::clock::simulated::is_on();
+    #[cfg(not(test))]
+    false
+}
+
+pub fn usage() -> Usage {
+    /// Below the default of `active-defrag-ignore-bytes`, so that a simulation chooses by its configuration.
+    const SIMULATED: Usage = Usage { active: 2 << 20, reclaimable: 1 << 19, dirty: 0 };
+    if is_simulated() { SIMULATED } else { HEAP.usage() }
+}
+
+/// See [`Heap::mark_some`].
+pub fn mark_some(sweep: &mut Sweep) -> bool {
+    !is_simulated() && HEAP.mark_some(sweep)
+}
+
+pub fn is_marked(address: usize) -> bool {
+    is_simulated() || HEAP.is_marked(address)
+}
+
+/// See [`Heap::unmark_some`].
+pub fn unmark_some(sweep: &mut Sweep) -> bool {
+    !is_simulated() && HEAP.unmark_some(sweep)
+}
+
+/// See [`Heap::age`].
+pub fn age() {
+    if !is_simulated() {
+        HEAP.age();
+    }
+}
+
+/// See [`Heap::release_some`].
+pub fn release_some(sweep: &mut Sweep) -> bool {
+    !is_simulated() && CACHE.with(|cache| HEAP.release_some(cache, sweep))
+}
+
+/// Returns all empty slabs to the system at once.
+pub fn release_all() {
+    flush_cache();
+    // The first sweep collects blocks, and a slab that they empty is due after two more.
+    for mut sweep in [Sweep::default(); 3] {
+        age();
+        while release_some(&mut sweep) {}
+    }
+}

@@ -1,0 +1,143 @@
+//! A node gives memory back, and compresses cold values, and nobody sees a difference in the data.
+
+use crate::harness::following::{TWO, check_same};
+use crate::harness::{Client, Program, Random, Server, Value, data, free_port, http, ok, wait_for_bgsave, wait_until, words};
+
+const MB: i64 = 1 << 20;
+
+fn send(client: &mut Client, lines: impl Iterator<Item = String>) {
+    let requests: Vec<Vec<Vec<u8>>> = lines.map(|line| line.split(' ').map(Vec::from).collect()).collect();
+    for part in requests.chunks(200) {
+        assert_eq!(client.pipeline(part).into_iter().find(Value::is_error), None);
+    }
+}
+
+/// Adds about 24 MB in elements of `bytes` bytes, and removes seven of eight. `#` is an element's number, and `@` its text.
+fn thin_out(client: &mut Client, (add, remove, bytes): (&str, &str, usize)) {
+    let (text, numbers) = ("x".repeat(bytes), 0..24_000_000 / (bytes + 300));
+    let line = |template: &str, number: usize| template.replace('#', &number.to_string()).replace('@', &text);
+    send(client, numbers.clone().flat_map(|number| add.split('|').map(move |template| line(template, number))));
+    send(client, numbers.filter(|number| number % 8 > 0).map(|number| line(remove, number)));
+}
+
+const STRINGS: (&str, &str, usize) = ("SET k# @", "DEL k#", 1000);
+
+#[test]
+fn values_of_every_type_leave_sparse_slabs() {
+    let histories = [
+        STRINGS,
+        ("SET k# @", "DEL k#", 10_000),
+        ("APPEND k# @", "DEL k#", 1000),
+        ("HSET k# a @ b @ c @ d @", "DEL k#", 60),
+        ("HSET k# f @", "DEL k#", 500),
+        ("HSET k # @", "HDEL k #", 1000),
+        ("HSETEX k EX 999 FIELDS 1 # @", "HDEL k #", 1000),
+        ("SADD k #@", "SREM k #@", 1000),
+        ("ZADD k 1 #@", "ZREM k #@", 1000),
+        ("ZADD k# 1 @", "DEL k#", 1000),
+        ("RPUSH k# @", "DEL k#", 1000),
+        ("XADD k# * f @|XGROUP CREATE k# g 0|XREADGROUP GROUP g c STREAMS k# >", "DEL k#", 1500),
+        ("ARSET k# 5 @", "DEL k#", 1000),
+    ];
+    for (number, history) in histories.into_iter().enumerate() {
+        let server = Server::kvcore(1 + number % 3, &["--activedefrag", "no"]);
+        let mut client = server.client();
+        thin_out(&mut client, history);
+        ok(&mut client, "MEMORY PURGE");
+        let (digest, gain, resident) =
+            (server.digest(), server.info_number("allocator_frag_bytes"), server.info_number("used_memory_rss"));
+        assert!(gain > 10 * MB && server.info_number("active_defrag_hits") == 0, "{history:?}: {gain}");
+        ok(&mut client, "CONFIG SET activedefrag yes active-defrag-threshold-lower 1 active-defrag-cycle-min 25");
+        wait_until(&format!("{history:?} shrinks"), || {
+            server.info_number("allocator_frag_bytes") < 2 * MB && server.info_number("used_memory_rss") < resident - gain / 2
+        });
+        assert_eq!(server.digest(), digest, "{history:?}");
+    }
+}
+
+#[test]
+fn defragmentation_is_on_by_default_and_ends() {
+    let server = Server::kvcore(2, &[]);
+    let mut client = server.client();
+    thin_out(&mut client, STRINGS);
+    wait_until("a cycle has begun", || server.info_number("total_active_defrag_time") > 0);
+    wait_until("it is done", || {
+        server.info_number("allocator_frag_bytes") < 2 * MB && server.info("active_defrag_running") == "0"
+    });
+    let counters = ["active_defrag_hits", "active_defrag_misses", "active_defrag_key_hits", "total_active_defrag_time"];
+    assert!(counters.iter().all(|name| server.info_number(name) > 0));
+    ok(&mut client, "CONFIG SET activedefrag no");
+    wait_until("no cycle runs", || server.info("active_defrag_running") == "0");
+    ok(&mut client, "CONFIG RESETSTAT");
+    assert_eq!(counters.map(|name| server.info_number(name)), [0; 4]);
+}
+
+fn order(number: usize) -> String {
+    let mut random = Random::new(number as u64);
+    let item = |_| format!(r#"{{"sku":"SKU-{}","quantity":{},"currency":"EUR"}}"#, random.next() % 9999, random.next() % 5);
+    let items = (0..4).map(item).collect::<Vec<_>>().join(",");
+    format!(
+        r#"{{"id":{number},"status":"waiting-for-payment","customer":{{"locale":"en_GB","verified":true}},"items":[{items}]}}"#
+    )
+}
+
+const ORDERS: usize = 10_000;
+
+/// Stores orders as strings and in a list, and waits until they are compressed.
+fn compress_orders(server: &Server) {
+    let lines = |number| [format!("SET order:{number} {}", order(number)), format!("RPUSH jobs {}", order(number))];
+    send(&mut server.client(), (0..ORDERS).flat_map(lines));
+    let bytes: usize = (0..ORDERS).map(|number| 2 * order(number).len()).sum();
+    wait_until("they are compressed", || server.info_number("kvcore_compressed_plain_bytes") >= bytes as i64);
+}
+
+#[test]
+fn cold_values_shrink_and_hot_ones_become_plain() {
+    let port = free_port();
+    let server = Server::kvcore(2, &["--compress-idle-ms", "20", "--metrics-port", &port.to_string()]);
+    compress_orders(&server);
+    assert!(server.info_number("kvcore_compressed_stored_bytes") * 3 < server.info_number("kvcore_compressed_plain_bytes"));
+    wait_until("the metric shows it", || http::get(port, "/metrics", &[]).body.contains("\nkvcore_compressed_values 10"));
+    assert!(http::get(port, "/", &[]).body.contains("Saved by compression"));
+    let mut client = server.client();
+    let is_plain = |client: &mut Client| client.run("MEMORY USAGE order:7").integer() > order(7).len() as i64;
+    wait_until("it is compressed", || !is_plain(&mut client));
+    ok(&mut client, "CONFIG SET compress-idle-ms 3600000");
+    let gets: Vec<_> = (0..ORDERS).map(|number| words(&format!("GET order:{number}"))).collect();
+    assert!(gets.chunks(200).flat_map(|part| client.pipeline(part)).map(|reply| reply.text()).eq((0..ORDERS).map(order)));
+    wait_until("the reads are counted", || server.info_number("kvcore_decompressions") > ORDERS as i64 / 2);
+    assert!(!is_plain(&mut client), "one read makes nothing hot");
+    wait_until("it is plain", || client.run("GET order:7").text() == order(7) && is_plain(&mut client));
+    ok(&mut client, "CONFIG SET compress-idle-ms 0");
+    wait_until("all is plain", || server.info_number("kvcore_compression_dictionaries") == 0);
+    assert_eq!(client.run("LINDEX jobs 5000").text(), order(5000));
+}
+
+#[test]
+fn files_replicas_and_other_cores_get_the_plain_bytes() {
+    let mut server = Server::following(TWO, &["--compress-idle-ms", "1", "--appendonly", "yes", "--aof-use-rdb-preamble", "no"]);
+    data::fill(&server);
+    compress_orders(&server);
+    let (mut client, redis) = (server.client(), Server::following(Program::Redis, &[]));
+    redis.follow(server.port);
+    redis.linked();
+    let lines = [
+        "RENAME order:1# moved:#",
+        "COPY order:2# copy:#",
+        "APPEND order:3# !",
+        "LSET jobs 5#0 x",
+        "LMOVE jobs done:# LEFT LEFT",
+    ];
+    send(&mut client, (0..20).flat_map(|number| lines.map(|line| line.replace('#', &number.to_string()))));
+    check_same(&server, &[&redis]);
+    wait_for_bgsave(&mut client);
+    assert!(!client.run("BGREWRITEAOF").is_error());
+    wait_until("it is rewritten", || {
+        server.info("aof_rewrite_scheduled") == "0" && server.info("aof_rewrite_in_progress") == "0"
+    });
+    redis.stand_alone();
+    server.kill();
+    server.start_again();
+    wait_until("it is loaded", || server.info("loading") == "0");
+    assert_eq!(server.digest(), redis.digest());
+}
