@@ -332,6 +332,10 @@ mod tests {
         for (name, value) in &mut theirs {
             match *name {
                 "port" => *value = "6379",
+                // kvcore defragments by default, and starts sooner: see docs/memory.md.
+                "activedefrag" => *value = "yes",
+                "active-defrag-ignore-bytes" => *value = "1048576",
+                "active-defrag-threshold-lower" => *value = "2",
                 "dir" => *value = config.dir.0.to_str().expect("text"),
                 _ => {}
             }
