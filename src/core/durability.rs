@@ -105,8 +105,21 @@ impl Core {
     #[inline]
     pub fn refused_position(&mut self) -> Option<Until> {
         let end = self.log.pending_end().filter(|_| self.log.is_failing() && self.config.appendfsync == AppendFsync::Always)?;
+        Some(self.position_for_dependent(end))
+    }
+
+    /// [`Core::refused_position`], or a position behind what the disk has refused to the logs that this one depends on.
+    pub fn blocked_position(&mut self) -> Option<Until> {
+        if self.config.appendfsync != AppendFsync::Always || !self.log.has_dependencies() {
+            return self.refused_position();
+        }
+        self.seal();
+        self.log.append_nothing().map(|end| self.position_for_dependent(end))
+    }
+
+    fn position_for_dependent(&mut self, end: u64) -> Until {
         self.log.note_dependent();
-        Some(self.awaited_elsewhere.position(end).of_core(self.id))
+        self.awaited_elsewhere.position(end).of_core(self.id)
     }
 }
 

@@ -262,6 +262,11 @@ impl Log {
         self.pending_end()
     }
 
+    /// Whether data that is queued, or appended next, has to wait for another core's log.
+    pub fn has_dependencies(&self) -> bool {
+        !self.queue.iter().flat_map(|chunk| &chunk.dependencies).chain(&self.dependencies).all(Until::is_over)
+    }
+
     /// Whether the disk has refused the latest write.
     #[inline]
     pub fn is_refused(&self) -> bool {

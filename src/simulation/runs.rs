@@ -357,6 +357,13 @@ fn a_killed_client_is_closed_also_if_its_input_ends() {
     assert_eq!(run(&Plan { compacts: false, ..Plan::new(907_908_353_916_500) }).failure, None);
 }
 
+/// Regression: with the disk full, a transaction that ran for a client of another core was acknowledged before it was written.
+#[test]
+fn a_caller_on_another_core_waits_for_a_full_disk() {
+    keep_panics();
+    assert_eq!(run(&Plan::new(485_381_927_883_730)).failure, None);
+}
+
 /// Regression: a write got OOM while a busy script held the only shard with keys.
 #[test]
 fn a_busy_script_causes_no_oom() {

@@ -14,7 +14,7 @@ use crate::config::values::AppendFsync;
 use crate::dispatch::host::Host;
 use crate::dispatch::log::effects::{self, TxnLog};
 use crate::dispatch::mesh::batch::Replies;
-use crate::dispatch::mesh::message::{Answer, Event};
+use crate::dispatch::mesh::message::{Answer, Event, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::mesh::transfer::{LogRecord, Release, Returned};
 use crate::dispatch::publish;
@@ -22,6 +22,7 @@ use crate::exchange::durability::Undurable;
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use kvshard::shard::Event as KeyspaceEvent;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Everything that a transaction, or a group, leaves to be done.
@@ -110,6 +111,7 @@ impl Transactions {
             if undurable.is_some_and(|undurable| undurable.is_awaited()) {
                 publish::announce_durable(&mut host.core, &mut host.mesh);
             }
+            hold_remote_writers(host, &answered);
             answer_all(host, *answered);
         }
     }
@@ -124,6 +126,21 @@ fn if_logged(host: &mut Host, undurable: Option<Undurable>, logged: bool) -> Opt
         return None;
     }
     undurable.filter(|_| logged)
+}
+
+/// While the disk fails, confirmations come without waiting for it and hold only this core's clients. Passes that on to the other
+/// cores whose clients are about to be answered.
+fn hold_remote_writers(host: &mut Host, Answered { last, served, .. }: &Answered) {
+    let caller = match last {
+        Some(LastReply::Complete(caller, _) | LastReply::Deferred(caller, _)) => caller.origin.map(|origin| origin.core),
+        Some(LastReply::Served(..)) | None => None,
+    };
+    let own = host.core.id;
+    let mut cores = served.iter().map(|(to, _)| *to).chain(caller).filter(|&to| to != own).peekable();
+    let Some(position) = cores.peek().and_then(|_| host.core.blocked_position()) else { return };
+    for to in cores.collect::<BTreeSet<_>>() {
+        host.mesh.request(to, MeshRequest::HoldWriters(position.clone()));
+    }
 }
 
 fn answer_all(host: &mut Host, Answered { mut replies, last, served }: Answered) {
