@@ -40,12 +40,12 @@ pub struct Host {
     pub queue: WorkQueue,
     pub log: LogWriter,
     pub evictor: Evictor,
+    pub compaction: Compaction,
     pub offloads: Offloads,
     /// Something has happened that may have left work for the next turn.
     pub is_turn_due: bool,
     cut: CutStream,
     reclaimer: Reclaimer,
-    compaction: Compaction,
     jobs: jobs::WaitingJobs,
     /// Granted work is running. It may release locks, and must not start further work from within.
     is_granting: bool,
@@ -170,16 +170,11 @@ impl Host {
     /// is done when it returns: transactions on all shards that follow each other closely would starve this work otherwise.
     pub fn work_on_shard(&mut self) -> bool {
         self.is_slice_due = self.core.shard.is_none();
-        self.compact();
+        self.compaction.advance(&mut self.core, || self.mesh.ring_all());
         let has_more = self.cut.advance(&mut self.core)
             | self.evictor.continue_eviction(&mut self.core, &mut self.mesh, self.queue.locks())
             | self.reclaimer.free_trash(&mut self.core);
         has_more | self.core.shard.as_mut().is_some_and(|shard| shard.tracking.free_some())
-    }
-
-    /// Does the compaction that is due. A long turn calls this between its slices, or writes could outrun it.
-    pub fn compact(&mut self) {
-        self.compaction.advance(&mut self.core, || self.mesh.ring_all());
     }
 
     /// Does the work that the shard has missed while it was away.

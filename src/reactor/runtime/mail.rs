@@ -70,8 +70,10 @@ impl<K: Kernel> Runtime<K> {
         }
         self.rouse_sleepers(true);
         self.ring.submit();
-        self.engine.host.compact();
-        self.engine.host.begin_slice();
+        // Writes would outrun a compaction that waited for the end of a long turn.
+        let host = &mut self.engine.host;
+        host.compaction.advance(&mut host.core, || host.mesh.ring_all());
+        host.begin_slice();
     }
 
     /// Writes the log and posts all messages. Wakes the cores that are worth it, so that they work while this one sends its output.
