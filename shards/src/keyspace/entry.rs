@@ -780,6 +780,16 @@ mod tests {
     use crate::types::tests::pile::Pile;
 
     #[test]
+    fn another_form_of_the_value_keeps_mark_and_expiry() {
+        for mark in [false, true] {
+            let mut owned = OwnedEntry::new(b"k", NewValue::Bytes(b"70000"), Some(1_700_000_000_123));
+            owned.entry().set_mark(mark);
+            owned.replace_value(NewValue::Integer(70_000));
+            assert_eq!((owned.entry().mark(), owned.expiry()), (mark, Some(1_700_000_000_123)));
+        }
+    }
+
+    #[test]
     fn an_entry_keeps_what_it_was_made_from() {
         for expiry in [None, Some(1_700_000_000_123)] {
             for key in [&b""[..], b"k", b"a longer key than eight bytes", &[7; 300]] {
