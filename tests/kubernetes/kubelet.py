@@ -212,7 +212,10 @@ class Pod:
             print(f"==== started at {self.ip}", file=log, flush=True)
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children")
-        self.pid = int(until("the container has a process", children.read_text))
+        # A container that refuses to start may end before its process has been seen. WNOWAIT leaves the status to supervise().
+        ended = os.WEXITED | os.WNOHANG | os.WNOWAIT
+        until("the container has started", lambda: children.read_text() or os.waitid(os.P_PID, self.process.pid, ended))
+        self.pid = int(children.read_text() or self.process.pid)
 
     def supervise(self):
         while self.process.wait() is not None and not self.is_leaving:
