@@ -63,9 +63,11 @@ def install():
     step("the set forms; the first volume may come from a redis-server")
     if has_proxy:
         each(limit_volume, pods)
-        proxy.start(release)
     if has_volumes:
         fill_with_redis(pods[0].directory / "data")
+    # Only now: redis-server has used the same port.
+    if has_proxy:
+        proxy.start(release)
     each(lambda pod: pod.create(), pods)
     assert settled()[0] is pods[0]
     assert clients.node(pods[2]).get("from") == (b"redis" if has_volumes else None)
