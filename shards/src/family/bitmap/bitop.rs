@@ -113,13 +113,13 @@ impl Operation {
 
 fn bitop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let operation = Operation::parse(a)?;
-    let (keys, mut buffer) = (a.from(3), vec![StringBuffer::default(); a.len() - 3]);
+    let (keys, mut buffers) = (a.from(3), vec![StringBuffer::default(); a.len() - 3]);
     // A key that is named many times must not take memory for each.
     let mut decompressed = std::collections::BTreeMap::new();
     for key in keys.iter() {
         match x.get(&x.key(key)) {
             Some(Value::Compressed(string)) => _ = decompressed.entry(key).or_insert_with(|| string.to_vec()),
-            Some(value) => _ = string_bytes(value, &mut buffer[0])?,
+            Some(value) => _ = string_bytes(value, &mut buffers[0])?,
             None => {}
         }
     }
@@ -128,7 +128,7 @@ fn bitop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         Some(value) => string_bytes(value, buffer),
         None => Ok(&[][..]),
     };
-    let sources = keys.iter().zip(&mut buffer).map(read).collect::<Result<Vec<_>, Error>>()?;
+    let sources = keys.iter().zip(&mut buffers).map(read).collect::<Result<Vec<_>, Error>>()?;
     let result = combine_all(operation, sources);
     store(x, a, result, operation, r);
     Ok(())

@@ -3,7 +3,7 @@
 //!
 //! A digest is the XXH3 hash of the string in 16 hexadecimal digits. It lets a client compare a long string without sending it.
 
-use super::{StringBuffer, string_bytes};
+use super::{StringBuffer, is_string, string_bytes};
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Spec,
 };
@@ -144,7 +144,7 @@ fn delex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         2 => true,
         4 => match x.get(&key) {
             None => false,
-            Some(Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_)) => {
+            Some(value) if is_string(value) => {
                 let condition = Condition::parse(a, 2, None);
                 let condition = condition.ok_or(Error::Text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?;
                 condition.is_met_by(x.looked_up(&key))?
