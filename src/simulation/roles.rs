@@ -433,6 +433,12 @@ impl Simulation {
             more = more.saturating_sub(1);
             self.note_place(history, &mut places);
         }
+        // The Sentinel's transaction ends with CLIENT KILL, which must not hit the clients that come after the promotion.
+        for socket in watch.map_or(Vec::new(), |watch| watch.quit(heir, &self.worlds())) {
+            self.replica(heir).world.borrow_mut().disk.fault = None;
+            let is_closed = |simulation: &mut Self| simulation.replica(heir).world.borrow().sockets[socket].is_closed;
+            self.wait_for(is_closed, |_| "the Sentinel's transaction does not end".to_owned())?;
+        }
         // `second_offset` is counted as in PSYNC: one past the last byte of the old history.
         let facts = self.replica(heir).life().node.replication.facts();
         let reached = places.iter().rfind(|(offset, _)| *offset < facts.second_offset);

@@ -364,6 +364,13 @@ fn a_caller_on_another_core_waits_for_a_full_disk() {
     assert_eq!(run(&Plan::new(485_381_927_883_730)).failure, None);
 }
 
+/// Regression: clients connected to a promoted replica between the REPLICAOF and the CLIENT KILL of its Sentinel.
+#[test]
+fn clients_move_after_the_sentinel_s_transaction() {
+    keep_panics();
+    assert_eq!(run(&Plan::new(670_261_244_202_576)).failure, None);
+}
+
 /// Regression: a write got OOM while a busy script held the only shard with keys.
 #[test]
 fn a_busy_script_causes_no_oom() {

@@ -132,6 +132,14 @@ impl Watch {
         }
     }
 
+    /// Sends QUIT behind the Sentinel's commands to a node. Returns the sockets: the node closes each when it has run them.
+    pub fn quit(&self, port: u16, worlds: &Worlds) -> Vec<usize> {
+        let to_node = self.connections.values().filter(|connection| connection.to == port);
+        let sockets: Vec<usize> = to_node.filter_map(|connection| connection.socket).collect();
+        sockets.iter().for_each(|&socket| network::world(worlds, port).client_sends(socket, b"QUIT\r\n"));
+        sockets
+    }
+
     /// Stops the Sentinel and closes its connections.
     pub fn end(mut self, worlds: &Worlds) {
         self.connections.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.close(id, worlds));
