@@ -16,6 +16,7 @@ use crate::random::Random;
 use crate::settings::{EvictionPolicy, NotifyFlags, Removal, Settings};
 use crate::value::fitting::Schemas;
 use crate::value::{Fields, Object};
+use std::any::Any;
 
 /// One core's part of the keyspace. `Send`, because a core lends its shard to another core for commands on the whole keyspace.
 pub struct Shard {
@@ -201,8 +202,21 @@ impl Shard {
     }
 
     /// Sends all further changes to `follower`, instead of an earlier one; see [`feed`](crate::keyspace::feed). `None` ends the feed.
-    pub fn set_follower(&mut self, follower: Option<Follower>) {
+    pub fn set_follower(&mut self, follower: Option<Box<dyn Follower>>) {
         self.feed = follower.map(|follower| Box::new(Feed::new(follower)));
+    }
+
+    /// The follower; `None` if there is none of this type.
+    pub fn follower<T: Follower>(&self) -> Option<&T> {
+        (&*self.feed.as_ref()?.follower as &dyn Any).downcast_ref()
+    }
+
+    /// Lets the follower read the shard; `None` if there is none of this type.
+    pub fn with_follower<T: Follower, R>(&mut self, work: impl FnOnce(&mut T, &Shard) -> R) -> Option<R> {
+        let mut feed = self.feed.take()?;
+        let result = (&mut *feed.follower as &mut dyn Any).downcast_mut().map(|follower| work(follower, self));
+        self.feed = Some(feed);
+        result
     }
 
     /// Reports a changed key to the feed alone. [`Shard::record`] includes this.

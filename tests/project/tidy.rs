@@ -38,6 +38,9 @@ const UPWARD: &[&str] = &[
     "peers -> system",
 ];
 
+const PRODUCT: &[&str] = &["src", "heap/src", "json/src", "vectors/src", "shards/src", "search/src", "lua/src", "ops/src"];
+const ALL_CODE: &[&str] = &["src", "heap/src", "json", "vectors", "shards/src", "search", "lua", "ops", "tests", "benches"];
+
 /// Longest file, without its tests.
 const LINES_MAX: usize = 800;
 /// Files that may be longer, each with its reason.
@@ -279,7 +282,7 @@ fn files_of_different_rooms_import_one_way() {
 #[test]
 fn the_shard_has_no_outside() {
     let mut wrong = Vec::new();
-    for source in sources(&["shards/src"]).iter().filter(|source| !source.is_test()) {
+    for source in sources(&["json/src", "vectors/src", "shards/src", "search/src"]).iter().filter(|source| !source.is_test()) {
         for (number, line) in source.code() {
             wrong.extend(
                 NOT_IN_THE_SHARD
@@ -295,7 +298,7 @@ fn the_shard_has_no_outside() {
 #[test]
 fn files_are_short() {
     let (mut wrong, long) = (Vec::new(), Exceptions::new(LONG_FILES));
-    for source in sources(&["src", "heap/src", "shards/src", "lua", "ops", "tests", "benches"]) {
+    for source in sources(ALL_CODE) {
         let lines = source.body().lines().count();
         if lines > LINES_MAX && !long.excuse(&source.path) {
             wrong.push(format!("{}: {lines} lines before its tests; split it along a seam", source.path));
@@ -307,7 +310,7 @@ fn files_are_short() {
 #[test]
 fn functions_fit_a_screen() {
     let mut wrong = Vec::new();
-    for source in sources(&["src", "heap/src", "shards/src", "lua/src", "ops/src"]).iter().filter(|source| !source.is_test()) {
+    for source in sources(PRODUCT).iter().filter(|source| !source.is_test()) {
         let lines: Vec<&str> = source.body().lines().collect();
         for (index, line) in lines.iter().enumerate() {
             let code = line.trim_start();
@@ -331,7 +334,7 @@ fn functions_fit_a_screen() {
 
 #[test]
 fn files_say_what_they_are() {
-    let wrong = sources(&["src", "heap/src", "shards/src", "lua", "ops", "tests", "benches"])
+    let wrong = sources(ALL_CODE)
         .iter()
         .filter(|source| !source.is_test() && !source.text.starts_with("//! "))
         .map(|source| source.path.clone())
@@ -340,11 +343,7 @@ fn files_say_what_they_are() {
     let nameless = |path: &str| path.split(['/', '.']).any(|part| NAMES_OF_NOTHING.contains(&part));
     none(
         "names that say nothing",
-        sources(&["src", "heap/src", "shards/src", "lua", "ops", "tests", "benches"])
-            .into_iter()
-            .map(|source| source.path)
-            .filter(|path| nameless(path))
-            .collect(),
+        sources(ALL_CODE).into_iter().map(|source| source.path).filter(|path| nameless(path)).collect(),
     );
 }
 
@@ -352,7 +351,7 @@ fn files_say_what_they_are() {
 fn unsafe_stands_only_where_listed() {
     let word = concat!("un", "safe");
     let (mut wrong, listed) = (Vec::new(), Exceptions::new(UNSAFE_FILES));
-    for source in sources(&["src", "heap/src", "shards/src", "lua", "ops", "tests", "benches"]) {
+    for source in sources(ALL_CODE) {
         let uses = source.code().any(|(_, line)| {
             line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').any(|name| name == word) && !line.contains("#![")
         });
@@ -379,7 +378,7 @@ fn nothing_is_left_behind() {
         [["to", "do!("], ["unimple", "mented!("], ["db", "g!("], ["FIX", "ME"], ["XX", "X "], ["TO", "DO"], ["#[ign", "ore"]]
             .map(|parts| parts.concat());
     let mut wrong = Vec::new();
-    for source in sources(&["src", "heap/src", "shards/src", "lua", "ops", "tests", "benches"]) {
+    for source in sources(ALL_CODE) {
         for (index, line) in source.text.lines().enumerate() {
             wrong.extend(
                 marks
@@ -396,7 +395,7 @@ fn nothing_is_left_behind() {
 fn nothing_unwraps_outside_tests() {
     let call = concat!(".un", "wrap()");
     let mut wrong = Vec::new();
-    for source in sources(&["src", "heap/src", "shards/src", "lua/src", "ops/src"]).iter().filter(|source| !source.is_test()) {
+    for source in sources(PRODUCT).iter().filter(|source| !source.is_test()) {
         for (index, line) in source.body().lines().enumerate() {
             let code = line.split("//").next().unwrap_or("");
             if code.contains(call) {

@@ -427,6 +427,7 @@ bits!(AclCategory {
     CONNECTION = 18, "connection";
     TRANSACTION = 19, "transaction";
     SCRIPTING = 20, "scripting";
+    SEARCH = 21, "search";
 });
 
 impl AclCategory {
@@ -464,6 +465,7 @@ pub enum Group {
     Geo,
     Stream,
     Bitmap,
+    Search,
     /// The commands of one of the [`TYPES`](crate::types::TYPES).
     Extension(&'static Identity),
 }
@@ -489,6 +491,7 @@ impl Group {
             Group::Geo => "geo",
             Group::Stream => "stream",
             Group::Bitmap => "bitmap",
+            Group::Search => "search",
             Group::Extension(identity) => identity.group,
         }
     }

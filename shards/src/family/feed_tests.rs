@@ -19,7 +19,7 @@ type Keys = BTreeMap<(usize, String), String>;
 fn follow(s: &mut Session) -> Arc<Mutex<Keys>> {
     let shared = Arc::new(Mutex::new(Keys::new()));
     let (own, name) = (shared.clone(), |key: &[u8]| String::from_utf8_lossy(key).into_owned());
-    s.shard.set_follower(Some(Box::new(move |event| {
+    s.shard.set_follower(Some(Box::new(move |event: FeedEvent<'_>| {
         let mut keys = own.lock().unwrap();
         match event {
             FeedEvent::Written { db, key, value, expiry } => _ = keys.insert((db, name(key)), shown(value, expiry)),
@@ -157,7 +157,7 @@ fn a_follower_has_the_keys_of_the_shard() {
 fn a_command_s_keys_are_reported_as_it_leaves_them() {
     let (mut s, (events, received)) = (Session::new(), std::sync::mpsc::channel());
     s.run("RPUSH l a");
-    s.shard.set_follower(Some(Box::new(move |event| {
+    s.shard.set_follower(Some(Box::new(move |event: FeedEvent<'_>| {
         let told = match event {
             FeedEvent::Written { key, value, .. } => format!("{} is a {}", key.escape_ascii(), value.type_name()),
             FeedEvent::Removed { key, .. } => format!("{} is gone", key.escape_ascii()),

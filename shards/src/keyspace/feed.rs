@@ -16,6 +16,7 @@
 use super::KeyName;
 use super::db::Db;
 use super::entry::Value;
+use std::any::Any;
 
 /// A change of a shard's keys.
 #[derive(Clone, Copy)]
@@ -31,18 +32,27 @@ pub enum FeedEvent<'a> {
 }
 
 /// Receives the events, on the thread that holds the shard at the time.
-pub type Follower = Box<dyn FnMut(FeedEvent<'_>) + Send>;
+pub trait Follower: Any + Send {
+    fn follow(&mut self, event: FeedEvent<'_>);
+}
+
+#[cfg(test)]
+impl<F: FnMut(FeedEvent<'_>) + Send + 'static> Follower for F {
+    fn follow(&mut self, event: FeedEvent<'_>) {
+        self(event);
+    }
+}
 
 /// The feed of a shard that has a follower.
 pub(crate) struct Feed {
-    follower: Follower,
+    pub(crate) follower: Box<dyn Follower>,
     is_in_command: bool,
     /// The keys that the running command has changed, with their databases.
     pending: Vec<(usize, KeyName)>,
 }
 
 impl Feed {
-    pub(crate) fn new(follower: Follower) -> Feed {
+    pub(crate) fn new(follower: Box<dyn Follower>) -> Feed {
         Feed { follower, is_in_command: false, pending: Vec::new() }
     }
 
@@ -70,7 +80,7 @@ impl Feed {
     /// Reports a change of whole databases. To be called before `dbs` change, so that pending keys are found where they were.
     pub(crate) fn before_databases_change(&mut self, dbs: &[Db], event: FeedEvent<'_>) {
         self.publish_pending(dbs);
-        (self.follower)(event);
+        self.follower.follow(event);
     }
 
     fn publish_pending(&mut self, dbs: &[Db]) {
@@ -80,7 +90,7 @@ impl Feed {
     }
 
     fn publish_key(&mut self, number: usize, db: &Db, key: &[u8]) {
-        (self.follower)(match db.find(&db.hasher().key(key)) {
+        self.follower.follow(match db.find(&db.hasher().key(key)) {
             Some(entry) => FeedEvent::Written { db: number, key, value: entry.value(), expiry: entry.expiry() },
             None => FeedEvent::Removed { db: number, key },
         });

@@ -1,0 +1,1 @@
+//! JSON documents in a packed form, and JSONPath.

@@ -1,0 +1,110 @@
+//! The interface between the FT.* commands and the node.
+//!
+//! A handler runs on the client's core and touches no shard. It returns a [`Step`]. Work on the indexes is a [`Round`]: a task for
+//! each shard, which the node runs in slices, and a continuation that gets the finished tasks. One shard is no special case.
+
+use crate::catalog::{Catalog, IndexId};
+use crate::cursors::Cursors;
+use crate::indexes::Indexes;
+use crate::settings::Settings;
+use kvshard::command::{ArgsBuf, Command};
+use kvshard::{Args, Error, Reply, Shard};
+use std::any::Any;
+
+pub type Handler = fn(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Result<Step, Error>;
+pub type SearchCommand = Command<Handler>;
+
+/// What a handler or a continuation knows of the node and the client.
+pub struct Context<'a> {
+    pub catalog: &'a Catalog,
+    pub settings: &'a Settings,
+    /// Shared by all cores, as any connection may read a cursor.
+    pub cursors: &'a Cursors,
+    pub shards: usize,
+    /// The client's database.
+    pub db: usize,
+    /// Milliseconds since 1970.
+    pub now: i64,
+    /// Whether the client's user may read every key with this prefix.
+    pub may_read: &'a dyn Fn(&[u8]) -> bool,
+    /// How long the whole command may take; 0: no limit. Starts as the setting, and a handler replaces it for the option TIMEOUT.
+    /// The node checks it between slices, and fails the command.
+    pub timeout_ms: u64,
+}
+
+/// What the node does after a handler or a continuation has returned.
+pub enum Step {
+    /// The reply is complete.
+    Done,
+    /// The reply is complete, and the catalog changes. Only the handler of a command with the flag WRITE returns this.
+    Change(Box<CatalogChange>),
+    /// Nothing is written yet.
+    Round(Round),
+}
+
+pub struct CatalogChange {
+    pub catalog: Catalog,
+    /// The command for the log and for replicas.
+    pub effect: ArgsBuf,
+    /// A dropped index whose documents the node deletes.
+    pub deletes: Option<IndexId>,
+}
+
+pub type Continuation = Box<dyn FnOnce(Vec<Box<dyn Task>>, &mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error>>;
+
+pub struct Round {
+    /// One for each shard, in their order; or none.
+    pub tasks: Vec<Box<dyn Task>>,
+    /// Runs on the client's core once all tasks are done. Not called if one fails, the time is up or the client has gone.
+    pub then: Continuation,
+}
+
+impl Step {
+    /// Runs a task on each shard, and then gives the tasks to `then`.
+    pub fn scatter<T: Task>(
+        tasks: impl IntoIterator<Item = T>,
+        then: impl FnOnce(Vec<T>, &mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error> + 'static,
+    ) -> Step {
+        let own = |task: Box<dyn Task>| *(task as Box<dyn Any>).downcast::<T>().expect("a round returns its own tasks");
+        Step::Round(Round {
+            tasks: tasks.into_iter().map(|task| Box::new(task) as Box<dyn Task>).collect(),
+            then: Box::new(move |tasks, context, reply| then(tasks.into_iter().map(own).collect(), context, reply)),
+        })
+    }
+
+    /// Lets the core serve other clients before `then` runs: for a long merge.
+    pub fn pause(then: impl FnOnce(&mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error> + 'static) -> Step {
+        Step::Round(Round { tasks: Vec::new(), then: Box::new(move |_, context, reply| then(context, reply)) })
+    }
+}
+
+/// One shard's part of a round. It owns its state and its results, and may be dropped between any two slices.
+pub trait Task: Any + Send {
+    /// Runs one slice, and returns whether the task is done. Between slices keys and indexes may change or go.
+    fn run(&mut self, slice: &mut Slice<'_>) -> Result<bool, Error>;
+}
+
+/// A shard for one slice of work. None of its keys is away in a transaction.
+pub struct Slice<'a> {
+    pub indexes: &'a mut Indexes,
+    pub shard: &'a Shard,
+    /// Milliseconds since 1970.
+    pub now: i64,
+    pub budget: Budget,
+}
+
+/// The work that is left in a slice, in estimated nanoseconds. No clock is read, so that a simulation repeats itself.
+#[derive(Clone, Copy, Debug)]
+pub struct Budget(pub usize);
+
+impl Budget {
+    pub const SLICE: Budget = Budget(250_000);
+
+    pub fn spend(&mut self, nanos: usize) {
+        self.0 = self.0.saturating_sub(nanos);
+    }
+
+    pub fn is_spent(self) -> bool {
+        self.0 == 0
+    }
+}
