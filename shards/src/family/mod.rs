@@ -7,7 +7,7 @@ mod bitmap;
 pub mod blocking;
 mod elements;
 pub mod generic;
-mod geo;
+pub mod geo;
 mod hash;
 mod hyperloglog;
 mod list;

@@ -601,7 +601,7 @@ impl Db {
     }
 
     /// Visits at least `want` entries from `cursor` on; see [`Table::scan`].
-    pub(crate) fn scan<'a>(&'a self, cursor: Cursor, want: usize, visit: &mut impl FnMut(Entry<'a>)) -> Option<Cursor> {
+    pub fn scan<'a>(&'a self, cursor: Cursor, want: usize, visit: &mut impl FnMut(Entry<'a>)) -> Option<Cursor> {
         self.table.scan(cursor, want, visit)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! [`geohash`] is the arithmetic, [`query`] the search for members in an area, [`search`] the commands that ask for one.
 
-mod geohash;
+pub mod geohash;
 mod polygon;
 mod query;
 mod search;
