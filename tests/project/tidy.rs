@@ -113,6 +113,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/system/limits.rs",
     "src/system/process.rs",
     "src/system/scheduling.rs",
+    "vectors/src/prefetch.rs",
 ];
 
 /// What the shard crate may not touch: it has no I/O, clock, thread or randomness of its own.

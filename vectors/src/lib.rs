@@ -1,1 +1,21 @@
 //! Distances and nearest-neighbour indexes.
+//!
+//! An [`Index`] maps document ids to vectors, and a [`Search`] finds the nearest in slices. The [`graph`] knows only distances, and
+//! works with any store of vectors. Work is counted in estimated nanoseconds: nothing reads a clock or draws random numbers.
+//! `docs/design/vectors.md` explains the design.
+
+mod codes;
+mod distance;
+mod format;
+pub mod graph;
+mod index;
+mod multimap;
+mod pages;
+mod prefetch;
+mod search;
+mod store;
+
+pub use format::{DIM_MAX, Element, Format, Metric};
+pub use index::Index;
+pub use search::{Goal, Hit, Scope, Search};
+pub use store::Query;

@@ -1,0 +1,81 @@
+//! An array of rows of one width that grows a page at a time, so that no insertion copies more than a page.
+//!
+//! The first page grows by doubling, so a small array is small.
+
+const PAGE_BYTES_MAX: usize = 256 * 1024;
+
+#[derive(Debug)]
+pub(crate) struct Pages<T> {
+    pages: Vec<Vec<T>>,
+    /// The items in a row.
+    width: usize,
+    /// A page has `1 << shift` rows.
+    shift: u32,
+    rows: usize,
+}
+
+impl<T: Copy + Default> Pages<T> {
+    pub(crate) fn new(width: usize) -> Self {
+        let rows = PAGE_BYTES_MAX / (width * size_of::<T>()).clamp(1, PAGE_BYTES_MAX);
+        Pages { pages: Vec::new(), width, shift: rows.ilog2(), rows: 0 }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.rows
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.pages.first().map_or(0, |page| page.capacity() * size_of::<T>() * self.pages.len())
+    }
+
+    #[inline(always)]
+    pub(crate) fn row(&self, row: u32) -> &[T] {
+        let (page, start) = self.locate(row);
+        &self.pages[page][start..start + self.width]
+    }
+
+    /// Adds rows of default values if the row does not exist yet.
+    pub(crate) fn row_mut(&mut self, row: u32) -> &mut [T] {
+        while self.rows <= row as usize {
+            self.grow(row as usize + 1);
+        }
+        let (page, start) = self.locate(row);
+        &mut self.pages[page][start..start + self.width]
+    }
+
+    /// The first item of a row; the default value if there is no such row.
+    #[inline(always)]
+    pub(crate) fn get(&self, row: u32) -> T {
+        let (page, start) = self.locate(row);
+        self.pages.get(page).and_then(|page| page.get(start)).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn get_mut(&mut self, row: u32) -> &mut T {
+        &mut self.row_mut(row)[0]
+    }
+
+    /// Frees the last page. Returns whether there was none.
+    pub(crate) fn free_some(&mut self) -> bool {
+        let last = self.pages.pop();
+        self.rows = self.pages.len() << self.shift;
+        last.is_none()
+    }
+
+    #[inline(always)]
+    fn locate(&self, row: u32) -> (usize, usize) {
+        ((row >> self.shift) as usize, (row & ((1 << self.shift) - 1)) as usize * self.width)
+    }
+
+    /// Grows to `rows`, or to the end of a page if that comes first.
+    fn grow(&mut self, rows: usize) {
+        let number = self.rows >> self.shift;
+        if number == self.pages.len() {
+            self.pages.push(Vec::new());
+        }
+        self.rows = rows.min((number + 1) << self.shift);
+        let capacity = self.rows.next_power_of_two().min(1 << self.shift) * self.width;
+        let page = &mut self.pages[number];
+        page.reserve_exact(capacity - page.len());
+        page.resize((self.rows - (number << self.shift)) * self.width, T::default());
+    }
+}
