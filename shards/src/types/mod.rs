@@ -18,6 +18,7 @@ mod data_type;
 mod description;
 mod identity;
 mod lookup;
+mod suggestions;
 
 pub use data_type::{DataType, Digest, Position};
 pub use description::{Decode, Decoding, Description, Examples};
@@ -28,6 +29,7 @@ pub(crate) use lookup::{of_module_id, of_value_type};
 /// All extension types.
 pub static TYPES: &[&Description] = &[
     &array::ARRAY,
+    &suggestions::SUGGESTIONS,
     #[cfg(test)]
     &tests::pile::PILE,
 ];
