@@ -1,1 +1,39 @@
-//! JSON documents in a packed form, and JSONPath.
+//! JSON documents in a packed form, and JSONPath as Redis has it. The crate knows no keys, clients or commands.
+//!
+//! | to | use | in |
+//! |---|---|---|
+//! | make a document | [`Document::parse`], [`Document::from_cbor`] | `parse`, `cbor`, `build` |
+//! | read it | [`Node`], [`View`], [`Writer`] | `node`, `write`, `slices` |
+//! | find nodes | [`Path`] | `path/` |
+//! | change it | [`Document::edit`] | `edit`, `paged` |
+//!
+//! `document`, `packed`, `names` and `number` describe the form in memory. `docs/design/json.md` gives the reasons.
+
+mod build;
+mod cbor;
+mod document;
+mod edit;
+mod error;
+mod escape;
+mod limits;
+mod memory;
+mod names;
+mod node;
+mod number;
+mod packed;
+mod paged;
+mod parse;
+mod path;
+mod slices;
+mod sums;
+mod write;
+
+pub use document::Document;
+pub use edit::{Edit, Location};
+pub use error::Error;
+pub use limits::{Budget, Limits};
+pub use node::{Array, Node, Object, View};
+pub use number::{Number, Precision};
+pub use path::{Matches, Nodes, Path, Target};
+pub use slices::Step;
+pub use write::{Layout, Writer, write_list};
