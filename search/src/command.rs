@@ -11,6 +11,8 @@ use kvshard::command::{ArgsBuf, Command};
 use kvshard::{Args, Error, Reply, Shard};
 use std::any::Any;
 
+pub use crate::budget::Budget;
+
 pub type Handler = fn(&mut Context<'_>, Args<'_>, &mut Reply<'_>) -> Result<Step, Error>;
 pub type SearchCommand = Command<Handler>;
 
@@ -27,6 +29,8 @@ pub struct Context<'a> {
     pub now: i64,
     /// Whether the client's user may read every key with this prefix.
     pub may_read: &'a dyn Fn(&[u8]) -> bool,
+    /// Fails if other nodes of a cluster may have keys with this prefix.
+    pub covers: &'a dyn Fn(&[u8]) -> Result<(), Error>,
     /// How long the whole command may take; 0: no limit. Starts as the setting, and a handler replaces it for the option TIMEOUT.
     /// The node checks it between slices, and fails the command.
     pub timeout_ms: u64,
@@ -91,20 +95,4 @@ pub struct Slice<'a> {
     /// Milliseconds since 1970.
     pub now: i64,
     pub budget: Budget,
-}
-
-/// The work that is left in a slice, in estimated nanoseconds. No clock is read, so that a simulation repeats itself.
-#[derive(Clone, Copy, Debug)]
-pub struct Budget(pub usize);
-
-impl Budget {
-    pub const SLICE: Budget = Budget(250_000);
-
-    pub fn spend(&mut self, nanos: usize) {
-        self.0 = self.0.saturating_sub(nanos);
-    }
-
-    pub fn is_spent(self) -> bool {
-        self.0 == 0
-    }
 }

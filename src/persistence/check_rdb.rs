@@ -114,7 +114,7 @@ impl<W: Write> Check<'_, W> {
                     self.db = db;
                     Told::Line(format!("Selecting DB ID {db}").into_bytes())
                 }
-                Event::ModuleAux { module } => {
+                Event::ModuleAux { module, .. } => {
                     self.unsupported += 1;
                     Told::Line(format!("MODULE AUX for: {module}").into_bytes())
                 }

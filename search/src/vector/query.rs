@@ -1,7 +1,7 @@
 //! KNN and VECTOR_RANGE with their attributes, and one shard's part of them.
 
 use super::options::VectorOptions;
-use crate::command::Budget;
+use crate::budget::Budget;
 use kvshard::Error;
 use kvshard::number::{parse_f64, parse_u64};
 use kvvector::{Goal, Hit, Index, Query, Scope, Search};

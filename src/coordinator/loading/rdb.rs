@@ -99,7 +99,7 @@ impl Session<'_> {
                     Event::SelectDb(_) | Event::ResizeDb { .. } => {}
                     Event::Aux { name, value } => self.take_aux(&name, &value),
                     Event::Function(code) => self.take_library(&code)?,
-                    Event::ModuleAux { module } => {
+                    Event::ModuleAux { module, .. } => {
                         let text = "The RDB file contains AUX module data I can't load: no matching module";
                         return Err(LoadError::Fatal(format!(
                             "{text} '{module}'. kvcore has no modules: save the data on a server without this one"

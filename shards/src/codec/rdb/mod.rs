@@ -16,6 +16,7 @@ mod decode;
 mod encode;
 pub mod file;
 mod functions;
+pub mod module;
 mod sliced;
 mod stream;
 mod write;

@@ -18,7 +18,7 @@ mod skip;
 mod writer;
 
 pub use reader::{End, Event, FileReader, Record, Records};
-pub use writer::{Access, FileWriter, Preamble, Replication, begin_record, encode_record, select_db};
+pub use writer::{Access, FileWriter, Preamble, Replication, begin_record, encode_module_aux, encode_record, select_db};
 
 use super::CodecError;
 

@@ -4,8 +4,9 @@
 //! Only a token that continues in the next chunk is copied, once, into a buffer that grows with the data received, not by the
 //! length that the file claims. The [`Skipper`] remembers its position in such a token.
 
+use super::super::module::ModuleAux;
 use super::super::stream::{StreamNodes, decode_stream};
-use super::super::{CodecError, Decoded, Dialect, Reader, VALKEY_VERSION, ValueLimits, decode_value, module_name, unsupported};
+use super::super::{CodecError, Decoded, Dialect, Reader, VALKEY_VERSION, ValueLimits, decode_value, unsupported};
 use super::skip::{Skipper, Step, form, short_record};
 use super::writer::{Access, attributes};
 use super::{CHECKSUM_BYTES, CHECKSUM_SINCE, Cause, Checksum, FileError, HEADER_BYTES, MAGIC, Reading, VALKEY_MAGIC, opcode};
@@ -22,9 +23,6 @@ const CHECKSUM_STRIDE: usize = 48 << 10;
 const GATHER_MIN: usize = 4096;
 /// A buffer larger than this is freed after its token.
 const GATHERED_KEPT_MAX: usize = 1 << 20;
-
-/// The opcode in front of the number that says when a module's data is loaded.
-const MODULE_WHEN: u64 = 2;
 
 /// An error inside the reader. Boxed, so that results without an error are small.
 type Fault = Box<FileError>;
@@ -44,9 +42,10 @@ pub enum Event<'a> {
     Key(Record<'a>),
     /// The code of a function library.
     Function(Cow<'a, [u8]>),
-    /// Data of a module, skipped.
+    /// Data of a module.
     ModuleAux {
         module: String,
+        aux: ModuleAux<'a>,
     },
     End(End),
 }
@@ -297,11 +296,8 @@ impl Cutter {
             opcode::RESIZE_DB => Event::ResizeDb { keys: reader.length()?, expiring: reader.length()? },
             opcode::FUNCTION => Event::Function(reader.string()?.into_bytes()),
             opcode::MODULE_AUX => {
-                let module = module_name(reader.length()?);
-                if reader.length()? != MODULE_WHEN {
-                    return Err(CodecError::Damaged("bad when_opcode"));
-                }
-                Event::ModuleAux { module }
+                let aux = ModuleAux::read(reader)?;
+                Event::ModuleAux { module: aux.name(), aux }
             }
             opcode::END => return Ok(None),
             value_type => {

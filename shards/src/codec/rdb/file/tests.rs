@@ -175,7 +175,7 @@ fn every_token_is_told() {
     let what = lines.iter().filter(|line| line.contains("kvcore cannot hold")).count();
     assert_eq!(what, 1);
     assert!(lines.iter().any(|line| line.starts_with("Function(\"#!lua") || line.starts_with("Function([35,")));
-    assert!(lines.contains(&"ModuleAux { module: \"ECAwQFBgc\" }"));
+    assert!(lines.iter().any(|line| line.starts_with("ModuleAux { module: \"ECAwQFBgc\", aux")));
     assert!(lines.iter().any(|line| line.starts_with("st None None at ")), "{lines:?}");
     assert!(lines.iter().any(|line| line.contains("kvcore cannot hold a value of the module type 'ECAwQFBgc': key 'mo'")));
 }

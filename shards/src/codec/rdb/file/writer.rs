@@ -1,6 +1,9 @@
 //! Writing an RDB file into a buffer, which the caller may empty at any time.
 
-use super::super::{Compression, Dialect, Encoding, encode_value, value_type, write_length, write_library, write_string};
+use super::super::module::ModuleAux;
+use super::super::{
+    Compression, Dialect, Encoding, encode_value, module_field, value_type, write_length, write_library, write_string,
+};
 use super::{Checksum, MAGIC, VALKEY_MAGIC, opcode};
 use crate::codec::crc64::crc64;
 use crate::keyspace::Value;
@@ -63,6 +66,16 @@ pub fn begin_record(
     attributes(expiry_ms, access, out);
     out.push(value_type);
     write_string(key, compression, out);
+}
+
+/// Appends a module's auxiliary data, for [`FileWriter::records`].
+pub fn encode_module_aux(aux: &ModuleAux<'_>, out: &mut Vec<u8>) {
+    out.push(opcode::MODULE_AUX);
+    for number in [aux.id, module_field::UNSIGNED, aux.when] {
+        write_length(number, out);
+    }
+    out.extend_from_slice(&aux.fields);
+    write_length(module_field::END, out);
 }
 
 /// Appends the opcode that selects the database of the following records.

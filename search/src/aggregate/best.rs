@@ -1,0 +1,59 @@
+//! The items with the smallest keys: the rows of a sort, and the values of the reducers that make lists.
+
+use super::order::OrderKey;
+use std::collections::BTreeMap;
+
+pub(super) struct Best<T> {
+    /// Each with its size.
+    items: BTreeMap<OrderKey, (T, usize)>,
+    capacity: usize,
+    bytes: usize,
+}
+
+impl<T> Best<T> {
+    pub fn new(capacity: usize) -> Self {
+        Best { items: BTreeMap::new(), capacity, bytes: 0 }
+    }
+
+    pub fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// About the memory of the items. The first takes a node with room for eleven.
+    pub fn bytes(&self) -> usize {
+        self.bytes + if self.items.is_empty() { 0 } else { 10 * size_of::<(OrderKey, T, usize)>() }
+    }
+
+    /// Whether an item with this key would stay.
+    pub fn admits(&self, key: &OrderKey) -> bool {
+        self.items.len() < self.capacity || self.last_key().is_some_and(|last| key < last)
+    }
+
+    /// Replaces an item with the same key.
+    pub fn insert(&mut self, key: OrderKey, item: T, item_bytes: usize) {
+        let bytes = size_of::<OrderKey>() + key.len() + item_bytes;
+        let mut gone = self.items.insert(key, (item, bytes));
+        if self.items.len() > self.capacity {
+            gone = self.items.pop_last().map(|(_, gone)| gone);
+        }
+        self.bytes = self.bytes + bytes - gone.map_or(0, |(_, bytes)| bytes);
+    }
+
+    pub fn first_key(&self) -> Option<&OrderKey> {
+        self.items.first_key_value().map(|(key, _)| key)
+    }
+
+    pub fn last_key(&self) -> Option<&OrderKey> {
+        self.items.last_key_value().map(|(key, _)| key)
+    }
+
+    pub fn pop_first(&mut self) -> Option<(OrderKey, T)> {
+        let (key, (item, bytes)) = self.items.pop_first()?;
+        self.bytes -= bytes;
+        Some((key, item))
+    }
+
+    pub fn into_items(self) -> impl Iterator<Item = T> {
+        self.items.into_values().map(|(item, _)| item)
+    }
+}

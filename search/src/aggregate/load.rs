@@ -1,0 +1,115 @@
+//! Fills the columns of a row from a match: from the index where that has the value, and else from the document.
+
+use crate::document::{Document, LISTS_DIALECT};
+use crate::expression::{Text, Value, Work};
+use crate::matching::Hit;
+use crate::schema::{self, Definition, Field, FieldKind, Identifier};
+use kvjson::{Node, View};
+use kvshard::Error;
+use kvshard::number::parse_f64;
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+/// What a lookup of the key costs, in the unit of [`Work`].
+const LOOKUP_WORK: usize = 150;
+
+pub(super) struct Load {
+    pub column: usize,
+    pub source: Source,
+    /// A step reads or writes the column. Other columns are only loaded for the rows that a shard keeps.
+    pub is_used: bool,
+}
+
+pub(super) enum Source {
+    Key,
+    /// A NUMERIC field, by its position in the schema.
+    IndexedNumber(usize),
+    SortableText(usize),
+    Document {
+        identifier: Identifier,
+        is_number: bool,
+    },
+    AllFields {
+        except: BTreeSet<Text>,
+    },
+    MatchedTerms,
+}
+
+impl Source {
+    /// For `__key`, a field of the schema, a field of a hash, or a JSON path.
+    pub fn new(definition: &Definition, name: &[u8]) -> Source {
+        match definition.field(name) {
+            Some((at, field))
+                if field.kind == FieldKind::Numeric && !field.no_index && definition.source == schema::Source::Hash =>
+            {
+                Source::IndexedNumber(at)
+            }
+            Some((_, field)) => {
+                Source::Document { identifier: field.identifier.clone(), is_number: field.kind == FieldKind::Numeric }
+            }
+            None if name == b"__key" => Source::Key,
+            None if name.starts_with(b"$") => Source::Document { identifier: definition.identifier(name), is_number: false },
+            None => Source::Document { identifier: Identifier { text: name.into(), path: None }, is_number: false },
+        }
+    }
+
+    /// The value that a SORTABLE field has without a LOAD.
+    pub fn sortable(at: usize, field: &Field) -> Option<Source> {
+        match field.kind {
+            FieldKind::Numeric if field.sortable => Some(Source::IndexedNumber(at)),
+            FieldKind::Text(_) | FieldKind::Tag(_) if field.sortable => Some(Source::SortableText(at)),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn fill(loads: &[Load], hit: &Hit<'_>, dialect: u8, row: &mut [Value], work: &mut Work) -> Result<(), Error> {
+    let document = LazyCell::new(|| hit.document());
+    for load in loads {
+        let value = match &load.source {
+            Source::Key => Some(Value::text(hit.key())),
+            Source::IndexedNumber(field) => hit.number(*field).map(Value::Number),
+            Source::SortableText(field) => hit.sortable_text(*field).map(Value::text),
+            Source::MatchedTerms => Some(Value::List(hit.matched_terms().iter().map(|term| Value::text(term)).collect())),
+            Source::AllFields { except } => document.map(|document| all_fields(document, except, dialect)),
+            Source::Document { identifier, is_number } => {
+                work.add(LOOKUP_WORK)?;
+                document.and_then(|document| match document {
+                    Document::Json(root) => matches(root, identifier, dialect),
+                    Document::Hash(_) if *is_number => parse_f64(&document.first(identifier)?).map(Value::Number),
+                    Document::Hash(_) => Some(Value::text(&document.first(identifier)?)),
+                })
+            }
+        };
+        row[load.column] = value.unwrap_or_default();
+        work.add(row[load.column].bytes())?;
+    }
+    Ok(())
+}
+
+fn all_fields(document: Document<'_>, except: &BTreeSet<Text>, dialect: u8) -> Value {
+    let mut fields = Vec::new();
+    document.load_all(dialect, &mut |name, value| {
+        if !except.contains(name) {
+            fields.push((Text::from_slice(name), Value::text(value)));
+        }
+    });
+    Value::Map(fields)
+}
+
+fn matches(root: Node<'_>, identifier: &Identifier, dialect: u8) -> Option<Value> {
+    let nodes = identifier.path.as_ref()?.select(root).ok()?;
+    let node = nodes.first()?;
+    let first = match node.view() {
+        View::Null => Value::Null,
+        View::Bool(value) => Value::boolean(value),
+        View::Str(text) => Value::text(text),
+        view => view.as_f64().map_or_else(|| Value::Text(node.to_text().into()), Value::Number),
+    };
+    if dialect < LISTS_DIALECT {
+        return Some(first);
+    }
+    let mut all = Vec::new();
+    kvjson::write_list(&nodes, &mut all);
+    Some(Value::Matches(Box::new((first, all.into()))))
+}

@@ -1,0 +1,3 @@
+//! Aggregation.
+
+pub mod table;

@@ -1,0 +1,105 @@
+//! The commands that create a catalog, for a log without an RDB preamble.
+
+use super::Catalog;
+use crate::schema::{Definition, Field, FieldKind};
+use kvshard::command::ArgsBuf;
+
+/// How many words of a dictionary one command adds.
+const WORDS_PER_COMMAND: usize = 64;
+
+/// In the order of FT.CREATE. A field with such a name starts a new command, or it would be an option of the field before it.
+const FIELD_OPTIONS: [&str; 11] = [
+    "NOSTEM",
+    "WEIGHT",
+    "PHONETIC",
+    "SEPARATOR",
+    "CASESENSITIVE",
+    "WITHSUFFIXTRIE",
+    "INDEXEMPTY",
+    "INDEXMISSING",
+    "SORTABLE",
+    "UNF",
+    "NOINDEX",
+];
+
+impl Catalog {
+    pub fn rewrite(&self) -> Vec<ArgsBuf> {
+        let mut commands = Vec::new();
+        for definition in self.indexes() {
+            let mut command = create_command(definition);
+            for (at, field) in definition.fields.iter().enumerate() {
+                if at > 0 && FIELD_OPTIONS.iter().any(|option| field.identifier.text.eq_ignore_ascii_case(option.as_bytes())) {
+                    commands.push(command);
+                    command = ArgsBuf::from_slices(&[b"FT._ALTERIFNX", &definition.name, b"SCHEMA", b"ADD"]);
+                }
+                push_field(&mut command, field);
+            }
+            commands.push(command);
+            for (term, groups) in definition.synonyms.iter() {
+                commands
+                    .extend(groups.iter().map(|group| ArgsBuf::from_slices(&[b"FT.SYNUPDATE", &definition.name, group, term])));
+            }
+            let aliases = self.aliases_of(definition.id);
+            commands.extend(aliases.map(|alias| ArgsBuf::from_slices(&[b"FT._ALIASADDIFNX", alias, &definition.name])));
+        }
+        for (name, words) in self.dictionaries() {
+            let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
+            let add = |words: &[&[u8]]| ArgsBuf::from_slices(&[&[b"FT.DICTADD", name], words].concat());
+            commands.extend(words.chunks(WORDS_PER_COMMAND).map(add));
+        }
+        commands
+    }
+}
+
+/// FT.CREATE up to its fields.
+fn create_command(definition: &Definition) -> ArgsBuf {
+    let mut out = ArgsBuf::from_slices(&[b"FT._CREATEIFNX", &definition.name]);
+    push_option(&mut out, "ON", definition.source.name());
+    push_option(&mut out, "PREFIX", definition.prefixes.len().to_string());
+    definition.prefixes.iter().for_each(|prefix| out.push(prefix));
+    push_option(&mut out, "LANGUAGE", definition.language.name());
+    push_option(&mut out, "SCORE", format!("{:?}", definition.score));
+    for (option, text) in ["FILTER", "LANGUAGE_FIELD", "SCORE_FIELD", "PAYLOAD_FIELD"].iter().zip(definition.rule_texts()) {
+        if let Some(text) = text {
+            push_option(&mut out, option, text);
+        }
+    }
+    definition.options.keywords().for_each(|keyword| out.push(keyword.as_bytes()));
+    if definition.options.index_all {
+        push_option(&mut out, "INDEXALL", "ENABLE");
+    }
+    if let Some(words) = &definition.stop_words {
+        push_option(&mut out, "STOPWORDS", words.len().to_string());
+        words.iter().for_each(|word| out.push(word));
+    }
+    out.push(b"SCHEMA");
+    out
+}
+
+fn push_field(out: &mut ArgsBuf, field: &Field) {
+    out.push(&field.identifier.text);
+    if field.name != field.identifier.text {
+        push_option(out, "AS", &field.name);
+    }
+    out.push(field.kind.name().as_bytes());
+    match &field.kind {
+        FieldKind::Text(text) => {
+            push_option(out, "WEIGHT", format!("{:?}", text.weight));
+            if text.phonetic {
+                push_option(out, "PHONETIC", "dm:en");
+            }
+        }
+        FieldKind::Tag(tag) if tag.separator.is_none() && field.identifier.path.is_some() => {}
+        FieldKind::Tag(tag) => push_option(out, "SEPARATOR", [tag.separator.unwrap_or(0)]),
+        FieldKind::GeoShape(system) => out.push(system.name().as_bytes()),
+        FieldKind::Vector(options) => options.write_args(out),
+        FieldKind::Numeric | FieldKind::Geo => {}
+    }
+    let in_order = FIELD_OPTIONS.iter().filter(|option| field.keywords().any(|keyword| keyword == **option));
+    in_order.for_each(|option| out.push(option.as_bytes()));
+}
+
+fn push_option(out: &mut ArgsBuf, option: &str, value: impl AsRef<[u8]>) {
+    out.push(option.as_bytes());
+    out.push(value.as_ref());
+}

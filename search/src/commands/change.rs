@@ -1,0 +1,27 @@
+//! What the commands that change the catalog share.
+//!
+//! Their effects have the forms that do not fail when they are repeated, such as FT._CREATEIFNX. Redis 8 sends these to its replicas
+//! with a leading underscore, and older releases without; all of them accept the form without.
+
+use crate::catalog::Catalog;
+use crate::command::{CatalogChange, Handler, SearchCommand, Step};
+use kvshard::command::{ArgsBuf, Command};
+use kvshard::{Args, Error, Reply, Spec};
+
+/// The command under another name, and with another handler.
+pub const fn variant(command: &SearchCommand, name: &'static str, run: Handler) -> SearchCommand {
+    Command { spec: Spec { name, ..command.spec }, run }
+}
+
+/// Replaces the catalog. The effect is `args` under the name `effect`.
+pub fn change(catalog: Catalog, effect: &str, args: Args<'_>) -> Step {
+    let mut effect = ArgsBuf::from_slices(&[effect.as_bytes()]);
+    args.from(1).iter().for_each(|arg| effect.push(arg));
+    Step::Change(Box::new(CatalogChange { catalog, effect, deletes: None }))
+}
+
+/// Answers OK without a change.
+pub fn unchanged(reply: &mut Reply<'_>) -> Result<Step, Error> {
+    reply.ok();
+    Ok(Step::Done)
+}

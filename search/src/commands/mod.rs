@@ -1,0 +1,23 @@
+//! The FT.* commands. Each file has its commands' descriptions and handlers, and lists them in `COMMANDS`.
+
+mod aliases;
+mod change;
+mod definitions;
+mod info;
+mod spec;
+mod vocabulary;
+
+use crate::command::SearchCommand;
+
+#[rustfmt::skip]
+const COMMANDS: &[&[&SearchCommand]] = &[
+    aliases::COMMANDS,
+    definitions::COMMANDS,
+    info::COMMANDS,
+    vocabulary::COMMANDS,
+];
+
+/// All FT.* commands.
+pub fn commands() -> impl Iterator<Item = &'static SearchCommand> {
+    COMMANDS.iter().copied().flatten().copied()
+}

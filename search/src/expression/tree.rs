@@ -1,0 +1,115 @@
+//! A parsed expression, and its evaluation for one row.
+
+use super::functions::Function;
+use super::value::Value;
+use kvshard::Error;
+use smallvec::SmallVec;
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
+/// How many bytes of values may be read and made for one row. A row is not sliced.
+pub(super) const WORK_BYTES_MAX: usize = 64 << 20;
+
+/// The bytes of the values that have been read and made for a row.
+#[derive(Default)]
+pub struct Work(usize);
+
+impl Work {
+    pub fn add(&mut self, bytes: usize) -> Result<(), Error> {
+        self.0 += bytes;
+        if self.0 > WORK_BYTES_MAX {
+            return Err(Error::Owned(format!(
+                "The values that are read and made for a row are limited to {WORK_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(())
+    }
+
+    /// An estimate of the time for the row.
+    pub fn nanos(&self) -> usize {
+        100 + self.0
+    }
+}
+
+#[derive(Clone, Debug)]
+pub enum Expression {
+    Literal(Value),
+    Property {
+        column: usize,
+        name: Box<[u8]>,
+    },
+    Not(Box<Expression>),
+    /// Operations that apply from left to right. A list, so that a long sum is no deep tree.
+    Chain(Box<Expression>, Vec<(Operator, Expression)>),
+    Exists(Box<Expression>),
+    /// A condition and two results, of which only one is evaluated.
+    Case(Box<[Expression; 3]>),
+    Call(&'static Function, Vec<Expression>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Operator {
+    Or,
+    And,
+    Equal,
+    NotEqual,
+    Order(fn(Ordering) -> bool),
+    Arithmetic(fn(f64, f64) -> f64),
+}
+
+impl Expression {
+    pub fn evaluate<'a>(&'a self, row: &'a [Value], work: &mut Work) -> Result<Cow<'a, Value>, Error> {
+        let value = match self {
+            Expression::Literal(value) => Cow::Borrowed(value),
+            Expression::Property { column, name } if row[*column].is_missing() => {
+                let text = "Could not find the value for a parameter name, consider using EXISTS if applicable for ";
+                return Err(Error::repeating(text, name, ""));
+            }
+            Expression::Property { column, .. } => Cow::Borrowed(row[*column].first_match()),
+            Expression::Not(operand) => Cow::Owned(Value::boolean(!operand.evaluate(row, work)?.is_true())),
+            Expression::Chain(first, rest) => {
+                let mut left = first.evaluate(row, work)?;
+                for (operator, right) in rest {
+                    left = Cow::Owned(match operator {
+                        Operator::Or if left.is_true() => Value::boolean(true),
+                        Operator::And if !left.is_true() => Value::boolean(false),
+                        _ => operator.apply(&left, &*right.evaluate(row, work)?)?,
+                    });
+                }
+                left
+            }
+            Expression::Exists(operand) => Cow::Owned(Value::boolean(match **operand {
+                Expression::Property { column, .. } => !row[column].is_missing(),
+                _ => !operand.evaluate(row, work)?.is_missing(),
+            })),
+            Expression::Case(parts) => {
+                let [condition, then, otherwise] = &**parts;
+                let chosen = if condition.evaluate(row, work)?.is_true() { then } else { otherwise };
+                chosen.evaluate(row, work)?
+            }
+            Expression::Call(function, operands) => {
+                let mut values = SmallVec::<[_; 3]>::new();
+                for operand in operands {
+                    values.push(operand.evaluate(row, work)?);
+                }
+                Cow::Owned(function.call(&values)?)
+            }
+        };
+        work.add(value.bytes())?;
+        Ok(value)
+    }
+}
+
+impl Operator {
+    fn apply(self, left: &Value, right: &Value) -> Result<Value, Error> {
+        let number = |value: &Value| value.to_number().ok_or(Error::Text("Could not convert value to a number"));
+        let is_equal = || left.compare(right) == Ok(Some(Ordering::Equal));
+        Ok(match self {
+            Operator::Or | Operator::And => Value::boolean(right.is_true()),
+            Operator::Equal => Value::boolean(is_equal()),
+            Operator::NotEqual => Value::boolean(!is_equal()),
+            Operator::Order(holds) => Value::boolean(left.compare(right)?.is_some_and(holds)),
+            Operator::Arithmetic(compute) => Value::Number(compute(number(left)?, number(right)?)),
+        })
+    }
+}

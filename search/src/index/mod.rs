@@ -1,0 +1,5 @@
+//! An index.
+
+mod figures;
+
+pub use figures::{Failures, Figures};

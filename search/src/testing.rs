@@ -1,0 +1,277 @@
+//! A node for tests: shards and a catalog without cores or sockets. A command runs to its end, slice by slice.
+
+use crate::command::{Budget, CatalogChange, Context, Slice, Step, Task};
+use crate::{Catalog, Cursors, Indexes, Settings};
+use kvshard::command::{ArgsBuf, key_uses};
+use kvshard::keyspace::slot::SlotId;
+use kvshard::keyspace::{ClientId, KeyHasher};
+use kvshard::{Args, Error, Reply, Request, Shard};
+use std::fmt;
+
+pub type Hook = Box<dyn FnMut(&mut Node)>;
+
+pub struct Node {
+    pub shards: Vec<Shard>,
+    pub catalog: Catalog,
+    pub settings: Settings,
+    pub cursors: Cursors,
+    pub now: i64,
+    pub db: usize,
+    pub resp3: bool,
+    /// The client may read the keys with this prefix.
+    pub readable: &'static [u8],
+    /// Of each slice.
+    pub budget: Budget,
+    /// Runs after each slice and in each pause, but not within its own commands.
+    pub between: Option<Hook>,
+    /// The effects of the changes of the catalog.
+    pub effects: Vec<ArgsBuf>,
+}
+
+/// A parsed reply. It is shown as `[1 doc:1 [f v]]`, `{name value}`, `nil` or `-error`.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Resp {
+    Null,
+    Integer(i64),
+    /// A string or a double.
+    Text(Vec<u8>),
+    Error(String),
+    /// An array or a set.
+    Array(Vec<Resp>),
+    /// Names and values in turn.
+    Map(Vec<Resp>),
+}
+
+impl Node {
+    pub fn new(shards: usize) -> Node {
+        let shard = |_| {
+            let mut shard = Shard::new(KeyHasher::new([1, 2, 3, 4], shards as u16), 16, kvshard::Settings::default(), 42);
+            shard.set_follower(Some(Box::new(Indexes::default())));
+            shard
+        };
+        Node {
+            shards: (0..shards).map(shard).collect(),
+            catalog: Catalog::default(),
+            settings: Settings::default(),
+            cursors: Cursors::default(),
+            now: 1_700_000_000_000,
+            db: 0,
+            resp3: false,
+            readable: b"",
+            budget: Budget::SLICE,
+            between: None,
+            effects: Vec::new(),
+        }
+    }
+
+    /// Runs each command line and compares its reply.
+    #[track_caller]
+    pub fn check(&mut self, cases: &[(&str, &str)]) {
+        for (line, want) in cases {
+            assert_eq!(self.run(line), *want, "reply to {line}");
+        }
+    }
+
+    pub fn run(&mut self, line: &str) -> String {
+        self.ask(line).to_string()
+    }
+
+    /// Runs a command line, which is quoted as for redis-cli.
+    pub fn ask(&mut self, line: &str) -> Resp {
+        let words = kvshard::words::split(line.as_bytes()).expect("closed quotes");
+        self.call(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())
+    }
+
+    pub fn call(&mut self, words: &[&[u8]]) -> Resp {
+        let bytes = self.execute(ArgsBuf::from_slices(words).args());
+        let mut rest = &bytes[..];
+        let reply = Resp::parse(&mut rest);
+        assert!(rest.is_empty(), "more than one reply: {}", bytes.escape_ascii());
+        reply
+    }
+
+    /// Returns the bytes of the reply.
+    pub fn execute(&mut self, args: Args<'_>) -> Vec<u8> {
+        let Some(command) = crate::commands().find(|command| args.is(0, command.spec.name)) else { return self.on_keys(args) };
+        let mut out = Vec::new();
+        let mut step = match command.spec.arity_matches(args.len()) {
+            true => self.in_context(&mut out, |context, reply| (command.run)(context, args, reply)),
+            false => Err(Error::Owned(format!("ERR wrong number of arguments for '{}' command", command.spec.name))),
+        };
+        while let Ok(Step::Round(mut round)) = step {
+            assert!(out.is_empty(), "nothing is written before a round");
+            step = self
+                .run_tasks(&mut round.tasks)
+                .and_then(|()| self.in_context(&mut out, |context, reply| (round.then)(round.tasks, context, reply)));
+        }
+        match step {
+            Ok(Step::Change(change)) => self.apply(*change),
+            Ok(_) => {}
+            Err(error) => Reply::new(&mut out, self.resp3).error(&error),
+        }
+        out
+    }
+
+    pub fn adopt(&mut self, catalog: Catalog) {
+        for shard in &mut self.shards {
+            shard.with_follower(|indexes: &mut Indexes, _| indexes.adopt(&catalog));
+        }
+        self.catalog = catalog;
+    }
+
+    /// Completes backfills and all other upkeep.
+    pub fn settle(&mut self) {
+        for shard in &mut self.shards {
+            shard.with_follower(|indexes: &mut Indexes, shard| {
+                while indexes.has_upkeep() {
+                    indexes.upkeep(shard, self.now, &mut self.budget.clone());
+                }
+            });
+        }
+    }
+
+    fn in_context<R>(&self, out: &mut Vec<u8>, work: impl FnOnce(&mut Context<'_>, &mut Reply<'_>) -> R) -> R {
+        let mut context = Context {
+            catalog: &self.catalog,
+            settings: &self.settings,
+            cursors: &self.cursors,
+            shards: self.shards.len(),
+            db: self.db,
+            now: self.now,
+            may_read: &|prefix| prefix.starts_with(self.readable),
+            covers: &|_| Ok(()),
+            timeout_ms: self.settings.timeout_ms,
+        };
+        let mut reply = Reply::new(out, self.resp3);
+        reply.version = self.settings.version;
+        work(&mut context, &mut reply)
+    }
+
+    /// Gives each task a slice in turn.
+    fn run_tasks(&mut self, tasks: &mut [Box<dyn Task>]) -> Result<(), Error> {
+        assert!(tasks.is_empty() || tasks.len() == self.shards.len(), "a task for each shard");
+        if tasks.is_empty() {
+            self.run_hook();
+        }
+        let mut pending: std::collections::VecDeque<usize> = (0..tasks.len()).collect();
+        while let Some(at) = pending.pop_front() {
+            let (now, budget) = (self.now, self.budget);
+            let run = |indexes: &mut Indexes, shard: &Shard| tasks[at].run(&mut Slice { indexes, shard, now, budget });
+            if !self.shards[at].with_follower(run).expect("each shard has indexes")? {
+                pending.push_back(at);
+            }
+            self.run_hook();
+        }
+        Ok(())
+    }
+
+    fn run_hook(&mut self) {
+        if let Some(mut hook) = self.between.take() {
+            hook(self);
+            self.between = Some(hook);
+        }
+    }
+
+    fn apply(&mut self, change: CatalogChange) {
+        if let Some(id) = change.deletes {
+            self.settle();
+            let indexes = self.shards.iter().filter_map(Shard::follower::<Indexes>);
+            let keys: Vec<Vec<u8>> = indexes.flat_map(|indexes| indexes.keys(id)).map(|key| key.to_vec()).collect();
+            for key in keys {
+                self.call(&[b"DEL", &key]);
+            }
+        }
+        self.effects.push(change.effect);
+        self.adopt(change.catalog);
+    }
+
+    /// Runs a command on the shard of its keys. One without keys runs on all shards, and gets the last one's reply.
+    fn on_keys(&mut self, args: Args<'_>) -> Vec<u8> {
+        let command = kvshard::family::commands().find(|command| args.is(0, command.spec.name)).expect("a known command");
+        assert!(command.spec.arity_matches(args.len()), "arity of {}", command.spec.name);
+        let mut keys = Vec::new();
+        assert!(key_uses(&command.spec, args, &mut keys).is_ok());
+        let homes: Vec<_> = keys.iter().map(|key| self.shards[0].hasher.shard_of(SlotId::of_key(args.at(key.index)))).collect();
+        assert!(homes.iter().all(|home| *home == homes[0]), "the keys of {} are on one shard", command.spec.name);
+        let request = Request {
+            command,
+            args,
+            db: self.db,
+            now: self.now,
+            client: ClientId(1),
+            resp3: self.resp3,
+            may_block: false,
+            no_touch: false,
+            imports: false,
+            reads_all_keys: true,
+            caches: None,
+            first_key: None,
+            prefetched: &[],
+            reply_max: usize::MAX,
+            may_share: false,
+        };
+        let mut out = Vec::new();
+        for at in homes.first().map_or(0..self.shards.len(), |home| home.index()..home.index() + 1) {
+            out.clear();
+            self.shards[at].execute(request, &mut out);
+        }
+        if args.is(0, "flushall") || (args.is(0, "flushdb") && self.db == 0) {
+            self.adopt(self.catalog.cleared());
+        }
+        out
+    }
+}
+
+impl Resp {
+    /// The elements of an array or a map.
+    #[track_caller]
+    pub fn items(&self) -> &[Resp] {
+        match self {
+            Resp::Array(items) | Resp::Map(items) => items,
+            other => panic!("{other} has no elements"),
+        }
+    }
+
+    /// The value behind `name` in a map, or in an array of names and values.
+    #[track_caller]
+    pub fn get(&self, name: &str) -> &Resp {
+        let pair = self.items().chunks(2).find(|pair| pair[0].to_string() == name);
+        &pair.unwrap_or_else(|| panic!("no {name} in {self}"))[1]
+    }
+
+    fn parse(rest: &mut &[u8]) -> Resp {
+        let end = rest.windows(2).position(|pair| pair == b"\r\n").expect("a whole reply");
+        let (kind, line) = (rest[0], &rest[1..end]);
+        *rest = &rest[end + 2..];
+        let number = || kvshard::number::parse_i64(line).expect("a number");
+        match kind {
+            b'_' => Resp::Null,
+            b'$' | b'*' if number() < 0 => Resp::Null,
+            b':' => Resp::Integer(number()),
+            b'+' | b',' | b'#' => Resp::Text(line.to_vec()),
+            b'-' => Resp::Error(String::from_utf8_lossy(line).into_owned()),
+            b'$' | b'=' => {
+                let (text, after) = rest.split_at(number() as usize);
+                *rest = &after[2..];
+                Resp::Text(text.to_vec())
+            }
+            b'*' | b'~' => Resp::Array((0..number()).map(|_| Resp::parse(rest)).collect()),
+            b'%' => Resp::Map((0..2 * number()).map(|_| Resp::parse(rest)).collect()),
+            other => panic!("a reply of the kind {}", char::from(other)),
+        }
+    }
+}
+
+impl fmt::Display for Resp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let joined = |items: &[Resp]| items.iter().map(Resp::to_string).collect::<Vec<_>>().join(" ");
+        match self {
+            Resp::Null => f.write_str("nil"),
+            Resp::Integer(number) => write!(f, "{number}"),
+            Resp::Text(text) => f.write_str(&String::from_utf8_lossy(text)),
+            Resp::Error(text) => write!(f, "-{text}"),
+            Resp::Array(items) => write!(f, "[{}]", joined(items)),
+            Resp::Map(items) => write!(f, "{{{}}}", joined(items)),
+        }
+    }
+}

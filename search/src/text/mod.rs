@@ -1,0 +1,5 @@
+//! Text analysis.
+
+mod words;
+
+pub use words::fold;
