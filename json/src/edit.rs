@@ -25,6 +25,8 @@ pub enum Edit<'a> {
     Add(&'a [u8], Document),
     /// Removes elements of an array.
     Remove(Range<usize>),
+    /// Removes all other elements of an array.
+    Keep(Range<usize>),
     /// Removes the member at a position. As in Redis, the last member takes its place.
     RemoveMember(usize),
     /// Appends UTF-8 to a string.
@@ -40,6 +42,12 @@ impl Document {
         match (&mut self.0, edit) {
             (Stored::Packed(_), Edit::Replace(value)) if location.is_empty() => *self = value,
             (Stored::Large(_), Edit::Replace(value)) if location.is_empty() => garbage.push(std::mem::replace(self, value)),
+            (_, Edit::Keep(kept)) => {
+                let Some(View::Array(array)) = self.root().at(location).map(Node::view) else { unreachable!("{SUITS}") };
+                for removed in [kept.end..array.len(), 0..kept.start].into_iter().filter(|removed| !removed.is_empty()) {
+                    self.edit(location, Edit::Remove(removed), garbage);
+                }
+            }
             (Stored::Packed(_), Edit::Append(tail)) => {
                 let Some(View::Str(head)) = self.root().at(location).map(Node::view) else { unreachable!("{SUITS}") };
                 self.edit(location, Edit::Replace(Document::string([head, tail].concat())), garbage);
@@ -140,7 +148,7 @@ fn edit_paged(paged: &mut Paged, location: &[u32], edit: Edit<'_>, garbage: &mut
         ([], Edit::Add(name, value)) => paged.push(Some(Name::sharing(name, names::hash(name))), value),
         ([], Edit::Remove(range)) => paged.remove(range, garbage),
         ([], Edit::RemoveMember(position)) => garbage.push(paged.swap_remove(position)),
-        ([], Edit::Replace(_) | Edit::Append(_)) => unreachable!("{SUITS}"),
+        ([], Edit::Replace(_) | Edit::Keep(_) | Edit::Append(_)) => unreachable!("{SUITS}"),
     }
 }
 

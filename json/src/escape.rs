@@ -10,7 +10,7 @@ pub(crate) fn is_plain(string: &[u8]) -> bool {
 }
 
 /// Appends a string in quotes.
-pub(crate) fn write_string(string: &[u8], out: &mut Vec<u8>) {
+pub fn write_string(string: &[u8], out: &mut Vec<u8>) {
     out.reserve(string.len() + 2);
     out.push(b'"');
     write_unquoted(string, out);

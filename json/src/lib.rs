@@ -31,6 +31,7 @@ mod write;
 pub use document::Document;
 pub use edit::{Edit, Location};
 pub use error::Error;
+pub use escape::write_string;
 pub use limits::{Budget, Limits};
 pub use node::{Array, Node, Object, View};
 pub use number::{Number, Precision};

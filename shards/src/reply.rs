@@ -129,6 +129,25 @@ impl<'a> Reply<'a> {
         }
     }
 
+    /// A bulk string that `write` appends to the buffer. If that fails, nothing is written.
+    #[inline]
+    pub fn bulk_with<E>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<(), E> {
+        let start = self.out.len();
+        write(self.out).inspect_err(|_| self.out.truncate(start))?;
+        let (end, mut digits) = (self.out.len(), itoa::Buffer::new());
+        if self.admits(0) {
+            let digits = digits.format(end - start).as_bytes();
+            let text = start + digits.len() + 3;
+            self.out.resize(text + end - start, 0);
+            self.out.copy_within(start..end, text);
+            self.out[start] = b'$';
+            self.out[start + 1..text - 2].copy_from_slice(digits);
+            self.out[text - 2..text].copy_from_slice(b"\r\n");
+            self.out.extend_from_slice(b"\r\n");
+        }
+        Ok(())
+    }
+
     /// Most elements of collections are short. Here they cost one check of the capacity and no call.
     #[inline(always)]
     fn short_bulk(&mut self, bytes: &[u8]) {

@@ -11,17 +11,16 @@
 //!
 //! Errors list what was expected in Redis's words.
 
-use super::pattern::Pattern;
 use super::syntax::{Filter, Operand, Operator, Segment, Segments, Text};
 use crate::document::Document;
 use crate::error::Error;
 use crate::node::View;
+use std::sync::OnceLock;
 
 /// Filters and parentheses within each other.
 const NESTING_MAX: usize = 32;
 /// Segments, items of unions, and tests.
 const PARTS_MAX: usize = 100_000;
-const PATTERNS_MAX: usize = 64;
 
 const END: &str = "EOI, '..'";
 const SELECTOR: &str = "'<string>[,<string>,...]', '<number>', ['start:end:steps'], '*'";
@@ -56,12 +55,11 @@ struct Parser<'a> {
     len: usize,
     nesting: usize,
     parts: usize,
-    patterns: usize,
 }
 
 impl<'a> Parser<'a> {
     fn new(rest: &'a [u8], before: &str) -> Self {
-        Parser { rest, len: before.len() + rest.len(), nesting: 0, parts: 0, patterns: 0 }
+        Parser { rest, len: before.len() + rest.len(), nesting: 0, parts: 0 }
     }
 
     fn finish(&mut self, segments: &mut Segments) -> Result<(), Error> {
@@ -164,8 +162,7 @@ impl<'a> Parser<'a> {
         if let (Operator::Search, Operand::Literal(literal)) = (operator, &right)
             && let View::Str(pattern) = literal.root().view()
         {
-            count(&mut self.patterns, PATTERNS_MAX, "regular expressions")?;
-            return Ok(Filter::Search(left, Pattern::new(pattern)?));
+            return Ok(Filter::Search(left, pattern.into(), OnceLock::new()));
         }
         Ok(Filter::Compare(left, operator, right))
     }

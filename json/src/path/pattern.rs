@@ -1,14 +1,18 @@
 //! The regular expressions of `=~`, in the syntax of Rust's `regex` as in Redis. An invalid one matches nothing.
 
 use crate::error::Error;
+use crate::limits::Budget;
+use crate::node::{Node, View};
 use regex_automata::meta::Regex;
 
 const TEXT_BYTES_MAX: usize = 4096;
 const AUTOMATON_BYTES_MAX: usize = 1 << 20;
 /// The compiler is recursive.
 const NESTING_MAX: u32 = 64;
-/// What compiling costs at least, in steps of a [`Budget`](crate::Budget).
+/// What compiling costs at least, in steps of a [`Budget`].
 const COMPILE_STEPS_MIN: usize = 512;
+const COMPILE_STEPS_PER_BYTE: usize = 32;
+const AUTOMATON_BYTES_PER_STEP: usize = 16 << 10;
 
 #[derive(Clone, Debug)]
 pub(super) struct Pattern {
@@ -18,29 +22,26 @@ pub(super) struct Pattern {
 }
 
 impl Pattern {
-    pub fn new(text: &[u8]) -> Result<Pattern, Error> {
+    pub fn new(text: &[u8], budget: &mut Budget) -> Result<Pattern, Error> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(Error::PathLimit { most: TEXT_BYTES_MAX, what: "bytes in a regular expression" });
         }
         let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX));
         let syntax = regex_automata::util::syntax::Config::new().nest_limit(NESTING_MAX);
-        match Regex::builder().configure(config).syntax(syntax).build(&String::from_utf8_lossy(text)) {
-            Ok(regex) => Ok(Pattern { bytes: regex.memory_usage(), regex: Some(regex) }),
-            Err(error) if error.size_limit().is_none() => Ok(Pattern { regex: None, bytes: text.len() }),
-            Err(_) => Err(Error::PathLimit { most: AUTOMATON_BYTES_MAX, what: "bytes in a compiled regular expression" }),
-        }
+        let regex = match Regex::builder().configure(config).syntax(syntax).build(&String::from_utf8_lossy(text)) {
+            Err(error) if error.size_limit().is_some() => {
+                return Err(Error::PathLimit { most: AUTOMATON_BYTES_MAX, what: "bytes in a compiled regular expression" });
+            }
+            built => built.ok(),
+        };
+        let bytes = regex.as_ref().map_or(0, Regex::memory_usage);
+        budget.spend(COMPILE_STEPS_MIN + COMPILE_STEPS_PER_BYTE * text.len() + bytes / 2)?;
+        Ok(Pattern { regex, bytes })
     }
 
-    pub fn compile_steps(&self) -> usize {
-        COMPILE_STEPS_MIN + self.bytes / 2
-    }
-
-    /// At worst a search takes time by the product of the string's length and the automaton's size.
-    pub fn search_steps(&self, string: &[u8]) -> usize {
-        string.len() * (1 + self.bytes / (16 << 10))
-    }
-
-    pub fn is_in(&self, string: &[u8]) -> bool {
-        self.regex.as_ref().is_some_and(|regex| regex.is_match(string))
+    /// Whether the node is a string with a match. At worst that takes time by the string's length times the automaton's size.
+    pub fn is_in(&self, node: Node<'_>, budget: &mut Budget) -> Result<bool, Error> {
+        let (Some(regex), View::Str(string)) = (&self.regex, node.view()) else { return Ok(false) };
+        budget.spend(string.len() * (1 + self.bytes / AUTOMATON_BYTES_PER_STEP)).map(|()| regex.is_match(string))
     }
 }

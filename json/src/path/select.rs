@@ -104,7 +104,13 @@ impl<'a, 'b> Walk<'a, 'b> {
             Filter::Any(filters) => any(filters, |filter| self.test(filter, current)),
             Filter::All(filters) => any(filters, |filter| Ok(!self.test(filter, current)?)).map(|has_failed| !has_failed),
             Filter::Exists(operand) => Ok(!self.nodes(operand, current)?.is_empty()),
-            Filter::Search(operand, pattern) => any(&self.nodes(operand, current)?, |node| search(pattern, *node, self.budget)),
+            Filter::Search(operand, text, compiled) => {
+                let pattern = match compiled.get() {
+                    Some(pattern) => pattern,
+                    None => Pattern::new(text, self.budget).map(|pattern| compiled.get_or_init(|| pattern))?,
+                };
+                any(&self.nodes(operand, current)?, |node| pattern.is_in(*node, self.budget))
+            }
             Filter::Compare(left, operator, right) => {
                 let (left, right) = (self.nodes(left, current)?, self.nodes(right, current)?);
                 let holds = any(&right, |right| any(&left, |left| self.compare(*left, *operator, *right)))?;
@@ -143,13 +149,9 @@ impl<'a, 'b> Walk<'a, 'b> {
                 let View::Str(text) = right.view() else { return Ok(false) };
                 let known = match &mut self.pattern {
                     Some(known) if known.0 == text => known,
-                    other => {
-                        let pattern = Pattern::new(text)?;
-                        self.budget.spend(pattern.compile_steps())?;
-                        other.insert(Box::new((text.to_vec(), pattern)))
-                    }
+                    other => other.insert(Box::new((text.to_vec(), Pattern::new(text, self.budget)?))),
                 };
-                search(&known.1, left, self.budget)?
+                known.1.is_in(left, self.budget)?
             }
         })
     }
@@ -161,11 +163,6 @@ fn resolve(index: i64, len: impl Fn() -> usize) -> usize {
 
 fn any<T>(items: &[T], test: impl FnMut(&T) -> Result<bool, Error>) -> Result<bool, Error> {
     items.iter().map(test).find(|result| !matches!(result, Ok(false))).unwrap_or(Ok(false))
-}
-
-fn search(pattern: &Pattern, node: Node<'_>, budget: &mut Budget) -> Result<bool, Error> {
-    let View::Str(string) = node.view() else { return Ok(false) };
-    budget.spend(pattern.search_steps(string)).map(|()| pattern.is_in(string))
 }
 
 /// `None` for containers, and for scalars of different types.

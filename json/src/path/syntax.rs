@@ -3,6 +3,7 @@
 use super::pattern::Pattern;
 use crate::document::Document;
 use smallvec::SmallVec;
+use std::sync::OnceLock;
 
 pub(super) type Segments = SmallVec<[Segment; 3]>;
 /// UTF-8, without quotes and escapes.
@@ -32,8 +33,8 @@ pub(super) enum Filter {
     All(Vec<Filter>),
     Exists(Operand),
     Compare(Operand, Operator, Operand),
-    /// `=~` with a literal.
-    Search(Operand, Pattern),
+    /// `=~` with a literal. The first test compiles it, and pays for that from its budget.
+    Search(Operand, Text, OnceLock<Pattern>),
 }
 
 #[derive(Clone, Debug)]

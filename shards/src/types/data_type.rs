@@ -42,6 +42,12 @@ pub trait DataType: Any + Send + Rebox {
     /// and final 0, are not part of them. Equal values give equal bytes, whatever their history and the size of the slices.
     fn encode(&self, from: Position, want: usize, out: &mut ValueWriter<'_>) -> Option<Position>;
 
+    /// Whether this is a module's value whose only field is a string. [`DataType::encode`] then writes just the string's bytes; the
+    /// codec compresses them, and adds the tag and the length.
+    fn is_one_string(&self) -> bool {
+        false
+    }
+
     /// Puts the next of the commands that create the value under `key` into `command`, which is empty and may stay so. Returns
     /// where the next command begins; `None` after the last.
     ///

@@ -17,6 +17,7 @@ mod array;
 mod data_type;
 mod description;
 mod identity;
+pub mod json;
 mod lookup;
 mod suggestions;
 
@@ -29,6 +30,7 @@ pub(crate) use lookup::{of_module_id, of_value_type};
 /// All extension types.
 pub static TYPES: &[&Description] = &[
     &array::ARRAY,
+    &json::JSON,
     &suggestions::SUGGESTIONS,
     #[cfg(test)]
     &tests::pile::PILE,

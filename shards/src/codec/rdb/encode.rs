@@ -1,6 +1,7 @@
 //! Writing values, each in the form that redis-server would choose for it.
 
 use super::super::listpack::Writer;
+use super::string_field::StringField;
 use super::write::{Compression, ValueWriter, write_integer, write_length, write_string};
 use super::{
     Dialect, NODE_PACKED, NODE_PLAIN, PRODUCERS_VERSION, RDB_VERSION, RELEASED_VERSION, STREAM_READ_UNKNOWN, STREAM_SAME_NAMES,
@@ -106,6 +107,7 @@ pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut V
         Value::Stream(stream) => {
             let Ok(()) = encode_stream::<Infallible>(stream, compression, out, |_| Ok(()));
         }
+        Value::Extension(value) if value.is_one_string() => StringField::new(compression).encode(value, out),
         Value::Extension(value) => {
             let mut next = Some(Position::START);
             while let Some(from) = next {

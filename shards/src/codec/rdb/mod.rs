@@ -19,6 +19,7 @@ mod functions;
 pub mod module;
 mod sliced;
 mod stream;
+mod string_field;
 mod write;
 
 pub use decode::{Decoded, ValueLimits, decode_value, unsupported};

@@ -2,6 +2,7 @@
 
 use super::super::lzf;
 use super::encode::{Encoder, Encoding, encode_extension, encode_value, value_type};
+use super::string_field::StringField;
 use super::write::{Compression, write_length};
 use super::{Dialect, STRING_LZF, kind};
 use crate::keyspace::Value;
@@ -20,6 +21,8 @@ pub struct Sliced {
     next: Option<Cursor>,
     /// Where the next slice of an extension type's value begins. For these `next` only says whether there is one.
     position: Position,
+    /// Only for an extension type's value that is one string.
+    field: StringField,
     slices: Vec<Vec<u8>>,
     /// A list's nodes so far.
     nodes: usize,
@@ -32,7 +35,17 @@ impl Sliced {
         let len = if let Value::Long(bytes) = value { bytes.len() } else { value.weight() };
         let slice_len = (len * slice_weight / value.encoding_weight().max(1)).max(1);
         let (next, position) = (Some(Cursor::START), Position::START);
-        Sliced { compression, dialect, len, slice_len, next, position, slices: Vec::new(), nodes: 0 }
+        Sliced {
+            compression,
+            dialect,
+            len,
+            slice_len,
+            next,
+            position,
+            field: StringField::new(compression),
+            slices: Vec::new(),
+            nodes: 0,
+        }
     }
 
     /// Encodes the next slice; true if more follow.
@@ -59,7 +72,11 @@ impl Sliced {
                 self.next = timed.scan(from, want, &mut |field| encoder.valkey_field(field));
             }
             (Value::Extension(value), _) => {
-                let next = encode_extension(value, self.position, want, self.compression, &mut slice);
+                let next = if value.is_one_string() {
+                    self.field.advance(value, self.position, want, &mut slice)
+                } else {
+                    encode_extension(value, self.position, want, self.compression, &mut slice)
+                };
                 (self.next, self.position) = (next.map(|_| Cursor::START), next.unwrap_or(self.position));
             }
             // The other forms are left to `finish`.
@@ -82,6 +99,7 @@ impl Sliced {
                 head.push(STRING_LZF);
                 [self.bytes(), self.len].into_iter().for_each(|len| write_length(len as u64, head));
             }
+            (Value::Extension(value), _) if value.is_one_string() => self.field.head(value, head),
             // The first slice has the header.
             (Value::Extension(_), _) => {}
             (Value::List(_), _) => write_length(self.nodes as u64, head),

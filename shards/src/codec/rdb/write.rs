@@ -44,6 +44,11 @@ impl<'a> ValueWriter<'a> {
         self.out.extend_from_slice(bytes);
     }
 
+    /// The buffer, for appending bytes as they are.
+    pub fn buffer(&mut self) -> &mut Vec<u8> {
+        self.out
+    }
+
     /// A field of a module type. Such a value consists of these fields only, so that a file can be read without knowing the type.
     pub fn module_unsigned(&mut self, number: u64) {
         self.length(module_field::UNSIGNED);

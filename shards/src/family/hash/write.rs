@@ -282,7 +282,7 @@ fn hincrbyfloat(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResu
                 Some(Item::Bytes(bytes)) => LongDouble::parse(bytes).ok_or(Error::Text("ERR hash value is not a float"))?,
             };
             old.checked_add(increment).ok_or(Error::NanOrInfinity)?.write(&mut text);
-            Ok(((), &text[..]))
+            Ok::<_, Error>(((), &text[..]))
         })?;
         Ok(hash.time_of(a.at(2)).flatten())
     })?;

@@ -106,7 +106,7 @@ fn xadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         let id = options.id.next(stream.log.last_id, now)?;
         let pairs = (0..fields.len()).step_by(2).map(|at| (Item::Bytes(fields.at(at)), Item::Bytes(fields.at(at + 1))));
         stream.log.push(id, pairs, &limits);
-        Ok((id, options.trim(stream)))
+        Ok::<_, Error>((id, options.trim(stream)))
     };
     let (id, trimmed) = match x.stream_mut(&key)? {
         Some(stream) => add(stream)?,
