@@ -7,16 +7,21 @@ pub mod catalog;
 pub mod command;
 mod commands;
 pub mod cursors;
+pub mod document;
 mod expression;
 pub mod index;
 pub mod indexes;
 mod lookup;
+pub mod matching;
 mod number;
+pub mod query;
+mod results;
 pub mod schema;
 pub mod settings;
+pub mod shape;
 #[cfg(test)]
 mod testing;
-mod text;
+pub mod text;
 pub mod vector;
 
 pub use catalog::{Catalog, IndexId};

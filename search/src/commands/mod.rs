@@ -4,7 +4,9 @@ mod aliases;
 mod change;
 mod definitions;
 mod info;
+mod search;
 mod spec;
+mod tag_values;
 mod vocabulary;
 
 use crate::command::SearchCommand;
@@ -14,6 +16,8 @@ const COMMANDS: &[&[&SearchCommand]] = &[
     aliases::COMMANDS,
     definitions::COMMANDS,
     info::COMMANDS,
+    search::COMMANDS,
+    tag_values::COMMANDS,
     vocabulary::COMMANDS,
 ];
 

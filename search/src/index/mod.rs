@@ -1,5 +1,174 @@
-//! An index.
+//! One index in one shard (`docs/design/indexes.md`).
+//!
+//! Each field is held both ways: from value to documents for queries, and from document to values. The feed gives no old value, so
+//! a write compares with the second form and changes only what differs. A key keeps its id until it leaves the index.
 
+mod column;
+mod content;
+mod dictionary;
+mod documents;
+mod field;
 mod figures;
+mod names;
+mod numbers;
+mod tags;
+mod texts;
 
+pub use column::PAGE;
+pub use dictionary::{Dictionary, FieldMask, Postings, Term};
+pub use documents::{Documents, Record};
+pub use field::FieldIndex;
 pub use figures::{Failures, Figures};
+pub use numbers::{Numbers, Pair};
+pub use texts::{Occurrence, Text, Texts, terms_of_word, text_fields};
+
+use crate::document::Document;
+use crate::schema::{Definition, FieldKind, Language};
+use crate::text::Derived;
+use content::Content;
+use kvshard::Shard;
+use kvshard::keyspace::Value;
+use kvshard::number::parse_f64;
+use smallvec::SmallVec;
+use std::sync::Arc;
+
+pub struct Index {
+    pub definition: Arc<Definition>,
+    /// How often a flush or a swap has emptied the index.
+    pub generation: u64,
+    pub documents: Documents,
+    pub texts: Texts,
+    /// In the order of the schema.
+    pub fields: Vec<FieldIndex>,
+    /// When a document or the next field of its hash expires, in milliseconds since 1970.
+    deadlines: Numbers,
+    failures: Failures,
+}
+
+impl Index {
+    pub(crate) fn new(definition: &Arc<Definition>) -> Index {
+        let (documents, texts, fields, deadlines, failures) = Default::default();
+        let mut index = Index { definition: definition.clone(), generation: 0, documents, texts, fields, deadlines, failures };
+        index.define(definition);
+        index
+    }
+
+    /// Takes a later definition of the same index. New fields are empty.
+    pub(crate) fn define(&mut self, definition: &Arc<Definition>) {
+        self.fields.extend(definition.fields.iter().skip(self.fields.len()).map(FieldIndex::new));
+        self.texts.define(definition);
+        self.definition = definition.clone();
+    }
+
+    /// Empties the index, and returns what it held.
+    pub(crate) fn take(&mut self) -> Index {
+        std::mem::replace(self, Index { generation: self.generation + 1, ..Index::new(&self.definition) })
+    }
+
+    pub fn len(&self) -> usize {
+        self.documents.count()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn word(&self, word: &[u8]) -> Option<&Term> {
+        self.texts.dictionary.term(self.texts.dictionary.find(word)?)
+    }
+
+    /// The words of the TEXT fields that sort after `last`, in order.
+    pub fn words_after<'a>(&'a self, last: &[u8]) -> impl Iterator<Item = (&'a [u8], &'a Term)> + use<'a> {
+        self.texts.dictionary.starting_at([last, &[0]].concat().as_slice().max(Derived::FIRST_WORD))
+    }
+
+    /// The figures that need no allocation.
+    pub(crate) fn measure(&self) -> Figures {
+        let mut figures = Figures {
+            documents: self.len(),
+            terms: self.texts.dictionary.terms(),
+            records: self.texts.dictionary.records(),
+            document_bytes: self.documents.bytes() + self.deadlines.bytes(),
+            inverted_bytes: self.texts.dictionary.bytes(),
+            offset_bytes: self.texts.bytes(),
+            ..Figures::default()
+        };
+        self.fields.iter().for_each(|field| field.measure(&mut figures));
+        let Figures { document_bytes, inverted_bytes, offset_bytes, sortable_bytes, vector_bytes, shape_bytes, .. } = figures;
+        Figures { bytes: document_bytes + inverted_bytes + offset_bytes + sortable_bytes + vector_bytes + shape_bytes, ..figures }
+    }
+
+    pub(crate) fn figures(&self) -> Figures {
+        let field_failures = self.fields.iter().map(|field| field.failures.clone()).collect();
+        Figures { failures: self.failures.clone(), field_failures, ..self.measure() }
+    }
+
+    /// Indexes a key as it is at `now`, or removes it if it is no document of this index. Returns the estimated nanoseconds.
+    pub(crate) fn write(&mut self, key: &[u8], value: Value<'_>, expiry: Option<i64>, now: i64) -> usize {
+        let definition = &*self.definition;
+        if !definition.covers(key) {
+            return 0;
+        }
+        let Some(document) =
+            Document::new(definition.source, value, now).filter(|document| document.passes_filter(definition, key))
+        else {
+            return self.remove(key);
+        };
+        let mut contents = SmallVec::<[Content<'_>; 8]>::new();
+        for (at, field) in definition.fields.iter().enumerate() {
+            match Content::read(document, field) {
+                Ok(content) => contents.push(content),
+                Err(_) if field.no_index && !field.sortable => contents.push(Content::Missing),
+                Err(last_error) => {
+                    let failure = Failures { count: 1, last_error, last_key: key.to_vec() };
+                    self.failures.add(&failure);
+                    self.fields[at].failures.add(&failure);
+                    return 300 * at + self.remove(key);
+                }
+            }
+        }
+        let score = definition.score_field.as_ref().and_then(|field| parse_f64(&document.first(field)?));
+        let id = self.documents.write(key, score.unwrap_or(definition.score) as f32);
+        let deadline = expiry.into_iter().chain(document.next_expiry(now)).min();
+        self.deadlines.set(id, deadline.map(|at_ms| at_ms as f64).as_slice());
+        let mut cost = 500 + self.texts.set(id, definition, language_of(document, definition), &contents);
+        for ((index, field), content) in self.fields.iter_mut().zip(&definition.fields).zip(contents) {
+            if field.sortable {
+                let position = if field.kind == FieldKind::Geo { document.first(&field.identifier) } else { None };
+                index.set_sortable(id, field, content.strings().first().or(position.as_ref()).map(|text| &**text));
+            }
+            cost += 100 + index.set(id, field, content);
+        }
+        cost
+    }
+
+    /// Returns the estimated nanoseconds.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> usize {
+        let Some(id) = self.definition.covers(key).then(|| self.documents.find(key)).flatten() else { return 100 };
+        self.documents.remove(id);
+        self.deadlines.set(id, &[]);
+        let fields = self.fields.iter_mut().zip(&self.definition.fields).map(|(index, field)| index.remove(id, field));
+        500 + fields.sum::<usize>() + self.texts.replace(id, None)
+    }
+
+    /// Applies one expiry that is due and that the shard has not carried out yet, if there is one. Returns the estimated nanoseconds.
+    pub(crate) fn expire_next(&mut self, shard: &Shard, now: i64) -> Option<usize> {
+        let due = self.deadlines.least().filter(|next| shard.is_expired(Some(next.number as i64), now))?;
+        let key = self.documents.key(due.id).to_vec();
+        Some(match shard.living(0, &key, now) {
+            Some((value, expiry)) => self.write(&key, value, expiry, now),
+            None => self.remove(&key),
+        })
+    }
+
+    /// Frees a few hundred allocations of an index that is no longer used. Returns whether the rest is small.
+    pub(crate) fn free_some(&mut self) -> bool {
+        self.fields.pop_if(FieldIndex::free_some);
+        self.fields.is_empty() && self.texts.free_some() && self.deadlines.free_some() && self.documents.free_some()
+    }
+}
+
+/// The document's own language, if it names one that has a stemmer.
+pub fn language_of(document: Document<'_>, definition: &Definition) -> Language {
+    definition.language_field.as_ref().and_then(|field| Language::named(&document.first(field)?)).unwrap_or(definition.language)
+}

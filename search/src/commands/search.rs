@@ -1,0 +1,98 @@
+//! FT.SEARCH, FT.EXPLAIN and FT.EXPLAINCLI.
+
+use super::spec::{COUNTED, INDEX, READS, option, string, switch};
+use crate::command::{Context, SearchCommand, Step};
+use crate::results::{self, Request};
+use kvshard::command::{Arg, ArgKind};
+use kvshard::{Args, Command, Error, Reply, Spec};
+
+pub const COMMANDS: &[&SearchCommand] = &[&SEARCH, &EXPLAIN, &EXPLAINCLI];
+
+const DIALECT: Arg = option("dialect", "DIALECT", ArgKind::Integer);
+const FIELDS: Arg = option("fields", "FIELDS", COUNTED);
+const SUMMARY: &[Arg] = &[
+    FIELDS,
+    option("count", "FRAGS", ArgKind::Integer),
+    option("words", "LEN", ArgKind::Integer),
+    option("separator", "SEPARATOR", ArgKind::String),
+];
+const HIGHLIGHT: &[Arg] = &[FIELDS, option("tags", "TAGS", ArgKind::Block(&[string("open"), string("close")]))];
+const CIRCLE: &[Arg] = &[string("field"), string("longitude"), string("latitude"), string("radius"), string("unit")];
+
+static SEARCH: SearchCommand = Command {
+    spec: Spec {
+        name: "ft.search",
+        summary: "Returns the documents of an index that match a query.",
+        arity: -3,
+        args: &[
+            INDEX,
+            string("query"),
+            switch("nocontent", "NOCONTENT"),
+            switch("verbatim", "VERBATIM"),
+            switch("nostopwords", "NOSTOPWORDS"),
+            switch("withscores", "WITHSCORES"),
+            switch("withpayloads", "WITHPAYLOADS"),
+            switch("withsortkeys", "WITHSORTKEYS"),
+            option("filter", "FILTER", ArgKind::Block(&[string("field"), string("min"), string("max")])),
+            option("geofilter", "GEOFILTER", ArgKind::Block(CIRCLE)),
+            option("inkeys", "INKEYS", COUNTED),
+            option("infields", "INFIELDS", COUNTED),
+            option("return", "RETURN", COUNTED),
+            option("summarize", "SUMMARIZE", ArgKind::Block(SUMMARY)),
+            option("highlight", "HIGHLIGHT", ArgKind::Block(HIGHLIGHT)),
+            option("slop", "SLOP", ArgKind::Integer),
+            option("timeout", "TIMEOUT", ArgKind::Integer),
+            switch("inorder", "INORDER"),
+            option("language", "LANGUAGE", ArgKind::String),
+            option("expander", "EXPANDER", ArgKind::String),
+            option("scorer", "SCORER", ArgKind::String),
+            switch("explainscore", "EXPLAINSCORE"),
+            option("payload", "PAYLOAD", ArgKind::String),
+            option("sortby", "SORTBY", ArgKind::Block(&[string("field"), switch("asc", "ASC"), switch("desc", "DESC")])),
+            option(
+                "limit",
+                "LIMIT",
+                ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("count", ArgKind::Integer)]),
+            ),
+            option("params", "PARAMS", COUNTED),
+            DIALECT,
+        ],
+        ..READS
+    },
+    run: search,
+};
+
+static EXPLAIN: SearchCommand = Command {
+    spec: Spec {
+        name: "ft.explain",
+        summary: "Shows how a query is parsed.",
+        arity: -3,
+        args: &[INDEX, string("query"), DIALECT],
+        ..READS
+    },
+    run: explain,
+};
+
+static EXPLAINCLI: SearchCommand = Command {
+    spec: Spec { name: "ft.explaincli", summary: "Shows how a query is parsed, line by line.", ..EXPLAIN.spec },
+    run: explain_in_lines,
+};
+
+pub(super) fn search(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+    let (request, query) = Request::parse(context.whole_index(args.at(1))?, args.from(2), context, reply)?;
+    Ok(results::search(request, query, context.shards))
+}
+
+fn explain(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+    let (_, query) = Request::parse(context.index(args.at(1))?, args.from(2), context, reply)?;
+    reply.bulk(&query.explain());
+    Ok(Step::Done)
+}
+
+fn explain_in_lines(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
+    let (_, query) = Request::parse(context.index(args.at(1))?, args.from(2), context, reply)?;
+    let text = String::from_utf8_lossy(&query.explain()).replace('\r', " ");
+    reply.array(text.split('\n').count());
+    text.split('\n').for_each(|line| reply.simple(line));
+    Ok(Step::Done)
+}

@@ -1,0 +1,74 @@
+//! A sparse array by id, in pages: it grows without copying its values, and frees a page with its last value.
+
+/// Ids in a page.
+pub const PAGE: u32 = 256;
+
+pub struct Column<T> {
+    pages: Vec<Page<T>>,
+    /// The capacity of all pages.
+    capacity: usize,
+}
+
+struct Page<T> {
+    slots: Vec<Option<T>>,
+    used: u32,
+}
+
+impl<T> Default for Column<T> {
+    fn default() -> Self {
+        Column { pages: Vec::new(), capacity: 0 }
+    }
+}
+
+impl<T> Column<T> {
+    #[inline]
+    pub fn get(&self, id: u32) -> Option<&T> {
+        self.pages.get((id / PAGE) as usize)?.slots.get((id % PAGE) as usize)?.as_ref()
+    }
+
+    pub fn get_mut(&mut self, id: u32) -> Option<&mut T> {
+        self.pages.get_mut((id / PAGE) as usize)?.slots.get_mut((id % PAGE) as usize)?.as_mut()
+    }
+
+    /// Sets or removes a value, and returns the old one.
+    pub fn replace(&mut self, id: u32, value: Option<T>) -> Option<T> {
+        let Some(value) = value else { return self.take(id) };
+        let (number, at) = ((id / PAGE) as usize, (id % PAGE) as usize);
+        if self.pages.len() <= number {
+            self.pages.resize_with(number + 1, || Page { slots: Vec::new(), used: 0 });
+        }
+        let page = &mut self.pages[number];
+        if page.slots.len() <= at {
+            let len = (at + 1).next_power_of_two();
+            self.capacity += len - page.slots.len();
+            page.slots.resize_with(len, || None);
+        }
+        let old = page.slots[at].replace(value);
+        page.used += u32::from(old.is_none());
+        old
+    }
+
+    pub fn take(&mut self, id: u32) -> Option<T> {
+        let page = self.pages.get_mut((id / PAGE) as usize)?;
+        let old = page.slots.get_mut((id % PAGE) as usize)?.take()?;
+        page.used -= 1;
+        if page.used == 0 {
+            self.capacity -= std::mem::take(&mut page.slots).len();
+        }
+        if self.capacity == 0 {
+            self.pages = Vec::new();
+        }
+        Some(old)
+    }
+
+    /// Without the memory that the values point to.
+    pub fn bytes(&self) -> usize {
+        self.capacity * size_of::<Option<T>>() + self.pages.capacity() * size_of::<Page<T>>()
+    }
+
+    /// Frees a page. Returns whether none is left.
+    pub fn free_some(&mut self) -> bool {
+        self.capacity -= self.pages.pop().map_or(0, |page| page.slots.len());
+        self.pages.is_empty()
+    }
+}

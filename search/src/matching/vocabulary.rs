@@ -1,0 +1,185 @@
+//! The terms of a query in one shard, and the statistics that all shards add up.
+//!
+//! A pattern stands for its first terms in byte order, over the whole node. Those are among the first terms of each shard, so the
+//! shards' lists give the same terms and counts for any number of shards.
+
+use crate::budget::Budget;
+use crate::index::{Dictionary, FieldMask, Index, Postings};
+use crate::query::{Query, Source, Target};
+use crate::text::{Derived, Pattern};
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+
+const SIEVE_WORDS: usize = 256;
+
+#[derive(Default)]
+pub struct Vocabulary {
+    /// One for each lookup of the query.
+    pub bindings: Vec<Binding>,
+    pub documents: usize,
+    pub total_length: u64,
+    /// Where the scan for the last binding's pattern goes on.
+    resume: Option<Vec<u8>>,
+}
+
+#[derive(Default)]
+pub struct Binding {
+    /// Exactly one for a term. For a pattern, this shard's terms in order.
+    pub terms: SmallVec<[BoundTerm; 1]>,
+    /// The first term that a pattern matches and no longer stands for.
+    pub cut: Option<Vec<u8>>,
+    /// A Bloom filter of the ids of a pattern's terms.
+    sieve: Vec<u64>,
+}
+
+pub struct BoundTerm {
+    /// Only for a pattern.
+    pub name: Vec<u8>,
+    /// Valid for the documents that have not changed since the query began: they keep their terms, and so the ids, alive.
+    pub id: Option<u32>,
+    pub documents: usize,
+    /// The inverse document frequency, once the counts are final.
+    pub idf: f64,
+}
+
+pub fn dictionary(index: &Index, source: Source) -> &Dictionary {
+    match source {
+        Source::Text(_) => &index.texts.dictionary,
+        Source::Tag { field } => &index.fields[field].tags().expect("a query has tags only for TAG fields").dictionary,
+    }
+}
+
+/// Whether a pattern stands for a term, apart from the limit of expansions.
+pub fn expands_to(query: &Query, source: Source, pattern: &Pattern, term: &[u8]) -> bool {
+    pattern.matches(term) && !is_too_short(query, pattern) && term >= first_term(source)
+}
+
+impl Vocabulary {
+    /// Looks up the terms for one slice, and returns whether all are found.
+    pub fn bind(&mut self, query: &Query, index: &Index, budget: &mut Budget) -> bool {
+        (self.documents, self.total_length) = (index.len(), index.texts.total_length());
+        while !budget.is_spent() {
+            let resume = self.resume.take();
+            let mut binding = self.bindings.pop_if(|_| resume.is_some()).unwrap_or_default();
+            let Some(lookup) = query.lookups.get(self.bindings.len()) else { return true };
+            let dictionary = dictionary(index, lookup.source);
+            budget.spend(300);
+            match &lookup.target {
+                Target::Term(name) => {
+                    let id = dictionary.find(name);
+                    let documents = id.and_then(|id| dictionary.term(id)).map_or(0, |term| term.documents());
+                    binding.terms.push(BoundTerm { name: Vec::new(), id, documents, idf: 0.0 });
+                }
+                Target::Pattern(pattern) if is_too_short(query, pattern) => {}
+                Target::Pattern(pattern) => {
+                    let first = resume.as_deref().unwrap_or(pattern.prefix().max(first_term(lookup.source)));
+                    let scan = Scan { dictionary, pattern, fields: lookup.source.fields(), most: query.expansions_max };
+                    self.resume = scan.run(first, &mut binding, budget);
+                }
+            }
+            self.bindings.push(binding);
+        }
+        false
+    }
+
+    /// Gives each shard the counts of the whole node, and cuts the terms of each pattern at the same place.
+    pub fn merge(all: &mut [&mut Vocabulary], query: &Query) {
+        let totals = (all.iter().map(|own| own.documents).sum(), all.iter().map(|own| own.total_length).sum());
+        all.iter_mut().for_each(|own| (own.documents, own.total_length) = totals);
+        for (at, lookup) in query.lookups.iter().enumerate() {
+            if let Target::Term(_) = lookup.target {
+                let documents = all.iter().map(|own| own.bindings[at].terms[0].documents).sum();
+                all.iter_mut().for_each(|own| own.bindings[at].terms[0].documents = documents);
+                continue;
+            }
+            let mut counts = BTreeMap::<Vec<u8>, usize>::new();
+            for term in all.iter().flat_map(|own| &own.bindings[at].terms) {
+                *counts.entry(term.name.clone()).or_default() += term.documents;
+            }
+            let cut =
+                all.iter().flat_map(|own| &own.bindings[at].cut).chain(counts.keys().nth(query.expansions_max)).min().cloned();
+            for binding in all.iter_mut().map(|own| &mut own.bindings[at]) {
+                binding.terms.retain(|term| cut.as_ref().is_none_or(|cut| term.name < *cut));
+                binding.terms.iter_mut().for_each(|term| term.documents = counts[&term.name]);
+                binding.cut.clone_from(&cut);
+            }
+        }
+    }
+}
+
+impl Binding {
+    /// False only if no term of the pattern has this id.
+    pub fn may_have(&self, id: u32) -> bool {
+        self.sieve.get(id as usize / 64 % SIEVE_WORDS).is_some_and(|word| word >> (id % 64) & 1 == 1)
+    }
+
+    /// The lists of documents of the n-th term.
+    pub fn postings<'a>(&self, n: usize, index: &'a Index, source: Source) -> impl Iterator<Item = &'a Postings> + use<'a> {
+        self.terms[n]
+            .id
+            .and_then(|id| dictionary(index, source).term(id))
+            .into_iter()
+            .flat_map(move |term| term.postings(source.fields()))
+    }
+}
+
+/// The search for the terms of one pattern.
+struct Scan<'a> {
+    dictionary: &'a Dictionary,
+    pattern: &'a Pattern,
+    fields: FieldMask,
+    most: usize,
+}
+
+impl Scan<'_> {
+    /// Returns the term at which to go on, unless the scan has ended.
+    fn run(&self, first: &[u8], binding: &mut Binding, budget: &mut Budget) -> Option<Vec<u8>> {
+        /// After so many terms with a prefix that cannot match, a new descent into the dictionary is the quicker way past them.
+        const SKIPPED_MAX: usize = 16;
+        let (prefix, mut dead_end, mut skipped) = (self.pattern.prefix(), None::<&[u8]>, 0);
+        for (name, term) in self.dictionary.starting_at(first).take_while(|(name, _)| name.starts_with(prefix)) {
+            if let Some((last, rest)) = dead_end.filter(|dead_end| name.starts_with(dead_end)).and_then(<[u8]>::split_last) {
+                skipped += 1;
+                budget.spend(20);
+                if skipped == SKIPPED_MAX {
+                    return Some([rest, &[last + 1]].concat());
+                }
+                continue;
+            }
+            match self.pattern.test(name) {
+                Err(len) => (dead_end, skipped) = (len.map(|len| &name[..len]), 0),
+                Ok(()) if term.postings(self.fields).next().is_none() => {}
+                Ok(()) if binding.terms.len() == self.most => {
+                    binding.cut = Some(name.to_vec());
+                    return None;
+                }
+                Ok(()) => {
+                    // Other fields do not count: a shard that has the term only there does not report it.
+                    let documents = if self.fields == FieldMask::MAX {
+                        term.documents()
+                    } else {
+                        term.postings(self.fields).map(Postings::count).sum()
+                    };
+                    let id = self.dictionary.find(name)?;
+                    binding.terms.push(BoundTerm { name: name.to_vec(), id: Some(id), documents, idf: 0.0 });
+                    binding.sieve.resize(SIEVE_WORDS, 0);
+                    binding.sieve[id as usize / 64 % SIEVE_WORDS] |= 1 << (id % 64);
+                    budget.spend(100);
+                }
+            }
+            budget.spend(self.pattern.cost(name));
+            if budget.is_spent() {
+                return Some([name, &[0]].concat());
+            }
+        }
+        None
+    }
+}
+
+fn is_too_short(query: &Query, pattern: &Pattern) -> bool {
+    matches!(pattern, Pattern::Prefix(text) | Pattern::Suffix(text) | Pattern::Infix(text) if text.len() < query.affix_bytes_min)
+}
+
+fn first_term(source: Source) -> &'static [u8] {
+    if let Source::Text(_) = source { Derived::FIRST_WORD } else { &[] }
+}

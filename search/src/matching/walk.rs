@@ -1,0 +1,60 @@
+//! Visits the candidates of a query by rising id, and with them the documents that have changed since the query began.
+
+use super::candidates::Candidates;
+use crate::budget::Budget;
+use crate::index::{Documents, PAGE};
+
+/// How many ids one step searches for a change.
+const STRIDE: u32 = 256 * PAGE;
+
+#[derive(Default)]
+pub struct Walk {
+    pub candidates: Candidates,
+    /// No other document can become a match by changing.
+    pub is_closed: bool,
+    pub next: u32,
+}
+
+impl Walk {
+    /// Runs one slice, and returns whether the walk has ended. `version` is that of the query's start.
+    pub fn run<E>(
+        &mut self,
+        documents: &Documents,
+        version: u64,
+        budget: &mut Budget,
+        mut visit: impl FnMut(u32, &mut Budget) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        let (ids, end) = (&self.candidates.ids, documents.ids().max().map_or(0, |last| last + 1));
+        let mut batch = Vec::new();
+        while self.next < end {
+            let mut stop = end;
+            if !self.is_closed && documents.version() != version {
+                stop = end.min(self.next.saturating_add(STRIDE));
+                stop = documents.next_changed(self.next, stop, version).unwrap_or(stop);
+            }
+            batch.clear();
+            if stop == self.next {
+                stop = end.min((self.next / PAGE + 1).saturating_mul(PAGE));
+                let is_changed = |id| documents.get(id).is_some_and(|(_, record)| record.written > version);
+                batch.extend((self.next..stop).filter(|&id| ids.contains(id) || is_changed(id)));
+                budget.spend(10 * PAGE as usize);
+            } else {
+                batch.extend(ids.range(self.next..stop).take(PAGE as usize));
+                stop = batch.get(PAGE as usize - 1).map_or(stop, |last| last + 1);
+            }
+            for &id in &batch {
+                visit(id, budget)?;
+                if budget.is_spent() {
+                    stop = id + 1;
+                    break;
+                }
+            }
+            self.next = stop;
+            budget.spend(200);
+            if budget.is_spent() {
+                break;
+            }
+        }
+        Ok(self.next >= end)
+    }
+}

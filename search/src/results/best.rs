@@ -1,0 +1,236 @@
+//! The best matches of one shard, and their part of the reply.
+
+use super::request::{Order, Request};
+use crate::budget::Budget;
+use crate::matching::{Collector, Explanation, Hit, View, key_order};
+use kvshard::number::{double_text, sort_key};
+use kvshard::{Error, Reply, Version};
+use smallvec::SmallVec;
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+use std::sync::Arc;
+
+/// A shard with at most so many rows loads them before it knows which of them are on the page.
+pub const EARLY_ROWS_MAX: usize = 32;
+
+pub struct Best {
+    pub request: Arc<Request>,
+    /// The worst is on top.
+    pub rows: BinaryHeap<Box<Row>>,
+    pub matches: usize,
+    /// Each match is known to be on the page.
+    pub is_page: bool,
+    shard: usize,
+    rows_max: usize,
+}
+
+pub struct Row {
+    value: SortValue<'static>,
+    is_descending: bool,
+    pub key: SmallVec<[u8; 48]>,
+    pub shard: usize,
+    pub id: u32,
+    score: f64,
+    pub distances: SmallVec<[Option<f64>; 1]>,
+    explanation: Option<Explanation>,
+    /// The row as it goes into the reply; empty until it is loaded.
+    pub encoded: Vec<u8>,
+}
+
+enum SortValue<'a> {
+    Number(f64),
+    Text(Cow<'a, [u8]>),
+    Missing,
+}
+
+impl Best {
+    pub fn new(request: &Arc<Request>, shard: usize) -> Best {
+        let rows_max = request.offset.saturating_add(request.count);
+        let mut best = Best { request: request.clone(), rows: BinaryHeap::new(), matches: 0, is_page: false, shard, rows_max };
+        if best.cuts_nearest() {
+            best.rows_max = EARLY_ROWS_MAX;
+        }
+        best
+    }
+
+    fn keep(&mut self, hit: &Hit<'_>, value: SortValue<'_>, budget: &mut Budget) {
+        let value = match value {
+            SortValue::Number(number) => SortValue::Number(number),
+            SortValue::Text(text) => SortValue::Text(text.into_owned().into()),
+            SortValue::Missing => SortValue::Missing,
+        };
+        let mut row = Row {
+            value,
+            is_descending: self.request.flags.is_descending,
+            key: SmallVec::from_slice(hit.key()),
+            shard: self.shard,
+            id: hit.id,
+            score: hit.score,
+            distances: SmallVec::from_slice(hit.distances),
+            explanation: hit.explanation.cloned(),
+            encoded: Vec::new(),
+        };
+        if self.is_page {
+            row.load(&self.request, hit.view, budget);
+        }
+        if self.rows.len() < self.rows_max {
+            self.rows.push(Box::new(row));
+        } else if let Some(mut worst) = self.rows.peek_mut() {
+            **worst = row;
+        }
+        budget.spend(150);
+    }
+}
+
+impl Collector for Best {
+    #[inline]
+    fn collect(&mut self, hit: &Hit<'_>, budget: &mut Budget) -> Result<(), Error> {
+        self.matches += 1;
+        let value = match self.request.order {
+            Order::Score => Some(SortValue::Number(-hit.score)),
+            Order::Distance(at) => hit.distances[at].map(SortValue::Number),
+            Order::Number(field) => hit.number(field).map(SortValue::Number),
+            Order::Sortable(field) => hit.sortable_text(field).map(|text| SortValue::Text(text.into())),
+            Order::Loaded(field) => {
+                let text =
+                    hit.document().and_then(|document| document.first(&hit.view.index.definition.fields[field].identifier));
+                budget.spend(300 + text.as_ref().map_or(0, |text| text.len()));
+                text.map(SortValue::Text)
+            }
+        };
+        let value = value.unwrap_or(SortValue::Missing);
+        if self.rows.len() < self.rows_max || self.rows.peek().is_some_and(|worst| worst.compare(&value, hit.key()).is_gt()) {
+            self.keep(hit, value, budget);
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, matches: usize) -> bool {
+        if self.rows_max == 0 {
+            self.matches = matches;
+        }
+        self.rows_max == 0
+    }
+
+    fn end_slice(&mut self, view: View<'_>, budget: &mut Budget) {
+        if self.rows.len() <= EARLY_ROWS_MAX {
+            let mut rows = std::mem::take(&mut self.rows).into_vec();
+            rows.iter_mut().filter(|row| row.encoded.is_empty()).for_each(|row| row.load(&self.request, view, budget));
+            self.rows = rows.into();
+        }
+    }
+
+    fn cuts_nearest(&self) -> bool {
+        self.request.nearest.is_some_and(|k| k <= EARLY_ROWS_MAX)
+    }
+}
+
+impl Row {
+    /// `Less` if this row comes first. A row without a value comes last in both directions.
+    #[inline]
+    fn compare(&self, value: &SortValue<'_>, key: &[u8]) -> Ordering {
+        let order = match (&self.value, value) {
+            (SortValue::Number(own), SortValue::Number(other)) => sort_key(*own).cmp(&sort_key(*other)),
+            (SortValue::Text(own), SortValue::Text(other)) => own[..].cmp(other),
+            (SortValue::Missing, SortValue::Missing) => Ordering::Equal,
+            (SortValue::Missing, _) => return Ordering::Greater,
+            _ => return Ordering::Less,
+        };
+        let order = order.then_with(|| key_order(&self.key, key));
+        if self.is_descending { order.reverse() } else { order }
+    }
+
+    fn load(&mut self, request: &Request, view: View<'_>, budget: &mut Budget) {
+        let (definition, flags) = (&view.index.definition, &request.flags);
+        let mut out = Vec::with_capacity(if request.fields.is_some() { 512 } else { 64 });
+        let reply = &mut Reply::new(&mut out, request.resp3);
+        reply.version = request.version;
+        let label = |reply: &mut Reply<'_>, name| {
+            if reply.resp3 {
+                reply.simple(name)
+            }
+        };
+        if reply.resp3 {
+            reply.map(request.parts() + 1);
+        }
+        label(reply, "id");
+        reply.bulk(&self.key);
+        if flags.with_scores {
+            label(reply, "score");
+            self.write_score(flags.explains_scores, reply);
+        }
+        if flags.with_payloads {
+            label(reply, "payload");
+            match definition.payload_field.as_ref().and_then(|field| view.document(&self.key)?.first(field)) {
+                Some(payload) => reply.bulk(&payload),
+                None => reply.null(),
+            }
+        }
+        if flags.with_sort_keys {
+            label(reply, "sortkey");
+            match &self.value {
+                SortValue::Number(number) if request.order != Order::Score => {
+                    reply.bulk(&[b"#", &double_text(*number, Version::BASE)[..]].concat())
+                }
+                SortValue::Text(text) => reply.bulk(&[b"$", &text[..]].concat()),
+                _ => reply.null(),
+            }
+        }
+        if let Some(fields) = &request.fields {
+            label(reply, "extra_attributes");
+            match view.document(&self.key) {
+                Some(document) => fields.write(definition, &self.key, document, &self.distances, reply, budget),
+                None => reply.map(0),
+            }
+        }
+        if reply.resp3 {
+            reply.simple("values");
+            reply.array(0);
+        }
+        budget.spend(300 + out.len());
+        self.encoded = out;
+    }
+
+    fn write_score(&self, is_explained: bool, reply: &mut Reply<'_>) {
+        if !is_explained {
+            return reply.double(self.score);
+        }
+        reply.array(2);
+        reply.double(self.score);
+        match &self.explanation {
+            Some(explanation) => write_explanation(explanation, reply),
+            None => reply.bulk(b"Irrelevant token -> score is 0"),
+        }
+    }
+}
+
+fn write_explanation(explanation: &Explanation, reply: &mut Reply<'_>) {
+    if explanation.parts.is_empty() {
+        return reply.bulk(explanation.text.as_bytes());
+    }
+    reply.array(2);
+    reply.bulk(explanation.text.as_bytes());
+    reply.array(explanation.parts.len());
+    explanation.parts.iter().for_each(|part| write_explanation(part, reply));
+}
+
+impl Ord for Row {
+    fn cmp(&self, other: &Row) -> Ordering {
+        self.compare(&other.value, &other.key)
+    }
+}
+
+impl PartialOrd for Row {
+    fn partial_cmp(&self, other: &Row) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Row {
+    fn eq(&self, other: &Row) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Row {}
