@@ -374,6 +374,7 @@ pub fn new_node(
         replication,
         scripts: ScriptCache::default(),
         functions: NewestFunctions::default(),
+        search: Default::default(),
         slots: None,
         sentinel_info: Mutex::default(),
         to_coordinator,

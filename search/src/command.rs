@@ -27,6 +27,8 @@ pub struct Context<'a> {
     pub db: usize,
     /// Milliseconds since 1970.
     pub now: i64,
+    /// The time since the command began.
+    pub elapsed_ms: f64,
     /// Whether the client's user may read every key with this prefix.
     pub may_read: &'a dyn Fn(&[u8]) -> bool,
     /// Fails if other nodes of a cluster may have keys with this prefix.

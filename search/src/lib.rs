@@ -27,5 +27,7 @@ pub mod vector;
 pub use catalog::{Catalog, IndexId};
 pub use commands::commands;
 pub use cursors::Cursors;
+pub use index::Figures;
 pub use indexes::Indexes;
+pub use schema::Definition;
 pub use settings::Settings;

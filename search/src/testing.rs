@@ -140,6 +140,7 @@ impl Node {
             now: self.now,
             may_read: &|prefix| prefix.starts_with(self.readable),
             covers: &|_| Ok(()),
+            elapsed_ms: 0.5,
             timeout_ms: self.settings.timeout_ms,
         };
         let mut reply = Reply::new(out, self.resp3);

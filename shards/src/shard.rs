@@ -442,19 +442,22 @@ impl Shard {
         for (number, db) in self.dbs.iter().enumerate() {
             keys.extend(db.keys_in_slot(slot, most - keys.len()).into_iter().map(|key| (number, key)));
         }
-        for (db, key) in &keys {
-            let placed = self.hasher.key(key);
-            self.dbs[*db].take(&placed).into_iter().for_each(|entry| self.trash.discard(entry));
-            if self.effects.enabled {
-                let command = deletion(self.settings.lazyfree_lazy_user_del);
-                self.effects.push(*db, None, [command, key].into_iter());
-            }
-            if self.notifies(NotifyFlags::GENERIC) {
-                self.push_event(NotifyFlags::GENERIC, "del", *db, key);
-            }
-            self.signal_changed(*db, key, None);
-        }
+        keys.iter().for_each(|(db, key)| self.drop_key(*db, key));
         keys.len()
+    }
+
+    /// Removes a key as DEL does, but for the node itself.
+    pub fn drop_key(&mut self, db: usize, key: &[u8]) {
+        let Some(entry) = self.dbs[db].take(&self.hasher.key(key)) else { return };
+        self.trash.discard(entry);
+        if self.effects.enabled {
+            let command = deletion(self.settings.lazyfree_lazy_user_del);
+            self.effects.push(db, None, [command, key].into_iter());
+        }
+        if self.notifies(NotifyFlags::GENERIC) {
+            self.push_event(NotifyFlags::GENERIC, "del", db, key);
+        }
+        self.signal_changed(db, key, None);
     }
 
     /// The access clock of a new entry.

@@ -44,7 +44,7 @@ impl DatabaseSet {
         (!numbers.is_empty()).then(|| format!("db={}", numbers.join(",")))
     }
 
-    fn has(&self, db: u32) -> bool {
+    pub fn has(&self, db: u32) -> bool {
         self.0.binary_search(&db).is_ok()
     }
 

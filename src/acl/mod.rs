@@ -19,7 +19,7 @@ mod users;
 pub use commands::Commands;
 pub use databases::Selected;
 pub use log::{Context, Entry, Log, Reason};
-pub use selector::{Denied, Keys, Selector};
+pub use selector::{Access, Denied, Keys, Selector};
 pub use user::User;
 pub use users::{Unknown, Users};
 

@@ -208,6 +208,20 @@ impl Selector {
         denied.map_or(Ok(()), |at| Err(Denied::Channel(at)))
     }
 
+    /// See [`User::may_use_prefix`](super::User::may_use_prefix).
+    pub fn allows_prefix(&self, command: usize, prefix: &[u8], access: Access) -> bool {
+        // A pattern that ends with a wildcard matches all that begins with one of its matches.
+        let is_open = |pattern: &[u8]| pattern.ends_with(b"*") && !pattern.ends_with(b"\\*");
+        let covers = |key: &KeyPattern| {
+            key.access.has(access)
+                && is_open(&key.pattern)
+                && (*key.pattern == *b"*" || glob::matches(&key.pattern, prefix, false))
+        };
+        (self.commands.has(command) || self.first_args.contains_key(&command))
+            && self.databases.as_ref().is_none_or(|allowed| allowed.has(0))
+            && (self.all_keys || self.keys.iter().any(covers))
+    }
+
     fn allows_by_first_arg(&self, command: usize, args: Args<'_>) -> bool {
         let Some((allowed, first)) = self.first_args.get(&command).zip(args.get(1)) else { return false };
         allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(first))

@@ -3,6 +3,7 @@
 use super::commands::Commands;
 use super::databases::Selected;
 use super::rules::RuleError;
+use super::selector::Access;
 use super::selector::{Denied, Keys, Selector, allows_channel};
 use crate::config::words;
 use kvshard::error::until_nul;
@@ -89,6 +90,11 @@ impl User {
             }
         }
         Err(reason)
+    }
+
+    /// Whether the command with this number may use every key of database 0 that has the prefix.
+    pub fn may_use_prefix(&self, command: usize, prefix: &[u8], access: Access) -> bool {
+        self.is_free || self.selectors.iter().any(|selector| selector.allows_prefix(command, prefix, access))
     }
 
     /// Whether the password is one of the user's, and the user may log in. The running time reveals nothing about the passwords.

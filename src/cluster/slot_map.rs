@@ -246,6 +246,21 @@ impl SlotMap {
         Verdict::Refuse(Error::Owned(self.elsewhere("MOVED", slot, owner, wanted.reach)))
     }
 
+    /// Whether this node or its primary has all keys of the cluster.
+    pub fn has_all_keys(&self) -> bool {
+        self.migrating.is_empty() && self.leaving.is_empty() && self.owners.iter().all(|&owner| owner == self.shard)
+    }
+
+    /// The error for a command that needs all keys of a slot.
+    pub fn refusal_of_whole_slot(&self, slot: SlotId, wanted: SlotAccess) -> Option<Error> {
+        match self.verdict(slot, wanted) {
+            Verdict::Serve => None,
+            Verdict::Refuse(error) => Some(error),
+            Verdict::Later => Some(NOT_YET),
+            Verdict::ByKeys(_) => Some(TRY_AGAIN),
+        }
+    }
+
     /// The error for a key of this node's shard. If the shard has no slots, it is that for a key of another one.
     pub fn refusal_in_shard(&self, wanted: SlotAccess) -> Option<Error> {
         let first_of =

@@ -98,9 +98,14 @@ fn set(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     let words: Vec<&[u8]> = c.args.from(2).iter().collect();
     let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    set_pairs(c, &pairs)
+}
+
+/// Changes directives on all cores, and answers OK.
+pub(super) fn set_pairs(c: &mut Call<'_>, pairs: &[(&[u8], &[u8])]) -> Result<Action, Error> {
     let context =
         SetContext { local_client: c.connection().link.is_local(), loading: c.core.node.persistence.phase().is_loading() };
-    change(&c.core.node, &pairs, context)?;
+    change(&c.core.node, pairs, context)?;
     let job = |core: &mut Core| core.apply_config(core.node.current_config());
     let gather = Gather::all_ok(job);
     // The cluster's state machine must also have the new configuration before the client continues.

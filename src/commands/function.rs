@@ -77,8 +77,17 @@ pub static FUNCTION: NodeCommand = Command {
 fn change(c: &mut Call<'_>, change: impl FnOnce(&mut Functions) -> Result<(), Error>) -> Result<(), Error> {
     let mut functions = Functions::clone(&c.core.node.functions.get());
     change(&mut functions)?;
-    c.core.node.functions.set(functions);
+    replace(c, functions);
     Ok(())
+}
+
+fn replace(c: &mut Call<'_>, functions: Functions) {
+    c.core.node.functions.set(functions);
+    c.record(c.args);
+    #[cfg(test)]
+    if !c.client().session.is_loader {
+        crate::core::trace::tell(crate::core::trace::Event::Libraries { session: c.client().session, args: c.args });
+    }
 }
 
 fn load_library(c: &mut Call<'_>, code: &[u8]) -> Result<Arc<Library>, Error> {
@@ -163,7 +172,7 @@ pub static FUNCTION_FLUSH: NodeCommand = Command {
         if !c.in_exec {
             return Ok(Action::HoldAll);
         }
-        c.core.node.functions.set(Functions::default());
+        replace(c, Functions::default());
         r.ok();
         Ok(Action::Done)
     },

@@ -49,6 +49,7 @@ fn commands() -> impl Iterator<Item = &'static NodeCommand> {
     .into_iter()
     .flatten()
     .copied()
+    .chain(search::commands())
 }
 
 pub mod acl;
@@ -73,6 +74,7 @@ pub mod persistence;
 pub mod pubsub;
 pub mod replication;
 pub mod script;
+pub mod search;
 pub mod sentinel;
 pub mod server;
 pub mod slot_stats;

@@ -1,6 +1,7 @@
-//! MODULE: there are none, and none can be loaded, as modules are built for redis-server's own data structures.
+//! MODULE: lists the built-in ones. No other can be loaded, as modules are built for redis-server's own data structures.
 
 use super::help::{check_protected, container, write_help};
+use crate::config::modules;
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::observe::log;
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
@@ -27,14 +28,22 @@ pub static MODULE: NodeCommand = Command {
 pub static MODULE_LIST: NodeCommand = Command {
     spec: Spec {
         name: "module|list",
-        summary: "Answers an empty list.",
+        summary: "Lists the built-in modules.",
         arity: 2,
         flags: Flags::ADMIN.with(Flags::NOSCRIPT),
         tips: &["nondeterministic_output_order"],
         ..SPEC
     },
     run: |_, r| {
-        r.array(0);
+        r.array(modules::BUILT_IN.len());
+        for module in modules::BUILT_IN {
+            r.map(4);
+            r.text_entry("name", module.name);
+            r.integer_entry("ver", modules::VERSION);
+            r.text_entry("path", "");
+            r.bulk(b"args");
+            r.array(0);
+        }
         Ok(Action::Done)
     },
 };
@@ -42,7 +51,7 @@ pub static MODULE_LIST: NodeCommand = Command {
 pub static MODULE_LOAD: NodeCommand = Command {
     spec: Spec {
         name: "module|load",
-        summary: "Is refused: the node runs no modules.",
+        summary: "Is refused: the node loads no modules.",
         arity: -3,
         flags: CHANGES,
         args: &[
@@ -58,7 +67,7 @@ pub static MODULE_LOADEX: NodeCommand = Command {
     spec: Spec {
         name: "module|loadex",
         since: "7.0.0",
-        summary: "Is refused: the node runs no modules.",
+        summary: "Is refused: the node loads no modules.",
         arity: -3,
         flags: CHANGES,
         args: &[
@@ -79,14 +88,14 @@ pub static MODULE_LOADEX: NodeCommand = Command {
 
 fn load(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     check_protected(c, "MODULE", "enable-module-command", c.core.config.enable_module_command)?;
-    log::warning(&format!("Module {} is not loaded: kvcore runs no modules", String::from_utf8_lossy(c.args.at(2))));
+    log::warning(&format!("Module {} is not loaded: kvcore loads no modules", String::from_utf8_lossy(c.args.at(2))));
     Err(Error::Text("ERR Error loading the extension. Please check the server logs."))
 }
 
 pub static MODULE_UNLOAD: NodeCommand = Command {
     spec: Spec {
         name: "module|unload",
-        summary: "Is refused: no module is loaded.",
+        summary: "Is refused: the modules are built in.",
         arity: 3,
         flags: CHANGES,
         args: &[Arg::new("name", ArgKind::String)],
@@ -94,7 +103,10 @@ pub static MODULE_UNLOAD: NodeCommand = Command {
     },
     run: |c, _| {
         check_protected(c, "MODULE", "enable-module-command", c.core.config.enable_module_command)?;
-        Err(Error::Text("ERR Error unloading module: no such module with that name"))
+        Err(Error::Text(match modules::by_name(c.args.at(2)) {
+            Some(_) => "ERR Error unloading module: the module exports one or more module-side data types, can't unload",
+            None => "ERR Error unloading module: no such module with that name",
+        }))
     },
 };
 
@@ -108,7 +120,7 @@ pub static MODULE_HELP: NodeCommand = Command {
         ..SPEC
     },
     run: |_, r| {
-        write_help(r, "MODULE", &["LIST", "    An empty list: the node runs no modules."]);
+        write_help(r, "MODULE", &["LIST", "    Lists the built-in modules. No other can be loaded."]);
         Ok(Action::Done)
     },
 };

@@ -239,7 +239,8 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
         c.core.tell_peers(ToPeers::Broadcast { is_shard: shard, channel: channel.into(), message: message.into() });
     } else {
         let db = c.core.connections[c.connection].client.db();
-        c.core.feed_command(db, c.args, c.effects.as_deref_mut());
+        let taken = c.shards.first_mut().map(|shard| &mut shard.effects);
+        c.core.feed_command(db, c.args, c.effects.as_deref_mut().or(taken));
     }
     let (mut cores, unread) = (c.core.subscribing_cores(), cores_to_read(c));
     let until = c.until_shown();

@@ -5,6 +5,7 @@
 
 use super::directive::Effect;
 use super::load::Loaded;
+use super::modules;
 use super::structures::KeyspaceEvents;
 use super::table::{Config, DIRECTIVES, Directive};
 
@@ -20,7 +21,10 @@ beside the data, or start one of its own with 'kvcore --sentinel FILE'.";
 /// Missing features that the operator relies on: the node does not start.
 const REFUSED: &[Missing] = &[
     Missing { part: "RDMA (rdma-port)", asked_for_by: |l| l.config.rdma_port > 0 },
-    Missing { part: "Loading modules (loadmodule)", asked_for_by: |l| !l.declared.modules.is_empty() },
+    Missing {
+        part: "Loading modules (loadmodule)",
+        asked_for_by: |l| l.declared.modules.iter().any(|line| modules::by_path(&line.words[0]).is_none()),
+    },
 ];
 
 /// Why the node must not start, if the configuration asks for a missing feature that cannot be ignored.
@@ -39,6 +43,8 @@ pub fn notices(loaded: &Loaded) -> Vec<String> {
     let has_sentinel = !loaded.mode.has_data() || loaded.config.embeds_sentinel();
     let is_ignored = !has_sentinel && !loaded.declared.sentinel.is_empty();
     let mut notices: Vec<String> = is_ignored.then(|| NO_SENTINEL.to_owned()).into_iter().collect();
+    let built_in = loaded.declared.modules.iter().filter_map(|line| modules::by_path(&line.words[0]));
+    notices.extend(built_in.map(|module| format!("'loadmodule' and its arguments have no effect: {} is built in.", module.name)));
     let mentioned = DIRECTIVES.iter().filter(|directive| loaded.mentioned.contains(directive.name));
     notices.extend(without_effect(&loaded.config, mentioned));
     notices

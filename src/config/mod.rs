@@ -18,6 +18,7 @@ pub mod directive;
 mod flags;
 pub mod image;
 pub mod load;
+pub mod modules;
 #[cfg(test)]
 mod reference;
 pub mod rewrite;

@@ -32,6 +32,8 @@ const ONE_LINK: &str = "a replica has one connection to its primary";
 const PREFETCHES: &str = "the keys of up to 64 commands are always prefetched";
 const LOG_OF_REDIS: &str = "the log has the format of redis-server";
 const ARRAYS_IN_PAGES: &str = "arrays are stored in pages, not in slices";
+const OTHER_INDEX: &str = "it tunes a mechanism that kvcore's indexes do not have";
+const NO_PARTS: &str = "a query gives its whole answer or an error";
 const NO_RDMA: &str = "there is no RDMA";
 const PLAIN_TCP: &str = "connections use plain TCP";
 const SHARES_LONG: &str = "long values are always sent without a copy";
@@ -178,6 +180,37 @@ directives! {
     active_defrag_max_scan_fields: u64 = 1000, "active-defrag-max-scan-fields", number(1, I64_MAX);
     compress_idle_ms: u32 = 0, "compress-idle-ms", number(0, I32_MAX).own();
     jemalloc_bg_thread: bool = true, "jemalloc-bg-thread", value().accepted(NO_JEMALLOC);
+
+    // Search.
+    search_timeout: u64 = 10_000, "search-timeout", number(0, I64_MAX).own();
+    search_default_dialect: u32 = 1, "search-default-dialect", number(1, 4).own();
+    search_max_search_results: i64 = 1_000_000, "search-max-search-results", number(-1, 1 << 31).own();
+    search_max_aggregate_results: i64 = 1 << 31, "search-max-aggregate-results", number(-1, 1 << 31).own();
+    search_max_prefix_expansions: usize = 200, "search-max-prefix-expansions", number(1, U32_MAX).own();
+    search_min_prefix: usize = 2, "search-min-prefix", number(1, U32_MAX).own();
+    search_cursor_max_idle: u64 = 300_000, "search-cursor-max-idle", number(1, U32_MAX).own();
+    search_index_cursor_limit: usize = 128, "search-index-cursor-limit", number(0, U32_MAX).own();
+    search_on_timeout: QueryFailure = QueryFailure::Fail, "search-on-timeout", value().own().accepted(NO_PARTS);
+    search_on_oom: QueryFailure = QueryFailure::Fail, "search-on-oom", value().own().accepted(NO_PARTS);
+    search_workers: u64 = 0, "search-workers", number(0, I64_MAX).own().accepted(CORES_INSTEAD);
+    search_min_operation_workers: u64 = 4, "search-min-operation-workers", number(0, I64_MAX).own().accepted(CORES_INSTEAD);
+    search_workers_priority_bias_threshold: u64 = 1, "search-workers-priority-bias-threshold", number(0, I64_MAX).own().accepted(CORES_INSTEAD);
+    search_threads: u64 = 20, "search-threads", number(0, I64_MAX).own().accepted(CORES_INSTEAD);
+    search_io_threads: u64 = 1, "search-io-threads", number(0, I64_MAX).own().accepted(CORES_INSTEAD);
+    search_fork_gc_clean_threshold: u64 = 100, "search-fork-gc-clean-threshold", number(0, I64_MAX).own().accepted(NO_FORK);
+    search_fork_gc_retry_interval: u64 = 5, "search-fork-gc-retry-interval", number(0, I64_MAX).own().accepted(NO_FORK);
+    search_fork_gc_run_interval: u64 = 30, "search-fork-gc-run-interval", number(0, I64_MAX).own().accepted(NO_FORK);
+    search_fork_gc_sleep_before_exit: u64 = 0, "search-fork-gc-sleep-before-exit", number(0, I64_MAX).own().accepted(NO_FORK);
+    search_gc_scan_size: u64 = 100, "search-gc-scan-size", number(0, I64_MAX).own().accepted(OTHER_INDEX);
+    search_bg_index_sleep_gap: u64 = 100, "search-bg-index-sleep-gap", number(0, I64_MAX).own().accepted(OTHER_INDEX);
+    search_max_doctablesize: u64 = 1_000_000, "search-max-doctablesize", number(0, I64_MAX).own().accepted(OTHER_INDEX);
+    search_tiered_hnsw_buffer_limit: u64 = 1024, "search-tiered-hnsw-buffer-limit", number(0, I64_MAX).own().accepted(OTHER_INDEX);
+    search_union_iterator_heap: u64 = 20, "search-union-iterator-heap", number(0, I64_MAX).own().accepted(OTHER_INDEX);
+    search_vss_max_resize: u64 = 0, "search-vss-max-resize", number(0, I64_MAX).own().accepted(OTHER_INDEX);
+    search_conn_per_shard: u64 = 0, "search-conn-per-shard", number(0, I64_MAX).own().accepted(OTHER_INDEX);
+    search_cursor_reply_threshold: u64 = 1, "search-cursor-reply-threshold", number(0, I64_MAX).own().accepted(OTHER_INDEX);
+    search_topology_validation_timeout: u64 = 30_000, "search-topology-validation-timeout", number(0, I64_MAX).own().accepted(OTHER_INDEX);
+    search_no_gc: bool = false, "search-no-gc", value().own().accepted(OTHER_INDEX);
 
     // Scripts and propagation.
     busy_reply_threshold: u64 = 5000, "busy-reply-threshold", number(0, I64_MAX).alias("lua-time-limit");

@@ -6,6 +6,7 @@ use crate::exchange::coordinator::Snapshot;
 use crate::exchange::functions::Functions;
 use crate::observe::{clock, memory};
 use ahash::RandomState;
+use kvsearch::Catalog;
 use kvshard::Settings;
 use kvshard::codec::commands::{write_expiry, write_value};
 use kvshard::codec::rdb::file::{Checksum, Event, FileError, FileReader, FileWriter, Preamble, Replication, begin_record};
@@ -46,6 +47,7 @@ impl Body {
             }),
         };
         writer.header(&preamble, out);
+        writer.records(&snapshot.catalog.encode_aux(), out);
         snapshot.functions.libraries().for_each(|library| writer.library(&library.code, out));
         for (db, &(keys, expiring)) in snapshot.databases.iter().enumerate().filter(|(_, (keys, _))| *keys > 0) {
             writer.select_db(db as u64, out);
@@ -54,7 +56,8 @@ impl Body {
         Body::Rdb(writer)
     }
 
-    pub fn commands(functions: &Functions, out: &mut Vec<u8>) -> Body {
+    pub fn commands(functions: &Functions, catalog: &Catalog, out: &mut Vec<u8>) -> Body {
+        catalog.rewrite().iter().for_each(|command| write_command(out, command.args().iter()));
         for library in functions.libraries() {
             write_command(out, [&b"FUNCTION"[..], b"LOAD", &library.code].into_iter());
         }
@@ -167,7 +170,7 @@ mod tests {
         select_db(0, &mut other);
         encode_record(b"c", Value::Integer(1), None, None, Compression::None, &mut other);
         let mut out = Vec::new();
-        let mut body = Body::commands(&Functions::default(), &mut out);
+        let mut body = Body::commands(&Functions::default(), &Catalog::default(), &mut out);
         [&piece, &piece, &other].into_iter().for_each(|piece| body.records(piece, &mut out));
         body.end(&mut out);
         let text = String::from_utf8(out).unwrap().replace("\r\n", " ");

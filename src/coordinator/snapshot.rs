@@ -143,6 +143,7 @@ impl Coordinator {
         let (_, pieces) = crossbeam_channel::bounded(0);
         let snapshot = Snapshot {
             functions: self.node.functions.get(),
+            catalog: self.node.search.catalog.get(),
             saving: Saving::Rewrite { first_kept: i64::MAX },
             path: path.to_owned(),
             compression: Compression::None,
@@ -292,7 +293,7 @@ fn write<D: FileLayer>(
     let mut output = Output::create(disk, temporary)?;
     let mut buffer = std::mem::take(&mut output.buffer);
     let mut body = match form {
-        Form::Commands => Body::commands(&snapshot.functions, &mut buffer),
+        Form::Commands => Body::commands(&snapshot.functions, &snapshot.catalog, &mut buffer),
         _ => Body::rdb(checksum, form == Form::RdbBase, snapshot, &mut buffer),
     };
     collect(snapshot, &mut body, &mut buffer, written, |buffer| {
@@ -502,6 +503,7 @@ mod tests {
         }
         sender.send(Piece { records: Vec::new(), step: CutStep { ended: true, ..CutStep::default() } }).unwrap();
         Snapshot {
+            catalog: Default::default(),
             functions: std::sync::Arc::default(),
             saving: Saving::Background,
             path: directory.join("dump.rdb"),

@@ -15,7 +15,7 @@ use crate::exchange::peers::{MovedKeys, Question, Transfer};
 use crate::replication::primary::request::SyncRequest;
 use kvshard::command::Command;
 use kvshard::keyspace::ClientId;
-use kvshard::{Args, Effects, Error, Reply, ShardId};
+use kvshard::{Args, Effects, Error, Reply, Shard, ShardId};
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -36,8 +36,10 @@ pub struct Call<'a> {
     pub command: &'static Registered,
     /// The command is part of a transaction that EXEC runs, or a script.
     pub in_exec: bool,
-    /// The open group of effects of the command's transaction or script. `None`: there is none, or it is in the core's shard.
+    /// The open group of effects of the command's transaction or script. `None`: there is none, or it is in a shard.
     pub effects: Option<&'a mut Effects>,
+    /// The whole shards that the transaction or script has taken from their cores.
+    pub shards: &'a mut [Box<Shard>],
     /// Until when messages about the command's transaction are held back. `None`: until this core's log is on disk.
     pub until: Option<Until>,
     /// What TIME has told in the command's transaction or script, microseconds since 1970. `None`: nothing yet.
@@ -49,6 +51,23 @@ impl Call<'_> {
     pub fn asker(&self) -> Asker {
         let generation = self.core.connections[self.connection].generation;
         Asker { core: self.core.id, index: self.connection, generation }
+    }
+
+    /// All shards, in order, for a command with the flag `SHOWS_KEYSPACE` in a transaction or script. Panics for any other.
+    pub fn held_shards(&mut self) -> &mut [Box<Shard>] {
+        let shards = if self.shards.is_empty() { self.core.shard.as_mut_slice() } else { &mut *self.shards };
+        assert_eq!(shards.len(), self.core.node.cores, "the command holds all shards");
+        shards
+    }
+
+    /// Logs and replicates a change of the data set that has no key. The command holds all shards.
+    pub fn record(&mut self, effect: Args<'_>) {
+        let db = self.client().db();
+        self.core.count_dirty(1);
+        let effects = &mut self.held_shards()[0].effects;
+        if effects.enabled {
+            effects.push(db, None, effect.iter());
+        }
     }
 
     /// When messages about the command may be delivered.
@@ -102,7 +121,7 @@ pub enum Action {
 }
 
 /// The reply to a command that needs a shard, and can't wait for it because its own transaction or script may hold that shard.
-const SHARD_IS_AWAY: Error = Error::Text("ERR A transaction or script holds the keys; send this command on its own");
+pub(super) const SHARD_IS_AWAY: Error = Error::Text("ERR A transaction or script holds the keys; send this command on its own");
 
 impl Action {
     /// Makes the reply of a [`Gather`] wait as for [`Action::Deferred`].
@@ -115,6 +134,14 @@ impl Action {
 }
 
 pub type JobResult = Box<dyn Any + Send>;
+
+/// The result of one slice of a job with [`Needs::Shard`].
+pub enum Sliced {
+    /// The job runs again in a later turn. A core continues one such job in each turn.
+    Unfinished,
+    /// `earlier_nanos`: the time of the slices before this one.
+    Finished { result: JobResult, earlier_nanos: u64 },
+}
 
 /// A job for several cores, and the function that makes the reply from their results.
 pub struct Gather {
@@ -163,6 +190,8 @@ pub enum Needs {
     /// Wait until neither the shard nor any of its keys is away. The shard then holds the results of all answered transactions. A
     /// busy script ends the wait, and the job runs without the shard.
     AllKeys,
+    /// As `AllKeys`, for a job that uses nothing but the shard, and returns [`Sliced`].
+    Shard,
 }
 
 impl Needs {
@@ -192,19 +221,17 @@ impl Gather {
         job: impl Fn(&mut Core) -> T + Send + Sync + 'static,
         finish: impl FnOnce(&mut Core, ConnectionId, Vec<T>, &mut Reply<'_>) -> Result<(), Error> + 'static,
     ) -> Gather {
-        Gather {
-            on: On::AllCores,
-            needs: Needs::Nothing,
-            asks: AsksPeers::Nothing,
-            own_part: OwnPart::AtOnce,
-            outlives_client: false,
-            is_deferred: false,
-            job: Arc::new(move |core| Box::new(job(core))),
-            finish: Box::new(move |core, connection, parts, reply| {
-                finish(core, connection, parts_of(parts), reply)?;
-                Ok(None)
-            }),
-        }
+        let finish: Finish = Box::new(move |core, connection, parts, reply| {
+            finish(core, connection, parts_of(parts), reply)?;
+            Ok(None)
+        });
+        Gather::of_parts(Arc::new(move |core| Box::new(job(core))), finish)
+    }
+
+    /// As [`Gather::all`], with results of any type.
+    pub fn of_parts(job: Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>, finish: Finish) -> Gather {
+        let (on, needs, asks, own_part) = (On::AllCores, Needs::Nothing, AsksPeers::Nothing, OwnPart::AtOnce);
+        Gather { on, needs, asks, own_part, outlives_client: false, is_deferred: false, job, finish }
     }
 
     /// Runs `job` on every core, and answers OK.
@@ -274,8 +301,7 @@ impl Gather {
         let job = Arc::new(move |core: &mut Core| -> JobResult {
             match core.whole_shard() {
                 Some(_) => job(core),
-                None if core.shard_was_busy => Box::new(core.node.busy_error_of(core.id)),
-                None => Box::new(SHARD_IS_AWAY),
+                None => Box::new(core.shard_away_error()),
             }
         });
         let finish: Finish = Box::new(move |core, connection, parts, reply| {

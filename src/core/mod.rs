@@ -24,6 +24,7 @@ pub mod pubsub;
 pub mod registry;
 pub mod reorder;
 pub mod scripts;
+pub mod search;
 pub mod session;
 pub mod shared;
 pub mod slot_use;
@@ -103,6 +104,7 @@ pub struct Core {
     pub shard: Option<Box<Shard>>,
     /// An empty shard in which a command on all shards gathers its keys. It keeps the statistics and the trash of all scratch shards.
     pub scratch: Box<Shard>,
+    pub catalog: search::CachedCatalog,
     pub pubsub: PubSub,
     events: EventOrder,
     pub caches: tracking::Caches,
@@ -185,6 +187,7 @@ pub struct KeyspaceFacts {
     pub compressed: CompressedFacts,
     /// Number of keys tracked for client-side caching, and number of (key, client) pairs.
     pub tracked: (usize, usize),
+    pub indexes: Vec<search::IndexFacts>,
 }
 
 /// One database, on one core or on all.
@@ -235,6 +238,7 @@ impl KeyspaceFacts {
             trash_freed: shard.trash.freed,
             compressed: shard.dictionaries.facts(),
             tracked: (shard.tracking.keys(), shard.tracking.items()),
+            indexes: search::facts(shard),
         }
     }
 }
@@ -264,8 +268,8 @@ impl Core {
             random: Random::new(!seed.wrapping_add(id.0.into())),
             shard: Some(new_shard(2 * u64::from(id.0))),
             scratch: new_shard(2 * u64::from(id.0) + 1),
+            catalog: Default::default(),
             pubsub: PubSub::default(),
-
             events: EventOrder::default(),
             caches: Default::default(),
             monitors: Vec::new(),
@@ -420,6 +424,15 @@ impl Core {
     /// For jobs: the shard, unless it or any of its keys is away.
     pub fn whole_shard(&self) -> Option<&Shard> {
         self.shard.as_deref().filter(|_| !self.has_locked_keys)
+    }
+
+    pub fn whole_shard_mut(&mut self) -> Option<&mut Shard> {
+        self.shard.as_deref_mut().filter(|_| !self.has_locked_keys)
+    }
+
+    /// The error of a job that has not got the whole shard.
+    pub fn shard_away_error(&self) -> kvshard::Error {
+        if self.shard_was_busy { self.node.busy_error_of(self.id) } else { command::SHARD_IS_AWAY }
     }
 
     /// How many keys of these slots this core has, in all databases. While keys are away, each of the core's slots counts as one

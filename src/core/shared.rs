@@ -1,5 +1,6 @@
 //! What the cores of a node share. A command on one key writes nothing here but its own core's [`PerCore`].
 
+use super::search::NodeSearch;
 use crate::acl::{self, Users};
 use crate::config::structures::{KeyspaceEvents, PrimaryAddress};
 use crate::config::{Config, Mode, values::*};
@@ -71,6 +72,7 @@ pub struct Node {
     pub replication: Replication,
     pub scripts: ScriptCache,
     pub functions: NewestFunctions,
+    pub search: NodeSearch,
     /// `None`: the node is not in a cluster.
     pub slots: Option<NewestSlots>,
     /// The fields of INFO's section `sentinel`. Empty in a node with data.

@@ -13,6 +13,7 @@ use crate::cluster::departure::Export;
 use crate::replication::history::Position;
 use crate::wait;
 use crossbeam_channel::{Receiver, Sender};
+use kvsearch::Catalog;
 use kvshard::ShardId;
 use kvshard::codec::rdb::Compression;
 use kvshard::codec::rdb::{CodecError, StreamNodes};
@@ -84,6 +85,8 @@ pub struct Snapshot {
     pub compression: Compression,
     /// The libraries of functions, unless they are not wanted.
     pub functions: Arc<Functions>,
+    /// The definitions of indexes, unless the data is not wanted.
+    pub catalog: Arc<Catalog>,
     /// Microseconds to wait after each key; negative: one microsecond after every so many keys.
     pub key_delay_us: i32,
     /// The cores' records. Each core marks its last piece as such.
@@ -170,7 +173,9 @@ pub enum Load {
     Drain { done: Sender<()> },
     /// Replace the data set with the one loaded beside it, atomically on all shards. For the first core, which answers
     /// afterwards.
-    TakeBeside,
+    TakeBeside(Arc<Catalog>),
+    /// Index the keys that follow by these definitions.
+    Catalog(Arc<Catalog>),
     /// Loading is over. If `keeps` is false, the loaded data is discarded. Answered like [`Load::Flush`].
     End { keeps: bool },
 }

@@ -2,12 +2,13 @@
 //!
 //! All cores see the same libraries at any moment: a change creates a new table, which the cores detect by its version number.
 
+use super::newest::Newest;
 use kvscript::{Digest, Function, Interpreter, Shebang};
 use kvshard::Error;
 use rpds::RedBlackTreeMapSync;
 use sha1::{Digest as _, Sha1};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 #[derive(Clone)]
 pub struct Library {
@@ -121,28 +122,4 @@ impl Functions {
 }
 
 /// The newest table, which all cores see.
-#[derive(Default)]
-pub struct NewestFunctions {
-    functions: Mutex<Arc<Functions>>,
-    version: AtomicU64,
-}
-
-impl NewestFunctions {
-    fn lock(&self) -> MutexGuard<'_, Arc<Functions>> {
-        self.functions.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
-
-    #[inline]
-    pub fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
-    }
-
-    pub fn get(&self) -> Arc<Functions> {
-        self.lock().clone()
-    }
-
-    pub fn set(&self, functions: Functions) {
-        *self.lock() = Arc::new(functions);
-        self.version.fetch_add(1, Ordering::Release);
-    }
-}
+pub type NewestFunctions = Newest<Functions>;

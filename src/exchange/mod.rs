@@ -9,6 +9,7 @@
 //! | `phase` | | whether the data set is served, loaded, or saved for the last time |
 //! | `replication` | | role, stream, links to other nodes |
 //! | `functions` | | the libraries of functions |
+//! | `newest` | | the cell for those, and for the catalog of indexes |
 //! | `slots` | | which node of the cluster has which slot |
 //! | `durability` | | logs of the cores, and what waits for them |
 //!
@@ -17,6 +18,7 @@
 pub mod coordinator;
 pub mod durability;
 pub mod functions;
+pub mod newest;
 pub mod peers;
 pub mod persistence;
 pub mod phase;

@@ -6,9 +6,11 @@
 
 use crate::observe::clock::wall_ms;
 use ahash::RandomState;
+use kvsearch::Catalog;
 use kvshard::Settings;
 use kvshard::codec::ValueLimits;
 use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Reading, Record};
+use kvshard::codec::rdb::module::ModuleAux;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -114,10 +116,7 @@ impl<W: Write> Check<'_, W> {
                     self.db = db;
                     Told::Line(format!("Selecting DB ID {db}").into_bytes())
                 }
-                Event::ModuleAux { module, .. } => {
-                    self.unsupported += 1;
-                    Told::Line(format!("MODULE AUX for: {module}").into_bytes())
-                }
+                Event::ModuleAux { module, aux } => Told::Line(self.module_aux(&module, &aux).into_bytes()),
                 Event::ResizeDb { .. } | Event::Function(_) => Told::Nothing,
                 Event::Key(record) => match self.key(&record, limits) {
                     Ok(told) => told,
@@ -130,6 +129,16 @@ impl<W: Write> Check<'_, W> {
                 Told::Line(line) => self.line(reader.offset(), &[&line])?,
                 Told::End(end) => return self.ended(end, reader.offset()).map(Some),
             }
+        }
+    }
+
+    fn module_aux(&mut self, module: &str, aux: &ModuleAux<'_>) -> String {
+        let (mut catalog, line) = (Catalog::default(), format!("MODULE AUX for: {module}"));
+        let loaded = Catalog::reads_aux(module).then(|| catalog.load_aux(aux));
+        self.unsupported += u64::from(!matches!(loaded, Some(Ok(()))));
+        match loaded {
+            Some(Err(error)) => format!("UNSUPPORTED: {error}"),
+            _ => catalog.indexes().fold(line, |line, index| format!("{line}, index '{}'", index.name.escape_ascii())),
         }
     }
 

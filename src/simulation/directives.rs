@@ -18,6 +18,8 @@ const LEFT_OUT: &[&str] = &[
     "appendonly appendfsync maxmemory maxmemory-policy save",
     // It has a line beside the commands that make long values.
     "compress-idle-ms",
+    // Only fleets have indexes.
+    "search-*",
     // They act on the real process, which all simulated nodes and other tests share.
     "port bind maxclients oom-score-adj* loglevel crash-log-enabled tls-* rdb-key-save-delay key-load-delay",
     // They would permanently lock clients, replicas or the Sentinel out of a node.

@@ -398,7 +398,7 @@ bits!(Flags {
     SYSTEM = 29, "";
     // Used as a health check (PING): refused, like writes, while the disk does not accept writes.
     HEALTH = 30, "";
-    // A node command that shows figures of the data set (INFO). A transaction with it holds all shards.
+    // A node command that looks at the whole data set (INFO, FT.SEARCH). A transaction with it holds all shards.
     SHOWS_KEYSPACE = 31, "";
 });
 

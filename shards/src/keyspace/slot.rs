@@ -19,8 +19,12 @@ impl SlotId {
     /// The slot that contains all keys matching a pattern. `None`: they may be in several slots.
     pub fn of_pattern(pattern: &[u8]) -> Option<SlotId> {
         let plain = pattern.iter().position(|byte| b"*?[\\".contains(byte)).map_or(pattern, |end| &pattern[..end]);
-        let has_tag = hash_tag(plain).len() < plain.len();
-        (has_tag || plain.len() == pattern.len()).then(|| SlotId::of_key(plain))
+        if plain.len() == pattern.len() { Some(SlotId::of_key(plain)) } else { SlotId::of_prefix(plain) }
+    }
+
+    /// The slot that contains all keys with a prefix. `None`: the prefix has no hash tag.
+    pub fn of_prefix(prefix: &[u8]) -> Option<SlotId> {
+        (hash_tag(prefix).len() < prefix.len()).then(|| SlotId::of_key(prefix))
     }
 }
 

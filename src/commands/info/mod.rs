@@ -7,6 +7,7 @@
 mod activity;
 mod figures;
 mod key_sizes;
+mod modules;
 mod node;
 
 use crate::config::Mode;
@@ -68,13 +69,14 @@ static SECTIONS: &[Section] = &[
     section("replication", Shown::ByDefault, node::replication),
     section("cpu", Shown::ByDefault, node::cpu),
     section("hotkeys", Shown::Since(Change::HotKeysSection), activity::hot_keys),
-    section("modules", Shown::ByDefault, node::modules),
+    section("modules", Shown::ByDefault, modules::list),
     section("commandstats", Shown::WithAll, activity::command_stats),
     section("errorstats", Shown::ByDefault, activity::error_stats),
     section("latencystats", Shown::WithAll, activity::latency_stats),
     section("cluster", Shown::ByDefault, node::cluster),
     section("keyspace", Shown::ByDefault, activity::keyspace),
     section("keysizes", Shown::ByName, key_sizes::write),
+    section("search", Shown::WithAll, modules::search),
     section("cores", Shown::WithAll, activity::cores),
 ];
 

@@ -426,10 +426,6 @@ pub fn cpu(f: &Figures, text: &mut String) {
     );
 }
 
-pub fn modules(_f: &Figures, text: &mut String) {
-    text.push_str("# Modules\r\n");
-}
-
 pub fn cluster(f: &Figures, text: &mut String) {
     text.push_str("# Cluster\r\n");
     lines!(text, "cluster_enabled" => yes(f.config.cluster_enabled),);

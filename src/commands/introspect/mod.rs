@@ -6,6 +6,7 @@
 mod describe;
 
 use super::help::write_help;
+use crate::config::modules;
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::core::registry::{Registered, Registry};
 use kvshard::command::{
@@ -101,8 +102,7 @@ pub static COMMAND_LIST: NodeCommand = Command {
 /// The argument of COMMAND LIST FILTERBY.
 enum Filter<'a> {
     All,
-    /// Matches no command: for modules, which kvcore does not have.
-    None,
+    Module(&'a [u8]),
     Category(&'a [u8]),
     Pattern(&'a [u8]),
 }
@@ -111,7 +111,9 @@ impl Filter<'_> {
     fn takes(&self, spec: &Spec) -> bool {
         match self {
             Filter::All => true,
-            Filter::None => false,
+            Filter::Module(name) => {
+                modules::by_name(name).is_some_and(|module| module.prefixes.iter().any(|prefix| spec.name.starts_with(prefix)))
+            }
             Filter::Category(category) => spec.acl_names().any(|name| category.eq_ignore_ascii_case(name.as_bytes())),
             Filter::Pattern(pattern) => glob::matches(pattern, spec.name.as_bytes(), true),
         }
@@ -122,7 +124,7 @@ fn list(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let args = c.args;
     let filter = match args.len() {
         2 => Filter::All,
-        5 if args.is(2, "filterby") && args.is(3, "module") => Filter::None,
+        5 if args.is(2, "filterby") && args.is(3, "module") => Filter::Module(args.at(4)),
         5 if args.is(2, "filterby") && args.is(3, "aclcat") => Filter::Category(args.at(4)),
         5 if args.is(2, "filterby") && args.is(3, "pattern") => Filter::Pattern(args.at(4)),
         _ => return Err(Error::Syntax),

@@ -34,11 +34,13 @@ use crate::persistence::spanning::OperationId;
 use crate::replication::history::{Position, StoredPosition};
 use crate::wait;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use kvsearch::Catalog;
 use kvshard::ShardId;
 use kvshard::keyspace::load::LoadRules;
 use source::Source;
 use std::fs::File;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -239,8 +241,9 @@ struct Session<'c> {
     delay: Delay,
     /// The replication position, as far as it has been read from the data set.
     stored: StoredPosition,
-    /// The function libraries loaded so far, and the destination of the data set.
+    /// The function libraries and the definitions of indexes loaded so far, and the destination of the data set.
     functions: Functions,
+    catalog: Arc<Catalog>,
     to: LoadTo,
     /// Finds the functions of each library. `None` before the first library.
     lua: Option<kvscript::Interpreter>,
@@ -270,6 +273,8 @@ impl<'c> Session<'c> {
     fn begin(coordinator: &'c Coordinator, bytes: u64, rules: LoadRules, to: LoadTo) -> Self {
         let Coordinator { node, to_cores, .. } = coordinator;
         node.persistence.begin_load(clock::wall_ms() / 1000, bytes);
+        let catalog = node.search.catalog.get();
+        let catalog = if to == LoadTo::Shards { catalog } else { Arc::new(catalog.cleared()) };
         let (sender, reports): (Sender<LoadReport>, _) = unbounded();
         let delay = Delay::new(node.current_config().key_load_delay);
         for core in ShardId::all(to_cores.cores()) {
@@ -295,6 +300,7 @@ impl<'c> Session<'c> {
             delay,
             stored,
             functions,
+            catalog,
             to,
             lua: None,
             replaces: rules.replaces,
@@ -403,7 +409,7 @@ impl<'c> Session<'c> {
 
     /// Swaps in the data set that was loaded beside the current one.
     fn take_beside(&self) -> Result<(), LoadError> {
-        self.tell_first(Load::TakeBeside);
+        self.tell_first(Load::TakeBeside(self.catalog.clone()));
         self.await_answers(1)?;
         self.node.functions.set(self.functions.clone());
         Ok(())

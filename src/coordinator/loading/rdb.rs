@@ -10,9 +10,11 @@ use crate::observe::{clock, log};
 use crate::replication::history::{Position, StoredPosition};
 use crossbeam_channel::{Receiver, bounded};
 use kvscript::Interpreter;
+use kvsearch::Catalog;
 use kvshard::ShardId;
 use kvshard::codec::SKIPS_CHECKSUMS;
 use kvshard::codec::rdb::file::{Cause, Checksum, End, Event, FileError, FileReader, Record};
+use kvshard::codec::rdb::module::ModuleAux;
 use kvshard::codec::rdb::{CodecError, StreamNodes};
 use kvshard::keyspace::load::LoadRules;
 use kvshard::keyspace::slot::{Partition, SlotId};
@@ -99,12 +101,7 @@ impl Session<'_> {
                     Event::SelectDb(_) | Event::ResizeDb { .. } => {}
                     Event::Aux { name, value } => self.take_aux(&name, &value),
                     Event::Function(code) => self.take_library(&code)?,
-                    Event::ModuleAux { module, .. } => {
-                        let text = "The RDB file contains AUX module data I can't load: no matching module";
-                        return Err(LoadError::Fatal(format!(
-                            "{text} '{module}'. kvcore has no modules: save the data on a server without this one"
-                        )));
-                    }
+                    Event::ModuleAux { module, aux } => self.take_module_aux(&module, &aux)?,
                     Event::End(end) => {
                         check_end(end)?;
                         rest = Some(reader.rest(chunk).len());
@@ -141,6 +138,21 @@ impl Session<'_> {
         added.map_err(|error| failed(&error.text()))?;
         if self.to != LoadTo::Beside {
             self.node.functions.set(self.functions.clone());
+        }
+        Ok(())
+    }
+
+    /// Loads the definitions of indexes. They precede the keys, so the cores index those as they load them.
+    fn take_module_aux(&mut self, module: &str, aux: &ModuleAux<'_>) -> Result<(), LoadError> {
+        if !Catalog::reads_aux(module) {
+            let text = "The RDB file contains AUX module data I can't load: no matching module";
+            return Err(LoadError::Fatal(format!(
+                "{text} '{module}'. kvcore loads no modules: save the data on a server without this one"
+            )));
+        }
+        Arc::make_mut(&mut self.catalog).load_aux(aux).map_err(|error| fatal(&error.to_string()))?;
+        if self.to != LoadTo::Beside {
+            self.tell_all(|| Load::Catalog(self.catalog.clone()));
         }
         Ok(())
     }

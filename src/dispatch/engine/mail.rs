@@ -1,6 +1,7 @@
 //! Messages from other cores and from other threads: which room gets each.
 
 use crate::cluster::slot_map::NOT_YET;
+use crate::core::command::Needs;
 use crate::core::connection::GroupKind;
 use crate::core::stalled::WaitsFor;
 use crate::dispatch::control::saves;
@@ -68,7 +69,7 @@ impl Engine {
             MeshRequest::GateClosed(pause) => self.pauses.gate_closed(&mut self.host, pause),
             MeshRequest::Adopt(adopted) => clients::adopt(&mut self.host.core, *adopted),
             MeshRequest::Arrive(connection) => self.balancer.arrive(&mut self.host, connection),
-            MeshRequest::Job { .. } | MeshRequest::Tell(_) => {
+            MeshRequest::Job { needs: Needs::Nothing | Needs::AllKeys, .. } | MeshRequest::Tell(_) => {
                 // The job may measure memory.
                 self.pipeline.trim();
                 self.host.handle(from, request);

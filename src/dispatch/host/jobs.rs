@@ -1,12 +1,14 @@
 //! Jobs: closures that a node command, or this core itself, runs on a core once that has what they [need](Needs).
 
 use super::Host;
-use crate::core::command::Needs;
+use crate::core::command::{Needs, Sliced};
+use crate::core::search;
 use crate::dispatch::locks::LockId;
 use crate::dispatch::mesh::message::{Answer, Job, JobTarget, MeshRequest};
 use crate::dispatch::queue::Work;
 use kvshard::keyspace::ClientId;
 use kvshard::{Shard, ShardId};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -21,11 +23,15 @@ pub struct WaitingJobs {
     for_next_turn: Vec<WaitingJob>,
     /// They wait for the turn after the next, which reads the sockets.
     for_input: Vec<WaitingJob>,
+    /// They wait for their next slice.
+    unfinished: VecDeque<(JobTarget, Job)>,
+    /// `None` until it is first needed.
+    index_upkeep: Option<Job>,
 }
 
 impl WaitingJobs {
     pub fn are_due(&self) -> bool {
-        !self.for_next_turn.is_empty() || !self.for_input.is_empty()
+        !self.for_next_turn.is_empty() || !self.for_input.is_empty() || !self.unfinished.is_empty()
     }
 }
 
@@ -37,7 +43,7 @@ impl Host {
         let may_wait = !self.queue.locks().is_quiet() && !self.queue.is_frozen() && !self.core.shard_is_busy();
         match needs {
             Needs::Input => self.jobs.for_input.push((target, Needs::Subscribers, job)),
-            Needs::AllKeys if may_wait => self.queue_work(Work::Job { target: Some(target), job, locks: None }),
+            Needs::AllKeys | Needs::Shard if may_wait => self.queue_work(Work::Job { target: Some(target), job, locks: None }),
             Needs::Keys(needed) if may_wait => {
                 let (client, keys) = &*needed;
                 let locks = keys.iter().map(|key| self.queue.locks().id(key)).chain([LockId::of_client(*client)]);
@@ -55,6 +61,7 @@ impl Host {
     #[inline]
     pub fn run_due_jobs(&mut self) {
         if self.jobs.are_due() {
+            self.jobs.for_next_turn.extend(self.jobs.unfinished.pop_front().map(|(target, job)| (target, Needs::Shard, job)));
             let next = std::mem::take(&mut self.jobs.for_input);
             for (target, needs, job) in std::mem::replace(&mut self.jobs.for_next_turn, next) {
                 self.run_job_or_queue(target, needs, job);
@@ -80,8 +87,14 @@ impl Host {
         self.core.note_locked_keys(self.queue.locks().has_keys());
         let result = job(&mut self.core);
         self.core.refresh_conditions();
-        if let Some(target @ (id, _)) = target {
-            self.mesh.answer(id.core, Answer::JobDone { target, result, nanos: self.core.clock.nanos() - began });
+        let Some(target @ (id, _)) = target else { return };
+        self.core.last_stamp = self.core.clock.nanos();
+        match result.downcast().map_or_else(|result| Sliced::Finished { result, earlier_nanos: 0 }, |sliced| *sliced) {
+            Sliced::Unfinished => self.jobs.unfinished.push_back((target, job.clone())),
+            Sliced::Finished { result, earlier_nanos } => {
+                let nanos = earlier_nanos + (self.core.last_stamp - began);
+                self.mesh.answer(id.core, Answer::JobDone { target, result, nanos });
+            }
         }
     }
 
@@ -122,4 +135,29 @@ impl Host {
             false => self.mesh.request(shard, MeshRequest::Unwatch(client)),
         }
     }
+}
+
+/// Does a slice of the indexes' upkeep, once no key is away. True if the next one can follow at once.
+#[inline]
+pub(super) fn keep_up_indexes(host: &mut Host) -> bool {
+    if search::may_need_memory(&host.core) {
+        let is_out_of_memory = host.lack_of_memory(true).is_some();
+        search::set_out_of_memory(&mut host.core, is_out_of_memory);
+    }
+    // The queue has the only other reference.
+    if !search::has_upkeep(&host.core) || host.jobs.index_upkeep.as_ref().is_some_and(|job| Arc::strong_count(job) > 1) {
+        return false;
+    }
+    let job = host
+        .jobs
+        .index_upkeep
+        .get_or_insert_with(|| {
+            Arc::new(|core| {
+                search::upkeep(core);
+                Box::new(())
+            })
+        })
+        .clone();
+    host.queue_work(Work::Job { target: None, job, locks: None });
+    true
 }

@@ -11,10 +11,10 @@ mod jobs;
 mod serve;
 pub mod steal;
 
-use crate::core::Core;
 use crate::core::compaction::Compaction;
 use crate::core::log::LogOperation;
 use crate::core::stalled::WaitsFor;
+use crate::core::{Core, search};
 use crate::dispatch::log::LogWriter;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{MeshRequest, Message};
@@ -166,12 +166,13 @@ impl Host {
         evict::refusal_for(&self.core, freed)
     }
 
-    /// Does a turn's slice of saving, evicting and freeing; true if there is more to do at once. If the shard is away, the slice
+    /// Does a turn's slice of indexing, saving, evicting and freeing; true if there is more to do at once. If the shard is away, the slice
     /// is done when it returns: transactions on all shards that follow each other closely would starve this work otherwise.
     pub fn work_on_shard(&mut self) -> bool {
         self.is_slice_due = self.core.shard.is_none();
         self.compaction.advance(&mut self.core, || self.mesh.ring_all());
-        let has_more = self.cut.advance(&mut self.core)
+        let has_more = jobs::keep_up_indexes(self)
+            | self.cut.advance(&mut self.core)
             | self.evictor.continue_eviction(&mut self.core, &mut self.mesh, self.queue.locks())
             | self.reclaimer.free_trash(&mut self.core);
         has_more | self.core.shard.as_mut().is_some_and(|shard| shard.tracking.free_some())
@@ -193,6 +194,7 @@ impl Host {
         self.is_maintenance_due = self.core.shard.is_none();
         upkeep::expire_cycle(&mut self.core, &mut self.mesh, self.queue.locks());
         self.compaction.maintain(&mut self.core);
+        search::maintain(&mut self.core);
         let Some(shard) = &mut self.core.shard else { return };
         shard.waiters.look_for_claims();
         self.core.node.per_core[self.core.id].keys.store(shard.key_count(), Ordering::Relaxed);
@@ -208,7 +210,9 @@ impl Host {
 
     /// Whether the shard has long work that is done a slice at a time.
     pub fn has_slices(&self) -> bool {
-        self.core.shard.iter().chain([&self.core.scratch]).any(|shard| !shard.trash.is_empty()) || self.queue.has_work()
+        self.core.shard.iter().chain([&self.core.scratch]).any(|shard| !shard.trash.is_empty())
+            || self.queue.has_work()
+            || search::has_upkeep(&self.core)
     }
 
     /// The longest that the core may sleep before its part of a snapshot or of compaction needs attention, if there is a limit.

@@ -12,7 +12,7 @@ use crate::persistence::spanning::{self, SegmentPart, SegmentSeq};
 use crate::replication::encoded::Encoded;
 use kvshard::effects::Hidden;
 use kvshard::split::Parts;
-use kvshard::{Args, Effects, Shard, ShardId};
+use kvshard::{Effects, Shard, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -133,12 +133,6 @@ impl TxnLog {
     /// The effects to which commands without keys are added. These are for replicas, or the transaction has new segments.
     pub fn whole(&mut self) -> Option<&mut Effects> {
         self.whole.as_mut()
-    }
-
-    /// Adds a command without keys that changes the data set.
-    pub fn push(&mut self, db: usize, args: Args<'_>) {
-        assert!(self.parts.is_none(), "such a command is logged in new segments");
-        self.whole.iter_mut().for_each(|whole| whole.push(db, None, args.iter()));
     }
 
     /// Takes the effects of the command that has just run in a scratch shard.

@@ -73,7 +73,7 @@ impl MeshRequest {
     pub fn is_for_shard(&self) -> bool {
         use MeshRequest::*;
         matches!(self, Batch(_) | Fragments(_) | Acquire(_) | Release(_) | Consumed(_) | Unwait(_) | Unwatch(_) | Evict)
-            || matches!(self, Job { needs: Needs::Keys(_), .. })
+            || matches!(self, Job { needs: Needs::Keys(_) | Needs::Shard, .. })
     }
 }
 
@@ -136,6 +136,7 @@ impl Message {
         match self {
             Message::Request(MeshRequest::Batch(batch)) => batch.items.len(),
             Message::Request(MeshRequest::Fragments(fragments)) => fragments.len(),
+            Message::Request(MeshRequest::Job { needs: Needs::Shard, .. }) => 1,
             _ => 0,
         }
     }

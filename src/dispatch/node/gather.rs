@@ -136,7 +136,7 @@ impl Gatherings {
                 host.mesh.post_atomically();
             }
         }
-        if own_part == OwnPart::Together {
+        if own_part == OwnPart::Together && cores.len() > 1 && (needs != Needs::Shard || host.mesh.may_post_early()) {
             host.core.seal_and_feed();
             host.mesh.post_requests();
             host.mesh.wake_sleepers();

@@ -35,8 +35,9 @@ pub fn call(
         None => host.core.queue_held_messages(index),
     }
     let (in_exec, told_micros) = (space.is_some(), space.as_ref().and_then(|space| space.told_micros));
-    let effects = space.as_deref_mut().and_then(Workspace::open_effects);
-    let mut call = Call { core: &mut host.core, scripts, connection: index, args, command, in_exec, effects, until, told_micros };
+    let (shards, effects) = space.as_deref_mut().map(Workspace::for_node_command).unwrap_or_default();
+    let mut call =
+        Call { core: &mut host.core, scripts, connection: index, args, command, in_exec, effects, shards, until, told_micros };
     reply.version = call.core.config.redis_version;
     let (result, told_micros) = ((node_command.run)(&mut call, reply), call.told_micros);
     if !keys::is_harmless(command) {
@@ -48,6 +49,7 @@ pub fn call(
         Action::Done
     });
     if let Some(space) = space {
+        space.collect_from_shards();
         space.told_micros = told_micros;
         space.is_deferred |= matches!(action, Action::Deferred | Action::Gather(Gather { is_deferred: true, .. }));
     }

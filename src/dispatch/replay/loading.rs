@@ -6,10 +6,10 @@
 //! without a socket, whose replies are dropped; further commands stay in the queue until that connection has run the previous
 //! ones. The core reports the first record or command that cannot be loaded, and ignores all that follow it.
 
-use crate::core::Core;
 use crate::core::connection::Stall;
 use crate::core::registry::Registered;
 use crate::core::timing::tell_error;
+use crate::core::{Core, search};
 use crate::dispatch::clients;
 use crate::dispatch::clients::blocked::BlockedClients;
 use crate::dispatch::host::Host;
@@ -18,12 +18,14 @@ use crate::exchange::ConnectionId;
 use crate::exchange::coordinator::{BeginLoad, Fault, Load, LoadReport, LoadTo};
 use crate::observe::log;
 use crossbeam_channel::Sender;
+use kvsearch::Catalog;
 use kvshard::codec::ValueLimits;
 use kvshard::codec::rdb::file::{Record, Records};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::load::{LoadFault, LoadRules, Taken};
 use kvshard::value::stream::Log;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Approximate bytes of records loaded per turn.
@@ -92,7 +94,10 @@ impl Loader {
             Load::Commands(bytes) => return self.give_commands(&mut host.core, bytes),
             Load::Flush => self.report(LoadReport::Done),
             Load::Drain { done } => drop(done),
-            Load::TakeBeside => self.take_beside(host, txns),
+            Load::TakeBeside(catalog) => self.take_beside(host, txns, catalog),
+            Load::Catalog(catalog) => {
+                host.core.shard.iter_mut().for_each(|shard| search::adopt(&host.core.node, host.core.id, shard, &catalog))
+            }
             Load::End { keeps } => {
                 self.forget_client(host, blocked);
                 self.end_load(&mut host.core, keeps);
@@ -141,9 +146,10 @@ impl Loader {
     }
 
     /// Replaces the data set with the one that was loaded beside it.
-    fn take_beside(&mut self, host: &mut Host, txns: &mut Transactions) {
+    fn take_beside(&mut self, host: &mut Host, txns: &mut Transactions, catalog: Arc<Catalog>) {
         let Some(reports) = self.begun.as_ref().map(|begun| begun.reports.clone()) else { return };
         txns.with_all_shards(host, move |host, shards| {
+            search::adopt_on_all(&host.core.node, shards, &catalog);
             shards.iter_mut().for_each(|shard| shard.take_beside(host.core.now));
             // The receiver is gone only if the coordinator is shutting down.
             let _gone = reports.send(LoadReport::Done);

@@ -4,7 +4,7 @@ use super::SLICE_NANOS;
 use super::declared::Declared;
 use super::tentative::Tentative;
 use super::{Rules, Running, ScriptRunner, Stop, admission};
-use crate::acl::Keys;
+use crate::acl::{Keys, User};
 use crate::core::Core;
 use crate::core::command::Action;
 use crate::core::counters::Ending;
@@ -25,6 +25,7 @@ use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Reader;
 use kvshard::undo::Undo;
 use kvshard::{Args, Error, Flags, Outcome, Reply};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// The socketless client that runs node commands on behalf of scripts.
@@ -164,7 +165,12 @@ impl ScriptRunner {
             space.undurable = host.core.undurable_transaction();
         }
         let index = self.client(&mut host.core);
-        host.core.connections[index].client.session = running.rules.session;
+        let client = &mut host.core.connections[index].client;
+        client.session = running.rules.session;
+        let user = running.rules.restricted.as_ref().unwrap_or(User::unlimited());
+        if !Arc::ptr_eq(&client.user, user) {
+            client.user = user.clone();
+        }
         let hidden = running.interpreter.hidden();
         let (args, out) = running.interpreter.exchange();
         let began = host.core.clock.nanos();

@@ -284,15 +284,6 @@ impl Run {
         if !matches!(action, Action::Gather(_)) {
             node::count(host, Some(index), command, args, nanos, &bytes);
         }
-        if keys::is_about_node(command) && !bytes.starts_with(b"-") {
-            // The command is logged and replicated verbatim, also if its reply was dropped.
-            self.space.log.iter_mut().for_each(|log| log.push(caller.session.db as usize, args));
-            host.core.count_dirty(1);
-            #[cfg(test)]
-            if !caller.session.is_loader {
-                tell(Trace::Libraries { session: caller.session, args });
-            }
-        }
         self.out.extend_from_slice(&bytes);
         if overflowed {
             caller.close_for_output(&mut host.core);

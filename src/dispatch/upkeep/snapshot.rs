@@ -180,8 +180,22 @@ pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option
     let key_delay_us = core.config.rdb_key_save_delay;
     let without_functions = matches!(saving, Saving::Replicas { contents, .. } if contents.without_functions);
     let functions = if without_functions { Arc::default() } else { core.node.functions.get() };
-    let snapshot =
-        Snapshot { saving, path, compression, functions, key_delay_us, pieces, cores, databases, format, changes, position };
+    let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
+    let catalog = if without_data { Arc::default() } else { core.node.search.catalog.get() };
+    let snapshot = Snapshot {
+        saving,
+        path,
+        compression,
+        functions,
+        catalog,
+        key_delay_us,
+        pieces,
+        cores,
+        databases,
+        format,
+        changes,
+        position,
+    };
     // If the coordinator is gone, the node is shutting down; the cores will find the queue disconnected.
     let _gone = core.node.to_coordinator.send(Order::Snapshot(Box::new(snapshot)));
     match persistence.phase() {

@@ -192,12 +192,22 @@ impl Workspace {
         }
     }
 
-    /// The effects to which a command without keys is added, unless they are in the core's own shard or none are recorded.
-    pub fn open_effects(&mut self) -> Option<&mut Effects> {
+    /// What a node command gets: the whole shards that are away from their cores, and the effects unless these are in a shard.
+    pub fn for_node_command(&mut self) -> (&mut [Box<Shard>], Option<&mut Effects>) {
         match &mut self.place {
-            Workplace::Own => None,
-            Workplace::Taken(shard) => Some(&mut shard.effects),
-            Workplace::Scratch(_) | Workplace::All(_) => self.log.as_mut().and_then(TxnLog::whole),
+            Workplace::Own => (&mut [], None),
+            Workplace::Taken(shard) => (std::slice::from_mut(shard), None),
+            Workplace::Scratch(_) => (&mut [], self.log.as_mut().and_then(TxnLog::whole)),
+            Workplace::All(all) => (&mut all.shards, self.log.as_mut().and_then(TxnLog::whole)),
+        }
+    }
+
+    /// Takes the effects and events that a node command has left in the shards.
+    pub fn collect_from_shards(&mut self) {
+        let Workplace::All(all) = &mut self.place else { return };
+        for (id, shard) in ShardId::all(all.shards.len()).zip(&mut all.shards) {
+            self.log.iter_mut().for_each(|log| log.take_from_shard(id, shard));
+            self.events.append(&mut shard.take_events());
         }
     }
 

@@ -1,5 +1,5 @@
 //! Several simulated nodes as equals, with megabytes of data and peers that are slow: a primary with its replicas ([`replicas`]),
-//! or a cluster whose slots move ([`slots`]).
+//! a cluster whose slots move ([`slots`]), or two nodes with indexes ([`search`]).
 //!
 //! The nodes are those of the main simulation, but there is no oracle. Each key has one writer, which therefore knows the values
 //! that the key may have. Time passes slowly while any node has work, so a long wait for a reply is the node's fault.
@@ -10,6 +10,7 @@ mod host;
 mod keys;
 mod replicas;
 mod runs;
+mod search;
 mod slots;
 
 use super::kernel::World;

@@ -1,6 +1,6 @@
 //! Runs the histories of fleets from seeds.
 
-use super::{Fleet, replicas, slots};
+use super::{Fleet, replicas, search, slots};
 use crate::coroutines::{self, Wait};
 use crate::observe::{clock, story};
 use crate::simulation::runs::{LINES, PANIC, Tally, is_as_is, keep_panics, number};
@@ -35,7 +35,7 @@ fn told(history: History, seed: u64) -> Vec<String> {
 }
 
 /// Tries `KVCORE_SIMULATE_FLEETS` seeds, or else `count`, from `KVCORE_SIMULATE_SEED` on. `test` is the caller's name.
-fn search(test: &str, history: History, count: u64) {
+fn try_seeds(test: &str, history: History, count: u64) {
     let first = number("KVCORE_SIMULATE_SEED").unwrap_or_else(|| clock::wall_ms() as u64);
     let mut all = Tally::default();
     for seed in first..first + number("KVCORE_SIMULATE_FLEETS").unwrap_or(count) {
@@ -55,22 +55,27 @@ fn search(test: &str, history: History, count: u64) {
 
 #[test]
 fn slow_replicas_delay_nobody_and_show_only_what_was() {
-    search("slow_replicas_delay_nobody", replicas::history, 6);
+    try_seeds("slow_replicas_delay_nobody", replicas::history, 6);
 }
 
 #[test]
 fn moving_slots_survive_restarts() {
-    search("moving_slots_survive_restarts", slots::with_restarts, 10);
+    try_seeds("moving_slots_survive_restarts", slots::with_restarts, 10);
 }
 
 #[test]
 fn moving_slots_survive_failovers() {
-    search("moving_slots_survive_failovers", slots::with_failovers, 6);
+    try_seeds("moving_slots_survive_failovers", slots::with_failovers, 6);
+}
+
+#[test]
+fn searches_find_what_a_scan_finds() {
+    try_seeds("searches_find_what", search::history, 6);
 }
 
 #[test]
 fn a_seed_repeats_a_fleet_s_history() {
-    for history in [replicas::history, slots::with_restarts] {
+    for history in [replicas::history, slots::with_restarts, search::history] {
         // The folder has another name each time.
         let [first, second] = [(); 2].map(|()| told(history, 1).into_iter().filter(|line| !line.contains("/.tmp")));
         assert_eq!(first.zip(second).find(|(first, second)| first != second), None);

@@ -1,0 +1,68 @@
+//! The FT.* commands. Their handlers are kvsearch's; this module gives them their [`context`], runs their [`rounds`], and makes
+//! their changes of the catalog.
+
+mod config;
+mod context;
+mod rounds;
+
+use crate::core::command::{Action, Call, NodeCommand};
+use crate::core::search;
+use context::Request;
+use kvsearch::Definition;
+use kvsearch::command::{Budget, CatalogChange, Step};
+use kvshard::command::Command;
+use kvshard::{Error, Flags, Reply, Shard, Spec};
+use std::sync::{Arc, LazyLock};
+
+pub fn commands() -> impl Iterator<Item = &'static NodeCommand> {
+    static COMMANDS: LazyLock<Vec<NodeCommand>> = LazyLock::new(|| {
+        let of =
+            |spec: Spec| -> NodeCommand { Command { spec: Spec { flags: spec.flags | Flags::SHOWS_KEYSPACE, ..spec }, run } };
+        kvsearch::commands().map(|command| of(command.spec)).collect()
+    });
+    COMMANDS.iter().chain([&config::FT_CONFIG])
+}
+
+fn run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
+    let command = kvsearch::commands().find(|command| command.spec.name == c.command.spec.name).expect("it was registered");
+    let (mut request, start) = (Request::of(c), r.out.len());
+    match request.with_context(c.core, |context| (command.run)(context, c.args, r))? {
+        Step::Done => {}
+        // Only a change that is valid stops the shards and begins new segments.
+        Step::Change(_) if !c.in_exec => {
+            r.out.truncate(start);
+            return Ok(Action::HoldAll);
+        }
+        Step::Change(change) => apply(c, &request, *change)?,
+        Step::Round(round) if c.in_exec => rounds::run_on_held_shards(c, request, round, r)?,
+        Step::Round(round) => return Ok(Action::Gather(rounds::scatter(request, round, c.core.id))),
+    }
+    Ok(Action::Done)
+}
+
+fn apply(c: &mut Call<'_>, request: &Request, CatalogChange { catalog, effect, deletes }: CatalogChange) -> Result<(), Error> {
+    let (node, catalog) = (c.core.node.clone(), Arc::new(catalog));
+    let mut documents = Vec::new();
+    if let Some(index) = deletes {
+        let (definition, now) = (node.search.catalog.get().get(index).cloned().expect("the handler has found it"), c.core.now);
+        request.check_deletion(&definition)?;
+        documents.extend(c.held_shards().iter_mut().map(|shard| keys_of(shard, &definition, now)));
+    }
+    search::adopt_on_all(&node, c.held_shards(), &catalog);
+    c.record(effect.args());
+    for (shard, keys) in c.held_shards().iter_mut().zip(&documents) {
+        keys.iter().for_each(|key| shard.drop_key(0, key));
+    }
+    c.core.count_dirty(documents.iter().map(|keys| keys.len() as u64).sum());
+    Ok(())
+}
+
+/// The keys of an index on one shard.
+fn keys_of(shard: &mut Shard, definition: &Definition, now: i64) -> Vec<Box<[u8]>> {
+    let keys = search::run_slice(shard, now, |slice| {
+        // Without memory for the rest of a backfill, the documents so far are deleted, as in Redis.
+        let _out_of_memory = slice.indexes.ready(definition, slice.shard, now, &mut Budget(usize::MAX));
+        slice.indexes.keys(definition.id).map(Box::from).collect()
+    });
+    keys.unwrap_or_default()
+}
