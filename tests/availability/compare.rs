@@ -385,3 +385,17 @@ fn trouble_is_never_the_same() {
     }
     run(&[&mock, &mock, "--compare-timeout", "1"], &[]).check(2, "no answer within");
 }
+
+#[test]
+fn documents_and_indexes_are_compared() {
+    let creates = ["same", "altered", "dropped"].map(|name| format!("FT.CREATE {name} ON JSON SCHEMA $[*] AS n NUMERIC"));
+    let [a, b] = twins([ONE, TWO], &[&creates[0], &creates[1], &creates[2], "JSON.SET doc $ [1,2]"]);
+    compare(&a, &b).check(0, "are the same");
+    write(&b, &["FT.DROPINDEX dropped", "FT.ALTER altered SCHEMA ADD $.t AS t TAG"]);
+    let outcome = compare(&a, &b);
+    outcome.check(1, "A and B differ");
+    let expected = [r#"different  index "altered": differs in the field "t""#, r#"different  index "dropped": only in A"#];
+    assert_eq!(outcome.findings(), expected.into());
+    write(&b, &["JSON.SET doc $[1] 3"]);
+    compare(&a, &b).check(1, r#""doc": the values differ"#);
+}

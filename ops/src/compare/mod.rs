@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `walk` | scans the keys, and decides when a difference counts |
 //! | `values`, `hashes`, `streams`, `hyperloglog`, `dumps` | compare one key |
+//! | `indexes` | compares the definitions of search indexes |
 //! | `digest` | tells whether a key changes on one side |
 //! | `rounds` | puts the commands for many keys into one pipeline |
 //! | `side`, `topology`, `node` | send each command to the server that has its key |
@@ -19,6 +20,7 @@ mod digest;
 mod dumps;
 mod hashes;
 mod hyperloglog;
+mod indexes;
 mod node;
 mod options;
 mod report;
@@ -72,6 +74,7 @@ async fn compare(options: &Options, extensions: Extensions, tls: &options::MakeT
         let mut sides: [Side; 2] = try_zip(Side::open(&a), Side::open(&b)).await?.into();
         side::leave_out_shared_nodes(&mut sides);
         let mut report = Report::new(sides.iter().map(Side::keys).fold(0, u64::saturating_add));
+        indexes::compare(&mut sides, &mut report).await?;
         walk::compare_all(&mut sides, options, extensions, &mut report).await?;
         if report.has_differences() || !(sides[0].has_moved_slots().await? || sides[1].has_moved_slots().await?) {
             return report.finish(options.allows_changing);

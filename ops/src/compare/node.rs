@@ -61,6 +61,7 @@ pub struct Node {
     /// Tells whether two addresses lead to one process. Empty if the server has none.
     pub run_id: String,
     pub is_clustered: bool,
+    pub has_search: bool,
     /// The number of keys in each database that had any when the connection was made.
     pub keys: BTreeMap<u32, u64>,
     /// Begins the messages about this server.
@@ -81,6 +82,7 @@ impl Node {
             endpoint,
             run_id: String::new(),
             is_clustered: false,
+            has_search: false,
             keys: BTreeMap::new(),
             label,
             client,
@@ -132,6 +134,7 @@ impl Node {
         let databases = info.lists("db").map(|(number, counts)| Some((number, counts.text("keys").parse().ok()?)));
         self.keys = databases.collect::<Option<_>>().ok_or_else(|| self.fault("its INFO keyspace is malformed"))?;
         self.run_id = info.text("run_id").to_owned();
+        self.has_search = text.contains("\nmodule:name=search,");
         self.is_clustered = info.is("cluster_enabled");
         // Without the command all fields pass for permanent, which is right only on a server that has no others.
         if info.lists("db").any(|(_, counts)| counts.amount("subexpiry") + counts.amount("keys_with_volatile_items") > 0.0)
@@ -216,7 +219,7 @@ impl Node {
         }
     }
 
-    async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, Trouble> {
+    pub async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, Trouble> {
         self.client.queue(words);
         self.reply().await
     }

@@ -32,6 +32,7 @@ pub struct Report {
     scanned: [u64; 2],
     /// Listed keys, by `Kind`.
     listed: [u64; 3],
+    has_different_index: bool,
     /// Hashes of listed keys with their databases.
     remembered: HashSet<u64>,
 }
@@ -42,7 +43,7 @@ impl Report {
         let style = ProgressStyle::with_template("{wide_bar} {percent}% of {human_len} keys in A and B, {eta} left");
         let bar = ProgressBar::new(keys).with_style(style.expect("a valid template")).with_finish(ProgressFinish::AndClear);
         bar.enable_steady_tick(Duration::from_millis(200));
-        Report { bar, scanned: [0; 2], listed: [0; 3], remembered: HashSet::new() }
+        Report { bar, scanned: [0; 2], listed: [0; 3], has_different_index: false, remembered: HashSet::new() }
     }
 
     pub fn count_scanned(&mut self, side: usize, keys: usize) {
@@ -63,8 +64,13 @@ impl Report {
         self.bar.suspend(|| print(&format!("{word:<10} db{database} {}: {text}", quoted(key))))
     }
 
+    pub fn list_index(&mut self, name: &[u8], text: &str) -> Result<(), Trouble> {
+        self.has_different_index = true;
+        self.bar.suspend(|| print(&format!("different  index {}: {text}", quoted(name))))
+    }
+
     pub fn has_differences(&self) -> bool {
-        self.listed[Kind::Different as usize] > 0
+        self.has_different_index || self.listed[Kind::Different as usize] > 0
     }
 
     /// Prints the summary.
@@ -72,10 +78,10 @@ impl Report {
         self.bar.finish_and_clear();
         let ([a, b], [different, changing, unreadable]) = (self.scanned, self.listed);
         let (verdict, sentence) = match self.listed {
+            _ if self.has_differences() => (Verdict::Different, "A and B differ."),
             [0, 0, 0] => (Verdict::Same, "A and B are the same."),
             [0, _, 0] if allows_changing => (Verdict::Same, "A and B are the same, apart from keys that kept changing."),
-            [0, _, _] => (Verdict::Unknown, "No difference was found, but the listed keys could not be compared."),
-            _ => (Verdict::Different, "A and B differ."),
+            _ => (Verdict::Unknown, "No difference was found, but the listed keys could not be compared."),
         };
         print(&format!(
             "Keys: {a} in A, {b} in B; {different} different, {changing} changing, {unreadable} unreadable.\n{sentence}"

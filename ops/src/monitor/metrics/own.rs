@@ -22,6 +22,13 @@ const OF_CORES: &[Row] = &[
     ("fsyncs", "kvcore_core_fsyncs_total", "Syncs of a core's append-only file."),
 ];
 
+const OF_INDEXES: &[Row] = &[
+    ("documents", "kvcore_index_documents", "Documents in a search index."),
+    ("bytes", "kvcore_index_bytes", "Memory of a search index."),
+    ("indexed", "kvcore_index_built_ratio", "Progress of a search index's backfill."),
+    ("failures", "kvcore_index_failures_total", "How often a search index has refused a document."),
+];
+
 const OF_NODE: &[Row] = &[
     ("kvcore_cores", "kvcore_cores", "Number of cores."),
     ("kvcore_transaction_groups", "kvcore_transaction_groups_total", "Groups in which transactions have travelled."),
@@ -51,6 +58,7 @@ pub fn info(out: &mut Families, info: &Fields<'_>) {
         let help = "Time that the syncs of a core's append-only file have taken.";
         out.counter("kvcore_core_fsync_seconds_total", help, &[("core", core)], figures.divided("fsync_ms", 1e3));
     }
+    info.lists("search_index").for_each(|(_, index)| rows(out, OF_INDEXES, &[("index", index.text("name"))], &index));
     for (route, field) in
         [("pieces", "in_pieces"), ("lent_keys", "on_lent_keys"), ("all_shards", "on_all_shards"), ("alone", "alone")]
     {
