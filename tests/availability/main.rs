@@ -22,6 +22,7 @@ mod replication;
 mod resharding;
 mod roles;
 mod runbooks;
+mod search;
 mod sentinel;
 mod sentinel_cases;
 mod sentinel_embedded;

@@ -21,6 +21,7 @@ mod observation;
 mod pipelined;
 mod replies;
 mod scripts;
+mod search;
 mod serializability;
 mod tracking;
 mod watchers;

@@ -98,11 +98,13 @@ fn describe(client: &mut Client, kind: &str, key: &[u8]) -> String {
             let described = elements.iter().map(Value::items).map(|element| format!("{} {}", element[0], whole(&element[1])));
             format!("{}; next {}", described.collect::<Vec<_>>().join(", "), ask("ARNEXT", &[]))
         }
+        "ReJSON-RL" => whole(&ask("JSON.GET", &[])),
+        "trietype0" => ask("FT.SUGGET", &[b"hel", b"WITHSCORES", b"WITHPAYLOADS"]).to_string(),
         other => panic!("a value of the type {other}"),
     }
 }
 
-/// A line for each key (database, name, type, expiry, value), and for each function with what it returns.
+/// A line for each key (database, name, type, expiry, value), for each function with what it returns, and some for each index.
 fn content(server: &Server) -> String {
     let (mut client, mut lines) = (server.client(), Vec::new());
     for db in 0..16 {
@@ -123,6 +125,15 @@ fn content(server: &Server) -> String {
             let name = function.field("name").expect("a name").text();
             lines.push(format!("function {name} {}\n", client.run(&format!("FCALL {name} 0"))));
         }
+    }
+    ok(&mut client, "SELECT 0");
+    for name in client.run("FT._LIST").items().iter().map(Value::text) {
+        let info = client.run(&format!("FT.INFO {name}"));
+        let mut parts = info.field("attributes").expect("a list").items();
+        parts.extend(["index_definition", "stopwords_list"].iter().filter_map(|part| info.field(part)));
+        parts.push(client.run(&format!("FT.SEARCH {name}-alias \"red @n:[-9 0]\" NOCONTENT")));
+        parts.push(client.run(&format!("FT.DICTDUMP {name}")));
+        lines.extend(parts.iter().map(|part| format!("index {name} {part}\n")));
     }
     lines.sort();
     lines.concat()
@@ -189,6 +200,12 @@ fn the_files_of_format_3_open_in_both_dialects() {
 fn the_arrays_of_format_4_open() {
     check_content("format-4", "no");
     check_content("format-4", "yes");
+}
+
+#[test]
+fn the_documents_and_indexes_of_format_5_open() {
+    check_content("format-5", "no");
+    check_content("format-5", "yes");
 }
 
 #[test]

@@ -46,6 +46,10 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["supervised"], PROCESS, "a_service_manager_hears_what_redis_tells_it"),
     (&["dir"], SAVING, "every_type_and_encoding_reaches_redis"),
     (&["activedefrag"], "tests/project/memory.rs", "values_of_every_type_leave_sparse_slabs"),
+    (&["search-timeout", "search-default-dialect", "search-min-prefix"], "tests/commands/search.rs", "settings_limit_queries"),
+    (&["search-max-search-results", "search-max-aggregate-results"], "tests/commands/search.rs", "settings_limit_queries"),
+    (&["search-max-prefix-expansions"], "tests/commands/search.rs", "settings_limit_queries"),
+    (&["search-cursor-max-idle", "search-index-cursor-limit"], "tests/commands/search.rs", "settings_limit_queries"),
     (&["compress-idle-ms"], "tests/project/memory.rs", "cold_values_shrink_and_hot_ones_become_plain"),
     (
         &[
