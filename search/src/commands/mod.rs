@@ -3,9 +3,11 @@
 mod aliases;
 mod change;
 mod definitions;
+mod get;
 mod info;
 mod search;
 mod spec;
+mod spellcheck;
 mod tag_values;
 mod vocabulary;
 
@@ -15,8 +17,10 @@ use crate::command::SearchCommand;
 const COMMANDS: &[&[&SearchCommand]] = &[
     aliases::COMMANDS,
     definitions::COMMANDS,
+    get::COMMANDS,
     info::COMMANDS,
     search::COMMANDS,
+    spellcheck::COMMANDS,
     tag_values::COMMANDS,
     vocabulary::COMMANDS,
 ];
