@@ -11,7 +11,7 @@ use kvshard::value::{Fields, Hash};
 use std::borrow::Cow;
 
 /// From this dialect on, a JSON path gives the list of all its matches instead of the first.
-const LISTS_DIALECT: u8 = 3;
+pub const LISTS_DIALECT: u8 = 3;
 
 #[derive(Clone, Copy)]
 pub enum Document<'a> {

@@ -72,6 +72,23 @@ impl Node {
         }
     }
 
+    /// Checks lines of the form `command -> reply`. A line with `#` in front is a comment, and `HELLO 3` switches to RESP3.
+    #[track_caller]
+    pub fn replay(&mut self, transcript: &str) {
+        let mut wrong = Vec::new();
+        for line in transcript.lines().filter(|line| !line.starts_with('#')) {
+            if line == "HELLO 3" {
+                self.resp3 = true;
+                continue;
+            }
+            let (command, want) = line.split_once(" -> ").expect("a command and its reply");
+            wrong.extend(
+                Some(self.run(command)).filter(|reply| reply != want).map(|reply| format!("{line}\n  but got {reply}\n")),
+            );
+        }
+        assert!(wrong.is_empty(), "{}", wrong.concat());
+    }
+
     pub fn run(&mut self, line: &str) -> String {
         self.ask(line).to_string()
     }

@@ -4,6 +4,8 @@
 
 mod rdb;
 mod rewrite;
+#[cfg(test)]
+mod tests;
 
 use crate::schema::Definition;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};

@@ -80,7 +80,8 @@ pub(super) fn aggregate(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply
     let query = Query::parse(args.at(2), definition, &options, context.settings)?;
     let given: Vec<&[u8]> = query.distance_names().chain(options.is_scored.then_some(&b"__score"[..])).collect();
     let pipeline = Pipeline::new(&clauses, definition, &given, options.dialect)?;
-    let partials = (0..context.shards).map(|_| Partial::for_shard(&pipeline, query.knn_distance())).collect();
+    let knn_distance = query.nearest.and(query.distance_names().count().checked_sub(1));
+    let partials = (0..context.shards).map(|_| Partial::for_shard(&pipeline, knn_distance)).collect();
     let index = definition.id;
     Ok(matching::run(query, partials, move |found, context, reply| {
         let warning = found.is_truncated.then_some("Max prefix expansions limit was reached");

@@ -1,5 +1,6 @@
 //! The FT.* commands. Each file has its commands' descriptions and handlers, and lists them in `COMMANDS`.
 
+mod aggregate;
 mod aliases;
 mod change;
 mod definitions;
@@ -15,6 +16,7 @@ use crate::command::SearchCommand;
 
 #[rustfmt::skip]
 const COMMANDS: &[&[&SearchCommand]] = &[
+    aggregate::COMMANDS,
     aliases::COMMANDS,
     definitions::COMMANDS,
     get::COMMANDS,

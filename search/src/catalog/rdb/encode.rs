@@ -63,9 +63,12 @@ struct Counts {
 impl Encoder<'_> {
     fn definition(&mut self, definition: &Definition) {
         self.text(&definition.name);
-        self.numbers([definition.fields.iter().fold(index_flags(definition), |flags, field| flags | flags_for(field))]);
+        self.numbers([definition
+            .fields
+            .iter()
+            .fold(index_flags(definition), |flags, field| flags | flags_for(definition, field))]);
         let mut counts = Counts::default();
-        self.list(&definition.fields, |out, field| out.field(field, &mut counts));
+        self.list(&definition.fields, |out, field| out.field(definition, field, &mut counts));
         self.text(definition.source.name().as_bytes());
         self.list(&definition.prefixes, |out, prefix| out.text(prefix));
         definition.rule_texts().into_iter().for_each(|text| self.list(text, Encoder::text));
@@ -83,11 +86,12 @@ impl Encoder<'_> {
         self.0.module_signed(NO_LIFETIME_MS);
     }
 
-    fn field(&mut self, field: &Field, counts: &mut Counts) {
+    fn field(&mut self, definition: &Definition, field: &Field, counts: &mut Counts) {
         self.text(&field.name);
         self.list(Some(&*field.identifier.text).filter(|text| **text != *field.name), Encoder::text);
-        let mut head =
-            |kind| self.numbers([kind, field_options(field), (if field.sortable { counts.sortable } else { -1 }) as u64]);
+        let mut head = |kind| {
+            self.numbers([kind, field_options(definition, field), (if field.sortable { counts.sortable } else { -1 }) as u64])
+        };
         match &field.kind {
             FieldKind::Numeric => head(kind::NUMERIC),
             FieldKind::Geo => head(kind::GEO),
@@ -157,10 +161,10 @@ fn index_flags(definition: &Definition) -> u64 {
 }
 
 /// The flags that a field gives to its index.
-fn flags_for(field: &Field) -> u64 {
+fn flags_for(definition: &Definition, field: &Field) -> u64 {
     bits([
-        (field_options(field) & option::PHONETIC != 0, flag::PHONETIC),
-        (field_options(field) & option::UNORDERED != 0, flag::UNORDERED),
+        (field_options(definition, field) & option::PHONETIC != 0, flag::PHONETIC),
+        (field_options(definition, field) & option::UNORDERED != 0, flag::UNORDERED),
         (field.name != field.identifier.text, flag::RENAMED),
         (matches!(field.kind, FieldKind::Vector(_)), flag::VECTOR),
         (matches!(field.kind, FieldKind::GeoShape(_)), flag::GEOSHAPE),
@@ -169,7 +173,7 @@ fn flags_for(field: &Field) -> u64 {
     ])
 }
 
-fn field_options(field: &Field) -> u64 {
+fn field_options(definition: &Definition, field: &Field) -> u64 {
     let is_unordered = field.identifier.path.as_ref().is_some_and(|path| !path.has_defined_order());
     bits([
         (field.sortable, option::SORTABLE),
@@ -178,7 +182,7 @@ fn field_options(field: &Field) -> u64 {
         (matches!(field.kind, FieldKind::Text(text) if text.phonetic), option::PHONETIC),
         (field.unnormalized, option::UNNORMALIZED),
         (field.with_suffix_trie, option::SUFFIX_TRIE),
-        (field.is_indexed_text() && is_unordered, option::UNORDERED),
+        (field.is_indexed_text() && is_unordered && !definition.options.no_offsets, option::UNORDERED),
         (field.index_empty, option::INDEX_EMPTY),
         (field.index_missing, option::INDEX_MISSING),
     ])
