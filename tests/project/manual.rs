@@ -110,6 +110,11 @@ fn first_steps_print_what_the_page_shows() {
 }
 
 #[test]
+fn the_first_search_prints_what_the_page_shows() {
+    follow("docs/search.md", 8, &[], answers_ping);
+}
+
+#[test]
 fn the_commands_for_tls_print_what_the_page_shows() {
     follow("docs/tls.md", 6, &[], |port| TcpStream::connect(("127.0.0.1", port)).is_ok());
 }
