@@ -209,7 +209,7 @@ fn a_transaction_in_new_segments_says_what_it_saw_of_the_old_ones() {
     persistence.set_segments([SegmentSeq(2)].into());
     let mut log = TxnLog::new(vec![(ShardId::FIRST, 70)], false, false);
     log.begins_after([SegmentSeq(1)].into());
-    log.push(0, ArgsBuf::from_slices(&[b"SWAPDB", b"0", b"1"]).args());
+    log.whole().expect("it is undivided").push(0, None, ArgsBuf::from_slices(&[b"SWAPDB", b"0", b"1"]).args().iter());
     let logged = effects::logged(&engine.host.core, log).expect("it has changed something");
     let seen: Vec<_> = logged.parts.iter().map(|(segment, bytes, _)| (segment.0, *bytes)).collect();
     assert_eq!(seen, [(2, 0), (1, 70)]);
