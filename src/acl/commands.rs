@@ -106,7 +106,9 @@ impl Commands {
 
     /// The categories that a version of Redis names in its replies. Rules may use all.
     pub fn categories_in(&self, version: Version) -> impl Iterator<Item = &Category> {
-        let is_classic = |category: &Category| AclCategory::NAMES.iter().any(|(_, name)| *name == category.name);
+        let is_classic = |category: &Category| {
+            AclCategory::NAMES.iter().any(|(bit, name)| *name == category.name && *bit != AclCategory::SEARCH)
+        };
         self.categories.iter().filter(move |category| version.has(Change::ExtensionCategories) || is_classic(category))
     }
 

@@ -1,4 +1,4 @@
-//! Categories and commands that Redis, Valkey or the modules shipped with them have, and kvcore has not.
+//! Categories and commands that Redis, Valkey or the modules shipped with them have, and that a node or a Sentinel may lack.
 //!
 //! A rule about one of them changes no permission here. It is kept as it was given, so that a file of users loads, and still means
 //! the same when it goes back. Any other unknown name is a typing error.
@@ -8,6 +8,11 @@ const CATEGORIES: &str = "bloom cms cuckoo tdigest timeseries topk";
 /// A common beginning, and the rest of each name.
 const COMMANDS: &[(&str, &str)] = &[
     ("v", "add card dim emb getattr info ismember links randmember range rem setattr sim"),
+    (
+        "json.",
+        "arrappend arrindex arrinsert arrlen arrpop arrtrim clear debug del forget get merge mget mset numincrby nummultby \
+         numpowby objkeys objlen resp set strappend strlen toggle type",
+    ),
     ("bf.", "add card debug exists info insert load loadchunk madd mexists reserve scandump"),
     ("cf.", "add addnx compact count debug del exists info insert insertnx loadchunk mexists reserve scandump"),
     ("cms.", "incrby info initbydim initbyprob merge query"),

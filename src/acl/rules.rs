@@ -79,6 +79,14 @@ fn is_foreign(name: &[u8], commands: &Commands) -> bool {
     }
 }
 
+/// The command that the rule `-name` denies. The commands of built-in modules are not divided into subcommands, so a rule
+/// against one, such as `-ft.config|set`, denies the whole command.
+fn denied_by(name: &[u8], commands: &Commands) -> Option<usize> {
+    let container = name.split(|&byte| byte == b'|').next()?;
+    let is_of_module = || [name, container].iter().all(|name| foreign::is_command(&name.to_ascii_lowercase()));
+    commands.find(name).or_else(|| commands.find(container).filter(|_| is_of_module() && !has_spaces(name)))
+}
+
 impl Selector {
     pub fn apply(&mut self, rule: &[u8], commands: &Commands) -> Result<(), RuleError> {
         match (&*until_nul(rule).to_ascii_lowercase(), rule) {
@@ -117,7 +125,7 @@ impl Selector {
                 self.first_args.retain(|command, _| !category.members.has(*command));
             }
             _ if allows => self.allow(name, commands)?,
-            _ => self.change(commands.find(name).ok_or(RuleError::UnknownCommand)?, false, commands),
+            _ => self.change(denied_by(name, commands).ok_or(RuleError::UnknownCommand)?, false, commands),
         }
         Ok(())
     }

@@ -69,7 +69,7 @@ fn later_versions_show_rules_as_given() {
 
 #[test]
 fn rules_about_what_only_other_servers_have_are_kept() {
-    let (mut users, rules) = (users(), "-@all +get +@json -json.get +bf.add +vadd -@bloom +ft.config|get");
+    let (mut users, rules) = (users(), "-@all +get +@timeseries -ts.get +bf.add +vadd -@bloom +_ft.config|get");
     set(&mut users, "u", &rules.replace("vadd", "VADD")).expect("good rules");
     for version in [Version::BASE, LATER] {
         assert!(shown_in(version, &users, "u").ends_with(rules), "{version}");

@@ -118,10 +118,9 @@ macro_rules! beside {
 beside!(beside_7_4, run_default, Later::Redis74, &[]);
 beside!(beside_8_8, run_later, Later::Redis88, ABSENT_OF_8_8);
 
-/// What INFO lacks of Redis 8.8: the sizes of keys unless they are asked for, modules, and figures of Redis's own event loop.
+/// What INFO lacks of Redis 8.8: the sizes of keys unless they are asked for, and figures of Redis's own event loop.
 const ABSENT_OF_8_8: &[&str] = &[
     "# Keysizes*",
-    "# Modules module",
     "# Stats avg_pipeline_length*",
     "# Stats eventloop_cycles_with_clients_processing",
     "# Stats total_client_processing_events",

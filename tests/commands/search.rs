@@ -65,6 +65,7 @@ fn a_user_searches_only_keys_that_it_may_read() {
             ("+@all %W~doc:*", false),
             ("+@all ~* db=1", false),
             ("+@all ~* -@search", false),
+            ("+@all ~* -ft.config|set", true),
             ("+@all ~other:* \"(+get ~*)\"", false),
         ] {
             ok(&mut admin, &format!("ACL SETUSER ann reset on nopass {rules}"));
@@ -75,8 +76,9 @@ fn a_user_searches_only_keys_that_it_may_read() {
                 assert_eq!(!ann.run(line).is_error(), may_search, "{rules}: {line}");
             }
         }
-        ok(&mut admin, "ACL SETUSER ann reset on nopass +@all %R~*");
+        ok(&mut admin, "ACL SETUSER ann reset on nopass +@all %R~* -ft.config|set");
         ok(&mut admin, "AUTH ann any");
+        refuses(&mut admin, "FT.CONFIG SET TIMEOUT 1", "NOPERM");
         refuses(&mut admin, "FT.DROPINDEX idx DD", "NOPERM");
         assert_eq!(count(&mut admin, "*"), 10);
     }

@@ -126,21 +126,8 @@ impl CutStream {
 /// [last save](Phase::LastSave) during which the shards stay claimed, if this is one.
 pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
     let persistence = &core.node.persistence;
-    let compression = if core.config.rdbcompression { Compression::Lzf } else { Compression::None };
-    let dialect = match saving {
-        Saving::Replicas { contents, .. } => contents.dialect,
-        // The coordinator turns these records into commands.
-        Saving::Rewrite { .. } if !core.config.aof_use_rdb_preamble => Dialect::Redis,
-        _ => core.config.dialect(),
-    };
-    let form = CutForm {
-        encoding: Encoding { compression, dialect },
-        policy: shards[0].settings.maxmemory_policy,
-        now: core.now,
-        slice_weight: SLICE_WEIGHT,
-    };
-    #[cfg(test)]
-    let form = CutForm { slice_weight: SIMULATED_SLICE_WEIGHT.get().unwrap_or(SLICE_WEIGHT), ..form };
+    let form = cut_form(core, &shards[0], saving);
+    let Encoding { compression, dialect } = form.encoding;
     let mut databases = vec![(0, 0); shards[0].dbs().len()];
     let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
     let cores = if without_data { 0 } else { shards.len() };
@@ -180,7 +167,6 @@ pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option
     let key_delay_us = core.config.rdb_key_save_delay;
     let without_functions = matches!(saving, Saving::Replicas { contents, .. } if contents.without_functions);
     let functions = if without_functions { Arc::default() } else { core.node.functions.get() };
-    let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
     let catalog = if without_data { Arc::default() } else { core.node.search.catalog.get() };
     let snapshot = Snapshot {
         saving,
@@ -202,6 +188,20 @@ pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option
         Phase::LastSave(number) if matches!(saving, Saving::Shutdown) => Some(number),
         _ => None,
     }
+}
+
+fn cut_form(core: &Core, shard: &Shard, saving: Saving) -> CutForm {
+    let compression = if core.config.rdbcompression { Compression::Lzf } else { Compression::None };
+    let dialect = match saving {
+        Saving::Replicas { contents, .. } => contents.dialect,
+        // The coordinator turns these records into commands.
+        Saving::Rewrite { .. } if !core.config.aof_use_rdb_preamble => Dialect::Redis,
+        _ => core.config.dialect(),
+    };
+    let slice_weight = SLICE_WEIGHT;
+    #[cfg(test)]
+    let slice_weight = SIMULATED_SLICE_WEIGHT.get().unwrap_or(slice_weight);
+    CutForm { encoding: Encoding { compression, dialect }, policy: shard.settings.maxmemory_policy, now: core.now, slice_weight }
 }
 
 /// The oldest RDB version that supports the forms of all values. Logs the reason if it is newer than Redis 7.0's.
