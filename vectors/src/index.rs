@@ -13,6 +13,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The cost of updating the maps for one vector.
 const MAPS_NANOS: usize = 400;
+/// How many retired nodes an insertion or a removal frees.
+const FREED_NODES: usize = 8;
+/// An empty index with more ids than this for each node keeps its arrays. Else one document with a high id that comes and goes
+/// would allocate them each time.
+const CLEARED_IDS_PER_NODE_MAX: usize = 4096;
 
 pub struct Index {
     pub(crate) store: Store,
@@ -25,6 +30,8 @@ pub struct Index {
     /// Nodes by the hash of their vectors. After a collision only the later node is listed, and the other is no longer shared.
     by_hash: BTreeMap<u32, u32>,
     free_nodes: Vec<u32>,
+    /// Unused nodes whose vectors are yet to be freed. The graph returns many at once.
+    retired_nodes: Vec<u32>,
     len: usize,
     /// Counts the changes, so that a suspended search notices them.
     pub(crate) version: u64,
@@ -45,6 +52,7 @@ impl Index {
             documents: MultiMap::new(),
             by_hash: BTreeMap::new(),
             free_nodes: Vec::new(),
+            retired_nodes: Vec::new(),
             len: 0,
             version: 0,
             changed_at: Pages::new(1),
@@ -92,7 +100,7 @@ impl Index {
         self.len = self.len + usize::from(old.is_empty()) - usize::from(new.is_empty());
         self.version += 1;
         *self.changed_at.get_mut(document) = self.version;
-        if self.is_empty() {
+        if self.is_empty() && self.changed_at.len() <= CLEARED_IDS_PER_NODE_MAX * self.store.len() {
             let empty = Index::new(self.store.format, self.graph.as_ref().map(Graph::parameters));
             *self = Index { version: self.version, cleared_at: self.version, ..empty };
         }
@@ -111,7 +119,8 @@ impl Index {
 
     pub fn bytes(&self) -> usize {
         let maps = self.nodes.bytes() + self.documents.bytes() + self.changed_at.bytes() + self.by_hash.len() * TREE_ENTRY_BYTES;
-        maps + self.store.bytes() + self.graph.as_ref().map_or(0, Graph::bytes) + self.free_nodes.capacity() * size_of::<u32>()
+        let lists = (self.free_nodes.capacity() + self.retired_nodes.capacity()) * size_of::<u32>();
+        maps + lists + self.store.bytes() + self.graph.as_ref().map_or(0, Graph::bytes)
     }
 
     /// Frees about a page of an index that is no longer used. Returns whether only little is left.
@@ -135,6 +144,7 @@ impl Index {
         if let Some(&node) = self.by_hash.get(&hash).filter(|&&node| self.store.vector(node) == vector) {
             return node;
         }
+        self.free_retired();
         let node = self.free_nodes.pop().unwrap_or(self.store.len() as u32);
         self.store.write(node, vector);
         self.by_hash.insert(hash, node);
@@ -152,8 +162,16 @@ impl Index {
             self.by_hash.remove(&hash);
         }
         match self.graph.as_mut().filter(|graph| graph.contains(node)) {
-            Some(graph) => *nanos += graph.remove(&self.store, node, &mut self.free_nodes) * self.store.estimate_nanos(),
-            None => self.free_nodes.push(node),
+            Some(graph) => *nanos += graph.remove(&self.store, node, &mut self.retired_nodes) * self.store.estimate_nanos(),
+            None => self.retired_nodes.push(node),
+        }
+        self.free_retired();
+    }
+
+    fn free_retired(&mut self) {
+        for node in self.retired_nodes.drain(self.retired_nodes.len().saturating_sub(FREED_NODES)..) {
+            self.store.free(node);
+            self.free_nodes.push(node);
         }
     }
 }

@@ -14,6 +14,8 @@ mod pages;
 mod prefetch;
 mod search;
 mod store;
+#[cfg(test)]
+mod tests;
 
 pub use format::{DIM_MAX, Element, Format, Metric};
 pub use index::Index;

@@ -33,15 +33,20 @@ impl MultiMap {
     }
 
     /// The key's values in ascending order.
+    #[inline(always)]
     pub(crate) fn values(&self, key: u32) -> impl Iterator<Item = u32> {
-        std::iter::successors(self.first_from(key, 0), move |value| self.first_from(key, value + 1))
+        let has_several = self.cells.get(key) == IN_TREE;
+        std::iter::successors(
+            self.first_from(key, 0),
+            move |value| if has_several { self.first_in_tree(key, value + 1) } else { None },
+        )
     }
 
     /// The key's lowest value that is at least `from`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn first_from(&self, key: u32, from: u32) -> Option<u32> {
         match self.cells.get(key) {
-            IN_TREE => self.tree.range((key, from)..).next().filter(|pair| pair.0 == key).map(|pair| pair.1),
+            IN_TREE => self.first_in_tree(key, from),
             cell => (cell > from).then(|| cell - 1),
         }
     }
@@ -73,5 +78,10 @@ impl MultiMap {
     /// Frees a part of a map that is no longer used. Returns whether nothing is left.
     pub(crate) fn free_some(&mut self) -> bool {
         self.cells.free_some() && (0..FREED_ENTRIES).any(|_| self.tree.pop_last().is_none())
+    }
+
+    #[inline(never)]
+    fn first_in_tree(&self, key: u32, from: u32) -> Option<u32> {
+        self.tree.range((key, from)..).next().filter(|pair| pair.0 == key).map(|pair| pair.1)
     }
 }

@@ -54,6 +54,17 @@ impl<T: Copy + Default> Pages<T> {
         &mut self.row_mut(row)[0]
     }
 
+    /// Moves the last row into the place of this one.
+    pub(crate) fn swap_remove(&mut self, row: u32) {
+        self.rows -= 1;
+        let (page, start) = self.locate(self.rows as u32);
+        let last: Vec<T> = self.pages[page].drain(start..).collect();
+        self.pages.truncate(self.rows.div_ceil(1 << self.shift));
+        if (row as usize) < self.rows {
+            self.row_mut(row).copy_from_slice(&last);
+        }
+    }
+
     /// Frees the last page. Returns whether there was none.
     pub(crate) fn free_some(&mut self) -> bool {
         let last = self.pages.pop();

@@ -1,4 +1,6 @@
 //! Asks the processor to load memory ahead of its use. A walk of the graph spends most of its time on cache misses without this.
+//!
+//! The target is the second-level cache, which can have more misses under way than the first.
 
 const LINE_BYTES: usize = 64;
 /// The processor continues a longer run by itself.
@@ -16,12 +18,12 @@ fn prefetch_line(address: *const u8) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a prefetch is a hint; it never faults, whatever the address.
     unsafe {
-        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
+        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(address.cast());
     }
     #[cfg(all(target_arch = "aarch64", not(miri)))]
     // SAFETY: a prefetch is a hint; it never faults, whatever the address, and changes no register, flag or memory.
     unsafe {
-        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+        std::arch::asm!("prfm pldl2keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
     }
     #[cfg(not(any(target_arch = "x86_64", all(target_arch = "aarch64", not(miri)))))]
     let _hint_only = address;

@@ -18,7 +18,11 @@ const CODED_DIM_MIN: usize = 48;
 pub(crate) struct Store {
     pub(crate) format: Format,
     level: Level,
+    /// Without gaps, so that a deletion frees memory. All other arrays but `nodes_by_row` are indexed by node.
     vectors: Pages<u8>,
+    nodes_by_row: Pages<u32>,
+    /// Each node's row in `vectors`. A free node has row 0, because a walk may measure it before it sees that it is free.
+    rows: Pages<u32>,
     /// The squared norms.
     squares: Pages<f64>,
     has_codes: bool,
@@ -59,6 +63,8 @@ impl Store {
             format,
             level: Level::new(),
             vectors: Pages::new(format.vector_bytes()),
+            nodes_by_row: Pages::new(1),
+            rows: Pages::new(1),
             squares: Pages::new(1),
             has_codes: false,
             codes: Pages::new(format.dim.div_ceil(BLOCK_ELEMENTS)),
@@ -75,22 +81,34 @@ impl Store {
 
     /// The number of nodes, free ones included.
     pub(crate) fn len(&self) -> usize {
-        self.vectors.len()
+        self.rows.len()
     }
 
+    #[inline]
     pub(crate) fn vector(&self, node: u32) -> &[u8] {
-        self.vectors.row(node)
+        self.vectors.row(self.rows.get(node))
     }
 
+    /// The node is new or free.
     pub(crate) fn write(&mut self, node: u32, vector: &[u8]) {
         let Format { element, metric, .. } = self.format;
         let square = distance::dot(self.level, element, vector, vector);
-        self.vectors.row_mut(node).copy_from_slice(vector);
+        let row = self.vectors.len() as u32;
+        self.vectors.row_mut(row).copy_from_slice(vector);
+        (*self.rows.get_mut(node), *self.nodes_by_row.get_mut(row)) = (row, node);
         *self.squares.get_mut(node) = square;
         if self.has_codes {
             let factor = if metric == Metric::Cosine { square.sqrt().recip() as f32 } else { 1.0 };
             *self.headers.get_mut(node) = codes::quantize(self.level, &element.decode(vector), factor, self.codes.row_mut(node));
         }
+    }
+
+    pub(crate) fn free(&mut self, node: u32) {
+        let (row, moved) = (self.rows.get(node), self.nodes_by_row.get(self.vectors.len() as u32 - 1));
+        self.vectors.swap_remove(row);
+        self.nodes_by_row.swap_remove(row);
+        *self.rows.get_mut(moved) = row;
+        *self.rows.get_mut(node) = 0;
     }
 
     /// Whether the node has finite distances, and so a place in a graph.
@@ -101,20 +119,26 @@ impl Store {
 
     /// The cost of an exact distance.
     pub(crate) fn exact_nanos(&self) -> usize {
-        20 + self.format.vector_bytes() / 12
+        25 + self.format.vector_bytes() / 10
     }
 
     /// The cost of a distance in a walk of the graph.
     pub(crate) fn estimate_nanos(&self) -> usize {
-        30 + if self.has_codes { self.format.dim } else { self.format.vector_bytes() } / 12
+        30 + if self.has_codes { self.format.dim } else { self.format.vector_bytes() } / 10
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.vectors.bytes() + self.squares.bytes() + self.codes.bytes() + self.headers.bytes()
+        let maps = self.rows.bytes() + self.nodes_by_row.bytes();
+        maps + self.vectors.bytes() + self.squares.bytes() + self.codes.bytes() + self.headers.bytes()
     }
 
     pub(crate) fn free_some(&mut self) -> bool {
-        self.vectors.free_some() && self.squares.free_some() && self.codes.free_some() && self.headers.free_some()
+        self.vectors.free_some()
+            && self.rows.free_some()
+            && self.nodes_by_row.free_some()
+            && self.squares.free_some()
+            && self.codes.free_some()
+            && self.headers.free_some()
     }
 
     #[inline]
@@ -157,14 +181,17 @@ impl Point<'_> {
         let distance = match metric {
             Metric::L2 => self.squared_l2(node),
             Metric::Ip => 1.0 - dot(),
-            Metric::Cosine => 1.0 - round(dot() / (self.square * self.store.squares.get(node)).sqrt()).clamp(-1.0, 1.0),
+            Metric::Cosine => match (self.square * self.store.squares.get(node)).sqrt() {
+                0.0 => f64::NAN,
+                norms => 1.0 - round(dot() / norms).clamp(-1.0, 1.0),
+            },
         };
         // A NaN with a sign would sort first.
         if distance.is_nan() { f64::NAN.abs() } else { round(distance) }
     }
 
     /// A bound that the exact distance does not fall below; `None` if the codes give none.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn lower_bound(&self, node: u32) -> Option<f32> {
         let Estimate { dot, squared_l2, header } = self.estimate(node)?;
         let gap = (squared_l2.sqrt() - self.header.error - header.error).max(0.0);
@@ -226,31 +253,6 @@ impl Probe for Point<'_> {
 impl Space for Store {
     #[inline]
     fn probe(&self, node: u32) -> impl Probe {
-        LinkProbe(self.point(node))
-    }
-}
-
-/// The distance by which nodes are linked.
-///
-/// The inner product is no metric: all nodes would link to the few longest vectors. So for IP it is the distance between the
-/// vectors' inversions x / |x|² (a Möbius transformation), which leaves unit vectors as they are and brings long ones together.
-struct LinkProbe<'a>(Point<'a>);
-
-impl Probe for LinkProbe<'_> {
-    #[inline(always)]
-    fn distance(&self, node: u32) -> f32 {
-        let point = &self.0;
-        if point.store.format.metric != Metric::Ip {
-            return point.distance(node);
-        }
-        match point.estimate(node) {
-            Some(estimate) => estimate.squared_l2 / point.header.square / estimate.header.square,
-            None => (point.squared_l2(node) / (point.square * point.store.squares.get(node))) as f32,
-        }
-    }
-
-    #[inline(always)]
-    fn prefetch(&self, node: u32) {
-        self.0.prefetch(node);
+        self.point(node)
     }
 }

@@ -22,7 +22,7 @@ const SWEPT_NODES_MAX: usize = 4096;
 /// About how many distances a removal computes, in multiples of M.
 const REMOVAL_DISTANCES: usize = 128;
 
-/// The distances between nodes. They are symmetric, and 0 between equal vectors.
+/// The distances between nodes. They are symmetric.
 pub trait Space {
     fn probe(&self, node: u32) -> impl Probe;
 }

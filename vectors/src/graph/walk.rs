@@ -6,9 +6,6 @@ use super::visited::Visited;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// How many vectors are being loaded while one is compared.
-const PREFETCH_AHEAD: usize = 4;
-
 /// The distances from one vector to the nodes.
 pub trait Probe {
     fn distance(&self, node: u32) -> f32;
@@ -83,11 +80,8 @@ impl Walk {
                 count += usize::from(self.visited.insert(node));
             }
             let unseen = &unseen[..count];
-            unseen.iter().take(PREFETCH_AHEAD).for_each(|&node| probe.prefetch(node));
-            for (at, &node) in unseen.iter().enumerate() {
-                if let Some(&later) = unseen.get(at + PREFETCH_AHEAD) {
-                    probe.prefetch(later);
-                }
+            unseen.iter().for_each(|&node| probe.prefetch(node));
+            for &node in unseen {
                 let distance = probe.distance(node);
                 if self.bound.is_none_or(|bound| distance < bound) {
                     self.add(layers, Candidate::new(distance, node), admits);

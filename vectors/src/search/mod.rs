@@ -229,7 +229,7 @@ impl Search {
     }
 
     /// Keeps the document if it is among the best so far.
-    #[inline]
+    #[inline(always)]
     fn consider(&mut self, slice: &mut Slice<'_>, id: u32) {
         let (index, scope) = (slice.index, slice.scope);
         let mut nearest: Option<f64> = None;
@@ -293,7 +293,7 @@ impl Search {
     }
 
     /// False if the node's code proves that it is beyond the limit.
-    #[inline]
+    #[inline(always)]
     fn may_hit(&self, slice: &Slice<'_>, node: u32) -> bool {
         !self.limit().is_some_and(|limit| slice.point.lower_bound(node).is_some_and(|bound| f64::from(bound) > limit))
     }
