@@ -10,6 +10,7 @@
 
 mod best;
 mod clauses;
+pub mod hybrid;
 mod load;
 mod merge;
 mod order;

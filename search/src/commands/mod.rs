@@ -5,6 +5,7 @@ mod aliases;
 mod change;
 mod definitions;
 mod get;
+mod hybrid;
 mod info;
 mod search;
 mod spec;
@@ -20,6 +21,7 @@ const COMMANDS: &[&[&SearchCommand]] = &[
     aliases::COMMANDS,
     definitions::COMMANDS,
     get::COMMANDS,
+    hybrid::COMMANDS,
     info::COMMANDS,
     search::COMMANDS,
     spellcheck::COMMANDS,

@@ -3,6 +3,7 @@
 mod builder;
 mod clauses;
 mod explain;
+mod hybrid;
 mod lexer;
 mod options;
 mod parser;

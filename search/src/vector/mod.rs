@@ -3,6 +3,6 @@
 mod options;
 mod query;
 
-pub use kvvector::{Element, Hit, Index as VectorIndex, Metric, Scope};
+pub use kvvector::{Element, Goal, Hit, Index as VectorIndex, Metric, Scope};
 pub use options::{HnswOptions, VectorOptions};
 pub use query::{VectorQuery, VectorSearch};

@@ -59,7 +59,8 @@ impl VectorOptions {
                 ("DIM", _) => dim = Some(positive(arguments).map_err(bad)?),
                 ("DISTANCE_METRIC", _) => metric = Some(one_of(arguments, &Metric::ALL, Metric::name).map_err(bad)?),
                 // Hints for the allocation, which Redis 8 has deprecated. Our indexes grow a page at a time.
-                ("INITIAL_CAP", _) | ("BLOCK_SIZE", None) => drop(arguments.unsigned().map_err(bad)?),
+                ("INITIAL_CAP", _) => drop(arguments.unsigned().map_err(bad)?),
+                ("BLOCK_SIZE", None) => drop(positive(arguments).map_err(bad)?),
                 ("M", Some(hnsw)) => hnsw.m = positive(arguments).map_err(bad)?,
                 ("EF_CONSTRUCTION", Some(hnsw)) => hnsw.ef_construction = positive(arguments).map_err(bad)?,
                 ("EF_RUNTIME", Some(hnsw)) => hnsw.ef_runtime = positive(arguments).map_err(bad)?,

@@ -57,6 +57,10 @@ impl VectorQuery {
         VectorQuery::new(options, Goal::Within { radius, epsilon: options.hnsw.unwrap_or_default().epsilon }, blob)
     }
 
+    pub fn goal(&self) -> Goal {
+        self.goal
+    }
+
     /// `name` has no `$`.
     pub fn set_attribute(&mut self, name: &[u8], value: &[u8]) -> Result<(), Error> {
         self.read_attribute(name, value).map_err(bad_attribute)
@@ -120,8 +124,8 @@ impl VectorQuery {
             _ => return Err(UNKNOWN),
         }
         match given.policy {
-            Some(Policy::BruteForce) if given.batch_size.is_some() => Err("'batch size' is irrelevant for the selected policy"),
-            Some(Policy::BruteForce) if given.ef_runtime.is_some() => Err("'EF_RUNTIME' is irrelevant for the selected policy"),
+            Some(Policy::BruteForce) if given.batch_size.is_some() => Err("'batch size' is irrelevant for 'ADHOC_BF' policy"),
+            Some(Policy::BruteForce) if given.ef_runtime.is_some() => Err("'EF_RUNTIME' is irrelevant for 'ADHOC_BF' policy"),
             _ => Ok(()),
         }
     }
