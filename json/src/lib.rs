@@ -38,3 +38,6 @@ pub use number::{Number, Precision};
 pub use path::{Matches, Nodes, Path, Target};
 pub use slices::Step;
 pub use write::{Layout, Writer, write_list};
+
+#[cfg(test)]
+mod tests;

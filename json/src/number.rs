@@ -49,10 +49,7 @@ impl Number {
         match self {
             Number::Int(int) => out.extend_from_slice(itoa::Buffer::new().format(int).as_bytes()),
             Number::Uint(uint) => out.extend_from_slice(itoa::Buffer::new().format(uint).as_bytes()),
-            Number::Float(float) if float.abs() < 1e16 => {
-                out.extend_from_slice(zmij::Buffer::new().format_finite(float).as_bytes())
-            }
-            Number::Float(float) => out.extend(zmij::Buffer::new().format_finite(float).bytes().filter(|byte| *byte != b'+')),
+            Number::Float(float) => append_float(float, zmij::Buffer::new().format_finite(float), out),
         }
     }
 
@@ -184,6 +181,33 @@ impl Scalar {
         };
         let mut decimals = POWERS_OF_TEN.iter().map(|power| (exact * power).round() / power);
         decimals.find(|decimal| round(*decimal) == self.bits as u16).unwrap_or(exact)
+    }
+}
+
+/// Appends floats of the form [`NARROW`], each with a comma. Formatting several before copying any lets the processor overlap them.
+pub(crate) fn write_singles(singles: &[[u8; 4]], out: &mut Vec<u8>) {
+    const BATCH: usize = 16;
+    let (mut buffers, float) =
+        ([(); BATCH].map(|()| zmij::Buffer::new()), |single: &[u8; 4]| f64::from(f32::from_le_bytes(*single)));
+    for batch in singles.chunks(BATCH) {
+        let mut texts = [""; BATCH];
+        for ((text, buffer), single) in texts.iter_mut().zip(&mut buffers).zip(batch) {
+            *text = buffer.format_finite(float(single));
+        }
+        for (text, single) in texts.iter().zip(batch) {
+            append_float(float(single), text, out);
+            out.push(b',');
+        }
+    }
+}
+
+/// Redis writes no plus sign in an exponent.
+#[inline]
+fn append_float(float: f64, text: &str, out: &mut Vec<u8>) {
+    if float.abs() < 1e16 {
+        out.extend_from_slice(text.as_bytes())
+    } else {
+        out.extend(text.bytes().filter(|byte| *byte != b'+'))
     }
 }
 

@@ -4,7 +4,7 @@ use crate::document::{Document, Large};
 use crate::escape::write_string;
 use crate::names::{self, Name};
 use crate::node::{Form, Node};
-use crate::number::Scalar;
+use crate::number::{self, Scalar};
 use crate::packed::{self, Kind, Packed};
 
 impl Node<'_> {
@@ -152,7 +152,7 @@ fn write_packed(value: Packed<'_>, out: &mut Vec<u8>) {
         packed::ESCAPED => write_string(value.payload, out),
         packed::ARRAY..packed::OBJECT => write_payload(Kind::Array, value.payload, out),
         packed::OBJECT..packed::INT => write_payload(Kind::Object, value.payload, out),
-        packed::NUMBERS => write_entries(Kind::Array, Node(Form::Packed(value)).entries(), out),
+        packed::NUMBERS => write_numbers(value.payload[0], &value.payload[1..], out),
         packed::NULL => out.extend_from_slice(b"null"),
         packed::FALSE => out.extend_from_slice(b"false"),
         packed::TRUE => out.extend_from_slice(b"true"),
@@ -170,6 +170,21 @@ fn write_payload(kind: Kind, mut rest: &[u8], out: &mut Vec<u8>) {
         out.push(b',');
     }
     close(kind, out);
+}
+
+/// Embeddings are most of what some applications read, so their usual form has a loop of its own.
+#[inline(never)]
+fn write_numbers(tag: u8, payloads: &[u8], out: &mut Vec<u8>) {
+    out.push(b'[');
+    if tag == packed::NARROW {
+        number::write_singles(payloads.as_chunks().0, out);
+    } else {
+        for payload in payloads.chunks_exact(packed::width(tag)) {
+            Scalar::read(Packed { tag, payload }).write(out);
+            out.push(b',');
+        }
+    }
+    close(Kind::Array, out);
 }
 
 #[inline(never)]
