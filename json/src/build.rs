@@ -59,7 +59,7 @@ impl<'a> Builder<'a> {
         self.end_value(parent)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn number(&mut self, parent: Option<&mut Container>, number: Number) -> Result<(), Error> {
         match parent {
             Some(array) if array.is_numeric => {

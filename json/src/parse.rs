@@ -1,4 +1,4 @@
-//! Reading JSON text. serde_json parses it, and hands each value to the [`Builder`].
+//! Reading JSON text. The crate jiter parses it, and the [`Builder`] gets each value.
 
 use crate::build::{Builder, Container};
 use crate::document::Document;
@@ -6,8 +6,7 @@ use crate::error::Error;
 use crate::limits::Limits;
 use crate::number::{Number, Precision};
 use crate::packed::{self, Kind};
-use serde_core::de::{self, DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
-use std::fmt;
+use jiter::{Jiter, JiterError, JiterErrorType, JsonErrorType, LinePosition, NumberAny, NumberInt, Peek};
 
 impl Document {
     /// Reads a text within the limits for clients.
@@ -17,108 +16,120 @@ impl Document {
 
     /// With a precision, the numbers at the start of each array become floats of that type.
     pub fn parse_with(text: &[u8], limits: &Limits, precision: Option<Precision>) -> Result<Document, Error> {
-        let mut parser = serde_json::Deserializer::from_str(str::from_utf8(text).map_err(|_| Error::NotUtf8)?);
-        // The parser's own limit is that for clients. The builder checks any other.
-        if limits.depth > Limits::CLIENT.depth {
-            parser.disable_recursion_limit();
+        let mut reader = Reader { text, parser: Jiter::new(text), builder: Builder::new(text.len(), limits, precision) };
+        match reader.root() {
+            Ok(()) => Ok(reader.builder.finish()),
+            Err(_) if str::from_utf8(text).is_err() => Err(Error::NotUtf8),
+            Err(failure) => {
+                let position = LinePosition::find(text, failure.index.unwrap_or(reader.parser.current_index()));
+                Err(Error::Syntax(format!("{} at {position}", failure.message)))
+            }
         }
-        let mut builder = Builder::new(text.len(), limits, precision);
-        let parsed = Value { builder: &mut builder, parent: None }.deserialize(&mut parser).and_then(|()| parser.end());
-        parsed.map(|()| builder.finish()).map_err(|error| Error::Syntax(error.to_string()))
     }
 }
 
-struct Value<'a, 'b> {
-    builder: &'a mut Builder<'b>,
-    parent: Option<&'a mut Container>,
+struct Reader<'a> {
+    text: &'a [u8],
+    parser: Jiter<'a>,
+    builder: Builder<'a>,
 }
 
-impl<'de> DeserializeSeed<'de> for Value<'_, '_> {
-    type Value = ();
-
-    #[inline]
-    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
-        parser.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Value<'_, '_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value")
+impl Reader<'_> {
+    fn root(&mut self) -> Result<(), Box<Failure>> {
+        let first = self.parser.peek()?;
+        self.value(first, None)?;
+        Ok(self.parser.finish()?)
     }
 
-    fn visit_unit<E: de::Error>(self) -> Result<(), E> {
-        self.builder.constant(self.parent, packed::NULL).map_err(E::custom)
-    }
-
-    fn visit_bool<E: de::Error>(self, value: bool) -> Result<(), E> {
-        self.builder.constant(self.parent, if value { packed::TRUE } else { packed::FALSE }).map_err(E::custom)
-    }
-
-    fn visit_i64<E: de::Error>(self, int: i64) -> Result<(), E> {
-        self.builder.number(self.parent, Number::Int(int)).map_err(E::custom)
-    }
-
-    fn visit_u64<E: de::Error>(self, uint: u64) -> Result<(), E> {
-        self.builder.number(self.parent, Number::unsigned(uint)).map_err(E::custom)
-    }
-
-    fn visit_f64<E: de::Error>(self, float: f64) -> Result<(), E> {
-        self.builder.number(self.parent, Number::Float(float)).map_err(E::custom)
-    }
-
-    /// The parser borrows only a string without escapes.
-    fn visit_borrowed_str<E: de::Error>(self, string: &'de str) -> Result<(), E> {
-        self.builder.plain_string(self.parent, string).map_err(E::custom)
-    }
-
-    fn visit_str<E: de::Error>(self, string: &str) -> Result<(), E> {
-        self.builder.string(self.parent, string).map_err(E::custom)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
-        let Value { builder, mut parent } = self;
-        let array = &mut builder.open(parent.as_deref_mut(), Kind::Array).map_err(A::Error::custom)?;
-        while elements.next_element_seed(Value { builder, parent: Some(array) })?.is_some() {}
-        builder.close(parent, array).map_err(A::Error::custom)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
-        let Value { builder, mut parent } = self;
-        let object = &mut builder.open(parent.as_deref_mut(), Kind::Object).map_err(A::Error::custom)?;
-        while members.next_key_seed(MemberName { builder, object })?.is_some() {
-            members.next_value_seed(Value { builder, parent: Some(object) })?;
+    #[inline(always)]
+    fn value(&mut self, first: Peek, parent: Option<&mut Container>) -> Result<(), Box<Failure>> {
+        match first {
+            Peek::Array => self.array(parent)?,
+            Peek::Object => self.object(parent)?,
+            Peek::String => match self.parser.known_str()? {
+                // The parser copies only a string that has escapes.
+                string if self.text.as_ptr_range().contains(&string.as_ptr()) => self.builder.plain_string(parent, string)?,
+                string => self.builder.string(parent, string)?,
+            },
+            Peek::Null => {
+                self.parser.known_null()?;
+                self.builder.constant(parent, packed::NULL)?;
+            }
+            Peek::True | Peek::False => {
+                let tag = if self.parser.known_bool(first)? { packed::TRUE } else { packed::FALSE };
+                self.builder.constant(parent, tag)?;
+            }
+            _ => {
+                let number = self.number(first)?;
+                self.builder.number(parent, number)?;
+            }
         }
-        builder.close(parent, object).map_err(A::Error::custom)
-    }
-}
-
-struct MemberName<'a, 'b> {
-    builder: &'a mut Builder<'b>,
-    object: &'a mut Container,
-}
-
-impl<'de> DeserializeSeed<'de> for MemberName<'_, '_> {
-    type Value = ();
-
-    #[inline]
-    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
-        parser.deserialize_str(self)
-    }
-}
-
-impl Visitor<'_> for MemberName<'_, '_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a name")
-    }
-
-    #[inline]
-    fn visit_str<E: de::Error>(self, name: &str) -> Result<(), E> {
-        self.builder.name(self.object, name);
         Ok(())
+    }
+
+    fn array(&mut self, mut parent: Option<&mut Container>) -> Result<(), Box<Failure>> {
+        let array = &mut self.builder.open(parent.as_deref_mut(), Kind::Array)?;
+        let mut next = self.parser.known_array()?;
+        while let Some(first) = next {
+            self.value(first, Some(array))?;
+            next = self.parser.array_step()?;
+        }
+        Ok(self.builder.close(parent, array)?)
+    }
+
+    fn object(&mut self, mut parent: Option<&mut Container>) -> Result<(), Box<Failure>> {
+        let object = &mut self.builder.open(parent.as_deref_mut(), Kind::Object)?;
+        let mut next = self.parser.known_object()?;
+        while let Some(name) = next {
+            self.builder.name(object, name);
+            let first = self.parser.peek()?;
+            self.value(first, Some(object))?;
+            next = self.parser.next_key()?;
+        }
+        Ok(self.builder.close(parent, object)?)
+    }
+
+    /// As in Redis, `-0` and an integer beyond 64 bits are floats.
+    #[inline(always)]
+    fn number(&mut self, first: Peek) -> Result<Number, Box<Failure>> {
+        let start = self.parser.current_index();
+        match self.parser.known_number(first) {
+            Ok(NumberAny::Int(NumberInt::Int(0))) if first == Peek::Minus => Ok(Number::Float(-0.0)),
+            Ok(NumberAny::Int(NumberInt::Int(int))) => Ok(Number::Int(int)),
+            Ok(NumberAny::Float(float)) => self.finite(float),
+            Err(error) if error.error_type == JiterErrorType::JsonError(JsonErrorType::NumberOutOfRange) => {
+                let float = self.parser.known_float(first)?;
+                let uint = String::from_utf8_lossy(self.parser.slice_to_current(start)).parse();
+                uint.map(Number::unsigned).or_else(|_| self.finite(float))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    #[inline]
+    fn finite(&self, float: f64) -> Result<Number, Box<Failure>> {
+        let failure =
+            || Box::new(Failure { message: "number out of range".into(), index: Some(self.parser.current_index() - 1) });
+        float.is_finite().then_some(Number::Float(float)).ok_or_else(failure)
+    }
+}
+
+struct Failure {
+    message: String,
+    /// The offending byte. `None`: the one at which the parser stands.
+    index: Option<usize>,
+}
+
+impl From<JiterError> for Box<Failure> {
+    #[cold]
+    fn from(error: JiterError) -> Self {
+        Box::new(Failure { message: error.error_type.to_string(), index: Some(error.index) })
+    }
+}
+
+impl From<Error> for Box<Failure> {
+    #[cold]
+    fn from(error: Error) -> Self {
+        Box::new(Failure { message: error.to_string(), index: None })
     }
 }

@@ -509,7 +509,7 @@ unsafe extern "C-unwind" fn describe_error(lua: *mut lua_State) -> c_int {
         let mut place: lua_Debug = std::mem::zeroed();
         let mut is_known = lua_getstack(lua, 1, &raw mut place) != 0 && lua_getinfo(lua, c"nSl".as_ptr(), &raw mut place) != 0;
         // A library function raised the error: report the location of its caller.
-        if is_known && *place.what == b'C' as std::ffi::c_char {
+        if is_known && *place.what == b'C' as _ {
             is_known = lua_getstack(lua, 2, &raw mut place) != 0 && lua_getinfo(lua, c"nSl".as_ptr(), &raw mut place) != 0;
         }
         if lua_type(lua, 1) != LUA_TTABLE {

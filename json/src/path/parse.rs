@@ -108,7 +108,8 @@ impl<'a> Parser<'a> {
         } else if self.eat("?") {
             (Segment::Filter(Box::new(self.any()?)), self.position(), "and, or")
         } else if let Some(name) = self.string() {
-            (self.union(Segment::Name(name), |parser| parser.string().map(Segment::Name), "<string>")?, position - 1, END)
+            let union = self.union(Segment::Name(name), |parser| parser.string().map(Segment::Name), "<string>")?;
+            (union, position, "'<number>', ['start:end:steps']")
         } else {
             match (self.integer(), self.eat(":")) {
                 (start, true) => (self.slice(start.unwrap_or(0))?, position - 1, END),
@@ -159,6 +160,10 @@ impl<'a> Parser<'a> {
         let left = self.operand("single_filter")?;
         let Some(&(_, operator)) = OPERATORS.iter().find(|(token, _)| self.eat(token)) else { return Ok(Filter::Exists(left)) };
         let right = self.operand(OPERAND)?;
+        if operator == Operator::Search && matches!(left, Operand::Literal(_)) {
+            // Redis searches only the document's strings.
+            return Ok(Filter::Any(Vec::new()));
+        }
         if let (Operator::Search, Operand::Literal(literal)) = (operator, &right)
             && let View::Str(pattern) = literal.root().view()
         {

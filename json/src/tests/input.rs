@@ -67,8 +67,16 @@ proptest! {
 
     #[test]
     fn a_text_means_what_it_means_to_serde(input in damaged(TEXT.as_bytes())) {
-        let value = |text: &[u8]| serde_json::from_slice::<serde_json::Value>(text).ok();
-        prop_assert_eq!(Document::parse(&input).ok().map(|document| value(&document.root().to_text()).unwrap()), value(&input));
+        let value = |text: &[u8]| serde_json::from_slice::<serde_json::Value>(text).map_err(|error| error.to_string());
+        match Document::parse(&input) {
+            Ok(document) => prop_assert_eq!(value(&document.root().to_text()).unwrap(), value(&input).unwrap()),
+            Err(crate::Error::Syntax(message)) => {
+                let theirs = value(&input).unwrap_err();
+                // Within an escape the two parsers count columns differently.
+                prop_assert!(message == theirs || theirs.contains("escape"), "{message}; {theirs}; {}", input.escape_ascii());
+            }
+            Err(_) => prop_assert!(str::from_utf8(&input).is_err()),
+        }
     }
 
     #[test]

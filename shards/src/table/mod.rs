@@ -528,7 +528,7 @@ impl Table {
         assert_eq!(usize::from(self.deepest), self.pages.iter().filter(|node| node.depth == self.depth).count());
         assert_eq!((len, self.chunks), (self.len, self.pages.iter().map(|node| node.page.chunks()).sum()));
         let tables = self.pages.iter().filter_map(|node| node.nested.as_ref());
-        assert_eq!(self.inner.as_ref().map_or(0, |inner| inner.len), tables.map(|table| table.len).sum::<usize>());
+        assert_eq!(self.inner.as_ref().map_or(0, |inner| inner.len), tables.map(|table| table.len).sum());
     }
 }
 

@@ -7,7 +7,7 @@ use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeyAccess, KeySpec, 
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
-use kvjson::{Array, Node, Object, Path, View};
+use kvjson::{Array, Node, Nodes, Object, Path, View};
 
 const NO_OBJECT: Error = Error::Text("ERR Path does not exist or not an object");
 
@@ -18,7 +18,7 @@ pub static TYPE: ShardCommand = Command {
 
 fn type_of(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let path = path_at(a, 2);
-    let nodes = root_of(x, a.at(1))?.map(|root| Path::from_bytes(path)?.select(root)).transpose()?;
+    let nodes = root_of(x, a.at(1))?.map(|root| select_leniently(path, root)).transpose()?;
     let write = |node: Node<'_>, r: &mut Reply<'_>| {
         r.bulk(match node.view() {
             View::Null => b"null",
@@ -178,7 +178,8 @@ impl<'a> Question<'a> {
         ask: impl Fn(Node<'a>) -> Option<T>,
         write: impl Fn(T, &mut Reply<'_>),
     ) -> CommandResult {
-        let nodes = self.root.map(|root| Path::from_bytes(self.path)?.select(root)).transpose()?;
+        let select = if self.no_match.is_ok() { select_leniently } else { select };
+        let nodes = self.root.map(|root| select(self.path, root)).transpose()?;
         match (nodes.as_deref(), Path::is_legacy_text(self.path)) {
             (None, true) => r.null(),
             (None, false) => self.no_key.map(|()| r.null())?,
@@ -187,6 +188,18 @@ impl<'a> Question<'a> {
             (Some(nodes), false) => write_each(nodes.iter().copied().map(ask), r, write),
         }
         Ok(())
+    }
+}
+
+fn select<'a>(path: &[u8], root: Node<'a>) -> Result<Nodes<'a>, kvjson::Error> {
+    Path::from_bytes(path)?.select(root)
+}
+
+/// Where a legacy path without a match gives a null, one with a syntax error does too.
+fn select_leniently<'a>(path: &[u8], root: Node<'a>) -> Result<Nodes<'a>, kvjson::Error> {
+    match select(path, root) {
+        Err(kvjson::Error::PathSyntax { .. }) if Path::is_legacy_text(path) => Ok(Nodes::new()),
+        selected => selected,
     }
 }
 

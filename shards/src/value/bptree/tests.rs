@@ -172,11 +172,11 @@ fn rank_ranges_at_both_ends() {
     let mut tree = BPlusTree::from_sorted((0..5000).map(item));
     assert_eq!(keys(&tree, 0..3), [0, 1, 2]);
     assert_eq!(keys(&tree, 4998..usize::MAX), [4998, 4999]);
-    assert!(keys(&tree, 0..0).is_empty());
-    assert!(keys(&tree, 5000..6000).is_empty());
+    assert_eq!(keys(&tree, 0..0), []);
+    assert_eq!(keys(&tree, 5000..6000), []);
     #[allow(clippy::reversed_empty_ranges)]
     let reversed = 10..5;
-    assert!(keys(&tree, reversed.clone()).is_empty());
+    assert_eq!(keys(&tree, reversed.clone()), []);
     assert_eq!(tree.remove_range(reversed, |_| ()), 0);
     let mut range = tree.range(4999..5000);
     assert_eq!((range.len(), range.next_back(), range.next(), range.next_back()), (1, Some(item(4999)), None, None));
