@@ -110,6 +110,11 @@ fn first_steps_print_what_the_page_shows() {
 }
 
 #[test]
+fn the_first_document_prints_what_the_page_shows() {
+    follow("docs/json.md", 7, &[], answers_ping);
+}
+
+#[test]
 fn the_first_search_prints_what_the_page_shows() {
     follow("docs/search.md", 8, &[], answers_ping);
 }

@@ -12,6 +12,8 @@ const NESTING_MAX: u32 = 64;
 /// What compiling costs at least, in steps of a [`Budget`].
 const COMPILE_STEPS_MIN: usize = 512;
 const COMPILE_STEPS_PER_BYTE: usize = 32;
+/// Ignoring case visits each character of a class, however small the automaton becomes.
+const FOLDING_STEPS: usize = 200_000;
 const AUTOMATON_BYTES_PER_STEP: usize = 16 << 10;
 
 #[derive(Clone, Debug)]
@@ -26,6 +28,7 @@ impl Pattern {
         if text.len() > TEXT_BYTES_MAX {
             return Err(Error::PathLimit { most: TEXT_BYTES_MAX, what: "bytes in a regular expression" });
         }
+        budget.spend(COMPILE_STEPS_MIN + COMPILE_STEPS_PER_BYTE * text.len() + FOLDING_STEPS * folded_classes(text))?;
         let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX));
         let syntax = regex_automata::util::syntax::Config::new().nest_limit(NESTING_MAX);
         let regex = match Regex::builder().configure(config).syntax(syntax).build(&String::from_utf8_lossy(text)) {
@@ -35,7 +38,7 @@ impl Pattern {
             built => built.ok(),
         };
         let bytes = regex.as_ref().map_or(0, Regex::memory_usage);
-        budget.spend(COMPILE_STEPS_MIN + COMPILE_STEPS_PER_BYTE * text.len() + bytes / 2)?;
+        budget.spend(bytes / 2)?;
         Ok(Pattern { regex, bytes })
     }
 
@@ -44,4 +47,13 @@ impl Pattern {
         let (Some(regex), View::Str(string)) = (&self.regex, node.view()) else { return Ok(false) };
         budget.spend(string.len() * (1 + self.bytes / AUTOMATON_BYTES_PER_STEP)).map(|()| regex.is_match(string))
     }
+}
+
+/// At most this many classes of characters ignore case.
+fn folded_classes(text: &[u8]) -> usize {
+    let sets_flag = |group: &[u8]| group.iter().take_while(|byte| !b":)".contains(byte)).any(|byte| *byte == b'i');
+    if !text.split(|byte| *byte == b'?').skip(1).any(sets_flag) {
+        return 0;
+    }
+    text.windows(2).filter(|pair| matches!(*pair, [b'[', _] | [b'\\', b'p' | b'P'] | b"&&" | b"--" | b"~~")).count()
 }

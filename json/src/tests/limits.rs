@@ -51,6 +51,7 @@ fn the_work_of_a_path() {
     assert_eq!(count_matches("$..*..*..*..*", &deep), Err(Error::TooMuchWork));
     assert_eq!(count_matches(&format!("${}.a", "[0,0]".repeat(100)), &deep), Err(Error::TooMuchWork));
     assert_eq!(count_matches("$[?$[?$[*].a]]", &wide), Err(Error::TooMuchWork));
+    assert_eq!(count_matches(&format!("$[?@=~'(?i){}']", r"\\p{Any}".repeat(500)), &deep), Err(Error::TooMuchWork));
     let restarting = format!("${}{}", format!("{}[?$", "[0]".repeat(120)).repeat(3), "]".repeat(3));
     assert_eq!(count_matches(&restarting, &deep), Err(Error::TooDeep));
 }

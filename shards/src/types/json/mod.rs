@@ -108,3 +108,6 @@ pub fn root(value: Value<'_>) -> Option<Node<'_>> {
     let Value::Extension(value) = value else { return None };
     value.downcast().map(Document::root)
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,36 @@
+//! Any path, and any text or CBOR: no panic; a document equals the one that its text gives, also after edits at the path's matches.
+//!
+//! The input is a path, a line feed, and a document.
+//! `cargo +nightly fuzz run json`
+#![no_main]
+
+use kvjson::{Budget, Document, Limits, Path, Precision};
+use libfuzzer_sys::fuzz_target;
+
+fn check(document: &Document) {
+    let (text, mut sliced) = (document.root().to_text(), Vec::new());
+    (0..document.size()).step_by(61).for_each(|start| document.write_slice(start..start + 61, &mut sliced));
+    let again = Document::parse_with(&text, &Limits::REPLAY, None).expect("a document's text is valid");
+    assert!(sliced == text && again.root() == document.root() && again.root().to_text() == text);
+}
+
+fuzz_target!(|data: &[u8]| {
+    let mut parts = data.splitn(2, |byte| *byte == b'\n');
+    let (path, input) = (Path::from_bytes(parts.next().unwrap_or_default()), parts.next().unwrap_or_default());
+    let precision = [Precision::Bf16, Precision::F16, Precision::F32][data.len() % 3];
+    let rounded = Document::parse_with(input, &Limits::CLIENT, Some(precision));
+    for mut document in [Document::parse(input), rounded, Document::from_cbor(input, &Limits::CLIENT)].into_iter().flatten() {
+        check(&document);
+        let Ok(path) = &path else { continue };
+        let matches = path.locate(document.root(), &mut Budget::new(document.size(), &Limits::CLIENT)).unwrap_or_default();
+        let locations: Vec<_> =
+            matches.into_iter().map(|(location, _)| location).filter(|location| !location.is_empty()).collect();
+        if let Some(location) = locations.first() {
+            let mut merged = document.clone();
+            merged.merge(&mut location.clone(), document.root(), &mut Vec::new());
+            check(&merged);
+        }
+        document.remove(locations, &mut Vec::new());
+        check(&document);
+    }
+});
