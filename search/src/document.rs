@@ -94,6 +94,12 @@ impl<'a> Document<'a> {
         }
     }
 
+    /// Whether the first match of a path is JSON's null.
+    pub fn is_null(self, selector: &Selector) -> bool {
+        let (Document::Json(root), Some(path)) = (self, &selector.identifier.path) else { return false };
+        path.select(root).is_ok_and(|nodes| nodes.first().is_some_and(|node| matches!(node.view(), View::Null)))
+    }
+
     /// Visits each name and value of a hash, or `$` and the text of a JSON document.
     pub fn load_all(self, dialect: u8, visit: &mut dyn FnMut(&[u8], &[u8])) {
         match self {

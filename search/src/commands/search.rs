@@ -85,13 +85,13 @@ pub(super) fn search(context: &mut Context<'_>, args: Args<'_>, reply: &mut Repl
 
 fn explain(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
     let (_, query) = Request::parse(context.index(args.at(1))?, args.from(2), context, reply)?;
-    reply.bulk(&query.explain());
+    reply.bulk(query.explain()?.as_bytes());
     Ok(Step::Done)
 }
 
 fn explain_in_lines(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
     let (_, query) = Request::parse(context.index(args.at(1))?, args.from(2), context, reply)?;
-    let text = String::from_utf8_lossy(&query.explain()).replace('\r', " ");
+    let text = query.explain()?.replace('\r', " ");
     reply.array(text.split('\n').count());
     text.split('\n').for_each(|line| reply.simple(line));
     Ok(Step::Done)

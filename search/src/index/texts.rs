@@ -34,7 +34,7 @@ pub struct Text {
     occurrences: Box<[Occurrence]>,
     /// A keyed hash of the original. A write that leaves it as it is needs no analysis.
     fingerprint: u64,
-    /// The number of words, weighted by field.
+    /// The number of words and of their groups of synonyms, weighted by field.
     pub length: u32,
     /// The highest frequency of a term.
     pub frequency_max: u32,
@@ -138,8 +138,10 @@ impl Texts {
                 let empty = (value.is_empty() && definition.fields[at].index_empty).then(Default::default);
                 for word in words(value).map(|word| word.text).filter(|word| !definition.is_stop_word(word)).chain(empty) {
                     position = position.saturating_add(1);
-                    length = length.saturating_add(self.weights[field]);
                     terms_of_word(&word, definition, options, language, |term| {
+                        if !matches!(Derived::of(term), Some(Derived::Stem | Derived::Sound)) {
+                            length = length.saturating_add(self.weights[field]);
+                        }
                         occurrences.push(Occurrence::new(self.dictionary.intern(term), position, field));
                     });
                 }

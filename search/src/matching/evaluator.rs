@@ -98,9 +98,8 @@ impl<'a> Evaluator<'a> {
     #[inline]
     fn node(&mut self, id: NodeId, need: Need) -> Option<f64> {
         let node = &self.query.nodes[id];
-        self.cost += 20;
+        self.spend(20)?;
         match &node.kind {
-            _ if self.cost > DOCUMENT_COST_MAX => self.fail("The query is too complex for the size of a document"),
             Kind::Text { lookup } => self.word(*lookup, node.weight, need),
             Kind::And(_, proximity) => self.group(id, *proximity, need),
             Kind::Or(_) => self.group(id, None, need),
@@ -114,12 +113,8 @@ impl<'a> Evaluator<'a> {
             let sum = if need.score || need.positions { self.node(*child, Need { is_match: false, ..need }) } else { None };
             return Some(weight * sum.unwrap_or(0.0));
         }
-        let counts = match kind {
-            Kind::All | Kind::Missing { .. } => true,
-            Kind::Numeric { .. } | Kind::Geo { .. } | Kind::Shape { .. } => !self.scoring.is_standard(),
-            _ => false,
-        };
-        let evidence = Evidence { weight, idf: 1.0, frequency: 1.0 };
+        let counts = self.scoring.counts(kind);
+        let evidence = Evidence { weight: 1.0, idf: 1.0, frequency: 1.0 };
         (need.is_match || self.test(kind)?).then(|| if counts && need.score { self.score(b"*", evidence) } else { 0.0 })
     }
 
@@ -174,7 +169,8 @@ impl<'a> Evaluator<'a> {
         }
         let mut is_match = if is_union { matched > 0 } else { matched == children.len() };
         if is_match && ends.len() > 1 {
-            self.cost += 10 * (self.positions.len() - first_position);
+            let positions = self.positions.len() - first_position;
+            self.spend(10 * positions + proximity.and(self.text).map_or(0, |text| ends.len() * positions.min(text.len())))?;
             let mut lists = sorted_lists(&mut self.positions, first_position, &ends);
             if has_spread {
                 self.spread = Some(spread(&lists)).filter(|&spread| spread > 0).unwrap_or(matched as u64 - 1);
@@ -244,8 +240,9 @@ impl<'a> Evaluator<'a> {
     fn is_expansion(&mut self, at: usize, name: &[u8]) -> bool {
         let (lookup, cut) = (&self.query.lookups[at], self.vocabulary.bindings[at].cut.as_deref());
         let Target::Pattern(pattern) = &lookup.target else { return false };
-        self.cost += pattern.cost(name);
-        cut.is_none_or(|cut| name < cut) && expands_to(self.query, lookup.source, pattern, name)
+        self.spend(pattern.cost(name)).is_some()
+            && cut.is_none_or(|cut| name < cut)
+            && expands_to(self.query, lookup.source, pattern, name)
     }
 
     fn expansion_idf(&self, lookup: usize, name: &[u8]) -> f64 {
@@ -257,7 +254,7 @@ impl<'a> Evaluator<'a> {
         let (tags, lookups) = (self.view.index.fields[list.field].tags()?, &self.query.lookups);
         let mut found = SmallVec::<[(usize, &[u8]); 4]>::new();
         for name in tags.of(self.id).iter().map(|&term| tags.dictionary.name(term)) {
-            self.cost += 40;
+            self.spend(40)?;
             if let Ok(at) = list.terms.binary_search_by(|&lookup| lookups[lookup].target.text().cmp(name)) {
                 found.push((list.terms[at], name));
             }
@@ -313,6 +310,12 @@ impl<'a> Evaluator<'a> {
             self.explanations.push(explanation);
             self.cost += 1000;
         }
+    }
+
+    #[inline]
+    fn spend(&mut self, nanos: usize) -> Option<()> {
+        self.cost += nanos;
+        if self.cost > DOCUMENT_COST_MAX { self.fail("The query is too complex for the size of a document") } else { Some(()) }
     }
 
     #[cold]

@@ -11,6 +11,7 @@ mod tests;
 mod vocabulary;
 mod walk;
 
+pub use evaluator::DOCUMENT_COST_MAX;
 pub use hit::{Collector, Hit, View, key_order};
 pub use scoring::Explanation;
 

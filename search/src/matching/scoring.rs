@@ -62,6 +62,8 @@ impl Scoring {
             Scorer::DocScore | Scorer::Hamming => Effort::Document,
             _ if is_unfiltered => Effort::None,
             Scorer::TfIdf | Scorer::TfIdfDocNorm if !has_text => Effort::None,
+            // Without an average length, Redis has NaN for all documents.
+            _ if scoring.is_standard() && !has_text && query.definition.score_field.is_none() => Effort::None,
             _ if !query.hides_scores || query.definition.score_field.is_some() => Effort::Clauses,
             _ => match scoring.uniform_sum(query, query.root) {
                 Some(true) if has_text => Effort::Document,
@@ -91,8 +93,17 @@ impl Scoring {
             .for_each(|term| term.idf = self.idf(term.documents));
     }
 
-    /// BM25STD and its variants give nothing for a range.
-    pub fn is_standard(&self) -> bool {
+    /// Whether a clause without terms counts as one occurrence of a term with the IDF 1.
+    pub fn counts(&self, kind: &Kind) -> bool {
+        match kind {
+            Kind::All => true,
+            Kind::Numeric { .. } | Kind::Geo { .. } | Kind::Shape { .. } => !self.is_standard(),
+            _ => false,
+        }
+    }
+
+    /// BM25STD and its variants.
+    fn is_standard(&self) -> bool {
         matches!(self.scorer, Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh)
     }
 
@@ -190,12 +201,10 @@ impl Scoring {
     fn uniform_sum(&self, query: &Query, node: NodeId) -> Option<bool> {
         match &query.nodes[node].kind {
             _ if query.nodes[node].weight == 0.0 => None,
-            Kind::Nothing | Kind::Not(_) | Kind::Keys(_) | Kind::VectorRange { .. } => Some(false),
-            Kind::Numeric { .. } | Kind::Geo { .. } | Kind::Shape { .. } => Some(!self.is_standard()),
-            Kind::All | Kind::Missing { .. } => Some(true),
             Kind::Tags(list) => (list.terms.len() == 1 && list.patterns.is_empty()).then_some(true),
             Kind::And(children, _) => children.iter().try_fold(false, |any, &child| Some(any | self.uniform_sum(query, child)?)),
             Kind::Or(_) | Kind::Optional(_) | Kind::Text { .. } => None,
+            kind => Some(self.counts(kind)),
         }
     }
 }

@@ -3,26 +3,29 @@
 use super::tree::{Bound, Kind, Lookup, NodeId, Query, Target, VectorClause};
 use crate::index::{FieldMask, text_fields};
 use crate::text::{Derived, Pattern};
+use kvshard::Error;
 use std::borrow::Cow;
+
+/// The longest explanation. Each line repeats its indentation and the names of its fields.
+const EXPLANATION_BYTES_MAX: usize = 16 << 20;
 
 impl Query {
     /// One line for each node, indented by its depth.
-    pub fn explain(&self) -> Vec<u8> {
+    pub fn explain(&self) -> Result<String, Error> {
         let mut out = String::new();
         let Some((k, clause)) = self.nearest.zip(self.nearest_clause()) else {
-            self.write_node(self.root, 0, &mut out);
-            return out.into_bytes();
+            return self.write_node(self.root, 0, &mut out).map(|()| out);
         };
         out += "VECTOR {";
         if !matches!(self.nodes[self.root].kind, Kind::All) {
             out += "\n";
-            self.write_node(self.root, 1, &mut out);
+            self.write_node(self.root, 1, &mut out)?;
             out += "} => {";
         }
-        format!("{out}K={k} nearest vectors to {}}}\n", self.vector_text(clause)).into_bytes()
+        Ok(format!("{out}K={k} nearest vectors to {}}}\n", self.vector_text(clause)))
     }
 
-    fn write_node(&self, id: NodeId, depth: usize, out: &mut String) {
+    fn write_node(&self, id: NodeId, depth: usize, out: &mut String) -> Result<(), Error> {
         let (node, indent) = (&self.nodes[id], "  ".repeat(depth));
         *out += &indent;
         if node.fields != FieldMask::MAX && (matches!(node.kind, Kind::Text { .. }) || !node.kind.children().is_empty()) {
@@ -38,7 +41,7 @@ impl Query {
                     self.lookups[list.lookups.clone()].iter().map(|lookup| format!("{indent}  {}\n", lookup_text(lookup))),
                 );
             }
-            node.kind.children().iter().for_each(|&child| self.write_node(child, depth + 1, out));
+            node.kind.children().iter().try_for_each(|&child| self.write_node(child, depth + 1, out))?;
             *out += &(indent + "}");
         }
         let mut attributes = Vec::from_iter((node.weight != 1.0).then(|| format!("$weight: {};", node.weight)));
@@ -53,6 +56,10 @@ impl Query {
             *out += &format!(" => {{{space}{}{space}}}", attributes.join(" "));
         }
         *out += "\n";
+        if out.len() > EXPLANATION_BYTES_MAX {
+            return Err(Error::Owned(format!("The explanation has more than {EXPLANATION_BYTES_MAX} bytes")));
+        }
+        Ok(())
     }
 
     fn head(&self, kind: &Kind) -> String {

@@ -78,10 +78,13 @@ impl Fields {
     ) {
         let (header, mut pairs) = (reply.deferred(), 0);
         let language = self.markup.is_wanted().then(|| language_of(document, definition));
-        let mut write = |name: &[u8], value: &[u8]| {
-            let marked = language.and_then(|language| self.markup.apply(definition, language, name, value, budget));
+        let mut write = |name: &[u8], value: Option<&[u8]>| {
+            let marked = language.and_then(|language| self.markup.apply(definition, language, name, value?, budget));
             reply.bulk(name);
-            reply.bulk(marked.as_deref().unwrap_or(value));
+            match marked.as_deref().or(value) {
+                Some(value) => reply.bulk(value),
+                None => reply.null(),
+            }
             pairs += 1;
         };
         for (name, origin) in &self.named {
@@ -90,14 +93,14 @@ impl Fields {
                 Origin::Key => Some(Cow::Borrowed(key)),
                 Origin::Value(selector) => document.load(selector, self.dialect),
             };
-            if let Some(value) = value {
-                write(name, &value);
+            if value.is_some() || matches!(origin, Origin::Value(selector) if document.is_null(selector)) {
+                write(name, value.as_deref());
             }
         }
         if self.shows_all {
             document.load_all(self.dialect, &mut |name, value| {
                 if self.named.iter().all(|(other, _)| other != name) && !is_hidden(definition, name) {
-                    write(name, value);
+                    write(name, Some(value));
                 }
             });
         }

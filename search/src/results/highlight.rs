@@ -3,6 +3,7 @@
 use crate::arguments::{Arguments, BadArgument};
 use crate::budget::Budget;
 use crate::index::terms_of_word;
+use crate::matching::DOCUMENT_COST_MAX;
 use crate::query::{Query, Source, Target};
 use crate::schema::{Definition, FieldKind, Language};
 use crate::text::{Pattern, is_separator, words};
@@ -44,7 +45,7 @@ impl Markup {
     pub fn read(&mut self, args: &mut Arguments<'_>, definition: &Definition) -> Result<bool, Error> {
         let Some(option) = ["HIGHLIGHT", "SUMMARIZE"].into_iter().find(|option| args.accept(option)) else { return Ok(false) };
         if definition.options.no_highlights {
-            return Err(Error::Text("Cannot use highlight/summarize because NOOFSETS was specified at index level"));
+            return Err(Error::Text("Cannot use HIGHLIGHT/SUMMARIZE because NOOFSETS was specified at index level"));
         }
         let bad = |_: BadArgument| Error::Owned(format!("Bad arguments for {option}"));
         let mark = |args: &mut Arguments<'_>| match args.word().map_err(bad)? {
@@ -94,7 +95,7 @@ impl Markup {
         }
     }
 
-    /// The value of a field as the reply shows it. `None`: unchanged.
+    /// The value of a field as the reply shows it. `None`: unchanged. Words beyond the limit of work stay unmarked.
     pub fn apply(
         &self,
         definition: &Definition,
@@ -109,13 +110,17 @@ impl Markup {
         if tags.is_none() && summary.is_none() {
             return None;
         }
-        let (mut matches, mut out) = (Vec::new(), Vec::new());
+        let (mut matches, mut out, mut cost) = (Vec::new(), Vec::new(), 0);
         for (position, word) in words(text).filter(|word| !definition.is_stop_word(&word.text)).enumerate() {
+            cost += 400 + self.patterns.iter().map(|pattern| pattern.cost(&word.text)).sum::<usize>();
+            if cost > DOCUMENT_COST_MAX {
+                break;
+            }
             let mut is_match = self.patterns.iter().any(|pattern| pattern.matches(&word.text));
             terms_of_word(&word.text, definition, options, language, |term| is_match |= self.terms.contains(term));
             matches.extend(is_match.then_some(Match { position, span: word.span }));
-            budget.spend(400 + 50 * self.patterns.len());
         }
+        budget.spend(cost);
         match summary {
             None => write_marked(text, 0..text.len(), &matches, tags, &mut out),
             Some(summary) if matches.is_empty() => out = squeezed(summary.beginning(text).to_vec()),

@@ -47,6 +47,18 @@ fn the_work_for_one_document_is_limited() {
     // A document that changes during the query is tested against each pattern.
     node.between = Some(Box::new(|node| _ = node.run("HINCRBY k n 1")));
     node.check(&[(&query(4), "[1 k]"), (&query(5), "-The query is too complex for the size of a document")]);
+    node.between = None;
+    node.run(&format!("HSET k t 'bb {} bb'", "d".repeat(100_000)));
+    assert_eq!([4, 5].map(|count| node.run(&query(count).replace("NOCONTENT", "HIGHLIGHT")).matches("<b>").count()), [2, 1]);
+}
+
+#[test]
+fn an_explanation_is_limited() {
+    let (mut node, name) = (Node::new(1), "t".repeat(1000));
+    node.check(&[(&format!("FT.CREATE i SCHEMA {name} TEXT NOSTEM"), "OK")]);
+    let line = |words| format!("FT.EXPLAIN i @{name}:({})", "b,".repeat(words));
+    assert!(node.run(&line(16_600)).starts_with('@'));
+    node.check(&[(&line(16_700), "-The explanation has more than 16777216 bytes")]);
 }
 
 #[test]
