@@ -34,3 +34,21 @@ fn ioredis_node_redis_and_redlock_run_their_scripts() {
     node(servers[0].port, "scripts.js", &ports.each_ref().map(String::as_str));
     servers.iter_mut().for_each(Server::check_healthy);
 }
+
+#[test]
+fn redisvl_searches_hashes_and_documents() {
+    for cores in [1, 3] {
+        let mut server = Server::kvcore(cores, &[]);
+        python(server.port, "vector_store.py", &[]);
+        server.check_healthy();
+    }
+}
+
+#[test]
+fn langgraph_resumes_from_its_checkpoints() {
+    for cores in [1, 3] {
+        let mut server = Server::kvcore(cores, &[]);
+        python(server.port, "checkpoints.py", &[]);
+        server.check_healthy();
+    }
+}
