@@ -29,7 +29,9 @@ pub(super) enum Source {
         identifier: Identifier,
         is_number: bool,
     },
+    /// As in Redis, the fields that steps have named come `first`.
     AllFields {
+        first: BTreeSet<Text>,
         except: BTreeSet<Text>,
     },
     MatchedTerms,
@@ -71,7 +73,7 @@ pub(super) fn fill(loads: &[Load], hit: &Hit<'_>, dialect: u8, row: &mut [Value]
             Source::IndexedNumber(field) => hit.number(*field).map(Value::Number),
             Source::SortableText(field) => hit.sortable_text(*field).map(Value::text),
             Source::MatchedTerms => Some(Value::List(hit.matched_terms().iter().map(|term| Value::text(term)).collect())),
-            Source::AllFields { except } => document.map(|document| all_fields(document, except, dialect)),
+            Source::AllFields { first, except } => document.map(|document| all_fields(document, first, except, dialect)),
             Source::Document { identifier, is_number } => {
                 work.add(LOOKUP_WORK)?;
                 document.and_then(|document| match document {
@@ -87,13 +89,14 @@ pub(super) fn fill(loads: &[Load], hit: &Hit<'_>, dialect: u8, row: &mut [Value]
     Ok(())
 }
 
-fn all_fields(document: Document<'_>, except: &BTreeSet<Text>, dialect: u8) -> Value {
+fn all_fields(document: Document<'_>, first: &BTreeSet<Text>, except: &BTreeSet<Text>, dialect: u8) -> Value {
     let mut fields = Vec::new();
     document.load_all(dialect, &mut |name, value| {
         if !except.contains(name) {
             fields.push((Text::from_slice(name), Value::text(value)));
         }
     });
+    fields.sort_by_key(|(name, _)| !first.contains(name));
     Value::Map(fields)
 }
 

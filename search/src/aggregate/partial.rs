@@ -4,6 +4,7 @@ use super::best::Best;
 use super::load;
 use super::order::{self, OrderKey};
 use super::pipeline::{End, Grouping, Pipeline, run_steps};
+use super::reducer::Reducer;
 use super::reduction::Reduction;
 use super::table::{Row, row_bytes};
 use crate::budget::Budget;
@@ -100,6 +101,20 @@ impl Collector for Partial {
         self.spare = row;
         budget.spend(work.nanos());
         Ok(())
+    }
+
+    fn count(&mut self, matches: usize) -> bool {
+        let stage = &self.pipeline.stages[self.stage];
+        match &stage.end {
+            _ if !stage.steps.is_empty() || matches == 0 || self.sorted > 0 || !self.groups.by_key.is_empty() => return false,
+            End::Sort { window, .. } if window.is_empty() => self.sorted = matches,
+            End::Group(Grouping { columns, reducers }) if matches!((&columns[..], &reducers[..]), ([], [Reducer::Count])) => {
+                let group = Group { values: Row::new(), reductions: vec![Reduction::Count(matches as u64)] };
+                self.groups.by_key.insert(OrderKey::new(), group);
+            }
+            _ => return false,
+        }
+        true
     }
 }
 

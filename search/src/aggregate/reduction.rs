@@ -151,7 +151,7 @@ fn entry(
             let present = fields.filter(|(_, value)| !value.is_missing()).map(|(name, value)| (name.clone(), value.clone()));
             (place(&collect.keys, row, rank, work)?, Value::Map(present.collect()))
         }
-        (_, Value::Missing) | (Reducer::CountDistinct(_) | Reducer::EstimateDistinct(_), Value::Null) => return Ok(None),
+        (_, Value::Missing) => return Ok(None),
         (Reducer::CountDistinct(_), _) => (identity([value]), Value::Null),
         (Reducer::EstimateDistinct(_), _) => (hashed(&identity([value])), Value::Null),
         (Reducer::Sample(..), _) => (hashed(rank), value.clone()),

@@ -7,7 +7,7 @@ use super::table::Column;
 use crate::expression::{MATCHED_TERMS, Text};
 use crate::schema::Definition;
 use kvshard::{Args, Error};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(super) struct Scope<'a> {
@@ -16,6 +16,8 @@ pub(super) struct Scope<'a> {
     loads_all: bool,
     pub columns: Vec<Column>,
     by_name: BTreeMap<Text, usize>,
+    /// The properties that a step has read without a LOAD. Their values may be rounded or in lower case, so a LOAD replaces them.
+    implicit: BTreeSet<Text>,
     /// By column.
     loads: BTreeMap<usize, Load>,
 }
@@ -36,6 +38,7 @@ impl<'a> Scope<'a> {
 
     /// The column that an APPLY writes.
     pub fn assign(&mut self, name: &[u8]) -> Result<usize, Error> {
+        self.implicit.remove(name);
         self.used(name).map_or_else(|| self.add(name), Ok)
     }
 
@@ -50,6 +53,7 @@ impl<'a> Scope<'a> {
         };
         let column = self.add(name)?;
         self.loads.insert(column, Load { column, source, is_used: true });
+        self.implicit.insert(Text::from_slice(name));
         Ok(Some(column))
     }
 
@@ -81,6 +85,9 @@ impl<'a> Scope<'a> {
 
     /// Loads `source` as `name`, unless there is such a property.
     pub fn load(&mut self, source: &[u8], name: &[u8]) -> Result<(), Error> {
+        if self.implicit.remove(name) {
+            self.hide(name);
+        }
         if let Some(definition) = self.definition.filter(|_| !self.by_name.contains_key(name)) {
             let column = self.add(name)?;
             self.loads.insert(column, Load { column, source: Source::new(definition, source), is_used: false });
@@ -103,9 +110,22 @@ impl<'a> Scope<'a> {
     /// Ends the scope, and returns what its rows take from their documents.
     pub fn take_loads(&mut self) -> Vec<Load> {
         if self.loads_all {
-            self.add_unnamed(Column::AllFields, Source::AllFields { except: self.by_name.keys().cloned().collect() });
+            let first = std::mem::take(&mut self.implicit);
+            for name in &first {
+                let field = self.definition.and_then(|definition| definition.field(name));
+                if field.is_some_and(|(_, field)| field.identifier.path.is_none() && field.identifier.text == field.name) {
+                    self.hide(name);
+                }
+            }
+            self.add_unnamed(Column::AllFields, Source::AllFields { first, except: self.by_name.keys().cloned().collect() });
         }
         std::mem::take(&mut self.loads).into_values().collect()
+    }
+
+    fn hide(&mut self, name: &[u8]) {
+        if let Some(column) = self.by_name.remove(name) {
+            self.columns[column] = Column::Hidden;
+        }
     }
 
     fn add_unnamed(&mut self, shown: Column, source: Source) -> usize {

@@ -51,9 +51,24 @@ fn results_do_not_depend_on_shards_or_slices() {
 fn the_total_counts_the_rows_before_the_limit() {
     filled(3, 30).check(&[
         ("FT.AGGREGATE i * LOAD 1 n LIMIT 9 2", "[30 [n 9] [n 10]]"),
+        ("FT.AGGREGATE i @g:{g1} GROUPBY 0 REDUCE COUNT 0 AS c", "[1 [c 10]]"),
+        ("FT.AGGREGATE i @g:{g9} GROUPBY 0 REDUCE COUNT 0 AS c", "[0]"),
+        ("FT.AGGREGATE i * FILTER @n>27 LIMIT 0 0", "[2]"),
         ("FT.AGGREGATE i * FILTER @n>27", "[2 [n 28] [n 29]]"),
         ("FT.AGGREGATE i * LIMIT 0 1 APPLY -@n AS m SORTBY 1 @m", "[30 [n 29 m -29]]"),
         ("FT.AGGREGATE i * SORTBY 1 @n GROUPBY 0 REDUCE COUNT 0 AS c", "[1 [c 10]]"),
+    ]);
+}
+
+#[test]
+fn a_loaded_field_is_shown_as_the_hash_has_it() {
+    Node::new(1).check(&[
+        ("FT.CREATE i SCHEMA s TAG SORTABLE n NUMERIC", "OK"),
+        ("HSET k s Ab n 0.1234567890123456", "2"),
+        ("FT.AGGREGATE i * SORTBY 2 @s @n", "[1 [s ab n 0.123456789012]]"),
+        ("FT.AGGREGATE i * SORTBY 1 @s LOAD 1 s", "[1 [s Ab]]"),
+        ("FT.AGGREGATE i * LOAD * SORTBY 2 @s @n", "[1 [s Ab n 0.1234567890123456]]"),
+        ("FT.AGGREGATE i * LOAD * APPLY ceil(@n) AS n", "[1 [n 1 s Ab]]"),
     ]);
 }
 

@@ -8,10 +8,12 @@ use kvshard::codec::rdb::file::{Checksum, Event, FileReader};
 use kvshard::codec::rdb::module::ModuleAux;
 use kvshard::command::ArgsBuf;
 use proptest::prelude::*;
+use std::collections::BTreeSet;
 
 /// Redis has written the two files after these commands.
 const COMMANDS: &str = include_str!("recorded/commands.txt");
 const FILE_OF_8_0: &[u8] = include_bytes!("recorded/search-8.0.rdb");
+const FILE_OF_8_8: &[u8] = include_bytes!("recorded/search-8.8.rdb");
 
 fn defined() -> Node {
     let mut node = Node::new(1);
@@ -61,9 +63,19 @@ fn a_catalog_is_written_as_redis_writes_it() {
 
 #[test]
 fn the_files_of_redis_are_read() {
-    for file in [FILE_OF_8_0] {
-        assert_eq!(saved(&loaded(&records(file)).unwrap()), saved(&defined().catalog));
+    // Redis writes its indexes in any order.
+    let commands = |catalog: Catalog| catalog.rewrite().iter().map(|command| format!("{command:?}")).collect::<BTreeSet<_>>();
+    for file in [FILE_OF_8_0, FILE_OF_8_8] {
+        assert_eq!(commands(loaded(&records(file)).unwrap()), commands(defined().catalog));
     }
+}
+
+#[test]
+fn an_epsilon_takes_the_later_version() {
+    let mut node = defined();
+    node.check(&[("FT.CREATE e SCHEMA v VECTOR HNSW 8 TYPE INT8 DIM 2 DISTANCE_METRIC L2 EPSILON 0.5", "OK")]);
+    let (records, kind) = (saved(&node.catalog), |catalog: &Catalog| catalog.named(b"e").unwrap().fields[0].kind.clone());
+    assert_eq!((records[0].version(), kind(&loaded(&records).unwrap())), (26, kind(&node.catalog)));
 }
 
 #[test]
@@ -154,7 +166,7 @@ fn info_shows_a_backfill_and_completes_a_short_one() {
 
 #[test]
 fn a_damaged_record_is_refused_or_gives_a_catalog_that_can_be_saved() {
-    for record in records(FILE_OF_8_0) {
+    for record in records(FILE_OF_8_8) {
         let load = |fields: &[u8]| loaded(&[ModuleAux { fields: fields.into(), ..record }]);
         for at in 1..record.fields.len() {
             assert!(load(&record.fields[..at]).is_err());

@@ -38,6 +38,8 @@ pub enum Expression {
         column: usize,
         name: Box<[u8]>,
     },
+    /// A property that may be missing, by its column.
+    Optional(usize),
     Not(Box<Expression>),
     /// Operations that apply from left to right. A list, so that a long sum is no deep tree.
     Chain(Box<Expression>, Vec<(Operator, Expression)>),
@@ -65,7 +67,7 @@ impl Expression {
                 let text = "Could not find the value for a parameter name, consider using EXISTS if applicable for ";
                 return Err(Error::repeating(text, name, ""));
             }
-            Expression::Property { column, .. } => Cow::Borrowed(row[*column].first_match()),
+            Expression::Property { column, .. } | Expression::Optional(column) => Cow::Borrowed(row[*column].first_match()),
             Expression::Not(operand) => Cow::Owned(Value::boolean(!operand.evaluate(row, work)?.is_true())),
             Expression::Chain(first, rest) => {
                 let mut left = first.evaluate(row, work)?;
@@ -98,6 +100,24 @@ impl Expression {
         work.add(value.bytes())?;
         Ok(value)
     }
+
+    /// Lets the operands of operators be missing. Such an operand is false, and so is any comparison with it.
+    pub fn allow_missing_operands(&mut self) {
+        match self {
+            Expression::Literal(_) | Expression::Property { .. } | Expression::Optional(_) => {}
+            Expression::Not(operand) | Expression::Exists(operand) => operand.allow_missing_operands(),
+            Expression::Case(parts) => parts.iter_mut().for_each(Expression::allow_missing_operands),
+            Expression::Call(_, operands) => operands.iter_mut().for_each(Expression::allow_missing_operands),
+            Expression::Chain(first, rest) => {
+                for operand in rest.iter_mut().map(|(_, operand)| operand).chain([&mut **first]) {
+                    match operand {
+                        Expression::Property { column, .. } => *operand = Expression::Optional(*column),
+                        _ => operand.allow_missing_operands(),
+                    }
+                }
+            }
+        }
+    }
 }
 
 impl Operator {
@@ -106,10 +126,11 @@ impl Operator {
         let is_equal = || left.compare(right) == Ok(Some(Ordering::Equal));
         Ok(match self {
             Operator::Or | Operator::And => Value::boolean(right.is_true()),
+            Operator::Arithmetic(compute) => Value::Number(compute(number(left)?, number(right)?)),
+            _ if left.is_missing() || right.is_missing() => Value::boolean(false),
             Operator::Equal => Value::boolean(is_equal()),
             Operator::NotEqual => Value::boolean(!is_equal()),
             Operator::Order(holds) => Value::boolean(left.compare(right)?.is_some_and(holds)),
-            Operator::Arithmetic(compute) => Value::Number(compute(number(left)?, number(right)?)),
         })
     }
 }

@@ -129,7 +129,7 @@ impl Definition {
 
     /// Whether `key` has one of the prefixes.
     pub fn covers(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+        self.prefixes.iter().any(|prefix| prefix.is_empty() || key.starts_with(prefix))
     }
 
     /// `word` is in lower case.

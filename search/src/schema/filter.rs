@@ -16,7 +16,7 @@ pub struct Filter {
 impl Filter {
     pub fn parse(text: &[u8]) -> Result<Filter, Error> {
         let mut properties: Vec<Box<[u8]>> = Vec::new();
-        let expression = expression::parse(text, &mut |name| match properties.iter().position(|known| **known == *name) {
+        let mut expression = expression::parse(text, &mut |name| match properties.iter().position(|known| **known == *name) {
             Some(column) => Ok(column),
             None if properties.len() == FIELDS_MAX => Err(Error::Owned(format!("FILTER is limited to {FIELDS_MAX} properties"))),
             None => {
@@ -24,6 +24,7 @@ impl Filter {
                 Ok(properties.len() - 1)
             }
         })?;
+        expression.allow_missing_operands();
         Ok(Filter { text: text.into(), properties, expression })
     }
 

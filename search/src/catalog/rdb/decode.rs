@@ -213,7 +213,11 @@ impl<'a> Decoder<'a> {
         let hnsw = match rest[..] {
             _ if algorithm == algorithm::FLAT => None,
             [_, m, ef_construction, ef_runtime] | [_, _, m, ef_construction, ef_runtime] => {
-                let epsilon = self.if_next(Reader::module_double).unwrap_or(HnswOptions::default().epsilon);
+                // Redis writes 0 for the default.
+                let epsilon = self
+                    .if_next(Reader::module_double)
+                    .filter(|epsilon| *epsilon != 0.0)
+                    .unwrap_or(HnswOptions::default().epsilon);
                 Some(HnswOptions { m, ef_construction, ef_runtime, epsilon })
             }
             _ => return Err(CodecError::Damaged("unknown options of HNSW").into()),

@@ -1,9 +1,9 @@
-//! Writes the catalog as Redis 8.0 does.
+//! Writes the catalog as Redis 8 does.
 
 use super::numbers::{self, algorithm, flag, kind, option, tag};
 use crate::catalog::Catalog;
 use crate::schema::{Definition, Field, FieldKind};
-use crate::vector::VectorOptions;
+use crate::vector::{HnswOptions, VectorOptions};
 use kvshard::codec::rdb::file::encode_module_aux;
 use kvshard::codec::rdb::module::ModuleAux;
 use kvshard::codec::rdb::{Compression, ValueWriter};
@@ -23,12 +23,12 @@ impl Catalog {
         let mut records = Vec::new();
         let mut record = |name, written, when, write: &dyn Fn(&mut Encoder<'_>)| {
             let mut fields = Vec::new();
-            write(&mut Encoder(ValueWriter::new(&mut fields, Compression::None)));
+            write(&mut Encoder { writer: ValueWriter::new(&mut fields, Compression::None), version: written });
             let id = RdbId::Module { name, written, read: &[] }.module_id().expect("a module's type has an id");
             encode_module_aux(&ModuleAux { id, when, fields: fields.into() }, &mut records);
         };
         if self.indexes().len() > 0 {
-            record(numbers::INDEXES_TYPE, numbers::INDEXES_VERSION, ModuleAux::BEFORE_KEYS, &|out| {
+            record(numbers::INDEXES_TYPE, self.oldest_version(), ModuleAux::BEFORE_KEYS, &|out| {
                 out.list(self.indexes(), |out, definition| {
                     out.definition(definition);
                     out.list(self.aliases_of(definition.id).collect::<Vec<_>>(), Encoder::text);
@@ -42,16 +42,27 @@ impl Catalog {
                     out.text(name);
                     out.list(words, |out, word| {
                         out.text(word);
-                        out.0.module_double(1.0);
+                        out.writer.module_double(1.0);
                     });
                 });
             });
         }
         records
     }
+
+    fn oldest_version(&self) -> u16 {
+        let has_epsilon = self.indexes().flat_map(|definition| &definition.fields).any(|field| match &field.kind {
+            FieldKind::Vector(VectorOptions { hnsw: Some(hnsw), .. }) => hnsw.epsilon != HnswOptions::default().epsilon,
+            _ => false,
+        });
+        if has_epsilon { numbers::EPSILON_VERSION } else { numbers::INDEXES_VERSION }
+    }
 }
 
-struct Encoder<'a>(ValueWriter<'a>);
+struct Encoder<'a> {
+    writer: ValueWriter<'a>,
+    version: u16,
+}
 
 /// How many fields of a sort have been written.
 #[derive(Default)]
@@ -72,10 +83,10 @@ impl Encoder<'_> {
         self.text(definition.source.name().as_bytes());
         self.list(&definition.prefixes, |out, prefix| out.text(prefix));
         definition.rule_texts().into_iter().for_each(|text| self.list(text, Encoder::text));
-        self.0.module_double(definition.score);
+        self.writer.module_double(definition.score);
         self.numbers([number_of(&numbers::LANGUAGES, definition.language.name()), definition.options.index_all.into()]);
         if let Some(words) = &definition.stop_words {
-            self.list(words.iter(), |out, word| out.0.module_string(word));
+            self.list(words.iter(), |out, word| out.writer.module_string(word));
         }
         if !definition.synonyms.is_empty() {
             self.list(definition.synonyms.iter(), |out, (term, groups)| {
@@ -83,7 +94,7 @@ impl Encoder<'_> {
                 out.list(groups, |out, group| out.text(group));
             });
         }
-        self.0.module_signed(NO_LIFETIME_MS);
+        self.writer.module_signed(NO_LIFETIME_MS);
     }
 
     fn field(&mut self, definition: &Definition, field: &Field, counts: &mut Counts) {
@@ -98,12 +109,12 @@ impl Encoder<'_> {
             FieldKind::Text(text) => {
                 head(kind::TEXT);
                 self.numbers([if field.no_index { NO_TEXT_NUMBER } else { counts.text }]);
-                self.0.module_double(text.weight);
+                self.writer.module_double(text.weight);
             }
             FieldKind::Tag(options) => {
                 head(kind::TAG);
                 self.numbers([bits([(true, tag::ALWAYS_SET), (options.case_sensitive, tag::CASE_SENSITIVE)])]);
-                self.0.module_string(&[options.separator.unwrap_or(0)]);
+                self.writer.module_string(&[options.separator.unwrap_or(0)]);
             }
             FieldKind::GeoShape(system) => {
                 head(kind::GEOSHAPE);
@@ -127,6 +138,11 @@ impl Encoder<'_> {
         let has_several = field.identifier.path.as_ref().is_some_and(|path| !path.is_definite());
         self.numbers([number_of(&Element::ALL, element), dim as u64, number_of(&Metric::ALL, metric), has_several.into()]);
         match hnsw {
+            None if self.version == numbers::EPSILON_VERSION => {}
+            Some(hnsw) if self.version == numbers::EPSILON_VERSION => {
+                self.numbers([hnsw.m as u64, hnsw.ef_construction as u64, hnsw.ef_runtime as u64]);
+                self.writer.module_double(hnsw.epsilon);
+            }
             None => self.numbers([VECTOR_BLOCK; 2]),
             Some(hnsw) => self.numbers([VECTOR_BLOCK, hnsw.m as u64, hnsw.ef_construction as u64, hnsw.ef_runtime as u64]),
         }
@@ -139,11 +155,11 @@ impl Encoder<'_> {
     }
 
     fn numbers<const N: usize>(&mut self, numbers: [u64; N]) {
-        numbers.into_iter().for_each(|number| self.0.module_unsigned(number));
+        numbers.into_iter().for_each(|number| self.writer.module_unsigned(number));
     }
 
     fn text(&mut self, text: &[u8]) {
-        self.0.module_string(&[text, b"\0"].concat());
+        self.writer.module_string(&[text, b"\0"].concat());
     }
 }
 

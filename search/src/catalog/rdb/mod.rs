@@ -11,7 +11,8 @@
 //!   TAG       flags, separator
 //!   GEOSHAPE  coordinate system (23)
 //!   VECTOR    bytes of a vector, [2 before HNSW], algorithm, [0 behind that HNSW], type, dimension, metric,
-//!             has several values (21), capacity, then block size, or M, EF_CONSTRUCTION, EF_RUNTIME
+//!             has several values (21), capacity, then block size, or M, EF_CONSTRUCTION, EF_RUNTIME;
+//!             version 26 has neither capacity nor block size, and EPSILON at the end
 //! rule        HASH or JSON, list of prefixes, optional filter, language field, score field and payload field,
 //!             score, language, INDEXALL (24)
 //! scdtype00   list of: name, list of: word, 1.0

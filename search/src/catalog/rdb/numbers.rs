@@ -5,6 +5,8 @@ use crate::schema::CoordinateSystem;
 pub const INDEXES_TYPE: &[u8; 9] = b"ft_index0";
 /// That of Redis 8.0, which all later releases read.
 pub const INDEXES_VERSION: u16 = 24;
+/// That of Redis 8.8. It is written only if a field has an EPSILON of its own, which the older version cannot hold.
+pub const EPSILON_VERSION: u16 = 26;
 pub const DICTIONARIES_TYPE: &[u8; 9] = b"scdtype00";
 pub const DICTIONARIES_VERSION: u16 = 1;
 
