@@ -3,6 +3,7 @@
 mod input;
 mod limits;
 mod model;
+mod names;
 
 use crate::{Document, Error, Path};
 
