@@ -95,7 +95,7 @@ fn import(to: &Server, last_slot: u16) -> String {
 }
 
 /// Keys of slot 0 of each type: the group of its commands, and how they are made.
-const OF_ALL_TYPES: [(&str, &str); 12] = [
+const OF_ALL_TYPES: [(&str, &str); 13] = [
     ("stream", "XADD {la2}stream 1-1 field value"),
     ("string", "SET {la2}s value EX 1000"),
     ("bitmap", "SETBIT {la2}bits 70000 1"),
@@ -107,6 +107,7 @@ const OF_ALL_TYPES: [(&str, &str); 12] = [
     ("hash", "HSETEX {la2}timed EX 1000 FIELDS 2 field value other 7"),
     ("sorted_set", "ZADD {la2}z 1 one 2.5 two"),
     ("geo", "GEOADD {la2}geo 13.361389 38.115556 Palermo"),
+    ("module", "JSON.SET {la2}json $ [1,2.5,null,{}]"),
     ("array", "ARMSET {la2}array 0 one 1 2 100000 2.5"),
 ];
 
@@ -136,6 +137,9 @@ fn slots_move_as_a_whole() {
         assert_eq!(client.run(&format!("PEXPIREAT {key} 4000000000000")), Value::Integer(1));
         keys.push(key);
     }
+    let document = format!("[[{0}],[{0},{0},{0}]]", numbers.join(".5,"));
+    assert!(!client.run(&format!("JSON.SET {{la2}}lj $ {document}")).is_error());
+    keys.push("{la2}lj");
     let timed = client.run("HPEXPIREAT {la2}lh 4000000000000 FIELDS 3 0 2 4998");
     assert_eq!(timed, Value::Array(vec![Value::Integer(1); 3]));
     let digests = |node: &Server| node.client().run(&format!("DEBUG DIGEST-VALUE {}", keys.join(" ")));
