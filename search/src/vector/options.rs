@@ -61,6 +61,8 @@ impl VectorOptions {
                 // Hints for the allocation, which Redis 8 has deprecated. Our indexes grow a page at a time.
                 ("INITIAL_CAP", _) => drop(arguments.unsigned().map_err(bad)?),
                 ("BLOCK_SIZE", None) => drop(positive(arguments).map_err(bad)?),
+                // Hits always get their exact distances.
+                ("RERANK", Some(_)) => drop(one_of(arguments, &["TRUE"], |word| word).map_err(bad)?),
                 ("M", Some(hnsw)) => hnsw.m = positive(arguments).map_err(bad)?,
                 ("EF_CONSTRUCTION", Some(hnsw)) => hnsw.ef_construction = positive(arguments).map_err(bad)?,
                 ("EF_RUNTIME", Some(hnsw)) => hnsw.ef_runtime = positive(arguments).map_err(bad)?,

@@ -4,7 +4,7 @@ use super::request::Method;
 use crate::aggregate::best::Best;
 use crate::aggregate::order::{self, OrderKey};
 use crate::aggregate::partial::check_held;
-use crate::aggregate::pipeline::Pipeline;
+use crate::aggregate::pipeline::{End, Pipeline};
 use crate::aggregate::table::{Row, row_bytes};
 use crate::budget::Budget;
 use crate::expression::{Text, Value, Work};
@@ -144,7 +144,9 @@ impl Fusion {
                 Given::ScoreOf(query) => scores[query].map_or(Value::Missing, Value::Number),
             };
         }
-        self.by_score.insert(order::rank(Some(-total), &key), row);
+        // A SORTBY replaces the ranking, and its ties go by key.
+        let has_sortby = matches!(&self.plan.pipeline.stages[0].end, End::Sort { keys, .. } if !keys.is_empty());
+        self.by_score.insert(order::rank((!has_sortby).then_some(-total), &key), row);
         true
     }
 }

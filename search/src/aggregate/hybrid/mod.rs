@@ -28,13 +28,15 @@ pub fn run(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Resu
     context.timeout_ms = request.timeout_ms.unwrap_or(context.timeout_ms);
     let text = request.text_query(definition, context.settings)?;
     let (vector, metric) = request.vector_query(definition, context.settings)?;
-    add_default_limit(&mut request.clauses);
+    if !request.is_unsorted {
+        add_default_limit(&mut request.clauses);
+    }
     let (names, given): (Vec<_>, _) = given_columns(&request).into_iter().unzip();
     let pipeline = Pipeline::new(&request.clauses, definition, &names, request.options.dialect)?;
     let columns = shown_columns(&request, &pipeline);
     let (method, window) = (request.combination.method, request.combination.window);
-    let plan =
-        Arc::new(Plan { pipeline, given, method, metric, windows: [window, window.min(vector.nearest.unwrap_or(window))] });
+    let windows = [window, window.min(vector.nearest.unwrap_or(window))];
+    let plan = Arc::new(Plan { pipeline, given, method, metric, windows });
     Ok(matching::run(text, Window::for_shards(&plan, TEXT, context.shards), move |text, context, _| {
         Ok(matching::run(vector, Window::for_shards(&plan, VECTOR, context.shards), move |vector, context, reply| {
             let truncated = [text.is_truncated.then_some("SEARCH"), vector.is_truncated.then_some("VSIM")];

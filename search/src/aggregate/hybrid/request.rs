@@ -23,6 +23,8 @@ pub(super) struct Request<'a> {
     pub clauses: Clauses<'a>,
     pub options: Options,
     pub timeout_ms: Option<u64>,
+    /// NOSORT: the rows may have any order, and there is no default LIMIT.
+    pub is_unsorted: bool,
 }
 
 /// The clause VSIM.
@@ -73,7 +75,7 @@ impl<'a> Request<'a> {
             }
         }
         let (similarity, combination) = (Similarity::read(arguments)?, Combination::read(arguments)?);
-        let (mut clauses, mut timeout_ms) = (Clauses::default(), None);
+        let (mut clauses, mut timeout_ms, mut is_unsorted) = (Clauses::default(), None, false);
         while !arguments.is_empty() {
             if let Some(name) = ["WITHCURSOR", "EXPLAINSCORE", "DIALECT"].iter().find(|name| arguments.accept(name)) {
                 return Err(Error::Owned(format!("{name} is not supported in FT.HYBRID")));
@@ -82,12 +84,16 @@ impl<'a> Request<'a> {
             } else if arguments.rest().is(0, "PARAMS") {
                 options.read(arguments)?;
             } else if arguments.accept("NOSORT") {
-                // It allows any order, and so that of the scores.
+                is_unsorted = true;
+            } else if let Some(format) = value(arguments, "FORMAT", Arguments::word)? {
+                if !format.eq_ignore_ascii_case(b"STRING") {
+                    return Err(Error::repeating("FORMAT ", format, " is not supported"));
+                }
             } else if !clauses.read(arguments, settings)? {
                 expect_end(arguments, "FT.HYBRID")?;
             }
         }
-        Ok(Request { text, text_score_name, similarity, combination, clauses, options, timeout_ms })
+        Ok(Request { text, text_score_name, similarity, combination, clauses, options, timeout_ms, is_unsorted })
     }
 
     pub fn text_query(&self, definition: &Arc<Definition>, settings: &Settings) -> Result<Query, Error> {
@@ -124,7 +130,7 @@ impl<'a> Similarity<'a> {
         if let Some(list) = &mut value(arguments, "KNN", Arguments::counted)?.map(Arguments::new) {
             while once(list, "K", &mut own.k, Arguments::unsigned)? || own.read_option(list, &["EF_RUNTIME", "SHARD_K_RATIO"])? {}
             expect_end(list, "KNN")?;
-            own.k.ok_or(Error::Text("Missing required argument K"))?;
+            own.k.filter(|&k| k > 0).ok_or(Error::Text("Invalid K value"))?;
         } else if let Some(list) = &mut value(arguments, "RANGE", Arguments::counted)?.map(Arguments::new) {
             while once(list, "RADIUS", &mut own.radius, Arguments::double)? || own.read_option(list, &["EPSILON"])? {}
             expect_end(list, "RANGE")?;
@@ -193,7 +199,8 @@ impl<'a> Combination<'a> {
             _ if !is_linear => Method::Rrf(constant.unwrap_or(RRF_CONSTANT_DEFAULT)),
             (None, None) => Method::Linear(LINEAR_WEIGHTS_DEFAULT),
             (Some(alpha), Some(beta)) => Method::Linear([alpha, beta]),
-            _ => return Err(Error::Text("LINEAR needs both ALPHA and BETA")),
+            (None, _) => return Err(Error::Text("Missing value for ALPHA")),
+            (_, None) => return Err(Error::Text("Missing value for BETA")),
         };
         Ok(Combination { method, window: window.unwrap_or(WINDOW_DEFAULT), score_name })
     }

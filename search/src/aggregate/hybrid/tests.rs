@@ -32,6 +32,7 @@ fn rankings_are_fused_alike_on_any_number_of_shards() {
             ("VSIM @v d KNN 2 K 1 FILTER '@n:[1 1]' LOAD 2 @__key @n", 3, "[__key c n 1] [__key d n 2] [__key b n 2]"),
             ("VSIM @v d KNN 2 K 1 FILTER 3 dress POLICY ADHOC LOAD 1 @v", 3, "[v a] [v d] [v b]"),
             ("VSIM @v a RANGE 2 RADIUS 4 FILTER 1 hat LOAD 1 @v SORTBY 1 @v", 3, "[v b] [v c] [v d]"),
+            ("VSIM @v d LOAD 1 @v SORTBY 2 @n DESC LIMIT 0 2", 4, "[v d n 2] [v b n 2]"),
             ("VSIM @v a LOAD * FILTER '@n == 1' LIMIT 1 5", 2, "[n 1 t hat v c]"),
             ("VSIM @v a KNN 2 K 2 GROUPBY 1 @n REDUCE COUNT 0 AS c", 2, "[n 1 c 1] [n 2 c 2]"),
         ] {
@@ -45,7 +46,7 @@ fn rankings_are_fused_alike_on_any_number_of_shards() {
 fn the_window_and_the_limit_bound_the_rows() {
     let mut node = shop(3);
     (0..1500).for_each(|number| drop(node.run(&format!("HSET k{number} t sock"))));
-    for (arguments, rows) in [("", 10), ("LIMIT 0 9999", 24), ("COMBINE RRF 2 WINDOW 9999 LIMIT 0 9999", 1504)] {
+    for (arguments, rows) in [("", 10), ("NOSORT", 24), ("LIMIT 0 9999", 24), ("COMBINE RRF 2 WINDOW 9999 LIMIT 0 9999", 1504)] {
         assert_eq!(node.ask(format!("FT.HYBRID i SEARCH sock VSIM @v a {arguments}").trim()).get("results").items().len(), rows);
     }
 }
