@@ -30,21 +30,21 @@ impl Catalog {
             for (at, field) in definition.fields.iter().enumerate() {
                 if at > 0 && FIELD_OPTIONS.iter().any(|option| field.identifier.text.eq_ignore_ascii_case(option.as_bytes())) {
                     commands.push(command);
-                    command = ArgsBuf::from_slices(&[b"FT._ALTERIFNX", &definition.name, b"SCHEMA", b"ADD"]);
+                    command = ArgsBuf::from_slices(&[b"_FT._ALTERIFNX", &definition.name, b"SCHEMA", b"ADD"]);
                 }
                 push_field(&mut command, field);
             }
             commands.push(command);
             for (term, groups) in definition.synonyms.iter() {
                 commands
-                    .extend(groups.iter().map(|group| ArgsBuf::from_slices(&[b"FT.SYNUPDATE", &definition.name, group, term])));
+                    .extend(groups.iter().map(|group| ArgsBuf::from_slices(&[b"_FT.SYNUPDATE", &definition.name, group, term])));
             }
             let aliases = self.aliases_of(definition.id);
-            commands.extend(aliases.map(|alias| ArgsBuf::from_slices(&[b"FT._ALIASADDIFNX", alias, &definition.name])));
+            commands.extend(aliases.map(|alias| ArgsBuf::from_slices(&[b"_FT._ALIASADDIFNX", alias, &definition.name])));
         }
         for (name, words) in self.dictionaries() {
             let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
-            let add = |words: &[&[u8]]| ArgsBuf::from_slices(&[&[b"FT.DICTADD", name], words].concat());
+            let add = |words: &[&[u8]]| ArgsBuf::from_slices(&[&[b"_FT.DICTADD", name], words].concat());
             commands.extend(words.chunks(WORDS_PER_COMMAND).map(add));
         }
         commands
@@ -53,7 +53,7 @@ impl Catalog {
 
 /// FT.CREATE up to its fields.
 fn create_command(definition: &Definition) -> ArgsBuf {
-    let mut out = ArgsBuf::from_slices(&[b"FT._CREATEIFNX", &definition.name]);
+    let mut out = ArgsBuf::from_slices(&[b"_FT._CREATEIFNX", &definition.name]);
     push_option(&mut out, "ON", definition.source.name());
     push_option(&mut out, "PREFIX", definition.prefixes.len().to_string());
     definition.prefixes.iter().for_each(|prefix| out.push(prefix));

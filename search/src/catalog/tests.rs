@@ -88,12 +88,12 @@ fn a_definition_that_cannot_be_held_is_named() {
 fn effects_and_rewritten_commands_make_the_same_catalog() {
     let node = defined();
     let twice: Vec<_> = node.effects.iter().flat_map(|effect| [effect.clone(), effect.clone()]).collect();
-    let as_redis_8_sends = |effect: &ArgsBuf| {
-        let mut command = ArgsBuf::from_slices(&[&[b"_", effect.args().at(0)].concat()]);
+    let as_redis_7_sends = |effect: &ArgsBuf| {
+        let mut command = ArgsBuf::from_slices(&[effect.args().at(0).strip_prefix(b"_").expect("the name of Redis 8")]);
         effect.args().from(1).iter().for_each(|arg| command.push(arg));
         command
     };
-    for commands in [node.catalog.rewrite(), twice, node.effects.iter().map(as_redis_8_sends).collect()] {
+    for commands in [node.catalog.rewrite(), twice, node.effects.iter().map(as_redis_7_sends).collect()] {
         assert_eq!(saved(&replayed(&commands)), saved(&node.catalog));
     }
 }
@@ -148,6 +148,19 @@ fn definitions_are_limited() {
     assert_eq!(refused, Some(GROUPS_OF_TERM_MAX));
     node.db = 1;
     node.check(&[("FT.CREATE i SCHEMA f TAG", "-Cannot create index on db != 0")]);
+}
+
+#[test]
+fn info_has_the_layout_of_redis() {
+    let mut node = Node::new(1);
+    node.check(&[("FT.CREATE i NOHL PREFIX 1 p SCHEMA a AS b TAG CASESENSITIVE SORTABLE", "OK")]);
+    let start = "[index_name i index_options [NOHL] index_definition [key_type HASH prefixes [p] default_score 1 indexes_all false] \
+                 attributes [[identifier a attribute b type TAG SEPARATOR , CASESENSITIVE SORTABLE UNF]] num_docs 0 ";
+    assert_eq!(&node.run("FT.INFO i")[..start.len()], start);
+    node.resp3 = true;
+    let info = node.ask("FT.INFO i");
+    assert_eq!(info.get("attributes").items()[0].get("flags").to_string(), "[CASESENSITIVE SORTABLE UNF]");
+    assert_eq!(info.items().len(), 68);
 }
 
 #[test]

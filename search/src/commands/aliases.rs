@@ -30,7 +30,7 @@ fn add(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Resu
         return Err(Error::Text("Alias already exists"));
     }
     reply.ok();
-    Ok(change(catalog, "FT._ALIASADDIFNX", args))
+    Ok(change(catalog, "_FT._ALIASADDIFNX", args))
 }
 
 fn add_if_missing(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
@@ -48,7 +48,7 @@ fn update(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
         context.check_access(previous)?;
     }
     reply.ok();
-    Ok(change(catalog, "FT.ALIASUPDATE", args))
+    Ok(change(catalog, "_FT.ALIASUPDATE", args))
 }
 
 fn with_alias(context: &Context<'_>, alias: &[u8], name: &[u8]) -> Result<Catalog, Error> {
@@ -74,7 +74,7 @@ fn delete(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
     let mut catalog = context.catalog.clone();
     catalog.remove_alias(args.at(1));
     reply.ok();
-    Ok(change(catalog, "FT._ALIASDELIFX", args))
+    Ok(change(catalog, "_FT._ALIASDELIFX", args))
 }
 
 fn delete_if_present(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {

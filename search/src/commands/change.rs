@@ -1,7 +1,7 @@
 //! What the commands that change the catalog share.
 //!
-//! Their effects have the forms that do not fail when they are repeated, such as FT._CREATEIFNX. Redis 8 sends these to its replicas
-//! with a leading underscore, and older releases without; all of them accept the form without.
+//! Their effects have the names that Redis 8 sends to its replicas, such as _FT._CREATEIFNX, and do not fail when they are repeated.
+//! Older releases send them without the first underscore. A replica with RediSearch 8.0 crashes on those names.
 
 use crate::catalog::Catalog;
 use crate::command::{CatalogChange, Handler, SearchCommand, Step};

@@ -75,7 +75,7 @@ fn create(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
     let mut catalog = context.catalog.clone();
     catalog.add(Definition::parse(args.at(1), &mut Arguments::new(args.from(2)))?);
     reply.ok();
-    Ok(change(catalog, "FT._CREATEIFNX", args))
+    Ok(change(catalog, "_FT._CREATEIFNX", args))
 }
 
 fn create_if_missing(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
@@ -108,7 +108,7 @@ fn alter(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Re
     let mut catalog = context.catalog.clone();
     catalog.revise(definition);
     reply.ok();
-    Ok(change(catalog, "FT._ALTERIFNX", args))
+    Ok(change(catalog, "_FT._ALTERIFNX", args))
 }
 
 fn alter_if_missing(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
@@ -195,7 +195,7 @@ fn remove(context: &Context<'_>, args: Args<'_>, default: Documents, reply: &mut
     catalog.remove(definition);
     reply.ok();
     // Each deleted document has an effect of its own.
-    let effect = ArgsBuf::from_slices(&[b"FT._DROPINDEXIFX", &definition.name, b"_FORCEKEEPDOCS"]);
+    let effect = ArgsBuf::from_slices(&[b"_FT._DROPINDEXIFX", &definition.name, b"_FORCEKEEPDOCS"]);
     Ok(Step::Change(Box::new(CatalogChange { catalog, effect, deletes })))
 }
 

@@ -44,7 +44,7 @@ fn add_synonyms(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>
     let mut catalog = context.catalog.clone();
     catalog.revise(definition);
     reply.ok();
-    Ok(change(catalog, "FT.SYNUPDATE", args))
+    Ok(change(catalog, "_FT.SYNUPDATE", args))
 }
 
 static SYNDUMP: SearchCommand = Command {
@@ -83,7 +83,7 @@ static DICTADD: SearchCommand = Command {
 };
 
 fn add_words(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
-    Ok(edit(context, args, reply, "FT.DICTADD", |words, word| words.insert_mut(word.into())))
+    Ok(edit(context, args, reply, "_FT.DICTADD", |words, word| words.insert_mut(word.into())))
 }
 
 static DICTDEL: SearchCommand = Command {
@@ -92,7 +92,7 @@ static DICTDEL: SearchCommand = Command {
 };
 
 fn delete_words(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
-    Ok(edit(context, args, reply, "FT.DICTDEL", |words, word| _ = words.remove_mut(word)))
+    Ok(edit(context, args, reply, "_FT.DICTDEL", |words, word| _ = words.remove_mut(word)))
 }
 
 /// Applies each word of the command to its dictionary, and answers by how much the size has changed.
