@@ -127,7 +127,7 @@ impl Merge {
         if let Some(target) = &mut self.target {
             target.add(&mut row, &self.taken.to_be_bytes(), None, &mut work)?;
         } else if run_steps(&self.pipeline.tail, &mut row, &mut work)? {
-            self.table_bytes += row_bytes(&row);
+            self.table_bytes += row_bytes(&row) + self.table.name_bytes();
             self.table.rows.push_back(row);
         }
         budget.spend(work.nanos());

@@ -95,7 +95,7 @@ impl Collect {
         let list = (!arguments.accept("*")).then(|| arguments.counted().map_err(|bad| bad.of("FIELDS"))).transpose()?;
         let names = match list.filter(|list| !list.iter().eq([b"*"])) {
             Some(list) => list.iter().map(|name| Text::from_slice(bare(name))).collect(),
-            None => scope.names(),
+            None => scope.names()?,
         };
         check_count(names.len(), "properties")?;
         let mut collect = Collect { fields: Vec::new(), is_distinct: false, keys: Vec::new(), window: 0..usize::MAX };

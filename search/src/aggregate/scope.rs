@@ -4,7 +4,7 @@ use super::clauses::{bare, check_count};
 use super::load::{Load, Source};
 use super::order::SortKey;
 use super::table::Column;
-use crate::expression::{MATCHED_TERMS, Text};
+use crate::expression::{MATCHED_TERMS, Text, Work};
 use crate::schema::Definition;
 use kvshard::{Args, Error};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +18,8 @@ pub(super) struct Scope<'a> {
     by_name: BTreeMap<Text, usize>,
     /// The properties that a step has read without a LOAD. Their values may be rounded or in lower case, so a LOAD replaces them.
     implicit: BTreeSet<Text>,
+    /// Bounds the copies that [`Scope::names`] makes.
+    copied: Work,
     /// By column.
     loads: BTreeMap<usize, Load>,
 }
@@ -100,11 +102,9 @@ impl<'a> Scope<'a> {
     }
 
     /// The names of the properties, in the order of their columns.
-    pub fn names(&self) -> Vec<Text> {
-        self.columns
-            .iter()
-            .filter_map(|column| if let Column::Named(name) = column { Some(name.clone()) } else { None })
-            .collect()
+    pub fn names(&mut self) -> Result<Vec<Text>, Error> {
+        let names = self.columns.iter().filter_map(|column| if let Column::Named(name) = column { Some(name) } else { None });
+        names.map(|name| self.copied.add(size_of::<Text>() + name.len()).map(|()| name.clone())).collect()
     }
 
     /// Ends the scope, and returns what its rows take from their documents.

@@ -43,6 +43,11 @@ impl Table {
         }
     }
 
+    /// The bytes of the names, which a reply repeats for each row.
+    pub fn name_bytes(&self) -> usize {
+        self.columns.iter().map(|column| if let Column::Named(name) = column { name.len() } else { 0 }).sum()
+    }
+
     /// Removes up to `count` rows from the start.
     pub fn take(&mut self, count: usize) -> Table {
         let rows = self.rows.drain(..count.min(self.rows.len())).collect();

@@ -152,14 +152,17 @@ fn memory_and_the_work_for_a_row_are_limited() {
         node.call(&[b"HSET", format!("d{key}").as_bytes(), b"big", &vec![b'x'; HELD_BYTES_MAX / 8]]);
     }
     assert_eq!(node.ask("FT.AGGREGATE i * LOAD 1 big LIMIT 0 7").items().len(), 8);
+    let long_name = format!("APPLY 1 AS {}", "x".repeat(HELD_BYTES_MAX / 8));
     let lists: String = (0..70).map(|at| format!("APPLY split(@t) AS l{at} ")).collect();
     for steps in [
         "LOAD 1 big".to_owned(),
+        long_name.clone(),
+        (0..70).fold(format!("{long_name} FILTER 0 GROUPBY 0"), |line, at| format!("{line} REDUCE COLLECT 2 FIELDS * AS c{at}")),
         "LOAD 1 big GROUPBY 0 REDUCE RANDOM_SAMPLE 2 big 8".to_owned(),
         r#"APPLY 'format("%s%s", @t, @t)' AS t "#.repeat(60),
         (0..70).fold(format!("FILTER @n==6 {lists} GROUPBY 70"), |line, at| format!("{line} @l{at}")),
     ] {
-        assert!(node.run(&format!("FT.AGGREGATE i * {steps}")).contains(" limited to "), "{steps}");
+        assert!(node.run(&format!("FT.AGGREGATE i * {steps}")).contains(" limited to "), "{steps:.80}");
     }
 }
 

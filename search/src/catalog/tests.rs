@@ -2,7 +2,7 @@
 
 use super::{Catalog, LoadError};
 use crate::budget::Budget;
-use crate::schema::{FIELDS_MAX, GROUPS_OF_TERM_MAX, TEXT_FIELDS_MAX};
+use crate::schema::{FIELDS_MAX, GROUP_BYTES_MAX, GROUPS_OF_TERM_MAX, TEXT_FIELDS_MAX};
 use crate::testing::Node;
 use kvshard::codec::rdb::file::{Checksum, Event, FileReader};
 use kvshard::codec::rdb::module::ModuleAux;
@@ -146,6 +146,8 @@ fn definitions_are_limited() {
     assert_eq!([FIELDS_MAX + 1, FIELDS_MAX].map(filtered), ["-FILTER is limited to 1024 properties", "OK"]);
     let refused = (0..2 * GROUPS_OF_TERM_MAX).position(|group| node.run(&format!("FT.SYNUPDATE f {group} term")) != "OK");
     assert_eq!(refused, Some(GROUPS_OF_TERM_MAX));
+    let is_accepted = |bytes| node.run(&format!("FT.SYNUPDATE f {} other", "g".repeat(bytes))) == "OK";
+    assert_eq!([GROUP_BYTES_MAX, GROUP_BYTES_MAX + 1].map(is_accepted), [true, false]);
     node.db = 1;
     node.check(&[("FT.CREATE i SCHEMA f TAG", "-Cannot create index on db != 0")]);
 }

@@ -12,4 +12,4 @@ pub use field::{CoordinateSystem, FIELDS_MAX, Field, FieldKind, Identifier, TagO
 pub use filter::Filter;
 pub use language::Language;
 pub(crate) use parse::{TEMPORARY_UNSUPPORTED, parse_separator};
-pub use synonyms::{GROUPS_OF_TERM_MAX, Synonyms};
+pub use synonyms::{GROUP_BYTES_MAX, GROUPS_OF_TERM_MAX, Synonyms};

@@ -7,6 +7,9 @@ use std::sync::Arc;
 /// In how many groups a term can be. A document is indexed under each of them.
 pub const GROUPS_OF_TERM_MAX: usize = 1024;
 
+/// The longest name of a group. Files and FT.SYNDUMP repeat it for each term.
+pub const GROUP_BYTES_MAX: usize = 1024;
+
 /// The groups of each term, in the order in which the term has joined them.
 #[derive(Clone, Debug, Default)]
 pub struct Synonyms(RedBlackTreeMapSync<Box<[u8]>, Vec<Arc<[u8]>>>);
@@ -18,6 +21,9 @@ impl Synonyms {
 
     /// Adds `term`, which is in lower case, to `group`.
     pub fn add(&mut self, group: &Arc<[u8]>, term: &[u8]) -> Result<(), Error> {
+        if group.len() > GROUP_BYTES_MAX {
+            return Err(Error::Owned(format!("The name of a group of synonyms is limited to {GROUP_BYTES_MAX} bytes")));
+        }
         match self.0.get_mut(term) {
             None => self.0.insert_mut(term.into(), vec![group.clone()]),
             Some(groups) if groups.contains(group) => {}
