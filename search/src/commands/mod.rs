@@ -7,6 +7,7 @@ mod definitions;
 mod get;
 mod hybrid;
 mod info;
+mod profile;
 mod search;
 mod spec;
 mod spellcheck;
@@ -23,6 +24,7 @@ const COMMANDS: &[&[&SearchCommand]] = &[
     get::COMMANDS,
     hybrid::COMMANDS,
     info::COMMANDS,
+    profile::COMMANDS,
     search::COMMANDS,
     spellcheck::COMMANDS,
     tag_values::COMMANDS,

@@ -9,14 +9,20 @@ use kvshard::{Args, Command, Error, Reply, Spec};
 
 pub const COMMANDS: &[&SearchCommand] = &[&PROFILE];
 
-const KINDS: &[Arg] = &[Arg::new("search", ArgKind::PureToken).token("SEARCH"), Arg::new("aggregate", ArgKind::PureToken).token("AGGREGATE")];
+const KINDS: &[Arg] =
+    &[Arg::new("search", ArgKind::PureToken).token("SEARCH"), Arg::new("aggregate", ArgKind::PureToken).token("AGGREGATE")];
 
 static PROFILE: SearchCommand = Command {
     spec: Spec {
         name: "ft.profile",
         summary: "Runs a search or an aggregation, and reports its work.",
         arity: -5,
-        args: &[INDEX, Arg::new("kind", ArgKind::OneOf(KINDS)), switch("limited", "LIMITED"), string("query").token("QUERY").flags(ArgFlags::MULTIPLE)],
+        args: &[
+            INDEX,
+            Arg::new("kind", ArgKind::OneOf(KINDS)),
+            switch("limited", "LIMITED"),
+            string("query").token("QUERY").flags(ArgFlags::MULTIPLE),
+        ],
         ..READS
     },
     run: profile,
@@ -25,14 +31,16 @@ static PROFILE: SearchCommand = Command {
 fn profile(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
     let mut rest = Arguments::new(args.from(2));
     let handlers: [(&str, Handler); 2] = [("SEARCH", search::search), ("AGGREGATE", aggregate::aggregate)];
-    let (_, handler) = handlers.into_iter().find(|(name, _)| rest.accept(name)).ok_or(Error::Text("No `SEARCH` or `AGGREGATE` provided"))?;
+    let (_, handler) =
+        handlers.into_iter().find(|(name, _)| rest.accept(name)).ok_or(Error::Text("No `SEARCH` or `AGGREGATE` provided"))?;
     // LIMITED leaves out the terms of patterns, which this profile never has.
     rest.accept("LIMITED");
     if !rest.accept("QUERY") || rest.is_empty() {
         return Err(Error::Text("The QUERY keyword is expected"));
     }
     let command = ArgsBuf::from_slices(&args.iter().take(2).chain(rest.rest().iter()).collect::<Vec<_>>());
-    Profile(vec![Work::default(); context.shards]).follow(context, reply, |context, reply| handler(context, command.args(), reply))
+    Profile(vec![Work::default(); context.shards])
+        .follow(context, reply, |context, reply| handler(context, command.args(), reply))
 }
 
 /// The work of each shard so far.
@@ -60,7 +68,12 @@ impl Task for Measured {
 
 impl Profile {
     /// Runs the command's handler or its next continuation.
-    fn follow(self, context: &mut Context<'_>, reply: &mut Reply<'_>, next: impl FnOnce(&mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error>) -> Result<Step, Error> {
+    fn follow(
+        self,
+        context: &mut Context<'_>,
+        reply: &mut Reply<'_>,
+        next: impl FnOnce(&mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error>,
+    ) -> Result<Step, Error> {
         let mut results = Vec::new();
         let mut inner = Reply::new(&mut results, reply.resp3);
         inner.version = reply.version;
@@ -72,10 +85,13 @@ impl Profile {
     }
 
     fn measure(mut self, Round { tasks, then }: Round) -> Step {
-        Step::scatter(tasks.into_iter().zip(self.0.clone()).map(|(task, work)| Measured(task, work)), move |tasks, context, reply| {
-            self.0.iter_mut().zip(&tasks).for_each(|(work, task)| *work = task.1);
-            self.follow(context, reply, |context, reply| then(tasks.into_iter().map(|task| task.0).collect(), context, reply))
-        })
+        Step::scatter(
+            tasks.into_iter().zip(self.0.clone()).map(|(task, work)| Measured(task, work)),
+            move |tasks, context, reply| {
+                self.0.iter_mut().zip(&tasks).for_each(|(work, task)| *work = task.1);
+                self.follow(context, reply, |context, reply| then(tasks.into_iter().map(|task| task.0).collect(), context, reply))
+            },
+        )
     }
 
     fn write(&self, results: &[u8], elapsed_ms: f64, reply: &mut Reply<'_>) {
@@ -115,7 +131,10 @@ mod tests {
         node.check(&[("FT.CREATE i SCHEMA t TEXT", "OK"), ("HSET k t word", "1")]);
         assert!(node.run("FT.PROFILE i SEARCH QUERY word").starts_with("[[1 k [t word]] [Shards [[Rounds 2 Slices 2 "));
         node.resp3 = true;
-        assert_eq!(*node.ask("FT.PROFILE i AGGREGATE LIMITED QUERY * LOAD 1 t").get("Results"), node.ask("FT.AGGREGATE i * LOAD 1 t"));
+        assert_eq!(
+            *node.ask("FT.PROFILE i AGGREGATE LIMITED QUERY * LOAD 1 t").get("Results"),
+            node.ask("FT.AGGREGATE i * LOAD 1 t")
+        );
         node.check(&[("FT.PROFILE i SEARCH LIMITED QUERY", "-The QUERY keyword is expected")]);
     }
 }

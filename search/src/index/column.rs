@@ -1,5 +1,7 @@
 //! A sparse array by id, in pages: it grows without copying its values, and frees a page with its last value.
 
+use kvshard::table::prefetch;
+
 /// Ids in a page.
 pub const PAGE: u32 = 256;
 
@@ -24,6 +26,15 @@ impl<T> Column<T> {
     #[inline]
     pub fn get(&self, id: u32) -> Option<&T> {
         self.pages.get((id / PAGE) as usize)?.slots.get((id % PAGE) as usize)?.as_ref()
+    }
+
+    #[inline]
+    pub fn prefetch(&self, id: u32) {
+        if let Some(slot) = self.pages.get((id / PAGE) as usize).and_then(|page| page.slots.get((id % PAGE) as usize)) {
+            let first = std::ptr::from_ref(slot).cast::<u8>();
+            prefetch(first);
+            prefetch(first.wrapping_add(size_of_val(slot) - 1));
+        }
     }
 
     pub fn get_mut(&mut self, id: u32) -> Option<&mut T> {

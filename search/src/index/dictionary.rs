@@ -55,6 +55,7 @@ impl Dictionary {
         self.terms.name(term)
     }
 
+    #[inline]
     pub fn term(&self, term: u32) -> Option<&Term> {
         self.terms.get(term).map(|(_, term)| term)
     }
@@ -136,6 +137,19 @@ impl Term {
 
     pub fn postings(&self, fields: FieldMask) -> impl Iterator<Item = &Postings> {
         self.postings.iter().filter(move |(field, _)| fields >> field & 1 == 1).map(|(_, postings)| postings)
+    }
+
+    /// The first of these fields in which the document has the term.
+    #[inline]
+    pub fn field_with(&self, document: u32, fields: FieldMask) -> Option<usize> {
+        let has = |postings: &Postings| match postings {
+            Postings::Few(ids) => ids.contains(&document),
+            Postings::Many { ids, .. } => ids.contains(document),
+        };
+        self.postings
+            .iter()
+            .find(|(field, postings)| fields >> field & 1 == 1 && has(postings))
+            .map(|(field, _)| usize::from(*field))
     }
 
     /// Adds the document to the field's postings, or removes it if it is there.

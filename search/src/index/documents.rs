@@ -47,6 +47,11 @@ impl Documents {
         self.records.get(id)
     }
 
+    #[inline]
+    pub fn prefetch(&self, id: u32) {
+        self.records.prefetch(id);
+    }
+
     /// Empty for a free id.
     pub fn key(&self, id: u32) -> &[u8] {
         self.records.name(id)

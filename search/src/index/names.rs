@@ -63,6 +63,10 @@ impl<T> Names<T> {
         self.entries.get(id).map(|entry| (&*entry.name, &entry.value))
     }
 
+    pub fn prefetch(&self, id: u32) {
+        self.entries.prefetch(id);
+    }
+
     /// Empty for a free id.
     pub fn name(&self, id: u32) -> &[u8] {
         self.get(id).map_or(&[], |(name, _)| name)

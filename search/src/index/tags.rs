@@ -22,6 +22,10 @@ impl Tags {
         self.documents.get(id).map_or(&[], |terms| terms)
     }
 
+    pub fn prefetch(&self, id: u32) {
+        self.documents.prefetch(id);
+    }
+
     pub fn bytes(&self) -> usize {
         self.dictionary.bytes() + self.documents.bytes() + self.spilled_bytes
     }

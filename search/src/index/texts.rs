@@ -34,6 +34,8 @@ pub struct Text {
     occurrences: Box<[Occurrence]>,
     /// A keyed hash of the original. A write that leaves it as it is needs no analysis.
     fingerprint: u64,
+    /// A Bloom filter of the terms that occur more than once. Any other is scored without reading `occurrences`.
+    repeated: [u64; 2],
     /// The number of words and of their groups of synonyms, weighted by field.
     pub length: u32,
     /// The highest frequency of a term.
@@ -75,8 +77,19 @@ pub fn terms_of_word(
 }
 
 impl Texts {
+    #[inline]
     pub fn of(&self, id: u32) -> Option<&Text> {
         self.documents.get(id)
+    }
+
+    #[inline]
+    pub fn prefetch(&self, id: u32) {
+        self.documents.prefetch(id);
+    }
+
+    /// The frequency of a term that occurs once, in this TEXT field.
+    pub fn weight(&self, field: usize) -> u32 {
+        self.weights[field]
     }
 
     pub fn total_length(&self) -> u64 {
@@ -108,8 +121,11 @@ impl Texts {
             return text.len();
         }
         let (occurrences, length) = self.analyse(definition, language, contents);
-        let mut text = Text { occurrences, fingerprint, length, frequency_max: 0 };
+        let mut text = Text { occurrences, fingerprint, repeated: [0; 2], length, frequency_max: 0 };
         text.frequency_max = text.terms_where(|_| true).map(|(_, occurrences)| self.frequency(occurrences)).max().unwrap_or(0);
+        for pair in text.occurrences.windows(2).filter(|pair| pair[0].term() == pair[1].term()) {
+            text.repeated[pair[0].term() as usize / 64 % 2] |= 1 << (pair[0].term() % 64);
+        }
         400 * text.len() + self.replace(id, Some(text).filter(|text| text.len() > 0))
     }
 
@@ -136,7 +152,9 @@ impl Texts {
             for (number, value) in contents[at].strings().iter().enumerate() {
                 position = position.saturating_add(if number > 0 { VALUE_GAP - 1 } else { 0 });
                 let empty = (value.is_empty() && definition.fields[at].index_empty).then(Default::default);
-                for word in words(value).map(|word| word.text).filter(|word| !definition.is_stop_word(word)).chain(empty) {
+                for word in
+                    words(value, language).map(|word| word.text).filter(|word| !definition.is_stop_word(word)).chain(empty)
+                {
                     position = position.saturating_add(1);
                     terms_of_word(&word, definition, options, language, |term| {
                         if !matches!(Derived::of(term), Some(Derived::Stem | Derived::Sound)) {
@@ -155,6 +173,17 @@ impl Texts {
 impl Text {
     pub(crate) fn len(&self) -> usize {
         self.occurrences.len()
+    }
+
+    #[inline]
+    pub fn may_repeat(&self, term: u32) -> bool {
+        self.repeated[term as usize / 64 % 2] >> (term % 64) & 1 == 1
+    }
+
+    /// Asks for all occurrences of a short text, and for the first steps of a binary search in a long one.
+    pub fn prefetch(&self) {
+        let places = self.occurrences.iter().step_by(8.max(self.len() / 8)).chain(self.occurrences.last());
+        places.for_each(|occurrence| kvshard::table::prefetch(std::ptr::from_ref(occurrence).cast()));
     }
 
     /// The occurrences of a term, by position.

@@ -5,7 +5,7 @@ use super::proximity::{is_near, spread};
 use super::scoring::{Effort, Evidence, Explanation, Measures, Scoring, similarity};
 use super::vocabulary::{Vocabulary, expands_to};
 use crate::index::{Occurrence, Record, Text};
-use crate::query::{Kind, NodeId, Proximity, Query, Scorer, TagList, Target};
+use crate::query::{Kind, NodeId, Proximity, Query, Scorer, Source, TagList, Target};
 use crate::text::Derived;
 use kvshard::Error;
 use smallvec::SmallVec;
@@ -64,10 +64,37 @@ impl<'a> Evaluator<'a> {
         }
     }
 
+    /// Asks for the memory that these documents will need. Cache misses are most of a query's time, and so they overlap.
+    pub fn prefetch(&self, ids: &[u32], were_matches: bool) {
+        /// Further lookups are not considered, so that this stays cheap.
+        const LOOKUPS_MAX: usize = 16;
+        let index = self.view.index;
+        ids.iter().for_each(|&id| index.documents.prefetch(id));
+        if were_matches && self.scoring.effort == Effort::None {
+            return;
+        }
+        ids.iter().for_each(|&id| index.texts.prefetch(id));
+        if were_matches && self.scoring.effort == Effort::Document {
+            return;
+        }
+        let (mut terms, mut needs_all) = (SmallVec::<[u32; LOOKUPS_MAX]>::new(), false);
+        for (lookup, binding) in self.query.lookups.iter().zip(&self.vocabulary.bindings).take(LOOKUPS_MAX) {
+            match (lookup.source, &lookup.target) {
+                (Source::Tag { field }, _) => {
+                    index.fields[field].tags().into_iter().for_each(|tags| ids.iter().for_each(|&id| tags.prefetch(id)))
+                }
+                (_, Target::Term(_)) if were_matches && !self.scoring.uses_spread() => terms.extend(binding.terms[0].id),
+                _ => needs_all = true,
+            }
+        }
+        let texts = ids.iter().filter_map(|&id| index.texts.of(id));
+        texts.filter(|text| needs_all || terms.iter().any(|&term| text.may_repeat(term))).for_each(Text::prefetch);
+    }
+
     /// The score, if the document matches. `was_match`: it is known to have matched when the query began.
-    #[inline]
+    #[inline(always)]
     pub fn evaluate(&mut self, id: u32, record: &Record, was_match: bool) -> Option<f64> {
-        self.cost = 20;
+        self.cost = 40;
         // A key that is younger than the query is left out. It may have had another id, and been counted under that.
         if record.added > self.version {
             return None;
@@ -82,7 +109,9 @@ impl<'a> Evaluator<'a> {
         let (length, frequency_max) = self.text.map_or((0, 0), |text| (text.length, text.frequency_max));
         self.measures = Measures { score: f64::from(record.score), length, frequency_max };
         self.positions.clear();
-        self.explanations.clear();
+        if self.query.explains_scores {
+            self.explanations.clear();
+        }
         let sum = if need.is_match && !need.score { 0.0 } else { self.node(self.query.root, need)? };
         let sum = match self.scoring.effort {
             Effort::None => return Some(0.0),
@@ -95,7 +124,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// The node's part of the score, if it matches. If not, the stacks are left as they were.
-    #[inline]
+    #[inline(always)]
     fn node(&mut self, id: NodeId, need: Need) -> Option<f64> {
         let node = &self.query.nodes[id];
         self.spend(20)?;
@@ -195,16 +224,24 @@ impl<'a> Evaluator<'a> {
         let (name, idf, occurrences) = match &lookup.target {
             Target::Term(name) => {
                 let term = &self.vocabulary.bindings[at].terms[0];
-                let occurrences = self.text?.find(if self.is_changed { texts.dictionary.find(name) } else { term.id }?);
+                let (id, text) = (if self.is_changed { texts.dictionary.find(name) } else { term.id }?, self.text?);
+                if !need.positions && !text.may_repeat(id) {
+                    self.cost += 30;
+                    let field = texts.dictionary.term(id)?.field_with(self.id, lookup.source.fields())?;
+                    return Some(self.score_word(name, weight, term.idf, texts.weight(field), need));
+                }
+                let occurrences = text.find(id);
                 self.occurs(at, occurrences, need).then_some((&name[..], term.idf, occurrences))?
             }
             Target::Pattern(_) => self.first_expansion(at, need)?,
         };
-        if !need.score {
-            return Some(0.0);
-        }
-        let frequency = if self.query.definition.options.no_frequencies { 1 } else { texts.frequency(occurrences) };
-        Some(self.score(name, Evidence { weight, idf, frequency: f64::from(frequency) }))
+        Some(self.score_word(name, weight, idf, texts.frequency(occurrences), need))
+    }
+
+    #[inline]
+    fn score_word(&mut self, name: &[u8], weight: f64, idf: f64, frequency: u32, need: Need) -> f64 {
+        let frequency = if self.query.definition.options.no_frequencies { 1.0 } else { f64::from(frequency) };
+        if need.score { self.score(name, Evidence { weight, idf, frequency }) } else { 0.0 }
     }
 
     /// Whether a term is in the lookup's fields. Pushes its positions there.
@@ -290,7 +327,7 @@ impl<'a> Evaluator<'a> {
         if is_union && self.scoring.scorer == Scorer::DisMax { sum.max(part) } else { sum + part }
     }
 
-    #[inline]
+    #[inline(always)]
     fn score(&mut self, name: &[u8], evidence: Evidence) -> f64 {
         self.explain(self.explanations.len(), |own| own.scoring.explain_term(&Derived::shown(name), evidence, own.measures));
         self.scoring.term(evidence, self.measures)
@@ -306,10 +343,16 @@ impl<'a> Evaluator<'a> {
     #[inline]
     fn explain(&mut self, first: usize, text: impl FnOnce(&Self) -> String) {
         if self.query.explains_scores {
-            let explanation = Explanation { text: text(self), parts: self.explanations.split_off(first) };
-            self.explanations.push(explanation);
-            self.cost += 1000;
+            self.push_explanation(first, text);
         }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn push_explanation(&mut self, first: usize, text: impl FnOnce(&Self) -> String) {
+        let explanation = Explanation { text: text(self), parts: self.explanations.split_off(first) };
+        self.explanations.push(explanation);
+        self.cost += 1000;
     }
 
     #[inline]

@@ -267,18 +267,24 @@ impl Matcher {
     ) -> Result<bool, Error> {
         let mut evaluator = Evaluator::new(&self.query, &self.vocabulary, scoring, view, version);
         let (documents, was_match) = (&view.index.documents, !self.walk.candidates.needs_test);
-        self.walk.run(documents, version, budget, |id, budget| {
-            let Some((key, record)) = documents.get(id) else { return Ok(()) };
-            let score = evaluator.evaluate(id, record, was_match);
-            budget.spend(evaluator.cost);
-            match (&evaluator.error, score) {
-                (Some(error), _) => Err(error.clone()),
-                (None, Some(score)) => take(
-                    Hit { view, id, key, query: &self.query, score, distances: &[], explanation: evaluator.explanations.first() },
-                    budget,
-                ),
-                (None, None) => Ok(()),
+        self.walk.run(documents, version, budget, |ids, budget| {
+            evaluator.prefetch(ids, was_match);
+            for &id in ids {
+                let Some((key, record)) = documents.get(id) else { continue };
+                let score = evaluator.evaluate(id, record, was_match);
+                budget.spend(evaluator.cost);
+                if let Some(error) = &evaluator.error {
+                    return Err(error.clone());
+                }
+                if let Some(score) = score {
+                    let explanation = evaluator.explanations.first();
+                    take(Hit { view, id, key, query: &self.query, score, distances: &[], explanation }, budget)?;
+                }
+                if budget.is_spent() {
+                    return Ok(Some(id));
+                }
             }
+            Ok(None)
         })
     }
 }

@@ -134,20 +134,25 @@ struct Scan<'a> {
 impl Scan<'_> {
     /// Returns the term at which to go on, unless the scan has ended.
     fn run(&self, first: &[u8], binding: &mut Binding, budget: &mut Budget) -> Option<Vec<u8>> {
-        /// After so many terms with a prefix that cannot match, a new descent into the dictionary is the quicker way past them.
-        const SKIPPED_MAX: usize = 16;
-        let (prefix, mut dead_end, mut skipped) = (self.pattern.prefix(), None::<&[u8]>, 0);
-        for (name, term) in self.dictionary.starting_at(first).take_while(|(name, _)| name.starts_with(prefix)) {
-            if let Some((last, rest)) = dead_end.filter(|dead_end| name.starts_with(dead_end)).and_then(<[u8]>::split_last) {
+        /// After so many terms that cannot match, a new descent into the dictionary is the quicker way past them.
+        const SKIPPED_MAX: usize = 8;
+        let (prefix, mut next, mut skipped) = (self.pattern.prefix(), Vec::new(), 0);
+        for (name, term) in
+            self.dictionary.starting_at(first).take_while(|(name, _)| prefix.is_empty() || name.starts_with(prefix))
+        {
+            if !next.is_empty() && *name < *next {
                 skipped += 1;
                 budget.spend(20);
                 if skipped == SKIPPED_MAX {
-                    return Some([rest, &[last + 1]].concat());
+                    return Some(next);
                 }
                 continue;
             }
+            next.clear();
+            skipped = 0;
             match self.pattern.test(name) {
-                Err(len) => (dead_end, skipped) = (len.map(|len| &name[..len]), 0),
+                Err(Some(len)) => next.extend(self.pattern.skip(&name[..len])),
+                Err(None) => {}
                 Ok(()) if term.postings(self.fields).next().is_none() => {}
                 Ok(()) if binding.terms.len() == self.most => {
                     binding.cut = Some(name.to_vec());

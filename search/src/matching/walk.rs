@@ -7,6 +7,9 @@ use crate::index::{Documents, PAGE};
 /// How many ids one step searches for a change.
 const STRIDE: u32 = 256 * PAGE;
 
+/// How many documents are prefetched together.
+const PREFETCHED: usize = 32;
+
 #[derive(Default)]
 pub struct Walk {
     pub candidates: Candidates,
@@ -17,12 +20,14 @@ pub struct Walk {
 
 impl Walk {
     /// Runs one slice, and returns whether the walk has ended. `version` is that of the query's start.
+    ///
+    /// `visit` gets a few ids at a time. If it spends the budget, it returns the last id that it has visited.
     pub fn run<E>(
         &mut self,
         documents: &Documents,
         version: u64,
         budget: &mut Budget,
-        mut visit: impl FnMut(u32, &mut Budget) -> Result<(), E>,
+        mut visit: impl FnMut(&[u32], &mut Budget) -> Result<Option<u32>, E>,
     ) -> Result<bool, E> {
         let (ids, end) = (&self.candidates.ids, documents.ids().max().map_or(0, |last| last + 1));
         let mut batch = Vec::new();
@@ -42,10 +47,9 @@ impl Walk {
                 batch.extend(ids.range(self.next..stop).take(PAGE as usize));
                 stop = batch.get(PAGE as usize - 1).map_or(stop, |last| last + 1);
             }
-            for &id in &batch {
-                visit(id, budget)?;
-                if budget.is_spent() {
-                    stop = id + 1;
+            for some in batch.chunks(PREFETCHED) {
+                if let Some(last) = visit(some, budget)? {
+                    stop = last + 1;
                     break;
                 }
             }

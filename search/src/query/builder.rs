@@ -4,7 +4,7 @@ use super::lexer::{Class, Token, unescape};
 use super::options::{Expander, Options};
 use super::tree::{Kind, Lookup, Node, NodeId, Query, Source, Target};
 use crate::index::{FieldMask, text_fields};
-use crate::schema::{Definition, Field, TextOptions};
+use crate::schema::{Definition, Field, Language, TextOptions};
 use crate::settings::Settings;
 use crate::text::{Derived, Pattern, fold, sound, stem};
 use kvshard::Error;
@@ -112,6 +112,10 @@ impl<'a> Builder<'a> {
         }
     }
 
+    pub fn language(&self) -> Language {
+        self.options.language.unwrap_or(self.definition.language)
+    }
+
     pub fn is_stop_word(&self, word: &[u8]) -> bool {
         !self.options.keeps_stop_words && self.definition.is_stop_word(word)
     }
@@ -170,7 +174,7 @@ impl<'a> Builder<'a> {
             }
             let stemmed = if fields == FieldMask::MAX { fields } else { fields & !unstemmed };
             if uses(Expander::Stems) && stemmed != 0 && !word.is_empty() {
-                let stem = stem(word, options.language.unwrap_or(definition.language));
+                let stem = stem(word, self.language());
                 terms.push((Derived::Stem.term(&stem), stemmed));
                 terms.extend((stem != word).then(|| (stem.into_owned(), stemmed)));
             }

@@ -17,7 +17,7 @@ use super::lexer::{Class, Token, Tokens};
 use super::options::Options;
 use super::tree::{Kind, NodeId, Proximity, Query, Target};
 use crate::index::{FieldMask, text_fields};
-use crate::schema::Definition;
+use crate::schema::{Definition, Language};
 use crate::settings::Settings;
 use crate::text::{Pattern, fold, words};
 use kvshard::Error;
@@ -182,9 +182,10 @@ impl<'a> Parser<'a> {
     }
 
     fn in_text_fields(&mut self, mut name: Token<'a>) -> Parsed {
-        let mut fields = 0;
+        // As in Redis, a syntax error in the operand comes before a wrong field.
+        let (mut fields, mut wrong) = (0, None);
         loop {
-            let field = self.tree.field(name, "TEXT")?;
+            let field = self.tree.field(name, "TEXT").map_err(|error| _ = wrong.get_or_insert(error)).unwrap_or(None);
             fields |= text_fields(self.tree.definition).position(|(at, _)| Some(at) == field).map_or(0, |bit| 1 << bit);
             if !self.tokens.accept(b'|') {
                 break;
@@ -196,7 +197,7 @@ impl<'a> Parser<'a> {
         self.tree.scope &= fields;
         let node = if self.is_legacy { self.union() } else { self.operand() };
         self.tree.scope = outer;
-        node
+        node.and_then(|node| wrong.map_or(Ok(node), Err))
     }
 
     fn atom(&mut self) -> Parsed {
@@ -218,6 +219,9 @@ impl<'a> Parser<'a> {
     }
 
     fn word(&mut self) -> Parsed {
+        if self.tree.language() == Language::Chinese && !self.tree.value(self.tokens.peek())?.is_ascii() {
+            return self.phrase();
+        }
         let token = self.tokens.take();
         let target = self.tree.target(token, false)?;
         if token.class != Class::Parameter && self.tree.is_stop_word(target.text()) {
@@ -246,7 +250,7 @@ impl<'a> Parser<'a> {
     /// The text is split as that of a document is, so a phrase finds the text that it was copied from.
     fn phrase(&mut self) -> Parsed {
         let mut children = Vec::new();
-        for word in words(self.tokens.take().text) {
+        for word in words(self.tree.value(self.tokens.take())?, self.tree.language()) {
             if !self.tree.is_stop_word(&word.text) {
                 self.tree.count_bytes(size_of::<Kind>())?;
                 children.push(self.tree.text(Target::Term(word.text.into_owned()))?);

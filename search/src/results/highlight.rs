@@ -111,7 +111,7 @@ impl Markup {
             return None;
         }
         let (mut matches, mut out, mut cost) = (Vec::new(), Vec::new(), 0);
-        for (position, word) in words(text).filter(|word| !definition.is_stop_word(&word.text)).enumerate() {
+        for (position, word) in words(text, language).filter(|word| !definition.is_stop_word(&word.text)).enumerate() {
             cost += 400 + self.patterns.iter().map(|pattern| pattern.cost(&word.text)).sum::<usize>();
             if cost > DOCUMENT_COST_MAX {
                 break;

@@ -5,6 +5,7 @@ use kvshard::Error;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Language {
     Arabic,
+    Chinese,
     Danish,
     Dutch,
     English,
@@ -25,8 +26,9 @@ pub enum Language {
 }
 
 /// In the order of the enum.
-const NAMES: [(Language, &str); 18] = [
+const NAMES: [(Language, &str); 19] = [
     (Language::Arabic, "arabic"),
+    (Language::Chinese, "chinese"),
     (Language::Danish, "danish"),
     (Language::Dutch, "dutch"),
     (Language::English, "english"),
@@ -47,8 +49,8 @@ const NAMES: [(Language, &str); 18] = [
 ];
 
 /// The further languages of Redis.
-const UNSUPPORTED: [&str; 11] =
-    ["armenian", "basque", "catalan", "chinese", "hindi", "indonesian", "irish", "lithuanian", "nepali", "serbian", "yiddish"];
+const UNSUPPORTED: [&str; 10] =
+    ["armenian", "basque", "catalan", "hindi", "indonesian", "irish", "lithuanian", "nepali", "serbian", "yiddish"];
 
 impl Language {
     /// Finds a language, without regard to case.

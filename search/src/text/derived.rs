@@ -49,6 +49,7 @@ impl Derived {
 pub fn stem(word: &[u8], language: Language) -> Cow<'_, [u8]> {
     let algorithm = match language {
         Language::Arabic => Algorithm::Arabic,
+        Language::Chinese => return Cow::Borrowed(word),
         Language::Danish => Algorithm::Danish,
         Language::Dutch => Algorithm::Dutch,
         Language::English => Algorithm::English,

@@ -31,7 +31,7 @@ impl Pattern {
     pub fn matches(&self, term: &[u8]) -> bool {
         match self {
             Pattern::Prefix(text) => term.starts_with(text),
-            Pattern::Suffix(text) => term.ends_with(text),
+            Pattern::Suffix(text) => term.last() == text.last() && term.ends_with(text),
             Pattern::Infix(text) => memchr::memmem::find(term, text).is_some(),
             Pattern::Wildcard(text) => matches_wildcard(text, term),
             Pattern::Fuzzy(text, most) => edit_distance(text, term, *most).is_some(),
@@ -47,6 +47,20 @@ impl Pattern {
             _ => self.matches(term),
         };
         is_match.then_some(()).ok_or(None)
+    }
+
+    /// Where the next matching term can be at the earliest, behind a prefix that [`Pattern::test`] has ruled out.
+    pub fn skip(&self, prefix: &[u8]) -> impl Iterator<Item = u8> {
+        let last = prefix.len() - 1;
+        let byte = match self {
+            // Only a character that the word has within the band can do better than the last one.
+            Pattern::Fuzzy(word, most) if word.is_ascii() => {
+                let band = word.iter().take(prefix.len() + most).skip(last.saturating_sub(*most));
+                band.copied().filter(|&byte| byte > prefix[last]).min().unwrap_or(u8::MAX)
+            }
+            _ => prefix[last] + 1,
+        };
+        prefix[..last].iter().copied().chain([byte])
     }
 
     /// Estimated nanoseconds for [`Pattern::matches`].
@@ -133,6 +147,16 @@ mod tests {
         fn the_band_gives_the_distance(first in "[abé]{0,6}", second in "[abé]{0,6}", most in 0..4usize) {
             let expected = distance(&Vec::from_iter(first.chars()), &Vec::from_iter(second.chars()));
             assert_eq!(edit_distance(first.as_bytes(), second.as_bytes(), most), Some(expected).filter(|&found| found <= most));
+        }
+
+        #[test]
+        fn no_match_is_skipped(word in "[abcd]{1,4}", term in "[abcd]{1,4}", others in proptest::collection::vec("[abcd]{1,4}", 50)) {
+            let pattern = Pattern::Fuzzy(word.into(), 1);
+            if let Err(Some(len)) = pattern.test(term.as_bytes()) {
+                let next = Vec::from_iter(pattern.skip(&term.as_bytes()[..len]));
+                let skipped = term.as_bytes()..&next[..];
+                assert!(!others.iter().map(String::as_bytes).any(|other| skipped.contains(&other) && pattern.matches(other)));
+            }
         }
 
         #[test]

@@ -1,5 +1,6 @@
 //! The tokenizer.
 
+use crate::schema::Language;
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -11,14 +12,25 @@ pub struct Word<'a> {
 }
 
 /// Splits at spaces, tabs and ASCII punctuation other than `_`, unless a backslash precedes them.
-pub fn words(text: &[u8]) -> impl Iterator<Item = Word<'_>> {
+///
+/// Chinese has no spaces, so there each character is a word, and a query looks for them as a phrase.
+pub fn words(text: &[u8], language: Language) -> impl Iterator<Item = Word<'_>> {
     let mut end = 0;
     std::iter::from_fn(move || {
         loop {
-            let start = end + text[end..].iter().position(|&byte| !is_separator(byte))?;
+            let mut start = end + text[end..].iter().position(|&byte| !is_separator(byte))?;
             let mut is_plain = true;
             end = start;
             while let Some(&byte) = text.get(end).filter(|&&byte| !is_separator(byte)) {
+                if language == Language::Chinese
+                    && let Some(character) = wide_character(&text[end..])
+                {
+                    if end == start {
+                        end += character.len_utf8();
+                        start = if character.is_alphanumeric() { start } else { end };
+                    }
+                    break;
+                }
                 is_plain &= byte != b'\\' && !byte.is_ascii_control();
                 end = (end + 1 + usize::from(byte == b'\\')).min(text.len());
             }
@@ -47,6 +59,12 @@ pub fn is_separator(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t') || (byte.is_ascii_punctuation() && !matches!(byte, b'_' | b'\\'))
 }
 
+/// The first character, if it takes at least three bytes, as Chinese characters and their punctuation do.
+fn wide_character(text: &[u8]) -> Option<char> {
+    let len = Some(text.first()?.leading_ones() as usize).filter(|&len| len >= 3)?;
+    str::from_utf8(text.get(..len)?).ok()?.chars().next()
+}
+
 fn unescape(raw: &[u8]) -> Vec<u8> {
     let mut is_escaped = false;
     let is_kept = |byte: &u8| {
@@ -61,9 +79,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn chinese_is_found_by_its_characters() {
+        crate::testing::Node::new(1).check(&[
+            ("FT.CREATE i LANGUAGE chinese SCHEMA t TEXT", "OK"),
+            ("HSET k t Redis支持主从同步。数据", "1"),
+            ("FT.SEARCH i 'redis 同步' HIGHLIGHT TAGS ( )", "[1 k [t (Redis)支持主从(同)(步)。数据]]"),
+            ("FT.SEARCH i 步同", "[0]"),
+        ]);
+    }
+
+    #[test]
     fn words_end_at_punctuation_that_is_not_escaped() {
         let text = "Foo-bar_baz, a\\-b\\\\ \n ÄΣ \\";
-        let found: Vec<_> = words(text.as_bytes()).map(|word| (word.text.into_owned(), &text[word.span])).collect();
+        let found: Vec<_> =
+            words(text.as_bytes(), Language::English).map(|word| (word.text.into_owned(), &text[word.span])).collect();
         let expected = [("foo", "Foo"), ("bar_baz", "bar_baz"), ("a-b\\", "a\\-b\\\\"), ("äσ", "ÄΣ")];
         assert_eq!(found, expected.map(|(word, raw)| (word.as_bytes().to_vec(), raw)));
     }
