@@ -240,7 +240,7 @@ impl<'a> Builder<'a> {
         self.count_costly_clause()?;
         let field = self.field(name, "GEOSHAPE")?.map(|at| (at, &self.definition.fields[at].kind));
         let Some((field, &FieldKind::GeoShape(system))) = field else { return Ok(Kind::Nothing) };
-        let shape = Shape::parse_valid(self.value(parameter)?, system);
+        let shape = Shape::parse(self.value(parameter)?, system);
         let shape = shape.map_err(|reason| Error::Owned(format!("Error querying geoshape index: {reason}")))?;
         Ok(Kind::Shape { field, relation, shape: Box::new(shape) })
     }

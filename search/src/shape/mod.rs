@@ -33,21 +33,12 @@ pub enum Relation {
 pub type ShapeError = &'static str;
 
 impl Shape {
-    /// Reads a document's well-known text. As in Redis its polygon may cross itself; the even-odd rule then says what is inside.
+    /// Reads well-known text.
     pub fn parse(text: &[u8], system: CoordinateSystem) -> Result<Shape, ShapeError> {
         Ok(match wkt::parse(text, system)? {
             wkt::Geometry::Point(point) => Shape::Point(point),
             wkt::Geometry::Polygon(rings) => Shape::Polygon(Box::new(Polygon::new(&rings, system)?)),
         })
-    }
-
-    /// Reads a query's well-known text, whose polygon must be valid.
-    pub fn parse_valid(text: &[u8], system: CoordinateSystem) -> Result<Shape, ShapeError> {
-        let shape = Shape::parse(text, system)?;
-        if let Shape::Polygon(polygon) = &shape {
-            polygon.validate(&mut Work::default())?;
-        }
-        Ok(shape)
     }
 
     /// Heap bytes.

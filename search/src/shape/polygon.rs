@@ -66,7 +66,7 @@ impl Polygon {
         for (ring, points) in (0..).zip(outlines) {
             let (start, steps) = (edges.len(), points.iter().copied().zip(points.iter().copied().cycle().skip(1)));
             edges.extend(steps.clone().flat_map(|(from, to)| Edge::between(from, to, ring, system)));
-            if edges.len() == start {
+            if edges.len() - start < 3 {
                 return Err(INVALID);
             }
             let pole = if system == CoordinateSystem::Spherical { enclosed_pole(steps) } else { None };
@@ -78,7 +78,9 @@ impl Polygon {
             tree[node] = tree[2 * node].union(tree[2 * node + 1]);
         }
         let has_north_pole = rings.iter().filter(|ring| ring.pole == Some(90.0)).count() % 2 == 1;
-        Ok(Polygon { edges, rings, tree, system, has_north_pole })
+        let polygon = Polygon { edges, rings, tree, system, has_north_pole };
+        polygon.validate(&mut Work::default())?;
+        Ok(polygon)
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -111,7 +113,7 @@ impl Polygon {
     }
 
     /// A ring may not meet itself, rings may only touch each other, and each hole is inside the rest of the polygon.
-    pub(super) fn validate(&self, work: &mut Work) -> Result<(), ShapeError> {
+    fn validate(&self, work: &mut Work) -> Result<(), ShapeError> {
         for (at, edge) in self.edges.iter().enumerate() {
             let last_step = self.rings[edge.ring as usize].edges.len() - 1;
             for later in self.edges_near(self.edge_bounds(at), work)?.into_iter().filter(|near| *near > at) {

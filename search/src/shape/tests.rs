@@ -59,7 +59,7 @@ fn edges_on_the_sphere_are_arcs() {
 }
 
 #[test]
-fn a_query_s_shape_must_be_valid() {
+fn invalid_shapes_are_refused() {
     let texts = [
         "LINESTRING(1 1, 2 2)",
         "POINT(1 2, 3 4)",
@@ -73,18 +73,17 @@ fn a_query_s_shape_must_be_valid() {
         "POLYGON((0 0, 4 0, 0 4), (5 5, 6 5, 6 6))",
     ];
     for text in texts {
-        assert!(Shape::parse_valid(text.as_bytes(), Flat).is_err(), "{text}");
+        assert!(Shape::parse(text.as_bytes(), Flat).is_err(), "{text}");
     }
-    assert_eq!(relations("POLYGON((0 0, 2 2, 2 0, 0 2))", "POINT(0.5 1)", Flat), "CI");
 }
 
 #[test]
 fn points_and_work_are_limited() {
     let circle = |points: usize| polygon((0..points).map(|at| (at as f64 * 6.0 / points as f64).sin_cos()));
-    assert!(Shape::parse_valid(circle(POINTS_MAX).as_bytes(), Flat).is_ok());
-    assert!(Shape::parse_valid(circle(POINTS_MAX + 1).as_bytes(), Flat).unwrap_err().contains(&POINTS_MAX.to_string()));
+    assert!(Shape::parse(circle(POINTS_MAX).as_bytes(), Flat).is_ok());
+    assert!(Shape::parse(circle(POINTS_MAX + 1).as_bytes(), Flat).unwrap_err().contains(&POINTS_MAX.to_string()));
     let teeth = (0..2001).map(|at| (f64::from(at + at % 2 * 9000), f64::from(at % 2)));
-    assert!(Shape::parse_valid(polygon(teeth.chain([(0.0, -1.0)])).as_bytes(), Flat).unwrap_err().contains("too complex"));
+    assert!(Shape::parse(polygon(teeth.chain([(0.0, -1.0)])).as_bytes(), Flat).unwrap_err().contains("too complex"));
 }
 
 proptest! {
