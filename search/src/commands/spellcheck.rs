@@ -88,7 +88,7 @@ fn spellcheck(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> R
             let list = match &*mode.to_ascii_uppercase() {
                 b"INCLUDE" => &mut included,
                 b"EXCLUDE" => &mut excluded,
-                _ => return Err(Error::Text("bad format, exlude/include operation was not given")),
+                _ => return Err(Error::Text("bad format, exclude/include operation was not given")),
             };
             list.push(
                 context.catalog.dictionary(name).ok_or_else(|| Error::repeating("Dict does not exist: ", name, ""))?.clone(),

@@ -3,6 +3,8 @@
 //! ```text
 //! count   count × (text   score: double   payload)          a module's fields; both strings end with a NUL
 //! ```
+//!
+//! Redis 8.8 writes version 2, with an unsigned 0 behind each payload. It also reads version 1.
 
 use super::IDENTITY;
 use super::value::{Suggestion, Suggestions};
@@ -80,10 +82,13 @@ impl DataType for Suggestions {
     }
 }
 
-pub fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
+pub fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result<Box<dyn DataType>, CodecError> {
     let mut all = Suggestions::default();
     for _ in 0..reader.module_unsigned()? {
         let (text, score, payload) = (reader.module_string()?, reader.module_double()? as f32, reader.module_string()?);
+        if decoding.version >= 2 {
+            reader.module_unsigned()?;
+        }
         let (text, payload) = (text.into_bytes(), payload.into_bytes());
         let strings = text.split_last().zip(payload.split_last()).filter(|_| !score.is_nan());
         // Adding 0 turns -0, which no command gives, into 0.
@@ -103,8 +108,17 @@ fn walk(all: &Suggestions, from: Position) -> impl Iterator<Item = (Position, &S
 #[cfg(test)]
 mod tests {
     use crate::codec::rdb::Dialect;
+    use crate::command::ArgsBuf;
     use crate::family::generic::dump_payload;
     use crate::family::testing::Session;
+
+    #[test]
+    fn a_dump_of_redis_8_8_is_read() {
+        let dump = b"\x07\x81\xb6\xb8\x9e\xb7*^\xd0\x02\x02\x01\x05\x03ab\0\x04\0\0\0\0\0\0\xf8?\x05\x02p\0\x02\0\0\x0e\0\xbf\xe2uk\x1b[6s";
+        let mut s = Session::new();
+        assert_eq!(s.run_args(ArgsBuf::from_slices(&[b"RESTORE", b"s", b"0", dump]).args()), "+OK");
+        s.check(&[("FT.SUGGET s a WITHPAYLOADS", "*2 $2 ab $1 p")]);
+    }
 
     #[test]
     fn a_dump_is_that_of_redis() {

@@ -16,7 +16,7 @@ static IDENTITY: Identity = Identity {
     group: "module",
     acl_category: None,
     event_class: NotifyFlags::MODULE,
-    rdb_id: RdbId::Module { name: b"trietype0", written: 1, read: &[1] },
+    rdb_id: RdbId::Module { name: b"trietype0", written: 1, read: &[1, 2] },
     rdb_version: RDB_VERSION,
     requirement: "a dictionary of suggestions, which needs Redis 8",
     digest_number: 5,
