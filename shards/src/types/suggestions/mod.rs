@@ -13,7 +13,7 @@ use crate::settings::NotifyFlags;
 
 static IDENTITY: Identity = Identity {
     name: "trietype0",
-    group: "module",
+    group: "search",
     acl_category: None,
     event_class: NotifyFlags::MODULE,
     rdb_id: RdbId::Module { name: b"trietype0", written: 1, read: &[1, 2] },
