@@ -25,16 +25,22 @@ pub struct Selector {
     identifier: Identifier,
     /// A NUMERIC field of a hash is shown as its number: `1.50` as `1.5`.
     is_numeric: bool,
+    /// A SORTABLE field with one string or number is shown without a list in all dialects.
+    is_sortable: bool,
 }
 
 impl Selector {
     pub fn new(definition: &Definition, name: &[u8]) -> Selector {
         if let Some((_, field)) = definition.field(name) {
-            return Selector { identifier: field.identifier.clone(), is_numeric: field.kind == FieldKind::Numeric };
+            return Selector {
+                identifier: field.identifier.clone(),
+                is_numeric: field.kind == FieldKind::Numeric,
+                is_sortable: field.sortable,
+            };
         }
         let path = str::from_utf8(name).ok().filter(|name| definition.source == Source::Json && name.starts_with('$'));
         let identifier = Identifier { text: name.into(), path: path.and_then(|path| Path::parse(path).ok()) };
-        Selector { identifier, is_numeric: false }
+        Selector { identifier, is_numeric: false, is_sortable: false }
     }
 
     /// Selects a field of a hash as it is written, even if it is NUMERIC.
@@ -83,6 +89,12 @@ impl<'a> Document<'a> {
         match self {
             Document::Json(root) if dialect >= LISTS_DIALECT => {
                 let nodes = selector.identifier.path.as_ref()?.select(root).ok().filter(|nodes| !nodes.is_empty())?;
+                if selector.is_sortable
+                    && nodes.len() == 1
+                    && matches!(nodes[0].view(), View::Str(_) | View::Int(_) | View::Float(_))
+                {
+                    return self.first(&selector.identifier);
+                }
                 let mut text = Vec::new();
                 kvjson::write_list(&nodes, &mut text);
                 Some(text.into())

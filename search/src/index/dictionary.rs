@@ -4,6 +4,7 @@ use super::names::Names;
 use kvshard::value::bptree::BPlusTree;
 use roaring::RoaringBitmap;
 use smallvec::SmallVec;
+use std::cmp::Ordering;
 
 /// A set of TEXT fields: bit n stands for the n-th TEXT field of the schema.
 pub type FieldMask = u128;
@@ -14,7 +15,8 @@ const FEW_MAX: usize = 32;
 #[derive(Default)]
 pub struct Dictionary {
     terms: Names<Term>,
-    order: BPlusTree<u32>,
+    /// Each term's first four bytes and id. The bytes decide most comparisons without a look at the name.
+    order: BPlusTree<(u32, u32)>,
     /// Pairs of a term and a document.
     records: usize,
     postings_bytes: usize,
@@ -32,6 +34,15 @@ pub enum Postings {
     Few(SmallVec<[u32; 4]>),
     /// `peak` is the highest `len` since the bitmap was allocated.
     Many { ids: Box<RoaringBitmap>, len: u32, peak: u32 },
+}
+
+/// Reads the postings of one field by rising id.
+pub struct Cursor<'a> {
+    pub field: usize,
+    /// The id that was read last; `u32::MAX` at the end.
+    next: Option<u32>,
+    few: &'a [u32],
+    many: Option<roaring::bitmap::Iter<'a>>,
 }
 
 impl Dictionary {
@@ -62,15 +73,16 @@ impl Dictionary {
 
     /// The terms from `first` on, in byte order.
     pub fn starting_at<'a>(&'a self, first: &[u8]) -> impl Iterator<Item = (&'a [u8], &'a Term)> + use<'a> {
-        let start = self.order.partition_point(|&term| self.name(term) < first);
-        self.order.range(start..self.order.len()).filter_map(|term| self.terms.get(term))
+        let own = head(first);
+        let start = self.order.partition_point(|&(head, term)| head < own || (head == own && self.name(term) < first));
+        self.order.range(start..self.order.len()).filter_map(|(_, term)| self.terms.get(term))
     }
 
     /// The id of a term. The caller gives a new term a document with [`Dictionary::update`].
     pub(super) fn intern(&mut self, name: &[u8]) -> u32 {
         self.find(name).unwrap_or_else(|| {
             let term = self.terms.insert(name, Term::default());
-            self.order.insert(term, |&a, &b| self.terms.name(a).cmp(self.terms.name(b)));
+            self.order.insert((head(name), term), |&a, &b| compare(&self.terms, a, b));
             term
         })
     }
@@ -109,10 +121,19 @@ impl Dictionary {
         if term.documents > 0 {
             self.postings_bytes += term.bytes();
         } else {
-            self.order.remove_by(|&other| self.terms.name(other).cmp(self.terms.name(id)));
+            let own = (head(self.name(id)), id);
+            self.order.remove_by(|&other| compare(&self.terms, other, own));
             self.terms.remove(id);
         }
     }
+}
+
+fn head(name: &[u8]) -> u32 {
+    u32::from_be_bytes(std::array::from_fn(|at| name.get(at).copied().unwrap_or(0)))
+}
+
+fn compare(terms: &Names<Term>, first: (u32, u32), second: (u32, u32)) -> Ordering {
+    first.0.cmp(&second.0).then_with(|| terms.name(first.1).cmp(terms.name(second.1)))
 }
 
 impl Term {
@@ -139,17 +160,19 @@ impl Term {
         self.postings.iter().filter(move |(field, _)| fields >> field & 1 == 1).map(|(_, postings)| postings)
     }
 
-    /// The first of these fields in which the document has the term.
-    #[inline]
-    pub fn field_with(&self, document: u32, fields: FieldMask) -> Option<usize> {
-        let has = |postings: &Postings| match postings {
-            Postings::Few(ids) => ids.contains(&document),
-            Postings::Many { ids, .. } => ids.contains(document),
-        };
-        self.postings
-            .iter()
-            .find(|(field, postings)| fields >> field & 1 == 1 && has(postings))
-            .map(|(field, _)| usize::from(*field))
+    /// The field, if all documents have the term in the same one.
+    pub fn only_field(&self) -> Option<usize> {
+        if let [(field, _)] = self.postings[..] { Some(field.into()) } else { None }
+    }
+
+    pub fn cursors(&self, fields: FieldMask) -> impl Iterator<Item = Cursor<'_>> {
+        self.postings.iter().filter(move |(field, _)| fields >> field & 1 == 1).map(|(field, postings)| {
+            let (few, many) = match postings {
+                Postings::Few(ids) => (&ids[..], None),
+                Postings::Many { ids, .. } => (&[][..], Some(ids.iter())),
+            };
+            Cursor { field: usize::from(*field), next: None, few, many }
+        })
     }
 
     /// Adds the document to the field's postings, or removes it if it is there.
@@ -166,6 +189,25 @@ impl Term {
     fn bytes(&self) -> usize {
         let spilled = if self.postings.spilled() { self.postings.capacity() * size_of::<(u8, Postings)>() } else { 0 };
         spilled + self.postings.iter().map(|(_, postings)| postings.bytes()).sum::<usize>()
+    }
+}
+
+impl Cursor<'_> {
+    /// Whether the document has the term. The ids of successive calls do not fall.
+    #[inline]
+    pub fn has(&mut self, document: u32) -> bool {
+        if self.next < Some(document) {
+            self.next = Some(self.seek(document).unwrap_or(u32::MAX));
+        }
+        self.next == Some(document)
+    }
+
+    fn seek(&mut self, document: u32) -> Option<u32> {
+        let Some(many) = &mut self.many else { return self.few.iter().copied().find(|&id| id >= document) };
+        many.next().filter(|&id| id >= document).or_else(|| {
+            many.advance_to(document);
+            many.next()
+        })
     }
 }
 

@@ -15,7 +15,7 @@ mod tags;
 mod texts;
 
 pub use column::PAGE;
-pub use dictionary::{Dictionary, FieldMask, Postings, Term};
+pub use dictionary::{Cursor, Dictionary, FieldMask, Postings, Term};
 pub use documents::{Documents, Record};
 pub use field::FieldIndex;
 pub use figures::{Failures, Figures};

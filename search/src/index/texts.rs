@@ -36,7 +36,7 @@ pub struct Text {
     fingerprint: u64,
     /// A Bloom filter of the terms that occur more than once. Any other is scored without reading `occurrences`.
     repeated: [u64; 2],
-    /// The number of words and of their groups of synonyms, weighted by field.
+    /// The number of words, weighted by field.
     pub length: u32,
     /// The highest frequency of a term.
     pub frequency_max: u32,
@@ -156,10 +156,8 @@ impl Texts {
                     words(value, language).map(|word| word.text).filter(|word| !definition.is_stop_word(word)).chain(empty)
                 {
                     position = position.saturating_add(1);
+                    length = length.saturating_add(self.weights[field]);
                     terms_of_word(&word, definition, options, language, |term| {
-                        if !matches!(Derived::of(term), Some(Derived::Stem | Derived::Sound)) {
-                            length = length.saturating_add(self.weights[field]);
-                        }
                         occurrences.push(Occurrence::new(self.dictionary.intern(term), position, field));
                     });
                 }

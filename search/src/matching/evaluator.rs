@@ -4,7 +4,7 @@ use super::hit::View;
 use super::proximity::{is_near, spread};
 use super::scoring::{Effort, Evidence, Explanation, Measures, Scoring, similarity};
 use super::vocabulary::{Vocabulary, expands_to};
-use crate::index::{Occurrence, Record, Text};
+use crate::index::{Cursor, Occurrence, Record, Text};
 use crate::query::{Kind, NodeId, Proximity, Query, Scorer, Source, TagList, Target};
 use crate::text::Derived;
 use kvshard::Error;
@@ -13,6 +13,10 @@ use smallvec::SmallVec;
 /// The most estimated nanoseconds for one document, which is never divided between slices. It also bounds the positions held.
 pub const DOCUMENT_COST_MAX: usize = 100_000_000;
 
+/// Each slice opens cursors for so many lookups. Later ones are searched in the document's occurrences.
+const CURSORS_MAX: usize = 256;
+
+/// Lives for one slice, and gets the documents by rising id.
 pub struct Evaluator<'a> {
     query: &'a Query,
     vocabulary: &'a Vocabulary,
@@ -20,6 +24,8 @@ pub struct Evaluator<'a> {
     view: View<'a>,
     /// The version of the index when the query began.
     version: u64,
+    /// By lookup; opened on first use.
+    cursors: Vec<Vec<Cursor<'a>>>,
     id: u32,
     is_changed: bool,
     text: Option<&'a Text>,
@@ -52,6 +58,7 @@ impl<'a> Evaluator<'a> {
             scoring,
             view,
             version,
+            cursors: Vec::new(),
             id,
             is_changed,
             text,
@@ -126,6 +133,7 @@ impl<'a> Evaluator<'a> {
     /// The node's part of the score, if it matches. If not, the stacks are left as they were.
     #[inline(always)]
     fn node(&mut self, id: NodeId, need: Need) -> Option<f64> {
+        let id = if self.is_changed { id } else { self.vocabulary.shortcuts[id] };
         let node = &self.query.nodes[id];
         self.spend(20)?;
         match &node.kind {
@@ -219,16 +227,18 @@ impl<'a> Evaluator<'a> {
         Some(node.weight * sum)
     }
 
+    #[inline(always)]
     fn word(&mut self, at: usize, weight: f64, need: Need) -> Option<f64> {
         let (lookup, texts) = (&self.query.lookups[at], &self.view.index.texts);
         let (name, idf, occurrences) = match &lookup.target {
             Target::Term(name) => {
                 let term = &self.vocabulary.bindings[at].terms[0];
                 let (id, text) = (if self.is_changed { texts.dictionary.find(name) } else { term.id }?, self.text?);
-                if !need.positions && !text.may_repeat(id) {
-                    self.cost += 30;
-                    let field = texts.dictionary.term(id)?.field_with(self.id, lookup.source.fields())?;
-                    return Some(self.score_word(name, weight, term.idf, texts.weight(field), need));
+                if !self.is_changed && !need.positions && at < CURSORS_MAX {
+                    let field = self.field_with(at, id, need)?;
+                    if !text.may_repeat(id) {
+                        return Some(self.score_word(name, weight, term.idf, texts.weight(field), need));
+                    }
                 }
                 let occurrences = text.find(id);
                 self.occurs(at, occurrences, need).then_some((&name[..], term.idf, occurrences))?
@@ -238,7 +248,23 @@ impl<'a> Evaluator<'a> {
         Some(self.score_word(name, weight, idf, texts.frequency(occurrences), need))
     }
 
-    #[inline]
+    /// A field in which the document has the lookup's term, from the term's postings.
+    #[inline(always)]
+    fn field_with(&mut self, lookup: usize, term: u32, need: Need) -> Option<usize> {
+        let dictionary = &self.view.index.texts.dictionary;
+        if need.is_match
+            && let Some(field) = dictionary.term(term)?.only_field()
+        {
+            return Some(field);
+        }
+        if self.cursors.get(lookup).is_none_or(Vec::is_empty) {
+            self.cursors.resize_with(self.cursors.len().max(lookup + 1), Vec::new);
+            self.cursors[lookup].extend(dictionary.term(term)?.cursors(self.query.lookups[lookup].source.fields()));
+        }
+        self.cursors[lookup].iter_mut().find_map(|cursor| cursor.has(self.id).then_some(cursor.field))
+    }
+
+    #[inline(always)]
     fn score_word(&mut self, name: &[u8], weight: f64, idf: f64, frequency: u32, need: Need) -> f64 {
         let frequency = if self.query.definition.options.no_frequencies { 1.0 } else { f64::from(frequency) };
         if need.score { self.score(name, Evidence { weight, idf, frequency }) } else { 0.0 }
@@ -257,6 +283,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// A pattern is scored by one term, as in Redis: here the document's first in byte order. Returns its name, IDF and occurrences.
+    #[inline(never)]
     fn first_expansion(&mut self, lookup: usize, need: Need) -> Option<(&'a [u8], f64, &'a [Occurrence])> {
         let (text, binding) = (self.text?, &self.vocabulary.bindings[lookup]);
         let mut first: Option<(&[u8], &[Occurrence])> = None;
@@ -316,7 +343,9 @@ impl<'a> Evaluator<'a> {
                 Target::Term(_) => self.vocabulary.bindings[lookup].terms[0].idf,
                 Target::Pattern(_) => self.expansion_idf(lookup, name),
             };
-            let part = self.score(name, Evidence { weight: 1.0, idf, frequency: 1.0 });
+            // Redis applies the weight of a list to each tag, and again to their sum.
+            let part =
+                self.score(name, Evidence { weight: if list.lookups.len() > 1 { weight } else { 1.0 }, idf, frequency: 1.0 });
             sum = self.add(sum, part, true);
         }
         self.explain(first_explanation, |own| own.scoring.explain_sum(weight, sum));

@@ -115,7 +115,7 @@ impl Scoring {
     pub fn idf(&self, with_term: usize) -> f64 {
         let with_term = with_term.clamp(1, self.documents);
         match self.is_standard() {
-            true => f64::from(1.0 + ((self.documents - with_term) as f32 + 0.5) / (with_term as f32 + 0.5)).ln(),
+            true => (1.0 + ((self.documents - with_term) as f64 + 0.5) / (with_term as f64 + 0.5)).ln(),
             false => f64::from((1 + (self.documents + 1) / with_term).ilog2()),
         }
     }

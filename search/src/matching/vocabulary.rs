@@ -5,7 +5,7 @@
 
 use crate::budget::Budget;
 use crate::index::{Dictionary, FieldMask, Index, Postings};
-use crate::query::{Query, Source, Target};
+use crate::query::{Kind, NodeId, Query, Source, Target};
 use crate::text::{Derived, Pattern};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -18,6 +18,8 @@ pub struct Vocabulary {
     pub bindings: Vec<Binding>,
     pub documents: usize,
     pub total_length: u64,
+    /// For each node, an equivalent one for unchanged documents: a union of which the shard has only one term is that term.
+    pub shortcuts: Vec<NodeId>,
     /// Where the scan for the last binding's pattern goes on.
     resume: Option<Vec<u8>>,
 }
@@ -61,7 +63,10 @@ impl Vocabulary {
         while !budget.is_spent() {
             let resume = self.resume.take();
             let mut binding = self.bindings.pop_if(|_| resume.is_some()).unwrap_or_default();
-            let Some(lookup) = query.lookups.get(self.bindings.len()) else { return true };
+            let Some(lookup) = query.lookups.get(self.bindings.len()) else {
+                self.shortcuts = (0..query.nodes.len()).map(|node| self.shortcut(query, node).unwrap_or(node)).collect();
+                return true;
+            };
             let dictionary = dictionary(index, lookup.source);
             budget.spend(300);
             match &lookup.target {
@@ -80,6 +85,18 @@ impl Vocabulary {
             self.bindings.push(binding);
         }
         false
+    }
+
+    fn shortcut(&self, query: &Query, union: NodeId) -> Option<NodeId> {
+        let Kind::Or(children) = &query.nodes[union].kind else { return None };
+        let binding =
+            |node: NodeId| if let Kind::Text { lookup } = query.nodes[node].kind { Some(&self.bindings[lookup]) } else { None };
+        let mut present = children
+            .iter()
+            .copied()
+            .filter(|&child| binding(child).is_none_or(|binding| binding.terms.iter().any(|term| term.id.is_some())));
+        let only = present.next().filter(|_| present.next().is_none())?;
+        (binding(only).is_some() && query.nodes[union].weight == 1.0 && !query.explains_scores).then_some(only)
     }
 
     /// Gives each shard the counts of the whole node, and cuts the terms of each pattern at the same place.
@@ -135,7 +152,7 @@ impl Scan<'_> {
     /// Returns the term at which to go on, unless the scan has ended.
     fn run(&self, first: &[u8], binding: &mut Binding, budget: &mut Budget) -> Option<Vec<u8>> {
         /// After so many terms that cannot match, a new descent into the dictionary is the quicker way past them.
-        const SKIPPED_MAX: usize = 8;
+        const SKIPPED_MAX: usize = 3;
         let (prefix, mut next, mut skipped) = (self.pattern.prefix(), Vec::new(), 0);
         for (name, term) in
             self.dictionary.starting_at(first).take_while(|(name, _)| prefix.is_empty() || name.starts_with(prefix))

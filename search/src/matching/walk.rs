@@ -4,8 +4,8 @@ use super::candidates::Candidates;
 use crate::budget::Budget;
 use crate::index::{Documents, PAGE};
 
-/// How many ids one step searches for a change.
-const STRIDE: u32 = 256 * PAGE;
+/// The most ids of one step.
+const STRIDE: u32 = 64 * PAGE;
 
 /// How many documents are prefetched together.
 const PREFETCHED: usize = 32;
@@ -30,11 +30,12 @@ impl Walk {
         mut visit: impl FnMut(&[u32], &mut Budget) -> Result<Option<u32>, E>,
     ) -> Result<bool, E> {
         let (ids, end) = (&self.candidates.ids, documents.ids().max().map_or(0, |last| last + 1));
+        // About a page of candidates at a time. A bitmap is read fastest in a whole range.
+        let span = (u64::from(end) * u64::from(PAGE) / ids.len().max(1)).clamp(PAGE.into(), STRIDE.into()) as u32;
         let mut batch = Vec::new();
         while self.next < end {
-            let mut stop = end;
+            let mut stop = end.min(self.next.saturating_add(span));
             if !self.is_closed && documents.version() != version {
-                stop = end.min(self.next.saturating_add(STRIDE));
                 stop = documents.next_changed(self.next, stop, version).unwrap_or(stop);
             }
             batch.clear();
@@ -44,8 +45,7 @@ impl Walk {
                 batch.extend((self.next..stop).filter(|&id| ids.contains(id) || is_changed(id)));
                 budget.spend(10 * PAGE as usize);
             } else {
-                batch.extend(ids.range(self.next..stop).take(PAGE as usize));
-                stop = batch.get(PAGE as usize - 1).map_or(stop, |last| last + 1);
+                ids.range(self.next..stop).for_each(|id| batch.push(id));
             }
             for some in batch.chunks(PREFETCHED) {
                 if let Some(last) = visit(some, budget)? {

@@ -43,7 +43,7 @@ impl Query {
         let mut children: Vec<NodeId> = tree.option_clauses()?.into_iter().map(|kind| tree.push(kind)).collect();
         tree.query.root = root;
         if !children.is_empty() {
-            children.push(root);
+            children.extend(Some(root).filter(|&root| !matches!(tree.query.nodes[root].kind, Kind::All)));
             tree.query.root = tree.push(Kind::And(children, None));
         }
         let mut query = tree.query;
@@ -164,7 +164,10 @@ impl<'a> Parser<'a> {
     /// What follows `-` or `~`. In dialect 1 it reaches up to a token of `stops`.
     fn prefixed(&mut self, make: fn(NodeId) -> Kind, stops: &[Class]) -> Parsed {
         let child = if self.is_legacy { self.intersection(stops)? } else { self.operand()? };
-        Ok(child.map(|child| self.tree.push(make(child))))
+        Ok(child.map(|child| match (make(child), &self.tree.query.nodes[child].kind) {
+            (Kind::Not(_), &Kind::Not(inner)) => inner,
+            (kind, _) => self.tree.push(kind),
+        }))
     }
 
     fn field(&mut self) -> Parsed {

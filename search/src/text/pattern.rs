@@ -80,9 +80,15 @@ pub fn edit_distance(first: &[u8], second: &[u8], most: usize) -> Option<usize> 
 /// The distance, exact up to `most`; or the length of the prefix of `term` that already exceeds `most`. Only the band of the matrix
 /// within `most` of the diagonal is computed.
 fn levenshtein(word: &[u8], term: &[u8], most: usize) -> Result<usize, usize> {
-    let word: SmallVec<[u32; 32]> = characters(word).map(|(character, _)| character).collect();
-    let mut row: SmallVec<[usize; 32]> = (0..word.len() + 1).collect();
-    let (word, row) = (&word[..], &mut row[..]);
+    let mut cells = SmallVec::<[usize; 32]>::from_elem(0, 2 * word.len() + 1);
+    let (letters, row) = cells.split_at_mut(word.len());
+    let mut len = 0;
+    for (character, _) in characters(word) {
+        letters[len] = character;
+        len += 1;
+        row[len] = len;
+    }
+    let word = &letters[..len];
     for (done, (character, end)) in characters(term).enumerate() {
         let first = done.saturating_sub(most).min(word.len());
         let mut diagonal = std::mem::replace(&mut row[first], done + 1);
@@ -100,12 +106,12 @@ fn levenshtein(word: &[u8], term: &[u8], most: usize) -> Result<usize, usize> {
 }
 
 /// Each character's bytes as a number, and where it ends.
-fn characters(text: &[u8]) -> impl Iterator<Item = (u32, usize)> {
+fn characters(text: &[u8]) -> impl Iterator<Item = (usize, usize)> {
     let mut end = 0;
     std::iter::from_fn(move || {
         let start = end;
         end = character_end(text, start)?;
-        Some((text[start..end].iter().fold(0, |number, &byte| number << 8 | u32::from(byte)), end))
+        Some((text[start..end].iter().fold(0, |number, &byte| number << 8 | usize::from(byte)), end))
     })
 }
 

@@ -1,4 +1,5 @@
-//! Replays `recorded.txt`: commands, each followed by the reply that Redis with RediSearch 8.0.2 gave. `↵` is a line feed.
+//! Replays `recorded.txt`: commands, each followed by the reply that Redis 8.8 gave, without the code of an error.
+//! `↵` is a line feed.
 
 use crate::testing::Node;
 use kvshard::Version;
