@@ -6,6 +6,11 @@
 use super::column::PAGE;
 use super::names::Names;
 use roaring::RoaringBitmap;
+use std::collections::VecDeque;
+
+/// So many removed keys can get their ids back. Clients replace a hash by DEL and HSET in a transaction, and a running query
+/// must take that for an update.
+const REMOVED_MAX: usize = 64;
 
 #[derive(Default)]
 pub struct Documents {
@@ -14,6 +19,14 @@ pub struct Documents {
     version: u64,
     /// For each page of ids, the version at which one of its documents was last updated or removed.
     page_versions: Vec<u64>,
+    /// The latest first.
+    removed: VecDeque<Removed>,
+}
+
+struct Removed {
+    key_hash: u64,
+    id: u32,
+    added: u64,
 }
 
 pub struct Record {
@@ -65,25 +78,37 @@ impl Documents {
 
     pub(super) fn write(&mut self, key: &[u8], score: f32) -> u32 {
         self.version += 1;
-        let Some(id) = self.find(key) else {
-            let id = self.records.insert(key, Record { added: self.version, written: self.version, score });
-            self.ids.insert(id);
-            self.page_versions.resize(self.page_versions.len().max((id / PAGE) as usize + 1), 0);
-            return id;
-        };
-        let record = self.records.get_mut(id).expect("a key that is found has a record");
+        let id = self.find(key).unwrap_or_else(|| self.add(key));
+        let record = self.records.get_mut(id).expect("a key with an id has a record");
         (record.written, record.score) = (self.version, score);
-        self.page_versions[(id / PAGE) as usize] = self.version;
+        if record.added < self.version {
+            self.page_versions[(id / PAGE) as usize] = self.version;
+        }
+        id
+    }
+
+    fn add(&mut self, key: &[u8]) -> u32 {
+        let (key_hash, record) = (self.records.hash(key), |added| Record { added, written: added, score: 0.0 });
+        let earlier = self.removed.iter().position(|removed| removed.key_hash == key_hash).and_then(|at| self.removed.remove(at));
+        let id = match earlier {
+            Some(Removed { id, added, .. }) if self.records.is_free(id) => self.records.insert_at(id, key, record(added)),
+            _ => self.records.insert(key, record(self.version)),
+        };
+        self.ids.insert(id);
+        self.page_versions.resize(self.page_versions.len().max((id / PAGE) as usize + 1), self.version);
         id
     }
 
     pub(super) fn remove(&mut self, id: u32) {
         self.version += 1;
-        self.records.remove(id);
+        let key_hash = self.records.hash(self.key(id));
+        let Some(Record { added, .. }) = self.records.remove(id) else { return };
+        self.removed.truncate(REMOVED_MAX - 1);
+        self.removed.push_front(Removed { key_hash, id, added });
         self.ids.remove(id);
         self.page_versions[(id / PAGE) as usize] = self.version;
         if self.count() == 0 {
-            *self = Documents { version: self.version, ..Documents::default() };
+            self.page_versions = Vec::new();
         }
     }
 

@@ -151,7 +151,7 @@ impl Index {
         500 + fields.sum::<usize>() + self.texts.replace(id, None)
     }
 
-    /// Applies one expiry that is due and that the shard has not carried out yet, if there is one. Returns the estimated nanoseconds.
+    /// Applies one due expiry that the shard has not carried out yet, if there is one. Returns the estimated nanoseconds.
     pub(crate) fn expire_next(&mut self, shard: &Shard, now: i64) -> Option<usize> {
         let due = self.deadlines.least().filter(|next| shard.is_expired(Some(next.number as i64), now))?;
         let key = self.documents.key(due.id).to_vec();

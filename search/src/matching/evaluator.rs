@@ -282,7 +282,7 @@ impl<'a> Evaluator<'a> {
         wanted.next().is_some()
     }
 
-    /// A pattern is scored by one term, as in Redis: here the document's first in byte order. Returns its name, IDF and occurrences.
+    /// A pattern is scored by one term, as in Redis: the document's first in byte order. Returns its name, IDF and occurrences.
     #[inline(never)]
     fn first_expansion(&mut self, lookup: usize, need: Need) -> Option<(&'a [u8], f64, &'a [Occurrence])> {
         let (text, binding) = (self.text?, &self.vocabulary.bindings[lookup]);

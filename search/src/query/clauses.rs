@@ -50,7 +50,8 @@ impl<'a> Builder<'a> {
             let radius = self.bound(tokens, "Invalid numeric value")?.value;
             let clause = self.vector_clause(name, tokens, |options, blob| VectorQuery::range(options, radius, blob))?;
             let range = &mut self.query.vectors[clause];
-            let is_double = matches!(&self.definition.fields[range.field].kind, FieldKind::Vector(options) if options.element == Element::Float64);
+            let kind = &self.definition.fields[range.field].kind;
+            let is_double = matches!(kind, FieldKind::Vector(options) if options.element == Element::Float64);
             (range.radius, range.distance_max) = (radius, Some(if is_double { radius } else { f64::from(radius as f32) }));
             Kind::VectorRange { clause }
         } else if let Some(relation) =

@@ -168,7 +168,8 @@ mod tests {
         #[test]
         fn wildcards_match_like_globs_over_characters(pattern in r"([ab*?]|\\\*){0,5}", term in "[ab*]{1,6}") {
             let wide = |text: &str| text.replace('b', "€").into_bytes();
-            assert_eq!(matches_wildcard(&wide(&pattern), &wide(&term)), kvshard::glob::matches(pattern.as_bytes(), term.as_bytes(), false));
+            let expected = kvshard::glob::matches(pattern.as_bytes(), term.as_bytes(), false);
+            assert_eq!(matches_wildcard(&wide(&pattern), &wide(&term)), expected);
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::budget::Budget;
 use crate::testing::Node;
 use kvshard::random::Random;
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 fn filled(shards: usize, keys: usize) -> Node {
@@ -84,6 +85,40 @@ fn a_query_fails_if_its_index_goes() {
         node.between = Some(Box::new(move |node| _ = line.take().map(|line| node.run(line))));
         node.check(&[("FT.SEARCH i bb", error)]);
     }
+}
+
+/// Counts 200 documents, once for each slice behind which the writes can come.
+fn counts_around(writes: &[String]) -> BTreeSet<String> {
+    let count = |moment| {
+        let mut node = Node::new(1);
+        node.run("FT.CREATE i SCHEMA g TAG");
+        (0..200).for_each(|key| _ = node.run(&format!("HSET {key} g x")));
+        node.settle();
+        let (mut slices, writes) = (0.., writes.to_vec());
+        node.budget = Budget(2000);
+        node.between = Some(Box::new(move |node| {
+            if slices.next() == Some(moment) {
+                writes.iter().for_each(|line| _ = node.run(line))
+            }
+        }));
+        node.ask("FT.SEARCH i @g:{x} LIMIT 0 1").items()[0].to_string()
+    };
+    (0..8).map(count).collect()
+}
+
+#[test]
+fn a_key_that_moves_to_a_later_id_is_not_counted_twice() {
+    assert_eq!(counts_around(&["DEL 0", "HSET new g y", "HSET 0 g x", "HSET 1 g x"].map(String::from)), ["200".into()].into());
+}
+
+#[test]
+fn keys_that_are_deleted_and_written_at_once_are_not_missed() {
+    let replace = |count| {
+        let keys = (0..200).rev().take(count);
+        Vec::from_iter(keys.clone().map(|key| format!("DEL {key}")).chain(keys.rev().map(|key| format!("HSET {key} g x"))))
+    };
+    assert_eq!(counts_around(&replace(64)), ["200".into()].into());
+    assert!(counts_around(&replace(65)).contains("199"));
 }
 
 #[test]
