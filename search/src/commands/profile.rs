@@ -105,7 +105,13 @@ impl Profile {
             reply.encoded(results);
         }
         reply.map(2);
+        // To a client the node is one shard of a cluster, and redis-py expects no more.
         reply.simple("Shards");
+        reply.array(1);
+        reply.map(2);
+        reply.simple("Total profile time");
+        reply.double(elapsed_ms);
+        reply.simple("Cores");
         reply.array(self.0.len());
         for work in &self.0 {
             reply.map(3);
@@ -115,9 +121,7 @@ impl Profile {
             reply.double(work.estimated_nanos as f64 / 1e6);
         }
         reply.simple("Coordinator");
-        reply.map(1);
-        reply.simple("Total profile time");
-        reply.double(elapsed_ms);
+        reply.map(0);
     }
 }
 
@@ -129,7 +133,8 @@ mod tests {
     fn a_profile_has_the_reply_and_the_rounds() {
         let mut node = Node::new(2);
         node.check(&[("FT.CREATE i SCHEMA t TEXT", "OK"), ("HSET k t word", "1")]);
-        assert!(node.run("FT.PROFILE i SEARCH QUERY word").starts_with("[[1 k [t word]] [Shards [[Rounds 2 Slices 2 "));
+        let reply = node.run("FT.PROFILE i SEARCH QUERY word");
+        assert!(reply.starts_with("[[1 k [t word]] [Shards [[Total") && reply.contains("Cores [[Rounds 2 Slices 2 "), "{reply}");
         node.resp3 = true;
         assert_eq!(
             *node.ask("FT.PROFILE i AGGREGATE LIMITED QUERY * LOAD 1 t").get("Results"),
