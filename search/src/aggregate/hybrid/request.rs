@@ -97,7 +97,9 @@ impl<'a> Request<'a> {
     }
 
     pub fn text_query(&self, definition: &Arc<Definition>, settings: &Settings) -> Result<Query, Error> {
-        without_vectors(Query::parse(self.text, definition, &self.options, settings)?, "SEARCH")
+        let mut query = Query::parse(self.text, definition, &self.options, settings)?;
+        query.unscore_tags();
+        without_vectors(query, "SEARCH")
     }
 
     /// The query yields one distance, by the returned metric.

@@ -6,7 +6,7 @@ use crate::testing::Node;
 fn shop(shards: usize) -> Node {
     let mut node = Node::new(shards);
     node.check(&[
-        ("FT.CREATE i SCHEMA t TEXT n NUMERIC v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2", "OK"),
+        ("FT.CREATE i SCHEMA t TEXT n NUMERIC g TAG v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2", "OK"),
         ("HSET a t dress n 1 v a", "3"),
         ("HSET b t shoe n 2 v b", "3"),
         ("HSET c t hat n 1 v c", "3"),
@@ -40,6 +40,14 @@ fn rankings_are_fused_alike_on_any_number_of_shards() {
             assert!(reply.starts_with(&format!("[total_results {total} results [{rows}] warnings [] ")), "{arguments}: {reply}");
         }
     }
+}
+
+#[test]
+fn a_tag_adds_nothing_to_the_score() {
+    let mut node = shop(2);
+    node.run("HSET a g red");
+    let reply = node.run("FT.HYBRID i SEARCH @g:{red} YIELD_SCORE_AS x VSIM @v a KNN 2 K 1 LOAD 1 @g");
+    assert!(reply.starts_with("[total_results 1 results [[x 0 g red]]"), "{reply}");
 }
 
 #[test]
