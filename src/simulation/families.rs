@@ -11,6 +11,7 @@ const STRINGS: &str = "DECR s; DECRBY s n; INCRBYFLOAT s 0.5; GETRANGE s 0 n; SU
     BITFIELD_RO s GET u4 n; BITOP NOT s s; BITOP DIFF s s s; BITOP ONE k s s; PFCOUNT p; INCREX s BYINT n UBOUND v SATURATE; INCREX s PX ms ENX";
 
 const KEYS: &str = "UNLINK k k; TOUCH k k; TTL k; EXPIRETIME k; EXPIREAT k n; KEYS *; RESTORE k 0 dump; RESTORE-ASKING k 0 dump REPLACE;
+    FT.DEL INDEX k;
     RPUSH l 1 2; SORT_RO l LIMIT 0 n; SORT l GET {t}* GET {u}*; SORT l BY nosort GET {u}* STORE k; SORT z DESC STORE l; FLUSHDB ASYNC";
 
 const LISTS: &str = "LINDEX l n; LINSERT l BEFORE v v; LMPOP 2 l l LEFT COUNT 2; LPOS l v; LPUSHX l v; RPUSHX l v; LREM l 0 v; LSET l n v; LTRIM l 1 n;

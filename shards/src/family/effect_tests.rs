@@ -269,6 +269,7 @@ const CASES: &[(&str, &str, &str)] = &[
     // Keys.
     ("", "DEL k", ""),
     ("SET k v", "DEL none k", "DEL none k"),
+    ("SET k v", "FT.DEL index k", "DEL k"),
     ("SET k v", "UNLINK none k", "UNLINK none k"),
     ("SET k v", "RENAME k k", ""),
     ("SET k v", "RENAME k j", "RENAME k j"),

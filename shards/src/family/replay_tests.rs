@@ -165,6 +165,7 @@ pub(super) const COMMANDS: &[&str] = &[
     "XAUTOCLAIM $x $m $m $i 0 COUNT 2",
     "DEL $k $k $k",
     "UNLINK $k $k",
+    "FT.DEL index $k",
     "RENAME $k $k",
     "RENAMENX $k $k",
     "COPY $k $k REPLACE",

@@ -20,6 +20,7 @@ use crate::exec::ShardCommand;
 pub static COMMANDS: &[&ShardCommand] = &[
     &keys::DEL,
     &keys::UNLINK,
+    &keys::FT_DEL,
     &keys::EXISTS,
     &keys::TOUCH,
     &keys::TYPE,
