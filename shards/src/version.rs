@@ -129,6 +129,8 @@ changes! {
         IntersectionOverwrites,
     }
     (8, 0) => {
+        /// HELLO names the built-in modules.
+        ModulesInHello,
         /// Coordinates have the form of other doubles instead of 17 decimals.
         ShortestCoordinates,
         /// The error for an odd number of XREAD's arguments names `+`.

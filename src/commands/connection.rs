@@ -245,7 +245,11 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"modules");
-    reply.array(0);
+    if reply.version.has(kvshard::Change::ModulesInHello) {
+        super::module::write_list(reply)
+    } else {
+        reply.array(0)
+    }
     if let Some(zone) = zone {
         reply.bulk(b"availability_zone");
         reply.bulk(&zone);

@@ -35,18 +35,22 @@ pub static MODULE_LIST: NodeCommand = Command {
         ..SPEC
     },
     run: |_, r| {
-        r.array(modules::BUILT_IN.len());
-        for module in modules::BUILT_IN {
-            r.map(4);
-            r.text_entry("name", module.name);
-            r.integer_entry("ver", modules::VERSION);
-            r.text_entry("path", "");
-            r.bulk(b"args");
-            r.array(0);
-        }
+        write_list(r);
         Ok(Action::Done)
     },
 };
+
+pub(super) fn write_list(r: &mut Reply<'_>) {
+    r.array(modules::BUILT_IN.len());
+    for module in modules::BUILT_IN {
+        r.map(4);
+        r.text_entry("name", module.name);
+        r.integer_entry("ver", modules::VERSION);
+        r.text_entry("path", "");
+        r.bulk(b"args");
+        r.array(0);
+    }
+}
 
 pub static MODULE_LOAD: NodeCommand = Command {
     spec: Spec {

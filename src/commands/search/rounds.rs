@@ -25,7 +25,7 @@ pub fn scatter(mut request: Request, Round { tasks, then }: Round, own: ShardId)
         let tasks = tasks.collect::<Result<_, _>>()?;
         reply.version = core.config.redis_version;
         match request.with_context(core, |context| then(tasks, context, reply))? {
-            Step::Round(_) if core.now > deadline_ms => Err(TIMED_OUT),
+            Step::Round(_) if is_pause && core.now > deadline_ms => Err(TIMED_OUT),
             Step::Round(next) => Ok(Some(scatter(request, next, core.id))),
             Step::Done => Ok(None),
             Step::Change(_) => unreachable!("only a handler changes the catalog"),
@@ -71,7 +71,7 @@ pub fn run_on_held_shards(c: &mut Call<'_>, mut request: Request, mut round: Rou
             while !run_slice(shard, &mut **task, request.deadline_ms())? {}
         }
         round = match request.with_context(c.core, |context| then(tasks, context, reply))? {
-            Step::Round(_) if wall_ms() > request.deadline_ms() => return Err(TIMED_OUT),
+            Step::Round(next) if next.tasks.is_empty() && wall_ms() > request.deadline_ms() => return Err(TIMED_OUT),
             Step::Round(next) => next,
             Step::Done => return Ok(()),
             Step::Change(_) => unreachable!("only a handler changes the catalog"),
