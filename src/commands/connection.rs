@@ -245,8 +245,8 @@ fn hello(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"modules");
-    if reply.version.has(kvshard::Change::ModulesInHello) {
-        super::module::write_list(reply)
+    if c.core.config.has(Change::ModulesInHello) {
+        super::module::write_list(&mut reply)
     } else {
         reply.array(0)
     }
