@@ -14,14 +14,14 @@ use crate::core::registry::Registered;
 use crate::dispatch::keys::{self, KeyHint};
 use crate::exchange::ConnectionId;
 use crate::protocol::{self, Limits, Parsed, Parser, ProtocolError};
-use kvshard::Args;
 use kvshard::command::KeyUse;
 use kvshard::table::Place;
+use kvshard::{Args, Group};
 
 /// Commands that are parsed ahead of the first one's execution.
 pub const PIPELINE_MAX: usize = 64;
 /// Commands parsed ahead after a script and a stall, on a multi-core node: the next script may stall the connection too, and all
-/// commands after it are then parsed again.
+/// commands after it are then parsed again. A search always stalls, so none is parsed ahead after one.
 const SCRIPTS_AHEAD_MIN: usize = 2;
 /// Capacity, in argument positions, that the pipeline's buffers may keep from one cron run to the next.
 const RANGES_KEPT_MAX: usize = 4096;
@@ -101,6 +101,7 @@ impl Pipeline {
             // AUTH changes the protocol limits, so commands are parsed one at a time until then.
             _ if !authenticated => 1,
             Some(last) if core.node.cores > 1 && last.is_script() => SCRIPTS_AHEAD_MIN.max(self.scripts_ahead),
+            Some(last) if last.spec.group == Group::Search => 1,
             _ => PIPELINE_MAX,
         };
         let mut at = from;
