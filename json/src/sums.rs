@@ -1,7 +1,7 @@
 //! Prefix sums over the pages of a container, by which a position finds its page in a binary search.
 //!
 //! A change adjusts the sums on the shorter side, as only their differences count. So it is free at either end. In the middle of a
-//! million elements it adds to 8,000 adjacent integers, which takes less than a microsecond.
+//! million elements it adds to 8,000 adjacent integers.
 
 use std::collections::VecDeque;
 use std::ops::Range;

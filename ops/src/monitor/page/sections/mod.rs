@@ -70,10 +70,10 @@ pub async fn render(
         if status.is_clustered {
             all.add("cluster", "Cluster", cluster::panel(viewer, &mut clients.node).await)?;
         }
-        all.add("memory", "Memory", of_info(&|info| memory::panel(info, admission)))?;
         if info.is_ok_and(|info| info.has("search_index0")) {
             all.add("indexes", "Search indexes", of_info(&indexes::panel))?;
         }
+        all.add("memory", "Memory", of_info(&|info| memory::panel(info, admission)))?;
         all.add("replication", "Replication", of_info(&|info| replication::panel(info, shown)))?;
         all.add("persistence", "Persistence", of_info(&persistence::panel))?;
         add_events_and_tls(&mut all)?;
