@@ -335,6 +335,7 @@ fn other_value(name: &str, default: &str) -> Option<String> {
         "proc-title-template" => "{title}",
         "rdb-version-check" => "relaxed",
         "log-format" => "json",
+        "search-on-timeout" | "search-on-oom" => "return",
         "log-timestamp-format" => "iso8601",
         "rdma-completion-vector" => "0",
         "sanitize-dump-payload" if default == "no" => "yes",

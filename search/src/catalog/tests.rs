@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 
 /// Redis has written the two files after these commands.
 const COMMANDS: &str = include_str!("recorded/commands.txt");
-const FILE_OF_8_0: &[u8] = include_bytes!("recorded/search-8.0.rdb");
-const FILE_OF_8_8: &[u8] = include_bytes!("recorded/search-8.8.rdb");
+const FILE_OF_8_0: &[u8] = include_bytes!("../../../tests/fixtures/redisearch/search-8.0.rdb");
+const FILE_OF_8_8: &[u8] = include_bytes!("../../../tests/fixtures/redisearch/search-8.8.rdb");
 
 fn defined() -> Node {
     let mut node = Node::new(1);
@@ -80,7 +80,7 @@ fn an_epsilon_takes_the_later_version() {
 
 #[test]
 fn a_definition_that_cannot_be_held_is_named() {
-    let error = loaded(&records(include_bytes!("recorded/temporary.rdb"))).unwrap_err().to_string();
+    let error = loaded(&records(include_bytes!("../../../tests/fixtures/redisearch/temporary.rdb"))).unwrap_err().to_string();
     assert!(error.ends_with("index 'session': TEMPORARY is not supported"), "{error}");
 }
 
