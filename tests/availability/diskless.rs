@@ -7,6 +7,8 @@ use crate::harness::{Client, Program, Proxy, Server, Value, fill, wait_until};
 /// Number of keys in a data set that takes long to load, and microseconds for each.
 const KEYS: usize = 20_000;
 const SLOWLY: &str = "100";
+/// Less than that data set's snapshot. All of it could be in the replica's buffers before a test cuts the link.
+const MOST_BYTES: Option<usize> = Some(24 * KEYS);
 
 fn loading() -> Value {
     Value::Error("LOADING Redis is loading the dataset in memory".into())
@@ -84,6 +86,7 @@ fn old_data_is_shown_until_the_new_is_whole() {
         for key in ["key:1", "only-there", "never"] {
             watching.run(&format!("WATCH {key}"));
         }
+        way.limit(MOST_BYTES);
         way.open();
         loads(&mut client, "async_loading");
         assert_eq!(field_of(&mut client, "loading"), "0");
@@ -97,6 +100,7 @@ fn old_data_is_shown_until_the_new_is_whole() {
         wait_until("it has given up", || field_of(&mut client, "async_loading") == "0");
         assert_eq!((first(&replica), client.run("DBSIZE")), (Value::bulk("old"), Value::Integer(KEYS as i64)));
         assert_eq!(client.run("CONFIG SET key-load-delay 0"), Value::ok());
+        way.limit(None);
         way.open();
         check_same(&primary, &[&replica]);
         assert_eq!(first(&replica), Value::bulk("new"));
@@ -135,6 +139,7 @@ fn data_of_another_history_is_kept_and_not_shown() {
         let mut client = replica.client();
         assert_eq!(client.run(&format!("CONFIG SET key-load-delay {SLOWLY}")), Value::ok());
         let way = Proxy::to(primary.port);
+        way.limit(MOST_BYTES);
         replica.follow(way.port);
         loads(&mut client, "loading");
         assert_eq!((first(&replica), field_of(&mut client, "async_loading")), (loading(), "0".to_owned()));
@@ -142,6 +147,7 @@ fn data_of_another_history_is_kept_and_not_shown() {
         wait_until("it has given up", || field_of(&mut client, "loading") == "0");
         assert_eq!((first(&replica), client.run("DBSIZE")), (Value::bulk("old"), Value::Integer(KEYS as i64)));
         assert_eq!(client.run("CONFIG SET key-load-delay 0"), Value::ok());
+        way.limit(None);
         way.open();
         check_same(&primary, &[&replica]);
         assert_eq!(first(&replica), Value::bulk("new"));
@@ -158,6 +164,7 @@ fn an_empty_node_is_empty_again_when_the_link_is_cut() {
         let mut client = replica.client();
         assert_eq!(client.run(&format!("CONFIG SET key-load-delay {SLOWLY}")), Value::ok());
         let way = Proxy::to(primary.port);
+        way.limit(MOST_BYTES);
         replica.follow(way.port);
         loads(&mut client, "loading");
         assert_eq!(first(&replica), loading());
@@ -165,6 +172,7 @@ fn an_empty_node_is_empty_again_when_the_link_is_cut() {
         wait_until("it has given up", || field_of(&mut client, "loading") == "0");
         wait_until("it is empty", || client.run("DBSIZE") == Value::Integer(0));
         assert_eq!(client.run("CONFIG SET key-load-delay 0"), Value::ok());
+        way.limit(None);
         way.open();
         check_same(&primary, &[&replica]);
     }

@@ -11,6 +11,8 @@ struct State {
     is_closed: AtomicBool,
     is_ended: AtomicBool,
     ways: Mutex<Vec<TcpStream>>,
+    /// See [`Proxy::limit`].
+    bytes_max: Mutex<Option<usize>>,
 }
 
 impl State {
@@ -48,6 +50,11 @@ impl Proxy {
         self.cut();
     }
 
+    /// New connections pass only so many of the target's bytes, and stay open. `None`: all bytes.
+    pub fn limit(&self, bytes: Option<usize>) {
+        *self.state.bytes_max.lock().unwrap_or_else(PoisonError::into_inner) = bytes;
+    }
+
     pub fn open(&self) {
         self.state.is_closed.store(false, Ordering::SeqCst);
     }
@@ -82,14 +89,17 @@ fn accept(listener: &TcpListener, state: &Arc<State>) {
         if state.is_closed.load(Ordering::SeqCst) {
             state.cut();
         }
-        std::thread::spawn(move || pass(near, far));
-        std::thread::spawn(move || pass(far_again, near_again));
+        let bytes_max = state.bytes_max.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(usize::MAX);
+        std::thread::spawn(move || pass(near, far, usize::MAX));
+        std::thread::spawn(move || pass(far_again, near_again, bytes_max));
     }
 }
 
-fn pass(mut from: TcpStream, mut to: TcpStream) {
+fn pass(mut from: TcpStream, mut to: TcpStream, mut bytes_left: usize) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(count @ 1..) = from.read(&mut buffer) {
+        let count = count.min(bytes_left);
+        bytes_left -= count;
         if to.write_all(&buffer[..count]).is_err() {
             break;
         }
