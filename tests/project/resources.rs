@@ -228,7 +228,12 @@ fn a_burst_of_connections_takes_nothing_that_the_node_needs() {
     ok(&mut client, &format!("REPLICAOF 127.0.0.1 {}", free_port()));
     ok(&mut client, "REPLICAOF NO ONE");
     drop(burst);
-    wait_until("the burst is over", || client.info("clients", "connected_clients") == "1");
+    // Closed connections may still wait to be accepted, and would then take all places for a moment.
+    wait_until("the burst is over", || {
+        let counted = ["total_connections_received", "rejected_connections"].map(|field| client.info("stats", field));
+        counted.iter().flat_map(|count| count.parse::<u32>()).sum::<u32>() > 400
+            && client.info("clients", "connected_clients") == "1"
+    });
     check_whole(node);
 }
 
