@@ -20,6 +20,8 @@ pub struct Indexes {
     /// Set by the node while it is above `maxmemory` and can evict nothing. Backfills wait meanwhile.
     pub is_out_of_memory: bool,
     live: BTreeMap<IndexId, (Index, Backfill)>,
+    /// Whether a backfill ran at the last count; a query may have ended it since. Kept because a core asks in every turn.
+    is_backfilling: bool,
     /// Dropped and flushed indexes that are still to be freed.
     dropped: Vec<Index>,
 }
@@ -58,6 +60,11 @@ impl Indexes {
             }
             index.define(definition);
         }
+        self.count_backfills();
+    }
+
+    fn count_backfills(&mut self) {
+        self.is_backfilling = self.live.values().any(|(_, backfill)| backfill.is_running());
     }
 
     /// Whether there is no index, and nothing left to free.
@@ -66,7 +73,7 @@ impl Indexes {
     }
 
     pub fn has_upkeep(&self) -> bool {
-        !self.dropped.is_empty() || (!self.is_out_of_memory && self.live.values().any(|(_, backfill)| backfill.is_running()))
+        !self.dropped.is_empty() || (!self.is_out_of_memory && self.is_backfilling)
     }
 
     /// Frees and backfills for one slice.
@@ -77,6 +84,7 @@ impl Indexes {
         }
         if !self.is_out_of_memory {
             self.live.values_mut().for_each(|(index, backfill)| backfill.run(index, shard, now, budget));
+            self.count_backfills();
         }
     }
 
@@ -134,6 +142,7 @@ impl Indexes {
             self.dropped.extend(Some(index.take()).filter(|old| !old.is_empty()));
             *backfill = next();
         }
+        self.count_backfills();
     }
 }
 
