@@ -53,6 +53,20 @@ fn definitions_survive_restarts_and_reloads() {
 }
 
 #[test]
+fn a_script_keeps_a_definition_from_replicas() {
+    let script = "redis.set_repl(redis.REPL_AOF) redis.call('FT.CREATE', 'own', 'SCHEMA', 't', 'TEXT')
+                  redis.set_repl(redis.REPL_ALL) return redis.call('FT.CREATE', 'shared', 'SCHEMA', 't', 'TEXT')";
+    for program in [ONE, THREE] {
+        let [primary, replica] = [program, TWO].map(|program| Server::following(program, &[]));
+        replica.follow(primary.port);
+        caught_up(&primary, &[&replica]);
+        assert_eq!(primary.client().command(&["EVAL", script, "0"]).text(), "OK");
+        caught_up(&primary, &[&replica]);
+        assert_eq!([&primary, &replica].map(|server| server.client().run("FT._LIST").items().len()), [2, 1]);
+    }
+}
+
+#[test]
 fn a_replica_gets_definitions_by_stream_and_by_snapshot() {
     let primary = Server::following(TWO, &[]);
     let [early, late] = [ONE, THREE].map(|program| Server::following(program, &["--repl-diskless-load", "swapdb"]));

@@ -149,9 +149,11 @@ impl TxnLog {
         if shard.effects.is_empty() {
             return;
         }
+        let has_keyless = || shard.effects.iter().any(|effect| effect.is_keyless());
+        debug_assert!(self.parts.is_none() || !has_keyless(), "a change without keys is logged in new segments");
         match &mut self.whole {
             // Every shard records the same effect without keys; it is kept once.
-            Some(whole) if id > ShardId::FIRST && shard.effects.iter().any(|effect| effect.is_keyless()) => {
+            Some(whole) if id > ShardId::FIRST && has_keyless() => {
                 shard.effects.iter().filter(|effect| !effect.is_keyless()).for_each(|effect| whole.push_effect(effect));
             }
             Some(whole) => whole.extend(&shard.effects),

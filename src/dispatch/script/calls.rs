@@ -175,10 +175,12 @@ impl ScriptRunner {
         let (args, out) = running.interpreter.exchange();
         let began = host.core.clock.nanos();
         let mut reply = Reply::new(out, running.rules.session.resp3);
-        let action = match node::call(host, &mut self.cache, index, (command, args), Some(space), &mut reply) {
-            Action::Move(keys) => space.take_keys(&mut host.core, *keys, running.rules.session, hidden, &mut reply),
-            action => action,
-        };
+        space.hide_effects(&mut host.core, hidden);
+        let mut action = node::call(host, &mut self.cache, index, (command, args), Some(space), &mut reply);
+        space.hide_effects(&mut host.core, Default::default());
+        if let Action::Move(keys) = action {
+            action = space.take_keys(&mut host.core, *keys, running.rules.session, hidden, &mut reply);
+        }
         // SELECT applies to the script's later commands, not to its client.
         running.rules.session.db = host.core.connections[index].client.session.db;
         match action {

@@ -185,7 +185,7 @@ impl Workspace {
         outcome
     }
 
-    fn hide_effects(&mut self, core: &mut Core, hidden: Hidden) {
+    pub fn hide_effects(&mut self, core: &mut Core, hidden: Hidden) {
         match self.place {
             Workplace::Own | Workplace::Taken(_) => self.only_shard(&mut core.shard).effects.hidden = hidden,
             Workplace::Scratch(_) | Workplace::All(_) => self.log.iter_mut().for_each(|log| log.hide(hidden)),
