@@ -19,6 +19,7 @@ pub mod help;
 pub mod keyspace;
 #[cfg(test)]
 mod miri;
+pub mod murmur;
 pub mod number;
 mod partial_sort;
 pub mod random;

@@ -21,6 +21,7 @@ pub struct Settings {
     pub stream_node_max_entries: usize,
     pub stream_idmp_duration: u32,
     pub stream_idmp_maxsize: u32,
+    pub filters: FilterSettings,
     /// `redis-version`.
     pub version: Version,
     /// The format of DUMP payloads.
@@ -29,6 +30,8 @@ pub struct Settings {
     pub import_mode: bool,
     /// Longest string value and longest bulk argument, bytes.
     pub proto_max_bulk_len: u64,
+    /// The limit of the whole node, bytes; 0: none. A shard only refuses reservations beyond it.
+    pub maxmemory: u64,
     pub maxmemory_policy: EvictionPolicy,
     pub maxmemory_samples: usize,
     pub lfu_log_factor: u32,
@@ -60,6 +63,32 @@ pub struct Settings {
     pub fields_removed: fn(usize, &[u8], Names<'_, '_>),
 }
 
+/// The parameters of Bloom and cuckoo filters that a command does not give.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct FilterSettings {
+    pub bf_error_rate: f64,
+    pub bf_initial_size: u64,
+    pub bf_expansion_factor: u64,
+    pub cf_bucket_size: u64,
+    pub cf_initial_size: u64,
+    pub cf_max_iterations: u64,
+    pub cf_expansion_factor: u64,
+    pub cf_max_expansions: u64,
+}
+
+impl FilterSettings {
+    pub const DEFAULT: Self = FilterSettings {
+        bf_error_rate: 0.01,
+        bf_initial_size: 100,
+        bf_expansion_factor: 2,
+        cf_bucket_size: 2,
+        cf_initial_size: 1024,
+        cf_max_iterations: 20,
+        cf_expansion_factor: 1,
+        cf_max_expansions: 32,
+    };
+}
+
 /// Names of fields.
 pub type Names<'a, 'b> = &'a mut dyn Iterator<Item = &'b [u8]>;
 
@@ -88,10 +117,12 @@ impl Default for Settings {
             stream_node_max_entries: 100,
             stream_idmp_duration: 100,
             stream_idmp_maxsize: 100,
+            filters: FilterSettings::DEFAULT,
             version: Version::BASE,
             dialect: Dialect::Redis,
             import_mode: false,
             proto_max_bulk_len: 512 << 20,
+            maxmemory: 0,
             maxmemory_policy: EvictionPolicy::NoEviction,
             maxmemory_samples: 5,
             lfu_log_factor: 10,

@@ -11,7 +11,7 @@ use crate::keyspace::watch::Mark;
 use crate::shard::Shard;
 use hashbrown::{HashMap, HashSet};
 
-/// The largest value that is copied, by [`Value::weight`](crate::keyspace::Value::weight): a few microseconds.
+/// The largest value that is copied, by [`Value::copy_weight`](crate::keyspace::Value::copy_weight): a few microseconds.
 const COPIED_WEIGHT_MAX: usize = 512;
 
 struct Kept {
@@ -36,7 +36,7 @@ impl Undo {
             return true;
         }
         let entry = shard.dbs[db].find(&key);
-        if entry.is_some_and(|entry| entry.value().weight() > COPIED_WEIGHT_MAX) {
+        if entry.is_some_and(|entry| entry.value().copy_weight() > COPIED_WEIGHT_MAX) {
             return false;
         }
         let copy = entry.map(|entry| {

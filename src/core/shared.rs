@@ -680,6 +680,8 @@ pub fn shard_settings(config: &Config) -> Settings {
         set_max_listpack_entries: config.set_max_listpack_entries,
         set_max_listpack_value: config.set_max_listpack_value,
         import_mode: config.import_mode,
+        maxmemory: config.maxmemory,
+        filters: kvshard::settings::FilterSettings::DEFAULT,
         proto_max_bulk_len: config.proto_max_bulk_len.min(STRING_BYTES_MAX),
         maxmemory_policy: eviction_policy(config.maxmemory_policy),
         maxmemory_samples: config.maxmemory_samples as usize,

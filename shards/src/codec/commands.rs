@@ -3,8 +3,9 @@
 //!
 //! Forms are those of redis-server 7.0's rewrite: SET, RPUSH, SADD, ZADD, HMSET, at most [`ITEMS_PER_COMMAND`] items each, those of streams (see
 //! [`stream`](super::stream)), HPEXPIREAT for fields that expire, and PEXPIREAT for the expiry. An extension type gives its
-//! own commands. There is no DEL in front; a caller that replaces a value must add it.
+//! own commands, or is restored. There is no DEL in front; a caller that replaces a value must add it.
 
+use super::rdb::{Dialect, dump_payload};
 use super::stream::{StreamPart, write_stream_part};
 use crate::command::ArgsBuf;
 use crate::effects::write_command;
@@ -111,6 +112,10 @@ fn write_times(key: &[u8], timed: &Timed, rank: usize, out: &mut Vec<u8>) -> Opt
 
 /// Appends the next command of [`DataType::rewrite`], if there is one.
 fn write_extension_part(key: &[u8], value: &dyn DataType, from: Position, out: &mut Vec<u8>) -> Option<Position> {
+    if value.rewrites_as_restore() {
+        write_command(out, [b"RESTORE", key, b"0", &dump_payload(Value::Extension(value), Dialect::Redis)].into_iter());
+        return None;
+    }
     let mut command = ArgsBuf::default();
     let next = value.rewrite(key, from, &mut command);
     assert!(next != Some(from), "each command of a value advances");

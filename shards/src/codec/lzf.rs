@@ -100,6 +100,75 @@ fn put_match(len: usize, offset: usize, out: &mut Vec<u8>) {
     out.push(offset as u8);
 }
 
+/// Compresses only the runs of zero words in `data`, and passes the result to `emit` in pieces.
+pub fn compress_sparse(mut data: &[u8], emit: &mut impl FnMut(&[u8])) {
+    let is_zero =
+        |word: &[u8]| word.try_into().map_or_else(|_| word.iter().all(|byte| *byte == 0), |word: [u8; 8]| word == [0; 8]);
+    while let Some(are_zeros) = data.chunks(8).next().map(is_zero) {
+        let words = data.chunks(8).take_while(|word| is_zero(word) == are_zeros).count();
+        let (run, rest) = data.split_at(data.len().min(8 * words));
+        if are_zeros {
+            compress_zeros(run.len(), emit);
+        } else {
+            for literals in run.chunks(LITERALS_MAX) {
+                emit(&[literals.len() as u8 - 1]);
+                emit(literals);
+            }
+        }
+        data = rest;
+    }
+}
+
+/// As [`compress_sparse`] for `len` zeros: one literal, and matches that repeat the byte before them.
+pub fn compress_zeros(len: usize, emit: &mut impl FnMut(&[u8])) {
+    let mut left = len;
+    while left > 0 {
+        let run = if left == len || left < MATCH_MIN { 1 } else { left.min(MATCH_MAX) };
+        match run {
+            1 => emit(&[0, 0]),
+            MATCH_MIN..9 => emit(&[(run as u8 - 2) << 5, 0]),
+            _ => emit(&[7 << 5, (run - 9) as u8, 0]),
+        }
+        left -= run;
+    }
+}
+
+/// As [`decompress`], but passes the result to `take` in parts, of at most `len` bytes in all, and keeps only a window of it.
+pub fn decompress_in_parts(mut data: &[u8], mut len: usize, mut take: impl FnMut(&[u8])) -> Option<()> {
+    let mut window = Vec::new();
+    while let Some(&[control]) = super::split_array(&mut data) {
+        let control = usize::from(control);
+        if control < LITERALS_MAX {
+            window.extend_from_slice(super::split_bytes(&mut data, control + 1)?);
+        } else {
+            let (run, back) = split_match(control, &mut data)?;
+            let (from, end) = (window.len().checked_sub(back)?, window.len() + run);
+            if back == 1 {
+                window.resize(end, window[from]);
+            }
+            while window.len() < end {
+                window.extend_from_within(from..window.len().min(from + end - window.len()));
+            }
+        }
+        if window.len() >= 8 * OFFSET_MAX {
+            let part = window.drain(..window.len() - OFFSET_MAX);
+            len = len.checked_sub(part.len())?;
+            take(part.as_slice());
+        }
+    }
+    (window.len() == len).then(|| take(&window))
+}
+
+/// Takes the rest of a match from the front of `data`. Returns its length, and how far back it begins.
+#[inline(always)]
+fn split_match(control: usize, data: &mut &[u8]) -> Option<(usize, usize)> {
+    let mut run = (control >> 5) + 2;
+    if run == 9 {
+        run += usize::from(super::split_array::<1>(data)?[0]);
+    }
+    Some((run, ((control & 0x1F) << 8 | usize::from(super::split_array::<1>(data)?[0])) + 1))
+}
+
 /// Decompresses `data`; `None` if it is damaged or the result does not have `len` bytes. As `len` may be a false claim, the first
 /// allocation is at most [`CLAIM_TRUSTED`] times as large as `data`; the buffer grows as bytes are written.
 pub fn decompress(data: &[u8], len: usize) -> Option<Vec<u8>> {
@@ -127,12 +196,8 @@ pub fn decompress(data: &[u8], len: usize) -> Option<Vec<u8>> {
             }
             at += literals.len();
         } else {
-            let mut run = (control >> 5) + 2;
-            if run == 9 {
-                run += usize::from(super::split_array::<1>(&mut rest)?[0]);
-            }
-            let offset = (control & 0x1F) << 8 | usize::from(super::split_array::<1>(&mut rest)?[0]);
-            copy_match(&mut out, at.checked_sub(offset + 1)?, at, run)?;
+            let (run, back) = split_match(control, &mut rest)?;
+            copy_match(&mut out, at.checked_sub(back)?, at, run)?;
             at += run;
         }
     }

@@ -4,13 +4,43 @@
 //! [`event_class`](super::Identity::event_class). It removes a key with [`Exec::delete`], or with [`Exec::delete_emptied`] when the
 //! last element is gone.
 
-use super::DataType;
+use super::{DataType, RESERVED_BYTES_MAX};
 use crate::error::Error;
 use crate::exec::Exec;
 use crate::keyspace::{Expiry, Key, NewValue, Value, ValueMut};
 use crate::value::Object;
 
+/// How much a command may reserve. A handler takes it before it borrows a value that may grow.
+#[derive(Clone, Copy)]
+pub struct Allowance {
+    /// 0: no limit.
+    maxmemory: u64,
+}
+
+impl Allowance {
+    /// Checks a reservation of `bytes` for a value that has `held` bytes already, and returns `bytes`.
+    pub fn admit(self, held: usize, bytes: u64) -> Result<usize, Error> {
+        if bytes > RESERVED_BYTES_MAX {
+            return Err(Error::Owned(format!("ERR cannot reserve more than {RESERVED_BYTES_MAX} bytes at once")));
+        }
+        if self.maxmemory > 0 && held as u64 + bytes > self.maxmemory {
+            return Err(Error::Text("OOM the value would be larger than 'maxmemory'"));
+        }
+        Ok(bytes as usize)
+    }
+}
+
 impl Exec<'_> {
+    /// Checks the size of a new value before anything is allocated, and returns it.
+    pub fn admit(&self, bytes: u64) -> Result<usize, Error> {
+        self.allowance().admit(0, bytes)
+    }
+
+    /// A replayed command was admitted under another `maxmemory`.
+    pub fn allowance(&self) -> Allowance {
+        Allowance { maxmemory: if self.is_replayed() { 0 } else { self.settings().maxmemory } }
+    }
+
     /// The value of a key for reading, as [`Exec::get`]. `None`: the key does not exist. WRONGTYPE if the value is no `T`.
     pub fn extension<T: DataType>(&mut self, key: &Key<'_>) -> Result<Option<&T>, Error> {
         match self.get(key) {

@@ -6,6 +6,9 @@ use crate::command::ArgsBuf;
 use crate::defrag::{Mover, Progress};
 use std::any::Any;
 
+/// The most bytes that a command may reserve in one piece. A string in a file, and a RESTORE with it, must stay below 4 GiB.
+pub const RESERVED_BYTES_MAX: u64 = 4_000_000_000;
+
 /// A value of an extension type. It is `Send` because entries move between cores, and to the worker.
 ///
 /// [`DataType::encode`] and [`DataType::rewrite`] work in slices. The first call gets [`Position::START`], and each further call
@@ -18,7 +21,7 @@ pub trait DataType: Any + Send + Rebox {
 
     /// The value's size in elements of a collection; a value without elements counts one for each 32 bytes. O(1).
     ///
-    /// It decides whether the value is freed, saved and moved in slices, and whether a script may copy it for a rollback.
+    /// It decides whether the value is freed, saved and moved in slices.
     fn weight(&self) -> usize;
 
     /// Heap bytes that the value owns, without `size_of::<Self>()`. May visit each of the value's pages, but not each element.
@@ -26,6 +29,12 @@ pub trait DataType: Any + Send + Rebox {
 
     /// An equal value that later changes of this one do not affect.
     fn copy(&self) -> Box<dyn DataType>;
+
+    /// What [`DataType::copy`] costs, in the unit of the weight: less than that if copies share their pages. It decides whether a
+    /// script may copy the value for a rollback.
+    fn copy_weight(&self) -> usize {
+        self.weight()
+    }
 
     /// Frees about `budget` of the value's weight, and at least something. Returns true when dropping the rest is cheap. After the
     /// first call the value is only freed further, or dropped.
@@ -53,7 +62,14 @@ pub trait DataType: Any + Send + Rebox {
     ///
     /// The key does not exist before the first command. Each command has `key` as its first argument and only key, and at most
     /// about [`ITEMS_PER_COMMAND`](crate::codec::commands::ITEMS_PER_COMMAND) elements.
-    fn rewrite(&self, key: &[u8], from: Position, command: &mut ArgsBuf) -> Option<Position>;
+    fn rewrite(&self, _key: &[u8], _from: Position, _command: &mut ArgsBuf) -> Option<Position> {
+        unreachable!("a type without commands that create its values is rewritten as RESTORE")
+    }
+
+    /// Whether no commands of the type create exactly this value. One RESTORE then takes the place of [`DataType::rewrite`].
+    fn rewrites_as_restore(&self) -> bool {
+        false
+    }
 
     /// Adds the value's contents to a digest of DEBUG DIGEST, as redis-server does.
     fn digest(&self, digest: &mut dyn Digest);

@@ -45,7 +45,9 @@ pub struct Decoding<'a> {
 pub struct Examples {
     /// Run in order on a missing key, they succeed and build a value that uses every part of the encoding.
     pub build: &'static [&'static str],
-    /// Adds to the weight of such a value each time it runs. The tests repeat it to get a large value.
+    /// For a type whose size is chosen at creation: replaces the first line of `build` to reserve a weight of at least 1000.
+    pub large: Option<&'static str>,
+    /// Changes such a value each time it runs, and without `large` adds to its weight. The tests repeat it to get a large value.
     pub grow: &'static str,
     /// Writing commands, run in any order. They may fail, create the key or remove it.
     pub modify: &'static [&'static str],
@@ -54,7 +56,7 @@ pub struct Examples {
 }
 
 impl Examples {
-    /// All lines but `grow`.
+    /// All lines but `large` and `grow`.
     pub fn lines(&self) -> impl Iterator<Item = &'static str> + use<> {
         [self.build, self.modify, self.read].into_iter().flatten().copied()
     }

@@ -19,9 +19,11 @@ mod description;
 mod identity;
 pub mod json;
 mod lookup;
+pub mod paged;
 mod suggestions;
 
-pub use data_type::{DataType, Digest, Position};
+pub use access::Allowance;
+pub use data_type::{DataType, Digest, Position, RESERVED_BYTES_MAX};
 pub use description::{Decode, Decoding, Description, Examples};
 pub use identity::{Identity, RdbId};
 pub use lookup::{acl_categories, is_extension, names};

@@ -7,12 +7,13 @@
 //!          c3: compressed length, length, LZF data
 //! ```
 //!
-//! Only values: [`file`] handles the rest of an RDB file, and the DUMP command its footer. Writes the format of redis-server 7.0,
+//! Only values: [`file`] handles the rest of an RDB file. Writes the format of redis-server 7.0,
 //! except for hashes with expiring fields (7.4, or Valkey 9), streams with producers (8.6) and streams with released entries (8.8).
 //! Reads the formats of any Redis up to 8.8 and of Valkey 9. Of arrays and the types of modules it reads and writes those
 //! that [`TYPES`](crate::types::TYPES) lists.
 
 mod decode;
+mod dump;
 mod encode;
 pub mod file;
 mod functions;
@@ -23,6 +24,7 @@ mod string_field;
 mod write;
 
 pub use decode::{Decoded, ValueLimits, decode_value, unsupported};
+pub use dump::{dump_into, dump_payload};
 pub use encode::{Encoding, encode_stream, encode_value, value_type, version_of};
 pub use functions::{PayloadError, libraries_payload, read_payload, write_library};
 pub use sliced::Sliced;
@@ -285,8 +287,37 @@ impl<'a> Reader<'a> {
         self.string()
     }
 
+    /// As [`Reader::module_string`], but does not decompress the string yet.
+    pub fn module_long_string(&mut self) -> Result<LongText<'a>, CodecError> {
+        self.module_tag(&[module_field::STRING])?;
+        if self.data.get(self.at) != Some(&STRING_LZF) {
+            let stored = self.string()?.into_bytes();
+            return Ok(LongText { len: stored.len(), stored, is_compressed: false });
+        }
+        let (_, packed_len, len) = (self.byte()?, self.size()?, self.size()?);
+        Ok(LongText { len, stored: self.bytes(packed_len)?.into(), is_compressed: true })
+    }
+
     fn module_tag(&mut self, expected: &[u64]) -> Result<(), CodecError> {
         if expected.contains(&self.length()?) { Ok(()) } else { Err(CodecError::Damaged("unexpected kind of module value")) }
+    }
+}
+
+/// A string that is read in parts.
+pub struct LongText<'a> {
+    /// The length that the input claims. The parts never have more.
+    pub len: usize,
+    stored: Cow<'a, [u8]>,
+    is_compressed: bool,
+}
+
+impl LongText<'_> {
+    pub fn for_each_part(&self, mut take: impl FnMut(&[u8])) -> Result<(), CodecError> {
+        if self.is_compressed {
+            return lzf::decompress_in_parts(&self.stored, self.len, take).ok_or(CodecError::Damaged("damaged LZF string"));
+        }
+        take(&self.stored);
+        Ok(())
     }
 }
 

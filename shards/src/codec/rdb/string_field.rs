@@ -4,8 +4,8 @@
 //! makes the bytes independent of the slices.
 
 use super::super::lzf;
+use super::module_field;
 use super::write::{Compression, ValueWriter};
-use super::{STRING_LZF, module_field};
 use crate::types::{DataType, Position};
 
 const BLOCK_BYTES: usize = 64 << 10;
@@ -62,11 +62,6 @@ impl StringField {
         if self.plain == 0 {
             return writer.module_string(&self.pending);
         }
-        writer.length(module_field::STRING);
-        if self.compression == Compression::Lzf {
-            writer.bytes(&[STRING_LZF]);
-            writer.length(self.written as u64);
-        }
-        writer.length(self.plain as u64);
+        writer.module_string_head(self.plain, writer.compresses().then_some(self.written));
     }
 }

@@ -74,6 +74,20 @@ impl<'a> ValueWriter<'a> {
         self.length(module_field::STRING);
         self.string(bytes);
     }
+
+    /// Begins a string field of `len` bytes. The caller appends them, or `compressed_len` bytes of LZF data.
+    pub fn module_string_head(&mut self, len: usize, compressed_len: Option<usize>) {
+        self.length(module_field::STRING);
+        if let Some(compressed_len) = compressed_len {
+            self.bytes(&[STRING_LZF]);
+            self.length(compressed_len as u64);
+        }
+        self.length(len as u64);
+    }
+
+    pub fn compresses(&self) -> bool {
+        self.compression == Compression::Lzf
+    }
 }
 
 /// Appends a length or number.

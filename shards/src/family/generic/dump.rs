@@ -5,13 +5,12 @@
 //! ```
 
 use crate::codec::crc64::crc64;
-use crate::codec::rdb::version_of;
-use crate::codec::rdb::{Dialect, Encoding, unsupported};
-use crate::codec::{Compression, Decoded, Reader, SKIPS_CHECKSUMS, ValueLimits, decode_value, encode_value, value_type};
+use crate::codec::rdb::{Dialect, unsupported};
+pub use crate::codec::rdb::{dump_into, dump_payload};
+use crate::codec::{Decoded, Reader, SKIPS_CHECKSUMS, ValueLimits, decode_value};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::keyspace::Value;
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::{NotifyFlags, Settings};
@@ -46,25 +45,6 @@ fn dump(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 const FOOTER: usize = 10;
-/// Room that a payload has from the start, so that a short one is allocated once.
-const SHORT_PAYLOAD_BYTES: usize = 128;
-
-/// A value in the form that DUMP returns and RESTORE accepts. MIGRATE sends the same.
-pub fn dump_payload(value: Value<'_>, dialect: Dialect) -> Vec<u8> {
-    let mut payload = Vec::with_capacity(SHORT_PAYLOAD_BYTES);
-    dump_into(value, dialect, &mut payload);
-    payload
-}
-
-/// Replaces the contents of `payload` with the value's [`dump_payload`].
-pub fn dump_into(value: Value<'_>, dialect: Dialect, payload: &mut Vec<u8>) {
-    payload.clear();
-    payload.push(value_type(value, dialect));
-    encode_value(value, Encoding { compression: Compression::Lzf, dialect }, payload);
-    payload.extend_from_slice(&dialect.version(version_of(value)).to_le_bytes());
-    let crc = crc64(0, payload);
-    payload.extend_from_slice(&crc.to_le_bytes());
-}
 
 /// Another server's payload as kvcore would write it. For extension types, equal values give equal bytes. `None`: RESTORE would
 /// refuse the payload.

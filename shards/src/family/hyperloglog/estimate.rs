@@ -2,6 +2,7 @@
 //!
 //! The results must be exactly those of redis-server, as values with registers and counts are exchanged with it.
 
+use crate::murmur::murmur_64a;
 use crate::vector::Level;
 use crate::vector::registers::{self, RANKS, REGISTERS, Registers};
 
@@ -16,25 +17,6 @@ pub fn place(element: &[u8]) -> (usize, u8) {
     let hash = murmur_64a(element, SEED);
     let rest = hash >> REGISTER_BITS | 1 << RANK_BITS;
     ((hash as usize) & (REGISTERS - 1), rest.trailing_zeros() as u8 + 1)
-}
-
-/// MurmurHash2 by Austin Appleby, its variant A for 64 bits, reading little-endian.
-fn murmur_64a(bytes: &[u8], seed: u64) -> u64 {
-    const FACTOR: u64 = 0xC6A4_A793_5BD1_E995;
-    const SHIFT: u32 = 47;
-    let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(FACTOR);
-    let (words, rest) = bytes.as_chunks::<8>();
-    for word in words {
-        let mut word = u64::from_le_bytes(*word).wrapping_mul(FACTOR);
-        word ^= word >> SHIFT;
-        hash = (hash ^ word.wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
-    }
-    if !rest.is_empty() {
-        let tail = rest.iter().rev().fold(0, |tail, &byte| tail << 8 | u64::from(byte));
-        hash = (hash ^ tail).wrapping_mul(FACTOR);
-    }
-    hash = (hash ^ hash >> SHIFT).wrapping_mul(FACTOR);
-    hash ^ hash >> SHIFT
 }
 
 /// How many registers have each rank. (Six bits hold more ranks than there are; a value made by hand may contain those.)

@@ -55,6 +55,7 @@ pub static ARRAY: Description = Description {
     ],
     examples: Examples {
         build: &["ARINSERT key v Word 1.5", "ARMSET key 5 AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA 10000000000000000000 -7"],
+        large: None,
         grow: "ARSET key i Value",
         modify: &[
             "ARSET key n v v",

@@ -69,6 +69,7 @@ pub static JSON: Description = Description {
             r#"JSON.SET key $ {"a":[1,-2.5,null],"b":[],"n":3,"o":{"s":"x\n","t":true}}"#,
             "JSON.SET key $.f [0.1,7] FPHA FP16",
         ],
+        large: None,
         grow: r#"JSON.ARRAPPEND key $.a i ["AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"]"#,
         modify: &[
             r#"JSON.SET key $ {"a":[],"b":[1],"o":{}} NX"#,

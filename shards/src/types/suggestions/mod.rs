@@ -28,6 +28,7 @@ pub static SUGGESTIONS: Description = Description {
     commands: &[&commands::SUGADD, &commands::SUGDEL, &commands::SUGGET, &commands::SUGLEN],
     examples: Examples {
         build: &["FT.SUGADD key v 0.1", "FT.SUGADD key Word 2 PAYLOAD v", "FT.SUGADD key Word -2 INCR"],
+        large: None,
         grow: "FT.SUGADD key i 1",
         modify: &["FT.SUGADD key v n", "FT.SUGADD key n v INCR PAYLOAD v", "FT.SUGDEL key n", "FT.SUGDEL key Word"],
         read: &["FT.SUGGET key n FUZZY MAX 99 WITHSCORES WITHPAYLOADS", "FT.SUGGET key n", "FT.SUGLEN key"],

@@ -39,7 +39,10 @@ fn line(example: &str, key: &str, count: usize, random: &mut Random) -> String {
 /// A session whose key `k` has the type's example, grown `size` times.
 fn built(description: &Description, size: usize) -> Session {
     let (mut s, mut random, examples) = (Session::new(), Random::new(1), &description.examples);
-    for (count, example) in examples.build.iter().map(|example| (0, *example)).chain((0..size).map(|i| (i, examples.grow))) {
+    let first = examples.large.filter(|_| size == LARGE).unwrap_or(examples.build[0]);
+    for (count, example) in
+        [&first].into_iter().chain(&examples.build[1..]).map(|example| (0, *example)).chain((0..size).map(|i| (i, examples.grow)))
+    {
         let line = line(example, "k", count, &mut random);
         let reply = s.run(&line);
         assert!(!reply.starts_with('-'), "{line}: {reply}");

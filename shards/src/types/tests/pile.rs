@@ -29,6 +29,7 @@ pub static PILE: Description = Description {
     commands: &[&PUSH, &POP, &LABEL, &SHOW],
     examples: Examples {
         build: &["PILE.PUSH key v Word AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA", "PILE.LABEL key -7"],
+        large: None,
         grow: "PILE.PUSH key i",
         modify: &["PILE.PUSH key v v", "PILE.POP key", "PILE.POP key", "PILE.LABEL key n"],
         read: &["PILE.SHOW key"],
