@@ -12,6 +12,7 @@ pub mod command;
 pub mod defrag;
 pub mod effects;
 pub mod error;
+pub mod event;
 pub mod exec;
 pub mod family;
 pub mod glob;

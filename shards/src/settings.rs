@@ -207,8 +207,7 @@ pub struct NotifyFlags(pub u32);
 
 impl NotifyFlags {
     /// The classes of events that commands cause by writing.
-    pub const OF_WRITES: Self =
-        Self(!(Self::KEYSPACE.0 | Self::KEYEVENT.0 | Self::EXPIRED.0 | Self::EVICTED.0 | Self::KEY_MISS.0));
+    pub const OF_WRITES: Self = Self(!(Self::CHANNELS.0 | Self::EXPIRED.0 | Self::EVICTED.0 | Self::KEY_MISS.0));
     pub const KEYSPACE: Self = Self(1); // K
     pub const KEYEVENT: Self = Self(1 << 1); // E
     pub const GENERIC: Self = Self(1 << 2); // g
@@ -226,6 +225,14 @@ impl NotifyFlags {
     pub const OVERWRITTEN: Self = Self(1 << 15); // o (excluded from A)
     pub const TYPE_CHANGED: Self = Self(1 << 16); // c (excluded from A)
     pub const ARRAY: Self = Self(1 << 17); // a
+    pub const SUBKEYSPACE: Self = Self(1 << 18); // S
+    pub const SUBKEYEVENT: Self = Self(1 << 19); // T
+    pub const SUBKEYSPACE_ITEM: Self = Self(1 << 20); // I
+    pub const SUBKEYSPACE_EVENT: Self = Self(1 << 21); // V
+    /// The channels that name a hash's fields.
+    pub const SUBKEY_CHANNELS: Self =
+        Self(Self::SUBKEYSPACE.0 | Self::SUBKEYEVENT.0 | Self::SUBKEYSPACE_ITEM.0 | Self::SUBKEYSPACE_EVENT.0);
+    pub const CHANNELS: Self = Self(Self::KEYSPACE.0 | Self::KEYEVENT.0 | Self::SUBKEY_CHANNELS.0);
 
     pub fn any(self, other: Self) -> bool {
         self.0 & other.0 != 0

@@ -2,6 +2,7 @@
 
 use crate::effects::Effects;
 use crate::error::Error;
+use crate::event::Event;
 use crate::keyspace::departing::Departing;
 use crate::keyspace::dictionaries::Dictionaries;
 use crate::keyspace::feed::{Feed, FeedEvent, Follower};
@@ -129,15 +130,6 @@ pub enum ChangeKind {
     Quiet,
 }
 
-/// A keyspace event to be published.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Event {
-    pub class: NotifyFlags,
-    pub name: &'static str,
-    pub db: usize,
-    pub key: Box<[u8]>,
-}
-
 /// The state of a shard's cut (see [`keyspace::cut`](crate::keyspace::cut)).
 #[derive(Default)]
 pub(crate) struct Cutting {
@@ -240,7 +232,13 @@ impl Shard {
     }
 
     pub(crate) fn push_event(&mut self, class: NotifyFlags, name: &'static str, db: usize, key: &[u8]) {
-        self.events.push(Event { class, name, db, key: key.into() });
+        self.events.push(Event { class, name, db, key: key.into(), fields: Box::default() });
+    }
+
+    #[inline(never)]
+    pub(crate) fn push_hash_event(&mut self, name: &'static str, db: usize, key: &[u8], fields: &mut dyn Iterator<Item = &[u8]>) {
+        let fields = if self.notifies(NotifyFlags::SUBKEY_CHANNELS) { fields.map(Box::from).collect() } else { Box::default() };
+        self.events.push(Event { class: NotifyFlags::HASH, name, db, key: key.into(), fields });
     }
 
     pub fn has_events(&self) -> bool {

@@ -6,7 +6,6 @@
 use super::directive::Effect;
 use super::load::Loaded;
 use super::modules;
-use super::structures::KeyspaceEvents;
 use super::table::{Config, DIRECTIVES, Directive};
 
 /// A missing feature, and whether a configuration asks for it.
@@ -57,11 +56,6 @@ pub fn without_effect<'a>(config: &Config, set: impl Iterator<Item = &'a Directi
     let changed = set.filter(|directive| directive.text(config) != directive.text(&defaults));
     let warning = |directive: &Directive| match directive.spec.effect {
         Effect::Accepted(why) => Some(format!("'{}' is accepted but has no effect: {why}.", directive.name)),
-        Effect::Honoured
-            if directive.name == "notify-keyspace-events" && config.notify_keyspace_events.any(KeyspaceEvents::SUBKEYS) =>
-        {
-            Some("The classes S, T, I and V of 'notify-keyspace-events' have no effect: events do not name fields.".to_owned())
-        }
         Effect::Honoured => None,
     };
     changed.filter_map(warning).collect()

@@ -186,8 +186,10 @@ impl KeyspaceEvents {
     pub const OVERWRITTEN: u32 = 1 << 14;
     pub const TYPE_CHANGED: u32 = 1 << 15;
     pub const ARRAY: u32 = 1 << 16;
-    /// The four channels of Redis 8.8 that name fields. They have no events here.
-    pub const SUBKEYS: u32 = 0b1111 << 17;
+    pub const SUBKEYSPACE: u32 = 1 << 17;
+    pub const SUBKEYEVENT: u32 = 1 << 18;
+    pub const SUBKEYSPACE_ITEM: u32 = 1 << 19;
+    pub const SUBKEYSPACE_EVENT: u32 = 1 << 20;
     /// What the letter A stands for in Redis 7.0. These are shown as A, and A includes [`Self::ARRAY`], so they imply that class.
     pub const ALL: u32 = Self::KEYSPACE - 1;
 
@@ -210,10 +212,10 @@ impl KeyspaceEvents {
         (b'K', Self::KEYSPACE),
         (b'E', Self::KEYEVENT),
         (b'm', Self::KEY_MISS),
-        (b'S', 1 << 17),
-        (b'T', 1 << 18),
-        (b'I', 1 << 19),
-        (b'V', 1 << 20),
+        (b'S', Self::SUBKEYSPACE),
+        (b'T', Self::SUBKEYEVENT),
+        (b'I', Self::SUBKEYSPACE_ITEM),
+        (b'V', Self::SUBKEYSPACE_EVENT),
     ];
 
     /// Whether any class in `classes` is switched on.

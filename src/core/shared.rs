@@ -725,7 +725,7 @@ fn eviction_policy(policy: MaxmemoryPolicy) -> EvictionPolicy {
 }
 
 fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
-    const PAIRS: [(u32, NotifyFlags); 17] = [
+    const PAIRS: [(u32, NotifyFlags); 21] = [
         (KeyspaceEvents::GENERIC, NotifyFlags::GENERIC),
         (KeyspaceEvents::STRING, NotifyFlags::STRING),
         (KeyspaceEvents::LIST, NotifyFlags::LIST),
@@ -743,6 +743,10 @@ fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
         (KeyspaceEvents::NEW_KEY, NotifyFlags::NEW),
         (KeyspaceEvents::OVERWRITTEN, NotifyFlags::OVERWRITTEN),
         (KeyspaceEvents::TYPE_CHANGED, NotifyFlags::TYPE_CHANGED),
+        (KeyspaceEvents::SUBKEYSPACE, NotifyFlags::SUBKEYSPACE),
+        (KeyspaceEvents::SUBKEYEVENT, NotifyFlags::SUBKEYEVENT),
+        (KeyspaceEvents::SUBKEYSPACE_ITEM, NotifyFlags::SUBKEYSPACE_ITEM),
+        (KeyspaceEvents::SUBKEYSPACE_EVENT, NotifyFlags::SUBKEYSPACE_EVENT),
     ];
     NotifyFlags(PAIRS.iter().filter(|(from, _)| events.any(*from)).fold(0, |bits, (_, to)| bits | to.0))
 }

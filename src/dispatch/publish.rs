@@ -13,8 +13,7 @@ use crate::exchange::ConnectionId;
 use crate::exchange::durability::Until;
 use crate::exchange::peers::ToPeers;
 use kvshard::command::ArgsBuf;
-use kvshard::settings::NotifyFlags;
-use kvshard::shard::Event;
+use kvshard::event::Event;
 use kvshard::{Args, Flags, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,18 +39,7 @@ pub fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until: Optio
     if events.is_empty() {
         return;
     }
-    let notify = core.settings.notify;
-    let mut messages: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
-    for event in events {
-        if notify.any(NotifyFlags::KEYSPACE) {
-            let channel = [format!("__keyspace@{}__:", event.db).as_bytes(), &event.key].concat();
-            messages.push((channel, event.name.into()));
-        }
-        if notify.any(NotifyFlags::KEYEVENT) {
-            messages.push((format!("__keyevent@{}__:{}", event.db, event.name).into_bytes(), event.key.to_vec()));
-        }
-    }
-    let messages = Arc::new(messages);
+    let (notify, events) = (core.settings.notify, Arc::new(events));
     let until = until.unwrap_or_else(|| core.until_durable());
     for to in ShardId::all(core.node.cores) {
         let receiver = &core.node.per_core[to];
@@ -59,14 +47,14 @@ pub fn events(core: &mut Core, mesh: &mut Mesh, events: Vec<Event>, until: Optio
             continue;
         }
         let number = receiver.events_sent.fetch_add(1, Ordering::SeqCst);
-        let (messages, until) = (messages.clone(), until.clone());
+        let (events, until) = (events.clone(), until.clone());
         let show = move |core: &mut Core| {
             core.show(&until, move |core| {
                 if !core.hears_event(number) {
                     return;
                 }
-                for (channel, message) in messages.iter() {
-                    core.deliver(false, channel, message);
+                for event in events.iter() {
+                    event.for_each_message(notify, |channel, message| _ = core.deliver(false, channel, message));
                 }
             });
         };

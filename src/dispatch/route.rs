@@ -297,5 +297,5 @@ pub fn keeps_order(core: &Core, client: &Client, writes: bool) -> bool {
 /// origin core knows.
 fn orders_events(core: &Core, writes: bool) -> bool {
     let notify = core.settings.notify;
-    writes && notify.any(NotifyFlags::OF_WRITES) && notify.any(NotifyFlags(NotifyFlags::KEYSPACE.0 | NotifyFlags::KEYEVENT.0))
+    writes && notify.any(NotifyFlags::OF_WRITES) && notify.any(NotifyFlags::CHANNELS)
 }

@@ -6,11 +6,13 @@
 
 use super::session::{Command, Does, Kind};
 use super::workload;
+use kvshard::event::Event;
 use kvshard::keyspace::ClientId;
-use kvshard::shard::Event;
+use kvshard::settings::NotifyFlags;
 use std::collections::{BTreeMap, BTreeSet};
 
 const KEYSPACE: &[u8] = b"__keyspace@";
+const OF_FIELD: &[u8] = b"__subkeyspaceitem@";
 /// Keyevent channels mix the events of all keys. Only a subscriber to `*` receives them.
 const KEYEVENT: &[u8] = b"__keyevent@";
 const SENTINELS: &[u8] = b"__sentinel__:hello";
@@ -54,9 +56,11 @@ impl Channels {
         self.published[message].answered = Some(now);
     }
 
-    pub fn happened(&mut self, events: Vec<Event>) {
-        let channel = |event: &Event| [KEYSPACE, event.db.to_string().as_bytes(), b"__:", &event.key].concat();
-        self.events.extend(events.into_iter().map(|event| (channel(&event), event.name)));
+    pub fn happened(&mut self, events: Vec<Event>, notify: NotifyFlags) {
+        let compared = NotifyFlags(notify.0 & !NotifyFlags::KEYEVENT.0);
+        for event in events {
+            event.for_each_message(compared, |channel, _| self.events.push((channel.to_vec(), event.name)));
+        }
     }
 }
 
@@ -186,7 +190,7 @@ impl Listener {
         let Some(subscription) = known.filter(|known| known.is_for(kind == Kind::Shard, channel)) else {
             return wrong("a client gets a message that it has not subscribed to");
         };
-        if channel.starts_with(KEYSPACE) {
+        if channel.starts_with(KEYSPACE) || channel.starts_with(OF_FIELD) {
             subscription.events.entry(channel.to_vec()).or_default().push(text.to_vec());
             return Ok(());
         }

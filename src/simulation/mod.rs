@@ -566,7 +566,7 @@ fn config(world: &mut World) -> Config {
     }
     set("appendonly", if random.chance(85) { "yes" } else { "no" });
     set("appendfsync", ["always", "everysec", "no"][random.below(3)]);
-    set("notify-keyspace-events", if random.chance(30) { "KEA" } else { "" });
+    set("notify-keyspace-events", if random.chance(30) { "KEAI" } else { "" });
     set("aof-use-rdb-preamble", if random.chance(75) { "yes" } else { "no" });
     set("stream-node-max-entries", ["2", "100"][random.below(2)]);
     config.spread_connections = random.chance(50);

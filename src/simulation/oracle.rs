@@ -31,7 +31,7 @@ use kvshard::keyspace::{ClientId, KeyHasher, Value};
 use kvshard::settings::{Names, NotifyFlags, Removal};
 use kvshard::value::Fields;
 use kvshard::value::timed::is_past;
-use kvshard::{Args, Flags, Outcome, Request, Settings, Shard, ShardId, shard};
+use kvshard::{Args, Flags, Outcome, Request, Settings, Shard, ShardId, event};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
@@ -472,9 +472,9 @@ impl Oracle {
         self.history.push(effect, vec![(at, left)]);
     }
 
-    fn publish(&mut self, mut events: Vec<shard::Event>) {
+    fn publish(&mut self, mut events: Vec<event::Event>) {
         events.retain(|event| self.notifies.any(event.class));
-        self.channels.happened(events);
+        self.channels.happened(events, self.notifies);
     }
 
     fn living(&self, db: usize, now: i64, is_meant: impl Fn(&[u8]) -> bool) -> usize {

@@ -156,6 +156,33 @@ fn the_cycle_removes_fields_and_tells_of_them() {
     }
 }
 
+#[test]
+fn events_name_fields_as_in_redis_8() {
+    let writes = r#"HSET h a 1 b,c 2 a 3 "" 4; HSET k|x a 1; HSET "k\nx" a 1; HSET k "a\nb" 1; HMSET h b 2 c 3 d 4; HSETNX h z 1;
+        HSETNX h z 1; HDEL h z z none a; HINCRBY h a 1; HINCRBYFLOAT h a 1; HEXPIRE h 100 FIELDS 4 b a a none;
+        HEXPIRE h 100 NX FIELDS 2 a c; HPERSIST h FIELDS 4 a a d b; HEXPIRE h 0 FIELDS 3 a a none; HGETEX h EX 100 FIELDS 3 b b none;
+        HGETEX h PERSIST FIELDS 3 b b d; HGETEX h PXAT 1 FIELDS 3 b b none; HGETDEL h FIELDS 3 c c none;
+        HSETEX h EX 100 FIELDS 3 a 1 a 2 b 3; HSETEX h PXAT 1 FIELDS 3 a 1 a 2 q 3; HDEL k|x a; SELECT 3;
+        MULTI; HSET a f 1; HSET b g 1; HSET c h 1; HSET d i 1; EXEC; DEL a; EVAL "redis.call('hdel', 'b', 'g')" 0;
+        HSETEX last PX 50 FIELDS 1 x 1"#;
+    let servers = [Server::later_redis(&[]), Server::kvcore(1, &[]), Server::kvcore(3, &[])];
+    for letters in ["KEASTIV", "Sh", "Th", "Ih", "Vh"] {
+        let [theirs, ours @ ..] = servers.each_ref().map(|server| {
+            let [mut client, mut listener] = [(); 2].map(|()| server.client());
+            ok(&mut client, &format!("CONFIG SET notify-keyspace-events {letters}"));
+            ok(&mut client, "FLUSHALL");
+            listener.run("PSUBSCRIBE *");
+            writes.split(';').for_each(|line| assert!(!client.run(line.trim()).is_error(), "{line}"));
+            wait_until("the field has expired", || client.run("HGET last x").is_null());
+            client.run("HSET end end 1");
+            let messages = std::iter::repeat_with(|| listener.message().items()[2..].iter().map(Value::text).collect());
+            messages.take_while(|message: &String| !message.contains("end")).collect::<Vec<_>>()
+        });
+        assert!(theirs.iter().any(|message| message.contains("hexpired")), "{letters}");
+        ours.iter().for_each(|ours| assert_eq!(*ours, theirs, "{letters}"));
+    }
+}
+
 /// Hashes without such fields look to a redis-server 7.0 as ever.
 #[test]
 fn other_hashes_can_be_restored_by_an_older_server() {

@@ -53,6 +53,14 @@ impl Exec<'_> {
         }
     }
 
+    /// As [`Exec::event`], for a change of these fields of a hash.
+    #[inline]
+    pub fn hash_event<'f>(&mut self, name: &'static str, key: &Key<'_>, fields: impl IntoIterator<Item = &'f [u8]>) {
+        if self.shard.notifies(NotifyFlags::HASH) {
+            self.shard.push_hash_event(name, self.db, key.bytes, &mut fields.into_iter());
+        }
+    }
+
     /// Sets the command that is written to the append-only file and sent to replicas instead of the one that the client sent.
     /// Needed where the client's command would not have the same result again: relative times, random choices, blocking. Several
     /// calls give several commands. The first argument after the name must be the only key.

@@ -49,22 +49,22 @@ impl Shard {
     /// Removes these fields of a hash, which have expired. Returns how many were there.
     pub fn remove_expired_fields(&mut self, db: usize, key: &Key<'_>, fields: Args<'_>) -> usize {
         let Some(ValueMut::Hash(hash)) = self.dbs[db].value_mut(key) else { return 0 };
-        let mut removed = 0;
+        let mut removed = Vec::new();
         for field in fields.iter().filter(|field| hash.remove(field)) {
-            removed += 1;
+            removed.push(field);
             if self.effects.enabled {
                 self.effects.push(db, None, [b"HDEL", key.bytes, field].into_iter());
             }
         }
         let is_empty = hash.is_empty();
-        if removed == 0 {
+        if removed.is_empty() {
             return 0;
         }
         (self.settings.fields_removed)(db, key.bytes, &mut fields.iter());
         self.dbs[db].list_fields(key);
-        self.stats.expired_fields += removed as u64;
+        self.stats.expired_fields += removed.len() as u64;
         if self.notifies(NotifyFlags::HASH) {
-            self.push_event(NotifyFlags::HASH, "hexpired", db, key.bytes);
+            self.push_hash_event("hexpired", db, key.bytes, &mut removed.iter().copied());
         }
         if is_empty && let Some(entry) = self.dbs[db].take(key) {
             self.trash.discard(entry);
@@ -73,6 +73,6 @@ impl Shard {
             }
         }
         self.signal_changed(db, key.bytes, None);
-        removed
+        removed.len()
     }
 }

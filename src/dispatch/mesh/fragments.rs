@@ -15,8 +15,8 @@ use crate::observe::memory::{Uncounted, allocated};
 use bytes::Bytes;
 use kvshard::command::key_uses;
 use kvshard::effects::Effect;
+use kvshard::event::Event;
 use kvshard::keyspace::Key;
-use kvshard::shard::Event;
 use kvshard::{Args, Effects, Error, ShardId};
 
 /// The batch of one shard. It travels there with the commands, and back with the results.

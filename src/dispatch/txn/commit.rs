@@ -20,8 +20,8 @@ use crate::dispatch::mesh::transfer::{LogRecord, Release, Returned};
 use crate::dispatch::publish;
 use crate::exchange::durability::Undurable;
 use kvshard::ShardId;
+use kvshard::event::Event as KeyspaceEvent;
 use kvshard::keyspace::ClientId;
-use kvshard::shard::Event as KeyspaceEvent;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

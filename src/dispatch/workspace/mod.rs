@@ -14,10 +14,10 @@ use crate::dispatch::log::effects::TxnLog;
 use crate::dispatch::mesh::transfer::{Grant, Granted, LockSet, LogSwitch, Returned};
 use crate::exchange::durability::{Segment, Undurable};
 use kvshard::effects::Hidden;
+use kvshard::event::Event as KeyspaceEvent;
 use kvshard::keyspace::Value;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::DbKey;
-use kvshard::shard::Event as KeyspaceEvent;
 use kvshard::{Effects, Flags, Outcome, Settings, Shard, ShardId};
 use std::sync::atomic::Ordering;
 

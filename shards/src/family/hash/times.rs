@@ -13,7 +13,6 @@ use crate::family::generic::{Condition, Unit};
 use crate::keyspace::Key;
 use crate::number::parse_i64;
 use crate::reply::Reply;
-use crate::settings::NotifyFlags;
 
 /// Replies for a field.
 const NO_FIELD: i64 = -2;
@@ -169,7 +168,7 @@ pub(super) fn tell_removed(x: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     x.shard.stats.expired_fields += fields.len() as u64;
     x.changed_by(key, fields.len() as u64);
     fields.iter().for_each(|field| x.effect(&[b"HDEL", key.bytes, field]));
-    x.event(NotifyFlags::HASH, "hdel", key);
+    x.hash_event("hdel", key, fields.iter().copied());
 }
 
 /// Reports fields that have got a new time. `options` are those of the command.
@@ -181,7 +180,7 @@ pub(super) fn tell_times(x: &mut Exec<'_>, key: &Key<'_>, at_ms: i64, options: A
     effect.extend([b"FIELDS", count.format(fields.len()).as_bytes()]);
     effect.extend(fields);
     x.effect(&effect);
-    x.event(NotifyFlags::HASH, "hexpire", key);
+    x.hash_event("hexpire", key, fields.iter().copied());
 }
 
 /// Call it after changing field expiries or removing fields. Deletes the hash if no field is left.
@@ -314,22 +313,23 @@ fn hpersist(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let fields = named_fields(a, 2, NO_NUMBER)?;
     x.expire_fields(&key, fields.iter());
     r.array(fields.len());
-    let (mut hash, mut changed) = (x.hash_mut(&key)?.map(|(hash, _)| hash), false);
+    let (mut hash, mut changed) = (x.hash_mut(&key)?.map(|(hash, _)| hash), Vec::new());
     for field in fields.iter() {
         let present = hash.as_deref().and_then(|hash| hash.time_of(field));
         r.integer(match (&mut hash, present) {
             (Some(hash), Some(Some(_))) => {
-                changed |= hash.set_time(field, None);
+                hash.set_time(field, None);
+                changed.push(field);
                 DONE
             }
             (_, Some(_)) => NO_TIME,
             (_, None) => NO_FIELD,
         });
     }
-    if changed {
+    if !changed.is_empty() {
         x.database().list_fields(&key);
         x.changed(&key);
-        x.event(NotifyFlags::HASH, "hpersist", &key);
+        x.hash_event("hpersist", &key, changed);
     }
     Ok(())
 }

@@ -94,7 +94,7 @@ fn hgetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             let mut count = itoa::Buffer::new();
             let count = count.format(changed.len()).as_bytes();
             x.effect(&[&[&b"HPERSIST"[..], key.bytes, b"FIELDS", count], &changed[..]].concat());
-            x.event(NotifyFlags::HASH, "hpersist", &key);
+            x.hash_event("hpersist", &key, changed);
         }
     }
     settle(x, &key)
@@ -141,7 +141,7 @@ fn hgetdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if effect.len() > 2 {
         x.changed_by(&key, effect.len() as u64 - 2);
         x.effect(&effect);
-        x.event(NotifyFlags::HASH, "hdel", &key);
+        x.hash_event("hdel", &key, effect[2..].iter().copied());
         settle(x, &key)?;
     }
     Ok(())
@@ -283,7 +283,7 @@ fn hsetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         if !x.exists(&key) {
             x.event(NotifyFlags::NEW, "new", &key);
         }
-        x.event(NotifyFlags::HASH, "hset", &key);
+        x.hash_event("hset", &key, fields.iter().copied());
         x.hash_mut(&key)?.into_iter().for_each(|(hash, _)| fields.iter().for_each(|field| _ = hash.remove(field)));
         tell_removed(x, &key, &fields);
         if !x.exists(&key) {
@@ -302,9 +302,9 @@ fn hsetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (mut time, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
     let time = time.format(options.at_ms.unwrap_or(0)).as_bytes();
     x.effect(&options.effect(key.bytes, time, count.format(fields.len()).as_bytes()));
-    x.event(NotifyFlags::HASH, "hset", &key);
+    x.hash_event("hset", &key, fields.iter().copied());
     if options.at_ms.is_some() {
-        x.event(NotifyFlags::HASH, "hexpire", &key);
+        x.hash_event("hexpire", &key, fields);
     }
     Ok(())
 }

@@ -86,7 +86,7 @@ fn set_fields(x: &mut Exec<'_>, a: Args<'_>) -> Result<i64, Error> {
     };
     let created = make_or_edit(x, &key, Some(a.from(2)), at_once, one_by_one)?;
     x.changed_by(&key, (a.len() as u64 - 2) / 2);
-    x.event(NotifyFlags::HASH, "hset", &key);
+    x.hash_event("hset", &key, fields.map(|(field, _)| field));
     Ok(created)
 }
 
@@ -164,7 +164,7 @@ fn hsetnx(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let created = edit(x, &key, a.from(2), |hash, limits| Ok(!hash.contains(a.at(2)) && hash.set(a.at(2), a.at(3), limits)))?;
     if created {
         x.changed(&key);
-        x.event(NotifyFlags::HASH, "hset", &key);
+        x.hash_event("hset", &key, [a.at(2)]);
     }
     r.integer(i64::from(created));
     Ok(())
@@ -190,12 +190,16 @@ pub static HDEL: ShardCommand = Command {
 };
 
 fn hdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let key = x.key(a.at(1));
+    let (key, names_fields) = (x.key(a.at(1)), x.shard.notifies(NotifyFlags::SUBKEY_CHANNELS));
     let Some((hash, schemas)) = x.hash_mut(&key)? else {
         r.integer(0);
         return Ok(());
     };
-    let removed = a.from(2).iter().filter(|field| hash.remove(field)).count();
+    let (mut removed, mut named) = (0usize, Vec::new());
+    for field in a.from(2).iter().filter(|field| hash.remove(field)) {
+        removed += 1;
+        named.extend(names_fields.then_some(field));
+    }
     let is_empty = hash.is_empty();
     if removed > 0 {
         schemas.fit(hash);
@@ -203,7 +207,7 @@ fn hdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             x.database().list_fields(&key);
         }
         x.changed_by(&key, removed as u64);
-        x.event(NotifyFlags::HASH, "hdel", &key);
+        x.hash_event("hdel", &key, named);
     }
     if is_empty {
         x.delete_emptied(&key);
@@ -245,7 +249,7 @@ fn hincrby(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         })
     })?;
     x.changed(&key);
-    x.event(NotifyFlags::HASH, "hincrby", &key);
+    x.hash_event("hincrby", &key, [a.at(2)]);
     r.integer(sum);
     Ok(())
 }
@@ -287,7 +291,7 @@ fn hincrbyfloat(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResu
         Ok(hash.time_of(a.at(2)).flatten())
     })?;
     x.changed(&key);
-    x.event(NotifyFlags::HASH, "hincrbyfloat", &key);
+    x.hash_event("hincrbyfloat", &key, [a.at(2)]);
     x.effect(&[b"HSET", key.bytes, a.at(2), &text]);
     // HSET has cleared the expiry. Redis 7.4 has no HSETEX, which would keep it.
     if let Some(at_ms) = at_ms {
