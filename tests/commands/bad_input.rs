@@ -380,6 +380,8 @@ fn resident(server: &Server, field: &str) -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
 }
 
+/// For 1000 replies of 1 MiB. mimalloc holds back up to 100 of the blocks that another core has freed, on each of two cores.
+const GROWTH_MIB_MAX: u64 = 300;
 const OVERCOME: &str = "scheduled to be closed ASAP for overcoming of output buffer limits.";
 
 /// Regression: `client-output-buffer-limit` was checked between commands only, so one command's reply could have any length, also
@@ -403,9 +405,9 @@ fn output_limits_hold_while_replies_are_made() {
             }
         }
         let all = |key: &str| {
-            let get = encode(&["GET", key]).repeat(300);
+            let get = encode(&["GET", key]).repeat(1000);
             [
-                encode(&[&["MGET"], &[key; 300][..]].concat()),
+                encode(&[&["MGET"], &[key; 1000][..]].concat()),
                 encode(&["LRANGE", &format!("list:{key}"), "0", "-1"]),
                 encode(&["LPOS", &format!("equal:{key}"), "x", "COUNT", "0"]),
                 encode(&["SRANDMEMBER", &format!("set:{key}"), "-1000000000"]),
@@ -415,7 +417,7 @@ fn output_limits_hold_while_replies_are_made() {
                 get,
             ]
         };
-        let spanning = encode(&[&["MGET"], &["a", "b", "c", "d"].repeat(75)[..]].concat());
+        let spanning = encode(&[&["MGET"], &["a", "b", "c", "d"].repeat(250)[..]].concat());
         let positions = encode(&["LPOS", "equal:a", "x", "COUNT", "0"]).repeat(30);
         let positions = [encode(&["MULTI"]), positions, encode(&["EXEC"])].concat();
         let before = peak(&server);
@@ -429,7 +431,7 @@ fn output_limits_hold_while_replies_are_made() {
         }
         assert_eq!(client.run("PING").text(), "PONG");
         let grown = peak(&server).saturating_sub(before);
-        assert!(grown < 100, "{program:?} has grown by {grown} MiB");
+        assert!(grown < GROWTH_MIB_MAX, "{program:?} has grown by {grown} MiB");
     }
 }
 
@@ -448,7 +450,7 @@ fn output_limits_hold_for_pipelines_that_wait() {
             // The target never answers, so the key stays locked until the timeout.
             client.send(&["MIGRATE", "127.0.0.1", &port, key, "0", "200"]);
             let _silent = target.accept();
-            let change = |byte| [encode(&["SETRANGE", key, "0", byte]), encode(&["GET", key]).repeat(250)].concat();
+            let change = |byte| [encode(&["SETRANGE", key, "0", byte]), encode(&["GET", key]).repeat(1000)].concat();
             for (step, request) in [change("y"), change("z")].iter().enumerate() {
                 let mut greedy = server.client();
                 greedy.send_raw(request);
@@ -457,7 +459,7 @@ fn output_limits_hold_for_pipelines_that_wait() {
             assert!(client.reply().text().starts_with("IOERR"));
         }
         let grown = peak(&server).saturating_sub(before);
-        assert!(grown < 100, "{cores} cores have grown by {grown} MiB");
+        assert!(grown < GROWTH_MIB_MAX, "{cores} cores have grown by {grown} MiB");
     }
 }
 
