@@ -192,9 +192,59 @@ fn expiries_of_fields_that_cannot_be_read_are_not_the_same() {
 
 #[test]
 fn a_type_that_cannot_be_read_is_not_the_same() {
-    let [a, b] = [(); 2].map(|()| Server::later_redis(&[]));
-    [&a, &b].iter().for_each(|server| write(server, &["VADD vectors VALUES 2 1 2 a"]));
-    compare(&a, &b).check(2, "unreadable db0 \"vectors\": values of the type vectorset cannot be compared");
+    // No test server has the module, so GET answers for TYPE.
+    let [a, b] = [(); 2].map(|()| Server::redis(&["--rename-command", "TYPE", "KIND", "--rename-command", "GET", "TYPE"]));
+    [&a, &b].iter().for_each(|server| write(server, &["SET series TSDB-TYPE"]));
+    compare(&a, &b).check(2, "unreadable db0 \"series\": values of the type TSDB-TYPE cannot be compared");
+}
+
+#[test]
+fn vector_sets_are_compared_without_their_graphs() {
+    let [a, b] = [Server::later_redis(&[]), Server::start(TWO, &[])];
+    let adds: Vec<String> = (0..300).map(|n| format!("VADD set VALUES 3 0.{n} {} -1.7 e{n}", n % 7)).collect();
+    [&a, &b].iter().for_each(|server| write(server, &adds.iter().map(String::as_str).collect::<Vec<_>>()));
+    for (lines, finding) in [
+        (&["VADD set VALUES 3 1 2 3 e99"][..], "element \"e99\" has different vectors"),
+        (&["VADD set VALUES 3 2 4 6 e99"], "element \"e99\" has different vectors"),
+        (&["VSETATTR set e7 {}"], "element \"e7\" has different attributes"),
+        (&["VREM set e8", "VADD set VALUES 3 1 2 3 f"], "element \"e8\" is only in A"),
+        (&["VREM set e9"], "the length is 300 in A, 299 in B"),
+    ] {
+        compare(&a, &b).check(0, "the same");
+        write(&b, lines);
+        compare(&a, &b).check(1, finding);
+        write(&a, lines);
+    }
+}
+
+#[test]
+fn filters_and_sketches_are_compared() {
+    let creates = [
+        "BF.RESERVE large 0.01 3000000",
+        "CF.RESERVE many 3000000",
+        "CMS.INITBYDIM cms 99 3",
+        "TOPK.RESERVE top 3",
+        "TDIGEST.CREATE td",
+    ];
+    let adds = [
+        "BF.ADD large @",
+        "BF.ADD small @",
+        "CF.ADD many @",
+        "CF.ADD few @",
+        "CMS.INCRBY cms @ 1",
+        "TOPK.ADD top @",
+        "TDIGEST.ADD td @",
+    ];
+    let [a, b] = [ONE, TWO].map(|program| Server::start(program, &[]));
+    let add = |server: &Server, item: &str| adds.iter().for_each(|line| write(server, &[&line.replace('@', item)]));
+    for server in [&a, &b] {
+        write(server, &creates);
+        add(server, "1");
+    }
+    compare(&a, &b).check(0, "the same");
+    add(&a, "2");
+    add(&b, "3");
+    compare(&a, &b).check(1, "7 different");
 }
 
 #[test]

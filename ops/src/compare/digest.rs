@@ -21,7 +21,12 @@ impl Look<'_> {
             b"hash" => self.digest_by_scan(side, "HSCAN", &mut slices).await,
             // Entries cannot change without the counters.
             b"stream" => hash((ask(self.command("XINFO STREAM")).await, ask(self.command("XINFO GROUPS")).await)),
-            other if (self.extensions.has_name)(other) => self.digest_of_dump(side).await,
+            b"vectorset" => self.digest_of_vector_set(side, &mut slices).await,
+            other if (self.extensions.has_name)(other) => {
+                // A look that waits for memory while it holds some could wait for ever.
+                drop(slices);
+                self.digest_of_dump(side, other).await
+            }
             _ => 0,
         };
         hash((kind, expiry, content))

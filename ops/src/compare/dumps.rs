@@ -1,15 +1,17 @@
 //! Values of extension types, such as arrays. They are compared by their DUMP payloads, so that a new type needs no code here.
 //!
 //! Makes may encode equal values differently, so payloads that differ are decoded and encoded again. A server cannot send a DUMP
-//! in slices, so large values are left unread.
+//! in slices, so huge values other than filters are left unread.
 
 use super::digest::hash;
+use super::filters;
 use super::report::printable;
-use super::values::{Finding, Found, Look, difference};
+use super::values::{Finding, Found, Look, SLICE_BYTES, difference};
 use crate::client::Value;
+use std::hash::Hash;
 
 /// The largest value that is read, by MEMORY USAGE.
-const BYTES_MAX: usize = 4 << 20;
+const BYTES_MAX: usize = 64 << 20;
 
 /// What the comparison needs to know about extension types.
 #[derive(Clone, Copy)]
@@ -24,7 +26,12 @@ impl Look<'_> {
     /// Compares a key that has the extension type `kind` on both sides.
     pub async fn dumps(&self, kind: &[u8]) -> Found {
         let unreadable = |why| Finding::Unreadable(format!("a value of the type {} cannot be compared {why}", printable(kind)));
-        let bytes = self.estimate().await.ok_or_else(|| unreadable("without MEMORY USAGE".to_owned()))?;
+        let estimate = self.estimate().await;
+        if let Some(name) = filters::scan_command(kind).filter(|_| estimate.is_none_or(|bytes| bytes > SLICE_BYTES)) {
+            let hashes = [self.hash_of_filter(0, name).await?, self.hash_of_filter(1, name).await?];
+            return verdict(hashes[0] == hashes[1], &hashes);
+        }
+        let bytes = estimate.ok_or_else(|| unreadable("without MEMORY USAGE".to_owned()))?;
         if bytes > BYTES_MAX {
             return Err(unreadable(format!("above {} MiB", BYTES_MAX >> 20)));
         }
@@ -39,15 +46,25 @@ impl Look<'_> {
             // The key has gone from one side.
             _ => false,
         };
-        if are_same { Ok(()) } else { Err(difference("the values differ".to_owned(), "dump", &dumps)) }
+        verdict(are_same, &dumps)
     }
 
     /// A hash of one side's payload, or only of its size if that is large.
-    pub async fn digest_of_dump(&self, side: usize) -> u64 {
+    pub async fn digest_of_dump(&self, side: usize, kind: &[u8]) -> u64 {
+        if let Some(name) = filters::scan_command(kind) {
+            return self.hash_of_filter(side, name).await.unwrap_or_default();
+        }
         let size = self.rounds.ask(side, self.command("MEMORY USAGE")).await;
         match size.text().parse::<usize>() {
-            Ok(..=BYTES_MAX) => hash(self.rounds.ask(side, self.command("DUMP")).await),
+            Ok(bytes @ ..=BYTES_MAX) => {
+                let _reservation = self.rounds.reserve(bytes).await;
+                hash(self.rounds.ask(side, self.command("DUMP")).await)
+            }
             _ => hash(&size),
         }
     }
+}
+
+fn verdict(are_same: bool, contents: &[impl Hash; 2]) -> Found {
+    if are_same { Ok(()) } else { Err(difference("the values differ".to_owned(), "dump", contents)) }
 }

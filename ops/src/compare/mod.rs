@@ -18,6 +18,7 @@
 mod address;
 mod digest;
 mod dumps;
+mod filters;
 mod hashes;
 mod hyperloglog;
 mod indexes;
@@ -29,6 +30,7 @@ mod side;
 mod streams;
 mod topology;
 mod values;
+mod vector_sets;
 mod walk;
 
 pub use dumps::Extensions;

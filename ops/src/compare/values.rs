@@ -22,6 +22,9 @@ pub const SLICE_BYTES: usize = 256 << 10;
 const SLICE_ELEMENTS_FIRST: usize = 32;
 const SLICE_ELEMENTS_MAX: usize = 512;
 
+/// How errors begin if a key has gone or changed since its type was read.
+const OF_CHANGED_KEYS: [&str; 4] = ["WRONGTYPE", "NOGROUP", "ERR no such key", "ERR not found"];
+
 /// Why a key does not count as the same.
 pub enum Finding {
     Difference {
@@ -73,6 +76,7 @@ impl<'a> Look<'a> {
             b"zset" => self.sorted_set().await,
             b"hash" => self.hash().await,
             b"stream" => self.stream().await,
+            b"vectorset" => self.vector_set().await,
             other if (self.extensions.has_name)(other) => self.dumps(other).await,
             other => Err(Finding::Unreadable(format!("values of the type {} cannot be compared", printable(other)))),
         }
@@ -234,9 +238,7 @@ impl<'a> Look<'a> {
 
     pub fn checked(&self, side: usize, name: &str, reply: Value) -> Found<Value> {
         match reply {
-            Value::Error(error) if ["WRONGTYPE", "NOGROUP", "ERR no such key"].iter().any(|code| error.starts_with(code)) => {
-                Err(changed())
-            }
+            Value::Error(error) if OF_CHANGED_KEYS.iter().any(|code| error.starts_with(code)) => Err(changed()),
             Value::Error(error) => {
                 Err(Finding::Trouble(format!("{}: {name} {}: {}", NAMES[side], quoted(self.key), printable(&error))))
             }
