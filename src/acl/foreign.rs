@@ -3,7 +3,7 @@
 //! A rule about one of them changes no permission here. It is kept as it was given, so that a file of users loads, and still means
 //! the same when it goes back. Any other unknown name is a typing error.
 
-const CATEGORIES: &str = "bloom cms cuckoo tdigest timeseries topk";
+const CATEGORIES: &str = "timeseries";
 
 /// A common beginning, and the rest of each name.
 const COMMANDS: &[(&str, &str)] = &[
@@ -15,6 +15,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     ("bf.", "add card debug exists info insert load loadchunk madd mexists reserve scandump"),
     ("cf.", "add addnx compact count debug del exists info insert insertnx loadchunk mexists reserve scandump"),
+    ("cl.", "throttle"),
     ("cms.", "incrby info initbydim initbyprob merge query"),
     ("topk.", "add count incrby info list query reserve"),
     ("tdigest.", "add byrank byrevrank cdf create info max merge min quantile rank reset revrank trimmed_mean"),

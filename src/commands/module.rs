@@ -45,7 +45,7 @@ pub(super) fn write_list(r: &mut Reply<'_>) {
     for module in modules::BUILT_IN {
         r.map(4);
         r.text_entry("name", module.name);
-        r.integer_entry("ver", modules::VERSION);
+        r.integer_entry("ver", module.version);
         r.text_entry("path", "");
         r.bulk(b"args");
         r.array(0);

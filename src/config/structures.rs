@@ -350,6 +350,27 @@ impl Setting for [i32; 3] {
     }
 }
 
+/// The false-positive rate of a Bloom filter.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ErrorRate(pub f64);
+
+impl ErrorRate {
+    /// Higher rates are lowered to this one, as in Redis.
+    const MAX: f64 = 0.25;
+}
+
+impl Setting for ErrorRate {
+    fn text(&self, _: &Spec) -> Vec<u8> {
+        self.0.to_string().into_bytes()
+    }
+
+    fn assign(&mut self, words: &[Vec<u8>], _: &Spec) -> Result<(), Refusal> {
+        let rate = kvshard::number::parse_f64(only_word(words)?).filter(|&rate| rate > 0.0 && rate < 1.0);
+        self.0 = rate.ok_or("argument must be a number above 0 and below 1")?.min(Self::MAX);
+        Ok(())
+    }
+}
+
 /// The percentiles INFO latencystats prints.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Percentiles(pub Vec<f64>);

@@ -181,6 +181,16 @@ directives! {
     compress_idle_ms: u32 = 0, "compress-idle-ms", number(0, I32_MAX).own();
     jemalloc_bg_thread: bool = true, "jemalloc-bg-thread", value().accepted(NO_JEMALLOC);
 
+    // Bloom and cuckoo filters.
+    bf_error_rate: ErrorRate = ErrorRate(0.01), "bf-error-rate", value().own();
+    bf_initial_size: u64 = 100, "bf-initial-size", number(1, 1 << 30).own();
+    bf_expansion_factor: u64 = 2, "bf-expansion-factor", number(0, 32_768).own();
+    cf_initial_size: u64 = 1024, "cf-initial-size", number(4, 1 << 30).own();
+    cf_bucket_size: u64 = 2, "cf-bucket-size", number(1, 255).own();
+    cf_max_iterations: u64 = 20, "cf-max-iterations", number(1, 65_535).own();
+    cf_expansion_factor: u64 = 1, "cf-expansion-factor", number(0, 32_768).own();
+    cf_max_expansions: u64 = 32, "cf-max-expansions", number(1, 65_536).own();
+
     // Search.
     search_timeout: u64 = 10_000, "search-timeout", number(0, I64_MAX).own();
     search_default_dialect: u32 = 1, "search-default-dialect", number(1, 4).own();
@@ -358,7 +368,7 @@ directives! {
     array_slice_size: u32 = 4096, "array-slice-size", number(256, 65_536).own().accepted(ARRAYS_IN_PAGES);
     array_sparse_kmax: u32 = 10, "array-sparse-kmax", number(0, 256).own().accepted(ARRAYS_IN_PAGES);
     array_sparse_kmin: u32 = 5, "array-sparse-kmin", number(0, 256).own().accepted(ARRAYS_IN_PAGES);
-    vset_force_single_threaded_execution: bool = false, "vset-force-single-threaded-execution", value().own().accepted("there are no vector sets");
+    vset_force_single_threaded_execution: bool = false, "vset-force-single-threaded-execution", value().own().accepted("a vector set is served by the core of its key");
     key_memory_histograms: bool = false, "key-memory-histograms", value().own().accepted("INFO keysizes counts elements, not bytes");
     hash_seed: Text = Text::default(), "hash-seed", optional_text().own().immutable().accepted("each process has a random seed");
     mptcp: bool = false, "mptcp", value().own().immutable().accepted(PLAIN_TCP);

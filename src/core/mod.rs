@@ -26,6 +26,7 @@ pub mod reorder;
 pub mod scripts;
 pub mod search;
 pub mod session;
+pub mod settings;
 pub mod shared;
 pub mod slot_use;
 pub mod spare;
@@ -246,7 +247,7 @@ impl KeyspaceFacts {
 impl Core {
     pub fn new(id: ShardId, node: &Arc<Node>, hasher: KeyHasher, seed: u64, inbox: Receiver<ToCore>) -> Core {
         let config = node.current_config();
-        let settings = shared::shard_settings(&config);
+        let settings = settings::shard_settings(&config);
         let databases = config.database_count() as usize;
         let new_shard = |salt: u64| Box::new(Shard::new(hasher.clone(), databases, settings.clone(), seed.wrapping_add(salt)));
         let mut core = Core {
@@ -627,7 +628,7 @@ impl Core {
 
     /// Applies a new configuration to this core and its shard.
     pub fn apply_config(&mut self, config: Arc<Config>) {
-        let mut settings = shared::shard_settings(&config);
+        let mut settings = settings::shard_settings(&config);
         if self.loading {
             settings.loading = true;
             settings.notify = NotifyFlags::default();

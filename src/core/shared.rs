@@ -2,7 +2,7 @@
 
 use super::search::NodeSearch;
 use crate::acl::{self, Users};
-use crate::config::structures::{KeyspaceEvents, PrimaryAddress};
+use crate::config::structures::PrimaryAddress;
 use crate::config::{Config, Mode, values::*};
 use crate::core::registry::Registry;
 use crate::core::scripts::ScriptCache;
@@ -20,12 +20,10 @@ use crate::observe::{events, log, supervisor};
 use crate::system::oom_score;
 use crossbeam_channel::Sender;
 use crossbeam_utils::CachePadded;
-use kvshard::codec::rdb::STRING_BYTES_MAX;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::Partition;
-use kvshard::settings::{EvictionPolicy, NotifyFlags, Replica};
-use kvshard::{Error, Settings, ShardId};
+use kvshard::{Error, ShardId};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -659,96 +657,6 @@ pub fn log_role(mode: Mode, config: &Config) -> log::Role {
         Mode::Standalone | Mode::Cluster if config.replicaof.is_some() => log::Role::Replica,
         Mode::Standalone | Mode::Cluster => log::Role::Primary,
     }
-}
-
-/// The part of the configuration that a shard keeps.
-pub fn shard_settings(config: &Config) -> Settings {
-    Settings {
-        hash_max_listpack_entries: config.hash_max_listpack_entries,
-        hash_max_listpack_value: config.hash_max_listpack_value,
-        set_max_intset_entries: config.set_max_intset_entries,
-        zset_max_listpack_entries: config.zset_max_listpack_entries,
-        zset_max_listpack_value: config.zset_max_listpack_value,
-        list_max_listpack_size: config.list_max_listpack_size,
-        hll_sparse_max_bytes: config.hll_sparse_max_bytes,
-        stream_node_max_bytes: config.stream_node_max_bytes,
-        stream_node_max_entries: config.stream_node_max_entries,
-        stream_idmp_duration: config.stream_idmp_duration,
-        stream_idmp_maxsize: config.stream_idmp_maxsize,
-        version: config.redis_version,
-        dialect: config.dialect(),
-        set_max_listpack_entries: config.set_max_listpack_entries,
-        set_max_listpack_value: config.set_max_listpack_value,
-        import_mode: config.import_mode,
-        maxmemory: config.maxmemory,
-        filters: kvshard::settings::FilterSettings::DEFAULT,
-        proto_max_bulk_len: config.proto_max_bulk_len.min(STRING_BYTES_MAX),
-        maxmemory_policy: eviction_policy(config.maxmemory_policy),
-        maxmemory_samples: config.maxmemory_samples as usize,
-        lfu_log_factor: config.lfu_log_factor,
-        lfu_decay_time: config.lfu_decay_time,
-        notify: notify_flags(config.notify_keyspace_events),
-        active_expire_effort: config.active_expire_effort,
-        active_expire: true,
-        loading: false,
-        replica: Replica::No,
-        keeps_expired: false,
-        sanitize_dump_payload: true,
-        lazyfree_lazy_expire: config.lazyfree_lazy_expire,
-        lazyfree_lazy_eviction: config.lazyfree_lazy_eviction,
-        lazyfree_lazy_user_del: config.lazyfree_lazy_user_del,
-        cluster_enabled: config.cluster_enabled,
-        #[cfg(test)]
-        removed: super::trace::removed,
-        #[cfg(not(test))]
-        removed: |_, _, _| {},
-        #[cfg(test)]
-        fields_removed: super::trace::fields_removed,
-        #[cfg(not(test))]
-        fields_removed: |_, _, _| {},
-    }
-}
-
-fn eviction_policy(policy: MaxmemoryPolicy) -> EvictionPolicy {
-    match policy {
-        MaxmemoryPolicy::VolatileLru => EvictionPolicy::VolatileLru,
-        MaxmemoryPolicy::VolatileLfu => EvictionPolicy::VolatileLfu,
-        MaxmemoryPolicy::VolatileRandom => EvictionPolicy::VolatileRandom,
-        MaxmemoryPolicy::VolatileTtl => EvictionPolicy::VolatileTtl,
-        MaxmemoryPolicy::AllkeysLru => EvictionPolicy::AllkeysLru,
-        MaxmemoryPolicy::AllkeysLfu => EvictionPolicy::AllkeysLfu,
-        MaxmemoryPolicy::AllkeysRandom => EvictionPolicy::AllkeysRandom,
-        MaxmemoryPolicy::VolatileLrm => EvictionPolicy::VolatileLrm,
-        MaxmemoryPolicy::AllkeysLrm => EvictionPolicy::AllkeysLrm,
-        MaxmemoryPolicy::NoEviction => EvictionPolicy::NoEviction,
-    }
-}
-
-fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
-    const PAIRS: [(u32, NotifyFlags); 21] = [
-        (KeyspaceEvents::GENERIC, NotifyFlags::GENERIC),
-        (KeyspaceEvents::STRING, NotifyFlags::STRING),
-        (KeyspaceEvents::LIST, NotifyFlags::LIST),
-        (KeyspaceEvents::SET, NotifyFlags::SET),
-        (KeyspaceEvents::HASH, NotifyFlags::HASH),
-        (KeyspaceEvents::SORTED_SET, NotifyFlags::ZSET),
-        (KeyspaceEvents::EXPIRED, NotifyFlags::EXPIRED),
-        (KeyspaceEvents::EVICTED, NotifyFlags::EVICTED),
-        (KeyspaceEvents::STREAM, NotifyFlags::STREAM),
-        (KeyspaceEvents::MODULE, NotifyFlags::MODULE),
-        (KeyspaceEvents::ARRAY, NotifyFlags::ARRAY),
-        (KeyspaceEvents::KEYSPACE, NotifyFlags::KEYSPACE),
-        (KeyspaceEvents::KEYEVENT, NotifyFlags::KEYEVENT),
-        (KeyspaceEvents::KEY_MISS, NotifyFlags::KEY_MISS),
-        (KeyspaceEvents::NEW_KEY, NotifyFlags::NEW),
-        (KeyspaceEvents::OVERWRITTEN, NotifyFlags::OVERWRITTEN),
-        (KeyspaceEvents::TYPE_CHANGED, NotifyFlags::TYPE_CHANGED),
-        (KeyspaceEvents::SUBKEYSPACE, NotifyFlags::SUBKEYSPACE),
-        (KeyspaceEvents::SUBKEYEVENT, NotifyFlags::SUBKEYEVENT),
-        (KeyspaceEvents::SUBKEYSPACE_ITEM, NotifyFlags::SUBKEYSPACE_ITEM),
-        (KeyspaceEvents::SUBKEYSPACE_EVENT, NotifyFlags::SUBKEYSPACE_EVENT),
-    ];
-    NotifyFlags(PAIRS.iter().filter(|(from, _)| events.any(*from)).fold(0, |bits, (_, to)| bits | to.0))
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ const LEFT_OUT: &[&str] = &[
     "requirepass masterauth masteruser replica-announce* replica-priority replica-refuse-empty-master sentinel-fencing* repl-timeout",
     // They change replies or data, and the oracle is not told when each core takes them over.
     "notify-keyspace-events stream-* hll-sparse-max-bytes import-mode replica-read-only replica-ignore-maxmemory replica-serve-stale-data",
+    "bf-* cf-*",
 ];
 
 /// Directives with side effects that the checks must allow for.

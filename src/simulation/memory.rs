@@ -4,7 +4,7 @@
 use super::random::Random;
 use super::session::Words;
 use crate::config::Config;
-use crate::core::shared::shard_settings;
+use crate::core::settings::shard_settings;
 use crate::observe::memory::simulated::{USED, WITHOUT_KEYS};
 use kvshard::settings::EvictionPolicy;
 use kvshard::{Shard, ShardId};

@@ -19,7 +19,7 @@ use super::workload::{self, KEYS, LIBRARIES, is_key};
 use super::{extras, families, scan};
 use crate::config::Config;
 use crate::core::session::Session;
-use crate::core::shared::shard_settings;
+use crate::core::settings::shard_settings;
 use crate::core::trace::{Event, ExpiredFields, ScriptId};
 use crate::dispatch::keys;
 use crate::observe::{clock, story};

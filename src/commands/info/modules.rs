@@ -2,13 +2,13 @@
 
 use super::figures::Figures;
 use super::lines;
-use crate::config::modules::{BUILT_IN, VERSION};
+use crate::config::modules::{BUILT_IN, Module};
 use std::collections::BTreeMap;
 
 pub fn list(_f: &Figures, text: &mut String) {
     text.push_str("# Modules\r\n");
-    for module in BUILT_IN {
-        lines!(text, "module" => format!("name={},ver={VERSION},api=1,filters=0,usedby=[],using=[],options=[]", module.name),);
+    for Module { name, version, .. } in BUILT_IN {
+        lines!(text, "module" => format!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"),);
     }
 }
 

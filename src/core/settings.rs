@@ -1,0 +1,110 @@
+//! The part of the configuration that a shard keeps.
+
+use crate::config::Config;
+use crate::config::structures::KeyspaceEvents;
+use crate::config::values::MaxmemoryPolicy;
+use kvshard::Settings;
+use kvshard::codec::rdb::STRING_BYTES_MAX;
+use kvshard::settings::{EvictionPolicy, FilterSettings, NotifyFlags, Replica};
+
+pub fn shard_settings(config: &Config) -> Settings {
+    Settings {
+        hash_max_listpack_entries: config.hash_max_listpack_entries,
+        hash_max_listpack_value: config.hash_max_listpack_value,
+        set_max_intset_entries: config.set_max_intset_entries,
+        zset_max_listpack_entries: config.zset_max_listpack_entries,
+        zset_max_listpack_value: config.zset_max_listpack_value,
+        list_max_listpack_size: config.list_max_listpack_size,
+        hll_sparse_max_bytes: config.hll_sparse_max_bytes,
+        stream_node_max_bytes: config.stream_node_max_bytes,
+        stream_node_max_entries: config.stream_node_max_entries,
+        stream_idmp_duration: config.stream_idmp_duration,
+        stream_idmp_maxsize: config.stream_idmp_maxsize,
+        version: config.redis_version,
+        dialect: config.dialect(),
+        set_max_listpack_entries: config.set_max_listpack_entries,
+        set_max_listpack_value: config.set_max_listpack_value,
+        import_mode: config.import_mode,
+        maxmemory: config.maxmemory,
+        filters: filter_settings(config),
+        proto_max_bulk_len: config.proto_max_bulk_len.min(STRING_BYTES_MAX),
+        maxmemory_policy: eviction_policy(config.maxmemory_policy),
+        maxmemory_samples: config.maxmemory_samples as usize,
+        lfu_log_factor: config.lfu_log_factor,
+        lfu_decay_time: config.lfu_decay_time,
+        notify: notify_flags(config.notify_keyspace_events),
+        active_expire_effort: config.active_expire_effort,
+        active_expire: true,
+        loading: false,
+        replica: Replica::No,
+        keeps_expired: false,
+        sanitize_dump_payload: true,
+        lazyfree_lazy_expire: config.lazyfree_lazy_expire,
+        lazyfree_lazy_eviction: config.lazyfree_lazy_eviction,
+        lazyfree_lazy_user_del: config.lazyfree_lazy_user_del,
+        cluster_enabled: config.cluster_enabled,
+        #[cfg(test)]
+        removed: super::trace::removed,
+        #[cfg(not(test))]
+        removed: |_, _, _| {},
+        #[cfg(test)]
+        fields_removed: super::trace::fields_removed,
+        #[cfg(not(test))]
+        fields_removed: |_, _, _| {},
+    }
+}
+
+fn filter_settings(config: &Config) -> FilterSettings {
+    FilterSettings {
+        bf_error_rate: config.bf_error_rate.0,
+        bf_initial_size: config.bf_initial_size,
+        bf_expansion_factor: config.bf_expansion_factor,
+        cf_bucket_size: config.cf_bucket_size,
+        cf_initial_size: config.cf_initial_size,
+        cf_max_iterations: config.cf_max_iterations,
+        cf_expansion_factor: config.cf_expansion_factor,
+        cf_max_expansions: config.cf_max_expansions,
+    }
+}
+
+fn eviction_policy(policy: MaxmemoryPolicy) -> EvictionPolicy {
+    match policy {
+        MaxmemoryPolicy::VolatileLru => EvictionPolicy::VolatileLru,
+        MaxmemoryPolicy::VolatileLfu => EvictionPolicy::VolatileLfu,
+        MaxmemoryPolicy::VolatileRandom => EvictionPolicy::VolatileRandom,
+        MaxmemoryPolicy::VolatileTtl => EvictionPolicy::VolatileTtl,
+        MaxmemoryPolicy::AllkeysLru => EvictionPolicy::AllkeysLru,
+        MaxmemoryPolicy::AllkeysLfu => EvictionPolicy::AllkeysLfu,
+        MaxmemoryPolicy::AllkeysRandom => EvictionPolicy::AllkeysRandom,
+        MaxmemoryPolicy::VolatileLrm => EvictionPolicy::VolatileLrm,
+        MaxmemoryPolicy::AllkeysLrm => EvictionPolicy::AllkeysLrm,
+        MaxmemoryPolicy::NoEviction => EvictionPolicy::NoEviction,
+    }
+}
+
+fn notify_flags(events: KeyspaceEvents) -> NotifyFlags {
+    const PAIRS: [(u32, NotifyFlags); 21] = [
+        (KeyspaceEvents::GENERIC, NotifyFlags::GENERIC),
+        (KeyspaceEvents::STRING, NotifyFlags::STRING),
+        (KeyspaceEvents::LIST, NotifyFlags::LIST),
+        (KeyspaceEvents::SET, NotifyFlags::SET),
+        (KeyspaceEvents::HASH, NotifyFlags::HASH),
+        (KeyspaceEvents::SORTED_SET, NotifyFlags::ZSET),
+        (KeyspaceEvents::EXPIRED, NotifyFlags::EXPIRED),
+        (KeyspaceEvents::EVICTED, NotifyFlags::EVICTED),
+        (KeyspaceEvents::STREAM, NotifyFlags::STREAM),
+        (KeyspaceEvents::MODULE, NotifyFlags::MODULE),
+        (KeyspaceEvents::ARRAY, NotifyFlags::ARRAY),
+        (KeyspaceEvents::KEYSPACE, NotifyFlags::KEYSPACE),
+        (KeyspaceEvents::KEYEVENT, NotifyFlags::KEYEVENT),
+        (KeyspaceEvents::KEY_MISS, NotifyFlags::KEY_MISS),
+        (KeyspaceEvents::NEW_KEY, NotifyFlags::NEW),
+        (KeyspaceEvents::OVERWRITTEN, NotifyFlags::OVERWRITTEN),
+        (KeyspaceEvents::TYPE_CHANGED, NotifyFlags::TYPE_CHANGED),
+        (KeyspaceEvents::SUBKEYSPACE, NotifyFlags::SUBKEYSPACE),
+        (KeyspaceEvents::SUBKEYEVENT, NotifyFlags::SUBKEYEVENT),
+        (KeyspaceEvents::SUBKEYSPACE_ITEM, NotifyFlags::SUBKEYSPACE_ITEM),
+        (KeyspaceEvents::SUBKEYSPACE_EVENT, NotifyFlags::SUBKEYSPACE_EVENT),
+    ];
+    NotifyFlags(PAIRS.iter().filter(|(from, _)| events.any(*from)).fold(0, |bits, (_, to)| bits | to.0))
+}
