@@ -3,6 +3,7 @@
 
 use crate::harness::following::{caught_up, check_offsets, check_same};
 use crate::harness::{Client, PATIENCE, Program, Random, Server, Value, encode, fill, seed, setting, wait_until, words};
+use crate::later_data::of_redis;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
@@ -249,6 +250,27 @@ fn full(offset: &str) -> Vec<u8> {
 
 fn with_length(file: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", file.len()).as_bytes(), file].concat()
+}
+
+#[test]
+fn a_replica_tells_what_it_cannot_load_and_pauses() {
+    let (listener, replica) = (TcpListener::bind("127.0.0.1:0").unwrap(), Server::following(Program::Kvcore { cores: 2 }, &[]));
+    let synchronize = |file: &[u8]| {
+        let mut socket = listener.accept().unwrap().0;
+        answer_psync(&mut socket, &[full("0"), with_length(file)].concat()).unwrap();
+        socket
+    };
+    replica.follow(listener.local_addr().unwrap().port());
+    let _refused = [(); 2].map(|()| synchronize(&of_redis("all-types.rdb")));
+    replica.logs("The next full synchronization is tried in 2 seconds.");
+    assert!(replica.info("kvcore_master_sync_error").contains("TSDB-TYPE"), "{}", replica.log());
+    let mut link = synchronize(&real_file());
+    replica.linked();
+    assert_eq!(replica.info("kvcore_master_sync_error"), "");
+
+    link.write_all(&encode(&["TS.ADD", "series", "1", "1"])).unwrap();
+    replica.logs("unknown command 'TS.ADD'");
+    assert_eq!(replica.info_number("unexpected_error_replies"), 1);
 }
 
 /// `load`: the value of `repl-diskless-load`. The node is empty each time.

@@ -54,6 +54,13 @@ const OF_REDIS_8: &[&str] = &[
     "ARRING @ring 4 h",
     "COPY @ring @copied-ring",
     "RENAME @ring @renamed-ring",
+    "VADD @vectors VALUES 3 1 2 3 a SETATTR [1]",
+    "VADD @vectors VALUES 3 0.5 -2 7 b CAS",
+    "VADD @vectors VALUES 3 3 2 1 c",
+    "VSETATTR @vectors b {}",
+    "VREM @vectors c",
+    "VADD @reduced REDUCE 2 VALUES 4 1 2 3 4 a NOQUANT",
+    "VADD @bits VALUES 3 1 -2 3 a BIN M 8",
 ];
 
 /// Writes what `later` can hold beyond the data of Redis 7.0.
@@ -101,6 +108,11 @@ fn value(client: &mut Client, key: &[u8]) -> Vec<Value> {
         "set" => parts.push(ask("SMEMBERS", "").sorted()),
         "zset" => parts.push(ask("DEBUG DIGEST-VALUE", "")),
         "array" => parts.extend([ask("ARSCAN", "0 18446744073709551614"), ask("ARNEXT", "")]),
+        "vectorset" => {
+            for name in ask("VRANGE", "- + 100").items() {
+                parts.extend([ask("VEMB", &format!("{} RAW", name.text())), ask("VGETATTR", &name.text()), name]);
+            }
+        }
         "stream" => {
             parts.extend([ask("XRANGE", "- +"), ask("XINFO GROUPS", "")]);
             let pending = Some(ask("XPENDING", "g - + 1000")).filter(|reply| !reply.is_error());
@@ -339,47 +351,42 @@ fn replicas_of_all_kinds_follow_one_primary() {
     assert_eq!(primary.info_number("sync_full"), 3);
 }
 
-/// Redis 8.8 with two vector sets among other keys.
-fn with_vector_sets() -> Server {
-    let peer = Server::following(Program::Later(Later::Redis88), &[]);
-    let mut client = peer.client();
-    for line in
-        ["SET before 1", "VADD first-set VALUES 2 1 2 a", "SELECT 2", "VADD second-set VALUES 1 5 b", "SET after 1", "SAVE"]
-    {
-        assert!(!client.run(line).is_error(), "{line}");
-    }
-    peer
+/// A file that Redis 8.8 has written with its modules.
+pub fn of_redis(name: &str) -> Vec<u8> {
+    std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/redis-8.8").join(name)).expect("a fixture")
 }
 
 #[test]
 fn a_file_with_types_that_are_absent_is_refused_with_their_keys() {
-    let peer = with_vector_sets();
-    let (code, log) = Server::kvcore_to_its_end(peer.dir.path(), 2, &[]);
-    assert!(code == Some(1) && log.contains("first-set") && log.contains("vectorset"), "{log}");
-    let checked = Command::new(kvcore_path()).arg("--check-rdb").arg(peer.dir.path().join("dump.rdb")).output().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("dump.rdb"), of_redis("all-types.rdb")).unwrap();
+    let (code, log) = Server::kvcore_to_its_end(dir.path(), 2, &[]);
+    assert!(code == Some(1) && log.contains("'ts") && log.contains("TSDB-TYPE"), "{log}");
+    let checked = Command::new(kvcore_path()).arg("--check-rdb").arg(dir.path().join("dump.rdb")).output().unwrap();
     let report = String::from_utf8_lossy(&checked.stdout);
-    assert!(!checked.status.success() && report.contains("first-set") && report.contains("second-set"), "{report}");
+    assert!(!checked.status.success() && report.contains("'ts'") && report.contains("'ts2'"), "{report}");
 
-    let payload = peer.client().run("DUMP first-set");
-    let refusal = Server::kvcore(2, &[]).client().command(&[b"RESTORE", &b"key"[..], b"0", payload.bytes()]);
-    assert!(refusal.is_error() && refusal.text().contains("vectorset"), "{refusal}");
+    let refusal = Server::kvcore(2, &[]).client().command(&[b"RESTORE", &b"key"[..], b"0", &of_redis("ts.dump")]);
+    assert!(refusal.is_error() && refusal.text().contains("TSDB-TYPE"), "{refusal}");
 }
 
 #[test]
-fn a_replica_tells_what_it_cannot_load_and_pauses() {
-    let (peer, replica) = (with_vector_sets(), Server::following(TWO, &[]));
-    replica.follow(peer.port);
-    replica.logs("The next full synchronization is tried in 2 seconds.");
-    assert!(replica.info("kvcore_master_sync_error").contains("first-set"), "{}", replica.log());
-    assert!(peer.info_number("sync_full") <= 4);
-    ok(&mut peer.client(), "FLUSHALL");
-    replica.linked();
-    assert_eq!(replica.info("kvcore_master_sync_error"), "");
-
-    peer.client().run("VADD streamed-set VALUES 2 1 2 a");
-    caught_up(&peer, &[&replica]);
-    replica.logs("unknown command 'VADD'");
-    assert_eq!(replica.info_number("unexpected_error_replies"), 1);
+fn payloads_of_redis_modules_are_restored() {
+    let server = Server::kvcore(2, &[]);
+    let mut client = server.client();
+    for (line, expected) in [
+        ("BF.MEXISTS bf a b", "[:1, :0]"),
+        ("CF.MEXISTS cf a b", "[:1, :0]"),
+        ("CMS.INCRBY cms a 3", "[:3]"),
+        ("TOPK.QUERY tk a", "[:0]"),
+        ("TDIGEST.RANK td 0 9", "[:-1, :3]"),
+        ("VCARD vs", ":1"),
+        ("VDIM vr", ":2"),
+    ] {
+        let key = line.split(' ').nth(1).unwrap();
+        assert_eq!(client.command(&[b"RESTORE", key.as_bytes(), b"0", &of_redis(&format!("{key}.dump"))]), Value::ok());
+        assert_eq!(client.run(line).to_string(), expected);
+    }
 }
 
 #[test]

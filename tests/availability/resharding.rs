@@ -95,7 +95,7 @@ fn import(to: &Server, last_slot: u16) -> String {
 }
 
 /// Keys of slot 0 of each type: the group of its commands, and how they are made.
-const OF_ALL_TYPES: [(&str, &str); 14] = [
+const OF_ALL_TYPES: [(&str, &str); 21] = [
     ("stream", "XADD {la2}stream 1-1 field value"),
     ("string", "SET {la2}s value EX 1000"),
     ("bitmap", "SETBIT {la2}bits 70000 1"),
@@ -108,6 +108,13 @@ const OF_ALL_TYPES: [(&str, &str); 14] = [
     ("sorted_set", "ZADD {la2}z 1 one 2.5 two"),
     ("geo", "GEOADD {la2}geo 13.361389 38.115556 Palermo"),
     ("module", "JSON.SET {la2}json $ [1,2.5,null,{}]"),
+    ("module", "BF.INSERT {la2}bloom CAPACITY 1000000 ITEMS a b c"),
+    ("module", "CF.INSERT {la2}cuckoo CAPACITY 1000000 ITEMS a b c"),
+    ("module", "CMS.INITBYDIM {la2}counts 100000 3"),
+    ("module", "TOPK.RESERVE {la2}top 3"),
+    ("module", "TDIGEST.CREATE {la2}digest"),
+    ("module", "VADD {la2}vectors REDUCE 2 VALUES 3 1 2 3 a SETATTR {}"),
+    ("module", "CL.THROTTLE {la2}limit 5 1 1000"),
     ("search", "FT.SUGADD {la2}words one 1.5 PAYLOAD p"),
     ("array", "ARMSET {la2}array 0 one 1 2 100000 2.5"),
 ];

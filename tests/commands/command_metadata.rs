@@ -80,8 +80,7 @@ const OF_VALKEY: &[&str] = &["bgsave: arguments*", "cluster|replicate: arguments
 // ZRANK takes WITHSCORE.
 beside!(beside_7_0, Program::Redis, &[], &["zrank: arity*", "zrevrank: arity*", "cluster|replicate: arity*"], OF_VALKEY);
 beside!(beside_7_4, Program::Later(Later::Redis74), &[], INFO_OF_7_4, OF_VALKEY);
-// Vector sets are absent.
-beside!(beside_8_8, Program::Later(Later::Redis88), &["v*"], INFO_OF_8_8, DOCS_OF_8_8);
+beside!(beside_8_8, Program::Later(Later::Redis88), &[], INFO_OF_8_8, DOCS_OF_8_8);
 
 /// Fields get times also above maxmemory.
 const INFO_OF_7_4: &[&str] =

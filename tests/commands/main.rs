@@ -23,5 +23,6 @@ mod replies;
 mod scripts;
 mod search;
 mod serializability;
+mod sketches;
 mod tracking;
 mod watchers;

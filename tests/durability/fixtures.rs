@@ -100,6 +100,14 @@ fn describe(client: &mut Client, kind: &str, key: &[u8]) -> String {
         }
         "ReJSON-RL" => whole(&ask("JSON.GET", &[])),
         "trietype0" => ask("FT.SUGGET", &[b"hel", b"WITHSCORES", b"WITHPAYLOADS"]).to_string(),
+        "MBbloom--" => format!("{} {}", ask("BF.CARD", &[]), ask("BF.MEXISTS", &[b"1", b"2", b"39", b"40"])),
+        "MBbloomCF" => format!("{} {}", ask("CF.COUNT", &[b"1"]), ask("CF.MEXISTS", &[b"1", b"2", b"39", b"40"])),
+        "CMSk-TYPE" => format!("{} {}", ask("CMS.INFO", &[]), ask("CMS.QUERY", &[b"1", b"2", b"3"])),
+        "TopK-TYPE" => ask("TOPK.LIST", &[b"WITHCOUNT"]).to_string(),
+        "TDIS-TYPE" => ask("TDIGEST.QUANTILE", &[b"0", b"0.5", b"0.9", b"1"]).to_string(),
+        "vectorset" => {
+            format!("{} {}", ask("VEMB", &[b"1"]), ask("VSIM", &[b"VALUES", b"3", b"1", b"3", b"-2", b"WITHATTRIBS"]))
+        }
         other => panic!("a value of the type {other}"),
     }
 }
@@ -206,6 +214,12 @@ fn the_arrays_of_format_4_open() {
 fn the_documents_and_indexes_of_format_5_open() {
     check_content("format-5", "no");
     check_content("format-5", "yes");
+}
+
+#[test]
+fn the_sketches_and_vector_sets_of_format_6_open() {
+    check_content("format-6", "no");
+    check_content("format-6", "yes");
 }
 
 #[test]
