@@ -191,8 +191,8 @@ impl Spec {
         if flags.has(Flags::BLOCKING) {
             acl = acl.with(AclCategory::BLOCKING);
         }
-        // Redis puts a module's command in neither of these.
-        if flags.has(Flags::MODULE) && matches!(self.group, Group::Extension(_)) && !flags.has(Flags::FAST) {
+        // Redis puts a module's command in neither of these by its flags.
+        if flags.has(Flags::MODULE) && matches!(self.group, Group::Extension(_)) {
             return acl;
         }
         acl.with(if flags.has(Flags::FAST) { AclCategory::FAST } else { AclCategory::SLOW })

@@ -18,6 +18,9 @@ pub struct Allowance {
 }
 
 impl Allowance {
+    /// For a value that exists already: only the fixed limit applies.
+    pub const LOADING: Allowance = Allowance { maxmemory: 0 };
+
     /// Checks a reservation of `bytes` for a value that has `held` bytes already, and returns `bytes`.
     pub fn admit(self, held: usize, bytes: u64) -> Result<usize, Error> {
         if bytes > RESERVED_BYTES_MAX {

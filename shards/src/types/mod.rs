@@ -14,8 +14,11 @@
 
 mod access;
 mod array;
+mod bloom;
+mod cuckoo;
 mod data_type;
 mod description;
+mod filter;
 mod identity;
 pub mod json;
 mod lookup;
@@ -32,6 +35,8 @@ pub(crate) use lookup::{of_module_id, of_value_type};
 /// All extension types.
 pub static TYPES: &[&Description] = &[
     &array::ARRAY,
+    &bloom::BLOOM,
+    &cuckoo::CUCKOO,
     &json::JSON,
     &suggestions::SUGGESTIONS,
     #[cfg(test)]

@@ -83,6 +83,11 @@ impl Paged {
         &mut self.page_mut(index / (PAGE_BYTES / N)).as_chunks_mut().0[index % (PAGE_BYTES / N)]
     }
 
+    #[inline]
+    pub fn prefetch(&self, at: usize) {
+        prefetch(self.get::<1>(at).as_ptr());
+    }
+
     /// The bytes of a range, in one part for each page.
     #[inline]
     pub fn parts(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
