@@ -8,13 +8,11 @@ use crate::observe::{clock, memory};
 use ahash::RandomState;
 use kvsearch::Catalog;
 use kvshard::Settings;
-use kvshard::codec::commands::{write_expiry, write_value};
+use kvshard::codec::commands::{PartStart, write_expiry, write_part, write_value};
 use kvshard::codec::rdb::file::{Checksum, Event, FileError, FileReader, FileWriter, Preamble, Replication, begin_record};
-use kvshard::codec::rdb::{Compression, Dialect, RDB_VERSION, ValueLimits, encode_stream, value_type};
-use kvshard::codec::stream::{StreamPart, write_stream_part};
+use kvshard::codec::rdb::{Compression, Dialect, RDB_VERSION, ValueLimits, encode_draining, value_type};
 use kvshard::effects::{select, write_command};
-use kvshard::keyspace::Value;
-use kvshard::keyspace::cut::{LongRecord, StreamRecord};
+use kvshard::keyspace::cut::{LongRecord, SharedRecord};
 
 /// Turns the cores' records into bytes of the file.
 pub enum Body {
@@ -90,15 +88,16 @@ impl Body {
         })
     }
 
-    /// The same for a large stream.
-    pub fn stream<E>(
+    /// The same for a large value that its core has not encoded.
+    pub fn shared<E>(
         &mut self,
-        record: &StreamRecord,
+        record: &SharedRecord,
         compression: Compression,
         out: &mut Vec<u8>,
         mut send: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let StreamRecord { db, ref key, ref stream, expiry_ms, access } = *record;
+        let SharedRecord { db, ref copy, access } = *record;
+        let (key, value, expiry_ms) = (copy.key(), copy.value(), copy.expiry());
         match self {
             Body::Rdb(writer) => {
                 writer.select_db(db as u64, out);
@@ -108,14 +107,14 @@ impl Body {
                     send(out)
                 };
                 let mut part = Vec::new();
-                begin_record(key, value_type(Value::Stream(stream), Dialect::Redis), expiry_ms, access, compression, &mut part);
-                encode_stream(stream, compression, &mut part, &mut drain)?;
+                begin_record(key, value_type(value, Dialect::Redis), expiry_ms, access, compression, &mut part);
+                encode_draining(value, compression, &mut part, &mut drain)?;
                 drain(&mut part)
             }
             Body::Commands(commands) => {
                 select(db, &mut commands.selected, out);
-                let mut part = StreamPart::START;
-                while let Some(next) = write_stream_part(key, stream, part, out) {
+                let mut part = PartStart::First;
+                while let Some(next) = write_part(key, value, part, out) {
                     send(out)?;
                     part = next;
                 }
@@ -159,6 +158,7 @@ impl Commands {
 mod tests {
     use super::*;
     use kvshard::codec::rdb::file::{encode_record, select_db};
+    use kvshard::keyspace::Value;
 
     #[test]
     fn records_become_the_commands_that_make_their_keys() {

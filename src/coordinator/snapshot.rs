@@ -335,17 +335,17 @@ pub(super) fn collect(
             }
             Err(RecvTimeoutError::Disconnected) => return Err(SaveError::GivenUp),
         };
-        let (bytes, Piece { records, step: CutStep { keys, long, streams, ended } }) = (piece.bytes(), piece);
+        let (bytes, Piece { records, step: CutStep { keys, long, shared, ended } }) = (piece.bytes(), piece);
         body.records(&records, buffer);
         send(buffer)?;
         long.into_iter().try_for_each(|record| body.long(record, buffer, &mut send))?;
         dawdle(keys_pause(keys, snapshot.key_delay_us), || send(buffer))?;
         written(bytes, keys);
         cores_left -= usize::from(ended);
-        large.extend(streams);
+        large.extend(shared);
     }
-    // Large streams are written last: while a core has unconsumed records, its clients' writes may have to wait.
-    large.into_iter().try_for_each(|record| body.stream(&record, snapshot.compression, buffer, &mut send))
+    // Shared values are written last: while a core has unconsumed records, its clients' writes may have to wait.
+    large.into_iter().try_for_each(|record| body.shared(&record, snapshot.compression, buffer, &mut send))
 }
 
 /// The `rdb-key-save-delay` pause for `keys` keys.

@@ -12,11 +12,11 @@
 //! After a cut was aborted the scan goes on without writing, until all entries have the same mark again.
 //!
 //! Cost: a branch for each change of a key; while a cut is under way also a test of the mark, and the encoding of each entry
-//! once. Of a large stream the caller gets a [`StreamRecord`]. Other large values are encoded a slice per step; if one is about to
-//! change, all the rest is encoded at once, which the caller can avoid with [`Shard::cut_ahead`].
+//! once. Of a large stream, filter or sketch the caller gets a [`SharedRecord`]. Other large values are encoded a slice per step; if
+//! one is about to change, all the rest is encoded at once, which the caller can avoid with [`Shard::cut_ahead`].
 
 use super::Db;
-pub use super::owed::{CutForm, CutStep, LongRecord, StreamRecord};
+pub use super::owed::{CutForm, CutStep, LongRecord, SharedRecord};
 use crate::shard::{Cutting, Shard};
 
 impl Shard {

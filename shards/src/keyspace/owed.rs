@@ -2,12 +2,11 @@
 //! [`cut`](super::cut) explains cuts and marks.
 
 use super::access;
-use super::entry::{Entry, Value};
+use super::entry::{Entry, OwnedEntry, Value};
 use crate::codec::rdb::file::{Access, begin_record, encode_record, select_db};
 use crate::codec::rdb::{Encoding, Sliced, value_type};
 use crate::settings::EvictionPolicy;
 use crate::table::Cursor;
-use crate::value::Stream;
 
 /// How a cut writes its records.
 #[derive(Clone, Copy, Debug)]
@@ -28,12 +27,10 @@ const ENCODED_BYTES_MAX: usize = 128 << 10;
 /// Most bytes for which a cut makes room ahead of its records.
 const RESERVED_MAX: usize = 64 << 10;
 
-/// A large stream as it was at the instant of the cut. The copy shares its memory with the key's value until that changes.
-pub struct StreamRecord {
+/// A large stream, filter or sketch as it was at the instant of the cut. The copy shares its memory with the key's value until that changes.
+pub struct SharedRecord {
     pub db: usize,
-    pub key: Box<[u8]>,
-    pub stream: Stream,
-    pub expiry_ms: Option<i64>,
+    pub copy: OwnedEntry,
     pub access: Option<Access>,
 }
 
@@ -49,11 +46,11 @@ impl LongRecord {
 /// The output of one step of a cut.
 #[derive(Default)]
 pub struct CutStep {
-    /// Number of keys in the records, in `long` and in `streams`.
+    /// Number of keys in the records, in `long` and in `shared`.
     pub keys: u64,
     pub long: Vec<LongRecord>,
     /// Keys for which the caller has to make the records.
-    pub streams: Vec<StreamRecord>,
+    pub shared: Vec<SharedRecord>,
     /// Whether the cut has ended.
     pub ended: bool,
 }
@@ -72,7 +69,7 @@ pub(super) struct Cut {
     long_bytes: usize,
     /// Records not yet taken, with their SELECTDB in front.
     records: Vec<u8>,
-    streams: Vec<StreamRecord>,
+    shared: Vec<SharedRecord>,
     keys: u64,
     given_up: bool,
 }
@@ -124,7 +121,7 @@ impl Cut {
             long: Vec::new(),
             long_bytes: 0,
             records: Vec::new(),
-            streams: Vec::new(),
+            shared: Vec::new(),
             keys: 0,
             given_up: false,
         }
@@ -135,7 +132,19 @@ impl Cut {
     pub(super) fn is_large(&self, entry: Entry<'_>) -> bool {
         match entry.value() {
             Value::Integer(_) | Value::Short(_) | Value::Stream(_) => false,
-            value => !self.given_up && value.outweighs(2 * self.form.slice_weight),
+            value => !self.given_up && value.outweighs(2 * self.form.slice_weight) && !self.is_shared(value),
+        }
+    }
+
+    /// Whether the value is slow to encode but quick to copy, and so becomes a [`SharedRecord`].
+    #[inline]
+    fn is_shared(&self, value: Value<'_>) -> bool {
+        match value {
+            Value::Stream(stream) => stream.elements() > ENCODED_ELEMENTS_MAX || stream.bytes() > ENCODED_BYTES_MAX,
+            Value::Extension(value) => {
+                value.weight() > 2 * self.form.slice_weight && value.copy_weight() <= self.form.slice_weight
+            }
+            _ => false,
         }
     }
 
@@ -168,11 +177,8 @@ impl Cut {
         }
         let (value, access) = (entry.value(), self.access(entry));
         self.keys += 1;
-        if let Value::Stream(stream) = value
-            && (stream.elements() > ENCODED_ELEMENTS_MAX || stream.bytes() > ENCODED_BYTES_MAX)
-        {
-            let (key, stream) = (entry.key().into(), stream.clone());
-            return self.streams.push(StreamRecord { db: self.number, key, stream, expiry_ms: entry.expiry(), access });
+        if self.is_shared(value) {
+            return self.shared.push(SharedRecord { db: self.number, copy: value.to_entry(entry.key(), entry.expiry()), access });
         }
         if self.records.is_empty() {
             select_db(self.number as u64, &mut self.records);
@@ -209,7 +215,7 @@ impl Cut {
 
     pub(super) fn give_up(&mut self) {
         self.given_up = true;
-        (self.records, self.streams, self.long, self.long_bytes) = Default::default();
+        (self.records, self.shared, self.long, self.long_bytes) = Default::default();
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
@@ -227,7 +233,7 @@ impl Cut {
             out.append(&mut self.records);
         }
         step.keys += std::mem::take(&mut self.keys);
-        step.streams.append(&mut self.streams);
+        step.shared.append(&mut self.shared);
         step.long.append(&mut self.long);
         self.long_bytes = 0;
     }

@@ -117,9 +117,32 @@ pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut V
     }
 }
 
-/// Appends a stream, without its type. `drain` is called after each block of entries and may take bytes out of the buffer; an
-/// error from it aborts the encoding.
-pub fn encode_stream<E>(
+/// As [`encode_value`]. `drain` is called between the parts of a stream or an extension type's value, and may take bytes out of the
+/// buffer; an error from it aborts the encoding.
+pub fn encode_draining<E>(
+    value: Value<'_>,
+    compression: Compression,
+    out: &mut Vec<u8>,
+    mut drain: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
+) -> Result<(), E> {
+    /// About 64 KiB.
+    const PART_WEIGHT: usize = 2048;
+    match value {
+        Value::Stream(stream) => encode_stream(stream, compression, out, drain)?,
+        Value::Extension(value) if !value.is_one_string() => {
+            let mut from = Position::START;
+            while let Some(next) = encode_extension(value, from, PART_WEIGHT, compression, out) {
+                drain(out)?;
+                from = next;
+            }
+        }
+        value => encode_value(value, compression, out),
+    }
+    Ok(())
+}
+
+/// `drain` is called after each block of entries.
+fn encode_stream<E>(
     stream: &Stream,
     compression: Compression,
     out: &mut Vec<u8>,

@@ -25,7 +25,7 @@ mod write;
 
 pub use decode::{Decoded, ValueLimits, decode_value, unsupported};
 pub use dump::{dump_into, dump_payload};
-pub use encode::{Encoding, encode_stream, encode_value, value_type, version_of};
+pub use encode::{Encoding, encode_draining, encode_value, value_type, version_of};
 pub use functions::{PayloadError, libraries_payload, read_payload, write_library};
 pub use sliced::Sliced;
 pub use stream::StreamNodes;

@@ -6,7 +6,9 @@ use super::{DataType, Description, Digest, RdbId, TYPES, acl_categories, names};
 use crate::codec::commands::{ITEMS_PER_COMMAND, PartStart, write_part, write_value};
 use crate::codec::crc64::crc64;
 use crate::codec::rdb::file::{Cause, Checksum, Event, FileReader, Records, encode_record};
-use crate::codec::rdb::{Compression, Dialect, Reader, Sliced, ValueLimits, decode_value, encode_value, unsupported};
+use crate::codec::rdb::{
+    Compression, Dialect, Reader, Sliced, ValueLimits, decode_value, encode_draining, encode_value, unsupported,
+};
 use crate::command::{ArgsBuf, Flags, Group, key_uses};
 use crate::effects::Effects;
 use crate::family::generic::{canonical_payload, dump_payload};
@@ -244,6 +246,7 @@ fn a_snapshot_has_the_value_of_its_cut() {
         let (before, mut random) = (body(s), Random::new(4));
         let form = CutForm { encoding: Compression::Lzf.into(), policy: EvictionPolicy::NoEviction, now: 0, slice_weight: 50 };
         let (mut file, mut found) = (b"REDIS0010".to_vec(), Vec::new());
+        let mut shared = Vec::new();
         s.shard.begin_cut(form);
         for step in 0.. {
             if step == 3 {
@@ -251,9 +254,15 @@ fn a_snapshot_has_the_value_of_its_cut() {
             }
             let step = s.shard.continue_cut(10, usize::MAX, &mut file);
             step.long.iter().for_each(|record| file.extend(record.0.concat()));
+            shared.extend(step.shared);
             if step.ended {
                 break;
             }
+        }
+        for record in shared {
+            s.run(&line(description.examples.grow, "k", LARGE, &mut random));
+            file.extend([before[0], 1, b'k']);
+            assert_eq!(encode_draining(record.copy.value(), Compression::Lzf, &mut file, |_| Ok::<(), ()>(())), Ok(()));
         }
         file.extend(b"\xff\0\0\0\0\0\0\0\0");
         let mut reader = FileReader::new(Checksum::On);
