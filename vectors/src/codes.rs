@@ -14,7 +14,7 @@ const MAGNITUDES: std::ops::Range<f32> = 1e-15..1e15;
 /// A cache line of a code, padded with zeros. No element is -128.
 #[derive(Clone, Copy, Debug)]
 #[repr(align(64))]
-pub(crate) struct Block([i8; BLOCK_ELEMENTS]);
+pub(crate) struct Block(pub(crate) [i8; BLOCK_ELEMENTS]);
 
 impl Default for Block {
     fn default() -> Self {

@@ -16,7 +16,10 @@ pub(crate) fn squared_l2(level: Level, element: Element, a: &[u8], b: &[u8]) -> 
     dispatch!(level, _simd => sum::<true>(element, a, b))
 }
 
-trait Number: Copy + Default + Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self> + Into<f64> {}
+pub(crate) trait Number:
+    Copy + Default + Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self> + Into<f64>
+{
+}
 impl Number for f32 {}
 impl Number for f64 {}
 impl Number for i32 {}
@@ -60,8 +63,8 @@ fn sum_floats<const L2: bool, const N: usize, T: Number>(a: &[u8], b: &[u8], rea
 
 /// If this is inlined, the compiler fits the caller's loop to the narrow additions here.
 #[inline(never)]
-fn add_lanes<T: Number>(mut lanes: [T; LANES]) -> T {
-    for width in [16, 8, 4, 2, 1] {
+pub(crate) fn add_lanes<T: Number, const N: usize>(mut lanes: [T; N]) -> T {
+    for width in [N / 2, N / 4, N / 8, N / 16, N / 32] {
         for lane in 0..width {
             lanes[lane] = lanes[lane] + lanes[lane + width];
         }

@@ -4,8 +4,11 @@
 
 const PAGE_BYTES_MAX: usize = 256 * 1024;
 
-#[derive(Debug)]
-pub(crate) struct Pages<T> {
+/// Says of a block's address and size whether it is to be moved, against fragmentation.
+pub type ShouldMove<'a> = &'a mut dyn FnMut(usize, usize) -> bool;
+
+#[derive(Clone, Debug)]
+pub struct Pages<T> {
     pages: Vec<Vec<T>>,
     /// The items in a row.
     width: usize,
@@ -14,8 +17,8 @@ pub(crate) struct Pages<T> {
     rows: usize,
 }
 
-impl<T: Copy + Default> Pages<T> {
-    pub(crate) fn new(width: usize) -> Self {
+impl<T: Clone + Default> Pages<T> {
+    pub fn new(width: usize) -> Self {
         let rows = PAGE_BYTES_MAX / (width * size_of::<T>()).clamp(1, PAGE_BYTES_MAX);
         Pages { pages: Vec::new(), width, shift: rows.ilog2(), rows: 0 }
     }
@@ -24,12 +27,12 @@ impl<T: Copy + Default> Pages<T> {
         self.rows
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.pages.first().map_or(0, |page| page.capacity() * size_of::<T>() * self.pages.len())
     }
 
     #[inline(always)]
-    pub(crate) fn row(&self, row: u32) -> &[T] {
+    pub fn row(&self, row: u32) -> &[T] {
         let (page, start) = self.locate(row);
         &self.pages[page][start..start + self.width]
     }
@@ -47,21 +50,39 @@ impl<T: Copy + Default> Pages<T> {
     #[inline(always)]
     pub(crate) fn get(&self, row: u32) -> T {
         let (page, start) = self.locate(row);
-        self.pages.get(page).and_then(|page| page.get(start)).copied().unwrap_or_default()
+        self.pages.get(page).and_then(|page| page.get(start)).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn get_mut(&mut self, row: u32) -> &mut T {
+    pub fn get_mut(&mut self, row: u32) -> &mut T {
         &mut self.row_mut(row)[0]
     }
 
     /// Moves the last row into the place of this one.
-    pub(crate) fn swap_remove(&mut self, row: u32) {
+    pub fn swap_remove(&mut self, row: u32) {
         self.rows -= 1;
         let (page, start) = self.locate(self.rows as u32);
-        let last: Vec<T> = self.pages[page].drain(start..).collect();
+        let mut last: Vec<T> = self.pages[page].drain(start..).collect();
         self.pages.truncate(self.rows.div_ceil(1 << self.shift));
         if (row as usize) < self.rows {
-            self.row_mut(row).copy_from_slice(&last);
+            self.row_mut(row).swap_with_slice(&mut last);
+        }
+        if let [only] = &mut self.pages[..]
+            && only.len() <= only.capacity() / 4
+        {
+            only.shrink_to(only.capacity() / 2);
+            self.pages.shrink_to_fit();
+        }
+    }
+
+    /// Moves the page that begins with this row, if there is one.
+    pub fn defragment(&mut self, row: u32, should_move: ShouldMove<'_>) {
+        if row == 0 {
+            relocate(&mut self.pages, should_move);
+        }
+        if let (page, 0) = self.locate(row)
+            && let Some(page) = self.pages.get_mut(page)
+        {
+            relocate(page, should_move);
         }
     }
 
@@ -88,5 +109,13 @@ impl<T: Copy + Default> Pages<T> {
         let page = &mut self.pages[number];
         page.reserve_exact(capacity - page.len());
         page.resize((self.rows - (number << self.shift)) * self.width, T::default());
+    }
+}
+
+/// Moves the items to a new block of the same capacity, if they should move.
+pub(crate) fn relocate<T>(items: &mut Vec<T>, should_move: ShouldMove<'_>) {
+    if !items.is_empty() && should_move(items.as_ptr().addr(), size_of_val(&items[..])) {
+        let mut old = std::mem::replace(items, Vec::with_capacity(items.capacity()));
+        items.append(&mut old);
     }
 }

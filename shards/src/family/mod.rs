@@ -5,7 +5,7 @@
 
 mod bitmap;
 pub mod blocking;
-mod elements;
+pub(crate) mod elements;
 pub mod generic;
 pub mod geo;
 mod hash;

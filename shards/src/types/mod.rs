@@ -24,6 +24,7 @@ pub mod json;
 mod lookup;
 pub mod paged;
 mod suggestions;
+mod vector_set;
 
 pub use access::Allowance;
 pub use data_type::{DataType, Digest, Position, RESERVED_BYTES_MAX};
@@ -39,6 +40,7 @@ pub static TYPES: &[&Description] = &[
     &cuckoo::CUCKOO,
     &json::JSON,
     &suggestions::SUGGESTIONS,
+    &vector_set::VECTOR_SET,
     #[cfg(test)]
     &tests::pile::PILE,
 ];

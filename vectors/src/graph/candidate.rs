@@ -9,7 +9,7 @@ pub struct Candidate(u64);
 impl Candidate {
     /// NaN becomes infinity.
     #[inline(always)]
-    pub(super) fn new(distance: f32, node: u32) -> Candidate {
+    pub(crate) fn new(distance: f32, node: u32) -> Candidate {
         let bits = distance.min(f32::INFINITY).to_bits();
         Candidate(u64::from(if bits & SIGN == 0 { bits | SIGN } else { !bits }) << 32 | u64::from(node))
     }

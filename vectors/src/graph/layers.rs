@@ -8,24 +8,15 @@
 //! ```
 
 use super::candidate::Candidate;
+use super::topology::{State, Topology, draw_top};
 use crate::multimap::{FREED_ENTRIES, TREE_ENTRY_BYTES};
 use crate::pages::Pages;
 use crate::prefetch::prefetch;
 use std::collections::BTreeSet;
-use xxhash_rust::xxh3::xxh3_64;
 
 const COUNT: usize = 0;
 const NEXT: usize = 1;
 const LINKS: usize = 2;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum State {
-    #[default]
-    Free,
-    Live,
-    /// Walks pass through the node and do not find it. It gets no new links.
-    Tombstone,
-}
 
 #[derive(Clone, Copy, Default)]
 struct Node {
@@ -54,24 +45,6 @@ impl Layers {
         Layers { m, nodes: Pages::new(1), states: Pages::new(1), base, upper, by_top: BTreeSet::new(), entry: None }
     }
 
-    /// The number of nodes in any state.
-    pub(super) fn len(&self) -> usize {
-        self.nodes.len()
-    }
-
-    pub(super) fn entry(&self) -> Option<u32> {
-        self.entry
-    }
-
-    pub(super) fn top(&self, node: u32) -> u8 {
-        self.nodes.get(node).top
-    }
-
-    #[inline]
-    pub(super) fn state(&self, node: u32) -> State {
-        self.states.get(node)
-    }
-
     #[inline]
     pub(super) fn is_live(&self, node: u32) -> bool {
         self.state(node) == State::Live
@@ -79,23 +52,6 @@ impl Layers {
 
     pub(super) fn links_max(&self, level: u8) -> usize {
         if level == 0 { 2 * self.m } else { self.m }
-    }
-
-    #[inline]
-    pub(super) fn links(&self, node: u32, level: u8) -> &[u32] {
-        &self.successors(node, level)[1..]
-    }
-
-    /// The next node of the ring, and the links.
-    #[inline]
-    pub(super) fn successors(&self, node: u32, level: u8) -> &[u32] {
-        let row = self.row(node, level);
-        &row[NEXT..LINKS + row[COUNT] as usize]
-    }
-
-    #[inline]
-    pub(super) fn prefetch(&self, node: u32, level: u8) {
-        prefetch(self.row(node, level));
     }
 
     pub(super) fn set_links(&mut self, node: u32, level: u8, links: &[Candidate]) {
@@ -118,7 +74,7 @@ impl Layers {
     /// Gives a free node empty rows, and returns its top level.
     pub(super) fn prepare(&mut self, node: u32) -> u8 {
         assert_eq!(self.state(node), State::Free);
-        let top = (u64::MAX / xxh3_64(&node.to_le_bytes()).max(1)).ilog(self.m as u64) as u8;
+        let top = draw_top(&node.to_le_bytes(), self.m);
         let own = self.nodes.get_mut(node);
         if own.top != top {
             (own.top, own.upper_row) = (top, self.upper.len() as u32);
@@ -206,5 +162,41 @@ impl Layers {
                 }
             }
         }
+    }
+}
+
+impl Topology for Layers {
+    fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    fn entry(&self) -> Option<u32> {
+        self.entry
+    }
+
+    fn top(&self, node: u32) -> u8 {
+        self.nodes.get(node).top
+    }
+
+    #[inline]
+    fn state(&self, node: u32) -> State {
+        self.states.get(node)
+    }
+
+    #[inline]
+    fn links(&self, node: u32, level: u8) -> &[u32] {
+        &self.successors(node, level)[1..]
+    }
+
+    /// The next node of the ring, and the links.
+    #[inline]
+    fn successors(&self, node: u32, level: u8) -> &[u32] {
+        let row = self.row(node, level);
+        &row[NEXT..LINKS + row[COUNT] as usize]
+    }
+
+    #[inline]
+    fn prefetch(&self, node: u32, level: u8) {
+        prefetch(self.row(node, level));
     }
 }

@@ -4,16 +4,27 @@
 //!
 //! Two things differ from the paper. A ring through all live nodes is followed like a link, so every node is reachable whichever
 //! links were pruned. And a removed node stays as a tombstone until a sweep has replaced the links to it; then its number is reused.
+//!
+//! Vector sets need each link in both directions. `undirected` keeps such links, with the same walk and choice of neighbours.
 
+mod adjacency;
 mod candidate;
 mod layers;
+mod select;
+mod topology;
+mod undirected;
 mod visited;
 mod walk;
 
+pub(crate) use adjacency::Adjacency;
 pub use candidate::Candidate;
+pub use select::Space;
+pub(crate) use undirected::Undirected;
 pub use walk::{Probe, Walk};
 
 use layers::Layers;
+use select::{measure, select};
+use topology::Topology;
 
 /// Each removal sweeps this many live nodes. A tombstone lasts two sweeps at most, so there is at most one for 8 live nodes.
 const SWEPT_LIVE_NODES: usize = 16;
@@ -21,11 +32,6 @@ const SWEPT_LIVE_NODES: usize = 16;
 const SWEPT_NODES_MAX: usize = 4096;
 /// About how many distances a removal computes, in multiples of M.
 const REMOVAL_DISTANCES: usize = 128;
-
-/// The distances between nodes. They are symmetric.
-pub trait Space {
-    fn probe(&self, node: u32) -> impl Probe;
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parameters {
@@ -120,9 +126,7 @@ impl Graph {
     }
 
     fn nearest(&self, probe: &impl Probe, from: Option<u32>, level: u8, ef: usize, distances: &mut usize) -> Vec<Candidate> {
-        let mut walk = Walk::new(&self.layers, level, ef.max(self.parameters.m), None);
-        walk.seed(&self.layers, probe, from, &|_| true);
-        walk.advance(&self.layers, probe, usize::MAX, &|_| true);
+        let mut walk = walk::complete(&self.layers, probe, from, level, ef.max(self.parameters.m));
         *distances += walk.distances();
         walk.take_found()
     }
@@ -175,27 +179,5 @@ impl Graph {
     #[cfg(test)]
     pub(crate) fn check_invariants(&self) {
         self.layers.check_invariants(self.old_tombstones.len() + self.new_tombstones.len());
-    }
-}
-
-/// The nodes with their distances, nearest first.
-fn measure(probe: &impl Probe, nodes: Vec<u32>) -> Vec<Candidate> {
-    nodes.iter().for_each(|&node| probe.prefetch(node));
-    let mut candidates: Vec<_> = nodes.iter().map(|&node| Candidate::new(probe.distance(node), node)).collect();
-    candidates.sort_unstable();
-    candidates
-}
-
-/// The paper's heuristic: adds sorted candidates to a node's links up to `count`, except those to which a shorter link leads.
-fn select(space: &impl Space, links: &mut Vec<Candidate>, candidates: &[Candidate], count: usize) {
-    for &candidate in candidates {
-        if links.len() >= count {
-            break;
-        }
-        let probe = space.probe(candidate.node());
-        let mut detours = links.iter().filter(|&&link| link < candidate).map(|link| probe.distance(link.node()));
-        if !detours.any(|rest| rest < candidate.distance() || rest == 0.0) {
-            links.push(candidate);
-        }
     }
 }

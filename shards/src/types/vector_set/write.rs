@@ -1,0 +1,176 @@
+//! VADD, VREM and VSETATTR.
+
+use super::syntax::{
+    ELEMENT, FP32, INVALID_VECTOR, KEY, READING, VALUES, option, parse_ef, parse_vector, parse_within, project, wrong_arity,
+    wrong_dim,
+};
+use super::value::{ELEMENTS_MAX, Elements, MS, VectorSet};
+use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Spec};
+use crate::error::{CommandResult, Error};
+use crate::exec::{Exec, ShardCommand};
+use crate::reply::Reply;
+use kvvector::set::{Projection, Quantization, Set, Shape, Vector};
+
+const DEFAULT_M: usize = 16;
+const DEFAULT_EF: usize = 200;
+/// The matrix of REDUCE is filled at once, and read by each command. This is 256 MiB.
+const MATRIX_CELLS_MAX: usize = 1 << 26;
+
+const WRITING: Spec = Spec {
+    flags: Flags::WRITE.with(Flags::MODULE),
+    keys: &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::ACCESS).with(KeyAccess::UPDATE))],
+    ..READING
+};
+const QUANTIZATIONS: &[Arg] = &[
+    Arg::new("noquant", ArgKind::PureToken).token("NOQUANT"),
+    Arg::new("q8", ArgKind::PureToken).token("Q8"),
+    Arg::new("bin", ArgKind::PureToken).token("BIN"),
+];
+
+pub static VADD: ShardCommand = Command {
+    spec: Spec {
+        name: "vadd",
+        summary: "Adds an element to a vector set, or replaces its vector.",
+        arity: -5,
+        flags: WRITING.flags.with(Flags::DENYOOM),
+        args: &[
+            KEY,
+            option("dim", "REDUCE", ArgKind::Integer),
+            Arg::new("vector", ArgKind::OneOf(&[FP32, VALUES])),
+            ELEMENT,
+            option("cas", "CAS", ArgKind::PureToken),
+            Arg::new("quantization", ArgKind::OneOf(QUANTIZATIONS)).flags(ArgFlags::OPTIONAL),
+            option("effort", "EF", ArgKind::Integer),
+            option("attributes", "SETATTR", ArgKind::String),
+            option("numlinks", "M", ArgKind::Integer),
+        ],
+        ..WRITING
+    },
+    run: vadd,
+};
+
+fn vadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let (addition, key) = (Addition::parse(a)?, x.key(a.at(1)));
+    if let Some(dim) = addition.reduced_dim
+        && !x.is_replayed()
+        && !x.exists(&key)
+    {
+        let cells = dim * addition.components.len();
+        if cells > MATRIX_CELLS_MAX {
+            return Err(Error::Owned(format!("ERR the matrix of REDUCE would have more than {MATRIX_CELLS_MAX} cells")));
+        }
+        x.admit((cells * size_of::<f32>()) as u64)?;
+    }
+    let set = x.extension_or_create(&key, || addition.new_set())?;
+    let (node, is_new) = set.put(addition.name, &addition.vector_for(set)?, addition.ef);
+    if let Some(attributes) = addition.attributes {
+        set.elements.replace_attributes(node, attributes.into());
+    }
+    r.boolean(is_new);
+    x.changed(&key);
+    Ok(())
+}
+
+/// The arguments of VADD.
+struct Addition<'a> {
+    name: &'a [u8],
+    components: Vec<f32>,
+    reduced_dim: Option<usize>,
+    quantization: Quantization,
+    m: usize,
+    ef: usize,
+    attributes: Option<&'a [u8]>,
+}
+
+impl<'a> Addition<'a> {
+    fn parse(a: Args<'a>) -> Result<Self, Error> {
+        let reduces = a.is(2, "reduce");
+        let (components, rest) = parse_vector(a.from(if reduces { 4 } else { 2 })).ok_or(INVALID_VECTOR)?;
+        let reduced_dim = reduces.then(|| parse_within(a.at(3), 1..=components.len()).ok_or(INVALID_VECTOR)).transpose()?;
+        let mut words = rest.iter();
+        let name = words.next().ok_or_else(|| wrong_arity(a))?;
+        let (mut quantization, mut m, mut ef, mut attributes) = (Quantization::Int8, DEFAULT_M, DEFAULT_EF, None);
+        while let Some(word) = words.next() {
+            const INVALID: Error = Error::Text("ERR invalid option after element");
+            let mut value = || words.next().ok_or(INVALID);
+            match &*word.to_ascii_uppercase() {
+                // In Redis this chooses a thread, and the result is the same.
+                b"CAS" => {}
+                b"NOQUANT" => quantization = Quantization::Float,
+                b"Q8" => quantization = Quantization::Int8,
+                b"BIN" => quantization = Quantization::Binary,
+                b"M" => m = parse_within(value()?, MS).ok_or(Error::Text("ERR invalid M"))?,
+                b"EF" => ef = parse_ef(value()?)?,
+                b"SETATTR" => attributes = Some(value()?),
+                _ => return Err(INVALID),
+            }
+        }
+        Ok(Addition { name, components, reduced_dim, quantization, m, ef, attributes })
+    }
+
+    fn new_set(&self) -> VectorSet {
+        let shape = Shape { quantization: self.quantization, dim: self.reduced_dim.unwrap_or(self.components.len()) };
+        let projection = self.reduced_dim.map(|dim| Projection::new(self.components.len(), dim));
+        VectorSet { elements: Elements::default(), vectors: Set::new(shape, self.m), projection }
+    }
+
+    /// The vector as the set keeps it. It never fails for the set that `new_set` returns.
+    fn vector_for(&self, set: &VectorSet) -> Result<Vector, Error> {
+        let (shape, given_dim) = (set.vectors.shape(), self.components.len());
+        if self.quantization != shape.quantization {
+            return Err(Error::Text("ERR asked quantization mismatch with existing vector set"));
+        } else if self.m != set.vectors.m() {
+            return Err(Error::Text("ERR asked M value mismatch with existing vector set"));
+        } else if set.vectors.count() == ELEMENTS_MAX {
+            return Err(Error::Text("ERR the vector set is full"));
+        }
+        Ok(shape.quantize(match (&set.projection, self.reduced_dim) {
+            (Some(projection), Some(dim)) if dim == shape.dim => project(projection, &self.components)?,
+            (None, None) if given_dim == shape.dim => self.components.clone(),
+            (None, Some(_)) if given_dim == shape.dim => {
+                return Err(Error::Text("ERR cannot add projection to existing set without projection"));
+            }
+            _ => return Err(wrong_dim(given_dim, shape.dim)),
+        }))
+    }
+}
+
+pub static VREM: ShardCommand = Command {
+    spec: Spec { name: "vrem", summary: "Removes an element from a vector set.", arity: 3, args: &[KEY, ELEMENT], ..WRITING },
+    run: vrem,
+};
+
+fn vrem(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    change_element(x, a, r, |set, node| drop(set.remove(node)))
+}
+
+pub static VSETATTR: ShardCommand = Command {
+    spec: Spec {
+        name: "vsetattr",
+        summary: "Sets or removes the attributes of an element of a vector set.",
+        arity: 4,
+        flags: WRITING.flags.with(Flags::FAST),
+        args: &[KEY, ELEMENT, Arg::new("json", ArgKind::String)],
+        ..WRITING
+    },
+    run: vsetattr,
+};
+
+fn vsetattr(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    change_element(x, a, r, |set, node| drop(set.elements.replace_attributes(node, a.at(3).into())))
+}
+
+/// Replies whether the element exists, and changes it if so.
+fn change_element(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, change: impl FnOnce(&mut VectorSet, u32)) -> CommandResult {
+    let key = x.key(a.at(1));
+    let found = x.extension_mut::<VectorSet>(&key)?.and_then(|set| Some((set.elements.find(a.at(2))?, set)));
+    r.boolean(found.is_some());
+    if let Some((node, set)) = found {
+        change(set, node);
+        if set.vectors.count() == 0 {
+            x.delete(&key);
+        }
+        x.changed(&key);
+    }
+    Ok(())
+}
