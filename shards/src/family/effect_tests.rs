@@ -55,6 +55,7 @@ const CASES: &[(&str, &str, &str)] = &[
     ("SET k v", "INCR k", ""),
     ("SET k 1.5", "INCRBYFLOAT k 1.5", "SET k 3 KEEPTTL"),
     ("SET k 1", "INCREX k BYINT 9 UBOUND 5 SATURATE PX 9", "SET k 5 PXAT 1700000000009"),
+    ("SET k 1", "CL.THROTTLE k 5 1 2", "SET k 1700000002000000000 PXAT 1700000002000"),
     (
         "XADD k 1-1 a b;XGROUP CREATE k g 0;XREADGROUP GROUP g c STREAMS k >",
         "XNACK k g FAIL IDS 1 1-1",

@@ -15,6 +15,7 @@
 mod access;
 mod array;
 mod bloom;
+mod count_min;
 mod cuckoo;
 mod data_type;
 mod description;
@@ -23,7 +24,10 @@ mod identity;
 pub mod json;
 mod lookup;
 pub mod paged;
+mod sketch;
 mod suggestions;
+mod t_digest;
+mod top_k;
 mod vector_set;
 
 pub use access::Allowance;
@@ -41,6 +45,9 @@ pub static TYPES: &[&Description] = &[
     &json::JSON,
     &suggestions::SUGGESTIONS,
     &vector_set::VECTOR_SET,
+    &count_min::COUNT_MIN,
+    &top_k::TOP_K,
+    &t_digest::T_DIGEST,
     #[cfg(test)]
     &tests::pile::PILE,
 ];

@@ -9,6 +9,7 @@ mod condition;
 mod get;
 mod lcs;
 mod set;
+mod throttle;
 
 use crate::command::Args;
 use crate::error::{CommandResult, Error};
@@ -46,6 +47,7 @@ pub static COMMANDS: &[&ShardCommand] = &[
     &change::APPEND,
     &change::SETRANGE,
     &lcs::LCS,
+    &throttle::THROTTLE,
 ];
 
 // ---- reading a string ----

@@ -1,6 +1,7 @@
 //! What every listed type must do, checked with its examples.
 
 pub(crate) mod pile;
+pub(crate) mod transcript;
 
 use super::{DataType, Description, Digest, RdbId, TYPES, acl_categories, names};
 use crate::codec::commands::{ITEMS_PER_COMMAND, PartStart, write_part, write_value};
@@ -136,6 +137,11 @@ fn replay(effects: &Effects, s: &mut Session) {
         let reply = s.run_args(effect.args(&mut Vec::new()));
         assert!(!reply.starts_with('-'), "{}: {reply}", effect.resp.escape_ascii());
     }
+}
+
+/// Whether the type's values are a single allocation, which is moved and freed in one step.
+fn is_one_block(description: &Description) -> bool {
+    description.identity == super::t_digest::T_DIGEST.identity
 }
 
 fn limits(s: &Session) -> ValueLimits {
@@ -331,7 +337,7 @@ fn blocks_move_in_steps_and_nothing_changes() {
         let (before, mut walk) = (state(description, s, "k"), Default::default());
         let steps = (0..).take_while(|_| s.shard.defragment(&mut walk, crate::defrag::Mover::new(|_| true, 1))).count();
         // Each empty database takes a step.
-        assert!(steps > s.shard.dbs.len() + extension(s, "k").weight() / 500, "{steps}");
+        assert!(steps > s.shard.dbs.len() + extension(s, "k").weight() / 500 || is_one_block(description), "{steps}");
         assert_eq!((s.shard.stats.defrag_key_hits, state(description, s, "k")), (1, before));
     });
 }
@@ -354,7 +360,7 @@ fn memory_is_accounted_for() {
 
 #[test]
 fn a_large_value_is_freed_in_slices() {
-    for description in TYPES {
+    for description in TYPES.iter().filter(|description| !is_one_block(description)) {
         for removal in ["DEL k", "SET k 1", "FLUSHALL"] {
             let mut s = built(description, LARGE);
             let (weight, mut slices) = (extension(&s, "k").weight(), 0);

@@ -1,0 +1,149 @@
+//! The k listed items: a binary min-heap by count, with a hash index, so that finding an item does not depend on k.
+//!
+//! Entries move as Redis's do, which decides the order of equal counts and which of them is expelled. They never move up, not even
+//! when their count has decayed, and so nothing here relies on the heap's order.
+
+use crate::defrag::Mover;
+use ahash::RandomState;
+use hashbrown::HashTable;
+
+/// The default is a vacant place. It differs from the empty item, whose fingerprint is not 0.
+#[derive(Clone, Default)]
+pub struct Entry {
+    pub item: Box<[u8]>,
+    pub fingerprint: u32,
+    pub count: u32,
+}
+
+impl Entry {
+    pub fn is_vacant(&self) -> bool {
+        self.item.is_empty() && self.fingerprint == 0
+    }
+
+    fn name(&self) -> (&[u8], u32) {
+        (&self.item, self.fingerprint)
+    }
+}
+
+/// An entry stays in its *slot*, to which the index refers, while its *place* in the heap changes.
+#[derive(Clone)]
+pub struct Heap {
+    /// By slot.
+    entries: Vec<Entry>,
+    /// The place of each slot.
+    places: Vec<u32>,
+    /// The slot at each place.
+    slots: Vec<u32>,
+    /// The slots that are not vacant.
+    index: HashTable<u32>,
+    hasher: RandomState,
+    item_bytes: usize,
+}
+
+impl Heap {
+    /// About the bytes for each of the k places, without its item.
+    pub const PLACE_BYTES: usize = size_of::<Entry>() + 4 * size_of::<u32>();
+
+    /// Takes at least one entry, in the order of their places. The repetition of an item becomes vacant.
+    pub fn new(entries: impl ExactSizeIterator<Item = Entry>, hasher: RandomState) -> Heap {
+        let (k, slots) = (entries.len(), Vec::from_iter(0..entries.len() as u32));
+        let index = HashTable::with_capacity(k);
+        let mut heap = Heap { entries: vec![Entry::default(); k], places: slots.clone(), slots, index, hasher, item_bytes: 0 };
+        for (slot, entry) in (0..).zip(entries) {
+            if !entry.is_vacant() && !heap.contains(&entry.item, entry.fingerprint) {
+                heap.replace(slot, entry);
+            }
+        }
+        heap
+    }
+
+    pub fn k(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.k() * Heap::PLACE_BYTES + self.item_bytes
+    }
+
+    pub fn at(&self, place: usize) -> &Entry {
+        &self.entries[self.slots[place] as usize]
+    }
+
+    /// In the order of their places.
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        (0..self.k()).map(|place| self.at(place))
+    }
+
+    /// The count with which an item gets into the list.
+    pub fn threshold(&self) -> u32 {
+        self.at(0).count
+    }
+
+    pub fn contains(&self, item: &[u8], fingerprint: u32) -> bool {
+        self.find((item, fingerprint)).is_some()
+    }
+
+    /// Lists an item with this count, if that reaches the threshold. Returns the item that it expels.
+    pub fn offer(&mut self, item: &[u8], fingerprint: u32, count: u32) -> Option<Box<[u8]>> {
+        if count < self.threshold() {
+            return None;
+        }
+        if let Some(slot) = self.find((item, fingerprint)) {
+            self.entries[slot].count = count;
+            self.sift_down(self.places[slot] as usize);
+            return None;
+        }
+        let old = self.replace(self.slots[0], Entry { item: item.into(), fingerprint, count });
+        self.sift_down(0);
+        (!old.is_vacant()).then_some(old.item)
+    }
+
+    /// Frees up to `budget` items; true if none is left. Afterwards the heap can only be freed.
+    pub fn free_some(&mut self, budget: usize) -> bool {
+        self.entries.truncate(self.k().saturating_sub(budget.max(1)));
+        self.entries.is_empty()
+    }
+
+    /// Moves the item of a slot, which need not exist, and with the first one the arrays. Returns whether there are more slots.
+    pub fn defragment(&mut self, slot: usize, mover: &mut Mover) -> bool {
+        if slot == 0 {
+            mover.vec(&mut self.entries);
+            mover.vec(&mut self.places);
+            mover.vec(&mut self.slots);
+        }
+        if let Some(entry) = self.entries.get_mut(slot) {
+            mover.slice(&mut entry.item);
+        }
+        slot.saturating_add(1) < self.k()
+    }
+
+    fn find(&self, name: (&[u8], u32)) -> Option<usize> {
+        self.index.find(self.hasher.hash_one(name), |slot| self.entries[*slot as usize].name() == name).map(|slot| *slot as usize)
+    }
+
+    fn replace(&mut self, slot: u32, new: Entry) -> Entry {
+        self.item_bytes += new.item.len();
+        let old = std::mem::replace(&mut self.entries[slot as usize], new);
+        self.item_bytes -= old.item.len();
+        if let Ok(indexed) = self.index.find_entry(self.hasher.hash_one(old.name()), |other| *other == slot) {
+            indexed.remove();
+        }
+        let hash = |slot: &u32| self.hasher.hash_one(self.entries[*slot as usize].name());
+        self.index.insert_unique(hash(&slot), slot, hash);
+        old
+    }
+
+    /// An entry passes a child with an equal count only in its first step.
+    fn sift_down(&mut self, start: usize) {
+        let (count, mut place) = (self.at(start).count, start);
+        while let Some(child) = (2 * place + 1..self.k().min(2 * place + 3)).min_by_key(|child| self.at(*child).count) {
+            let below = self.at(child).count;
+            if below > count || (below == count && place != start) {
+                break;
+            }
+            self.places.swap(self.slots[place] as usize, self.slots[child] as usize);
+            self.slots.swap(place, child);
+            place = child;
+        }
+    }
+}
