@@ -115,6 +115,12 @@ fn the_first_document_prints_what_the_page_shows() {
 }
 
 #[test]
+fn the_first_filters_and_sketches_print_what_the_pages_show() {
+    follow("docs/filters.md", 7, &[], answers_ping);
+    follow("docs/sketches.md", 10, &[], answers_ping);
+}
+
+#[test]
 fn the_first_search_prints_what_the_page_shows() {
     follow("docs/search.md", 8, &[], answers_ping);
 }
