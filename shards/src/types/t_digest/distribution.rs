@@ -31,6 +31,10 @@ impl<'a> Distribution<'a> {
         (!digest.centroids.is_empty()).then(|| Distribution { digest, centres: centres.collect() })
     }
 
+    pub fn is_single(&self) -> bool {
+        self.digest.observations == 1.0
+    }
+
     /// The value below which this fraction of the observations lies.
     pub fn quantile(&self, fraction: f64) -> f64 {
         let position = fraction * self.digest.observations;

@@ -64,13 +64,13 @@ pub static QUANTILE: ShardCommand = Command {
         ..ESTIMATING
     },
     run: |x, a, r| {
-        estimate(x, a, r, parse_quantile, |r, all, fraction| r.double(all.map_or(f64::NAN, |all| all.quantile(fraction))))
+        estimate(x, a, r, parse_quantile, |r, all, fraction| r.double(unless_single(all, |all| all.quantile(fraction))))
     },
 };
 
 pub static CDF: ShardCommand = Command {
     spec: Spec { name: "tdigest.cdf", summary: "Estimates the fraction of observations below each value.", ..ESTIMATING },
-    run: |x, a, r| estimate(x, a, r, parse_cdf, |r, all, value| r.double(all.map_or(f64::NAN, |all| all.cdf(value)))),
+    run: |x, a, r| estimate(x, a, r, parse_cdf, |r, all, value| r.double(unless_single(all, |all| all.cdf(value)))),
 };
 
 pub static RANK: ShardCommand = Command {
@@ -126,7 +126,7 @@ fn trimmed_mean(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResu
     if low >= high {
         return Err(Error::Text("ERR T-Digest: low_cut_percentile should be lower than high_cut_percentile"));
     }
-    r.double(Distribution::of(digest).map_or(f64::NAN, |all| all.trimmed_mean(low, high)));
+    r.double(unless_single(Distribution::of(digest).as_ref(), |all| all.trimmed_mean(low, high)));
     Ok(())
 }
 
@@ -143,6 +143,11 @@ fn estimate(
     r.array(numbers.len());
     numbers.into_iter().for_each(|number| answer(r, distribution.as_ref(), number));
     Ok(())
+}
+
+/// Redis answers NaN to some questions until there are two observations.
+fn unless_single(all: Option<&Distribution<'_>>, answer: impl Fn(&Distribution<'_>) -> f64) -> f64 {
+    all.filter(|all| !all.is_single()).map_or(f64::NAN, answer)
 }
 
 fn find<'x>(x: &'x mut Exec<'_>, a: Args<'_>) -> Result<&'x TDigest, Error> {

@@ -36,6 +36,7 @@ fn extreme_numbers_give_finite_estimates() {
     for round in 0..500 {
         if round % 25 == 0 {
             s.run("TDIGEST.RESET k");
+            s.run(&format!("TDIGEST.ADD k {:e}", extreme()));
         }
         s.run(&format!("TDIGEST.ADD k {:e}", extreme()));
         assert!(number(&mut s, "TDIGEST.QUANTILE k 0.4").is_finite() && number(&mut s, "TDIGEST.TRIMMED_MEAN k 0 1").is_finite());
