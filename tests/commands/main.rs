@@ -25,4 +25,5 @@ mod search;
 mod serializability;
 mod sketches;
 mod tracking;
+mod vector_sets;
 mod watchers;

@@ -14,6 +14,7 @@ pub(super) const TOP_MAX: u8 = 16;
 const LINKS_MAX: usize = 16_384;
 
 #[derive(Clone, Default)]
+#[repr(align(32))]
 struct Node {
     base: Box<[u32]>,
     upper: Box<[Box<[u32]>]>,
@@ -180,13 +181,18 @@ impl Topology for Adjacency {
         State::Live
     }
 
-    #[inline]
+    #[inline(always)]
     fn links(&self, node: u32, level: u8) -> &[u32] {
         if level == 0 { &self.node(node).base } else { &self.node(node).upper[usize::from(level) - 1] }
     }
 
     #[inline]
-    fn prefetch(&self, node: u32, level: u8) {
+    fn prefetch(&self, node: u32, _: u8) {
+        prefetch(&self.nodes.row(node)[..1]);
+    }
+
+    #[inline(always)]
+    fn prefetch_indirect(&self, node: u32, level: u8) {
         prefetch(self.links(node, level));
     }
 }

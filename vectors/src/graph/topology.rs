@@ -25,8 +25,10 @@ pub(super) trait Topology {
     fn successors(&self, node: u32, level: u8) -> &[u32] {
         self.links(node, level)
     }
-    /// Starts to load the successors.
+    /// Starts to load the successors, or the pointer to them.
     fn prefetch(&self, node: u32, level: u8);
+    /// Starts to load what is behind that pointer.
+    fn prefetch_indirect(&self, _node: u32, _level: u8) {}
 }
 
 /// A highest level, such that each level has 1/m of the nodes below it.

@@ -14,6 +14,10 @@ use std::cmp::Reverse;
 
 /// The most links of one node that are compared with each other. It bounds the work for a large M.
 const COMPARED_LINKS_MAX: usize = 96;
+/// Among this many of a node's longest links, pruning looks for a redundant one.
+const PRUNED_CANDIDATES: usize = 4;
+/// An insertion's effort is on Redis's scale. Half as many candidates give the recall of Redis's graph; `perf/vector-sets` shows it.
+const EF_PER_CANDIDATE: usize = 2;
 
 #[derive(Clone)]
 pub(crate) struct Undirected {
@@ -27,12 +31,12 @@ impl Undirected {
         Undirected { m, links: Adjacency::new() }
     }
 
-    /// Adds the next node, with links among its `ef` nearest. Its level is a hash of `seed`.
+    /// Adds the next node, with the effort `ef`. Its level is a hash of `seed`.
     pub(crate) fn push(&mut self, space: &impl Space, seed: &[u8], ef: usize) {
         let (top, probe) = (draw_top(seed, self.m).min(TOP_MAX), space.probe(self.links.len() as u32));
         let (mut from, mut levels) = (walk::descend(&self.links, &probe, top), Vec::new());
         for level in (0..=top).rev() {
-            let found = walk::complete(&self.links, &probe, from, level, ef.max(self.m)).take_found();
+            let found = walk::complete(&self.links, &probe, from, level, (ef / EF_PER_CANDIDATE).max(self.m)).take_found();
             if let Some(head) = found.first().filter(|first| first.distance() == 0.0) {
                 return self.push_duplicate(space, head.node());
             }
@@ -57,9 +61,8 @@ impl Undirected {
             }
         }
         self.links.swap_remove(node);
-        // Without an upper level walks would start at node 0, which may now be deep in a chain.
-        if let Some(nearest) = nearest.filter(|_| was_entry && self.links.highest_level() == 0) {
-            self.links.raise(if nearest == last { node } else { nearest }, 1);
+        if let Some(nearest) = nearest.filter(|_| was_entry) {
+            self.ensure_entry(if nearest == last { node } else { nearest });
         }
     }
 
@@ -89,7 +92,15 @@ impl Undirected {
         self.m.min(COMPARED_LINKS_MAX) / 2
     }
 
+    /// Without an upper level walks start at node 0, which may be deep in a chain. Then this node becomes the entry point.
+    fn ensure_entry(&mut self, node: u32) {
+        if self.links.highest_level() == 0 {
+            self.links.raise(node, 1);
+        }
+    }
+
     fn push_duplicate(&mut self, space: &impl Space, head: u32) {
+        self.ensure_entry(head);
         let node = self.links.push(0);
         if let Some(next) = self.measured_links(space, head, 0).first().filter(|next| next.distance() == 0.0) {
             self.links.unlink(head, next.node(), 0);
@@ -149,7 +160,7 @@ impl Undirected {
             });
             Some((*far, usable.map(|via| Candidate::new(probe.distance(via.node()), via.node())).min()?))
         };
-        let mut detours = links.iter().rev().filter_map(detour).take(self.m).peekable();
+        let mut detours = links.iter().rev().filter_map(detour).take(PRUNED_CANDIDATES).peekable();
         let longest = detours.peek().copied();
         if let Some((far, via)) = detours.find(|(far, via)| via.distance() <= far.distance()).or(longest) {
             self.links.unlink(node, far.node(), level);

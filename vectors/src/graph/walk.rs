@@ -106,6 +106,9 @@ impl Walk {
                 count += usize::from(self.visited.insert(node));
             }
             let unseen = &unseen[..count];
+            if let Some(Reverse(next)) = self.frontier.peek() {
+                layers.prefetch_indirect(next.node(), self.level);
+            }
             unseen.iter().for_each(|&node| probe.prefetch(node));
             for &node in unseen {
                 let distance = probe.distance(node);

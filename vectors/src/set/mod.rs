@@ -69,7 +69,7 @@ impl Set {
         self.store.point(a).cosine_distance(b)
     }
 
-    /// Adds the next node, with links among its `ef` nearest. Its level is a hash of `seed`.
+    /// Adds the next node, with the effort of VADD's EF. Its level is a hash of `seed`.
     pub fn push(&mut self, vector: &Vector, seed: &[u8], ef: usize) {
         self.store.push(vector);
         self.graph.push(&self.store, seed, ef);

@@ -93,7 +93,7 @@ impl Store {
         self.rows.defragment(node, should_move);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn point(&self, node: u32) -> Point<'_> {
         let (code, row) = if self.has_codes() { (self.codes.row(node), &[][..]) } else { (&[][..], self.rows.row(node)) };
         Point { store: self, header: self.headers.get(node), code, row }

@@ -17,7 +17,7 @@ fn vector(set: &Set, seed: usize) -> Vector {
 }
 
 fn add(set: &mut Set, seed: usize) {
-    set.push(&vector(set, seed), &(seed + set.count()).to_le_bytes(), 100);
+    set.push(&vector(set, seed), &(seed + set.count()).to_le_bytes(), 200);
 }
 
 fn shrink(set: &mut Set, count: usize) {

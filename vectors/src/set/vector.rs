@@ -51,10 +51,13 @@ impl Shape {
                 bytes.as_chunks_mut().0.iter_mut().zip(components).for_each(|(to, from)| *to = from.to_le_bytes())
             }
             Quantization::Int8 => {
-                range = components.iter().fold(0.0, |largest: f32, component| largest.max(component.abs()));
+                // The bits of positive floats have the order of their values, and the compiler vectorizes their maximum.
+                range = f32::from_bits(
+                    components.iter().fold(0, |largest, component| largest.max(component.abs().max(0.0).to_bits())),
+                );
                 let scale = 127.0 / range;
                 if scale.is_finite() {
-                    bytes.iter_mut().zip(components).for_each(|(to, from)| *to = (from * scale).round() as i8 as u8);
+                    bytes.iter_mut().zip(components).for_each(|(to, from)| *to = round(from * scale) as u8);
                 }
             }
             Quantization::Binary => (0..self.dim).for_each(|at| bytes[at / 8] |= u8::from(components[at] > 0.0) << (at % 8)),
@@ -75,6 +78,11 @@ impl Shape {
 /// Reads little-endian floats.
 pub fn floats(bytes: &[u8]) -> Vec<f32> {
     Element::Float32.decode(bytes)
+}
+
+/// As `f32::round`, which is a call on x86-64: halves go away from zero.
+fn round(number: f32) -> i8 {
+    (number + 0.5f32.next_down().copysign(number)) as i8
 }
 
 fn norm(components: &[f32]) -> f32 {

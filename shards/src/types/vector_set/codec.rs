@@ -11,9 +11,11 @@
 
 use super::IDENTITY;
 use super::value::{DIMS, ELEMENTS_MAX, Elements, MS, VectorSet};
-use crate::codec::rdb::{CodecError, Reader, ValueWriter};
+use crate::codec::rdb::{CodecError, Dialect, Reader, ValueWriter, dump_payload};
+use crate::command::ArgsBuf;
 use crate::defrag::{Mover, Progress};
-use crate::types::{DataType, Decoding, Digest, Identity, Position};
+use crate::keyspace::Value;
+use crate::types::{DataType, Decoding, Digest, Identity, Position, RESERVED_BYTES_MAX};
 use kvvector::set::{Loader, Projection, Quantization, Shape, Vector};
 use std::ops::RangeInclusive;
 
@@ -78,9 +80,25 @@ impl DataType for VectorSet {
         None
     }
 
-    /// VADD would quantize a second time, and build another graph.
+    /// Only RESTORE keeps the graph. A payload is less than twice as large as the set.
     fn rewrites_as_restore(&self) -> bool {
-        true
+        2 * self.bytes() as u64 <= RESERVED_BYTES_MAX
+    }
+
+    /// For a set beyond one payload: RESTORE with the options, the matrix and one element, and `VADD … STORED` for each other.
+    fn rewrite(&self, key: &[u8], from: Position, command: &mut ArgsBuf) -> Option<Position> {
+        let node = from.index as u32;
+        let (name, attributes) = (self.elements.name(node), self.elements.attributes(node).unwrap_or_default());
+        let vector = self.vectors.vector(node);
+        *command = if node == 0 {
+            let mut first = VectorSet::new(self.vectors.shape(), self.vectors.m(), self.projection.clone());
+            first.put(name, &vector, Some(attributes), 1);
+            ArgsBuf::from_slices(&[b"RESTORE", key, b"0", &dump_payload(Value::Extension(&first), Dialect::Redis)])
+        } else {
+            let (norm, range) = (vector.norm.to_le_bytes(), vector.range.to_le_bytes());
+            ArgsBuf::from_slices(&[b"VADD", key, b"STORED", &vector.bytes, &norm, &range, name, attributes])
+        };
+        Some(Position { index: from.index + 1, ..from }).filter(|next| next.index < self.vectors.count() as u64)
     }
 
     fn digest(&self, digest: &mut dyn Digest) {

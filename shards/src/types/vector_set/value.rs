@@ -3,7 +3,7 @@
 use crate::defrag::{Mover, Progress};
 use crate::value::bptree::BPlusTree;
 use kvvector::Pages;
-use kvvector::set::{Projection, Set, Vector};
+use kvvector::set::{Projection, Set, Shape, Vector};
 use std::ops::{Range, RangeInclusive};
 
 /// Redis's bounds.
@@ -20,15 +20,22 @@ pub struct VectorSet {
 }
 
 impl VectorSet {
-    /// Adds an element, or replaces its vector and keeps its attributes. Returns its node, and whether it is new.
-    pub fn put(&mut self, name: &[u8], vector: &Vector, ef: usize) -> (u32, bool) {
+    pub fn new(shape: Shape, m: usize, projection: Option<Projection>) -> VectorSet {
+        VectorSet { elements: Elements::default(), vectors: Set::new(shape, m), projection }
+    }
+
+    /// Adds or replaces an element, and returns whether it is new. Its old attributes stay unless there are new ones.
+    pub fn put(&mut self, name: &[u8], vector: &Vector, attributes: Option<&[u8]>, ef: usize) -> bool {
         let old = self.elements.find(name);
-        if let Some(node) = old.filter(|&node| self.vectors.vector(node) == *vector) {
-            return (node, false);
+        let node = old.filter(|&node| self.vectors.vector(node) == *vector).unwrap_or_else(|| {
+            let kept = old.map(|node| self.remove(node)).unwrap_or_default();
+            self.vectors.push(vector, name, ef);
+            self.elements.push(name, kept).expect("the name is new or was removed")
+        });
+        if let Some(attributes) = attributes {
+            self.elements.replace_attributes(node, attributes.into());
         }
-        let attributes = old.map(|node| self.remove(node)).unwrap_or_default();
-        self.vectors.push(vector, name, ef);
-        (self.elements.push(name, attributes).expect("the name is new or was removed"), old.is_none())
+        old.is_none()
     }
 
     /// Returns the element's attributes. The last element gets its node.

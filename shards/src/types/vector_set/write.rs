@@ -4,12 +4,12 @@ use super::syntax::{
     ELEMENT, FP32, INVALID_VECTOR, KEY, READING, VALUES, option, parse_ef, parse_vector, parse_within, project, wrong_arity,
     wrong_dim,
 };
-use super::value::{ELEMENTS_MAX, Elements, MS, VectorSet};
+use super::value::{ELEMENTS_MAX, MS, VectorSet};
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
-use kvvector::set::{Projection, Quantization, Set, Shape, Vector};
+use kvvector::set::{Projection, Quantization, Shape, Vector};
 
 const DEFAULT_M: usize = 16;
 const DEFAULT_EF: usize = 200;
@@ -50,6 +50,9 @@ pub static VADD: ShardCommand = Command {
 };
 
 fn vadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    if x.is_replayed() && a.is(2, "stored") {
+        return add_stored(x, a, r);
+    }
     let (addition, key) = (Addition::parse(a)?, x.key(a.at(1)));
     if let Some(dim) = addition.reduced_dim
         && !x.is_replayed()
@@ -62,11 +65,17 @@ fn vadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         x.admit((cells * size_of::<f32>()) as u64)?;
     }
     let set = x.extension_or_create(&key, || addition.new_set())?;
-    let (node, is_new) = set.put(addition.name, &addition.vector_for(set)?, addition.ef);
-    if let Some(attributes) = addition.attributes {
-        set.elements.replace_attributes(node, attributes.into());
-    }
-    r.boolean(is_new);
+    r.boolean(set.put(addition.name, &addition.vector_for(set)?, addition.attributes, addition.ef));
+    x.changed(&key);
+    Ok(())
+}
+
+/// `VADD key STORED bytes norm range element attributes`, with which a huge set is rewritten. Redis's forms would quantize again.
+fn add_stored(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let float = |at| a.at(at).try_into().map(f32::from_le_bytes).map_err(|_| INVALID_VECTOR);
+    let (key, vector) = (x.key(a.at(1)), Vector { bytes: a.at(3).to_vec(), norm: float(4)?, range: float(5)? });
+    let set = x.extension_mut::<VectorSet>(&key)?.filter(|set| a.len() == 8 && set.vectors.shape().admits(&vector.bytes));
+    r.boolean(set.ok_or(INVALID_VECTOR)?.put(a.at(6), &vector, Some(a.at(7)), DEFAULT_EF));
     x.changed(&key);
     Ok(())
 }
@@ -111,7 +120,7 @@ impl<'a> Addition<'a> {
     fn new_set(&self) -> VectorSet {
         let shape = Shape { quantization: self.quantization, dim: self.reduced_dim.unwrap_or(self.components.len()) };
         let projection = self.reduced_dim.map(|dim| Projection::new(self.components.len(), dim));
-        VectorSet { elements: Elements::default(), vectors: Set::new(shape, self.m), projection }
+        VectorSet::new(shape, self.m, projection)
     }
 
     /// The vector as the set keeps it. It never fails for the set that `new_set` returns.

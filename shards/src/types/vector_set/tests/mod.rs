@@ -2,6 +2,8 @@
 
 use crate::command::ArgsBuf;
 use crate::family::testing::Session;
+use crate::keyspace::Value;
+use crate::types::Position;
 use std::collections::BTreeSet;
 
 /// Each line has a command, a tab, and the reply.
@@ -74,4 +76,19 @@ fn filter_ef_bounds_a_search() {
         ("VSIM k ELE 0 FILTER 1 FILTER-EF 1 TRUTH", "*1 $3 299"),
         ("VSIM k ELE 0 FILTER 1 EF 1", "*1 $3 299"),
     ]);
+}
+
+#[test]
+fn the_rewrite_for_huge_sets_keeps_vectors_attributes_and_matrix() {
+    let (mut s, mut copy, mut command, mut next) = (Session::new(), Session::new(), ArgsBuf::default(), Some(Position::START));
+    (0..30).for_each(|at| _ = s.run(&format!("VADD k REDUCE 3 VALUES 4 {at} 7 -3 0.1 {at} M 5 SETATTR {at}")));
+    let Some(Value::Extension(set)) = s.shard.dbs[0].value(&s.shard.hasher.key(b"k")) else { panic!("no set") };
+    copy.shard.settings.loading = true;
+    while let Some(from) = next {
+        next = set.rewrite(b"k", from, &mut command);
+        assert!(!copy.run_args(command.args()).starts_with('-'));
+    }
+    assert_eq!(copy.run("DUMP k"), s.run("DUMP k"));
+    let refusals = [s.run_args(command.args()), copy.run("VADD k STORED abc abcd"), copy.run("VADD k STORED ab abcd abcd e a")];
+    assert_eq!(refusals, ["-ERR invalid vector specification"; 3]);
 }
