@@ -264,7 +264,11 @@ impl Db {
     /// such value. Call it when the entry has arrived.
     #[inline]
     pub fn prefetch_member(&self, key: &Key<'_>, member: &[u8]) -> Option<Place> {
-        let table = self.members(key)?;
+        let value = self.value(key)?;
+        if let Value::Extension(value) = value {
+            value.prefetch_member(member);
+        }
+        let table = Self::members(value)?;
         let place = self.hasher.member(member);
         table.prefetch(place);
         Some(place)
@@ -273,15 +277,15 @@ impl Db {
     /// Prefetches the field or member itself. Call it some time after [`Db::prefetch_member`], with the place that it returned.
     #[inline]
     pub fn prefetch_member_block(&self, key: &Key<'_>, place: Place) {
-        if let Some(table) = self.members(key) {
+        if let Some(table) = self.value(key).and_then(Self::members) {
             table.prefetch_payload(place);
         }
     }
 
     /// The table of a large hash, set or sorted set; `None` for other values.
     #[inline]
-    fn members(&self, key: &Key<'_>) -> Option<&Table> {
-        match self.value(key)? {
+    fn members(value: Value<'_>) -> Option<&Table> {
+        match value {
             Value::Hash(hash) => hash.table(),
             Value::Set(set) => set.table(),
             Value::SortedSet(sorted_set) => sorted_set.table(),

@@ -36,6 +36,9 @@ pub trait DataType: Any + Send + Rebox {
         self.weight()
     }
 
+    /// Says that a command of a pipeline will soon use this argument (see [`Spec::member_at`](crate::Spec::member_at)).
+    fn prefetch_member(&self, _member: &[u8]) {}
+
     /// Frees about `budget` of the value's weight, and at least something. Returns true when dropping the rest is cheap. After the
     /// first call the value is only freed further, or dropped.
     fn free_some(&mut self, budget: usize) -> bool;

@@ -59,6 +59,11 @@ impl Filter for Bloom {
     }
 
     #[inline]
+    fn prefetch_item(&self, item: &[u8]) {
+        self.prefetch_bits(item);
+    }
+
+    #[inline]
     fn contains(&self, item: &[u8]) -> bool {
         self.has(item)
     }

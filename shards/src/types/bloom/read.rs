@@ -18,7 +18,7 @@ const CHAIN_BYTES: usize = 32;
 const SUB_FILTER_BYTES: usize = 64;
 
 pub static EXISTS: ShardCommand = Command {
-    spec: Spec { name: "bf.exists", summary: "Tells whether a Bloom filter may have an item.", ..READING },
+    spec: Spec { name: "bf.exists", member_at: 2, summary: "Tells whether a Bloom filter may have an item.", ..READING },
     run: exists::<Bloom>,
 };
 

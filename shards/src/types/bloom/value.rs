@@ -5,6 +5,7 @@
 
 use crate::error::Error;
 use crate::murmur::{FACTOR_64, murmur_32, murmur_64a};
+use crate::table::prefetch;
 use crate::types::Allowance;
 use crate::types::filter::{Added, Filter};
 use crate::types::paged::Paged;
@@ -27,7 +28,9 @@ const LN_2: f64 = 0.693_147_180_559_945;
 const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
 const NARROW_SEED: u32 = 0x9747_B28C;
 /// Bits that a lookup reads before it branches on them, so that their cache misses overlap.
-const BITS_AT_ONCE: u64 = 4;
+const BITS_AT_ONCE: usize = 4;
+/// A smaller array is likely to be in the cache, and not worth hashing an item twice.
+const PREFETCHED_BYTES_MIN: usize = 2 << 20;
 
 #[derive(Clone)]
 pub struct Bloom {
@@ -70,6 +73,16 @@ impl Bloom {
     pub fn has(&self, item: &[u8]) -> bool {
         let hashes = self.hash(item);
         self.chain.iter().rev().any(|sub| sub.has(hashes))
+    }
+
+    /// Prefetches an item's bits in the newest sub-filter, which is the largest.
+    #[inline]
+    pub fn prefetch_bits(&self, item: &[u8]) {
+        let Some(sub) = self.chain.last().filter(|sub| sub.array.len() >= PREFETCHED_BYTES_MIN) else { return };
+        let hashes = self.hash(item);
+        for first in (0..sub.shape.hashes).step_by(BITS_AT_ONCE) {
+            sub.group(hashes, first).0.into_iter().for_each(|byte| prefetch(byte));
+        }
     }
 
     /// Fails if a limit forbids the sub-filter that the item needs.
@@ -116,15 +129,20 @@ impl Bloom {
 impl SubFilter {
     #[inline]
     fn has(&self, hashes: [u64; 2]) -> bool {
-        let mut missing = 0;
-        for number in 0..self.shape.hashes {
-            let (at, mask) = self.bit(hashes, number);
-            missing |= mask & !self.array.get::<1>(at)[0];
-            if number % BITS_AT_ONCE == BITS_AT_ONCE - 1 && missing != 0 {
-                break;
-            }
+        (0..self.shape.hashes).step_by(BITS_AT_ONCE).all(|first| {
+            let (bytes, masks) = self.group(hashes, first);
+            bytes.into_iter().zip(masks).fold(0, |missing, (byte, mask)| missing | mask & !byte) == 0
+        })
+    }
+
+    /// The bytes and masks of an item's bits from number `first` on. The last bit repeats to fill the group.
+    #[inline(always)]
+    fn group(&self, hashes: [u64; 2], first: u64) -> ([&u8; BITS_AT_ONCE], [u8; BITS_AT_ONCE]) {
+        let (mut offsets, mut masks) = ([0; BITS_AT_ONCE], [0; BITS_AT_ONCE]);
+        for at in 0..BITS_AT_ONCE {
+            (offsets[at], masks[at]) = self.bit(hashes, (first + at as u64).min(self.shape.hashes - 1));
         }
-        missing == 0
+        (self.array.gather(offsets), masks)
     }
 
     #[inline]

@@ -93,7 +93,7 @@ fn reserve(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 pub static ADD: ShardCommand = Command {
-    spec: Spec { name: "bf.add", summary: "Adds an item to a Bloom filter.", ..WRITING },
+    spec: Spec { name: "bf.add", member_at: 2, summary: "Adds an item to a Bloom filter.", ..WRITING },
     run: |x, a, r| add(x, a, r, Items::One, Some(Plan::of_directives(x))),
 };
 

@@ -12,6 +12,8 @@ use std::ops::RangeInclusive;
 
 /// The longest chunk of SCANDUMP, as in Redis.
 const CHUNK_BYTES_MAX: usize = 16 << 20;
+/// The items of a command that are prefetched together.
+const BATCH_ITEMS: usize = 16;
 
 pub const KEY: Arg = Arg::new("key", ArgKind::Key(0));
 pub const ITEM: Arg = Arg::new("item", ArgKind::String);
@@ -76,7 +78,10 @@ pub fn existing<'x, F: Filter>(x: &'x mut Exec<'_>, a: Args<'_>) -> Result<&'x F
 /// As in Redis, a key of another type has no items.
 pub fn exists<F: Filter>(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let filter = existing::<F>(x, a).ok();
-    a.from(2).iter().for_each(|item| r.boolean(filter.is_some_and(|filter| filter.contains(item))));
+    for at in 2..a.len() {
+        filter.into_iter().for_each(|filter| prefetch_batch(filter, a, 2, at));
+        r.boolean(filter.is_some_and(|filter| filter.contains(a.at(at))));
+    }
     Ok(())
 }
 
@@ -168,6 +173,7 @@ pub fn add_items<F: Filter>(
         Items::From(first) => {
             let array = r.deferred();
             for at in first..a.len() {
+                prefetch_batch(filter, a, first, at);
                 match add(filter, a.at(at), r) {
                     Ok(added) => is_changed |= added == Added::New,
                     Err(error) => {
@@ -188,4 +194,12 @@ pub fn add_items<F: Filter>(
         x.changed(&key);
     }
     Ok(())
+}
+
+/// If argument `at` begins a batch of the items from `first` on, prefetches the others of that batch.
+#[inline]
+fn prefetch_batch(filter: &impl Filter, a: Args<'_>, first: usize, at: usize) {
+    if (at - first).is_multiple_of(BATCH_ITEMS) {
+        (at + 1..a.len().min(at + BATCH_ITEMS)).for_each(|later| filter.prefetch_item(a.at(later)));
+    }
 }

@@ -37,6 +37,9 @@ pub trait Filter: Clone + Send + 'static {
 
     fn contains(&self, item: &[u8]) -> bool;
 
+    /// Says that the item will soon be looked up or added.
+    fn prefetch_item(&self, _item: &[u8]) {}
+
     fn array_bytes(&self) -> usize {
         self.arrays().map(Paged::len).sum()
     }

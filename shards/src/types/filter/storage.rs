@@ -37,6 +37,10 @@ impl<F: Filter> DataType for F {
         self.arrays().len()
     }
 
+    fn prefetch_member(&self, item: &[u8]) {
+        self.prefetch_item(item);
+    }
+
     fn free_some(&mut self, budget: usize) -> bool {
         self.arrays_mut().all(|array| array.free_some(budget))
     }

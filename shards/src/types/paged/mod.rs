@@ -88,6 +88,27 @@ impl Paged {
         prefetch(self.get::<1>(at).as_ptr());
     }
 
+    /// Several bytes. Descending for all of them together takes fewer branches, and overlaps the cache misses of each level.
+    #[inline]
+    pub fn gather<const N: usize>(&self, offsets: [usize; N]) -> [&u8; N] {
+        let (numbers, mut nodes, mut bits) = (offsets.map(|at| at as u32 / PAGE_BYTES as u32), [&self.root; N], self.bits);
+        while bits > 0 {
+            bits -= FANOUT_BITS;
+            for (node, number) in nodes.iter_mut().zip(numbers) {
+                if let Node::Branch(Some(children)) = node {
+                    *node = &children[(number >> bits) as usize % FANOUT];
+                }
+            }
+        }
+        let mut bytes = [&0; N];
+        for at in 0..N {
+            if let Node::Page(page) = nodes[at] {
+                bytes[at] = &page[offsets[at] - numbers[at] as usize * PAGE_BYTES];
+            }
+        }
+        bytes
+    }
+
     /// The bytes of a range, in one part for each page.
     #[inline]
     pub fn parts(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
