@@ -71,9 +71,16 @@ fn a_script_adds_to_a_huge_filter_on_one_shard_and_is_rolled_back_if_it_needs_mo
 fn categories_and_key_patterns_apply() {
     let server = Server::kvcore(2, &["--loadmodule", "/usr/lib/redis/modules/redisbloom.so"]);
     let mut client = server.client();
-    write(&mut client, "CMS.INITBYDIM secret 9 2; ACL SETUSER u on >p ~own* +@bloom +@cms +@tdigest +vadd; AUTH u p");
-    write(&mut client, "BF.ADD own-bf a; CMS.INITBYDIM own 9 2; VADD own-set VALUES 1 1 a");
-    for line in ["CF.ADD own-cf a", "VCARD own-set", "CMS.MERGE own 1 secret", "TDIGEST.MERGE own-td 1 secret"] {
+    write(&mut client, "CMS.INITBYDIM secret 9 2; ACL SETUSER u on >p ~own* %R~shown +@bloom +@cms +@tdigest +vadd; AUTH u p");
+    write(&mut client, "BF.EXISTS shown a; BF.ADD own-bf a; CMS.INITBYDIM own 9 2; VADD own-set VALUES 1 1 a");
+    for line in [
+        "BF.ADD shown a",
+        "TDIGEST.CREATE shown",
+        "CF.ADD own-cf a",
+        "VCARD own-set",
+        "CMS.MERGE own 1 secret",
+        "TDIGEST.MERGE own-td 1 secret",
+    ] {
         assert!(client.run(line).text().starts_with("NOPERM"), "{line}");
     }
 }

@@ -13,7 +13,8 @@ use crate::murmur::murmur_32;
 pub const DEPTH_MAX: u64 = 65_536;
 
 /// `destination numkeys source…`
-pub const MERGED_KEYS: &[KeySpec] = &[KeySpec::one(1, KeyAccess::RW), KeySpec::count(2, KeyAccess::RO)];
+pub const MERGED_KEYS: &[KeySpec] =
+    &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE)), KeySpec::count(2, KeyAccess::RO.with(KeyAccess::ACCESS))];
 
 pub const KEY: Arg = Arg::new("key", ArgKind::Key(0));
 pub const ITEMS: Arg = several("item", ArgKind::String);
@@ -31,7 +32,7 @@ pub const fn reading(identity: &'static Identity) -> Spec {
         since: "2.0.0",
         arity: 2,
         flags: Flags::READONLY.with(Flags::MODULE),
-        keys: const { &[KeySpec::one(1, KeyAccess::RO)] },
+        keys: const { &[KeySpec::one(1, KeyAccess::RO.with(KeyAccess::ACCESS))] },
         args: &[KEY],
         ..Spec::DEFAULT
     }
@@ -40,7 +41,7 @@ pub const fn reading(identity: &'static Identity) -> Spec {
 /// A command that changes a key, and has no other argument.
 pub const fn writing(identity: &'static Identity) -> Spec {
     let flags = Flags::WRITE.with(Flags::DENYOOM).with(Flags::MODULE);
-    Spec { flags, keys: const { &[KeySpec::one(1, KeyAccess::RW)] }, ..reading(identity) }
+    Spec { flags, keys: const { &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))] }, ..reading(identity) }
 }
 
 pub fn wrong_arity(spec: &Spec) -> Error {

@@ -40,7 +40,7 @@ pub const fn reading(identity: &'static Identity) -> Spec {
         complexity: "O(N) for each item, where N is the number of sub-filters",
         arity: 3,
         flags: Flags::READONLY.with(Flags::MODULE).with(Flags::FAST),
-        keys: const { &[KeySpec::one(1, KeyAccess::RO)] },
+        keys: const { &[KeySpec::one(1, KeyAccess::RO.with(KeyAccess::ACCESS))] },
         args: &[KEY, ITEM],
         ..Spec::DEFAULT
     }
@@ -49,7 +49,7 @@ pub const fn reading(identity: &'static Identity) -> Spec {
 /// The spec of a command that adds one item.
 pub const fn writing(identity: &'static Identity) -> Spec {
     let flags = Flags::WRITE.with(Flags::DENYOOM).with(Flags::MODULE);
-    Spec { flags, keys: const { &[KeySpec::one(1, KeyAccess::RW)] }, ..reading(identity) }
+    Spec { flags, keys: const { &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))] }, ..reading(identity) }
 }
 
 /// The error for a number of arguments that the arity admits, but the command does not.
