@@ -2,7 +2,7 @@
 //!
 //! `tests/fixtures/write` says what is in them. If a test here fails, change the code and not the fixture.
 
-use crate::harness::{Client, Program, Server, Value, free_port, names, ok};
+use crate::harness::{Client, Program, Server, Value, encode, free_port, names, ok, words};
 use kvshard::codec::crc64::crc64;
 use std::collections::BTreeMap;
 use std::fs;
@@ -220,6 +220,16 @@ fn the_documents_and_indexes_of_format_5_open() {
 fn the_sketches_and_vector_sets_of_format_6_open() {
     check_content("format-6", "no");
     check_content("format-6", "yes");
+}
+
+/// Format 6 has this command only for sets above 2 GB, which make no small fixture.
+#[test]
+fn an_element_of_a_huge_vector_set_of_format_6_opens() {
+    let lines = ["VADD set VALUES 2 1 0 a", r#"VADD set STORED "\x00\x7f" "\x00\x00\x00\x40" "\x00\x00\x80\x3f" b [7]"#];
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("appendonly.aof"), lines.map(|line| encode(&words(line))).concat()).unwrap();
+    let server = Server::kvcore(2, &["--dir", &directory.path().to_string_lossy(), "--appendonly", "yes"]);
+    assert_eq!(["VEMB set b", "VGETATTR set b"].map(|line| whole(&server.client().run(line))), [r#"["0", "2"]"#, r#""[7]""#]);
 }
 
 #[test]
