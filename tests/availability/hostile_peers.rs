@@ -261,7 +261,7 @@ fn a_replica_tells_what_it_cannot_load_and_pauses() {
         socket
     };
     replica.follow(listener.local_addr().unwrap().port());
-    let _refused = [(); 2].map(|()| synchronize(&of_redis("all-types.rdb")));
+    let _refused = [(); 3].map(|()| synchronize(&of_redis("all-types.rdb")));
     replica.logs("The next full synchronization is tried in 2 seconds.");
     assert!(replica.info("kvcore_master_sync_error").contains("TSDB-TYPE"), "{}", replica.log());
     let mut link = synchronize(&real_file());

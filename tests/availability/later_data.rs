@@ -60,7 +60,7 @@ const OF_REDIS_8: &[&str] = &[
     "VSETATTR @vectors b {}",
     "VREM @vectors c",
     "VADD @reduced REDUCE 2 VALUES 4 1 2 3 4 a NOQUANT",
-    "VADD @bits VALUES 3 1 -2 3 a BIN M 8",
+    "VADD @signs VALUES 3 1 -2 3 a BIN M 8",
 ];
 
 /// Writes what `later` can hold beyond the data of Redis 7.0.

@@ -86,7 +86,15 @@ beside!(beside_8_8, Program::Later(Later::Redis88), &[], INFO_OF_8_8, DOCS_OF_8_
 const INFO_OF_7_4: &[&str] =
     &["cluster|replicate: arity*", "hexpire: flags*", "hexpireat: flags*", "hpexpire: flags*", "hpexpireat: flags*"];
 /// HGETEX lacks a note. CLUSTER SYNCSLOTS is a protocol between nodes, and each make has its own.
-const INFO_OF_8_8: &[&str] = &["cluster|replicate: arity*", "cluster|syncslots: arity*", "hgetex: key specs*"];
+const INFO_OF_8_8: &[&str] = &[
+    "cluster|replicate: arity*",
+    "cluster|syncslots: arity*",
+    "hgetex: key specs*",
+    // Redis names these in capitals, has them in no category, and lets the reading ones ask for write access.
+    "vector sets: name*",
+    "vector sets: ACL categories*",
+    "vector sets: key specs*",
+];
 const DOCS_OF_8_8: &[&str] = &[
     OF_VALKEY[0],
     OF_VALKEY[1],
@@ -101,12 +109,22 @@ const DOCS_OF_8_8: &[&str] = &[
     // A digest is hexadecimal, which Redis calls an integer.
     "set: arguments*",
     "delex: arguments*",
+    "vector sets: module*",
+    "vector sets: arguments*",
 ];
+
+fn is_of_vector_sets(name: &str) -> bool {
+    name.starts_with('v')
+}
 
 #[track_caller]
 fn fail_if_any(differences: &[String], meant: &[&'static str]) {
     let meant = Exceptions::new(meant);
-    let differences: Vec<_> = differences.iter().filter(|text| !meant.excuse(text)).collect();
+    let grouped = |text: &String| match text.split_once(':') {
+        Some((name, rest)) if is_of_vector_sets(name) => format!("vector sets:{rest}"),
+        _ => text.clone(),
+    };
+    let differences: Vec<_> = differences.iter().filter(|text| !meant.excuse(&grouped(text))).collect();
     let mut report = format!("{} differences\n", differences.len());
     for difference in &differences {
         let _ = writeln!(report, "{difference}");
@@ -206,7 +224,7 @@ fn command_docs_agree(pair: &mut Pair, meant: &[&'static str]) {
 }
 
 fn command_list_filters_agree(pair: &mut Pair) {
-    let common: BTreeSet<_> = pair.in_both().into_iter().collect();
+    let common: BTreeSet<_> = pair.in_both().into_iter().filter(|name| !is_of_vector_sets(name)).collect();
     let names = |reply: &Value| -> BTreeSet<String> {
         reply.items().iter().map(|name| name.text()).filter(|name| common.contains(name)).collect()
     };

@@ -164,7 +164,7 @@ fn events_name_fields_as_in_redis_8() {
         HGETEX h PERSIST FIELDS 3 b b d; HGETEX h PXAT 1 FIELDS 3 b b none; HGETDEL h FIELDS 3 c c none;
         HSETEX h EX 100 FIELDS 3 a 1 a 2 b 3; HSETEX h PXAT 1 FIELDS 3 a 1 a 2 q 3; HDEL k|x a; SELECT 3;
         MULTI; HSET a f 1; HSET b g 1; HSET c h 1; HSET d i 1; EXEC; DEL a; EVAL "redis.call('hdel', 'b', 'g')" 0;
-        HSETEX last PX 50 FIELDS 1 x 1"#;
+        HSET last stays 1; HSETEX last PX 50 FIELDS 1 x 1"#;
     let servers = [Server::later_redis(&[]), Server::kvcore(1, &[]), Server::kvcore(3, &[])];
     for letters in ["KEASTIV", "Sh", "Th", "Ih", "Vh"] {
         let [theirs, ours @ ..] = servers.each_ref().map(|server| {

@@ -57,12 +57,13 @@ fn a_script_adds_to_a_huge_filter_on_one_shard_and_is_rolled_back_if_it_needs_mo
     for kind in ["BF", "CF"] {
         write(&mut client, &format!("{kind}.INSERT {kind} CAPACITY 50000000 ITEMS a; CONFIG RESETSTAT"));
         let mut add = |item: &str, then: &str| {
-            let script = format!("local added = redis.call('{kind}.ADD', KEYS[1], '{item}') {then} return added");
+            let script = format!("local added = redis.call('{kind}.ADD', KEYS[1] .. '', '{item}') {then} return added");
             assert_eq!(client.command(&["EVAL", &script, "1", kind]), Value::Integer(1));
-            server.info_number("kvcore_transactions_on_all_shards")
+            // A script that starts again with all shards leaves its group.
+            server.info_number("kvcore_transactions_alone")
         };
         assert_eq!(add("b", ""), 0);
-        assert_eq!(add("c", "redis.call('DBSIZE')"), 1);
+        assert_eq!(add("c", "redis.call('MGET', 'a', 'b', 'c', 'd')"), 1);
     }
     assert_eq!(client.run("CF.COUNT CF c"), Value::Integer(1));
 }
