@@ -241,6 +241,9 @@ fn filters_and_sketches_are_compared() {
         write(server, &creates);
         add(server, "1");
     }
+    // The number of commands does not count.
+    write(&a, &["TOPK.INCRBY top x 2", "TDIGEST.ADD td 5 6"]);
+    write(&b, &["TOPK.ADD top x x", "TDIGEST.ADD td 5", "TDIGEST.ADD td 6"]);
     compare(&a, &b).check(0, "the same");
     add(&a, "2");
     add(&b, "3");

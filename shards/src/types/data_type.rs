@@ -74,6 +74,9 @@ pub trait DataType: Any + Send + Rebox {
         false
     }
 
+    /// Zeroes the counters that the encoding holds beside the contents, and that Redis keeps differently. For `--compare`.
+    fn clear_statistics(&mut self) {}
+
     /// Adds the value's contents to a digest of DEBUG DIGEST, as redis-server does.
     fn digest(&self, digest: &mut dyn Digest);
 }

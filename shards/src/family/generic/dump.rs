@@ -14,6 +14,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::{NotifyFlags, Settings};
+use crate::value::Object;
 use ahash::RandomState;
 use std::sync::atomic::Ordering;
 
@@ -46,11 +47,15 @@ fn dump(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 
 const FOOTER: usize = 10;
 
-/// Another server's payload as kvcore would write it. For extension types, equal values give equal bytes. `None`: RESTORE would
+/// Another server's payload as kvcore would write it. For extension types, equal contents give equal bytes. `None`: RESTORE would
 /// refuse the payload.
 pub fn canonical_payload(payload: &[u8]) -> Option<Vec<u8>> {
     let limits = ValueLimits::new(&Settings::default(), &RandomState::with_seeds(1, 2, 3, 4));
-    Some(dump_payload(decode(payload, &limits).ok()?.into_entry(b"", None).value(), Dialect::Redis))
+    let mut decoded = decode(payload, &limits).ok()?;
+    if let Decoded::Object(Object::Extension(value)) = &mut decoded {
+        value.clear_statistics();
+    }
+    Some(dump_payload(decoded.into_entry(b"", None).value(), Dialect::Redis))
 }
 
 /// The type and value in a payload, and their dialect; `None` if its checksum is wrong.

@@ -62,6 +62,10 @@ impl DataType for TDigest {
         (end < 2 * count).then_some(Position { stage: 0, index: end as u64 })
     }
 
+    fn clear_statistics(&mut self) {
+        self.passes = 0;
+    }
+
     fn digest(&self, digest: &mut dyn Digest) {
         digest.mix([self.compression.into(), self.min, self.max].map(f64::to_le_bytes).as_flattened());
         for centroid in &self.centroids {

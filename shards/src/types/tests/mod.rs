@@ -224,7 +224,8 @@ fn commands_leave_other_types_alone() {
 fn dump_and_restore_keep_the_value() {
     for_each_value(|description, s| {
         let (identity, payload) = (description.identity, dump_payload(value(s, "k").unwrap(), Dialect::Redis));
-        assert!(canonical_payload(&payload).as_ref() == Some(&payload) && canonical_payload(&payload[1..]).is_none());
+        let canonical = canonical_payload(&payload).unwrap();
+        assert!(canonical_payload(&canonical) == Some(canonical) && canonical_payload(&payload[1..]).is_none());
         assert_eq!(payload[0], identity.rdb_id.value_type());
         assert_eq!(payload[payload.len() - FOOTER..][..2], identity.rdb_version.to_le_bytes());
         assert_eq!(s.run_args(ArgsBuf::from_slices(&[b"RESTORE", b"copy", b"0", &payload]).args()), "+OK");

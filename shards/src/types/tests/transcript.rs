@@ -16,7 +16,8 @@ pub fn replay(transcript: &str) {
             None => reply == expected,
             Some(key) => {
                 let value = s.shard.dbs[0].value(&s.shard.hasher.key(key.as_bytes())).unwrap();
-                canonical_payload(words(expected).args().at(0)) == Some(dump_payload(value, Dialect::Redis))
+                canonical_payload(words(expected).args().at(0)).unwrap()
+                    == canonical_payload(&dump_payload(value, Dialect::Redis)).unwrap()
             }
         };
         if !agrees {

@@ -87,6 +87,10 @@ impl DataType for TopK {
         (end < 2 * k).then_some(Position { stage: HEAP, index: end as u64 })
     }
 
+    fn clear_statistics(&mut self) {
+        self.additions = 0;
+    }
+
     fn digest(&self, digest: &mut dyn Digest) {
         digest.mix([self.width.into(), self.depth.into(), self.decay].map(f64::to_le_bytes).as_flattened());
         self.buckets.digest(digest);
