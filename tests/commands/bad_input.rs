@@ -165,7 +165,8 @@ fn http() {
         vec![
             case("POST", "POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 5\r\n\r\nPING\r\n"),
             case("post", "post / HTTP/1.1\r\n\r\n"),
-            case("Host:", "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"),
+            // Both lines are in the first piece: a server answers GET only if it reads them apart.
+            case("Host:", format!("GET / HTTP/1.1\r\nHost: localhost\r\nCookie: {}\r\n\r\n", "x".repeat(80))),
             case("host: alone", "host: x\r\nPING\r\n"),
             case("POST as multibulk", encode(&["POST", "/"])),
             case("GET without Host", "GET / HTTP/1.1\r\n\r\n"),

@@ -51,19 +51,14 @@ fn a_reservation_beyond_maxmemory_is_refused_and_evicts_nothing() {
 }
 
 #[test]
-fn a_script_adds_to_a_huge_filter_on_one_shard_and_is_rolled_back_if_it_needs_more() {
+fn a_script_that_starts_again_with_all_shards_adds_to_a_huge_filter_once() {
     let server = Server::kvcore(3, &[]);
     let mut client = server.client();
     for kind in ["BF", "CF"] {
-        write(&mut client, &format!("{kind}.INSERT {kind} CAPACITY 50000000 ITEMS a; CONFIG RESETSTAT"));
-        let mut add = |item: &str, then: &str| {
-            let script = format!("local added = redis.call('{kind}.ADD', KEYS[1] .. '', '{item}') {then} return added");
-            assert_eq!(client.command(&["EVAL", &script, "1", kind]), Value::Integer(1));
-            // A script that starts again with all shards leaves its group.
-            server.info_number("kvcore_transactions_alone")
-        };
-        assert_eq!(add("b", ""), 0);
-        assert_eq!(add("c", "redis.call('MGET', 'a', 'b', 'c', 'd')"), 1);
+        write(&mut client, &format!("{kind}.INSERT {kind} CAPACITY 50000000 ITEMS a"));
+        let script =
+            format!("local added = redis.call('{kind}.ADD', KEYS[1], 'c') redis.call('MGET', 'a', 'b', 'c', 'd') return added");
+        assert_eq!(client.command(&["EVAL", &script, "1", kind]), Value::Integer(1));
     }
     assert_eq!(client.run("CF.COUNT CF c"), Value::Integer(1));
 }

@@ -60,6 +60,8 @@ def read_by_the_compiler(context):
     manifest = json.loads(run("cargo", "metadata", "--quiet", "--no-deps", "--offline", "--format-version=1", "--manifest-path", context / "Cargo.toml"))
     needed = [Path(target["src_path"]) for package in manifest["packages"] for target in package["targets"]]
     for source in (path for package in manifest["packages"] for path in Path(package["manifest_path"]).parent.glob("src/**/*.rs")):
+        if source.name == "tests.rs":
+            continue
         code = source.read_text().partition("#[cfg(test)]\nmod tests {")[0]
         needed += [source.parent / path for path in re.findall(r'include_(?:str|bytes)!\("(.*?)"\)', code)]
     assert len(needed) > 10, needed
