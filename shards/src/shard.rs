@@ -3,8 +3,8 @@
 use crate::effects::Effects;
 use crate::error::Error;
 use crate::event::Event;
-use crate::keyspace::departing::Departing;
 use crate::keyspace::dictionaries::Dictionaries;
+use crate::keyspace::export::SlotExport;
 use crate::keyspace::feed::{Feed, FeedEvent, Follower};
 use crate::keyspace::journal::Journals;
 use crate::keyspace::pool::Pool;
@@ -48,8 +48,8 @@ pub struct Shard {
     pub(crate) split_until: usize,
     pub(crate) cutting: Option<Cutting>,
     /// Set while slots of this shard are being copied to another node.
-    pub departing: Option<Box<Departing>>,
-    /// Journals of the departing large values that the other node has received or is receiving.
+    pub export: Option<Box<SlotExport>>,
+    /// Journals of the exported large values that the other node has received or is receiving.
     pub journals: Journals,
     /// The databases of a second data set that is being loaded and then replaces `dbs`. Clients do not see it before. `None`: no
     /// such load is under way.
@@ -163,7 +163,7 @@ impl Shard {
             recorded: None,
             split_until: 0,
             cutting: None,
-            departing: None,
+            export: None,
             journals: Journals::default(),
             beside: None,
             feed: None,
@@ -254,8 +254,8 @@ impl Shard {
     #[inline]
     pub(crate) fn signal_changed(&mut self, db: usize, key: &[u8], by: Option<ClientId>) {
         self.tracking.changed(&self.hasher, key, by);
-        // Journals exist only where keys depart or are recorded.
-        let is_recorded = self.departing.is_some() || self.recorded.is_some() || self.feed.is_some();
+        // Journals exist only where keys are exported or recorded.
+        let is_recorded = self.export.is_some() || self.recorded.is_some() || self.feed.is_some();
         if !self.watch.is_empty() || !self.waiters.is_empty() || is_recorded {
             self.tell_watchers(db, key);
         }
@@ -285,8 +285,8 @@ impl Shard {
     pub(crate) fn record(&mut self, db: usize, key: &[u8], kind: ChangeKind) {
         self.feed_key(db, key);
         self.journals.changed(db, key);
-        if let Some(departing) = &mut self.departing {
-            departing.note(db, key);
+        if let Some(export) = &mut self.export {
+            export.note(db, key);
         }
         // A second removal is kept, because WATCH may ignore the first.
         let is_repeated = |last: &Change| (last.db, &*last.key, last.kind) == (db, key, kind) && kind != ChangeKind::Removed;

@@ -154,7 +154,7 @@ impl Cluster {
             self.changed();
         }
         self.join_shard();
-        said.wanted.into_iter().for_each(|(name, slots)| self.depart_as_asked(sender, name, slots));
+        said.wanted.into_iter().for_each(|(name, slots)| self.export_as_asked(sender, name, slots));
         said.forgotten.into_iter().for_each(|(id, left_s)| self.forget_as_told(id, left_s));
     }
 

@@ -95,7 +95,7 @@ impl Cluster {
         let own = self.topology.own_key();
         let shard = self.topology.primary_of(own);
         let (mut lost, mut lost_by_shard, mut has_gained) = (Vec::new(), 0, false);
-        self.give_up_outranked_arrivals(sender, config_epoch, claimed);
+        self.give_up_outranked_imports(sender, config_epoch, claimed);
         let mut affected = claimed.symmetric_difference(&self.topology.get(sender).slots);
         affected.extend(self.topology.unclaimed.iter());
         for slot in affected.iter() {
@@ -186,7 +186,7 @@ impl Cluster {
         self.join_shard();
         self.out.push(Output::Follow(Some(self.address_of(primary, self.config.tls_replication))));
         self.manual.reset(&mut self.out);
-        self.give_up_arrivals("This node has become a replica");
+        self.give_up_imports("This node has become a replica");
         (self.abandoned, self.dropped) = Default::default();
         self.changed();
     }

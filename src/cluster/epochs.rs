@@ -21,7 +21,7 @@ impl Cluster {
     pub(super) fn check_epoch_may_rise(&self) -> Result<(), Error> {
         if self.is_handing_over() {
             Err(Error::Text("TRYAGAIN A manual failover is in progress"))
-        } else if self.departures.is_ending() {
+        } else if self.exports.is_ending() {
             Err(Error::Text("TRYAGAIN Slots are being handed over to another node"))
         } else {
             Ok(())

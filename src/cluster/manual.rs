@@ -97,7 +97,7 @@ impl Cluster {
         if self.is_replica() || self.topology.get(replica).primary != Some(self.topology.own_key()) {
             return;
         }
-        self.give_up_departure_in_pause();
+        self.give_up_export_in_pause();
         // If another replica asked earlier, it may still win, so writes stay paused without a gap.
         if !self.is_handing_over() {
             self.out.push(Output::PauseWrites(true));
@@ -111,7 +111,7 @@ impl Cluster {
     /// Called once the pause of [`Output::PauseWrites`] is in effect and [`Cluster::progressed`] has the final offset.
     pub fn writes_are_paused(&mut self, now: i64) {
         self.now = now;
-        self.departure_is_paused();
+        self.export_is_paused();
         let Some(replica) = self.manual.replica else { return };
         self.manual.is_paused = true;
         if let Some(link) = self.topology.get(replica).link {

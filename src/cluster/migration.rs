@@ -4,7 +4,7 @@
 //! migration's id. From then on the migration proceeds as if CLUSTER MIGRATESLOTS had been run on the source.
 
 use super::Cluster;
-use super::departure::{Job, Outcome, forget_old};
+use super::export::{Job, Outcome, forget_old};
 use super::node::NodeId;
 use super::packet::Kind;
 use super::random_id;
@@ -72,7 +72,7 @@ impl Cluster {
         if self.is_replica() {
             return Err(Error::Text("ERR slot migration not allowed on replica."));
         }
-        if self.wanted.is_some() || self.arrivals.iter().any(|job| job.outcome.is_none()) || self.departures.is_any() {
+        if self.wanted.is_some() || self.imports.iter().any(|job| job.outcome.is_none()) || self.exports.is_any() {
             return Err(Error::Text("ERR another ASM task is already in progress"));
         }
         if !self.topology.importing.is_empty() || !self.topology.migrating.is_empty() {
@@ -114,28 +114,28 @@ impl Cluster {
         let Some(mut job) = self.wanted.take() else { return };
         job.end(self.now, outcome, why);
         self.log(Level::Warning, format!("Slots{:?} do not come: {why}.", job.slots));
-        self.arrivals.push(job);
-        forget_old(&mut self.arrivals);
+        self.imports.push(job);
+        forget_old(&mut self.imports);
     }
 
     // ---- on the source node ----
 
     /// Handles another node's request to import slots from this node.
-    pub(super) fn depart_as_asked(&mut self, to: NodeKey, name: NodeId, slots: SlotSet) {
+    pub(super) fn export_as_asked(&mut self, to: NodeKey, name: NodeId, slots: SlotSet) {
         // The target repeats its request while another migration is running, and until it learns that this one has started.
-        if self.departures.is_any() || self.departures.jobs().iter().any(|job| job.name == name) {
+        if self.exports.is_any() || self.exports.jobs().iter().any(|job| job.name == name) {
             return;
         }
         let refusal = match self.is_replica() || slots.is_empty() {
             true => Some("This node has no such slots".to_owned()),
-            false => self.check_departure(&slots, to).err().map(|error| error.text().into_owned()),
+            false => self.check_export(&slots, to).err().map(|error| error.text().into_owned()),
         };
         let mut job = Job::new(self.now, name, self.topology.get(to).id, slots);
         if let Some(why) = refusal {
             self.log(Level::Warning, format!("Node {} does not get slots{:?}: {why}", job.other, job.slots));
             job.end(self.now, Outcome::Failed, &why);
         }
-        self.departures.add(job);
+        self.exports.add(job);
     }
 
     // ---- on both nodes ----
@@ -149,18 +149,18 @@ impl Cluster {
             self.give_up_wanted(Outcome::Cancelled, WHY);
             cancelled += 1;
         }
-        while let Some(at) = self.arrivals.iter().position(is_chosen) {
+        while let Some(at) = self.imports.iter().position(is_chosen) {
             // The source finds out when its next SYNCSLOTS command is refused.
-            self.drop_arrival(at, Outcome::Cancelled, WHY);
+            self.drop_import(at, Outcome::Cancelled, WHY);
             cancelled += 1;
         }
-        cancelled + self.cancel_departures(is_chosen, WHY)
+        cancelled + self.cancel_exports(is_chosen, WHY)
     }
 
     fn migration_status(&mut self, chosen: Option<&[u8]>, r: &mut Reply<'_>) -> Result<(), Error> {
         let own = self.topology.own().id;
-        let come = self.wanted.iter().chain(&self.arrivals).map(|job| (job, true));
-        let all = come.chain(self.departures.jobs().iter().map(|job| (job, false)));
+        let come = self.wanted.iter().chain(&self.imports).map(|job| (job, true));
+        let all = come.chain(self.exports.jobs().iter().map(|job| (job, false)));
         let mut jobs: Vec<(&Job, bool)> = all.filter(|(job, _)| chosen.is_none_or(|name| name == job.name.as_bytes())).collect();
         // Running migrations first, then finished ones; most recently updated first.
         jobs.sort_by_key(|(job, _)| (job.outcome.is_some(), -job.updated_ms));
@@ -169,7 +169,7 @@ impl Cluster {
             let (source, dest) = if comes { (job.other, own) } else { (own, job.other) };
             let is_wanted = self.wanted.as_ref().is_some_and(|wanted| wanted.name == job.name);
             let state =
-                if comes && job.outcome.is_none() && !is_wanted { "accumulate-buffer" } else { self.departures.state(job)[1] };
+                if comes && job.outcome.is_none() && !is_wanted { "accumulate-buffer" } else { self.exports.state(job)[1] };
             r.map(12);
             for (name, value) in [
                 ("id", job.name.to_string()),

@@ -10,21 +10,21 @@
 //!   cluster is up
 //! - `epochs`: new config epochs without an election
 //! - `election`: automatic failover; `manual`: manual failover; `placement`: replica migration to orphaned primaries
-//! - [`departure`], `arrival`, `migration`: atomic slot migration
+//! - [`export`], `import`, `migration`: atomic slot migration
 //! - `upstream`: the commands that a replica gets from a Valkey primary
 //! - [`requests`], `show`: the CLUSTER command; [`slot_map`]: the routing table that the cores use
 
 mod answers;
-mod arrival;
 mod beat;
 mod claims;
 pub mod client_address;
 pub mod config_file;
-pub mod departure;
 mod election;
 mod epochs;
+pub mod export;
 mod failure;
 mod health;
+mod import;
 mod manual;
 mod migration;
 pub mod node;
@@ -47,8 +47,8 @@ use crate::replication::link::Address;
 use crate::sentinel::{Action, LONGEST_MS};
 use client_address::ClientAddress;
 use config_file::Stored;
-use departure::{Departures, Export, Job};
 use election::Election;
+use export::{Export, Exports, Job};
 use health::Health;
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
@@ -158,11 +158,11 @@ pub struct Cluster {
     health: Health,
     election: Election,
     manual: Manual,
-    departures: Departures,
+    exports: Exports,
     /// On a replica: the slots that its primary has reported as moving.
     inherited: BTreeMap<SlotId, upstream::Transit>,
     /// Incoming atomic slot migrations, both running and finished.
-    arrivals: Vec<Job>,
+    imports: Vec<Job>,
     /// Slots that were being imported when the process stopped, or that were migrated away atomically. Their keys are deleted
     /// right after loading at startup. On a replica: its primary's [disposable](Cluster::disposable) slots.
     abandoned: SlotSet,
@@ -217,9 +217,9 @@ impl Cluster {
             health: Health::default(),
             election: Election::default(),
             manual: Manual::default(),
-            departures: Departures::default(),
+            exports: Exports::default(),
             inherited: BTreeMap::new(),
-            arrivals: Vec::new(),
+            imports: Vec::new(),
             abandoned: in_transit,
             dropped: SlotSet::default(),
             wanted: None,
@@ -273,15 +273,15 @@ impl Cluster {
 
     /// Whether the connection is a bus link or a slot migration connection.
     pub fn has_link(&self, connection: ClientId) -> bool {
-        self.links.contains_key(&connection) || self.departures.has(connection)
+        self.links.contains_key(&connection) || self.exports.has(connection)
     }
 
     /// The content of nodes.conf.
     pub fn stored(&self) -> String {
         let mut in_transit = self.abandoned.clone();
-        self.arrivals.iter().filter(|job| job.outcome.is_none()).for_each(|job| in_transit.extend(job.slots.iter()));
+        self.imports.iter().filter(|job| job.outcome.is_none()).for_each(|job| in_transit.extend(job.slots.iter()));
         // Gossip may report the handover of closed slots before their new owner replies.
-        self.departures.closed().filter(|_| !self.is_replica()).into_iter().for_each(|slots| in_transit.extend(slots.iter()));
+        self.exports.closed().filter(|_| !self.is_replica()).into_iter().for_each(|slots| in_transit.extend(slots.iter()));
         config_file::write(&self.topology, self.current_epoch, self.last_vote_epoch, &in_transit)
     }
 
@@ -384,11 +384,11 @@ impl Cluster {
             self.ping_somebody();
         }
         self.watch();
-        self.go_on_departing();
+        self.continue_exports();
         self.forget_ended_transits();
         if is_new_second {
             self.move_to_orphan();
-            self.watch_arrivals();
+            self.watch_imports();
             self.ask_for_slots();
             if self.is_unsynced {
                 (self.is_unsaved, self.must_sync) = (true, true);
@@ -411,8 +411,8 @@ impl Cluster {
     pub fn connected(&mut self, now: i64, connection: ClientId, ips: Option<(String, String)>) {
         self.now = now;
         let Some((peer_ip, own_ip)) = ips else { return self.closed(now, connection) };
-        if self.departures.has(connection) {
-            return self.departure_connected(connection);
+        if self.exports.has(connection) {
+            return self.export_connected(connection);
         }
         let Some(link) = self.links.get_mut(&connection) else { return };
         (link.is_established, link.peer_ip, link.own_ip) = (true, peer_ip, own_ip);
@@ -445,8 +445,8 @@ impl Cluster {
     /// A connection has ended, or could not be made.
     pub fn closed(&mut self, now: i64, connection: ClientId) {
         self.now = now;
-        if self.departures.has(connection) {
-            return self.departure_closed(connection);
+        if self.exports.has(connection) {
+            return self.export_closed(connection);
         }
         let Some(key) = self.links.remove(&connection).and_then(|link| link.node) else { return };
         let node = self.topology.get_mut(key);
@@ -456,8 +456,8 @@ impl Cluster {
 
     pub fn received(&mut self, now: i64, connection: ClientId, bytes: &[u8]) {
         self.now = now;
-        if self.departures.has(connection) {
-            self.departure_received(connection, bytes);
+        if self.exports.has(connection) {
+            self.export_received(connection, bytes);
             return self.settle();
         }
         let Some(link) = self.links.get_mut(&connection) else { return };
@@ -590,7 +590,7 @@ impl Cluster {
             flags: own.flags,
             is_up: self.health.is_up,
             // A replica waits for this flag. It must not inherit slots that a migration's target may already serve.
-            is_paused: self.manual.is_paused && self.departures.closed().is_none(),
+            is_paused: self.manual.is_paused && self.exports.closed().is_none(),
             is_forced: false,
             is_extended: true,
             is_of_kvcore: true,

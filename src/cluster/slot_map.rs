@@ -132,7 +132,7 @@ impl SlotMap {
         }
         // The bus may name the new owner before the target's reply ends the migration.
         let is_own = |slot: &SlotId| topology.own().slots.contains(*slot);
-        let leaving: SlotSet = cluster.departures.closed().into_iter().flat_map(SlotSet::iter).filter(is_own).collect();
+        let leaving: SlotSet = cluster.exports.closed().into_iter().flat_map(SlotSet::iter).filter(is_own).collect();
         let mut plain = if is_up { topology.own().slots.clone() } else { SlotSet::default() };
         let moving = topology.migrating.keys().chain(topology.importing.keys()).copied();
         for slot in moving.chain(leaving.iter()) {

@@ -7,7 +7,7 @@
 //! None of these commands fails: one that names an unknown node, or that this version does not know, changes nothing.
 
 use super::Cluster;
-use super::arrival::epoch_named;
+use super::import::epoch_named;
 use super::node::NodeId;
 use super::requests::{Question, ranges_named, slot};
 use super::slots::SlotSet;
@@ -87,7 +87,7 @@ impl Cluster {
     /// The slots whose keys a replica must delete if it takes over without getting these slots, because the keys are a partial or an
     /// outdated copy. Keys of other foreign slots stay: MIGRATE may have brought them, and they exist nowhere else.
     pub fn disposable(&self) -> SlotSet {
-        let running = self.arrivals.iter().filter(|job| job.outcome.is_none()).chain(self.departures.running());
+        let running = self.imports.iter().filter(|job| job.outcome.is_none()).chain(self.exports.running());
         running.flat_map(|job| job.slots.iter()).chain(self.abandoned.iter()).chain(self.dropped.iter()).collect()
     }
 

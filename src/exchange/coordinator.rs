@@ -9,7 +9,7 @@ use super::durability::{Mark, Segment};
 use super::functions::Functions;
 use super::persistence::{Piece, Reload, Saving};
 use super::phase::Phase;
-use crate::cluster::departure::Export;
+use crate::cluster::export::Export;
 use crate::replication::history::Position;
 use crate::wait;
 use crossbeam_channel::{Receiver, Sender};

@@ -4,7 +4,7 @@ use super::Asker;
 use super::durability::{Mark, Until};
 use crate::acl::User;
 use crate::cluster;
-use crate::cluster::departure::Exported;
+use crate::cluster::export::Exported;
 use crate::config::structures::PrimaryAddress;
 use crate::replication::backlog::Chunk;
 use crate::replication::encoded::Encoded;
@@ -37,7 +37,7 @@ pub enum ToPeers {
     /// A log has been synced: recheck the messages that wait for an `until`.
     Durable,
     /// A client has sent PSYNC or SYNC: its connection leaves the core and becomes a replica connection.
-    Adopt(Box<Departed>),
+    Adopt(Box<ReplicaConnection>),
     /// The shards have fixed the contents of a snapshot: it has the effects of all commands fed before this message, and of none after it.
     Cut {
         /// True if the snapshot is for replicas, false if the node saves it for itself.
@@ -270,7 +270,7 @@ pub enum SnapshotStep {
 }
 
 /// A client's connection that has left its core to become a replica's.
-pub struct Departed {
+pub struct ReplicaConnection {
     pub socket: OwnedFd,
     pub tls: Option<Box<crate::tls::Session>>,
     pub client: PeerConnection,

@@ -6,7 +6,7 @@ use super::sentinel::act;
 use super::transport::Purpose;
 use super::transport::{Ends, Transport, ip_of};
 use super::{Asking, Peers};
-use crate::cluster::departure::Exported;
+use crate::cluster::export::Exported;
 use crate::cluster::node::CorePorts;
 use crate::cluster::requests::Question;
 use crate::cluster::slot_map::SlotMap;
@@ -309,7 +309,7 @@ impl<T: Transport> Peers<T> {
     }
 
     pub(super) fn fail_imports(&mut self, why: &str) {
-        self.step_cluster(|machine, _| machine.give_up_arrivals(why));
+        self.step_cluster(|machine, _| machine.give_up_imports(why));
     }
 
     /// For SHUTDOWN FAILOVER, once the cores have ended: tells a replica to take over. False: there is nothing to wait for.

@@ -218,7 +218,7 @@ impl<T: Transport> Peers<T> {
             ToPeers::Configured => self.configure(),
             ToPeers::Hello { message, own_address } => self.holder.hear(self.node.steady_ms(), &message, &own_address),
             ToPeers::ResetCounts => self.machine.endpoint_mut().primary_mut().counts = Counts::default(),
-            ToPeers::Adopt(departed) => self.adopt(*departed),
+            ToPeers::Adopt(replica) => self.adopt(*replica),
             ToPeers::Ask { question, core, gathering_id } => self.ask(*question, Asking { core, gathering_id }),
             ToPeers::Migrate { transfer, core, gathering_id } => {
                 let new_id = || self.node.new_client_id();

@@ -4,7 +4,7 @@
 use super::Peers;
 use super::transport::{Post, Transport};
 use crate::config::Config;
-use crate::exchange::peers::{Departed, Disks, SnapshotStep, Wait};
+use crate::exchange::peers::{Disks, ReplicaConnection, SnapshotStep, Wait};
 use crate::exchange::persistence::Saving;
 use crate::observe::log;
 use crate::replication::history::{Offset, Position};
@@ -191,8 +191,8 @@ impl<T: Transport> Peers<T> {
     // ---- connections ----
 
     /// Takes over the connection of a client that has sent PSYNC or SYNC.
-    pub(super) fn adopt(&mut self, departed: Departed) {
-        let Departed { socket, tls, client, about, request, input } = departed;
+    pub(super) fn adopt(&mut self, replica: ReplicaConnection) {
+        let ReplicaConnection { socket, tls, client, about, request, input } = replica;
         let connection = ClientId(client.id);
         if self.transport.adopt(connection, socket, tls).is_err() {
             return log::warning("No descriptor is left for a replica's connection");

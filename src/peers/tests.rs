@@ -6,7 +6,7 @@ use crate::commands;
 use crate::config::Mode;
 use crate::config::structures::PrimaryAddress;
 use crate::exchange::durability::{Undurable, Until};
-use crate::exchange::peers::{Departed, SnapshotStep};
+use crate::exchange::peers::{ReplicaConnection, SnapshotStep};
 use crate::exchange::replication::Replication;
 use crate::node::new_node;
 use crate::persistence::disk::Disk;
@@ -96,7 +96,7 @@ impl Script {
         };
         let about = About { port: 7001, eof: true, psync2: true, ..About::default() };
         let request = SyncRequest::Psync { id: id.as_bytes().to_vec(), offset, failover: false };
-        self.take(ToPeers::Adopt(Box::new(Departed { tls: None, socket, client, about, request, input: Vec::new() })));
+        self.take(ToPeers::Adopt(Box::new(ReplicaConnection { tls: None, socket, client, about, request, input: Vec::new() })));
     }
 
     fn feed(&mut self, command: &str, until: Until) {

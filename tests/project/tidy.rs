@@ -132,6 +132,9 @@ const NOT_IN_THE_SHARD: &[&str] = &[
 /// Names of files and folders that do not say what is in them.
 const NAMES_OF_NOTHING: &[&str] = &["utils", "util", "common", "helpers", "helper", "manager", "misc"];
 
+/// Words that fit almost any type, so that their meanings multiply.
+const GENERAL_WORDS: &[&str] = &["Part", "Place", "Request", "Wanted"];
+
 struct Source {
     /// From the root of the project.
     path: String,
@@ -346,6 +349,22 @@ fn files_say_what_they_are() {
         "names that say nothing",
         sources(ALL_CODE).into_iter().map(|source| source.path).filter(|path| nameless(path)).collect(),
     );
+}
+
+#[test]
+fn a_general_word_names_one_type() {
+    let sources = sources(PRODUCT);
+    for word in GENERAL_WORDS {
+        let defines = |source: &&Source| {
+            source.code().any(|(_, line)| {
+                let words: Vec<&str> = line.split(|c: char| !c.is_ascii_alphanumeric()).collect();
+                words.windows(2).any(|pair| ["struct", "enum", "trait"].contains(&pair[0]) && pair[1] == *word)
+            })
+        };
+        let paths: Vec<_> =
+            sources.iter().filter(|source| !source.is_test()).filter(defines).map(|source| &source.path).collect();
+        assert!(paths.len() <= 1, "several types are called {word}; give the new one a more specific name: {paths:?}");
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::spec::{COUNTED, INDEX, READS, option, string, switch};
 use crate::command::{Context, SearchCommand, Step};
-use crate::results::{self, Request};
+use crate::results::{self, SearchRequest};
 use kvshard::command::{Arg, ArgKind};
 use kvshard::{Args, Command, Error, Reply, Spec};
 
@@ -79,18 +79,18 @@ static EXPLAINCLI: SearchCommand = Command {
 };
 
 pub(super) fn search(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
-    let (request, query) = Request::parse(context.whole_index(args.at(1))?, args.from(2), context, reply)?;
+    let (request, query) = SearchRequest::parse(context.whole_index(args.at(1))?, args.from(2), context, reply)?;
     Ok(results::search(request, query, context.shards))
 }
 
 fn explain(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
-    let (_, query) = Request::parse(context.index(args.at(1))?, args.from(2), context, reply)?;
+    let (_, query) = SearchRequest::parse(context.index(args.at(1))?, args.from(2), context, reply)?;
     reply.bulk(query.explain()?.as_bytes());
     Ok(Step::Done)
 }
 
 fn explain_in_lines(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
-    let (_, query) = Request::parse(context.index(args.at(1))?, args.from(2), context, reply)?;
+    let (_, query) = SearchRequest::parse(context.index(args.at(1))?, args.from(2), context, reply)?;
     let text = query.explain()?.replace('\r', " ");
     reply.array(text.split('\n').count());
     text.split('\n').for_each(|line| reply.simple(line));

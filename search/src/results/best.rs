@@ -1,6 +1,6 @@
 //! The best matches of one shard, and their part of the reply.
 
-use super::request::{Order, Request};
+use super::request::{Order, SearchRequest};
 use crate::budget::Budget;
 use crate::matching::{Collector, Explanation, Hit, View, key_order};
 use kvshard::number::{double_text, sort_key};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub const EARLY_ROWS_MAX: usize = 32;
 
 pub struct Best {
-    pub request: Arc<Request>,
+    pub request: Arc<SearchRequest>,
     /// The worst is on top.
     pub rows: BinaryHeap<Box<Row>>,
     pub matches: usize,
@@ -45,7 +45,7 @@ enum SortValue<'a> {
 }
 
 impl Best {
-    pub fn new(request: &Arc<Request>, shard: usize) -> Best {
+    pub fn new(request: &Arc<SearchRequest>, shard: usize) -> Best {
         let rows_max = request.offset.saturating_add(request.count);
         let mut best = Best { request: request.clone(), rows: BinaryHeap::new(), matches: 0, is_page: false, shard, rows_max };
         if best.cuts_nearest() {
@@ -141,7 +141,7 @@ impl Row {
         if self.is_descending { order.reverse() } else { order }
     }
 
-    fn load(&mut self, request: &Request, view: View<'_>, budget: &mut Budget) {
+    fn load(&mut self, request: &SearchRequest, view: View<'_>, budget: &mut Budget) {
         let (definition, flags) = (&view.index.definition, &request.flags);
         let mut out = Vec::with_capacity(if request.fields.is_some() { 512 } else { 64 });
         let reply = &mut Reply::new(&mut out, request.resp3);

@@ -10,4 +10,4 @@ mod page;
 mod request;
 
 pub use page::search;
-pub use request::Request;
+pub use request::SearchRequest;

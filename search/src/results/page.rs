@@ -1,7 +1,7 @@
 //! Merges the shards' rows into the page that LIMIT asks for, and writes the reply.
 
 use super::best::{Best, Row};
-use super::request::Request;
+use super::request::SearchRequest;
 use crate::command::Step;
 use crate::matching::{self, Collector, Found, key_order};
 use crate::query::Query;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// How many rows are merged before other clients are served.
 const SLICE_ROWS: usize = 1024;
 
-pub fn search(request: Request, query: Query, shards: usize) -> Step {
+pub fn search(request: SearchRequest, query: Query, shards: usize) -> Step {
     let request = Arc::new(request);
     matching::run(query, (0..shards).map(|shard| Best::new(&request, shard)).collect(), move |mut found, _, reply| {
         if let Some(k) = request.nearest.filter(|_| shards > 1 && found.collectors[0].cuts_nearest()) {

@@ -9,7 +9,7 @@ use crate::schema::{Definition, FieldKind};
 use kvshard::{Args, Error, Reply, Version};
 use std::sync::Arc;
 
-pub struct Request {
+pub struct SearchRequest {
     pub(super) offset: usize,
     pub(super) count: usize,
     pub(super) order: Order,
@@ -55,7 +55,7 @@ struct Written<'a> {
     no_content: bool,
 }
 
-impl Request {
+impl SearchRequest {
     /// How many parts a result has, with its key.
     pub(super) fn parts(&self) -> usize {
         let Flags { with_scores, with_payloads, with_sort_keys, .. } = self.flags;
@@ -68,7 +68,7 @@ impl Request {
         args: Args<'_>,
         context: &mut Context<'_>,
         reply: &Reply<'_>,
-    ) -> Result<(Request, Query), Error> {
+    ) -> Result<(SearchRequest, Query), Error> {
         let mut written = Written { options: Options::new(context.settings), ..Written::default() };
         let mut rest = Arguments::new(args.from(1));
         while let Some(word) = rest.peek() {
@@ -97,7 +97,16 @@ impl Request {
         let fields =
             has_content.then(|| Fields::new(&query, returned.as_deref(), sort_by, markup, options.dialect)).transpose()?;
         Ok((
-            Request { offset, count, order, flags, fields, nearest: query.nearest, resp3: reply.resp3, version: reply.version },
+            SearchRequest {
+                offset,
+                count,
+                order,
+                flags,
+                fields,
+                nearest: query.nearest,
+                resp3: reply.resp3,
+                version: reply.version,
+            },
             query,
         ))
     }

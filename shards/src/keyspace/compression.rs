@@ -30,7 +30,7 @@ pub struct CompressionRules {
 impl Shard {
     /// Whether values may change between their plain and compressed forms. A cut and a slot export write them in slices, by form.
     pub fn may_compress(&self) -> bool {
-        !self.is_cutting() && self.departing.is_none() && !self.settings.loading
+        !self.is_cutting() && self.export.is_none() && !self.settings.loading
     }
 
     /// Does a step of a walk; false at the end. Only if [`Shard::may_compress`].

@@ -10,7 +10,7 @@ impl Shard {
     pub fn flush(&mut self, db: usize) -> usize {
         self.feed_databases(FeedEvent::Flushed { db });
         let emptied = self.dbs[db].replace_by_empty();
-        self.departing.iter_mut().for_each(|departing| departing.is_flushed = true);
+        self.export.iter_mut().for_each(|export| export.is_flushed = true);
         let hasher = &self.hasher;
         // A key that had expired before it was watched has not changed by being removed.
         self.watch.changed_in(db, |key, was_expired| !std::mem::take(was_expired) && emptied.contains(&hasher.key(key)));

@@ -4,7 +4,7 @@
 //! and manual failovers. Only writes made just before a primary *failed* may be lost, because replication is asynchronous.
 
 use super::world::{Host, World, slots_of};
-use crate::cluster::departure::{Export, Exported};
+use crate::cluster::export::{Export, Exported};
 use crate::cluster::slot_map::SlotMap;
 use kvshard::ShardId;
 use kvshard::effects::write_command;

@@ -5,7 +5,7 @@ mod valkey;
 mod world;
 
 use super::Cluster;
-use super::departure::Outcome;
+use super::export::Outcome;
 use super::node::Node;
 use super::packet::{Body, GOSSIP_BYTES, HEAD_BYTES, Head, Kind, Packet};
 use super::slot_map::{ByKeys, SlotAccess, SlotMap, Verdict};
@@ -127,7 +127,7 @@ fn a_source_that_loses_its_slots_between_two_ticks_does_not_hand_them_over() {
     let source = world.members[0].machine.as_mut().expect("it runs");
     let successor = source.topology.iter().find(|(_, node)| node.primary == Some(source.topology.own_key())).map(|(key, _)| key);
     source.topology.assign(SlotId(0), successor);
-    world.run_finely_until(5000, |world| !world.machine(0).departures.is_any());
+    world.run_finely_until(5000, |world| !world.machine(0).exports.is_any());
     assert_ne!(world.owner(1, 0), Some(world.id(1)), "{}", world.story(10));
 }
 
@@ -281,7 +281,7 @@ fn clients_stop_waiting_as_soon_as_the_bus_names_the_new_owner() {
         assert_eq!(world.move_slots(0, 1), Ok("+OK\r\n".to_owned()));
         let target = Some(world.id(1));
         world.run_finely_until(5000, |world| world.owner(0, 0) == target);
-        heard_first += usize::from(world.machine(0).departures.closed().is_some());
+        heard_first += usize::from(world.machine(0).exports.closed().is_some());
         let moved = Verdict::Refuse(kvshard::Error::Owned("MOVED 0 10.0.0.1:7000".to_owned()));
         assert_eq!(SlotMap::of(world.machine(0)).verdict(SlotId(0), SlotAccess::default()), moved, "seed {seed}");
     }
@@ -316,13 +316,13 @@ fn a_target_that_returns_does_not_win_reclaimed_slots() {
         assert_eq!(world.move_slots(from, to), Ok("+OK\r\n".to_owned()));
         let end_is_sent = (0..5000).any(|_| {
             world.run(1);
-            world.machine(from).departures.has_sent_end()
+            world.machine(from).exports.has_sent_end()
         });
         assert!(end_is_sent);
         world.cut = [(to, from), (to, 3 - from - to)].into();
         world.run_until(1000, |world| world.owner(to, slot) != source);
         world.stop(to);
-        world.run_until(60_000, |world| !world.machine(from).departures.is_any());
+        world.run_until(60_000, |world| !world.machine(from).exports.is_any());
         assert_eq!(world.owner(from, slot), source);
         world.run(1000);
         world.cut.clear();
@@ -365,14 +365,14 @@ fn a_source_that_is_replaced_at_the_end_neither_reclaims_nor_hands_over() {
         world.run(200);
         recover(&mut world);
         assert_eq!([0, 5000].map(|slot| world.owner(2, slot)), [3, 3].map(|host| Some(world.id(host))));
-        assert_eq!(world.machine(1).arrivals[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
+        assert_eq!(world.machine(1).imports[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
     }
 }
 
 /// Moves slots from node 0 to node 1, and separates the two while END is on its way.
 fn hold_back_end(world: &mut World) {
     assert_eq!(world.move_slots(0, 1), Ok("+OK\r\n".to_owned()));
-    world.run_finely_until(1000, |world| world.machine(0).departures.has_sent_end());
+    world.run_finely_until(1000, |world| world.machine(0).exports.has_sent_end());
     world.cut = [(0, 1), (1, 0)].into();
 }
 
@@ -381,11 +381,11 @@ fn hold_back_end(world: &mut World) {
 fn a_late_end_does_not_take_reclaimed_slots() {
     let mut world = World::with_cluster(7, 3, 1);
     hold_back_end(&mut world);
-    world.run_until(10_000, |world| !world.machine(0).departures.is_any());
+    world.run_until(10_000, |world| !world.machine(0).exports.is_any());
     world.run(2000);
     recover(&mut world);
     assert_eq!(world.owner(2, 0), Some(world.id(0)));
-    assert_eq!(world.machine(1).arrivals[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
+    assert_eq!(world.machine(1).imports[0].outcome, Some(Outcome::Failed), "{}", world.story(20));
 }
 
 /// END arrives just before the source reclaims the slots. No epoch tells the target of that yet, only the time that END has taken.
@@ -397,7 +397,7 @@ fn an_end_that_may_cross_the_reclaim_is_refused() {
         let delay_ms = world.machine(0).reclaim_delay_ms() / 8 * eighths;
         world.run(delay_ms);
         recover(&mut world);
-        assert_eq!(world.machine(1).arrivals[0].outcome, Some(outcome), "{}", world.story(20));
+        assert_eq!(world.machine(1).imports[0].outcome, Some(outcome), "{}", world.story(20));
         assert_eq!(world.owner(2, 0), Some(world.id(owner)));
     }
 }
@@ -422,7 +422,7 @@ fn migrations_that_cross_end_soon() {
         let mut world = World::with_cluster(seed, 3, 0);
         let ring = 2 + seed as usize % 2;
         (0..ring).for_each(|from| assert_eq!(world.move_slots(from, (from + 1) % ring), Ok("+OK\r\n".to_owned())));
-        world.run_until(1500, |world| (0..ring).all(|host| !world.machine(host).departures.is_any()));
+        world.run_until(1500, |world| (0..ring).all(|host| !world.machine(host).exports.is_any()));
         recover(&mut world);
     }
 }
@@ -470,7 +470,7 @@ fn slots_come_that_were_asked_for() {
     assert_eq!(world.ask(1, Cluster::migration, "migration cancel all"), Ok(":1\r\n".to_owned()));
     world.cut.clear();
     world.run(20_000);
-    assert!(world.machine(2).departures.jobs().iter().all(|job| job.outcome.is_some()), "{}", world.story(20));
+    assert!(world.machine(2).exports.jobs().iter().all(|job| job.outcome.is_some()), "{}", world.story(20));
     assert_eq!((world.owner(1, 16000), world.disagreement()), (Some(world.id(2)), None));
 }
 
@@ -542,7 +542,7 @@ fn faults_during_a_handover_end_in_agreement() {
         match world.random.below(3) {
             0 => world.run_finely_until(1000, |world| world.members[0].data.is_exporting()),
             1 => world.run_finely_until(1000, |world| world.members[0].is_paused),
-            _ => world.run_finely_until(1000, |world| world.machine(0).departures.has_sent_end()),
+            _ => world.run_finely_until(1000, |world| world.machine(0).exports.has_sent_end()),
         };
         for longest_ms in [10, 6000, 3000] {
             disturb_handover(&mut world, primaries);

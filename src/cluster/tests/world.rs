@@ -3,7 +3,7 @@
 //! The state machine is the production code. Data is a model: see `data`.
 
 use super::data::{Clients, Data};
-use crate::cluster::departure::Export;
+use crate::cluster::export::Export;
 use crate::cluster::requests::{ClusterHandler, Known, Question, ranges_named};
 use crate::cluster::{Cluster, Output, Progress, config_file};
 use crate::config::Config;

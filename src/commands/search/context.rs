@@ -20,7 +20,7 @@ const PARTIAL: Error = Error::Text(
 const MAY_NOT_DELETE: Error = Error::Text("NOPERM User does not have the required permissions to delete the index's documents");
 
 /// One call of a command, for all its rounds.
-pub struct Request {
+pub struct Invocation {
     command: &'static Registered,
     session: Session,
     /// `None`: the user may do everything.
@@ -34,10 +34,10 @@ pub struct Request {
     slots: RefCell<Vec<Option<SlotId>>>,
 }
 
-impl Request {
-    pub fn of(c: &mut Call<'_>) -> Request {
+impl Invocation {
+    pub fn of(c: &mut Call<'_>) -> Invocation {
         let client = &c.core.connections[c.connection].client;
-        Request {
+        Invocation {
             command: c.command,
             session: client.session,
             user: (!client.user.is_free()).then(|| client.user.clone()),

@@ -7,7 +7,7 @@ mod rounds;
 
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::core::search;
-use context::Request;
+use context::Invocation;
 use kvsearch::Definition;
 use kvsearch::command::{Budget, CatalogChange, Step};
 use kvshard::command::Command;
@@ -25,27 +25,31 @@ pub fn commands() -> impl Iterator<Item = &'static NodeCommand> {
 
 fn run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let command = kvsearch::commands().find(|command| command.spec.name == c.command.spec.name).expect("it was registered");
-    let (mut request, start) = (Request::of(c), r.out.len());
-    match request.with_context(c.core, |context| (command.run)(context, c.args, r))? {
+    let (mut invocation, start) = (Invocation::of(c), r.out.len());
+    match invocation.with_context(c.core, |context| (command.run)(context, c.args, r))? {
         Step::Done => {}
         // Only a change that is valid stops the shards and begins new segments.
         Step::Change(_) if !c.in_exec => {
             r.out.truncate(start);
             return Ok(Action::HoldAll);
         }
-        Step::Change(change) => apply(c, &request, *change)?,
-        Step::Round(round) if c.in_exec => rounds::run_on_held_shards(c, request, round, r)?,
-        Step::Round(round) => return Ok(Action::Gather(rounds::scatter(request, round, c.core.id))),
+        Step::Change(change) => apply(c, &invocation, *change)?,
+        Step::Round(round) if c.in_exec => rounds::run_on_held_shards(c, invocation, round, r)?,
+        Step::Round(round) => return Ok(Action::Gather(rounds::scatter(invocation, round, c.core.id))),
     }
     Ok(Action::Done)
 }
 
-fn apply(c: &mut Call<'_>, request: &Request, CatalogChange { catalog, effect, deletes }: CatalogChange) -> Result<(), Error> {
+fn apply(
+    c: &mut Call<'_>,
+    invocation: &Invocation,
+    CatalogChange { catalog, effect, deletes }: CatalogChange,
+) -> Result<(), Error> {
     let (node, catalog) = (c.core.node.clone(), Arc::new(catalog));
     let mut documents = Vec::new();
     if let Some(index) = deletes {
         let (definition, now) = (node.search.catalog.get().get(index).cloned().expect("the handler has found it"), c.core.now);
-        request.check_deletion(&definition)?;
+        invocation.check_deletion(&definition)?;
         documents.extend(c.held_shards().iter_mut().map(|shard| keys_of(shard, &definition, now)));
     }
     search::adopt_on_all(&node, c.held_shards(), &catalog);

@@ -1,6 +1,6 @@
 //! Runs the rounds of a query: as sliced jobs on all cores, or at once on the shards that a transaction or script holds.
 
-use super::context::Request;
+use super::context::Invocation;
 use crate::core::command::{Call, Finish, Gather, JobResult, Needs, Sliced};
 use crate::core::{Core, search};
 use crate::observe::clock::wall_ms;
@@ -18,15 +18,15 @@ type Outcome = Result<Box<dyn Task>, Error>;
 type Parked = Mutex<Option<(Box<dyn Task>, u64)>>;
 
 /// Sends a round to the cores. Its continuation writes the reply, or sends the next round.
-pub fn scatter(mut request: Request, Round { tasks, then }: Round, own: ShardId) -> Gather {
-    let (deadline_ms, is_pause) = (request.deadline_ms(), tasks.is_empty());
+pub fn scatter(mut invocation: Invocation, Round { tasks, then }: Round, own: ShardId) -> Gather {
+    let (deadline_ms, is_pause) = (invocation.deadline_ms(), tasks.is_empty());
     let finish: Finish = Box::new(move |core, _, parts, reply| {
         let tasks = parts.into_iter().filter_map(|part| part.downcast::<Outcome>().ok()).map(|outcome| *outcome);
         let tasks = tasks.collect::<Result<_, _>>()?;
         reply.version = core.config.redis_version;
-        match request.with_context(core, |context| then(tasks, context, reply))? {
+        match invocation.with_context(core, |context| then(tasks, context, reply))? {
             Step::Round(_) if is_pause && core.now > deadline_ms => Err(TIMED_OUT),
-            Step::Round(next) => Ok(Some(scatter(request, next, core.id))),
+            Step::Round(next) => Ok(Some(scatter(invocation, next, core.id))),
             Step::Done => Ok(None),
             Step::Change(_) => unreachable!("only a handler changes the catalog"),
         }
@@ -64,14 +64,19 @@ fn run_slice(shard: &mut Shard, task: &mut dyn Task, deadline_ms: i64) -> Result
 }
 
 /// Runs a round, and all that follow it, without a pause.
-pub fn run_on_held_shards(c: &mut Call<'_>, mut request: Request, mut round: Round, reply: &mut Reply<'_>) -> Result<(), Error> {
+pub fn run_on_held_shards(
+    c: &mut Call<'_>,
+    mut invocation: Invocation,
+    mut round: Round,
+    reply: &mut Reply<'_>,
+) -> Result<(), Error> {
     loop {
         let Round { mut tasks, then } = round;
         for (shard, task) in c.held_shards().iter_mut().zip(&mut tasks) {
-            while !run_slice(shard, &mut **task, request.deadline_ms())? {}
+            while !run_slice(shard, &mut **task, invocation.deadline_ms())? {}
         }
-        round = match request.with_context(c.core, |context| then(tasks, context, reply))? {
-            Step::Round(next) if next.tasks.is_empty() && wall_ms() > request.deadline_ms() => return Err(TIMED_OUT),
+        round = match invocation.with_context(c.core, |context| then(tasks, context, reply))? {
+            Step::Round(next) if next.tasks.is_empty() && wall_ms() > invocation.deadline_ms() => return Err(TIMED_OUT),
             Step::Round(next) => next,
             Step::Done => return Ok(()),
             Step::Change(_) => unreachable!("only a handler changes the catalog"),

@@ -16,7 +16,7 @@ use crate::dispatch::host::Host;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{Adopted, MeshRequest};
 use crate::exchange::ConnectionId;
-use crate::exchange::peers::{Departed, PeerConnection, ToPeers};
+use crate::exchange::peers::{PeerConnection, ReplicaConnection, ToPeers};
 use blocked::BlockedClients;
 use kvshard::ShardId;
 use std::net::SocketAddr;
@@ -103,7 +103,7 @@ pub fn hand_to_peers(host: &mut Host, blocked: &mut BlockedClients, index: Conne
         let tls = connection.link.tls.take().map(|tls| tls.session);
         connection_ended(host, blocked, index);
         host.core.seal_and_feed();
-        host.core.node.replication.tell(ToPeers::Adopt(Box::new(Departed {
+        host.core.node.replication.tell(ToPeers::Adopt(Box::new(ReplicaConnection {
             socket,
             tls,
             client,

@@ -9,7 +9,7 @@
 //! snapshots it while its key is locked, and the parts are taken from the snapshot.
 
 use super::MovingSlots;
-use crate::cluster::departure::{Export, Exported};
+use crate::cluster::export::{Export, Exported};
 use crate::core::Core;
 use crate::dispatch::host::Host;
 use crate::dispatch::locks::Ticket;
@@ -21,7 +21,7 @@ use kvshard::codec::commands::{PartStart, write_expiry, write_part};
 use kvshard::codec::rdb::Dialect;
 use kvshard::effects::{select, write_command};
 use kvshard::family::generic::dump_payload;
-use kvshard::keyspace::departing::Departing;
+use kvshard::keyspace::export::SlotExport;
 use kvshard::keyspace::journal::Journals;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::DbKey;
@@ -145,7 +145,7 @@ impl Exporting {
             }
         }
         if self.keys.is_empty() {
-            (self.keys, self.has_all) = (shard.departing.as_mut()?.take_some(), true);
+            (self.keys, self.has_all) = (shard.export.as_mut()?.take_some(), true);
             // They come in a hash set's order, which a simulation's seed does not decide.
             #[cfg(test)]
             self.keys.sort_unstable();
@@ -207,13 +207,13 @@ impl Exporting {
         if !self.has_all || journal.is_some_and(|journal| journal.copies < COPIES_MAX) {
             return usize::MAX;
         }
-        let changed = shard.departing.as_ref().map_or(0, |departing| departing.len());
+        let changed = shard.export.as_ref().map_or(0, |export| export.len());
         self.keys.len() + usize::from(self.partly.is_some()) + changed + batch.commands.len() / BYTES_A_KEY
     }
 
     /// Clears the shard's migration state and discards the partly copied value.
     fn clear(&mut self, shard: &mut Shard) {
-        (shard.departing, shard.journals) = (None, Journals::default());
+        (shard.export, shard.journals) = (None, Journals::default());
         self.partly.take().and_then(|partly| partly.snapshot).into_iter().for_each(|snapshot| shard.trash.discard(snapshot));
     }
 }
@@ -258,10 +258,10 @@ impl MovingSlots {
         }
         if !std::mem::replace(&mut exporting.has_begun, true) {
             exporting.clear(shard);
-            shard.departing = Some(Box::new(Departing::new(exporting.slots.iter().copied(), shard.dbs().len())));
+            shard.export = Some(Box::new(SlotExport::new(exporting.slots.iter().copied(), shard.dbs().len())));
         }
         let mut batch = Commands { dialect: host.core.config.dialect(), ..Commands::default() };
-        let is_flushed = shard.departing.as_ref().is_some_and(|departing| departing.is_flushed);
+        let is_flushed = shard.export.as_ref().is_some_and(|export| export.is_flushed);
         if !is_flushed && let Some(key) = exporting.fill(shard, host.core.now, &mut batch) {
             debug_assert_eq!(batch.replies, 0, "values change between batches");
             self.begin_snapshot_of(host, key);

@@ -43,7 +43,7 @@ const PREFETCHED_MAX: usize = 512;
 pub struct Scatter {
     terms: Terms,
     txns: Vec<ScatteredTxn>,
-    steps: Vec<Step>,
+    steps: Vec<ScatteredCommand>,
     /// For each step, the batch of each of its keys; for a step that is not divided by keys, its batches.
     order: Vec<u16>,
     /// The shards with their batches. `None` while the batch is away.
@@ -65,8 +65,7 @@ struct ScatteredTxn {
     steps: Range<usize>,
 }
 
-/// One command.
-struct Step {
+struct ScatteredCommand {
     command: &'static Registered,
     target: Target,
     /// Its entries in [`Scatter::order`].
@@ -143,7 +142,7 @@ impl Scatter {
                 }
                 (Target::Several | Target::Node, _) => unreachable!("routed here because it falls into fragments"),
             }
-            self.steps.push(Step { command, target, order: first..self.order.len() });
+            self.steps.push(ScatteredCommand { command, target, order: first..self.order.len() });
         }
         let batches = &self.order[first_entry..];
         self.terms.is_atomic_write |= writes && batches.iter().any(|batch| *batch != batches[0]);
@@ -165,7 +164,7 @@ impl Scatter {
 
 impl Reusable for Scatter {
     fn capacity(&self) -> usize {
-        let plan = self.txns.capacity() * size_of::<ScatteredTxn>() + self.steps.capacity() * size_of::<Step>();
+        let plan = self.txns.capacity() * size_of::<ScatteredTxn>() + self.steps.capacity() * size_of::<ScatteredCommand>();
         size_of::<Scatter>() + plan + self.order.capacity() * size_of::<u16>() + self.replies.bytes.capacity()
     }
 
@@ -257,7 +256,7 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
     }
 
     /// The command of the current step as the client sent it.
-    fn whole_args(&self, step: &Step) -> ArgsBuf {
+    fn whole_args(&self, step: &ScatteredCommand) -> ArgsBuf {
         let first = self.readers[self.involved[0]].args();
         let (Target::Several, Some(per_key)) = (step.target, step.command.spec.fragments) else { return first.to_buf() };
         let (mut whole, mut next) = (first.slice(0, 1).to_buf(), vec![1; self.readers.len()]);
@@ -268,7 +267,7 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
         whole
     }
 
-    fn write_reply(&mut self, step: &Step, core: &mut Core, reply: &mut Reply<'_>) {
+    fn write_reply(&mut self, step: &ScatteredCommand, core: &mut Core, reply: &mut Reply<'_>) {
         let merge = step.command.spec.fragments.map(|per_key| per_key.merge);
         if let [only] = self.involved[..]
             && step.target != Target::AllShards
@@ -297,7 +296,7 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
     }
 
     /// Adds the effects of the current step to the stream. If they are only the fragments themselves, replicas get the whole command.
-    fn write_effects(&mut self, step: &Step) {
+    fn write_effects(&mut self, step: &ScatteredCommand) {
         let Some(mut stream) = self.stream.take() else { return };
         let before = stream.len();
         let mut is_verbatim = self.involved.len() > 1;
@@ -432,7 +431,7 @@ fn merge_replies(core: &mut Core, scatter: &Scatter, feeds: bool, replies: &mut 
 fn count_step<'a, E: Iterator<Item = Effect<'a>>>(
     core: &mut Core,
     merger: &Merger<'a, E>,
-    step: &Step,
+    step: &ScatteredCommand,
     txn: &ScatteredTxn,
     reply: &[u8],
     shared_bytes: usize,

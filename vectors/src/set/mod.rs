@@ -24,7 +24,7 @@ pub struct Set {
 }
 
 #[derive(Clone, Copy)]
-pub struct Request<'a> {
+pub struct KnnRequest<'a> {
     /// The most hits; at least 1.
     pub count: usize,
     /// The beam's size; `None` for an exact search.
@@ -82,12 +82,12 @@ impl Set {
     }
 
     /// The nearest nodes with their cosine distances, nearest first.
-    pub fn search(&self, vector: &Vector, request: Request<'_>) -> Vec<(u32, f32)> {
+    pub fn search(&self, vector: &Vector, request: KnnRequest<'_>) -> Vec<(u32, f32)> {
         let mut query = Store::new(self.shape());
         query.push(vector);
         let point = query.point(0).towards(&self.store);
         match self.walk(&point, request) {
-            Some(found) => rank(&point, found.iter().map(|hit| hit.node()), Request { filter: None, ..request }),
+            Some(found) => rank(&point, found.iter().map(|hit| hit.node()), KnnRequest { filter: None, ..request }),
             None => rank(&point, 0..self.count() as u32, request),
         }
     }
@@ -110,7 +110,7 @@ impl Set {
     }
 
     /// `None` if a scan is asked for, is cheaper, or is needed because the graph is in pieces.
-    fn walk(&self, point: &Point<'_>, Request { count, ef, filter, filter_ef }: Request<'_>) -> Option<Vec<Candidate>> {
+    fn walk(&self, point: &Point<'_>, KnnRequest { count, ef, filter, filter_ef }: KnnRequest<'_>) -> Option<Vec<Candidate>> {
         let ef = ef?.max(count).min(self.count());
         let is_small = self.count() <= ef * SCANNED_PER_EF;
         match filter {
@@ -144,7 +144,7 @@ impl Loader {
 }
 
 /// The nearest of the nodes that pass the filter.
-fn rank(point: &Point<'_>, nodes: impl Iterator<Item = u32>, request: Request<'_>) -> Vec<(u32, f32)> {
+fn rank(point: &Point<'_>, nodes: impl Iterator<Item = u32>, request: KnnRequest<'_>) -> Vec<(u32, f32)> {
     // At equal distances, Redis's exact search has the older node first, and its walk mostly the newer.
     let order = |node: u32| if request.ef.is_none() { node } else { !node };
     let mut best = BinaryHeap::new();

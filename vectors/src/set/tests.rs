@@ -4,7 +4,7 @@ use super::Quantization::{Binary, Float, Int8};
 use super::*;
 use xxhash_rust::xxh3::xxh3_64;
 
-const TEN: Request<'_> = Request { count: 10, ef: Some(30), filter: None, filter_ef: 1000 };
+const TEN: KnnRequest<'_> = KnnRequest { count: 10, ef: Some(30), filter: None, filter_ef: 1000 };
 
 fn hash(number: usize) -> usize {
     xxh3_64(&number.to_le_bytes()) as usize
@@ -34,7 +34,7 @@ fn load(set: &Set, lists: Vec<Vec<Vec<u32>>>) -> Set {
     loader.finish(set.m(), &mut lists.into_iter()).expect("valid links")
 }
 
-fn assert_works(set: &Set, request: Request<'_>, case: &str) {
+fn assert_works(set: &Set, request: KnnRequest<'_>, case: &str) {
     let (lists, mut is_seen, mut stack) = (lists(&load(set, lists(set))), vec![false; set.count()], vec![0]);
     while let Some(node) = stack.pop() {
         assert!(lists[node][0].len() <= 2 * set.m());
@@ -44,7 +44,7 @@ fn assert_works(set: &Set, request: Request<'_>, case: &str) {
     }
     assert!(!is_seen.contains(&false), "{case}: in pieces");
     let found = |seed| {
-        let [hits, exact] = [request.ef, None].map(|ef| set.search(&vector(set, seed), Request { ef, ..request }));
+        let [hits, exact] = [request.ef, None].map(|ef| set.search(&vector(set, seed), KnnRequest { ef, ..request }));
         hits.iter().filter(|hit| hit.1 <= exact[9].1 && request.filter.is_none_or(|admits| admits(hit.0))).count()
     };
     let found: usize = (1_000_000..1_000_100).map(found).sum();
@@ -57,7 +57,7 @@ fn recall_holds_and_memory_returns_while_a_set_changes() {
         let mut set = Set::new(Shape { quantization, dim }, m);
         (0..3000).for_each(|seed| add(&mut set, seed));
         assert_works(&set, TEN, "built");
-        assert_works(&set, Request { filter: Some(&|node| node % 17 == 3), ..TEN }, "filtered");
+        assert_works(&set, KnnRequest { filter: Some(&|node| node % 17 == 3), ..TEN }, "filtered");
         for seed in 3000..6000 {
             set.swap_remove((hash(seed) % 3000) as u32);
             add(&mut set, seed);

@@ -14,7 +14,7 @@ use crate::command::{Context, Step};
 use crate::matching;
 use fusion::{Fusion, Given, Plan, TEXT, VECTOR, Window};
 use kvshard::{Args, Error, Reply};
-use request::Request;
+use request::HybridRequest;
 use std::sync::Arc;
 
 const LIMIT_DEFAULT: usize = 10;
@@ -24,7 +24,7 @@ const SCORE: &[u8] = b"__score";
 
 pub fn run(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<Step, Error> {
     let definition = context.whole_index(args.at(1))?;
-    let mut request = Request::parse(args.from(2), context.settings)?;
+    let mut request = HybridRequest::parse(args.from(2), context.settings)?;
     context.timeout_ms = request.timeout_ms.unwrap_or(context.timeout_ms);
     let text = request.text_query(definition, context.settings)?;
     let (vector, metric) = request.vector_query(definition, context.settings)?;
@@ -54,12 +54,12 @@ fn add_default_limit(clauses: &mut Clauses<'_>) {
 }
 
 /// The sources and names of all LOADs.
-fn loads<'a>(request: &Request<'a>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+fn loads<'a>(request: &HybridRequest<'a>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
     request.clauses.0.iter().flat_map(|clause| if let Clause::Load(loads) = clause { &loads[..] } else { &[] }).copied()
 }
 
 /// The key, the scores, and the further names that LOAD gives to them.
-fn given_columns<'a>(request: &Request<'a>) -> Vec<(&'a [u8], Given)> {
+fn given_columns<'a>(request: &HybridRequest<'a>) -> Vec<(&'a [u8], Given)> {
     let mut own = vec![(KEY, Given::Key), (SCORE, Given::FusedScore)];
     own.extend(request.text_score_name.map(|name| (name, Given::ScoreOf(TEXT))));
     own.extend(request.similarity.score_name.map(|name| (name, Given::ScoreOf(VECTOR))));
@@ -70,7 +70,7 @@ fn given_columns<'a>(request: &Request<'a>) -> Vec<(&'a [u8], Given)> {
 }
 
 /// Steps can always read `__key` and `__score`. The reply has them if a LOAD names them, or if there is no LOAD and no other name.
-fn shown_columns(request: &Request<'_>, pipeline: &Pipeline) -> Arc<[Column]> {
+fn shown_columns(request: &HybridRequest<'_>, pipeline: &Pipeline) -> Arc<[Column]> {
     let (clauses, mut columns) = (&request.clauses.0, pipeline.columns.to_vec());
     let has_load = clauses.iter().any(|clause| matches!(clause, Clause::Load(_) | Clause::LoadAll));
     if !clauses.iter().any(|clause| matches!(clause, Clause::Group { .. })) {

@@ -15,7 +15,7 @@ const WINDOW_DEFAULT: usize = 20;
 const RRF_CONSTANT_DEFAULT: f64 = 60.0;
 const LINEAR_WEIGHTS_DEFAULT: [f64; 2] = [0.3, 0.7];
 
-pub(super) struct Request<'a> {
+pub(super) struct HybridRequest<'a> {
     text: &'a [u8],
     pub text_score_name: Option<&'a [u8]>,
     pub similarity: Similarity<'a>,
@@ -57,9 +57,9 @@ pub(super) enum Method {
     Linear([f64; 2]),
 }
 
-impl<'a> Request<'a> {
+impl<'a> HybridRequest<'a> {
     /// `args` starts behind the index's name.
-    pub fn parse(args: Args<'a>, settings: &Settings) -> Result<Request<'a>, Error> {
+    pub fn parse(args: Args<'a>, settings: &Settings) -> Result<HybridRequest<'a>, Error> {
         let (arguments, mut options) = (&mut Arguments::new(args), Options::new(settings));
         (options.dialect, options.is_scored) = (options.dialect.max(2), true);
         // The number of queries is optional, and always two.
@@ -93,7 +93,7 @@ impl<'a> Request<'a> {
                 expect_end(arguments, "FT.HYBRID")?;
             }
         }
-        Ok(Request { text, text_score_name, similarity, combination, clauses, options, timeout_ms, is_unsorted })
+        Ok(HybridRequest { text, text_score_name, similarity, combination, clauses, options, timeout_ms, is_unsorted })
     }
 
     pub fn text_query(&self, definition: &Arc<Definition>, settings: &Settings) -> Result<Query, Error> {

@@ -40,7 +40,7 @@ pub static THROTTLE: ShardCommand = Command {
 };
 
 fn throttle(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let Request { limit, interval_ns, quantity } = Request::parse(a)?;
+    let Throttle { limit, interval_ns, quantity } = Throttle::parse(a)?;
     let (key, now_ns) = (x.key(a.at(1)), x.now.saturating_mul(MILLISECOND_NS));
     let paid_at_ns = match x.get(&key) {
         None => now_ns,
@@ -66,7 +66,7 @@ fn throttle(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-struct Request {
+struct Throttle {
     /// `max_burst + 1`.
     limit: i64,
     /// Positive.
@@ -75,8 +75,8 @@ struct Request {
     quantity: i64,
 }
 
-impl Request {
-    fn parse(a: Args<'_>) -> Result<Request, Error> {
+impl Throttle {
+    fn parse(a: Args<'_>) -> Result<Throttle, Error> {
         if a.len() > 6 {
             return Err(USAGE);
         }
@@ -85,7 +85,7 @@ impl Request {
         let interval_ns = (i128::from(period) * i128::from(SECOND_NS)).checked_div(count.into()).unwrap_or(0);
         match (max_burst.checked_add(1), i64::try_from(interval_ns)) {
             (_, Ok(0)) => Err(Error::Text("Cell error: Store error: Zero rates are not supported")),
-            (Some(limit), Ok(interval_ns @ 1..)) => Ok(Request { limit, interval_ns, quantity }),
+            (Some(limit), Ok(interval_ns @ 1..)) => Ok(Throttle { limit, interval_ns, quantity }),
             _ => Err(Error::OutOfRange),
         }
     }

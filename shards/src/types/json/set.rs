@@ -116,11 +116,12 @@ fn mset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         let write = Write { path: a.at(at + 1), action: Action::Set, condition: Condition::Always, event: "json.mset" };
         let check = |change: &mut Change<'_>| {
             let path = Path::from_bytes(write.path)?;
-            let Some(place) = write.place(change, &path)? else { return Ok(None) };
-            let (growth, added) = (place.growth(value.as_ref().map_err(Clone::clone)?), added.entry(key.bytes).or_insert(0));
+            let Some(destination) = write.destination(change, &path)? else { return Ok(None) };
+            let (growth, added) =
+                (destination.growth(value.as_ref().map_err(Clone::clone)?), added.entry(key.bytes).or_insert(0));
             *added = growth.size.saturating_add(*added);
             change.admit(Growth { size: *added, ..growth })?;
-            Ok(Some(if place.name.is_some() { Condition::Missing } else { Condition::Exists }))
+            Ok(Some(if destination.name.is_some() { Condition::Missing } else { Condition::Exists }))
         };
         let condition = match Change::run(x, &key, write.event, check)? {
             None if !Path::is_root_text(write.path) => return Err(NOT_AT_ROOT),
@@ -158,7 +159,7 @@ struct Write<'a> {
 }
 
 /// Where a value goes.
-struct Place<'a> {
+struct Destination<'a> {
     /// In the order of their edits.
     locations: SmallVec<[Location; 1]>,
     /// The member to add to the object at the location. `None`: the values at the locations change.
@@ -193,16 +194,16 @@ impl Write<'_> {
             return Ok(());
         }
         let path = Path::from_bytes(self.path)?;
-        let Some(mut place) = self.place(change, &path)? else { return Ok(()) };
-        change.admit(place.growth(&value))?;
-        match (place.name, self.action) {
-            (Some(name), _) => change.edit(&place.locations[0], Edit::Add(name, value)),
+        let Some(mut destination) = self.destination(change, &path)? else { return Ok(()) };
+        change.admit(destination.growth(&value))?;
+        match (destination.name, self.action) {
+            (Some(name), _) => change.edit(&destination.locations[0], Edit::Add(name, value)),
             (None, Action::Set) => {
-                let copies = std::iter::repeat_n(value, place.locations.len());
-                place.locations.iter().zip(copies).for_each(|(location, copy)| change.edit(location, Edit::Replace(copy)));
+                let copies = std::iter::repeat_n(value, destination.locations.len());
+                destination.locations.iter().zip(copies).for_each(|(location, copy)| change.edit(location, Edit::Replace(copy)));
             }
             (None, Action::Merge) => {
-                place
+                destination
                     .locations
                     .iter_mut()
                     .for_each(|location| change.document.merge(location, value.root(), &mut change.garbage));
@@ -212,7 +213,7 @@ impl Write<'_> {
         Ok(())
     }
 
-    fn place<'p>(&self, change: &Change<'_>, path: &'p Path) -> Result<Option<Place<'p>>, Error> {
+    fn destination<'p>(&self, change: &Change<'_>, path: &'p Path) -> Result<Option<Destination<'p>>, Error> {
         let matches = change.locate(path)?;
         if let Some((_, first)) = matches.first()
             && self.condition != Condition::Missing
@@ -220,7 +221,7 @@ impl Write<'_> {
             let replaced = if self.action == Action::Set && matches.len() == 1 { first.size() } else { 0 };
             let mut locations: SmallVec<[Location; 1]> = matches.into_iter().map(|(location, _)| location).collect();
             locations.sort_unstable_by(|one, other| other.cmp(one));
-            return Ok(Some(Place { locations, name: None, replaced }));
+            return Ok(Some(Destination { locations, name: None, replaced }));
         }
         match path.target() {
             _ if self.condition == Condition::Exists => Ok(None),
@@ -228,14 +229,14 @@ impl Write<'_> {
             Target::Element if matches.is_empty() => Err(Error::Text("ERR array index out of range")),
             Target::Member(name) if matches.is_empty() => {
                 let object = change.locate(&path.parent())?.pop().filter(|(_, parent)| matches!(parent.view(), View::Object(_)));
-                Ok(object.map(|(location, _)| Place { locations: [location].into(), name: Some(name), replaced: 0 }))
+                Ok(object.map(|(location, _)| Destination { locations: [location].into(), name: Some(name), replaced: 0 }))
             }
             _ => Ok(None),
         }
     }
 }
 
-impl Place<'_> {
+impl Destination<'_> {
     fn growth(&self, value: &Document) -> Growth {
         let size = value.size().saturating_sub(self.replaced) + self.name.map_or(0, <[u8]>::len);
         Growth { size, depth: value.root().depth() + usize::from(self.name.is_some()) }.at(self.locations.iter())

@@ -1,7 +1,7 @@
 //! FT.SUGADD, FT.SUGDEL, FT.SUGGET and FT.SUGLEN. As in Redis, they publish no keyspace events of their own.
 
 use super::IDENTITY;
-use super::complete::Request;
+use super::complete::PrefixQuery;
 use super::value::{CHARACTERS_MAX, Suggestion, Suggestions};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
@@ -111,17 +111,17 @@ fn sugget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if prefix.chars().count() > CHARACTERS_MAX {
         return Err(Error::Text("Invalid query length"));
     }
-    let (mut options, mut request, mut has_scores, mut has_payloads) = (a.from(3).iter(), Request::new(&prefix), false, false);
+    let (mut options, mut query, mut has_scores, mut has_payloads) = (a.from(3).iter(), PrefixQuery::new(&prefix), false, false);
     while let Some(word) = options.next() {
         match &*word.to_ascii_uppercase() {
-            b"FUZZY" => request.is_fuzzy = true,
+            b"FUZZY" => query.is_fuzzy = true,
             b"WITHSCORES" => has_scores = true,
             b"WITHPAYLOADS" => has_payloads = true,
-            b"MAX" => request.most = parse_most(options.next())?,
+            b"MAX" => query.most = parse_most(options.next())?,
             _ => return Err(Error::repeating("Unrecognized argument: ", word, "")),
         }
     }
-    let found = x.extension::<Suggestions>(&x.key(a.at(1)))?.map(|all| request.run(all)).unwrap_or_default();
+    let found = x.extension::<Suggestions>(&x.key(a.at(1)))?.map(|all| query.run(all)).unwrap_or_default();
     r.array(found.len() * (1 + usize::from(has_scores) + usize::from(has_payloads)));
     for (entry, score) in found {
         r.bulk(entry.text());

@@ -12,7 +12,7 @@ const EXACT_SCORE: f32 = 2_147_483_648.0;
 /// e⁻².
 const EDIT_FACTOR: f64 = 0.135_335_283_236_612_7;
 
-pub struct Request {
+pub struct PrefixQuery {
     /// In lower case.
     prefix: String,
     pub is_fuzzy: bool,
@@ -20,9 +20,9 @@ pub struct Request {
     pub most: usize,
 }
 
-impl Request {
-    pub fn new(prefix: &str) -> Request {
-        Request { prefix: fold(prefix), is_fuzzy: false, most: 5 }
+impl PrefixQuery {
+    pub fn new(prefix: &str) -> PrefixQuery {
+        PrefixQuery { prefix: fold(prefix), is_fuzzy: false, most: 5 }
     }
 
     /// The completions with their scores, the best first.
@@ -125,13 +125,13 @@ mod tests {
             }
             prop_assert_eq!(all.count(), model.len());
             for (prefix, is_fuzzy, most) in requests {
-                let request = Request { is_fuzzy, most, ..Request::new(&prefix) };
+                let query = PrefixQuery { is_fuzzy, most, ..PrefixQuery::new(&prefix) };
                 let characters = |text: &str| Vec::from_iter(text.chars());
-                let found = model.iter().filter(|(key, _)| completes(&characters(&request.prefix), &characters(&key.0), is_fuzzy));
-                let mut expected = Vec::from_iter(found.map(|(_, entry)| (entry.text(), request.score(entry))));
+                let found = model.iter().filter(|(key, _)| completes(&characters(&query.prefix), &characters(&key.0), is_fuzzy));
+                let mut expected = Vec::from_iter(found.map(|(_, entry)| (entry.text(), query.score(entry))));
                 expected.sort_by(|a, b| b.1.total_cmp(&a.1));
                 expected.truncate(most);
-                prop_assert_eq!(Vec::from_iter(request.run(&all).iter().map(|(entry, score)| (entry.text(), *score))), expected);
+                prop_assert_eq!(Vec::from_iter(query.run(&all).iter().map(|(entry, score)| (entry.text(), *score))), expected);
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::number::parse_f64;
 use crate::reply::Reply;
-use kvvector::set::Request;
+use kvvector::set::KnnRequest;
 
 const DEFAULT_COUNT: usize = 10;
 const DEFAULT_EF: usize = 100;
@@ -128,7 +128,7 @@ impl<'a> Options<'a> {
     fn search(&self, set: &VectorSet, components: Vec<f32>) -> Vec<(u32, f32)> {
         let admits =
             |node| self.filter.as_ref().zip(set.elements.attributes(node)).is_some_and(|(filter, json)| filter.admits(json));
-        let request = Request {
+        let request = KnnRequest {
             count: self.count,
             ef: (!self.is_exact).then_some(self.ef),
             filter: if self.filter.is_some() { Some(&admits) } else { None },

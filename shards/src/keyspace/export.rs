@@ -7,7 +7,7 @@ use hashbrown::HashSet;
 /// Maximum number of keys taken per call. Each call first scans past the buckets that earlier calls emptied.
 const TAKEN_MAX: usize = 1000;
 
-pub struct Departing {
+pub struct SlotExport {
     slots: HashSet<SlotId>,
     /// The changed keys, indexed by database.
     changed: Vec<HashSet<Box<[u8]>>>,
@@ -15,9 +15,9 @@ pub struct Departing {
     pub is_flushed: bool,
 }
 
-impl Departing {
-    pub fn new(slots: impl Iterator<Item = SlotId>, databases: usize) -> Departing {
-        Departing { slots: slots.collect(), changed: vec![HashSet::new(); databases], is_flushed: false }
+impl SlotExport {
+    pub fn new(slots: impl Iterator<Item = SlotId>, databases: usize) -> SlotExport {
+        SlotExport { slots: slots.collect(), changed: vec![HashSet::new(); databases], is_flushed: false }
     }
 
     #[cold]

@@ -200,7 +200,7 @@ impl Way {
 }
 
 #[derive(Default)]
-pub(super) struct Departures {
+pub(super) struct Exports {
     /// In request order. The first unfinished job is the running one.
     jobs: Vec<Job>,
     way: Option<Way>,
@@ -209,7 +209,7 @@ pub(super) struct Departures {
     parting: BTreeMap<ClientId, i64>,
 }
 
-impl Departures {
+impl Exports {
     pub fn has(&self, connection: ClientId) -> bool {
         self.parting.contains_key(&connection) || self.way.as_ref().is_some_and(|way| way.connection == connection)
     }
@@ -285,7 +285,7 @@ impl Cluster {
             if !args.is(at, "slotsrange") {
                 return Err(Error::Syntax);
             }
-            let (slots, next) = self.departing_slots(args, at + 1)?;
+            let (slots, next) = self.exporting_slots(args, at + 1)?;
             if !(next < args.len() && args.is(next, "node")) || next + 1 == args.len() {
                 return Err(Error::Syntax);
             }
@@ -294,20 +294,20 @@ impl Cluster {
             if wanted.iter().any(|(_, others)| slots.iter().any(|slot| others.contains(slot))) {
                 return Err(Error::Text("ERR Slot ranges in migrations overlap"));
             }
-            self.check_departure(&slots, to)?;
+            self.check_export(&slots, to)?;
             wanted.push((to, slots));
             at = next + 2;
         }
         for (to, slots) in wanted {
             let (name, to) = (random_id(&mut self.random), self.topology.get(to).id);
-            self.departures.add(Job::new(self.now, name, to, slots));
+            self.exports.add(Job::new(self.now, name, to, slots));
         }
         r.ok();
         Ok(())
     }
 
     /// Parses slot ranges starting at argument `at`. Returns the slots and the index of the next argument.
-    fn departing_slots(&self, args: Args<'_>, mut at: usize) -> Result<(SlotSet, usize), Error> {
+    fn exporting_slots(&self, args: Args<'_>, mut at: usize) -> Result<(SlotSet, usize), Error> {
         let (mut slots, mut ranges, mut owner) = (SlotSet::default(), Vec::new(), None);
         while at < args.len() && kvshard::number::parse_i64(args.at(at)).is_some() {
             if at + 1 == args.len() {
@@ -334,7 +334,7 @@ impl Cluster {
         if ranges.is_empty() { Err(Error::Text("ERR No slot ranges specified")) } else { Ok((slots, at)) }
     }
 
-    pub(super) fn check_departure(&self, slots: &SlotSet, to: NodeKey) -> Result<(), Error> {
+    pub(super) fn check_export(&self, slots: &SlotSet, to: NodeKey) -> Result<(), Error> {
         let own = self.topology.own_key();
         if slots.iter().any(|slot| self.topology.owner(slot) != Some(own)) {
             return Err(Error::Text("ERR Slots are not served by this node"));
@@ -356,14 +356,14 @@ impl Cluster {
         if !self.topology.importing.is_empty() {
             return Err(Error::Text("ERR Slots are being manually imported"));
         }
-        match self.departures.jobs.iter().find_map(|job| job.overlaps(slots)) {
+        match self.exports.jobs.iter().find_map(|job| job.overlaps(slots)) {
             Some(slot) => Err(Error::Owned(format!("ERR I am already migrating slot {}", slot.0))),
             None => Ok(()),
         }
     }
 
     pub fn cancel_migrations(&mut self, _: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
-        if self.cancel_departures(|job| job.outcome.is_none(), "Cancelled by user") == 0 {
+        if self.cancel_exports(|job| job.outcome.is_none(), "Cancelled by user") == 0 {
             return Err(Error::Text("ERR No migrations ongoing"));
         }
         r.ok();
@@ -372,15 +372,15 @@ impl Cluster {
 
     /// Cancels the chosen migrations, except one whose slots the target may already have taken over. Returns the number
     /// cancelled.
-    pub(super) fn cancel_departures(&mut self, is_chosen: impl Fn(&Job) -> bool, why: &str) -> usize {
-        let (now, current) = (self.now, self.departures.current().map(|job| job.name));
+    pub(super) fn cancel_exports(&mut self, is_chosen: impl Fn(&Job) -> bool, why: &str) -> usize {
+        let (now, current) = (self.now, self.exports.current().map(|job| job.name));
         let mut cancelled = 0;
-        for job in self.departures.jobs.iter_mut().filter(|job| Some(job.name) != current && is_chosen(job)) {
+        for job in self.exports.jobs.iter_mut().filter(|job| Some(job.name) != current && is_chosen(job)) {
             job.end(now, Outcome::Cancelled, why);
             cancelled += 1;
         }
-        if !self.departures.has_sent_end() && self.departures.current().is_some_and(is_chosen) {
-            self.end_departure(Outcome::Cancelled, why);
+        if !self.exports.has_sent_end() && self.exports.current().is_some_and(is_chosen) {
+            self.end_export(Outcome::Cancelled, why);
             cancelled += 1;
         }
         cancelled
@@ -388,13 +388,13 @@ impl Cluster {
 
     pub fn slot_migrations(&mut self, _: &Question<'_>, r: &mut Reply<'_>) -> Result<(), Error> {
         let own = self.topology.own().id;
-        let (gone, come) = (self.departures.jobs.iter(), self.arrivals.iter());
+        let (gone, come) = (self.exports.jobs.iter(), self.imports.iter());
         let jobs: Vec<(&Job, bool)> = gone.map(|job| (job, false)).chain(come.map(|job| (job, true))).collect();
-        let left: usize = self.departures.way.iter().flat_map(|way| &way.cores).map(|core| core.left.min(1 << 40)).sum();
+        let left: usize = self.exports.way.iter().flat_map(|way| &way.cores).map(|core| core.left.min(1 << 40)).sum();
         r.array(jobs.len());
         for (job, comes) in jobs {
             let (source, target) = if comes { (job.other, own) } else { (own, job.other) };
-            let state = if comes && job.outcome.is_none() { "snapshotting" } else { self.departures.state(job)[0] };
+            let state = if comes && job.outcome.is_none() { "snapshotting" } else { self.exports.state(job)[0] };
             r.map(12);
             for (name, value) in [
                 ("name", job.name.to_string()),
@@ -407,7 +407,7 @@ impl Cluster {
             ] {
                 r.text_entry(name, &value);
             }
-            let is_current = !comes && self.departures.current().is_some_and(|current| current.name == job.name);
+            let is_current = !comes && self.exports.current().is_some_and(|current| current.name == job.name);
             for (name, value) in [
                 ("create_time", job.created_ms / 1000),
                 ("last_update_time", job.updated_ms / 1000),
@@ -426,47 +426,47 @@ impl Cluster {
     // ---- the running migration ----
 
     /// Starts, advances or times out the current migration. Call this ten times a second.
-    pub(super) fn go_on_departing(&mut self) {
-        if let Some(over) = self.departures.parting.first_entry().filter(|oldest| *oldest.get() < self.now) {
+    pub(super) fn continue_exports(&mut self) {
+        if let Some(over) = self.exports.parting.first_entry().filter(|oldest| *oldest.get() < self.now) {
             self.out.push(Output::Connection(Action::Close(over.remove_entry().0)));
         }
-        let Some(job) = self.departures.current() else { return };
+        let Some(job) = self.exports.current() else { return };
         let (to, own) = (self.topology.find(job.other), self.topology.own_key());
         // A node loses its address when another node answers there.
         let reachable = to.filter(|to| !self.topology.get(*to).flags.any(Flags::NO_ADDRESS));
-        let has_all = self.has_departing_slots();
+        let has_all = self.has_exporting_slots();
         let has_none = job.slots.iter().all(|slot| self.topology.owner(slot) != Some(own));
-        let Some(way) = &self.departures.way else {
+        let Some(way) = &self.exports.way else {
             return match reachable.filter(|_| has_all) {
                 Some(_) if !self.health.is_up => {}
-                Some(to) => self.begin_departure(to),
-                None => self.end_departure(Outcome::Failed, "The slots or the target node are not what they were"),
+                Some(to) => self.begin_export(to),
+                None => self.end_export(Outcome::Failed, "The slots or the target node are not what they were"),
             };
         };
         let passed_ms = self.now - way.since_ms;
         match way.step {
             // The bus has already reported the new owner.
-            Step::Ends if has_none => self.end_departure(Outcome::Success, ""),
+            Step::Ends if has_none => self.end_export(Outcome::Success, ""),
             Step::Ends => {
                 if let Some(to) = reachable.filter(|_| way.is_lost) {
-                    let connection = self.call_for_departure(to);
-                    self.departures.way.iter_mut().for_each(|way| (way.connection, way.is_lost) = (connection, false));
+                    let connection = self.call_for_export(to);
+                    self.exports.way.iter_mut().for_each(|way| (way.connection, way.is_lost) = (connection, false));
                 }
                 self.keep_in_touch();
                 if passed_ms > self.reclaim_delay_ms() {
                     self.reclaim_slots();
                 }
             }
-            _ if !has_all => self.end_departure(Outcome::Failed, SLOTS_LOST),
-            _ if !self.health.is_up => self.end_departure(Outcome::Failed, "The cluster is down"),
+            _ if !has_all => self.end_export(Outcome::Failed, SLOTS_LOST),
+            _ if !self.health.is_up => self.end_export(Outcome::Failed, "The cluster is down"),
             _ if to.is_none_or(|to| self.topology.get(to).flags.any(Flags::FAILED)) => {
-                self.end_departure(Outcome::Failed, "The target node has failed");
+                self.end_export(Outcome::Failed, "The target node has failed");
             }
             Step::Pauses | Step::Drains | Step::Confirms if passed_ms > PAUSE_MAX_MS => {
-                self.end_departure(Outcome::Failed, "The last changes took too long");
+                self.end_export(Outcome::Failed, "The last changes took too long");
             }
-            _ if self.now - self.departures.current().map_or(0, |job| job.heard_ms) > PATIENCE_MS => {
-                self.end_departure(Outcome::Failed, "The target node does not answer");
+            _ if self.now - self.exports.current().map_or(0, |job| job.heard_ms) > PATIENCE_MS => {
+                self.end_export(Outcome::Failed, "The target node does not answer");
             }
             _ => self.keep_in_touch(),
         }
@@ -479,27 +479,27 @@ impl Cluster {
 
     /// Ends the migration once a new epoch is confirmed. It outranks the one that the target may have taken unheard.
     fn reclaim_slots(&mut self) {
-        let reserved = self.departures.way.as_ref().map_or(0, |way| way.reclaim_epoch);
+        let reserved = self.exports.way.as_ref().map_or(0, |way| way.reclaim_epoch);
         // In a minority partition or during a manual failover this node may have been replaced, also in the reserved epoch.
         let may_reclaim = self.health.is_up && !self.is_handing_over();
         if may_reclaim && self.is_epoch_confirmed(reserved) {
             self.raise_config_epoch(reserved);
-            return self.end_departure(Outcome::Failed, "The target node has gone at the end");
+            return self.end_export(Outcome::Failed, "The target node has gone at the end");
         }
         let epoch = if may_reclaim { self.reserve_epoch(reserved) } else { 0 };
-        self.departures.way.iter_mut().for_each(|way| way.reclaim_epoch = epoch);
+        self.exports.way.iter_mut().for_each(|way| way.reclaim_epoch = epoch);
     }
 
     /// Whether this node still owns all slots of the current migration.
-    fn has_departing_slots(&self) -> bool {
+    fn has_exporting_slots(&self) -> bool {
         let own = Some(self.topology.own_key());
-        self.departures.current().is_some_and(|job| job.slots.iter().all(|slot| self.topology.owner(slot) == own))
+        self.exports.current().is_some_and(|job| job.slots.iter().all(|slot| self.topology.owner(slot) == own))
     }
 
-    fn begin_departure(&mut self, to: NodeKey) {
-        let (epoch, connection, now) = (self.reserve_epoch(0), self.call_for_departure(to), self.now);
+    fn begin_export(&mut self, to: NodeKey) {
+        let (epoch, connection, now) = (self.reserve_epoch(0), self.call_for_export(to), self.now);
         let cores = vec![Source::default(); self.cores];
-        self.departures.way = Some(Way {
+        self.exports.way = Some(Way {
             step: Step::Begins,
             since_ms: now,
             connection,
@@ -514,14 +514,14 @@ impl Cluster {
         });
         // The replicas are told with the next map.
         self.is_map_old = true;
-        let Some(job) = self.departures.current_mut() else { return };
+        let Some(job) = self.exports.current_mut() else { return };
         (job.started_ms, job.updated_ms, job.heard_ms) = (now, now, now);
         let text = format!("Slots{} begin to move to node {}.", ranges_text(&job.slots.ranges()), job.other);
         self.log(Level::Notice, text);
     }
 
     /// Connects to the target's client port.
-    fn call_for_departure(&mut self, to: NodeKey) -> ClientId {
+    fn call_for_export(&mut self, to: NodeKey) -> ClientId {
         let connection = ClientId(self.next_connection);
         self.next_connection += 1;
         let to = self.address_of(to, self.config.tls_cluster);
@@ -532,11 +532,11 @@ impl Cluster {
     /// Sends CLUSTER SYNCSLOTS `word` for the current migration.
     fn order(&mut self, word: &str) {
         let own = self.topology.own().id;
-        let Some(job) = self.departures.current() else { return };
+        let Some(job) = self.exports.current() else { return };
         let slots: Vec<String> =
             job.slots.ranges().into_iter().flat_map(|(first, last)| [first, last]).map(|slot| slot.to_string()).collect();
         let mut words: Vec<&[u8]> = vec![b"CLUSTER", b"SYNCSLOTS", word.as_bytes(), own.as_bytes(), job.name.as_bytes()];
-        let epoch = self.departures.way.as_ref().filter(|_| word == "END").map(|way| way.epoch.to_string());
+        let epoch = self.exports.way.as_ref().filter(|_| word == "END").map(|way| way.epoch.to_string());
         words.extend(epoch.iter().chain(&slots).map(String::as_bytes));
         let mut bytes = Vec::new();
         write_command(&mut bytes, words.into_iter());
@@ -544,7 +544,7 @@ impl Cluster {
     }
 
     fn send_to_target(&mut self, bytes: Vec<u8>, awaited: Awaited) {
-        if let Some(way) = &mut self.departures.way {
+        if let Some(way) = &mut self.exports.way {
             way.awaited.push_back(awaited);
             self.out.push(Output::Connection(Action::Send { connection: way.connection, bytes }));
         }
@@ -552,7 +552,7 @@ impl Cluster {
 
     fn keep_in_touch(&mut self) {
         let now = self.now;
-        if let Some(way) = self.departures.way.as_mut().filter(|way| way.is_connected && now - way.kept_ms > KEEP_PERIOD_MS) {
+        if let Some(way) = self.exports.way.as_mut().filter(|way| way.is_connected && now - way.kept_ms > KEEP_PERIOD_MS) {
             way.kept_ms = now;
             match way.step {
                 // BEGIN was refused with TRYAGAIN; retry.
@@ -563,16 +563,16 @@ impl Cluster {
                 Step::Ends => self.order("END"),
             }
         }
-        if let Some(way) = self.departures.way.as_ref().filter(|way| way.step == Step::Copies) {
+        if let Some(way) = self.exports.way.as_ref().filter(|way| way.step == Step::Copies) {
             let (idle, epoch) = (way.idle(), self.reserve_epoch(way.epoch));
-            self.departures.way.iter_mut().for_each(|way| way.epoch = epoch);
+            self.exports.way.iter_mut().for_each(|way| way.epoch = epoch);
             // Idle cores may have new changes to export.
             idle.into_iter().for_each(|core| self.ask_for_keys(core));
         }
     }
 
-    pub(super) fn departure_connected(&mut self, connection: ClientId) {
-        let Some(way) = self.departures.way.as_mut().filter(|way| way.connection == connection) else { return };
+    pub(super) fn export_connected(&mut self, connection: ClientId) {
+        let Some(way) = self.exports.way.as_mut().filter(|way| way.connection == connection) else { return };
         way.is_connected = true;
         let is_end = way.step == Step::Ends;
         if !self.config.masterauth.is_empty() {
@@ -585,11 +585,11 @@ impl Cluster {
         self.order(if is_end { "END" } else { "BEGIN" });
     }
 
-    pub(super) fn departure_closed(&mut self, connection: ClientId) {
-        self.departures.parting.remove(&connection);
-        let Some(way) = self.departures.way.as_mut().filter(|way| way.connection == connection) else { return };
+    pub(super) fn export_closed(&mut self, connection: ClientId) {
+        self.exports.parting.remove(&connection);
+        let Some(way) = self.exports.way.as_mut().filter(|way| way.connection == connection) else { return };
         if way.step != Step::Ends {
-            return self.end_departure(Outcome::Failed, "The connection to the target node was lost");
+            return self.end_export(Outcome::Failed, "The connection to the target node was lost");
         }
         // It is unknown whether the target has taken over the slots.
         (way.is_connected, way.is_lost) = (false, true);
@@ -598,20 +598,20 @@ impl Cluster {
     }
 
     /// Handles replies from the target.
-    pub(super) fn departure_received(&mut self, connection: ClientId, mut bytes: &[u8]) {
-        if self.departures.parting.contains_key(&connection) {
+    pub(super) fn export_received(&mut self, connection: ClientId, mut bytes: &[u8]) {
+        if self.exports.parting.contains_key(&connection) {
             return;
         }
         let now = self.now;
-        self.departures.current_mut().into_iter().for_each(|job| job.heard_ms = now);
-        while let Some(way) = self.departures.way.as_mut().filter(|way| way.connection == connection)
+        self.exports.current_mut().into_iter().for_each(|job| job.heard_ms = now);
+        while let Some(way) = self.exports.way.as_mut().filter(|way| way.connection == connection)
             && let Some(answer) = way.answers.next(&mut bytes)
         {
             let Some(awaited) = way.awaited.pop_front() else {
-                return self.end_departure(Outcome::Failed, "The target node says too much");
+                return self.end_export(Outcome::Failed, "The target node says too much");
             };
             if let Err(error) = answer {
-                self.departure_refused(&error);
+                self.export_refused(&error);
                 continue;
             }
             match awaited {
@@ -623,29 +623,29 @@ impl Cluster {
         }
     }
 
-    fn departure_refused(&mut self, error: &str) {
-        let step = self.departures.way.as_ref().map(|way| way.step);
+    fn export_refused(&mut self, error: &str) {
+        let step = self.exports.way.as_ref().map(|way| way.step);
         if step == Some(Step::Begins) && error.starts_with("TRYAGAIN") {
             // The target is still deleting keys of an earlier attempt. BEGIN is retried.
             return;
         }
         // After END, any other error leaves it unknown whether the target has taken over.
         if step != Some(Step::Ends) || error == NO_SUCH_MIGRATION {
-            self.end_departure(Outcome::Failed, &format!("The target node replied with error: {error}"));
+            self.end_export(Outcome::Failed, &format!("The target node replied with error: {error}"));
         }
     }
 
     fn order_was_obeyed(&mut self) {
-        let Some(way) = &mut self.departures.way else { return };
+        let Some(way) = &mut self.exports.way else { return };
         match way.step {
             Step::Begins => {
                 (way.step, way.since_ms) = (Step::Copies, self.now);
                 way.cores.iter_mut().for_each(|core| *core = Source { left: usize::MAX, asked: Some(false), is_empty: false });
-                let slots: Arc<[SlotId]> = self.departures.current().map(|job| job.slots.iter().collect()).unwrap_or_default();
+                let slots: Arc<[SlotId]> = self.exports.current().map(|job| job.slots.iter().collect()).unwrap_or_default();
                 self.out.push(Output::Export(None, Export::Begin(slots)));
             }
-            Step::Ends => self.end_departure(Outcome::Success, ""),
-            Step::Confirms => self.conclude_departure(),
+            Step::Ends => self.end_export(Outcome::Success, ""),
+            Step::Confirms => self.conclude_export(),
             Step::Copies | Step::Pauses | Step::Drains => {}
         }
     }
@@ -654,12 +654,12 @@ impl Cluster {
     pub fn exported(&mut self, now: i64, exported: Exported) {
         self.now = now;
         let Exported { core, commands, replies, left, is_flushed } = exported;
-        let Some(way) = self.departures.way.as_mut().filter(|way| matches!(way.step, Step::Copies | Step::Pauses | Step::Drains))
+        let Some(way) = self.exports.way.as_mut().filter(|way| matches!(way.step, Step::Copies | Step::Pauses | Step::Drains))
         else {
             return;
         };
         if is_flushed {
-            return self.end_departure(Outcome::Failed, "The data set was flushed");
+            return self.end_export(Outcome::Failed, "The data set was flushed");
         }
         let source = &mut way.cores[core];
         let was_still = source.asked.take() == Some(true);
@@ -671,32 +671,32 @@ impl Cluster {
         if drains {
             self.ask_for_keys(core);
         }
-        self.conclude_departure();
+        self.conclude_export();
         self.settle();
     }
 
     fn keys_were_taken(&mut self, core: ShardId) {
-        if self.departures.way.as_ref().is_some_and(|way| way.step == Step::Copies) {
+        if self.exports.way.as_ref().is_some_and(|way| way.step == Step::Copies) {
             self.ask_for_keys(core);
         }
-        self.conclude_departure();
+        self.conclude_export();
     }
 
     fn ask_for_keys(&mut self, core: ShardId) {
-        let Some(way) = &mut self.departures.way else { return };
+        let Some(way) = &mut self.exports.way else { return };
         let is_last = way.step == Step::Drains;
         way.cores[core].asked = Some(is_last);
         self.out.push(Output::Export(Some(core), Export::Next { is_last }));
     }
 
     /// Advances to the next step if all cores are ready for it.
-    fn conclude_departure(&mut self) {
-        let Some(way) = &self.departures.way else { return };
+    fn conclude_export(&mut self) {
+        let Some(way) = &self.exports.way else { return };
         let has_few = way.cores.iter().all(|core| core.left <= FEW_KEYS);
         match way.step {
             // A manual failover needs the write pause for itself.
             Step::Copies if has_few && !self.is_handing_over() && self.is_epoch_confirmed(way.epoch) => {
-                self.departures.way.iter_mut().for_each(|way| (way.step, way.since_ms) = (Step::Pauses, self.now));
+                self.exports.way.iter_mut().for_each(|way| (way.step, way.since_ms) = (Step::Pauses, self.now));
                 self.out.push(Output::PauseWrites(true));
             }
             Step::Drains if way.cores.iter().all(|core| core.is_empty) => self.close_slots(),
@@ -706,44 +706,44 @@ impl Cluster {
     }
 
     fn close_slots(&mut self) {
-        self.departures.way.iter_mut().for_each(|way| way.step = Step::Confirms);
+        self.exports.way.iter_mut().for_each(|way| way.step = Step::Confirms);
         // The next map makes clients of these slots wait. It takes effect before writes resume.
         self.is_map_old = true;
         self.out.push(Output::PauseWrites(false));
-        self.conclude_departure();
+        self.conclude_export();
     }
 
     /// Sends END, unless another node has got the slots since the last tick: its writes would be lost.
     fn send_end(&mut self) {
-        if !self.has_departing_slots() {
-            return self.end_departure(Outcome::Failed, SLOTS_LOST);
+        if !self.has_exporting_slots() {
+            return self.end_export(Outcome::Failed, SLOTS_LOST);
         }
-        let Some(way) = &mut self.departures.way else { return };
+        let Some(way) = &mut self.exports.way else { return };
         assert!(way.cores.iter().all(|core| core.is_empty), "the target has all keys before it gets the slots");
         (way.step, way.since_ms, way.kept_ms) = (Step::Ends, self.now, self.now);
         self.order("END");
     }
 
     /// Called when the write pause is in effect; starts copying the last changes.
-    pub(super) fn departure_is_paused(&mut self) {
-        let Some(way) = self.departures.way.as_mut().filter(|way| way.step == Step::Pauses) else { return };
+    pub(super) fn export_is_paused(&mut self) {
+        let Some(way) = self.exports.way.as_mut().filter(|way| way.step == Step::Pauses) else { return };
         way.step = Step::Drains;
         let idle: Vec<ShardId> = ShardId::all(way.cores.len()).filter(|core| way.cores[*core].asked.is_none()).collect();
         let now = self.now;
-        self.departures.current_mut().into_iter().for_each(|job| job.paused_ms = now);
+        self.exports.current_mut().into_iter().for_each(|job| job.paused_ms = now);
         idle.into_iter().for_each(|core| self.ask_for_keys(core));
     }
 
     /// Aborts a migration that holds the write pause, because a manual failover needs the pause.
-    pub(super) fn give_up_departure_in_pause(&mut self) {
-        if self.departures.way.as_ref().is_some_and(|way| matches!(way.step, Step::Pauses | Step::Drains)) {
-            self.end_departure(Outcome::Failed, "A manual failover has begun");
+    pub(super) fn give_up_export_in_pause(&mut self) {
+        if self.exports.way.as_ref().is_some_and(|way| matches!(way.step, Step::Pauses | Step::Drains)) {
+            self.end_export(Outcome::Failed, "A manual failover has begun");
         }
     }
 
-    fn end_departure(&mut self, outcome: Outcome, message: &str) {
+    fn end_export(&mut self, outcome: Outcome, message: &str) {
         let now = self.now;
-        let way = self.departures.way.take();
+        let way = self.exports.way.take();
         if let Some(way) = &way {
             self.out.push(Output::Export(None, Export::End));
             if matches!(way.step, Step::Pauses | Step::Drains) {
@@ -751,7 +751,7 @@ impl Cluster {
             }
             self.is_map_old = true;
         }
-        let Some(job) = self.departures.current_mut() else { return };
+        let Some(job) = self.exports.current_mut() else { return };
         let (slots, other, name): (Vec<SlotId>, NodeId, NodeId) = (job.slots.iter().collect(), job.other, job.name);
         job.end(now, outcome, message);
         let how = if outcome == Outcome::Success { "have moved".to_owned() } else { format!("do not move: {message}") };
@@ -768,7 +768,7 @@ impl Cluster {
             let words: [&[u8]; 5] = [b"CLUSTER", b"SYNCSLOTS", b"CANCEL", own.as_bytes(), name.as_bytes()];
             write_command(&mut bytes, words.into_iter());
             self.out.push(Output::Connection(Action::Send { connection: way.connection, bytes }));
-            self.departures.parting.insert(way.connection, now + PATIENCE_MS);
+            self.exports.parting.insert(way.connection, now + PATIENCE_MS);
         } else {
             self.out.push(Output::Connection(Action::Close(way.connection)));
         }
