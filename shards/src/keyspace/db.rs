@@ -4,10 +4,11 @@
 //! clock is in one place. A lookup reads one place of the table and one entry.
 
 use super::KeyName;
-use super::entry::{Entry, NewValue, OwnedEntry, VOLATILE, Value, ValueMut};
+use super::entry::{Entry, OwnedEntry, VOLATILE};
 use super::form::NewerForm;
 use super::owed::{Cut, CutForm, CutState, CutStep};
 use super::slot::{Partition, SlotId};
+use super::view::{NewValue, Value, ValueMut};
 use crate::ShardId;
 use crate::random::Random;
 use crate::table::{Cursor, Place, PointerTable, Table};
@@ -374,7 +375,7 @@ impl Db {
         self.put(key, new)
     }
 
-    /// Stores a number that [`IntegerMut::set`](super::entry::IntegerMut::set) has refused, as if it were changed in place.
+    /// Stores a number that [`IntegerMut::set`](super::IntegerMut::set) has refused, as if it were changed in place.
     #[cold]
     pub(crate) fn widen(&mut self, key: &Key<'_>, number: i64) {
         self.table.update(key.place, |entry| entry.key() == key.bytes, |entry| entry.replace_value(NewValue::Integer(number)));

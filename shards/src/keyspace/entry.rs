@@ -14,6 +14,7 @@
 //! The size is rounded up to 8 bytes. [`OwnedEntry`] owns the allocation, in a table or outside. [`Entry`] is a handle that borrows
 //! the owner or its table: it cannot outlive the entry, nor see its value change.
 
+use super::view::{IntegerMut, NARROW_INTS, NewValue, Value, ValueMut, Width};
 use crate::defrag::Mover;
 use crate::table::{self, Pointer};
 use crate::types::{DataType, Identity};
@@ -48,7 +49,6 @@ enum Kind {
 
 /// Added to [`Kind::Short`] and [`Kind::Long`] when compression has gained nothing.
 const INCOMPRESSIBLE: u32 = 8;
-const NARROW_INTS: std::ops::Range<i64> = -(1 << 23)..1 << 23;
 
 /// The kind selects the type as which the value area is read, so bits that name no kind must not be taken for one.
 #[cold]
@@ -68,154 +68,6 @@ const _: () = assert!(size_of::<Hash>() <= OBJECT && size_of::<Set>() <= OBJECT 
 const _: () = assert!(align_of::<Hash>() <= 8 && align_of::<Set>() <= 8 && align_of::<SortedSet>() <= 8);
 const _: () = assert!(size_of::<Box<dyn DataType>>() <= OBJECT && align_of::<Box<dyn DataType>>() <= 8);
 const _: () = assert!(size_of::<Compressed>() <= OBJECT && align_of::<Compressed>() <= 8 && align_of::<List>() <= 8);
-
-/// A value, borrowed.
-#[derive(Clone, Copy)]
-pub enum Value<'a> {
-    Integer(i64),
-    /// A string as it was set: `embstr` up to 44 bytes, else `raw`.
-    Short(&'a [u8]),
-    /// A long or modified string (`raw`).
-    Long(&'a LongString),
-    /// A cold string (`raw`). Never an integer or a HyperLogLog.
-    Compressed(&'a Compressed),
-    List(&'a List),
-    Hash(&'a Hash),
-    Set(&'a Set),
-    SortedSet(&'a SortedSet),
-    Stream(&'a Stream),
-    /// A value of one of the [`TYPES`](crate::types::TYPES).
-    Extension(&'a dyn DataType),
-}
-
-impl Value<'_> {
-    /// The type name that TYPE returns.
-    pub fn type_name(self) -> &'static str {
-        match self {
-            Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => "string",
-            Value::List(_) => "list",
-            Value::Hash(_) => "hash",
-            Value::Set(_) => "set",
-            Value::SortedSet(_) => "zset",
-            Value::Stream(_) => "stream",
-            Value::Extension(value) => value.identity().name,
-        }
-    }
-
-    /// The value's size in elements of a collection. O(1).
-    pub fn weight(self) -> usize {
-        match self {
-            Value::Integer(_) => 1,
-            Value::Short(bytes) => bytes.len() / BYTES_PER_ELEMENT,
-            Value::Long(bytes) => bytes.len() / BYTES_PER_ELEMENT,
-            Value::Compressed(string) => string.plain_len() / BYTES_PER_ELEMENT,
-            Value::List(list) => list.len(),
-            Value::Hash(hash) => hash.len(),
-            Value::Set(set) => set.len(),
-            Value::SortedSet(zset) => zset.len(),
-            Value::Stream(stream) => stream.elements(),
-            Value::Extension(value) => value.weight(),
-        }
-    }
-
-    /// How long [`Value::to_entry`] takes, in the unit of [`Value::weight`].
-    pub fn copy_weight(self) -> usize {
-        if let Value::Extension(value) = self { value.copy_weight() } else { self.weight() }
-    }
-
-    /// How long it takes to encode the value: as [`Value::weight`], but a long element counts several times. Visits each of the
-    /// value's pages.
-    pub fn encoding_weight(self) -> usize {
-        let heap_bytes = match self {
-            Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => 0,
-            Value::List(list) => list.uncompressed_bytes(),
-            Value::Hash(hash) => hash.bytes(),
-            Value::Set(set) => set.bytes(),
-            Value::SortedSet(zset) => zset.bytes(),
-            Value::Stream(stream) => stream.bytes(),
-            Value::Extension(value) => value.bytes(),
-        };
-        // Twice as many bytes, so that the overhead of short elements does not count.
-        self.weight().max(heap_bytes / (2 * BYTES_PER_ELEMENT))
-    }
-
-    /// Whether [`Value::encoding_weight`] is above `limit`. O(`limit`).
-    pub fn outweighs(self, limit: usize) -> bool {
-        self.weight() > limit || self.encoding_weight() > limit
-    }
-
-    /// A new entry with a copy of the value. `expiry`: milliseconds since 1970.
-    pub fn to_entry(self, key: &[u8], expiry: Option<i64>) -> OwnedEntry {
-        let value = match self {
-            Value::Integer(number) => NewValue::Integer(number),
-            Value::Short(bytes) => NewValue::Bytes(bytes),
-            Value::Long(bytes) => NewValue::Object(Object::String(Box::new(bytes.clone()))),
-            Value::Compressed(string) => NewValue::Object(Object::Compressed(string.clone())),
-            Value::List(list) => NewValue::Object(Object::List(list.clone())),
-            Value::Hash(hash) => NewValue::Object(Object::Hash(hash.clone())),
-            Value::Set(set) => NewValue::Object(Object::Set(set.clone())),
-            Value::SortedSet(zset) => NewValue::Object(Object::SortedSet(zset.clone())),
-            Value::Stream(stream) => NewValue::Object(Object::Stream(Box::new(stream.clone()))),
-            Value::Extension(value) => NewValue::Object(Object::Extension(value.copy())),
-        };
-        OwnedEntry::new(key, value, expiry)
-    }
-}
-
-/// Number of string bytes that take as long to encode as one element.
-const BYTES_PER_ELEMENT: usize = 32;
-
-/// A value, borrowed to be changed. Short and compressed strings cannot change their length: set the key's value instead.
-pub enum ValueMut<'a> {
-    Integer(IntegerMut<'a>),
-    Short(&'a mut [u8]),
-    Long(&'a mut LongString),
-    Compressed(&'a mut Compressed),
-    List(&'a mut List),
-    Hash(&'a mut Hash),
-    Set(&'a mut Set),
-    SortedSet(&'a mut SortedSet),
-    Stream(&'a mut Stream),
-    Extension(&'a mut dyn DataType),
-}
-
-/// An entry's integer, borrowed to be changed.
-pub struct IntegerMut<'a>(Width<'a>);
-
-enum Width<'a> {
-    /// The header's word of lengths.
-    Narrow(&'a mut i32),
-    Wide(&'a mut i64),
-}
-
-impl IntegerMut<'_> {
-    #[inline]
-    pub fn get(&self) -> i64 {
-        match &self.0 {
-            Width::Narrow(word) => (**word >> 8).into(),
-            Width::Wide(number) => **number,
-        }
-    }
-
-    /// False, and nothing is changed, if the number needs a larger entry.
-    #[inline]
-    #[must_use]
-    pub fn set(&mut self, new: i64) -> bool {
-        match &mut self.0 {
-            Width::Narrow(_) if !NARROW_INTS.contains(&new) => return false,
-            Width::Narrow(word) => **word = **word & 0xFF | (new as i32) << 8,
-            Width::Wide(number) => **number = new,
-        }
-        true
-    }
-}
-
-/// The value of a new entry.
-pub enum NewValue<'a> {
-    Integer(i64),
-    Bytes(&'a [u8]),
-    Object(Object),
-}
 
 /// A live entry, borrowed from its owner or from the database.
 ///
@@ -770,6 +622,25 @@ impl OwnedEntry {
 
     pub fn bytes(&self) -> usize {
         self.entry().bytes()
+    }
+}
+
+impl Value<'_> {
+    /// A new entry with a copy of the value. `expiry`: milliseconds since 1970.
+    pub fn to_entry(self, key: &[u8], expiry: Option<i64>) -> OwnedEntry {
+        let value = match self {
+            Value::Integer(number) => NewValue::Integer(number),
+            Value::Short(bytes) => NewValue::Bytes(bytes),
+            Value::Long(bytes) => NewValue::Object(Object::String(Box::new(bytes.clone()))),
+            Value::Compressed(string) => NewValue::Object(Object::Compressed(string.clone())),
+            Value::List(list) => NewValue::Object(Object::List(list.clone())),
+            Value::Hash(hash) => NewValue::Object(Object::Hash(hash.clone())),
+            Value::Set(set) => NewValue::Object(Object::Set(set.clone())),
+            Value::SortedSet(zset) => NewValue::Object(Object::SortedSet(zset.clone())),
+            Value::Stream(stream) => NewValue::Object(Object::Stream(Box::new(stream.clone()))),
+            Value::Extension(value) => NewValue::Object(Object::Extension(value.copy())),
+        };
+        OwnedEntry::new(key, value, expiry)
     }
 }
 

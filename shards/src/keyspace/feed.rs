@@ -15,7 +15,7 @@
 
 use super::KeyName;
 use super::db::Db;
-use super::entry::Value;
+use super::view::Value;
 use std::any::Any;
 
 /// A change of a shard's keys.

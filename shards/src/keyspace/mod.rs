@@ -23,14 +23,16 @@ mod shard_id;
 pub mod sizes;
 pub mod slot;
 pub mod tracking;
+mod view;
 pub mod waiters;
 pub mod walk;
 pub mod watch;
 
 pub use db::{Db, Expiry, Key, KeyHasher};
-pub use entry::{NewValue, OwnedEntry, Value, ValueMut};
+pub use entry::OwnedEntry;
 pub use form::NewerForm;
 pub use shard_id::ShardId;
+pub use view::{IntegerMut, NewValue, Value, ValueMut};
 pub use watch::ClientId;
 
 /// A short-lived copy of a key's name; most names need no allocation. `from_slice` is faster than `from` and `clone`.

@@ -2,7 +2,8 @@
 //! [`cut`](super::cut) explains cuts and marks.
 
 use super::access;
-use super::entry::{Entry, OwnedEntry, Value};
+use super::entry::{Entry, OwnedEntry};
+use super::view::Value;
 use crate::codec::rdb::file::{Access, begin_record, encode_record, select_db};
 use crate::codec::rdb::{Encoding, Sliced, value_type};
 use crate::settings::EvictionPolicy;
