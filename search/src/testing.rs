@@ -113,7 +113,7 @@ impl Node {
         let mut out = Vec::new();
         let mut step = match command.spec.arity_matches(args.len()) {
             true => self.in_context(&mut out, |context, reply| (command.run)(context, args, reply)),
-            false => Err(Error::Owned(format!("ERR wrong number of arguments for '{}' command", command.spec.name))),
+            false => Err(Error::wrong_arity(command.spec.name)),
         };
         while let Ok(Step::Round(mut round)) = step {
             assert!(out.is_empty(), "nothing is written before a round");

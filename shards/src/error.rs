@@ -36,6 +36,11 @@ impl Error {
         Error::Bytes([before.as_bytes(), until_nul(word), after.as_bytes()].concat())
     }
 
+    /// A wrong number of arguments. `command`: its name, as the reply shows it.
+    pub fn wrong_arity(command: &str) -> Error {
+        Error::Owned(format!("ERR wrong number of arguments for '{command}' command"))
+    }
+
     pub fn text(&self) -> Cow<'_, str> {
         match self {
             Error::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value".into(),

@@ -352,7 +352,7 @@ fn dry_run(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let command = c.core.node.registry.find(line).filter(|command| line.len() == 1 || command.subcommands.is_empty());
     let command = command.ok_or_else(|| Error::repeating("ERR Command '", line.at(0), "' not found"))?;
     if !command.spec.arity_matches(line.len()) {
-        return Err(Error::Owned(format!("ERR wrong number of arguments for '{}' command", command.spec.name)));
+        return Err(Error::wrong_arity(command.spec.name));
     }
     match command.is_allowed(user, line, c.core.connections[c.connection].client.session.db) {
         Ok(()) => r.ok(),

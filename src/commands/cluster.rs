@@ -616,7 +616,7 @@ static REPLICATE: NodeCommand = Command {
     run: |c, _| match c.args.len() {
         3 => ask_with_keys(c, Cluster::replicate, None).map(Action::deferred),
         4 if c.args.is(2, "no") && c.args.is(3, "one") => tell(c, Cluster::stop_replicating).map(Action::deferred),
-        _ => Err(Error::Text("ERR wrong number of arguments for 'cluster|replicate' command")),
+        _ => Err(Error::wrong_arity("cluster|replicate")),
     },
 };
 

@@ -34,7 +34,7 @@ pub static PING: NodeCommand = Command {
 
 fn ping(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.args.len() > 2 {
-        return Err(Error::Text("ERR wrong number of arguments for 'ping' command"));
+        return Err(Error::wrong_arity("ping"));
     }
     let client = c.client();
     if client.is_subscribed() && !client.session.resp3 {

@@ -237,7 +237,7 @@ impl Sentinel {
             3 => false,
             4 if args.is(3, "coordinated") => true,
             4 => return Err(Error::Text("ERR Unknown failover option specified")),
-            _ => return Err(Error::Text("ERR wrong number of arguments for 'sentinel|failover' command")),
+            _ => return Err(Error::wrong_arity("sentinel|failover")),
         };
         if is_coordinated && group.primary.report.is_failing_over.is_none() {
             return Err(Error::Text("NOGOODPRIMARY Primary does not support FAILOVER command"));

@@ -55,7 +55,7 @@ const OF_REDIS_8: &[&str] = &[
     "COPY @ring @copied-ring",
     "RENAME @ring @renamed-ring",
     "VADD @vectors VALUES 3 1 2 3 a SETATTR [1]",
-    "VADD @vectors VALUES 3 0.5 -2 7 b",
+    "VADD @vectors VALUES 3 0.5 -2 7 b CAS",
     "VADD @vectors VALUES 3 3 2 1 c",
     "VSETATTR @vectors b {}",
     "VREM @vectors c",

@@ -1,6 +1,6 @@
 //! FT.AGGREGATE and FT.CURSOR.
 
-use super::spec::{COUNTED, INDEX, READS, option, string, switch};
+use super::spec::{COUNTED, INDEX, READS, string, switch};
 use crate::aggregate::table::Table;
 use crate::aggregate::{Clauses, Merge, Partial, Pipeline};
 use crate::arguments::{Arguments, BadArgument};
@@ -17,8 +17,8 @@ pub const COMMANDS: &[&SearchCommand] = &[&AGGREGATE, &CURSOR];
 
 const WRITE_ROW_NANOS: usize = 150;
 
-const NAME: Arg = option("name", "AS", ArgKind::String);
-const COUNT: Arg = option("count", "COUNT", ArgKind::Integer);
+const NAME: Arg = Arg::option("name", "AS", ArgKind::String);
+const COUNT: Arg = Arg::option("count", "COUNT", ArgKind::Integer);
 
 const fn repeated(name: &'static str, token: &'static str, kind: ArgKind) -> Arg {
     Arg::new(name, kind).token(token).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE).with(ArgFlags::MULTIPLE_TOKEN))
@@ -35,8 +35,8 @@ static AGGREGATE: SearchCommand = Command {
             string("query"),
             switch("verbatim", "VERBATIM"),
             switch("addscores", "ADDSCORES"),
-            option("timeout", "TIMEOUT", ArgKind::Integer),
-            option("load", "LOAD", COUNTED),
+            Arg::option("timeout", "TIMEOUT", ArgKind::Integer),
+            Arg::option("load", "LOAD", COUNTED),
             repeated("apply", "APPLY", ArgKind::Block(&[string("expression"), NAME])),
             repeated("expression", "FILTER", ArgKind::String),
             repeated(
@@ -47,11 +47,23 @@ static AGGREGATE: SearchCommand = Command {
                     repeated("reduce", "REDUCE", ArgKind::Block(&[string("function"), Arg::new("arguments", COUNTED), NAME])),
                 ]),
             ),
-            option("sortby", "SORTBY", ArgKind::Block(&[Arg::new("keys", COUNTED), option("max", "MAX", ArgKind::Integer)])),
-            option("limit", "LIMIT", ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("num", ArgKind::Integer)])),
-            option("cursor", "WITHCURSOR", ArgKind::Block(&[COUNT, option("milliseconds", "MAXIDLE", ArgKind::Integer)])),
-            option("params", "PARAMS", COUNTED),
-            option("dialect", "DIALECT", ArgKind::Integer),
+            Arg::option(
+                "sortby",
+                "SORTBY",
+                ArgKind::Block(&[Arg::new("keys", COUNTED), Arg::option("max", "MAX", ArgKind::Integer)]),
+            ),
+            Arg::option(
+                "limit",
+                "LIMIT",
+                ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("num", ArgKind::Integer)]),
+            ),
+            Arg::option(
+                "cursor",
+                "WITHCURSOR",
+                ArgKind::Block(&[COUNT, Arg::option("milliseconds", "MAXIDLE", ArgKind::Integer)]),
+            ),
+            Arg::option("params", "PARAMS", COUNTED),
+            Arg::option("dialect", "DIALECT", ArgKind::Integer),
         ],
         ..READS
     },

@@ -1,7 +1,7 @@
 //! FT.CREATE, FT.ALTER, FT.DROPINDEX, FT.DROP and FT._LIST.
 
 use super::change::{change, unchanged, variant};
-use super::spec::{ADDS, COUNTED, INDEX, READS, REMOVES, option, string, switch};
+use super::spec::{ADDS, COUNTED, INDEX, READS, REMOVES, string, switch};
 use crate::arguments::Arguments;
 use crate::command::{CatalogChange, Context, SearchCommand, Step};
 use crate::schema::{Definition, Field};
@@ -28,7 +28,7 @@ const FIELDS: Arg = Arg::new(
     "field",
     ArgKind::Block(&[
         string("identifier"),
-        option("name", "AS", ArgKind::String),
+        Arg::option("name", "AS", ArgKind::String),
         string("type"),
         string("option").flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)),
     ]),
@@ -43,20 +43,20 @@ static CREATE: SearchCommand = Command {
         arity: -5,
         args: &[
             INDEX,
-            option("type", "ON", ArgKind::String),
-            option("prefixes", "PREFIX", COUNTED),
-            option("expression", "FILTER", ArgKind::String),
-            option("language", "LANGUAGE", ArgKind::String),
-            option("language-field", "LANGUAGE_FIELD", ArgKind::String),
-            option("score", "SCORE", ArgKind::Double),
-            option("score-field", "SCORE_FIELD", ArgKind::String),
-            option("payload-field", "PAYLOAD_FIELD", ArgKind::String),
+            Arg::option("type", "ON", ArgKind::String),
+            Arg::option("prefixes", "PREFIX", COUNTED),
+            Arg::option("expression", "FILTER", ArgKind::String),
+            Arg::option("language", "LANGUAGE", ArgKind::String),
+            Arg::option("language-field", "LANGUAGE_FIELD", ArgKind::String),
+            Arg::option("score", "SCORE", ArgKind::Double),
+            Arg::option("score-field", "SCORE_FIELD", ArgKind::String),
+            Arg::option("payload-field", "PAYLOAD_FIELD", ArgKind::String),
             switch("maxtextfields", "MAXTEXTFIELDS"),
             switch("nooffsets", "NOOFFSETS"),
             switch("nohl", "NOHL"),
             switch("nofields", "NOFIELDS"),
             switch("nofreqs", "NOFREQS"),
-            option("stopwords", "STOPWORDS", COUNTED),
+            Arg::option("stopwords", "STOPWORDS", COUNTED),
             switch("skipinitialscan", "SKIPINITIALSCAN"),
             FIELDS.token("SCHEMA"),
         ],

@@ -1,6 +1,6 @@
 //! The description of FT.HYBRID.
 
-use super::spec::{COUNTED, INDEX, READS, option, string};
+use super::spec::{COUNTED, INDEX, READS, string};
 use crate::aggregate::hybrid;
 use crate::command::SearchCommand;
 use kvshard::Spec;
@@ -8,14 +8,14 @@ use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
 
 pub const COMMANDS: &[&SearchCommand] = &[&HYBRID];
 
-const SCORE_NAME: Arg = option("name", "YIELD_SCORE_AS", ArgKind::String);
-const SEARCH: &[Arg] = &[string("query"), option("scorer", "SCORER", ArgKind::String), SCORE_NAME];
+const SCORE_NAME: Arg = Arg::option("name", "YIELD_SCORE_AS", ArgKind::String);
+const SEARCH: &[Arg] = &[string("query"), Arg::option("scorer", "SCORER", ArgKind::String), SCORE_NAME];
 const GOAL: &[Arg] = &[Arg::new("knn", COUNTED).token("KNN"), Arg::new("range", COUNTED).token("RANGE")];
 const VSIM: &[Arg] = &[
     string("field"),
     string("vector"),
     Arg::new("goal", ArgKind::OneOf(GOAL)).flags(ArgFlags::OPTIONAL),
-    option("filter", "FILTER", ArgKind::String),
+    Arg::option("filter", "FILTER", ArgKind::String),
     SCORE_NAME,
 ];
 const METHOD: &[Arg] = &[Arg::new("rrf", COUNTED).token("RRF"), Arg::new("linear", COUNTED).token("LINEAR")];
@@ -30,10 +30,10 @@ static HYBRID: SearchCommand = Command {
             INDEX,
             Arg::new("search", ArgKind::Block(SEARCH)).token("SEARCH"),
             Arg::new("vsim", ArgKind::Block(VSIM)).token("VSIM"),
-            option("combine", "COMBINE", ArgKind::OneOf(METHOD)),
+            Arg::option("combine", "COMBINE", ArgKind::OneOf(METHOD)),
             string("step").flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)),
-            option("params", "PARAMS", COUNTED),
-            option("timeout", "TIMEOUT", ArgKind::Integer),
+            Arg::option("params", "PARAMS", COUNTED),
+            Arg::option("timeout", "TIMEOUT", ArgKind::Integer),
         ],
         ..READS
     },

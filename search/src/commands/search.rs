@@ -1,6 +1,6 @@
 //! FT.SEARCH, FT.EXPLAIN and FT.EXPLAINCLI.
 
-use super::spec::{COUNTED, INDEX, READS, option, string, switch};
+use super::spec::{COUNTED, INDEX, READS, string, switch};
 use crate::command::{Context, SearchCommand, Step};
 use crate::results::{self, SearchRequest};
 use kvshard::command::{Arg, ArgKind};
@@ -8,15 +8,15 @@ use kvshard::{Args, Command, Error, Reply, Spec};
 
 pub const COMMANDS: &[&SearchCommand] = &[&SEARCH, &EXPLAIN, &EXPLAINCLI];
 
-const DIALECT: Arg = option("dialect", "DIALECT", ArgKind::Integer);
-const FIELDS: Arg = option("fields", "FIELDS", COUNTED);
+const DIALECT: Arg = Arg::option("dialect", "DIALECT", ArgKind::Integer);
+const FIELDS: Arg = Arg::option("fields", "FIELDS", COUNTED);
 const SUMMARY: &[Arg] = &[
     FIELDS,
-    option("count", "FRAGS", ArgKind::Integer),
-    option("words", "LEN", ArgKind::Integer),
-    option("separator", "SEPARATOR", ArgKind::String),
+    Arg::option("count", "FRAGS", ArgKind::Integer),
+    Arg::option("words", "LEN", ArgKind::Integer),
+    Arg::option("separator", "SEPARATOR", ArgKind::String),
 ];
-const HIGHLIGHT: &[Arg] = &[FIELDS, option("tags", "TAGS", ArgKind::Block(&[string("open"), string("close")]))];
+const HIGHLIGHT: &[Arg] = &[FIELDS, Arg::option("tags", "TAGS", ArgKind::Block(&[string("open"), string("close")]))];
 const CIRCLE: &[Arg] = &[string("field"), string("longitude"), string("latitude"), string("radius"), string("unit")];
 
 static SEARCH: SearchCommand = Command {
@@ -33,28 +33,28 @@ static SEARCH: SearchCommand = Command {
             switch("withscores", "WITHSCORES"),
             switch("withpayloads", "WITHPAYLOADS"),
             switch("withsortkeys", "WITHSORTKEYS"),
-            option("filter", "FILTER", ArgKind::Block(&[string("field"), string("min"), string("max")])),
-            option("geofilter", "GEOFILTER", ArgKind::Block(CIRCLE)),
-            option("inkeys", "INKEYS", COUNTED),
-            option("infields", "INFIELDS", COUNTED),
-            option("return", "RETURN", COUNTED),
-            option("summarize", "SUMMARIZE", ArgKind::Block(SUMMARY)),
-            option("highlight", "HIGHLIGHT", ArgKind::Block(HIGHLIGHT)),
-            option("slop", "SLOP", ArgKind::Integer),
-            option("timeout", "TIMEOUT", ArgKind::Integer),
+            Arg::option("filter", "FILTER", ArgKind::Block(&[string("field"), string("min"), string("max")])),
+            Arg::option("geofilter", "GEOFILTER", ArgKind::Block(CIRCLE)),
+            Arg::option("inkeys", "INKEYS", COUNTED),
+            Arg::option("infields", "INFIELDS", COUNTED),
+            Arg::option("return", "RETURN", COUNTED),
+            Arg::option("summarize", "SUMMARIZE", ArgKind::Block(SUMMARY)),
+            Arg::option("highlight", "HIGHLIGHT", ArgKind::Block(HIGHLIGHT)),
+            Arg::option("slop", "SLOP", ArgKind::Integer),
+            Arg::option("timeout", "TIMEOUT", ArgKind::Integer),
             switch("inorder", "INORDER"),
-            option("language", "LANGUAGE", ArgKind::String),
-            option("expander", "EXPANDER", ArgKind::String),
-            option("scorer", "SCORER", ArgKind::String),
+            Arg::option("language", "LANGUAGE", ArgKind::String),
+            Arg::option("expander", "EXPANDER", ArgKind::String),
+            Arg::option("scorer", "SCORER", ArgKind::String),
             switch("explainscore", "EXPLAINSCORE"),
-            option("payload", "PAYLOAD", ArgKind::String),
-            option("sortby", "SORTBY", ArgKind::Block(&[string("field"), switch("asc", "ASC"), switch("desc", "DESC")])),
-            option(
+            Arg::option("payload", "PAYLOAD", ArgKind::String),
+            Arg::option("sortby", "SORTBY", ArgKind::Block(&[string("field"), switch("asc", "ASC"), switch("desc", "DESC")])),
+            Arg::option(
                 "limit",
                 "LIMIT",
                 ArgKind::Block(&[Arg::new("offset", ArgKind::Integer), Arg::new("count", ArgKind::Integer)]),
             ),
-            option("params", "PARAMS", COUNTED),
+            Arg::option("params", "PARAMS", COUNTED),
             DIALECT,
         ],
         ..READS

@@ -26,12 +26,7 @@ pub const fn string(name: &'static str) -> Arg {
 
 /// An optional keyword.
 pub const fn switch(name: &'static str, token: &'static str) -> Arg {
-    option(name, token, ArgKind::PureToken)
-}
-
-/// An optional keyword with a value.
-pub const fn option(name: &'static str, token: &'static str, kind: ArgKind) -> Arg {
-    Arg::new(name, kind).token(token).flags(ArgFlags::OPTIONAL)
+    Arg::option(name, token, ArgKind::PureToken)
 }
 
 /// A count, and that many arguments.

@@ -3,7 +3,7 @@
 //! The first round finds the words that no shard has. In the second, each shard walks its terms once for each of them, and the first
 //! shard also walks the included dictionaries.
 
-use super::spec::{INDEX, READS, option, string, switch};
+use super::spec::{INDEX, READS, string, switch};
 use crate::arguments::Arguments;
 use crate::catalog::Dictionary;
 use crate::command::{Context, SearchCommand, Slice, Step, Task};
@@ -35,10 +35,10 @@ static SPELLCHECK: SearchCommand = Command {
         args: &[
             INDEX,
             string("query"),
-            option("distance", "DISTANCE", ArgKind::Integer),
-            option("terms", "TERMS", ArgKind::Block(&[Arg::new("mode", ArgKind::OneOf(MODES)), string("dictionary")]))
+            Arg::option("distance", "DISTANCE", ArgKind::Integer),
+            Arg::option("terms", "TERMS", ArgKind::Block(&[Arg::new("mode", ArgKind::OneOf(MODES)), string("dictionary")]))
                 .flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)),
-            option("dialect", "DIALECT", ArgKind::Integer),
+            Arg::option("dialect", "DIALECT", ArgKind::Integer),
         ],
         ..READS
     },

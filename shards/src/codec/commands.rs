@@ -110,17 +110,15 @@ fn write_times(key: &[u8], timed: &Timed, rank: usize, out: &mut Vec<u8>) -> Opt
     timed.timed_field(next).map(|_| next)
 }
 
-/// Appends the next command of [`DataType::rewrite`], if there is one.
+/// Appends the next command of [`DataType::rewrite`], if there is one; RESTORE for a value that has none at all.
 fn write_extension_part(key: &[u8], value: &dyn DataType, from: Position, out: &mut Vec<u8>) -> Option<Position> {
-    if value.rewrites_as_restore() {
-        write_command(out, [b"RESTORE", key, b"0", &dump_payload(Value::Extension(value), Dialect::Redis)].into_iter());
-        return None;
-    }
     let mut command = ArgsBuf::default();
     let next = value.rewrite(key, from, &mut command);
     assert!(next != Some(from), "each command of a value advances");
     if !command.args().is_empty() {
         write_command(out, command.args().iter());
+    } else if from == Position::START && next.is_none() {
+        write_command(out, [b"RESTORE", key, b"0", &dump_payload(Value::Extension(value), Dialect::Redis)].into_iter());
     }
     next
 }

@@ -533,6 +533,11 @@ impl Arg {
         }
     }
 
+    /// An optional argument that begins with a keyword.
+    pub const fn option(name: &'static str, token: &'static str, kind: ArgKind) -> Self {
+        Arg::new(name, kind).token(token).flags(ArgFlags::OPTIONAL)
+    }
+
     /// Gives the argument another name since [`Change::RevisedDocs`].
     pub const fn renamed(mut self, name: &'static str) -> Self {
         (self.later_name, self.display_text) = (name, name);

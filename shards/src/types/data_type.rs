@@ -65,13 +65,10 @@ pub trait DataType: Any + Send + Rebox {
     ///
     /// The key does not exist before the first command. Each command has `key` as its first argument and only key, and at most
     /// about [`ITEMS_PER_COMMAND`](crate::codec::commands::ITEMS_PER_COMMAND) elements.
+    ///
+    /// If no commands create exactly this value, the first call gives no command and returns `None`. The codec then writes a RESTORE.
     fn rewrite(&self, _key: &[u8], _from: Position, _command: &mut ArgsBuf) -> Option<Position> {
-        unreachable!("a type without commands that create its values is rewritten as RESTORE")
-    }
-
-    /// Whether no commands of the type create exactly this value. One RESTORE then takes the place of [`DataType::rewrite`].
-    fn rewrites_as_restore(&self) -> bool {
-        false
+        None
     }
 
     /// Zeroes the counters that the encoding holds beside the contents, and that Redis keeps differently. For `--compare`.

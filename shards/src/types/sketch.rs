@@ -44,10 +44,6 @@ pub const fn writing(identity: &'static Identity) -> Spec {
     Spec { flags, keys: const { &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))] }, ..reading(identity) }
 }
 
-pub fn wrong_arity(spec: &Spec) -> Error {
-    Error::Owned(format!("ERR wrong number of arguments for '{}' command", spec.name))
-}
-
 /// Checks a parameter against a limit that Redis does not have.
 pub fn check_limit(name: &str, value: u64, max: u64) -> Result<(), Error> {
     if value <= max { Ok(()) } else { Err(Error::Owned(format!("ERR {name} must be at most {max}"))) }

@@ -59,7 +59,7 @@ static CLIENT: NodeCommand = Command {
 
 /// Never runs: the gate refuses unknown subcommands and a missing one.
 fn container(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
-    Err(Error::Owned(format!("ERR wrong number of arguments for '{}' command", c.command.spec.name)))
+    Err(Error::wrong_arity(c.command.spec.name))
 }
 
 static HELP: NodeCommand = Command {

@@ -84,10 +84,6 @@ pub const HTTP_WARNING: &str = "Possible SECURITY ATTACK detected. It looks like
     likely due to an attacker attempting to use Cross Protocol Scripting to compromise your Redis instance. Connection aborted.";
 pub const HTTP_WARNING_PAUSE_MS: i64 = 60_000;
 
-pub fn wrong_arity(command: &Registered) -> Error {
-    Error::Owned(format!("ERR wrong number of arguments for '{}' command", command.spec.name))
-}
-
 /// Checks the subcommand and the arity. An error also fails an open transaction.
 #[inline]
 pub fn check_form(command: &'static Registered, args: Args<'_>) -> Result<(), Error> {
@@ -95,7 +91,7 @@ pub fn check_form(command: &'static Registered, args: Args<'_>) -> Result<(), Er
         return Err(unknown_subcommand(args));
     }
     if !command.spec.arity_matches(args.len()) {
-        return Err(wrong_arity(command));
+        return Err(Error::wrong_arity(command.spec.name));
     }
     Ok(())
 }

@@ -245,7 +245,7 @@ impl<'a> SetOptions<'a> {
         let count = count.ok_or(Error::Text("ERR invalid number of fields"))?;
         options.pairs = a.from(at + 2);
         if options.pairs.len() as i64 != 2 * count {
-            return Err(Error::Owned(format!("ERR wrong number of arguments for '{}' command", x.spec.name)));
+            return Err(Error::wrong_arity(x.spec.name));
         }
         Ok(options)
     }

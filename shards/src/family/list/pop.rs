@@ -37,7 +37,7 @@ pub static RPOP: ShardCommand = Command {
 #[inline]
 fn pop(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, end: End) -> CommandResult {
     if a.len() > 3 {
-        return Err(Error::Owned(format!("ERR wrong number of arguments for '{}' command", x.spec.name)));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let count = match a.get(2) {
         Some(text) => Some(number_from(0, text, "ERR value is out of range, must be positive")?),

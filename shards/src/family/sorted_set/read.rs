@@ -143,7 +143,7 @@ fn zrevrank(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 
 fn rank(x: &mut Exec<'_>, a: Args<'_>, reverse: bool, r: &mut Reply<'_>) -> CommandResult {
     if a.len() > 4 {
-        return Err(Error::Owned(format!("ERR wrong number of arguments for '{}' command", x.spec.name)));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let with_score = a.len() == 4;
     if with_score && !a.is(3, "withscore") {

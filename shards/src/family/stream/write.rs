@@ -85,7 +85,7 @@ fn xadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(x, a, true)?;
     let fields = a.from(options.end + 1);
     if fields.len() < 2 || !fields.len().is_multiple_of(2) {
-        return Err(Error::Text("ERR wrong number of arguments for 'xadd' command"));
+        return Err(Error::wrong_arity("xadd"));
     }
     if matches!(options.id, NewId::Given(StreamId::MIN)) {
         return Err(Error::Text("ERR The ID specified in XADD must be greater than 0-0"));

@@ -151,7 +151,7 @@ fn delex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
             }
             Some(_) => return Err(Error::Text("ERR Key should be of string type if conditions are specified")),
         },
-        _ => return Err(Error::Text("ERR wrong number of arguments for 'delex' command")),
+        _ => return Err(Error::wrong_arity("delex")),
     };
     delete_if(x, &key, is_met, r);
     Ok(())

@@ -322,7 +322,7 @@ pub static MSET: ShardCommand = Command {
 
 fn mset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if a.len().is_multiple_of(2) {
-        return Err(Error::Text("ERR wrong number of arguments for 'mset' command"));
+        return Err(Error::wrong_arity("mset"));
     }
     set_pairs(x, a);
     r.ok();
@@ -361,7 +361,7 @@ pub static MSETNX: ShardCommand = Command {
 
 fn msetnx(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if a.len().is_multiple_of(2) {
-        return Err(Error::Text("ERR wrong number of arguments for 'msetnx' command"));
+        return Err(Error::wrong_arity("msetnx"));
     }
     let free = a.from(1).iter().step_by(2).all(|key| !x.exists(&x.key(key)));
     if free {

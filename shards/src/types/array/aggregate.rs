@@ -4,7 +4,7 @@
 //! passed over.
 
 use super::number::Number;
-use super::syntax::{END, KEY, READING, START, VALUE, parse_range, word, wrong_count};
+use super::syntax::{END, KEY, READING, START, VALUE, parse_range, word};
 use super::value::Array;
 use crate::command::{Arg, ArgKind, Args, Command, Spec};
 use crate::error::{CommandResult, Error};
@@ -79,7 +79,7 @@ fn parse_operation<'a>(spec: &Spec, words: Args<'a>) -> Result<Operation<'a>, Er
         _ if words.is(0, "match") => return Err(Error::Text("ERR MATCH requires a value argument")),
         _ => return Err(Error::Text("ERR unknown operation")),
     };
-    if words.len() == 1 { Ok(operation) } else { Err(wrong_count(spec)) }
+    if words.len() == 1 { Ok(operation) } else { Err(Error::wrong_arity(spec.name)) }
 }
 
 fn number(value: &[u8]) -> Option<LongDouble> {

@@ -4,7 +4,7 @@
 //! from the array's end downwards.
 
 use super::read::write_positions;
-use super::syntax::{INDEX, KEY, READING, READING_FAST, SETTING, VALUES, parse_cursor, word, write_index, wrong_count};
+use super::syntax::{INDEX, KEY, READING, READING_FAST, SETTING, VALUES, parse_cursor, word, write_index};
 use super::value::Array;
 use super::write::report;
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, Flags, Spec};
@@ -153,7 +153,7 @@ fn arlastitems(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
         _ if wanted <= 0 => None,
         4 if !a.is(3, "rev") => return Err(Error::Syntax),
         3 | 4 => x.extension::<Array>(&x.key(a.at(1)))?,
-        _ => return Err(wrong_count(x.spec)),
+        _ => return Err(Error::wrong_arity(x.spec.name)),
     };
     let Some(array) = array else {
         r.array(0);

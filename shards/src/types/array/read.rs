@@ -2,7 +2,7 @@
 
 use super::syntax::{
     END, INDEX, KEY, LIMIT, READING, READING_FAST, START, parse_index, parse_indexes, parse_limit, parse_range, write_element,
-    write_index, write_value, wrong_count,
+    write_index, write_value,
 };
 use super::value::Array;
 use crate::command::{ArgFlags, Args, Command, Spec};
@@ -97,7 +97,7 @@ fn arscan(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         4 => usize::MAX,
         6 if a.is(4, "limit") => parse_limit(a.at(5))?,
         6 => return Err(Error::Syntax),
-        _ => return Err(wrong_count(x.spec)),
+        _ => return Err(Error::wrong_arity(x.spec.name)),
     };
     let array = x.extension::<Array>(&x.key(a.at(1)))?;
     let (header, mut count) = (r.deferred(), 0);

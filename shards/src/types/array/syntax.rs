@@ -37,11 +37,6 @@ pub const fn word(name: &'static str, token: &'static str) -> Arg {
     Arg::new(name, ArgKind::PureToken).token(token)
 }
 
-/// The error for a number of arguments that the arity admits, but the command does not.
-pub fn wrong_count(spec: &Spec) -> Error {
-    Error::Owned(format!("ERR wrong number of arguments for '{}' command", spec.name))
-}
-
 pub fn parse_index(text: &[u8]) -> Result<u64, Error> {
     Some(parse_cursor(text)?).filter(|index| *index <= INDEX_MAX).ok_or(INVALID_INDEX)
 }

@@ -1,7 +1,7 @@
 //! Writing by index: ARSET, ARMSET, ARDEL, ARDELRANGE.
 
 use super::IDENTITY;
-use super::syntax::{END, INDEX, KEY, SETTING, START, VALUE, VALUES, parse_index, parse_indexes, wrong_count};
+use super::syntax::{END, INDEX, KEY, SETTING, START, VALUE, VALUES, parse_index, parse_indexes};
 use super::value::Array;
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
@@ -40,7 +40,7 @@ pub static ARMSET: ShardCommand = Command {
 
 fn armset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if !a.len().is_multiple_of(2) {
-        return Err(wrong_count(x.spec));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let indexes = parse_indexes(a.from(2).iter().step_by(2))?;
     set(x, a.at(1), indexes.into_iter().zip(a.from(3).iter().step_by(2)), r)
@@ -101,7 +101,7 @@ pub static ARDELRANGE: ShardCommand = Command {
 
 fn ardelrange(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if !a.len().is_multiple_of(2) {
-        return Err(wrong_count(x.spec));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let ends = parse_indexes(a.from(2).iter())?;
     remove(x, a.at(1), ends.as_chunks().0.iter().map(|&[from, to]| from.min(to)..=from.max(to)), r)

@@ -8,7 +8,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::types::filter::Filter;
-use crate::types::filter::commands::{ITEMS, ITERATOR, KEY, existing, exists, mexists, reading, write_chunk, wrong_count};
+use crate::types::filter::commands::{ITEMS, ITERATOR, KEY, existing, exists, mexists, reading, write_chunk};
 
 const READING: Spec = reading(&IDENTITY);
 const DESCRIBING: Spec = Spec { complexity: "O(N) in the number of sub-filters", arity: 2, args: &[KEY], ..READING };
@@ -71,7 +71,7 @@ pub static INFO: ShardCommand = Command {
 
 fn info(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if a.len() > 3 {
-        return Err(wrong_count(a));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let filter: &Bloom = existing(x, a)?;
     let mut figures: &[(&str, Option<u64>)] = &[

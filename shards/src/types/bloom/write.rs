@@ -15,12 +15,12 @@ use crate::settings::FilterSettings;
 use crate::types::Allowance;
 use crate::types::filter::commands::{
     self, BAD_CAPACITY, CAPACITY, DATA, EXPANSION, ITEMS, ITERATOR, Items, KEY, NOCREATE, NOT_FOUND, UNKNOWN_ARGUMENT,
-    find_option, option, parse_within, within, writing, wrong_count,
+    find_option, parse_within, within, writing,
 };
 use crate::types::filter::{Added, CAPACITY_MAX, EXPANSION_MAX, Filter};
 
 const WRITING: Spec = writing(&IDENTITY);
-const FIXED: Arg = option("nonscaling", "NONSCALING", ArgKind::PureToken);
+const FIXED: Arg = Arg::option("nonscaling", "NONSCALING", ArgKind::PureToken);
 
 /// A higher error rate is taken as this one, as in Redis.
 const ERROR_RATE_MAX: f64 = 0.25;
@@ -71,7 +71,7 @@ pub static RESERVE: ShardCommand = Command {
 
 fn reserve(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if a.len() > 7 {
-        return Err(wrong_count(a));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let mut plan = Plan::of_directives(x);
     plan.error_rate = parse_f64(a.at(2)).ok_or(Error::Text("ERR bad error rate"))?;
@@ -109,8 +109,8 @@ pub static INSERT: ShardCommand = Command {
         arity: -4,
         args: &[
             KEY,
-            option("capacity", "CAPACITY", ArgKind::Integer),
-            option("error", "ERROR", ArgKind::Double),
+            Arg::option("capacity", "CAPACITY", ArgKind::Integer),
+            Arg::option("error", "ERROR", ArgKind::Double),
             EXPANSION,
             NOCREATE,
             FIXED,
@@ -123,7 +123,7 @@ pub static INSERT: ShardCommand = Command {
 
 fn insert(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (mut plan, mut creates, mut words) = (Plan::of_directives(x), true, a.from(2).iter());
-    let mut next = || words.next().ok_or_else(|| wrong_count(a));
+    let mut next = || words.next().ok_or_else(|| Error::wrong_arity(x.spec.name));
     loop {
         // Redis knows an option by the letters that tell it from the others.
         match next()? {
@@ -139,7 +139,7 @@ fn insert(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         }
     }
     match words.len() {
-        0 => Err(wrong_count(a)),
+        0 => Err(Error::wrong_arity(x.spec.name)),
         count => add(x, a, r, Items::From(a.len() - count), creates.then_some(plan)),
     }
 }

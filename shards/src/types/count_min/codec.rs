@@ -24,10 +24,6 @@ impl DataType for CountMin {
         Box::new(self.clone())
     }
 
-    fn rewrites_as_restore(&self) -> bool {
-        true
-    }
-
     fn weight(&self) -> usize {
         self.counters.weight()
     }

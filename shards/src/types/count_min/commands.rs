@@ -9,9 +9,7 @@ use crate::keyspace::Expiry;
 use crate::number::{parse_f64, parse_i64};
 use crate::reply::Reply;
 use crate::types::paged::Paged;
-use crate::types::sketch::{
-    DEPTH_MAX, INCREMENTS, ITEMS, KEY, MERGED_KEYS, check_limit, looked_up, reading, several, writing, wrong_arity,
-};
+use crate::types::sketch::{DEPTH_MAX, INCREMENTS, ITEMS, KEY, MERGED_KEYS, check_limit, looked_up, reading, several, writing};
 use smallvec::SmallVec;
 
 const CREATING: Spec = Spec { arity: 4, acl: AclCategory::FAST, ..writing(&IDENTITY) };
@@ -83,7 +81,7 @@ pub static INCRBY: ShardCommand = Command {
 
 fn incrby(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if !a.len().is_multiple_of(2) {
-        return Err(wrong_arity(x.spec));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let key = x.key(a.at(1));
     let sketch = x.extension_mut::<CountMin>(&key)?.ok_or(NO_KEY)?;

@@ -4,7 +4,7 @@ use super::IDENTITY;
 use super::codec::from_header;
 use super::table::Probe;
 use super::value::{BUCKET_SIZE_MAX, Compaction, Cuckoo, KICKS_MAX, Shape, TOO_MANY_TABLES};
-use crate::command::{AclCategory, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Spec};
+use crate::command::{AclCategory, Arg, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::number::parse_i64;
@@ -13,13 +13,16 @@ use crate::settings::FilterSettings;
 use crate::types::Allowance;
 use crate::types::filter::commands::{
     self, BAD_CAPACITY, CAPACITY, DATA, EXPANSION, ITEMS, ITERATOR, Items, KEY, NOCREATE, NOT_FOUND, UNKNOWN_ARGUMENT,
-    find_option, option, within, writing, wrong_count,
+    find_option, within, writing,
 };
 use crate::types::filter::{Added, CAPACITY_MAX, EXPANSION_MAX, Filter};
 
 const WRITING: Spec = writing(&IDENTITY);
-const INSERTING: Spec =
-    Spec { arity: -4, args: &[KEY, option("capacity", "CAPACITY", ArgKind::Integer), NOCREATE, ITEMS.token("ITEMS")], ..WRITING };
+const INSERTING: Spec = Spec {
+    arity: -4,
+    args: &[KEY, Arg::option("capacity", "CAPACITY", ArgKind::Integer), NOCREATE, ITEMS.token("ITEMS")],
+    ..WRITING
+};
 const SHRINKING: Spec = Spec { flags: Flags::WRITE.with(Flags::MODULE).with(Flags::FAST), ..WRITING };
 
 /// What a command does with an item that the filter may have already.
@@ -39,8 +42,8 @@ pub static RESERVE: ShardCommand = Command {
         args: &[
             KEY,
             CAPACITY,
-            option("bucketsize", "BUCKETSIZE", ArgKind::Integer),
-            option("maxiterations", "MAXITERATIONS", ArgKind::Integer),
+            Arg::option("bucketsize", "BUCKETSIZE", ArgKind::Integer),
+            Arg::option("maxiterations", "MAXITERATIONS", ArgKind::Integer),
             EXPANSION,
         ],
         ..WRITING
@@ -50,7 +53,7 @@ pub static RESERVE: ShardCommand = Command {
 
 fn reserve(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if a.len().is_multiple_of(2) {
-        return Err(wrong_count(a));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let (capacity, mut plan) = (parse_i64(a.at(2)).ok_or(BAD_CAPACITY)?, x.settings().filters);
     for (name, least, most, field) in [
@@ -101,7 +104,7 @@ pub static INSERTNX: ShardCommand = Command {
 fn insert(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, duplicates: Duplicates) -> CommandResult {
     let (mut capacity, mut creates, mut words) = (x.settings().filters.cf_initial_size, true, a.from(2).iter());
     let least = if x.is_replayed() { 2 } else { 2 * x.settings().filters.cf_bucket_size };
-    let mut next = || words.next().ok_or_else(|| wrong_count(a));
+    let mut next = || words.next().ok_or_else(|| Error::wrong_arity(x.spec.name));
     loop {
         // Redis knows an option by its first letter.
         match next()? {
@@ -115,7 +118,7 @@ fn insert(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, duplicates: Duplicat
         }
     }
     match words.len() {
-        0 => Err(wrong_count(a)),
+        0 => Err(Error::wrong_arity(x.spec.name)),
         count => add(x, a, r, Items::From(a.len() - count), duplicates, creates.then_some(capacity)),
     }
 }

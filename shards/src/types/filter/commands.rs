@@ -19,8 +19,8 @@ pub const KEY: Arg = Arg::new("key", ArgKind::Key(0));
 pub const ITEM: Arg = Arg::new("item", ArgKind::String);
 pub const ITEMS: Arg = ITEM.flags(ArgFlags::MULTIPLE);
 pub const CAPACITY: Arg = Arg::new("capacity", ArgKind::Integer);
-pub const EXPANSION: Arg = option("expansion", "EXPANSION", ArgKind::Integer);
-pub const NOCREATE: Arg = option("nocreate", "NOCREATE", ArgKind::PureToken);
+pub const EXPANSION: Arg = Arg::option("expansion", "EXPANSION", ArgKind::Integer);
+pub const NOCREATE: Arg = Arg::option("nocreate", "NOCREATE", ArgKind::PureToken);
 pub const ITERATOR: Arg = Arg::new("iterator", ArgKind::Integer);
 pub const DATA: Arg = Arg::new("data", ArgKind::String);
 
@@ -28,10 +28,6 @@ pub const NOT_FOUND: Error = Error::Text("ERR not found");
 pub const KEY_EXISTS: Error = Error::Text("ERR item exists");
 pub const BAD_CAPACITY: Error = Error::Text("Bad capacity");
 pub const UNKNOWN_ARGUMENT: Error = Error::Text("Unknown argument received");
-
-pub const fn option(name: &'static str, token: &'static str, kind: ArgKind) -> Arg {
-    Arg::new(name, kind).token(token).flags(ArgFlags::OPTIONAL)
-}
 
 /// The spec of a command that looks for one item.
 pub const fn reading(identity: &'static Identity) -> Spec {
@@ -50,11 +46,6 @@ pub const fn reading(identity: &'static Identity) -> Spec {
 pub const fn writing(identity: &'static Identity) -> Spec {
     let flags = Flags::WRITE.with(Flags::DENYOOM).with(Flags::MODULE);
     Spec { flags, keys: const { &[KeySpec::one(1, KeyAccess::RW.with(KeyAccess::UPDATE))] }, ..reading(identity) }
-}
-
-/// The error for a number of arguments that the arity admits, but the command does not.
-pub fn wrong_count(a: Args<'_>) -> Error {
-    Error::repeating("ERR wrong number of arguments for '", &a.at(0).to_ascii_lowercase(), "' command")
 }
 
 pub fn within(number: i64, range: RangeInclusive<u64>) -> Option<u64> {

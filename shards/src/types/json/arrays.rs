@@ -2,9 +2,7 @@
 
 use super::change::{Growth, Update};
 use super::replies::{Format, write_count, write_or_null};
-use super::syntax::{
-    GROWS, KEY, NO_ARRAY, PATH, VALUE, WRITES, WRITES_AND_SHOWS, from_either_end, integer, limits, path_at, wrong_arity,
-};
+use super::syntax::{GROWS, KEY, NO_ARRAY, PATH, VALUE, WRITES, WRITES_AND_SHOWS, from_either_end, integer, limits, path_at};
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -23,7 +21,7 @@ pub static ARRAPPEND: ShardCommand = Command {
         args: &[KEY, PATH, VALUES],
         ..GROWS
     },
-    run: |x, a, r| if a.len() > 3 { insert(x, a, r, None) } else { Err(wrong_arity(a)) },
+    run: |x, a, r| if a.len() > 3 { insert(x, a, r, None) } else { Err(Error::wrong_arity(x.spec.name)) },
 };
 
 pub static ARRINSERT: ShardCommand = Command {

@@ -2,9 +2,9 @@
 
 use super::change::{Change, Growth, Update, report};
 use super::replies::write_count;
-use super::syntax::{WRITES, path_at, wrong_arity};
+use super::syntax::{WRITES, path_at};
 use crate::command::{Args, Command, Spec};
-use crate::error::CommandResult;
+use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
 use kvjson::{Edit, Node, Number, Path, View};
@@ -48,7 +48,7 @@ pub static CLEAR: ShardCommand = Command {
 
 fn clear(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if a.len() > 3 {
-        return Err(wrong_arity(a));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let update = Update { key: a.at(1), path: path_at(a, 2), event: "json.clear", growth: Growth::default() };
     let results = update.run(x, |value| {

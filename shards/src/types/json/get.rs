@@ -1,7 +1,7 @@
 //! JSON.GET and JSON.MGET.
 
 use super::replies::Format;
-use super::syntax::{KEY, NO_PATH, PATH, READ, READS, root_of, wrong_arity};
+use super::syntax::{KEY, NO_PATH, PATH, READ, READS, root_of};
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -35,7 +35,7 @@ fn get(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (mut layout, mut format, mut paths) = (Layout::default(), Format::Text, SmallVec::<[&[u8]; 4]>::new());
     let mut words = a.from(2).iter();
     while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or_else(|| wrong_arity(a));
+        let mut value = || words.next().ok_or_else(|| Error::wrong_arity(x.spec.name));
         match word {
             _ if word.eq_ignore_ascii_case(b"indent") => layout.indent = value()?,
             _ if word.eq_ignore_ascii_case(b"newline") => layout.newline = value()?,

@@ -2,7 +2,7 @@
 
 use super::replies::{write_count, write_each, write_or_null, write_resp};
 use super::syntax::{EXPECTED_STRING, KEY, NO_ARRAY, NO_KEY, NO_PATH, OPTIONAL_PATH, PATH, READS, VALUE};
-use super::syntax::{from_either_end, integer, operand, path_at, root_of, word, wrong_arity};
+use super::syntax::{from_either_end, integer, operand, path_at, root_of, word};
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -103,7 +103,7 @@ pub static ARRINDEX: ShardCommand = Command {
 fn arrindex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (start, stop) = (a.get(4).map_or(Ok(0), integer)?, a.get(5).map_or(Ok(0), integer)?);
     if a.len() > 6 {
-        return Err(wrong_arity(a));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let (sought, other_type) = (operand(a.at(3))?, Error::Text("WRONGTYPE wrong type of path value - expected array"));
     let question = Question { other_type, ..Question::of(x, a)? };
@@ -139,7 +139,7 @@ fn debug(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     } else if !a.is(1, "memory") {
         return Err(Error::Text("ERR unknown subcommand - try `JSON.DEBUG HELP`"));
     } else if a.len() < 3 {
-        return Err(wrong_arity(a));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     match Question::of(x, a.from(1))? {
         Question { root: None, path, .. } if Path::is_legacy_text(path) => r.integer(0),

@@ -2,7 +2,7 @@
 //! the path names, or creates the key.
 
 use super::change::{Change, Growth, report};
-use super::syntax::{GROWS, KEY, PATH, UPDATE, VALUE, limits, word, wrong_arity};
+use super::syntax::{GROWS, KEY, PATH, UPDATE, VALUE, limits, word};
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeySpec, Spec, Split, SplitKeys};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -49,7 +49,7 @@ pub static MERGE: ShardCommand = Command {
 };
 
 fn set_or_merge(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, action: Action) -> CommandResult {
-    let ((condition, precision), key) = (options(a, action)?, x.key(a.at(1)));
+    let ((condition, precision), key) = (options(x.spec, a, action)?, x.key(a.at(1)));
     let event = if action == Action::Set { "json.set" } else { "json.merge" };
     let value = match Document::parse_with(a.at(3), limits(x), precision) {
         Ok(value) => value,
@@ -64,10 +64,10 @@ fn set_or_merge(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, action: Action
     Ok(())
 }
 
-fn options(a: Args<'_>, action: Action) -> Result<(Condition, Option<Precision>), Error> {
+fn options(spec: &Spec, a: Args<'_>, action: Action) -> Result<(Condition, Option<Precision>), Error> {
     let (mut condition, mut precision, mut words) = (Condition::Always, None, a.from(4).iter());
     while let Some(option) = words.next() {
-        let mut value = || words.next().ok_or_else(|| wrong_arity(a));
+        let mut value = || words.next().ok_or_else(|| Error::wrong_arity(spec.name));
         match (&option.to_ascii_uppercase()[..], action, condition) {
             (b"NX", Action::Set, Condition::Always) => condition = Condition::Missing,
             (b"XX", Action::Set, Condition::Always) => condition = Condition::Exists,
@@ -108,7 +108,7 @@ pub static MSET: ShardCommand = Command {
 /// As in Redis, the documents before the command decide whether a triplet replaces, adds or does nothing.
 fn mset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if a.len() % 3 != 1 {
-        return Err(wrong_arity(a));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let (mut writes, mut added, limits) = (Vec::new(), BTreeMap::new(), limits(x));
     for at in (1..a.len()).step_by(3) {

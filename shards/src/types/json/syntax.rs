@@ -48,10 +48,6 @@ pub const fn word(name: &'static str, token: &'static str) -> Arg {
     Arg::new(name, ArgKind::PureToken).token(token)
 }
 
-pub fn wrong_arity(a: Args<'_>) -> Error {
-    Error::repeating("ERR wrong number of arguments for '", &a.at(0).to_ascii_lowercase(), "' command")
-}
-
 pub fn limits(x: &Exec<'_>) -> &'static Limits {
     if x.is_replayed() { &Limits::REPLAY } else { &Limits::CLIENT }
 }

@@ -3,7 +3,7 @@
 use super::IDENTITY;
 use super::complete::PrefixQuery;
 use super::value::{CHARACTERS_MAX, Suggestion, Suggestions};
-use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
+use crate::command::{AclCategory, Arg, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::number::{parse_f64, parse_i64};
@@ -23,10 +23,6 @@ const KEY: Arg = Arg::new("key", ArgKind::Key(0));
 const STRING: Arg = Arg::new("string", ArgKind::String);
 const INVALID_SCORE: Error = Error::Text("ERR invalid score");
 
-const fn option(name: &'static str, token: &'static str, kind: ArgKind) -> Arg {
-    Arg::new(name, kind).token(token).flags(ArgFlags::OPTIONAL)
-}
-
 pub static SUGADD: ShardCommand = Command {
     spec: Spec {
         name: "ft.sugadd",
@@ -37,8 +33,8 @@ pub static SUGADD: ShardCommand = Command {
             KEY,
             STRING,
             Arg::new("score", ArgKind::Double),
-            option("incr", "INCR", ArgKind::PureToken),
-            option("payload", "PAYLOAD", ArgKind::String),
+            Arg::option("incr", "INCR", ArgKind::PureToken),
+            Arg::option("payload", "PAYLOAD", ArgKind::String),
         ],
         ..WRITING
     },
@@ -96,10 +92,10 @@ pub static SUGGET: ShardCommand = Command {
         args: &[
             KEY,
             Arg::new("prefix", ArgKind::String),
-            option("fuzzy", "FUZZY", ArgKind::PureToken),
-            option("withscores", "WITHSCORES", ArgKind::PureToken),
-            option("withpayloads", "WITHPAYLOADS", ArgKind::PureToken),
-            option("max", "MAX", ArgKind::Integer),
+            Arg::option("fuzzy", "FUZZY", ArgKind::PureToken),
+            Arg::option("withscores", "WITHSCORES", ArgKind::PureToken),
+            Arg::option("withpayloads", "WITHPAYLOADS", ArgKind::PureToken),
+            Arg::option("max", "MAX", ArgKind::Integer),
         ],
         ..READING
     },

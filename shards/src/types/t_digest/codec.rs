@@ -27,10 +27,6 @@ impl DataType for TDigest {
         Box::new(self.clone())
     }
 
-    fn rewrites_as_restore(&self) -> bool {
-        true
-    }
-
     fn weight(&self) -> usize {
         1 + self.centroids.len() / 2
     }

@@ -8,7 +8,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::Expiry;
 use crate::number::{parse_f64, parse_i64};
 use crate::reply::Reply;
-use crate::types::sketch::{KEY, MERGED_KEYS, check_limit, looked_up, several, writing, wrong_arity};
+use crate::types::sketch::{KEY, MERGED_KEYS, check_limit, looked_up, several, writing};
 use smallvec::SmallVec;
 
 const COMPRESSION_DEFAULT: u32 = 100;
@@ -33,7 +33,7 @@ pub static CREATE: ShardCommand = Command {
 
 fn create(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if a.len() != 2 && a.len() != 4 {
-        return Err(wrong_arity(x.spec));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let key = x.key(a.at(1));
     if x.extension_mut::<TDigest>(&key)?.is_some() {
@@ -98,7 +98,7 @@ pub static MERGE: ShardCommand = Command {
 fn merge(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (sources, options) = match parse_i64(a.at(2)).ok_or(Error::Text("ERR T-Digest: error parsing numkeys"))? {
         ..=0 => return Err(Error::Text("ERR T-Digest: numkeys needs to be a positive integer")),
-        count if count as usize > a.len() - 3 => return Err(wrong_arity(x.spec)),
+        count if count as usize > a.len() - 3 => return Err(Error::wrong_arity(x.spec.name)),
         count => (a.slice(3, 3 + count as usize), a.from(3 + count as usize)),
     };
     let key = x.key(a.at(1));
@@ -107,7 +107,7 @@ fn merge(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let find = |token| (0..options.len()).find(|at| options.is(*at, token));
     let overrides = find("override").is_some();
     let compression = match find("compression") {
-        Some(at) => Some(parse_compression(x, options.get(at + 1).ok_or_else(|| wrong_arity(x.spec))?)?),
+        Some(at) => Some(parse_compression(x, options.get(at + 1).ok_or_else(|| Error::wrong_arity(x.spec.name))?)?),
         None if overrides || options.is_empty() => None,
         None => return Err(WRONG_KEYWORD),
     };

@@ -37,10 +37,6 @@ impl DataType for TopK {
         Box::new(self.clone())
     }
 
-    fn rewrites_as_restore(&self) -> bool {
-        true
-    }
-
     fn weight(&self) -> usize {
         self.buckets.weight() + self.copy_weight()
     }

@@ -10,7 +10,7 @@ use crate::keyspace::Expiry;
 use crate::number::{parse_f64, parse_i64};
 use crate::reply::Reply;
 use crate::types::paged::Paged;
-use crate::types::sketch::{DEPTH_MAX, INCREMENTS, ITEMS, KEY, check_limit, reading, writing, wrong_arity};
+use crate::types::sketch::{DEPTH_MAX, INCREMENTS, ITEMS, KEY, check_limit, reading, writing};
 use std::cmp::Reverse;
 
 /// TOPK.RESERVE, TOPK.LIST and COPY visit all k places in one step.
@@ -51,7 +51,7 @@ pub static RESERVE: ShardCommand = Command {
 
 fn reserve(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if a.len() != 3 && a.len() != 6 {
-        return Err(wrong_arity(x.spec));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let key = x.key(a.at(1));
     if x.exists(&key) {
@@ -118,7 +118,7 @@ pub static INCRBY: ShardCommand = Command {
 /// Stops at an invalid increment, as Redis does. Redis then leaves its reply incomplete; here each remaining item gets the error.
 fn incrby(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if !a.len().is_multiple_of(2) {
-        return Err(wrong_arity(x.spec));
+        return Err(Error::wrong_arity(x.spec.name));
     }
     let (key, mut has_failed) = (x.key(a.at(1)), false);
     let list = x.extension_mut::<TopK>(&key)?.ok_or(NO_KEY)?;
@@ -189,7 +189,7 @@ fn list(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         // Redis takes any prefix of the word.
         3 if b"withcount".starts_with(&a.at(2).to_ascii_lowercase()) => true,
         3 => return Err(Error::Text("WITHCOUNT keyword expected")),
-        _ => return Err(wrong_arity(x.spec)),
+        _ => return Err(Error::wrong_arity(x.spec.name)),
     };
     let mut entries: Vec<&Entry> = find(x, a)?.heap.entries().filter(|entry| entry.count > 0).collect();
     entries.sort_by_key(|entry| Reverse(entry.count));

@@ -81,24 +81,9 @@ impl DataType for VectorSet {
     }
 
     /// Only RESTORE keeps the graph. A payload is less than twice as large as the set.
-    fn rewrites_as_restore(&self) -> bool {
-        2 * self.bytes() as u64 <= RESERVED_BYTES_MAX
-    }
-
-    /// For a set beyond one payload: RESTORE with the options, the matrix and one element, and `VADD … STORED` for each other.
     fn rewrite(&self, key: &[u8], from: Position, command: &mut ArgsBuf) -> Option<Position> {
-        let node = from.index as u32;
-        let (name, attributes) = (self.elements.name(node), self.elements.attributes(node).unwrap_or_default());
-        let vector = self.vectors.vector(node);
-        *command = if node == 0 {
-            let mut first = VectorSet::new(self.vectors.shape(), self.vectors.m(), self.projection.clone());
-            first.put(name, &vector, Some(attributes), 1);
-            ArgsBuf::from_slices(&[b"RESTORE", key, b"0", &dump_payload(Value::Extension(&first), Dialect::Redis)])
-        } else {
-            let (norm, range) = (vector.norm.to_le_bytes(), vector.range.to_le_bytes());
-            ArgsBuf::from_slices(&[b"VADD", key, b"STORED", &vector.bytes, &norm, &range, name, attributes])
-        };
-        Some(Position { index: from.index + 1, ..from }).filter(|next| next.index < self.vectors.count() as u64)
+        let fits_one_payload = from == Position::START && 2 * self.bytes() as u64 <= RESERVED_BYTES_MAX;
+        if fits_one_payload { None } else { self.rewrite_element(key, from, command) }
     }
 
     fn digest(&self, digest: &mut dyn Digest) {
@@ -114,6 +99,22 @@ impl DataType for VectorSet {
 }
 
 impl VectorSet {
+    /// For a set beyond one payload: RESTORE with the options, the matrix and one element, and `VADD … STORED` for each other.
+    pub(super) fn rewrite_element(&self, key: &[u8], from: Position, command: &mut ArgsBuf) -> Option<Position> {
+        let node = from.index as u32;
+        let (name, attributes) = (self.elements.name(node), self.elements.attributes(node).unwrap_or_default());
+        let vector = self.vectors.vector(node);
+        *command = if node == 0 {
+            let mut first = VectorSet::new(self.vectors.shape(), self.vectors.m(), self.projection.clone());
+            first.put(name, &vector, Some(attributes), 1);
+            ArgsBuf::from_slices(&[b"RESTORE", key, b"0", &dump_payload(Value::Extension(&first), Dialect::Redis)])
+        } else {
+            let (norm, range) = (vector.norm.to_le_bytes(), vector.range.to_le_bytes());
+            ArgsBuf::from_slices(&[b"VADD", key, b"STORED", &vector.bytes, &norm, &range, name, attributes])
+        };
+        Some(Position { index: from.index + 1, ..from }).filter(|next| next.index < self.vectors.count() as u64)
+    }
+
     /// The weight of a vector and its links.
     fn node_weight(&self) -> usize {
         4 + self.vectors.shape().vector_bytes() / BYTES_PER_WEIGHT

@@ -1,6 +1,6 @@
 //! The reading commands other than VSIM.
 
-use super::syntax::{ELEMENT, KEY, READING, bulk_or_null, option, score, wrong_arity};
+use super::syntax::{ELEMENT, KEY, READING, bulk_or_null, score, wrong_arity};
 use super::value::VectorSet;
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, Flags, Spec};
 use crate::error::{CommandResult, Error};
@@ -67,7 +67,7 @@ pub static VEMB: ShardCommand = Command {
         name: "vemb",
         summary: "Returns an element's vector.",
         arity: -3,
-        args: &[KEY, ELEMENT, option("raw", "RAW", ArgKind::PureToken)],
+        args: &[KEY, ELEMENT, Arg::option("raw", "RAW", ArgKind::PureToken)],
         ..FAST
     },
     run: vemb,
@@ -102,7 +102,7 @@ pub static VLINKS: ShardCommand = Command {
         name: "vlinks",
         summary: "Returns an element's neighbours on each level of the graph.",
         arity: -3,
-        args: &[KEY, ELEMENT, option("withscores", "WITHSCORES", ArgKind::PureToken)],
+        args: &[KEY, ELEMENT, Arg::option("withscores", "WITHSCORES", ArgKind::PureToken)],
         ..FAST
     },
     run: vlinks,

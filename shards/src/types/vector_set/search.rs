@@ -2,8 +2,8 @@
 
 use super::filter::Filter;
 use super::syntax::{
-    ELEMENT, FP32, INVALID_VECTOR, KEY, READING, VALUES, bulk_or_null, option, parse_ef, parse_vector, parse_within, project,
-    score, wrong_dim,
+    ELEMENT, FP32, INVALID_VECTOR, KEY, READING, VALUES, bulk_or_null, parse_ef, parse_vector, parse_within, project, score,
+    wrong_dim,
 };
 use super::value::VectorSet;
 use crate::command::{Arg, ArgKind, Args, Command, Spec};
@@ -25,15 +25,15 @@ pub static VSIM: ShardCommand = Command {
         args: &[
             KEY,
             Arg::new("query", ArgKind::OneOf(&[ELEMENT.token("ELE"), FP32, VALUES])),
-            option("withscores", "WITHSCORES", ArgKind::PureToken),
-            option("withattribs", "WITHATTRIBS", ArgKind::PureToken),
-            option("count", "COUNT", ArgKind::Integer),
-            option("delta", "EPSILON", ArgKind::Double),
-            option("effort", "EF", ArgKind::Integer),
-            option("expression", "FILTER", ArgKind::String),
-            option("filter-effort", "FILTER-EF", ArgKind::Integer),
-            option("truth", "TRUTH", ArgKind::PureToken),
-            option("nothread", "NOTHREAD", ArgKind::PureToken),
+            Arg::option("withscores", "WITHSCORES", ArgKind::PureToken),
+            Arg::option("withattribs", "WITHATTRIBS", ArgKind::PureToken),
+            Arg::option("count", "COUNT", ArgKind::Integer),
+            Arg::option("delta", "EPSILON", ArgKind::Double),
+            Arg::option("effort", "EF", ArgKind::Integer),
+            Arg::option("expression", "FILTER", ArgKind::String),
+            Arg::option("filter-effort", "FILTER-EF", ArgKind::Integer),
+            Arg::option("truth", "TRUTH", ArgKind::PureToken),
+            Arg::option("nothread", "NOTHREAD", ArgKind::PureToken),
         ],
         ..READING
     },

@@ -30,10 +30,6 @@ pub const INVALID_VECTOR: Error = Error::Text("ERR invalid vector specification"
 /// Redis's bounds.
 const EFS: RangeInclusive<usize> = 1..=1_000_000;
 
-pub const fn option(name: &'static str, token: &'static str, kind: ArgKind) -> Arg {
-    Arg::new(name, kind).token(token).flags(ArgFlags::OPTIONAL)
-}
-
 pub fn parse_within(word: &[u8], bounds: RangeInclusive<usize>) -> Option<usize> {
     usize::try_from(parse_i64(word)?).ok().filter(|number| bounds.contains(number))
 }
@@ -65,8 +61,9 @@ pub fn wrong_dim(got: usize, dim: usize) -> Error {
     Error::Owned(format!("ERR Vector dimension mismatch - got {got} but set has {dim}"))
 }
 
+/// Redis names these commands in upper case.
 pub fn wrong_arity(a: Args<'_>) -> Error {
-    Error::repeating("ERR wrong number of arguments for '", &a.at(0).to_ascii_uppercase(), "' command")
+    Error::wrong_arity(&String::from_utf8_lossy(a.at(0)).to_uppercase())
 }
 
 /// The similarity of a cosine distance: 1 for the same direction, 0 for the opposite.

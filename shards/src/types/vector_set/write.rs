@@ -1,8 +1,7 @@
 //! VADD, VREM and VSETATTR.
 
 use super::syntax::{
-    ELEMENT, FP32, INVALID_VECTOR, KEY, READING, VALUES, option, parse_ef, parse_vector, parse_within, project, wrong_arity,
-    wrong_dim,
+    ELEMENT, FP32, INVALID_VECTOR, KEY, READING, VALUES, parse_ef, parse_vector, parse_within, project, wrong_arity, wrong_dim,
 };
 use super::value::{ELEMENTS_MAX, MS, VectorSet};
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Spec};
@@ -35,14 +34,14 @@ pub static VADD: ShardCommand = Command {
         flags: WRITING.flags.with(Flags::DENYOOM),
         args: &[
             KEY,
-            option("dim", "REDUCE", ArgKind::Integer),
+            Arg::option("dim", "REDUCE", ArgKind::Integer),
             Arg::new("vector", ArgKind::OneOf(&[FP32, VALUES])),
             ELEMENT,
-            option("cas", "CAS", ArgKind::PureToken),
+            Arg::option("cas", "CAS", ArgKind::PureToken),
             Arg::new("quantization", ArgKind::OneOf(QUANTIZATIONS)).flags(ArgFlags::OPTIONAL),
-            option("effort", "EF", ArgKind::Integer),
-            option("attributes", "SETATTR", ArgKind::String),
-            option("numlinks", "M", ArgKind::Integer),
+            Arg::option("effort", "EF", ArgKind::Integer),
+            Arg::option("attributes", "SETATTR", ArgKind::String),
+            Arg::option("numlinks", "M", ArgKind::Integer),
         ],
         ..WRITING
     },
@@ -66,6 +65,11 @@ fn vadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     let set = x.extension_or_create(&key, || addition.new_set())?;
     r.boolean(set.put(addition.name, &addition.vector_for(set)?, addition.attributes, addition.ef));
+    if !addition.cas_positions.is_empty() && x.wants_effects() {
+        // Redis 8.8.0 crashes when it replays CAS from an append-only file.
+        let kept = (0..a.len()).filter(|at| addition.cas_positions.binary_search(at).is_err());
+        x.effect(&kept.map(|at| a.at(at)).collect::<Vec<_>>());
+    }
     x.changed(&key);
     Ok(())
 }
@@ -89,6 +93,8 @@ struct Addition<'a> {
     m: usize,
     ef: usize,
     attributes: Option<&'a [u8]>,
+    /// Where the option CAS stands among the arguments, in ascending order.
+    cas_positions: Vec<usize>,
 }
 
 impl<'a> Addition<'a> {
@@ -99,12 +105,13 @@ impl<'a> Addition<'a> {
         let mut words = rest.iter();
         let name = words.next().ok_or_else(|| wrong_arity(a))?;
         let (mut quantization, mut m, mut ef, mut attributes) = (Quantization::Int8, DEFAULT_M, DEFAULT_EF, None);
+        let mut cas_positions = Vec::new();
         while let Some(word) = words.next() {
             const INVALID: Error = Error::Text("ERR invalid option after element");
             let mut value = || words.next().ok_or(INVALID);
             match &*word.to_ascii_uppercase() {
                 // In Redis this chooses a thread, and the result is the same.
-                b"CAS" => {}
+                b"CAS" => cas_positions.push(a.len() - words.len() - 1),
                 b"NOQUANT" => quantization = Quantization::Float,
                 b"Q8" => quantization = Quantization::Int8,
                 b"BIN" => quantization = Quantization::Binary,
@@ -114,7 +121,7 @@ impl<'a> Addition<'a> {
                 _ => return Err(INVALID),
             }
         }
-        Ok(Addition { name, components, reduced_dim, quantization, m, ef, attributes })
+        Ok(Addition { name, components, reduced_dim, quantization, m, ef, attributes, cas_positions })
     }
 
     fn new_set(&self) -> VectorSet {

@@ -1,5 +1,6 @@
 //! Replies and payloads recorded from Redis 8.8.0, and what a recording cannot show.
 
+use super::value::VectorSet;
 use crate::command::ArgsBuf;
 use crate::family::testing::Session;
 use crate::keyspace::Value;
@@ -24,6 +25,14 @@ fn replies_are_those_of_redis() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn effects_leave_out_the_option_cas_and_nothing_else() {
+    let mut s = Session::new();
+    s.shard.effects.enabled = true;
+    s.check(&[("VADD CAS VALUES 1 1 CAS cas SETATTR CAS CAS", ":1"), ("VADD k REDUCE 1 VALUES 2 1 2 a CAS EF 9", ":1")]);
+    assert_eq!(s.effects(), ["VADD CAS VALUES 1 1 CAS SETATTR CAS", "VADD k REDUCE 1 VALUES 2 1 2 a EF 9"]);
 }
 
 #[test]
@@ -85,7 +94,7 @@ fn the_rewrite_for_huge_sets_keeps_vectors_attributes_and_matrix() {
     let Some(Value::Extension(set)) = s.shard.dbs[0].value(&s.shard.hasher.key(b"k")) else { panic!("no set") };
     copy.shard.settings.loading = true;
     while let Some(from) = next {
-        next = set.rewrite(b"k", from, &mut command);
+        next = set.downcast::<VectorSet>().unwrap().rewrite_element(b"k", from, &mut command);
         assert!(!copy.run_args(command.args()).starts_with('-'));
     }
     assert_eq!(copy.run("DUMP k"), s.run("DUMP k"));
