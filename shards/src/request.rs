@@ -88,7 +88,7 @@ impl Shard {
     /// Records that a caching client has read a key.
     pub fn was_read(&mut self, key: &[u8], reader: Reader) {
         if self.recorded.is_some() {
-            // This is a scratch shard with a lent key. Notes can start here: if no client cached the key before, earlier changes
+            // This is a scratch shard with a granted key. Notes can start here: if no client cached the key before, earlier changes
             // needed no invalidation.
             self.tracking.begin_notes();
         }

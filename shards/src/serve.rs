@@ -79,7 +79,7 @@ impl Shard {
             } else if waiter.is_claimed() {
                 self.waiters.remove(waiter.client);
             } else if has_locks && waiter.awaited.is_stream() && !self.dbs[db].contains(&key) {
-                // The stream may be deleted or merely lent; the client's core must check.
+                // The stream may be deleted or merely granted; the client's core must check.
                 served.push(Served::Remote { waiter });
                 place += 1;
             } else if waiter.is_remote() || has_locks && waiter.has_destination() {
@@ -103,9 +103,9 @@ impl Shard {
     fn ready_keys(&self, waiter: &Waiter, first: &[u8], round: &Round<'_>) -> Vec<Box<[u8]>> {
         let mut keys = vec![Box::from(first)];
         if !round.joined.is_empty() {
-            let may_be_lent = |key: &[u8]| round.has_locks && !self.dbs[waiter.db].contains(&self.hasher.key(key));
+            let may_be_granted = |key: &[u8]| round.has_locks && !self.dbs[waiter.db].contains(&self.hasher.key(key));
             let joined = self.waiters.keys_of(waiter.client).iter().filter(|key| round.joined.contains(key));
-            keys.extend(joined.filter(|(_, key)| **key != *first && !may_be_lent(key)).map(|(_, key)| key.clone()));
+            keys.extend(joined.filter(|(_, key)| **key != *first && !may_be_granted(key)).map(|(_, key)| key.clone()));
             keys.sort_unstable();
         }
         keys

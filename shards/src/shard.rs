@@ -19,7 +19,7 @@ use crate::value::fitting::Schemas;
 use crate::value::{Fields, Object};
 use std::any::Any;
 
-/// One core's part of the keyspace. `Send`, because a core lends its shard to another core for commands on the whole keyspace.
+/// One core's part of the keyspace. `Send`, because a core grants its shard to another core for commands on the whole keyspace.
 pub struct Shard {
     /// Private to this crate, so that every change of a key reaches the feed.
     pub(crate) dbs: Vec<Db>,
@@ -111,7 +111,7 @@ impl Stats {
     }
 }
 
-/// A key that was changed while it was lent.
+/// A key that was changed while it was granted.
 #[derive(Clone, Debug)]
 pub struct Change {
     pub db: usize,
@@ -263,7 +263,7 @@ impl Shard {
 
     #[inline(never)]
     fn tell_watchers(&mut self, db: usize, key: &[u8]) {
-        // Only WATCH, here or on the shard that has lent the key, needs the lookup.
+        // Only WATCH, here or on the shard that has granted the key, needs the lookup.
         let may_be_watched = !self.watch.is_empty() || self.recorded.is_some();
         let is_gone = may_be_watched && !self.dbs[db].contains(&self.hasher.key(key));
         self.signal(db, key, if is_gone { ChangeKind::Removed } else { ChangeKind::Written });
@@ -297,7 +297,7 @@ impl Shard {
         }
     }
 
-    // ---- work that spans shards: entries are lent to a scratch shard and come back ----
+    // ---- work that spans shards: entries are granted to a scratch shard and come back ----
 
     /// Starts to record which keys are changed.
     pub fn begin_recording(&mut self) {
@@ -335,7 +335,7 @@ impl Shard {
         self.dbs[db].take(key)
     }
 
-    /// Puts an entry that was lent into its database, without signalling a change.
+    /// Puts an entry that was granted into its database, without signalling a change.
     pub fn install(&mut self, db: usize, entry: OwnedEntry) {
         // The entry moves, so its key is copied: to the stack, unless it is long.
         let mut short = [0; 64];
@@ -345,10 +345,10 @@ impl Shard {
         };
         key.copy_from_slice(entry.key());
         let replaced = self.dbs[db].put(&self.hasher.key(key), entry);
-        assert!(replaced.is_none(), "a lent key is nowhere else");
+        assert!(replaced.is_none(), "a granted key is nowhere else");
     }
 
-    /// Signals that a key of this shard was changed while it was lent, to clients that watch the key and to clients that are
+    /// Signals that a key of this shard was changed while it was granted, to clients that watch the key and to clients that are
     /// blocked on it. Caching clients are notified through [`Tracking::repeat`].
     pub fn changed_elsewhere(&mut self, &Change { db, ref key, kind }: &Change) {
         self.signal(db, key, kind);

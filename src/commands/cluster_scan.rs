@@ -87,7 +87,7 @@ fn parse_slot(args: Args<'_>) -> Result<(Option<SlotId>, ArgsBuf), Error> {
 fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     of_cluster(c)?;
     if c.in_exec {
-        // The transaction's keys are lent, so they are missing from their shards.
+        // The transaction's keys are granted, so they are missing from their shards.
         return Err(Error::Text("ERR CLUSTERSCAN is not allowed in transactions"));
     }
     let (place, at) = (parse_cursor(c.args.at(1))?, SlotId::of_key(c.args.at(1)));

@@ -117,7 +117,7 @@ fn from_usage(c: &Call<'_>, answer: impl FnOnce(&Usage, &mut Reply<'_>) + 'stati
         answer(&Usage::new(core, &parts), r);
         Ok(())
     });
-    // Inside EXEC the shard may be lent to this very transaction, so nothing waits for it.
+    // Inside EXEC the shard may be granted to this very transaction, so nothing waits for it.
     Ok(Action::Gather(if c.in_exec { gather } else { gather.awaiting_all_keys() }))
 }
 

@@ -372,7 +372,7 @@ fn changed_keys_come_in_the_order_of_the_changes() {
 
 /// Regression: the owner saw only that the key was gone, and took every change for the removal of the expired key.
 #[test]
-fn a_lent_key_that_had_expired_at_watch_breaks_it_if_it_is_written_meanwhile() {
+fn a_granted_key_that_had_expired_at_watch_breaks_it_if_it_is_written_meanwhile() {
     for (lines, breaks) in [(&[("EXISTS a", ":0")][..], false), (&[("SET a 2", "+OK"), ("DEL a", ":1")], true)] {
         let (mut owner, mut scratch, client) = (session(1), session(1), ClientId(7));
         scratch.check(&[("SET a 1 PX 1", "+OK")]);

@@ -20,7 +20,7 @@ pub use super::owed::{CutForm, CutStep, LongRecord, SharedRecord};
 use crate::shard::{Cutting, Shard};
 
 impl Shard {
-    /// Begins a cut of what the shard holds now. The caller must do so on all shards while no entry is lent, so that it is one
+    /// Begins a cut of what the shard holds now. The caller must do so on all shards while no entry is granted, so that it is one
     /// instant for the whole node.
     pub fn begin_cut(&mut self, form: CutForm) {
         assert!(self.cutting.is_none(), "one cut at a time");
@@ -178,7 +178,7 @@ mod tests {
                 shard.dbs[db].set_expiry(&key, (number % 2 == 0).then_some(number as i64));
             }
             15 => {
-                // As an operation over several shards: lent, changed elsewhere, given back.
+                // As an operation over several shards: granted, changed elsewhere, given back.
                 let key = shard.hasher.key(name.as_bytes());
                 if let Some(entry) = shard.dbs[db].take(&key) {
                     shard.install(db, entry);

@@ -2,7 +2,7 @@
 //! than sent again.
 //!
 //! A journal holds only effects on its own key. It omits the key's expiry, as the other node must not remove its copy while
-//! commands are in flight. A change that cannot be expressed this way *breaks* the journal. When a key is lent, its journal moves
+//! commands are in flight. A change that cannot be expressed this way *breaks* the journal. When a key is granted, its journal moves
 //! with it; if the journal stays behind, any change to the key breaks it too.
 
 use super::waiters::{DbKey, Sought};

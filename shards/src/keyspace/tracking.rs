@@ -4,7 +4,7 @@
 //! The next change adds the key's readers to the [`News`], and the key is untracked until it is read again. As in Redis, keys are
 //! tracked by name alone: a change in one database also notifies clients that read the key in another.
 //!
-//! A key lent to an operation is read and changed in a scratch shard. The scratch shard only takes [notes](Note), which the
+//! A key granted to a transaction is read and changed in a scratch shard. The scratch shard only takes [notes](Note), which the
 //! owning shard replays when the key returns.
 
 use super::{ClientId, KeyHasher};
@@ -77,7 +77,7 @@ pub enum News {
     Flushed(u64),
 }
 
-/// A read or change of a key while it was lent.
+/// A read or change of a key while it was granted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Note {
     Read(Arc<[u8]>, Reader),
@@ -277,7 +277,7 @@ impl Tracking {
         std::mem::take(&mut self.news)
     }
 
-    // ---- keys that are lent ----
+    // ---- keys that are granted ----
 
     /// Makes this shard take notes for the owners of its keys. Idempotent.
     pub fn begin_notes(&mut self) {
@@ -292,7 +292,7 @@ impl Tracking {
         notes
     }
 
-    /// Replays a read or change of a key of this shard that happened while the key was lent.
+    /// Replays a read or change of a key of this shard that happened while the key was granted.
     pub fn repeat(&mut self, hasher: &KeyHasher, note: &Note) {
         match note {
             Note::Read(key, reader) => self.read(hasher, key, *reader),
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_to_lent_keys_is_repeated_in_order() {
+    fn what_happens_to_granted_keys_is_repeated_in_order() {
         let hasher = KeyHasher::new([1, 2, 3, 4], 1);
         let (mut own, mut scratch) = (Tracking::default(), Tracking::default());
         own.read(&hasher, b"k", reader(7));

@@ -60,7 +60,7 @@ pub struct Waiter {
     /// disconnect. All shards on which the client is blocked share the flag.
     pub claimed: Arc<AtomicBool>,
     /// The client's own core must serve the client, because the command also needs a key of another shard (BLMOVE), needed a
-    /// key that was lent, has ready keys on several shards, or is no longer permitted. Never reset: that core may be serving the
+    /// key that was granted, has ready keys on several shards, or is no longer permitted. Never reset: that core may be serving the
     /// client already.
     pub remote: AtomicBool,
 }
@@ -105,9 +105,9 @@ pub fn awaited_keys(spec: &Spec, args: Args<'_>) -> Vec<usize> {
 /// A key and its database.
 pub type DbKey = (usize, Box<[u8]>);
 
-/// The clients that are blocked on a key that is lent to an operation, longest waiting first. They also stay in the queues of the
+/// The clients that are blocked on a key that is granted to a transaction, longest waiting first. They also stay in the queues of the
 /// key's own shard.
-pub struct LentWaiters {
+pub struct GrantedWaiters {
     db: usize,
     key: Box<[u8]>,
     queue: Vec<Arc<Waiter>>,
@@ -192,16 +192,16 @@ impl Waiters {
         }
     }
 
-    /// Appends the clients that are blocked on a key to `lent`, for lending them together with the key.
-    pub fn lend(&self, db: usize, key: &[u8], lent: &mut Vec<LentWaiters>) {
+    /// Appends the clients that are blocked on a key to `granted`, to be sent together with the key.
+    pub fn grant(&self, db: usize, key: &[u8], granted: &mut Vec<GrantedWaiters>) {
         if let Some(queue) = self.by_key.get(&Sought(db, key)) {
-            lent.push(LentWaiters { db, key: key.into(), queue: queue.waiters.iter().cloned().collect() });
+            granted.push(GrantedWaiters { db, key: key.into(), queue: queue.waiters.iter().cloned().collect() });
         }
     }
 
-    /// Adds the clients that are blocked on a key that was lent to this shard, so that they can be served here.
-    pub fn borrow(&mut self, lent: LentWaiters) {
-        let LentWaiters { db, key, queue } = lent;
+    /// Adds the clients that are blocked on a key that was granted to this shard, so that they can be served here.
+    pub fn add_granted(&mut self, granted: GrantedWaiters) {
+        let GrantedWaiters { db, key, queue } = granted;
         for waiter in &queue {
             let is_new = !self.by_client.contains_key(&waiter.client);
             *self.count(waiter.awaited) += usize::from(is_new);

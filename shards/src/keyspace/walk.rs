@@ -1,6 +1,6 @@
 //! The background walk: visits a shard's entries in bounded steps, for work that changes how they are stored and not what they hold.
 //!
-//! Commands run between the steps. The walk may miss an entry that is lent, or whose page or database changes meanwhile; the next
+//! Commands run between the steps. The walk may miss an entry that is granted, or whose page or database changes meanwhile; the next
 //! walk gets it.
 
 use super::{Db, OwnedEntry};

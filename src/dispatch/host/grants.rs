@@ -128,7 +128,7 @@ impl Host {
             Scope::Keys { keys, db } => {
                 let (entries, mut waiters) = (Entries::take(shard, &keys, db), Vec::new());
                 for key in keys.iter().filter(|_| !shard.waiters.is_empty()) {
-                    db.map_or(0..shard.dbs().len(), |db| db..db + 1).for_each(|db| shard.waiters.lend(db, key, &mut waiters));
+                    db.map_or(0..shard.dbs().len(), |db| db..db + 1).for_each(|db| shard.waiters.grant(db, key, &mut waiters));
                 }
                 #[cfg(test)]
                 tell(Trace::Granted { core: self.core.id, ticket: ticket.number(), entries: entries.list.len() });

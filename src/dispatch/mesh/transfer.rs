@@ -10,7 +10,7 @@ use hashbrown::HashSet;
 use kvshard::keyspace::journal::Journal;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::tracking::Note;
-use kvshard::keyspace::waiters::{DbKey, LentWaiters, Waiter};
+use kvshard::keyspace::waiters::{DbKey, GrantedWaiters, Waiter};
 use kvshard::keyspace::{ClientId, Key, KeyHasher, KeyName, OwnedEntry};
 use kvshard::shard::Change;
 use kvshard::{Effects, Shard, ShardId};
@@ -70,7 +70,7 @@ pub enum Granted {
     /// `waiters`: the clients that wait for the locked keys.
     Entries {
         entries: Entries,
-        waiters: Vec<LentWaiters>,
+        waiters: Vec<GrantedWaiters>,
     },
     Shard(Box<Shard>),
 }

@@ -84,7 +84,7 @@ impl Workspace {
                 (Granted::Shard(shard), Workplace::All(all)) => all.shards.push(shard),
                 (Granted::Entries { entries, waiters }, Workplace::Scratch(scratch)) => {
                     entries.install(scratch, &[]);
-                    waiters.into_iter().for_each(|waiters| scratch.waiters.borrow(waiters));
+                    waiters.into_iter().for_each(|waiters| scratch.waiters.add_granted(waiters));
                 }
                 _ => unreachable!("all shards or none are granted whole"),
             }

@@ -1,7 +1,7 @@
 //! SORT: the elements of a value, ordered by themselves or by the values of other keys.
 //!
 //! A pattern names other keys: its first `*` is replaced by the element, and `->field` after it means a field of a hash. If these
-//! keys are on other shards, the node has them lent to this shard before the command runs (see [`DynamicKeys`]).
+//! keys are on other shards, the node has them granted to this shard before the command runs (see [`DynamicKeys`]).
 
 use crate::Change;
 use crate::bytewise::copy_short;
