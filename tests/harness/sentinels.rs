@@ -124,8 +124,11 @@ pub fn with_password(node: &Server) -> Client {
 }
 
 /// Has a Sentinel look and speak more often than by default, and trust its clock soon again after a pause, so that tests are quick.
+///
+/// Five ping periods must be well above a second. While the primary is down, redis-sentinel asks for INFO once a second, and promotes no
+/// replica whose INFO is older than those five periods.
 pub fn hurry(sentinel: &mut Client) {
-    let reply = sentinel.run("SENTINEL DEBUG INFO-PERIOD 500 PUBLISH-PERIOD 200 PING-PERIOD 200 TILT-PERIOD 1000");
+    let reply = sentinel.run("SENTINEL DEBUG INFO-PERIOD 500 PUBLISH-PERIOD 200 PING-PERIOD 400 TILT-PERIOD 1000");
     assert_eq!(reply, Value::ok());
 }
 
