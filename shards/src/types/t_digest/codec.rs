@@ -13,6 +13,8 @@ use crate::defrag::{Mover, Progress};
 use crate::types::{DataType, Decoding, Digest, Identity, Position};
 
 const DAMAGED: CodecError = CodecError::Damaged("invalid t-digest");
+/// Files of format 6 can have so many centroids beyond the capacity; see [`TDigest::fit_capacity`].
+const EXCESS_CENTROIDS_MAX: i64 = 32;
 
 impl DataType for TDigest {
     fn identity(&self) -> &'static Identity {
@@ -76,7 +78,8 @@ pub fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataT
     let passes = reader.module_signed()? as u64;
     let _weights = (reader.module_double()?, reader.module_double()?);
     let mut digest = TDigest { min, max, passes, ..TDigest::new(compression as u32) };
-    let has_shape = is_count(compression) && capacity == digest.capacity() as i64 && (0..=capacity).contains(&count);
+    let has_shape =
+        is_count(compression) && capacity == digest.capacity() as i64 && (0..=capacity + EXCESS_CENTROIDS_MAX).contains(&count);
     if !has_shape || !min.is_finite() || !max.is_finite() {
         return Err(DAMAGED);
     }
@@ -96,7 +99,11 @@ pub fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dyn DataT
         return Err(DAMAGED);
     }
     digest.insert(&centroids);
-    if digest.observations <= OBSERVATIONS_MAX { Ok(Box::new(digest)) } else { Err(DAMAGED) }
+    if digest.observations > OBSERVATIONS_MAX {
+        return Err(DAMAGED);
+    }
+    digest.fit_capacity();
+    Ok(Box::new(digest))
 }
 
 fn is_count(number: f64) -> bool {

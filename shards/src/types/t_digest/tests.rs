@@ -1,6 +1,10 @@
 //! T-digests beside Redis's, their accuracy and their limits.
 
+use super::value::{Centroid, TDigest};
+use crate::codec::rdb::{Dialect, dump_payload};
+use crate::command::ArgsBuf;
 use crate::family::testing::Session;
+use crate::keyspace::Value;
 use crate::random::Random;
 use crate::types::tests::transcript::replay;
 
@@ -57,4 +61,29 @@ fn compression_and_observations_are_limited() {
     s.check(&[("TDIGEST.ADD k 2", overflow), ("TDIGEST.MERGE k 1 k", overflow), ("TDIGEST.MAX k", "$1 1")]);
     s.shard.settings.maxmemory = 100_000;
     assert!(s.run("TDIGEST.CREATE other COMPRESSION 2000").starts_with("-OOM"));
+}
+
+/// A digest with more centroids than its capacity was refused by RESTORE, and so was a file that held it.
+#[test]
+fn a_tiny_compression_keeps_to_its_capacity() {
+    for compression in 1..=6 {
+        let (mut digest, mut random) = (TDigest::new(compression), Random::new(1));
+        for _ in 0..48 {
+            (0..8).for_each(|_| digest.add(&[Centroid { mean: random.below(30) as f64, weight: 1.0 }]).unwrap());
+            digest.add(&digest.centroids.clone()).unwrap();
+            assert!(digest.centroids.len() <= digest.capacity(), "{} centroids at {compression}", digest.centroids.len());
+            assert_eq!(digest.centroids.iter().map(|centroid| centroid.weight).sum::<f64>(), digest.observations);
+        }
+    }
+}
+
+#[test]
+fn a_stored_digest_above_its_capacity_is_loaded_with_all_observations() {
+    let (mut s, mut digest) = (Session::new(), TDigest::new(1));
+    (0..30).for_each(|mean| digest.insert(&[Centroid { mean: mean.into(), weight: 2.0 }]));
+    let payload = dump_payload(Value::Extension(&digest), Dialect::Redis);
+    assert_eq!(s.run_args(ArgsBuf::from_slices(&[b"RESTORE", b"k", b"0", &payload]).args()), "+OK");
+    s.check(&[("TDIGEST.MIN k", "$1 0"), ("TDIGEST.MAX k", "$2 29"), ("TDIGEST.TRIMMED_MEAN k 0 1", "$4 14.5")]);
+    let info = s.run("TDIGEST.INFO k");
+    assert!(info.contains("Merged nodes :16 ") && info.contains("Observations :60 "), "{info}");
 }

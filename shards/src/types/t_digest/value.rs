@@ -19,6 +19,14 @@ pub struct Centroid {
     pub weight: f64,
 }
 
+impl Centroid {
+    /// `next` must not have a smaller mean.
+    fn merged(self, next: Centroid) -> Centroid {
+        let weight = self.weight + next.weight;
+        Centroid { mean: within(self.mean + (next.mean - self.mean) * next.weight / weight, self, next), weight }
+    }
+}
+
 #[derive(Clone)]
 pub struct TDigest {
     pub compression: u32,
@@ -37,7 +45,7 @@ impl TDigest {
         TDigest { compression, centroids: Vec::new(), observations: 0.0, min: f64::MAX, max: f64::MIN, passes: 0 }
     }
 
-    /// The number of centroids that Redis reserves. A pass leaves far fewer.
+    /// The number of centroids that Redis reserves, and the most that it loads.
     pub fn capacity(&self) -> usize {
         6 * self.compression as usize + 10
     }
@@ -58,6 +66,7 @@ impl TDigest {
             let (batch, later) = rest.split_at(room.clamp(1, rest.len()));
             self.insert(batch);
             self.compress();
+            self.fit_capacity();
             rest = later;
         }
         if self.centroids.capacity() > 4 * self.centroids.len() {
@@ -82,6 +91,19 @@ impl TDigest {
         }
     }
 
+    /// Merges the lightest neighbours until the centroids fit the capacity.
+    ///
+    /// With N observations, a pass leaves up to about 4 ln N / ln(1 + 2π ln N / compression) centroids. That exceeds the capacity
+    /// only for a compression below 6, and is then at most 40.
+    pub fn fit_capacity(&mut self) {
+        while self.centroids.len() > self.capacity() {
+            let pair_weight = |at: &usize| (self.centroids[at - 1].weight + self.centroids[*at].weight) as u64;
+            let at = (1..self.centroids.len()).min_by_key(pair_weight).expect("the capacity is at least 2");
+            let next = self.centroids.remove(at);
+            self.centroids[at - 1] = self.centroids[at - 1].merged(next);
+        }
+    }
+
     /// Merges neighbours from left to right. A centroid at the quantile q may weigh q · (1 - q) / `scale`.
     fn compress(&mut self) {
         let total = self.observations;
@@ -99,8 +121,7 @@ impl TDigest {
             let weight = last.weight + next.weight;
             let merges = fits(weight, before / total) && fits(weight, (before + weight) / total);
             if merges {
-                let mean = last.mean + (next.mean - last.mean) * next.weight / weight;
-                *last = Centroid { mean: within(mean, *last, *next), weight };
+                *last = last.merged(*next);
             } else {
                 before += last.weight;
             }

@@ -233,6 +233,32 @@ fn dump_and_restore_keep_the_value() {
     });
 }
 
+/// A decoder must not be stricter than the commands. Each history repeats a few examples, with some numbers at their limits.
+#[test]
+fn whatever_commands_build_is_restored() {
+    let edges: Vec<_> = "0 1 1 2 -1 -0 0.5 255 4294967296 9223372036854775807 1e308 -3e38 5e-324 inf nan".split(' ').collect();
+    let pick = |all: &[&'static str], random: &mut Random| all[random.below(all.len() as u64) as usize];
+    for Description { examples, .. } in TYPES {
+        let writes = [examples.build, examples.modify].concat();
+        for seed in 0..100 {
+            let (mut s, random) = (Session::new(), &mut Random::new(seed));
+            s.shard.settings.maxmemory = 100_000;
+            let (few, edge) = ([(); 3].map(|()| pick(&writes, random)), pick(&edges, random));
+            for step in 0..120 {
+                let plain = line(examples.build.get(step).copied().unwrap_or_else(|| pick(&few, random)), "k", 0, random);
+                let words =
+                    plain.split(' ').map(|word| if word.parse::<f64>().is_ok() && random.below(4) == 0 { edge } else { word });
+                let line = words.collect::<Vec<_>>().join(" ");
+                if !s.run(&line).starts_with('-') && value(&s, "k").is_some() {
+                    let dumped = body(&s);
+                    assert_eq!(restore(&mut s, "copy", &dumped), "+OK", "seed {seed}: {line}");
+                    assert_eq!(digest(extension(&s, "copy")), digest(extension(&s, "k")), "seed {seed}: {line}");
+                }
+            }
+        }
+    }
+}
+
 #[test]
 fn slices_are_the_whole_encoding() {
     for_each_value(|description, s| {
