@@ -74,12 +74,11 @@ impl Pauses {
     }
 }
 
-/// The second step. A client skips it if nothing is paused, and during a load, when no command runs that a pause covers. During the
-/// last save it has to wait: SHUTDOWN ABORT lets the parked writes run.
+/// The second step. A client skips it only if nothing is paused. The node's phase is no reason: commands that were admitted before
+/// a load may still run, and SHUTDOWN ABORT lets the writes run that the last save has parked.
 fn wait_for_running_commands(host: &mut Host, txns: &mut Transactions, task: NodeTask) {
-    let node = host.core.conditions;
     match task {
-        NodeTask::Reply(caller, reply) if node.paused.is_none() || node.phase.is_loading() => host.answer_caller(caller, reply),
+        NodeTask::Reply(caller, reply) if host.core.conditions.paused.is_none() => host.answer_caller(caller, reply),
         task => txns.begin_for_node(host, task),
     }
 }

@@ -468,6 +468,22 @@ fn a_blocked_client_is_served_only_after_a_load() {
     }
 }
 
+/// Regression: DEBUG RELOAD had closed the node, so the pause was confirmed while a RESTORE still ran on the worker.
+#[test]
+fn a_pause_waits_for_running_commands_when_a_load_begins() {
+    for phase in [Phase::Loading, Phase::LoadingBeside { shows_old: true }] {
+        let (mut engine, _to_peers) = lone_engine();
+        let (ticket, index) = (engine.host.queue.lock_now(b"a"), engine.host.core.add_connection(connection()));
+        engine.host.core.node.persistence.close_for_another(phase);
+        engine.receive(index, b"CLIENT PAUSE 100000 WRITE\r\n");
+        engine.finish_work();
+        assert!(engine.host.core.connections[index].link.out.is_empty(), "{phase:?}");
+        engine.host.release(Release::new(ticket, Returned::Nothing));
+        engine.finish_work();
+        assert!(!engine.host.core.connections[index].link.out.is_empty(), "{phase:?}");
+    }
+}
+
 /// A cut that was begun before the node became a replica has not paused the stream.
 #[test]
 fn a_cut_within_a_part_gets_no_offset() {
