@@ -24,6 +24,8 @@ pub struct Channels {
     published: Vec<Published>,
     /// Keyspace events: the key's channel, and the event's name (or two names, separated by a space).
     pub events: Vec<(Vec<u8>, &'static str)>,
+    /// For the events of scripts, which are recorded when the script ends: the index in `events`, and the moment of the change.
+    backdated: BTreeMap<usize, usize>,
     /// A logical clock that orders the clients' sends and reads.
     pub moment: usize,
     /// Events that are not compared, as a new primary causes them too when it removes what has expired.
@@ -54,6 +56,11 @@ impl Channels {
     pub fn is_answered(&mut self, command: &Command) {
         let (now, message) = (self.next_moment(), index(&command.words[2]).expect("the message's place"));
         self.published[message].answered = Some(now);
+    }
+
+    /// Says that the events from index `first` on happened at `moment`, so that later subscriptions may miss them.
+    pub fn backdate(&mut self, first: usize, moment: usize) {
+        self.backdated.extend((first..self.events.len()).map(|at| (at, moment)));
     }
 
     pub fn happened(&mut self, events: Vec<Event>, notify: NotifyFlags) {
@@ -114,8 +121,12 @@ impl Subscription {
     /// Describes a key whose events did not arrive correctly, if there is one. `ends`: the subscription is ending, so the last
     /// events may be missing.
     fn misses_events(&self, channels: &Channels, ends: bool) -> Option<String> {
-        let due = channels.events[self.events_since..].iter().filter(|(channel, _)| self.is_for(false, channel));
-        let concerned: BTreeSet<&Vec<u8>> = due.map(|(channel, _)| channel).chain(self.events.keys()).collect();
+        let is_due = |at: &usize| {
+            self.is_for(false, &channels.events[*at].0) && channels.backdated.get(at).is_none_or(|moment| *moment >= self.since)
+        };
+        let due: Vec<_> =
+            (self.events_since..channels.events.len()).filter(is_due).map(|at| channels.events[at].clone()).collect();
+        let concerned: BTreeSet<&Vec<u8>> = due.iter().map(|(channel, _)| channel).chain(self.events.keys()).collect();
         concerned.into_iter().find_map(|channel| {
             let of_key = |events: &[(Vec<u8>, &'static str)]| -> Vec<&'static [u8]> {
                 events
@@ -126,7 +137,7 @@ impl Subscription {
                     .filter(|name| !channels.uncertain.contains(name))
                     .collect()
             };
-            let (all, due) = (of_key(&channels.events), of_key(&channels.events[self.events_since..]).len());
+            let (all, due) = (of_key(&channels.events), of_key(&due).len());
             let got = self.events.get(channel).into_iter().flatten().map(Vec::as_slice);
             let got: Vec<&[u8]> = got.filter(|name| !channels.uncertain.contains(name)).collect();
             let is_right = match ends {

@@ -80,8 +80,8 @@ pub struct Oracle {
     order: Order,
     /// The client whose script's commands are being run.
     in_turn: Option<ScriptId>,
-    /// The steps of unfinished scripts, buffered until each script ends.
-    of_scripts: Vec<(ScriptId, Step)>,
+    /// The steps of unfinished scripts with their moments in `channels`, buffered until each script ends.
+    of_scripts: Vec<(ScriptId, usize, Step)>,
     /// The keyspace events that clients get.
     notifies: NotifyFlags,
     /// Whether the oracle has yet to learn which data set the node loaded at its start.
@@ -280,7 +280,11 @@ impl Oracle {
         match event {
             Event::Command { session, command, args, now, .. } if self.in_turn.is_some() => {
                 let script = self.in_turn.expect("just looked at");
-                self.of_scripts.push((script, Step::Command { session, command, args: args.to_buf(), now }));
+                self.of_scripts.push((
+                    script,
+                    self.channels.moment,
+                    Step::Command { session, command, args: args.to_buf(), now },
+                ));
             }
             Event::Command { args, .. } if scan::is_call(args) => {}
             Event::Command { session, command, args, now, again } => {
@@ -328,11 +332,11 @@ impl Oracle {
             Event::BlockTurn { client, rests: true } => return self.resting_blocks.extend(self.blocks.remove_entry(&client)),
             Event::BlockTurn { client, rests: false } => return self.blocks.extend(self.resting_blocks.remove_entry(&client)),
             Event::Removed { why, db, key } => match self.in_turn {
-                Some(script) => self.of_scripts.push((script, Step::Removed(why, db, key.into()))),
+                Some(script) => self.of_scripts.push((script, self.channels.moment, Step::Removed(why, db, key.into()))),
                 None => self.is_removed(why, db, key),
             },
             Event::FieldsRemoved(fields) => match self.in_turn {
-                Some(script) => self.of_scripts.push((script, Step::FieldsRemoved(fields))),
+                Some(script) => self.of_scripts.push((script, self.channels.moment, Step::FieldsRemoved(fields))),
                 None => self.fields_are_removed(fields),
             },
             Event::ScriptTurn { script, rests } => self.in_turn = (!rests).then_some(script),
@@ -529,8 +533,9 @@ impl Oracle {
             self.blocks.insert(client, self.groups);
         }
         let (mut replies, mut last) = (Vec::new(), None);
-        let steps: Vec<_> = self.of_scripts.extract_if(.., |(of, _)| *of == script).collect();
-        for (_, step) in steps {
+        let steps: Vec<_> = self.of_scripts.extract_if(.., |(of, ..)| *of == script).collect();
+        for (_, moment, step) in steps {
+            let first_event = self.channels.events.len();
             match step {
                 Step::Removed(why, db, key) => self.is_removed(why, db, &key),
                 Step::FieldsRemoved(fields) => self.fields_are_removed(fields),
@@ -540,6 +545,7 @@ impl Oracle {
                     last = effect.or(last);
                 }
             }
+            self.channels.backdate(first_event, moment);
         }
         if is_alone {
             self.blocks.remove(&client);
@@ -550,8 +556,8 @@ impl Oracle {
     /// Checks that a finished script ran the commands it was given, applies them, and records its expected reply.
     fn script_has_ended(&mut self, script: ScriptId, session: Session, args: Args<'_>) {
         let (client, wanted) = (session.client, workload::commands_of_script(args));
-        let steps = self.of_scripts.iter().filter(|(of, _)| *of == script);
-        let ran = steps.filter_map(|(_, step)| if let Step::Command { args, .. } = step { Some(args.args()) } else { None });
+        let steps = self.of_scripts.iter().filter(|(of, ..)| *of == script);
+        let ran = steps.filter_map(|(.., step)| if let Step::Command { args, .. } = step { Some(args.args()) } else { None });
         let ran: Vec<Vec<&[u8]>> = ran.map(|args| args.iter().collect()).collect();
         let is_killable = ran.iter().all(|args| !command_of(args[0]).spec.flags.has(Flags::WRITE));
         // A node that has just become a replica refuses writes of a script that has begun.
@@ -562,7 +568,7 @@ impl Oracle {
         if &args[0] == b"FCALL" && !self.has_library() && !self.may_follow {
             self.faults.push(format!("client {} has run a function that does not exist", client.0));
         }
-        let is_unsure = self.of_scripts.iter().any(|(of, step)| {
+        let is_unsure = self.of_scripts.iter().any(|(of, _, step)| {
             matches!(step, Step::Command { session, command, args, .. } if *of == script && self.is_unsure(command, session.db as usize, args.args()))
         });
         let (replies, effect) = self.take_over_script(script);

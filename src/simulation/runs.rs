@@ -334,6 +334,17 @@ fn seeds_that_have_found_faults_pass() {
     }
 }
 
+#[test]
+fn seeds_with_extras_that_have_found_faults_pass() {
+    keep_panics();
+    for (seed, fault) in [
+        (34_558_976_741_331, "a pause is confirmed while DEBUG RELOAD waits for a running RESTORE"),
+        (281_920_447_978_926, "false alarm: a client subscribes after a long script has sent its first events"),
+    ] {
+        assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
+    }
+}
+
 /// Regression: WATCH failed with "A transaction or script holds the keys" just after another core's busy script had ended.
 #[test]
 fn watch_waits_for_the_shard_of_a_script_that_has_just_ended() {
