@@ -25,6 +25,9 @@ pub fn shard_settings(config: &Config) -> Settings {
         set_max_listpack_entries: config.set_max_listpack_entries,
         set_max_listpack_value: config.set_max_listpack_value,
         import_mode: config.import_mode,
+        #[cfg(test)]
+        maxmemory: crate::observe::memory::simulated::VALUE_BYTES_MAX,
+        #[cfg(not(test))]
         maxmemory: config.maxmemory,
         filters: filter_settings(config),
         proto_max_bulk_len: config.proto_max_bulk_len.min(STRING_BYTES_MAX),

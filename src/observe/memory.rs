@@ -412,6 +412,9 @@ pub mod simulated {
 
     /// What a node without keys uses, bytes.
     pub const WITHOUT_KEYS: u64 = 1 << 20;
+    /// Replaces `maxmemory` as the limit on what one value may reserve. That limit changes replies, and the oracle is not told when
+    /// each shard takes over a new one.
+    pub const VALUE_BYTES_MAX: u64 = 64 << 10;
 
     thread_local! {
         /// Bytes that the node uses, as the simulation says.

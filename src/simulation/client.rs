@@ -273,7 +273,7 @@ impl Client {
             self.id = Some(ClientId(number.map_err(|_| format!("CLIENT ID: {}", workload::text(reply)))?));
             return Ok(());
         };
-        if reply.starts_with(b"-OOM") && !oracle.memory.may_refuse(moment) {
+        if workload::is_out_of_memory(reply) && !oracle.memory.may_refuse(moment) {
             return Err(format!("client {}: there is memory for {}", id.0, workload::shown(&command.words)));
         }
         oracle.check_error(&command.words, moment, reply)?;

@@ -340,6 +340,7 @@ fn seeds_with_extras_that_have_found_faults_pass() {
     for (seed, fault) in [
         (34_558_976_741_331, "a pause is confirmed while DEBUG RELOAD waits for a running RESTORE"),
         (281_920_447_978_926, "false alarm: a client subscribes after a long script has sent its first events"),
+        (166_344_952_619_865, "false alarm: a cuckoo filter outgrows a `maxmemory` that a client has set"),
     ] {
         assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
     }
@@ -536,5 +537,29 @@ fn no_script_overtakes_its_client_s_commands() {
         (simulation.config.spread_connections, simulation.config.appendonly) = (true, true);
         simulation.begin();
         (0..STEPS).try_for_each(|_| simulation.step(false))
+    });
+}
+
+/// Random histories rarely grow a filter to its limit, where a command adds only some of its items.
+#[test]
+fn a_filter_at_its_limit_is_the_same_after_a_restart() {
+    const LINES: &[&str] = &[
+        "DEL k",
+        "CF.RESERVE k 4 EXPANSION 256",
+        "CF.INSERT k NOCREATE ITEMS v A A A A A v",
+        "CF.ADD k A",
+        "BF.INSERT k CAPACITY 2 EXPANSION 32768 ERROR 0.0001 ITEMS v v v",
+        "BF.ADD k v",
+    ];
+    scripted(12, 4, 4, |simulation| {
+        simulation.grammar = Grammar::of(LINES, 20);
+        (simulation.config.appendonly, simulation.config.maxmemory) = (true, 0);
+        simulation.begin();
+        (0..5000).try_for_each(|_| simulation.step(false))?;
+        simulation.rest()?;
+        let errors = simulation.ask_until_heard(&simulation.world.clone(), &["INFO errorstats".to_owned()])?;
+        assert!(String::from_utf8_lossy(&errors[0]).contains("errorstat_OOM"), "no filter has reached its limit");
+        simulation.end(End::Shutdown)?;
+        simulation.rest()
     });
 }

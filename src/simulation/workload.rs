@@ -533,9 +533,13 @@ pub fn is_the_nodes(words: &[Vec<u8>]) -> bool {
 
 /// Whether the reply is an error with which the node refuses a command without running it.
 pub fn is_refusal(reply: &[u8]) -> bool {
-    [&b"-LOADING"[..], b"-MISCONF", b"-OOM", b"-EXECABORT", b"-NOREPLICAS", b"-READONLY", b"-BUSY ", b"-ERR Function not found"]
-        .iter()
-        .any(|error| reply.starts_with(error))
+    let errors = ["-LOADING", "-MISCONF", "-EXECABORT", "-NOREPLICAS", "-READONLY", "-BUSY ", "-ERR Function not found"];
+    is_out_of_memory(reply) || errors.iter().any(|error| reply.starts_with(error.as_bytes()))
+}
+
+/// Whether the reply says that the node's memory is full. A command that finds its value too large has run, and is not meant.
+pub fn is_out_of_memory(reply: &[u8]) -> bool {
+    reply.starts_with(b"-OOM") && !reply.starts_with(b"-OOM the value")
 }
 
 /// Whether the reply says that a save or rewrite failed, or that another one is in progress.

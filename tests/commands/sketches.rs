@@ -51,6 +51,31 @@ fn a_reservation_beyond_maxmemory_is_refused_and_evicts_nothing() {
 }
 
 #[test]
+fn reservations_follow_a_changed_maxmemory() {
+    const SCRIPT: &str = "return redis.pcall('BF.RESERVE', ARGV[1], 0.001, 100000000)";
+    for cores in [1, 3] {
+        let server = Server::kvcore(cores, &[]);
+        let mut client = server.client();
+        for (limit, expected) in [("100mb", "OOM the value"), ("0", "OK"), ("100mb", "OOM the value")] {
+            ok(&mut client, &format!("CONFIG SET maxmemory {limit}"));
+            for key in ["a", "b", "c", "d"] {
+                let reserve = vec!["BF.RESERVE", key, "0.001", "100000000"];
+                for commands in [
+                    vec![reserve.clone()],
+                    vec![vec!["MULTI"], vec!["EXISTS", "a", "b", "c", "d"], reserve, vec!["EXEC"]],
+                    vec![vec!["EVAL", SCRIPT, "4", "a", "b", "c", "d", key]],
+                    vec![vec!["EVAL", SCRIPT, "0", key]],
+                ] {
+                    let reply = client.pipeline(&commands).pop().expect("a reply");
+                    assert!(reply.to_string().contains(expected), "{cores} cores, {limit}, {commands:?}: {reply}");
+                    ok(&mut client, "FLUSHALL SYNC");
+                }
+            }
+        }
+    }
+}
+
+#[test]
 fn a_script_that_starts_again_with_all_shards_adds_to_a_huge_filter_once() {
     let server = Server::kvcore(3, &[]);
     let mut client = server.client();
