@@ -341,6 +341,7 @@ fn seeds_with_extras_that_have_found_faults_pass() {
         (34_558_976_741_331, "a pause is confirmed while DEBUG RELOAD waits for a running RESTORE"),
         (281_920_447_978_926, "false alarm: a client subscribes after a long script has sent its first events"),
         (166_344_952_619_865, "false alarm: a cuckoo filter outgrows a `maxmemory` that a client has set"),
+        (273_408_324_303_265, "false alarm: the stream beyond a shrunken backlog does not count towards `maxmemory`"),
     ] {
         assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
     }
