@@ -17,7 +17,10 @@ impl Cluster {
     /// Sends PING, PONG or MEET.
     pub(super) fn beat(&mut self, connection: ClientId, kind: Kind) {
         let Some(link) = self.links.get(&connection) else { return };
-        if let (Some(node), false, Kind::Ping) = (link.node, link.is_inbound, kind) {
+        if let (Some(node), false, Kind::Ping) = (link.node, link.is_inbound, kind)
+            // Failure detection goes by the oldest unanswered PING.
+            && self.topology.get(node).ping_sent_ms == 0
+        {
             let now = self.now;
             self.topology.get_mut(node).ping_sent_ms = now;
         }
@@ -128,6 +131,7 @@ impl Cluster {
         if !self.is_stale(sender, head) {
             self.take_role(sender, head);
             self.compare_slots(sender, head);
+            self.confirm_handovers(sender, head);
             self.end_sub_replication();
             self.avoid_collision(sender, head);
         }

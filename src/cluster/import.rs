@@ -113,6 +113,7 @@ impl Cluster {
         self.must_sync = true;
         self.changed();
         self.broadcast_pong(false);
+        self.begin_handover(self.imports[at].other, self.imports[at].slots.clone(), epoch);
         self.log(Level::Notice, format!("Slots{:?} have come.", self.imports[at].slots));
     }
 

@@ -10,7 +10,7 @@
 //!   cluster is up
 //! - `epochs`: new config epochs without an election
 //! - `election`: automatic failover; `manual`: manual failover; `placement`: replica migration to orphaned primaries
-//! - [`export`], `import`, `migration`: atomic slot migration
+//! - [`export`], `import`, `handover`, `migration`: atomic slot migration
 //! - `upstream`: the commands that a replica gets from a Valkey primary
 //! - [`requests`], `show`: the CLUSTER command; [`slot_map`]: the routing table that the cores use
 
@@ -23,6 +23,7 @@ mod election;
 mod epochs;
 pub mod export;
 mod failure;
+mod handover;
 mod health;
 mod import;
 mod manual;
@@ -163,6 +164,7 @@ pub struct Cluster {
     inherited: BTreeMap<SlotId, upstream::Transit>,
     /// Incoming atomic slot migrations, both running and finished.
     imports: Vec<Job>,
+    handovers: Vec<handover::Handover>,
     /// Slots that were being imported when the process stopped, or that were migrated away atomically. Their keys are deleted
     /// right after loading at startup. On a replica: its primary's [disposable](Cluster::disposable) slots.
     abandoned: SlotSet,
@@ -220,6 +222,7 @@ impl Cluster {
             exports: Exports::default(),
             inherited: BTreeMap::new(),
             imports: Vec::new(),
+            handovers: Vec::new(),
             abandoned: in_transit,
             dropped: SlotSet::default(),
             wanted: None,
@@ -385,6 +388,7 @@ impl Cluster {
         }
         self.watch();
         self.continue_exports();
+        self.watch_handovers();
         self.forget_ended_transits();
         if is_new_second {
             self.move_to_orphan();
@@ -418,12 +422,9 @@ impl Cluster {
         (link.is_established, link.peer_ip, link.own_ip) = (true, peer_ip, own_ip);
         let Some(key) = link.node else { return };
         let node = self.topology.get_mut(key);
-        let (waits_since, meets) = (node.ping_sent_ms, node.flags.any(Flags::MEET));
+        let meets = node.flags.any(Flags::MEET);
         node.flags.set(Flags::MEET, false);
         self.beat(connection, if meets { Kind::Meet } else { Kind::Ping });
-        if waits_since != 0 {
-            self.topology.get_mut(key).ping_sent_ms = waits_since;
-        }
         self.ask_late_voter(connection);
         self.settle();
     }

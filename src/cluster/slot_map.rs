@@ -37,7 +37,7 @@ pub struct SlotMap {
     /// `cluster-allow-reads-when-down` and `cluster-allow-pubsubshard-when-down`.
     reads_when_down: bool,
     channels_when_down: bool,
-    /// Slots that another node is about to take over, or just has. Their clients wait for the next map.
+    /// Slots that another node is about to take over, just has, or may reclaim. Their clients wait for the next map.
     leaving: SlotSet,
     /// See [`SlotMap::closing`].
     closed: Vec<Closed>,
@@ -132,7 +132,8 @@ impl SlotMap {
         }
         // The bus may name the new owner before the target's reply ends the migration.
         let is_own = |slot: &SlotId| topology.own().slots.contains(*slot);
-        let leaving: SlotSet = cluster.exports.closed().into_iter().flat_map(SlotSet::iter).filter(is_own).collect();
+        let imported = cluster.handovers.iter().map(|handover| &handover.slots);
+        let leaving: SlotSet = imported.chain(cluster.exports.closed()).flat_map(SlotSet::iter).filter(is_own).collect();
         let mut plain = if is_up { topology.own().slots.clone() } else { SlotSet::default() };
         let moving = topology.migrating.keys().chain(topology.importing.keys()).copied();
         for slot in moving.chain(leaving.iter()) {

@@ -402,7 +402,50 @@ fn an_end_that_may_cross_the_reclaim_is_refused() {
     }
 }
 
-/// The target has taken the slots and acknowledges writes, but no node has heard of that yet. `data` checks that the writes stay.
+/// Node 1 takes slot 0 from node 0, and no node hears of it.
+fn with_an_unheard_claim() -> World {
+    let mut world = World::with_cluster(7, 3, 0);
+    (0..3).for_each(|host| world.configure(host, |config| config.cluster_require_full_coverage = false));
+    hold_back_end(&mut world);
+    world.cut = [(1, 0), (1, 2)].into();
+    world.run_finely_until(1000, |world| world.owner(1, 0) == Some(world.id(1)));
+    world
+}
+
+fn serves_slot_0(world: &World, host: usize) -> bool {
+    world.members[host].data.map.as_ref().is_some_and(|map| map.is_plain(SlotId(0)))
+}
+
+#[test]
+fn a_target_never_serves_slots_that_are_reclaimed() {
+    for stalls in [false, true] {
+        let mut world = with_an_unheard_claim();
+        world.members[1].is_frozen = stalls;
+        for ms in 0..20_000 {
+            assert!(!serves_slot_0(&world, 1), "after {ms} ms: {}", world.story(20));
+            if ms == 10_000 {
+                world.calm();
+            }
+            world.run(1);
+        }
+        assert!(serves_slot_0(&world, 0));
+    }
+}
+
+#[test]
+fn a_target_serves_its_slots_without_an_answer_from_the_source() {
+    for source_stops in [false, true] {
+        let mut world = with_an_unheard_claim();
+        world.cut = [(0, 1), (1, 0)].into();
+        if source_stops {
+            world.stop(0);
+        }
+        world.run_until(10_000, |world| serves_slot_0(world, 1));
+        assert_eq!(world.owner(2, 0), Some(world.id(1)));
+    }
+}
+
+/// The target has taken the slots, but no node has heard of that yet.
 #[test]
 fn a_manual_failover_of_the_source_waits_for_the_handover() {
     let mut world = World::with_cluster(7, 3, 1);

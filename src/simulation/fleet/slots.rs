@@ -108,7 +108,7 @@ impl Move {
         };
         if shows(self.source, &|map| !map.has_keys(slot)) {
             Stage::Released
-        } else if shows(self.target, &|map| map.is_plain(slot)) {
+        } else if shows(self.target, &|map| map.has_channels(slot)) {
             Stage::Taken
         } else if node(self.source).is_some_and(|node| node.replication.pauses_writes.load(Ordering::Relaxed)) {
             Stage::Paused
