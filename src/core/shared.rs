@@ -575,6 +575,11 @@ impl Node {
     /// Memory in use that does not count towards `maxmemory`, bytes: unwritten log data, commands between cores, and
     /// replication stream kept for slow replicas beyond the backlog. Evictions would only add to it.
     pub fn uncounted_memory(&self, config: &Config) -> u64 {
+        // The simulation's modelled memory use has no buffers.
+        #[cfg(test)]
+        if crate::observe::clock::simulated::is_on() {
+            return 0;
+        }
         let log_waiting: u64 = self.per_core.iter().map(|core| core.log_waiting.load(Ordering::Relaxed)).sum();
         let is_feeding = self.replication.feeding.load(Ordering::Relaxed);
         let stream = if is_feeding { self.replication.stream_bytes() } else { 0 };

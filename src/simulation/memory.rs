@@ -36,12 +36,6 @@ pub fn set_unlimited() {
     USED.set(WITHOUT_KEYS);
 }
 
-/// Whether a node with so many bytes of buffers may keep a key too many. It deducts them from a memory use that, in this model,
-/// has no buffers. The margin is for the excess that cores tolerate, and for what a node at rest adds to its stream.
-pub fn may_hide_a_key(uncounted_bytes: u64) -> bool {
-    uncounted_bytes >= KEY_BYTES * 9 / 10
-}
-
 pub fn some_policy(random: &mut Random) -> &'static str {
     POLICIES[random.below(POLICIES.len())]
 }

@@ -313,23 +313,18 @@ impl Simulation {
 
     /// Checks that the node evicts down to `maxmemory`, and replies with OOM only if it cannot.
     fn make_room(&mut self) -> Result<(), String> {
-        const DOES_NOT_EVICT: &str = "the node uses more memory than it may, and does not evict";
         let config = self.life().node.current_config();
         self.oracle.borrow_mut().goes_by(&config);
         if config.maxmemory == 0 || config.min_replicas_to_write > 0 || self.life().needs_a_save() {
             return Ok(());
         }
         self.outlast_allowances()?;
-        let may_exceed = memory::may_hide_a_key(self.life().node.uncounted_memory(&config));
         // These commands are refused when memory is full, and change nothing.
         let lines = ["LPUSHX none1 1", "LPUSHX none2 1", "LPUSHX none3 1", "LMOVE none1 none2 LEFT RIGHT"].map(str::to_owned);
         // After a disk fault the node may refuse writes for a while longer.
         self.ask_until(&self.world.clone(), &lines, |reply| !workload::is_refusal(reply) || reply.starts_with(b"-OOM"))?;
         let is_done = |simulation: &mut Self| !simulation.oracle.borrow().memory.is_to_evict();
-        match self.wait_for(is_done, |_| DOES_NOT_EVICT.to_owned()) {
-            Err(why) if may_exceed && why.starts_with(DOES_NOT_EVICT) => return Ok(()),
-            outcome => outcome?,
-        }
+        self.wait_for(is_done, |_| "the node uses more memory than it may, and does not evict".to_owned())?;
         self.outlast_allowances()?;
         let is_full = self.oracle.borrow().memory.is_full();
         let replies = self.ask(&self.world.clone(), &lines)?;
@@ -337,8 +332,7 @@ impl Simulation {
             // A key has expired meanwhile.
             return self.make_room();
         }
-        let is_wrong = |reply: &[u8]| if reply.starts_with(b"-OOM") { !is_full } else { is_full && !may_exceed };
-        match replies.iter().zip(&lines).find(|(reply, _)| is_wrong(reply)) {
+        match replies.iter().zip(&lines).find(|(reply, _)| reply.starts_with(b"-OOM") != is_full) {
             Some((reply, line)) => Err(format!("{line} is answered {}; memory is full: {is_full}", workload::text(reply))),
             None => Ok(()),
         }
