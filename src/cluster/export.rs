@@ -291,7 +291,7 @@ impl Cluster {
             }
             let name = NodeId::parse(args.at(next + 1)).ok_or(Error::Text("ERR Invalid node name"))?;
             let to = self.topology.find(name).ok_or(Error::Text("ERR Unknown node name"))?;
-            if wanted.iter().any(|(_, others)| slots.iter().any(|slot| others.contains(slot))) {
+            if wanted.iter().any(|(_, others)| !slots.is_disjoint(others)) {
                 return Err(Error::Text("ERR Slot ranges in migrations overlap"));
             }
             self.check_export(&slots, to)?;

@@ -3,14 +3,11 @@
 //! A target may stall or be cut off before its claim has left. The source then reclaims the slots, and writes that the target had
 //! acknowledged would be lost.
 
-use super::Cluster;
 use super::node::NodeId;
 use super::packet::{Head, Kind};
 use super::slots::SlotSet;
 use super::topology::NodeKey;
-
-/// The period of [`Cluster::tick`].
-const TICK_MS: u64 = 100;
+use super::{Cluster, TICK_MS};
 
 /// Imported slots that their source may still claim. Their clients wait.
 pub(super) struct Handover {
@@ -37,7 +34,7 @@ impl Cluster {
             let follows = head.primary == Some(cluster.topology.own().id);
             handover.source == cluster.topology.get(sender).id
                 && head.current_epoch >= handover.epoch
-                && (follows || !handover.slots.iter().any(|slot| head.slots.contains(slot)))
+                && (follows || handover.slots.is_disjoint(&head.slots))
         });
     }
 
@@ -51,7 +48,7 @@ impl Cluster {
         }
         self.end_handovers(|Cluster { topology, .. }, handover| {
             let has_failed = topology.find(handover.source).is_none_or(|source| topology.get(source).has_failed());
-            let is_lost = !handover.slots.iter().any(|slot| topology.own().slots.contains(slot));
+            let is_lost = handover.slots.is_disjoint(&topology.own().slots);
             has_failed || is_lost || handover.ticks_left == 0
         });
         for (link, key) in self.established() {

@@ -64,6 +64,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use topology::{NodeKey, Topology};
 
+/// The period of [`Cluster::tick`].
+pub const TICK_MS: u64 = 100;
 /// First id of outbound connections. Client ids never get this high.
 const FIRST_CONNECTION: u64 = 1 << 48;
 /// Largest packet accepted from an unidentified node: a MEET in a cluster of ten thousand nodes takes 110 KB.
@@ -374,7 +376,7 @@ impl Cluster {
         self.progress = progress;
     }
 
-    /// Runs periodic work. Call this ten times a second.
+    /// Runs periodic work. Call this every [`TICK_MS`].
     pub fn tick(&mut self, now: i64) {
         self.now = now;
         if !self.is_open {

@@ -38,7 +38,7 @@ pub struct SlotMap {
     reads_when_down: bool,
     channels_when_down: bool,
     /// Slots that another node is about to take over, just has, or may reclaim. Their clients wait for the next map.
-    leaving: SlotSet,
+    in_handover: SlotSet,
     /// See [`SlotMap::closing`].
     closed: Vec<Closed>,
 }
@@ -133,10 +133,10 @@ impl SlotMap {
         // The bus may name the new owner before the target's reply ends the migration.
         let is_own = |slot: &SlotId| topology.own().slots.contains(*slot);
         let imported = cluster.handovers.iter().map(|handover| &handover.slots);
-        let leaving: SlotSet = imported.chain(cluster.exports.closed()).flat_map(SlotSet::iter).filter(is_own).collect();
+        let in_handover: SlotSet = imported.chain(cluster.exports.closed()).flat_map(SlotSet::iter).filter(is_own).collect();
         let mut plain = if is_up { topology.own().slots.clone() } else { SlotSet::default() };
         let moving = topology.migrating.keys().chain(topology.importing.keys()).copied();
-        for slot in moving.chain(leaving.iter()) {
+        for slot in moving.chain(in_handover.iter()) {
             plain.remove(slot);
         }
         SlotMap {
@@ -151,7 +151,7 @@ impl SlotMap {
             is_up,
             reads_when_down: config.cluster_allow_reads_when_down,
             channels_when_down: config.cluster_allow_pubsubshard_when_down,
-            leaving,
+            in_handover,
             closed: Vec::new(),
         }
     }
@@ -218,7 +218,7 @@ impl SlotMap {
         if let Some(error) = self.refusal_when_down(wanted) {
             return Verdict::Refuse(error);
         }
-        if self.leaving.contains(slot) && !wanted.is_channel {
+        if self.in_handover.contains(slot) && !wanted.is_channel {
             return Verdict::Later;
         }
         let leaves_to = self.migrating.get(&slot).filter(|_| owner == self.own);
@@ -249,7 +249,7 @@ impl SlotMap {
 
     /// Whether this node or its primary has all keys of the cluster.
     pub fn has_all_keys(&self) -> bool {
-        self.migrating.is_empty() && self.leaving.is_empty() && self.owners.iter().all(|&owner| owner == self.shard)
+        self.migrating.is_empty() && self.in_handover.is_empty() && self.owners.iter().all(|&owner| owner == self.shard)
     }
 
     /// The error for a command that needs all keys of a slot.

@@ -64,6 +64,10 @@ impl SlotSet {
         was_there
     }
 
+    pub fn is_disjoint(&self, other: &SlotSet) -> bool {
+        self.bits.iter().zip(other.bits.iter()).all(|(own, others)| own & others == 0)
+    }
+
     /// The slots that are in exactly one of the two sets.
     pub fn symmetric_difference(&self, other: &SlotSet) -> SlotSet {
         SlotSet::of_bytes(&std::array::from_fn(|at| self.bits[at] ^ other.bits[at]))

@@ -30,7 +30,7 @@ use std::thread;
 use std::time::Duration;
 
 /// How often [`Peers::tick`] is called.
-const TICK: Duration = Duration::from_millis(100);
+const TICK: Duration = Duration::from_millis(crate::cluster::TICK_MS);
 /// Maximum interval between a Sentinel's ticks. Each interval is random, so that Sentinels do not ask for votes at the same
 /// moment.
 const SENTINEL_TICK_MS: u64 = 100;
