@@ -63,8 +63,9 @@ use std::rc::Rc;
 use std::time::Duration;
 use workload::{Grammar, key_name};
 
-/// How long a client may wait for a reply that is due, in simulated time.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long anything that is due may take, in simulated time. It outlasts a replica's longest backoff, but not `repl-timeout`,
+/// which would hide a stuck link.
+const PATIENCE: Duration = Duration::from_millis(crate::replication::link::BACKOFF_MAX_MS as u64 + 10_000);
 
 /// The port of the node that clients talk to at first.
 const PORT: u16 = 1;

@@ -342,6 +342,7 @@ fn seeds_with_extras_that_have_found_faults_pass() {
         (281_920_447_978_926, "false alarm: a client subscribes after a long script has sent its first events"),
         (166_344_952_619_865, "false alarm: a cuckoo filter outgrows a `maxmemory` that a client has set"),
         (273_408_324_303_265, "false alarm: the stream beyond a shrunken backlog does not count towards `maxmemory`"),
+        (816_842_974_450_153, "false alarm: a replica with a full disk has reached its longest backoff"),
     ] {
         assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
     }

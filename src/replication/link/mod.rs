@@ -37,7 +37,7 @@ const CRON_MS: i64 = 1000;
 /// After so long without input, what is applied is acknowledged at the next tick. FAILOVER on a redis-server pauses writes until then.
 const QUIET_MS: i64 = 50;
 /// Longest pause before the next full synchronization, after data sets could not be loaded.
-const BACKOFF_MAX_MS: i64 = 30_000;
+pub(crate) const BACKOFF_MAX_MS: i64 = 30_000;
 
 /// Where another node listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
