@@ -37,8 +37,28 @@ pub(super) type Message = Box<dyn FnOnce(&mut Core) + Send>;
 #[derive(Default)]
 pub struct LaterMessages {
     queue: VecDeque<(Until, Message)>,
-    /// Number of messages that have left the queue so far.
+    /// Number of held messages that have been delivered, and so the sequence number of the next one.
     shown: u64,
+}
+
+/// A subscribed or monitoring connection. It gets none of the messages that were already held when it began to listen.
+#[derive(Clone, Copy)]
+pub struct Recipient {
+    pub connection: ConnectionId,
+    /// Sequence number of its first message.
+    first: u64,
+}
+
+impl LaterMessages {
+    /// A recipient of all messages from now on.
+    pub fn new_recipient(&self, connection: ConnectionId) -> Recipient {
+        Recipient { connection, first: self.shown + self.queue.len() as u64 }
+    }
+
+    /// Whether the message that is being delivered is for `recipient`.
+    pub fn is_for(&self, recipient: Recipient) -> bool {
+        recipient.first <= self.shown
+    }
 }
 
 impl Core {
@@ -53,8 +73,8 @@ impl Core {
 
     pub fn show_later_messages(&mut self) {
         while self.later_messages.queue.front().is_some_and(|(until, _)| self.may_show(until)) {
-            self.later_messages.shown += 1;
             self.later_messages.queue.pop_front().into_iter().for_each(|(_, message)| message(self));
+            self.later_messages.shown += 1;
         }
     }
 
@@ -131,10 +151,52 @@ mod tests {
     use crate::simulation::node::lone_engine;
     use kvshard::keyspace::ClientId;
 
+    fn connect(core: &mut Core, id: u64) -> ConnectionId {
+        core.connections.insert(Connection::new(ClientId(id), -1, 1, String::new(), String::new(), false, 0))
+    }
+
+    /// Has one client `listen` before a message is held and one after, and checks that only the first gets it.
+    fn check_late_recipient(listen: impl Fn(&mut Core, ConnectionId), send: impl Fn(&mut Core, &Until)) {
+        let core = &mut lone_engine().0.host.core;
+        let [early, late] = [1, 2].map(|id| connect(core, id));
+        let output = |core: &Core| [early, late].map(|index| core.connections[index].link.pending_output());
+        let [first, second] = [(); 2].map(|()| Undurable::default());
+        listen(core, early);
+        send(core, &first.until());
+        listen(core, late);
+        send(core, &second.until());
+        drop(first);
+        core.show_later_messages();
+        let [length, to_late] = output(core);
+        assert!(length > 0 && to_late == 0, "{length} and {to_late} bytes");
+        drop(second);
+        core.show_later_messages();
+        send(core, &Until::default());
+        assert_eq!(output(core), [3 * length, 2 * length]);
+    }
+
+    #[test]
+    fn a_held_message_is_not_for_later_subscribers() {
+        for kind in [Kind::Channel, Kind::Pattern, Kind::ShardChannel] {
+            check_late_recipient(
+                |core, index| core.subscribe(kind, b"news", index),
+                |core, until| _ = core.publish(until, kind == Kind::ShardChannel, b"news", b"text"),
+            );
+        }
+    }
+
+    #[test]
+    fn a_held_line_is_not_for_later_monitors() {
+        check_late_recipient(
+            |core, index| core.set_monitor(index, true),
+            |core, until| core.show(until, |core| core.tell_monitors(b"+line\r\n")),
+        );
+    }
+
     #[test]
     fn a_subscriber_that_leaves_waits_for_no_later_message() {
         let core = &mut lone_engine().0.host.core;
-        let index = core.connections.insert(Connection::new(ClientId(1), -1, 1, String::new(), String::new(), false, 0));
+        let index = connect(core, 1);
         core.subscribe(Kind::Channel, b"news", index);
         let [earlier, later] = [(); 2].map(|()| Undurable::default());
         core.show(&earlier.until(), |_| {});

@@ -110,7 +110,7 @@ pub struct Core {
     events: EventOrder,
     pub caches: tracking::Caches,
     /// Connections with MONITOR.
-    monitors: Vec<ConnectionId>,
+    monitors: Vec<durability::Recipient>,
     pub counters: Counters,
     /// By [`Reason`].
     pub logs: [SlowLog; REASONS],
@@ -455,16 +455,17 @@ impl Core {
         }
     }
 
-    /// Delivers a published message to this core's subscribers; returns their number.
+    /// Delivers a published message to this core's subscribers; returns their number. Call it through [`Core::show`].
     pub fn deliver(&mut self, shard: bool, channel: &[u8], message: &[u8]) -> usize {
-        let receivers = self.pubsub.receivers(shard, channel);
+        let mut receivers = self.pubsub.receivers(shard, channel);
+        receivers.retain(|(recipient, _)| self.later_messages.is_for(*recipient));
         if shard && self.config.cluster_slot_stats_enabled.are_on() && self.config.cluster_enabled {
             let mut sent = Vec::new();
             pubsub::write_message(&mut sent, false, shard, None, channel, message);
             let used = SlotUse { bytes_out: (sent.len() * receivers.len()) as u64, ..SlotUse::default() };
             self.slot_uses.add(SlotId::of_key(channel), &used);
         }
-        for (index, pattern) in &receivers {
+        for (durability::Recipient { connection: index, .. }, pattern) in &receivers {
             let resp3 = self.connections[*index].client.session.resp3;
             self.push_message(*index, |out| pubsub::write_message(out, resp3, shard, pattern.as_deref(), channel, message));
         }
@@ -499,17 +500,19 @@ impl Core {
         }
         special.set(Special::MONITOR, on);
         if on {
-            self.monitors.push(index);
+            self.monitors.push(self.later_messages.new_recipient(index));
         } else {
-            self.monitors.retain(|&other| other != index);
+            self.monitors.retain(|other| other.connection != index);
             self.node.monitors.fetch_sub(1, Ordering::SeqCst);
         }
     }
 
     /// Sends a line to this core's connections with MONITOR.
     pub fn tell_monitors(&mut self, line: &[u8]) {
-        for index in self.monitors.clone() {
-            self.push_to(index, |out| out.extend_from_slice(line));
+        for monitor in self.monitors.clone() {
+            if self.later_messages.is_for(monitor) {
+                self.push_to(monitor.connection, |out| out.extend_from_slice(line));
+            }
         }
     }
 

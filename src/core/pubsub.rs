@@ -4,7 +4,7 @@
 //! separate name space; without cluster mode they behave as plain channels otherwise.
 
 use super::Core;
-use super::durability::Message;
+use super::durability::{Message, Recipient};
 use crate::exchange::ConnectionId;
 use hashbrown::{HashMap, HashSet};
 use kvshard::{Change, Reply, ShardId, glob};
@@ -116,7 +116,7 @@ impl Core {
     pub fn subscribe(&mut self, kind: Kind, name: &[u8], index: ConnectionId) {
         let connection = &mut self.connections[index];
         if connection.client.subscriptions.get_or_insert_default().insert(kind, name) {
-            self.pubsub.subscribe(kind, name, index);
+            self.pubsub.subscribe(kind, name, self.later_messages.new_recipient(index));
             let figures = &self.node.per_core[self.id];
             if figures.subscriptions.fetch_add(1, Ordering::SeqCst) == 0 {
                 self.events.first_heard = figures.events_sent.load(Ordering::SeqCst);
@@ -151,7 +151,7 @@ impl Core {
         channels.retain(|channel| has_left(channel));
         channels.sort_unstable();
         for channel in channels {
-            for (index, _) in self.pubsub.receivers(true, &channel) {
+            for (Recipient { connection: index, .. }, _) in self.pubsub.receivers(true, &channel) {
                 self.unsubscribe(Kind::ShardChannel, &channel, index);
                 let client = &self.connections[index].client;
                 let left = client.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.count(Kind::ShardChannel));
@@ -204,25 +204,25 @@ impl Core {
     }
 }
 
-/// Maps channels and patterns to the indices of this core's subscribed connections.
+/// Maps channels and patterns to this core's subscribed connections.
 #[derive(Default)]
 pub struct PubSub {
-    channels: HashMap<Box<[u8]>, Vec<ConnectionId>>,
-    shard_channels: HashMap<Box<[u8]>, Vec<ConnectionId>>,
+    channels: HashMap<Box<[u8]>, Vec<Recipient>>,
+    shard_channels: HashMap<Box<[u8]>, Vec<Recipient>>,
     /// By their numbers, which rise with each first subscription: Redis walks them in this order.
-    patterns: BTreeMap<u64, (Box<[u8]>, Vec<ConnectionId>)>,
+    patterns: BTreeMap<u64, (Box<[u8]>, Vec<Recipient>)>,
     pattern_numbers: HashMap<Box<[u8]>, u64>,
 }
 
 impl PubSub {
-    pub fn subscribe(&mut self, kind: Kind, name: &[u8], connection: ConnectionId) {
+    pub fn subscribe(&mut self, kind: Kind, name: &[u8], recipient: Recipient) {
         match kind {
-            Kind::Channel => self.channels.entry(name.into()).or_default().push(connection),
-            Kind::ShardChannel => self.shard_channels.entry(name.into()).or_default().push(connection),
+            Kind::Channel => self.channels.entry(name.into()).or_default().push(recipient),
+            Kind::ShardChannel => self.shard_channels.entry(name.into()).or_default().push(recipient),
             Kind::Pattern => {
                 let next = self.patterns.last_key_value().map_or(0, |(number, _)| number + 1);
                 let number = *self.pattern_numbers.entry(name.into()).or_insert(next);
-                self.patterns.entry(number).or_insert_with(|| (name.into(), Vec::new())).1.push(connection);
+                self.patterns.entry(number).or_insert_with(|| (name.into(), Vec::new())).1.push(recipient);
             }
         }
     }
@@ -234,7 +234,7 @@ impl PubSub {
             Kind::Pattern => {
                 let Some(&number) = self.pattern_numbers.get(name) else { return };
                 let (_, subscribers) = self.patterns.get_mut(&number).expect("each number has its pattern");
-                subscribers.retain(|&c| c != connection);
+                subscribers.retain(|other| other.connection != connection);
                 if subscribers.is_empty() {
                     self.patterns.remove(&number);
                     self.pattern_numbers.remove(name);
@@ -243,7 +243,7 @@ impl PubSub {
             }
         };
         if let Some(subscribers) = map.get_mut(name) {
-            subscribers.retain(|&c| c != connection);
+            subscribers.retain(|other| other.connection != connection);
             if subscribers.is_empty() {
                 map.remove(name);
             }
@@ -251,7 +251,7 @@ impl PubSub {
     }
 
     /// The connections that get a message on `channel`, with the pattern through which they get it.
-    pub fn receivers(&self, shard: bool, channel: &[u8]) -> Vec<(ConnectionId, Option<Box<[u8]>>)> {
+    pub fn receivers(&self, shard: bool, channel: &[u8]) -> Vec<(Recipient, Option<Box<[u8]>>)> {
         let map = if shard { &self.shard_channels } else { &self.channels };
         let mut receivers: Vec<_> = map.get(channel).into_iter().flatten().map(|&c| (c, None)).collect();
         if !shard {

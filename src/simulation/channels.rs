@@ -1,8 +1,8 @@
 //! The Pub/Sub model: records published messages and checks what each subscriber receives.
 //!
 //! A subscriber receives each publisher's messages in order and without duplicates. It must receive every message that was sent
-//! after its subscription was confirmed and acknowledged before it asked to unsubscribe. A key's events arrive in the order of
-//! its changes, without gaps.
+//! after its subscription was confirmed and acknowledged before it asked to unsubscribe, and none that was acknowledged before
+//! it asked to subscribe. A key's events arrive in the order of its changes, without gaps.
 
 use super::session::{Command, Does, Kind};
 use super::workload;
@@ -88,6 +88,8 @@ pub struct Listener {
 struct Subscription {
     kind: Kind,
     name: Vec<u8>,
+    /// The moment at which the client sent the command.
+    asked: usize,
     /// The moment at which the subscription was confirmed, and the number of keyspace events by then.
     since: usize,
     events_since: usize,
@@ -162,8 +164,8 @@ impl Listener {
                 for name in &command.words[1..] {
                     if !self.subscriptions.iter().any(|known| known.kind == kind && known.name == *name) {
                         let (since, events_since) = (channels.next_moment(), channels.events.len());
-                        let (messages, events) = (BTreeSet::new(), BTreeMap::new());
-                        self.subscriptions.push(Subscription { kind, name: name.clone(), since, events_since, messages, events });
+                        let (name, messages, events) = (name.clone(), BTreeSet::new(), BTreeMap::new());
+                        self.subscriptions.push(Subscription { kind, name, asked, since, events_since, messages, events });
                     }
                 }
                 return Ok(());
@@ -215,6 +217,9 @@ impl Listener {
         };
         if published.channel != *channel || published.is_shard != (kind == Kind::Shard) {
             return wrong("this message was published on another channel");
+        }
+        if published.answered.is_some_and(|answered| answered < subscription.asked) {
+            return wrong("this message was published before the subscription");
         }
         if !subscription.messages.insert(message) {
             return wrong("this message has come twice");

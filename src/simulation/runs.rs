@@ -343,6 +343,7 @@ fn seeds_with_extras_that_have_found_faults_pass() {
         (166_344_952_619_865, "false alarm: a cuckoo filter outgrows a `maxmemory` that a client has set"),
         (273_408_324_303_265, "false alarm: the stream beyond a shrunken backlog does not count towards `maxmemory`"),
         (816_842_974_450_153, "false alarm: a replica with a full disk has reached its longest backoff"),
+        (804_342_278_010_034, "a message that was held for the disk reaches a later subscription"),
     ] {
         assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
     }

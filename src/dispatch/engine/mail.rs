@@ -213,7 +213,9 @@ impl Engine {
                 }
                 ToCore::Export(what) => self.cluster.export(&self.host.core, what),
                 ToCore::Reply { to, reply } => self.blocked.answered_elsewhere(&mut self.host.core, to, &reply),
-                ToCore::Publish { is_shard, channel, message } => drop(self.host.core.deliver(is_shard, &channel, &message)),
+                ToCore::Publish { is_shard, channel, message } => {
+                    self.host.core.publish(&Default::default(), is_shard, &channel, &message);
+                }
             }
             self.settle();
             any = true;
