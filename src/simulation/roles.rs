@@ -49,6 +49,8 @@ impl Simulation {
                 self.full_syncs = self.full_syncs.filter(|_| continues);
             } else {
                 replica.suffer(&worlds, &mut random);
+                // REPLICAOF NO ONE lets the rest of a former client's pipeline write.
+                self.has_unseen_writes |= replica.is_astray && replica.has_clients();
                 self.full_syncs = None;
             }
         }

@@ -344,6 +344,7 @@ fn seeds_with_extras_that_have_found_faults_pass() {
         (273_408_324_303_265, "false alarm: the stream beyond a shrunken backlog does not count towards `maxmemory`"),
         (816_842_974_450_153, "false alarm: a replica with a full disk has reached its longest backoff"),
         (804_342_278_010_034, "a message that was held for the disk reaches a later subscription"),
+        (508_579_686_920_201, "false alarm: an administrator promotes a demoted node that still has a client's pipeline"),
     ] {
         assert_eq!(run(&Plan::new(seed)).failure, None, "{fault}");
     }
