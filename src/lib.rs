@@ -41,7 +41,7 @@ use config::image::Environment;
 use persistence::check_aof;
 use system::{output, process};
 
-pub use observe::memory::CountingAllocator;
+pub use observe::allocator::CountingAllocator;
 
 /// Unit tests and the simulation count memory as the program does.
 #[cfg(test)]

@@ -30,6 +30,7 @@ use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
 use crate::exchange::worker::Worker;
 use crate::observe::clock::Moment;
+use crate::observe::large_blocks;
 use crate::observe::{clock, crash, greeting, log, memory, supervisor};
 use crate::peers;
 use crate::peers::cluster::Member;
@@ -382,7 +383,7 @@ pub fn new_node(
         peak_memory: memory::Peak::default(),
         evictions: Evictions::default(),
         defrag: Default::default(),
-        startup_memory: AtomicU64::new(0),
+        full_logs: Default::default(),
         relisten: OnceLock::new(),
     }
 }
@@ -497,7 +498,9 @@ fn run_cores(
         mailboxes.push(Mailbox::new(wake));
     }
     let (mailboxes, idle): (Arc<[Mailbox]>, _) = (mailboxes.into(), IdleHosts::new(node.cores));
-    node.startup_memory.store(memory::used(), Ordering::Relaxed);
+    if !node.is_embedded() {
+        kvheap::budget::note_startup();
+    }
     if let Some(sentinel) = &peers.sentinel {
         // A client may ask before the Sentinel's thread has published anything.
         *node.sentinel_info.lock().unwrap_or_else(PoisonError::into_inner) = sentinel.info(clock::wall_ms());
@@ -537,7 +540,7 @@ fn run_cores(
 /// Starts the worker's thread. Nobody waits for its end: its results are of no use by then.
 fn start_worker(node: Arc<Node>, to_cores: ToCores, cpu: Option<CoreId>) -> Result<(), String> {
     let started = Thread::start_plain(thread_name(&node, "worker"), cpu, move || {
-        memory::free_in_slices();
+        large_blocks::free_in_slices();
         node.worker.run(&to_cores);
         Ok(())
     });

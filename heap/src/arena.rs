@@ -9,6 +9,7 @@
 //!
 //! Every step is O(1).
 
+use crate::account::{ACCOUNTS, Account};
 use crate::class::{CLASSES, Class, SLAB_BYTES, TIERS};
 use crate::free_list::{Block, FreeList};
 use crate::segment::{Segment, Slab, SlabList, System};
@@ -28,7 +29,7 @@ pub struct Usage {
 }
 
 pub(crate) struct Arena {
-    bins: [Bin; CLASSES],
+    bins: [[Bin; CLASSES]; ACCOUNTS],
     pools: [Pool; TIERS],
     marked: SlabList,
     /// Blocks that other threads have freed, and that are not back in their slabs yet.
@@ -39,7 +40,7 @@ pub(crate) struct Arena {
 // SAFETY: a slab's record is used only by the thread that has the slab's arena, or that has taken the empty slab out of it.
 unsafe impl Send for Arena {}
 
-/// The slabs of one class.
+/// The slabs of one account and class.
 struct Bin {
     partial: [SlabList; LEVELS],
     /// The free blocks of all its slabs, as a number of whole slabs and a rest.
@@ -72,7 +73,7 @@ fn level(slab: &Slab) -> usize {
 impl Arena {
     pub const fn new() -> Self {
         Arena {
-            bins: [const { Bin { partial: [const { SlabList::new() }; _], free_slabs: 0, free_blocks: 0, marked: 0 } }; _],
+            bins: [const { [const { Bin::new() }; _] }; _],
             pools: [const { Pool::new() }; _],
             marked: SlabList::new(),
             returned: FreeList::new(),
@@ -81,8 +82,8 @@ impl Arena {
     }
 
     /// Moves up to `want` blocks to `out`, and returns their number. `None`: the class has no partial slab.
-    pub fn take(&mut self, class: Class, want: u32, out: &FreeList) -> Option<u32> {
-        let bin = &mut self.bins[class.index()];
+    pub fn take(&mut self, account: Account, class: Class, want: u32, out: &FreeList) -> Option<u32> {
+        let bin = &mut self.bins[account as usize][class.index()];
         let slab = bin.partial.iter().rev().find_map(SlabList::first)?;
         let (before, taken) = (level(slab), slab.take(want, out));
         bin.relist(slab, before);
@@ -95,10 +96,10 @@ impl Arena {
     }
 
     /// Adds an empty slab to a class, for the next [`Arena::take`]. `number` is this arena's. `None`: there is no memory.
-    pub fn grow<S: System>(&mut self, number: usize, class: Class) -> Option<()> {
+    pub fn grow<S: System>(&mut self, number: usize, account: Account, class: Class) -> Option<()> {
         let slab = self.pop_dirty(class.tier()).or_else(|| self.pools[class.tier()].pop_clean::<S>(number, class.tier()))?;
-        slab.reset(class);
-        let bin = &mut self.bins[class.index()];
+        slab.reset(account, class);
+        let bin = &mut self.bins[account as usize][class.index()];
         bin.partial[0].push(slab);
         bin.free_slabs += 1;
         self.usage.reclaimable += class.slab_bytes();
@@ -113,7 +114,7 @@ impl Arena {
         let (slab, is_marked) = (segment.slab_of(&block), segment.is_marked(block.address()));
         let (class, before) = (slab.class(), level(slab));
         slab.give(block);
-        let bin = &mut self.bins[class.index()];
+        let bin = &mut self.bins[slab.account() as usize][class.index()];
         bin.free_blocks += 1;
         if bin.free_blocks == class.per_slab() {
             (bin.free_slabs, bin.free_blocks) = (bin.free_slabs + 1, 0);
@@ -133,7 +134,7 @@ impl Arena {
     /// Takes an empty slab from its class.
     fn retire(&mut self, slab: &'static Slab) {
         let class = slab.class();
-        let (bin, pool) = (&mut self.bins[class.index()], &mut self.pools[class.tier()]);
+        let (bin, pool) = (&mut self.bins[slab.account() as usize][class.index()], &mut self.pools[class.tier()]);
         bin.partial[0].remove(slab);
         bin.free_slabs -= 1;
         pool.dirty.push(slab);
@@ -146,7 +147,7 @@ impl Arena {
     /// Marks up to `most` of the sparsest slabs: in each class as many as the others have room for. Returns their bytes.
     pub fn mark(&mut self, mut most: usize) -> usize {
         let mut bytes = 0;
-        for bin in &mut self.bins {
+        for bin in self.bins.as_flattened_mut() {
             while most > 0
                 && bin.marked < bin.free_slabs
                 && let Some(slab) = bin.partial.iter_mut().find_map(SlabList::pop)
@@ -168,7 +169,7 @@ impl Arena {
     fn unmark(&mut self, slab: &'static Slab) {
         slab.set_marked(false);
         self.marked.remove(slab);
-        let bin = &mut self.bins[slab.class().index()];
+        let bin = &mut self.bins[slab.account() as usize][slab.class().index()];
         bin.marked -= 1;
         bin.partial[level(slab)].push(slab);
     }
@@ -200,6 +201,10 @@ impl Arena {
 }
 
 impl Bin {
+    const fn new() -> Self {
+        Bin { partial: [const { SlabList::new() }; _], free_slabs: 0, free_blocks: 0, marked: 0 }
+    }
+
     /// Moves a slab whose level was `before` to the list of its level.
     #[inline]
     fn relist(&mut self, slab: &'static Slab, before: usize) {

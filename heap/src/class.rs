@@ -41,6 +41,21 @@ static OF_SIZES: [Class; LINEAR_BYTES_MAX] = {
     classes
 };
 
+/// Beyond the slabs there are so many sizes for each doubling, up to the blocks that are mappings of their own.
+pub const LARGE_STEPS: usize = 8;
+pub const MAPPED_BYTES_MIN: usize = 32 << 20;
+
+/// What an allocation of any size adds to its account, bytes.
+#[inline]
+pub fn block_bytes(size: usize) -> usize {
+    match Class::of_size(size) {
+        Some(class) => class.bytes(),
+        None if size == 0 => 0,
+        None if size > MAPPED_BYTES_MIN => size.next_multiple_of(BLOCK_BYTES_MAX),
+        None => size.next_multiple_of((1 << (size - 1).ilog2()) / LARGE_STEPS),
+    }
+}
+
 /// A size class. Its blocks are aligned to the greatest power of two that divides their size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Class(u8);

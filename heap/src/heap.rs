@@ -3,10 +3,11 @@
 //! A thread waits only for its own arena. One with an enabled cache also uses other arenas, if they are not locked. Other threads may
 //! have a low priority and be preempted for long, so they never lock another's arena: they leave its blocks in a lock-free list.
 
+use crate::account::{ACCOUNTS, Account};
 use crate::arena::{Arena, Usage};
 use crate::class::{CLASSES, Class};
 use crate::free_list::{Block, FreeList, SharedFreeList};
-use crate::segment::{Segment, Slab, System};
+use crate::segment::{Segment, Slab, System, account_of};
 use std::cell::Cell;
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Further threads share arenas. An unused arena takes only address space.
-const ARENAS: usize = if cfg!(miri) { 3 } else { 512 };
+const ARENAS: usize = if cfg!(miri) { 3 } else { 256 };
 /// Bytes of one class that a cache keeps, within these numbers of blocks.
 const CACHED_BYTES: usize = 32 << 10;
 const CACHED_MIN: usize = 2;
@@ -42,7 +43,7 @@ struct SharedArena {
 
 /// A thread's state. It keeps no blocks until [`Cache::enable`].
 pub struct Cache {
-    bins: [CachedBlocks; CLASSES],
+    bins: [[CachedBlocks; CLASSES]; ACCOUNTS],
     is_enabled: Cell<bool>,
     /// `None` before the thread's first block.
     arena: Cell<Option<usize>>,
@@ -69,7 +70,7 @@ pub struct Sweep {
 impl Cache {
     pub const fn new() -> Self {
         Cache {
-            bins: [const { CachedBlocks { blocks: FreeList::new(), room: Cell::new(0) } }; _],
+            bins: [const { [const { CachedBlocks { blocks: FreeList::new(), room: Cell::new(0) } }; _] }; _],
             is_enabled: Cell::new(false),
             arena: Cell::new(None),
             evacuated: Cell::new(0),
@@ -80,7 +81,9 @@ impl Cache {
     /// Lets the cache keep blocks. They pin their slabs, so the thread must call [`Heap::flush`] from time to time.
     pub fn enable(&self) {
         if !self.is_enabled.replace(true) {
-            Class::all().for_each(|class| self.bins[class.index()].room.set(self.capacity(class)));
+            for bins in &self.bins {
+                Class::all().for_each(|class| bins[class.index()].room.set(self.capacity(class)));
+            }
         }
     }
 
@@ -115,48 +118,55 @@ impl<S: System> Heap<S> {
 
     /// An uninitialized block outside the marked slabs, if the cache was flushed since the marking. Null if there is no memory.
     #[inline]
-    pub fn allocate(&self, cache: &Cache, class: Class) -> *mut u8 {
-        let block = cache.bins[class.index()].pop().or_else(|| self.refill(cache, class));
+    pub fn allocate(&self, cache: &Cache, account: Account, class: Class) -> *mut u8 {
+        let block = cache.bins[account as usize][class.index()].pop().or_else(|| self.refill(cache, account, class));
         block.map_or(std::ptr::null_mut(), Block::into_pointer)
     }
 
     #[cold]
     #[inline(never)]
-    fn refill(&self, cache: &Cache, class: Class) -> Option<Block> {
-        let (own, bin, want) = (self.own(cache), &cache.bins[class.index()], (cache.capacity(class) / 4).max(1));
+    fn refill(&self, cache: &Cache, account: Account, class: Class) -> Option<Block> {
+        let (own, bin, want) =
+            (self.own(cache), &cache.bins[account as usize][class.index()], (cache.capacity(class) / 4).max(1));
         let mut arena = self.arenas[own].lock();
         arena.collect();
         // The marking has counted on moved blocks filling the gaps of the arena that they come from.
         let borrow = || {
             let other = Some(cache.evacuated.get()).filter(|_| self.is_evacuating.load(Relaxed) && cache.is_enabled.get())?;
-            self.arenas[other].try_lock()?.take(class, want, &bin.blocks)
+            self.arenas[other].try_lock()?.take(account, class, want, &bin.blocks)
         };
-        let taken = arena.take(class, want, &bin.blocks).or_else(borrow).or_else(|| {
-            arena.grow::<S>(own, class)?;
-            arena.take(class, want, &bin.blocks)
+        let taken = arena.take(account, class, want, &bin.blocks).or_else(borrow).or_else(|| {
+            arena.grow::<S>(own, account, class)?;
+            arena.take(account, class, want, &bin.blocks)
         })?;
         bin.room.set(bin.room.get() + 1 - taken);
         bin.blocks.pop()
     }
 
+    /// Returns the block's account.
+    ///
     /// # Safety
     /// `pointer` must come from [`Heap::allocate`] of this heap with this class, and must not be used afterwards.
     #[inline]
-    pub unsafe fn free(&self, cache: &Cache, class: Class, pointer: *mut u8) {
+    pub unsafe fn free(&self, cache: &Cache, class: Class, pointer: *mut u8) -> Account {
+        // SAFETY: the block is still allocated.
+        let account = unsafe { account_of(pointer) };
         // SAFETY: the caller gives the block up.
-        let (block, bin) = (unsafe { Block::at(pointer.addr()) }, &cache.bins[class.index()]);
+        let (block, bin) = (unsafe { Block::at(pointer.addr()) }, &cache.bins[account as usize][class.index()]);
         debug_assert!(Segment::of(&block).slab_of(&block).class() == class, "a block is freed with its own size");
         if bin.room.get() == 0 || self.is_evacuating.load(Relaxed) && Segment::of(&block).is_marked(block.address()) {
-            return self.free_uncached(cache, class, block);
+            self.free_uncached(cache, account, class, block);
+            return account;
         }
         bin.room.set(bin.room.get() - 1);
         bin.blocks.push(block);
+        account
     }
 
     #[cold]
     #[inline(never)]
-    fn free_uncached(&self, cache: &Cache, class: Class, block: Block) {
-        let (segment, bin) = (Segment::of(&block), &cache.bins[class.index()]);
+    fn free_uncached(&self, cache: &Cache, account: Account, class: Class, block: Block) {
+        let (segment, bin) = (Segment::of(&block), &cache.bins[account as usize][class.index()]);
         if segment.is_marked(block.address()) {
             cache.evacuated.set(segment.arena);
         }
@@ -166,7 +176,7 @@ impl<S: System> Heap<S> {
 
     /// Empties a cache.
     pub fn flush(&self, cache: &Cache) {
-        self.give(cache, cache.bins.iter().flat_map(|bin| std::iter::from_fn(|| bin.pop())));
+        self.give(cache, cache.bins.as_flattened().iter().flat_map(|bin| std::iter::from_fn(|| bin.pop())));
     }
 
     /// Returns blocks to their arenas, with one lock for each run of the same arena.

@@ -1,18 +1,19 @@
 //! Segments and their slabs. A segment is aligned to its size, so an address leads to the header, which takes the first slab's place.
 //!
 //! ```text
-//! header: arena, slab size, a mark and a record for each slab │ slab 1 │ slab 2 │ …
+//! header: arena, slab size, an account, a mark and a record for each slab │ slab 1 │ slab 2 │ …
 //! ```
 //!
-//! Segments are never unmapped. An empty one keeps at most 24 KiB resident.
+//! Segments are never unmapped. An empty one keeps at most 8 KiB resident.
 
+use crate::account::Account;
 use crate::class::{Class, SLAB_BYTES};
 use crate::free_list::{Block, FreeList};
 use std::cell::Cell;
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-const SEGMENT_BYTES: usize = if cfg!(miri) { 1 << 20 } else { 32 << 20 };
+const SEGMENT_BYTES: usize = if cfg!(miri) { 1 << 20 } else { 8 << 20 };
 const SLABS_MAX: usize = SEGMENT_BYTES / SLAB_BYTES[0];
 /// Linux maps nothing above 48 bits unless it is asked to.
 const ADDRESSES: usize = if cfg!(miri) { 1 << 34 } else { 1 << 48 };
@@ -40,12 +41,29 @@ pub unsafe trait System {
 pub(crate) struct Segment {
     pub arena: usize,
     slab_shift: u32,
+    /// For each 64 KiB, so that freeing a block reads one byte of the header. Written only while the slab has no block in use.
+    accounts: [Cell<Account>; SLABS_MAX],
     /// Apart from the slabs' records, so that a walk over all data reads few cache lines, which nobody writes.
     marks: [AtomicBool; SLABS_MAX],
     slabs: [Slab; SLABS_MAX],
 }
 
 const _: () = assert!(size_of::<Segment>() <= SLAB_BYTES[0]);
+
+/// The account of a slab's block.
+///
+/// # Safety
+/// `pointer` must lie in a block that [`Heap::allocate`](crate::Heap::allocate) has given, and that is not freed.
+#[inline]
+pub unsafe fn account_of(pointer: *const u8) -> Account {
+    // SAFETY: such a block lies in a segment.
+    unsafe { Segment::around(pointer.addr()) }.account(pointer.addr()).get()
+}
+
+/// Whether an address, which may be any number, is one of the slabs'.
+pub fn is_in_slab(address: usize) -> bool {
+    Segment::find(address).is_some()
+}
 
 impl Segment {
     pub fn map<S: System>(arena: usize, tier: usize) -> Option<&'static Segment> {
@@ -89,6 +107,11 @@ impl Segment {
     }
 
     #[inline]
+    fn account(&self, address: usize) -> &Cell<Account> {
+        &self.accounts[address % SEGMENT_BYTES / SLAB_BYTES[0]]
+    }
+
+    #[inline]
     pub fn is_marked(&self, address: usize) -> bool {
         self.marks[self.index(address)].load(Ordering::Relaxed)
     }
@@ -121,12 +144,20 @@ pub(crate) struct Slab {
 }
 
 impl Slab {
-    /// Gives an empty slab a class of its tier.
-    pub fn reset(&self, class: Class) {
+    /// Gives an empty slab an account, and a class of its tier.
+    pub fn reset(&self, account: Account, class: Class) {
         assert!(self.used() == 0 && class.slab_bytes() == 1 << self.segment().slab_shift);
         self.free.clear();
         self.carved.set(0);
         self.class.set(class);
+        for offset in (0..class.slab_bytes()).step_by(SLAB_BYTES[0]) {
+            self.segment().account(self.start.get() + offset).set(account);
+        }
+    }
+
+    #[inline]
+    pub fn account(&self) -> Account {
+        self.segment().account(self.start.get()).get()
     }
 
     #[inline]

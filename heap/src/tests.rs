@@ -1,4 +1,4 @@
-use crate::{BLOCK_BYTES_MAX, Cache, Class, Heap, Sweep, System, Usage};
+use crate::{Account, BLOCK_BYTES_MAX, Cache, Class, Heap, Sweep, System, Usage};
 use std::alloc::{Layout, alloc_zeroed};
 use std::ptr::{self, NonNull};
 use std::sync::atomic::AtomicPtr;
@@ -28,7 +28,7 @@ struct Stamped(usize, Class);
 
 impl Stamped {
     fn new(heap: &Heap<Mock>, cache: &Cache, class: Class) -> Self {
-        let block = Stamped(heap.allocate(cache, class).addr(), class);
+        let block = Stamped(heap.allocate(cache, Account::Data, class).addr(), class);
         // SAFETY: the words are the block's.
         block.words().into_iter().for_each(|word| unsafe { word.write_unaligned(block.0) });
         block
@@ -42,7 +42,7 @@ impl Stamped {
         // SAFETY: the block is this value's.
         unsafe {
             assert_eq!(self.words().map(|word| word.read_unaligned()), [self.0; 2]);
-            heap.free(cache, self.1, self.words()[0].cast());
+            assert_eq!(heap.free(cache, self.1, self.words()[0].cast()), Account::Data);
         }
     }
 }
@@ -171,6 +171,6 @@ fn without_memory_there_is_no_block() {
         unsafe fn release(_: *mut u8, _: usize) {}
     }
     static HEAP: Heap<Exhausted> = Heap::new();
-    assert!(HEAP.allocate(&enabled(), Class::of_size(8).unwrap()).is_null());
+    assert!(HEAP.allocate(&enabled(), Account::Data, Class::of_size(8).unwrap()).is_null());
     assert_eq!(HEAP.usage(), Usage::default());
 }

@@ -124,7 +124,9 @@ pub(crate) unsafe fn write_reply(lua: *mut lua_State, host: *mut Host, reply: &m
         if reply.is_dropped() {
             return lua_pop(lua, 1);
         }
-        if reply.out.len() > (*host).memory_max {
+        if reply.out.len() > (*host).memory_max
+            || reply.out.len() as u64 > kvheap::budget::headroom() && !(*host).affords(0, reply.out.len())
+        {
             raise(lua, c"the script's reply is too long");
         }
         let before = reply.out.len();

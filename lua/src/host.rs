@@ -7,6 +7,7 @@ use crate::functions::Function;
 use crate::libraries::json::JsonSettings;
 use crate::stack;
 use corosensei::Yielder;
+use kvheap::{Account, budget};
 use kvshard::command::ArgsBuf;
 use kvshard::{Args, Version};
 use mlua_sys::*;
@@ -15,6 +16,8 @@ use std::ffi::{c_int, c_void};
 
 /// Instructions between two stops.
 const SLICE_INSTRUCTIONS: c_int = 10_000;
+/// An interpreter may always have this much memory.
+pub(crate) const BUDGET_STEP_BYTES: usize = 1 << 20;
 /// Instructions between two stops once the script has allocated [`LARGE_BYTES`] in one block: a single instruction may then take
 /// milliseconds.
 const SLOW_SLICE_INSTRUCTIONS: c_int = 16;
@@ -90,6 +93,10 @@ pub(crate) struct Host {
     /// Bytes that Lua has allocated, and the limit.
     pub memory_used: usize,
     pub memory_max: usize,
+    /// The script that runs is held to the budget of all scripts.
+    pub has_budget: bool,
+    /// `memory_used` after the last full collection.
+    pub memory_live: usize,
     /// The settings of the global `cjson`, in Lua's memory. Null until that library is open.
     pub json: *mut JsonSettings,
     /// The handle for suspending the interpreter's coroutine; `None` before its first run.
@@ -156,10 +163,19 @@ pub(crate) const KILLED: &[u8] = b"ERR Script killed by user with SCRIPT KILL...
 pub(crate) const LOADS_TOO_LONG: &[u8] = b"ERR FUNCTION LOAD timeout";
 
 impl Host {
+    /// Whether something of `bytes` may grow by `more` within the budget of all scripts. Looks once for each [`BUDGET_STEP_BYTES`].
+    #[inline]
+    pub fn affords(&self, bytes: usize, more: usize) -> bool {
+        let looks = bytes / BUDGET_STEP_BYTES != bytes.saturating_add(more) / BUDGET_STEP_BYTES && self.has_budget;
+        !looks || more as u64 <= budget::room(Account::Scripts)
+    }
+
     pub fn new(options: Options, memory_max: usize, seed: u64, stack_limit: usize) -> Host {
         Host {
             options,
             memory_used: 0,
+            has_budget: false,
+            memory_live: 0,
             memory_max,
             json: std::ptr::null_mut(),
             way: None,
@@ -232,7 +248,11 @@ pub(crate) unsafe extern "C" fn allocate(host: *mut c_void, old: *mut c_void, ol
             return std::ptr::null_mut();
         }
         let old_len = if old.is_null() { 0 } else { old_len };
-        if new_len > old_len && (new_len > isize::MAX as usize / 2 || used - old_len + new_len > (*host).memory_max) {
+        if new_len > old_len
+            && (new_len > isize::MAX as usize / 2
+                || used - old_len + new_len > (*host).memory_max
+                || !(*host).affords(used, new_len - old_len))
+        {
             return std::ptr::null_mut();
         }
         if new_len >= LARGE_BYTES {

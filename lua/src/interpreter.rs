@@ -3,13 +3,15 @@
 use crate::calls::{self, CallSite};
 use crate::functions::Function;
 use crate::host::{
-    Callable, CallableKind, Host, KILLED, LOADS_TOO_LONG, Options, Step, Turn, Way, allocate, begin_slices, end_slices, suspend,
+    BUDGET_STEP_BYTES, Callable, CallableKind, Host, KILLED, LOADS_TOO_LONG, Options, Step, Turn, Way, allocate, begin_slices,
+    end_slices, suspend,
 };
 use crate::libraries::json::JsonSettings;
 use crate::{convert, functions, sandbox, stack};
 use ahash::HashMap;
 use corosensei::stack::{DefaultStack, Stack};
 use corosensei::{Coroutine, CoroutineResult};
+use kvheap::{Account, budget};
 use kvshard::effects::Hidden;
 use kvshard::{Args, Error, Reply};
 use mlua_sys::*;
@@ -51,6 +53,8 @@ pub struct Start<'a> {
     pub resp3: bool,
     /// Bytes that the reply may have at most.
     pub reply_max: usize,
+    /// The script comes from a file or a primary, and must not fail for the budget of memory.
+    pub is_replayed: bool,
 }
 
 pub struct Interpreter {
@@ -66,6 +70,7 @@ pub struct Interpreter {
 impl Interpreter {
     /// `seed`: for `math.random`. `None`: there is no memory for it.
     pub fn new(options: Options, seed: u64) -> Option<Interpreter> {
+        let _account = Account::Scripts.enter();
         let fiber_stack = DefaultStack::new(STACK_BYTES).ok()?;
         let host = Box::into_raw(Box::new(Host::new(options, NO_LIMIT, seed, fiber_stack.limit().get())));
         // SAFETY: the host lives until `drop` has closed the state.
@@ -106,6 +111,7 @@ impl Interpreter {
 
     #[inline(always)]
     fn resume(&mut self, turn: Turn) -> Step {
+        let _account = Account::Scripts.enter();
         match self.fiber.resume(turn) {
             CoroutineResult::Yield(step) => step,
             CoroutineResult::Return(()) => unreachable!("the interpreter's loop has no end"),
@@ -203,8 +209,9 @@ impl Interpreter {
     /// the processor mispredicts the returns on both stacks.
     #[inline(always)]
     pub fn start(&mut self, callable: Callable, start: &Start<'_>) -> Step {
-        let Start { name, args, keys, resp3, reply_max } = start;
+        let Start { name, args, keys, resp3, reply_max, is_replayed } = start;
         let host = self.host();
+        host.has_budget = !is_replayed;
         host.name.clear();
         host.name.extend_from_slice(name);
         host.out.clear();
@@ -377,14 +384,17 @@ unsafe fn clean_up(lua: *mut lua_State, host: *mut Host) {
         }
         // The collector allocates when it shrinks Lua's string table, and that must not fail for the limit.
         let memory_max = std::mem::replace(&mut (*host).memory_max, NO_LIMIT);
+        (*host).has_budget = false;
         // Collect in small steps: Lua's own collection starts late and does much at once.
         (*host).works = (*host).works.wrapping_add(1);
         if (*host).works.is_multiple_of(GC_PERIOD) && (*host).memory_used > SMALL_HEAP_BYTES {
             lua_gc(lua, LUA_GCSTEP, GC_PERIOD as c_int);
         }
         // Lua 5.1 does not collect garbage when an allocation fails, so make room for the next script.
-        if (*host).memory_used > memory_max / 2 {
+        let may_have_garbage = (*host).memory_used > (*host).memory_live + BUDGET_STEP_BYTES;
+        if (*host).memory_used > memory_max / 2 || may_have_garbage && budget::is_tight(Account::Scripts) {
             lua_gc(lua, LUA_GCCOLLECT, 0);
+            (*host).memory_live = (*host).memory_used;
         }
         (*host).memory_max = memory_max;
     }

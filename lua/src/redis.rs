@@ -94,7 +94,7 @@ unsafe fn take_words(lua: *mut lua_State, host: *mut Host) -> bool {
             };
             // The same string may be passed as thousands of arguments.
             total += word.len();
-            if total > (*host).memory_max {
+            if total > (*host).memory_max || !(*host).affords(0, total) {
                 (*host).call = Default::default();
                 raise_error(lua, b"ERR the command's arguments are too long");
             }

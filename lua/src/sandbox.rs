@@ -299,7 +299,7 @@ unsafe extern "C-unwind" fn rep(lua: *mut lua_State) -> c_int {
         let times = luaL_checkinteger(lua, 2).max(0) as usize;
         let host = Host::of(lua);
         let total = len.saturating_mul(times);
-        if total > (*host).memory_max.saturating_sub((*host).memory_used) / 2 {
+        if total > (*host).memory_max.saturating_sub((*host).memory_used) / 2 || !(*host).affords(0, total) {
             raise(lua, c"resulting string too large");
         }
         let text = &mut (*host).text;

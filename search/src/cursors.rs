@@ -1,9 +1,10 @@
 //! The unread rows of aggregations with WITHCURSOR. Any connection may read them, so all cores share them behind a lock.
 //!
-//! A cursor holds finished rows and nothing of an index. It ends with its last row, with FT.CURSOR DEL, or when it has been idle for
-//! too long. Rows are freed outside the lock.
+//! A cursor holds finished rows, the pass that fetches further ones, and nothing of an index. It ends with its last row, with
+//! FT.CURSOR DEL, when it has been idle for too long, or when its memory is needed. Rows are freed outside the lock.
 
 use crate::aggregate::table::Table;
+use crate::aggregate::{Fetched, Pass};
 use crate::schema::IndexId;
 use crate::settings::Settings;
 use kvshard::Error;
@@ -32,8 +33,12 @@ struct State {
     last_id: i64,
 }
 
-struct Cursor {
+pub(crate) struct Cursor {
+    index: IndexId,
+    /// 0 until the cursor is first kept.
+    id: i64,
     table: Table,
+    next: Option<Pass>,
     count: usize,
     max_idle_ms: u64,
     /// Milliseconds since 1970.
@@ -59,41 +64,37 @@ impl Cursors {
         self.lock().count_of(index)
     }
 
-    /// The first rows, and the id of a new cursor for the others: 0 if there are none.
-    pub(crate) fn open(
-        &self,
-        index: IndexId,
-        table: Table,
-        options: CursorOptions,
-        settings: &Settings,
-        now: i64,
-    ) -> Result<(Table, i64), Error> {
-        let mut cursor = Cursor { table, count: COUNT_DEFAULT, max_idle_ms: settings.cursor_max_idle_ms, read_at: now };
-        let rows = cursor.read(options, now);
-        if cursor.table.rows.is_empty() {
-            return Ok((rows, 0));
-        }
-        let (mut state, limit) = (self.lock(), settings.index_cursor_limit);
-        if state.count_of(index) >= limit {
-            return Err(Error::Owned(format!("INDEX_CURSOR_LIMIT of {limit} has been reached for an index")));
-        }
-        // Starts from the time, so that an id from before a restart does not find another client's rows.
-        let id = now.max(state.last_id + 1);
-        state.last_id = id;
-        state.open.insert((index, id), cursor);
-        Ok((rows, id))
+    /// Removes the cursor that has been idle longest; false if there is none.
+    pub fn evict(&self) -> bool {
+        let oldest = self.lock().open.iter().min_by_key(|(_, cursor)| cursor.read_at).map(|(key, _)| *key);
+        oldest.is_some_and(|(index, id)| self.delete(index, id))
     }
 
-    /// The next rows, and the id to go on with: 0 at the end.
-    pub(crate) fn read(&self, index: IndexId, id: i64, options: CursorOptions, now: i64) -> Option<(Table, i64)> {
-        let mut state = self.lock();
-        let cursor = state.open.get_mut(&(index, id)).filter(|cursor| !cursor.is_expired(now))?;
-        let rows = cursor.read(options, now);
-        if cursor.table.rows.is_empty() {
-            state.open.remove(&(index, id));
-            return Some((rows, 0));
+    /// Takes a cursor out, for [`Cursors::read`].
+    pub(crate) fn take(&self, index: IndexId, id: i64, options: CursorOptions, now: i64) -> Option<Cursor> {
+        let cursor = self.lock().open.remove(&(index, id));
+        cursor.filter(|cursor| !cursor.is_expired(now)).map(|cursor| cursor.with(options))
+    }
+
+    /// The next rows, and the id under which the cursor is kept: 0 at the end.
+    pub(crate) fn read(&self, mut cursor: Cursor, settings: &Settings, now: i64) -> Result<(Table, i64), Error> {
+        let rows = cursor.table.take(cursor.count);
+        if cursor.table.rows.is_empty() && cursor.next.is_none() {
+            return Ok((rows, 0));
         }
-        Some((rows, id))
+        let mut state = self.lock();
+        if cursor.id == 0 {
+            let limit = settings.index_cursor_limit;
+            if state.count_of(cursor.index) >= limit {
+                return Err(Error::Owned(format!("INDEX_CURSOR_LIMIT of {limit} has been reached for an index")));
+            }
+            // Starts from the time, so that an id from before a restart does not find another client's rows.
+            state.last_id = now.max(state.last_id + 1);
+            cursor.id = state.last_id;
+        }
+        let id = cursor.id;
+        state.open.insert((cursor.index, id), Cursor { read_at: now, ..cursor });
+        Ok((rows, id))
     }
 
     /// Returns whether there was such a cursor.
@@ -114,11 +115,27 @@ impl State {
 }
 
 impl Cursor {
-    fn read(&mut self, options: CursorOptions, now: i64) -> Table {
-        self.count = options.count.unwrap_or(self.count);
-        self.max_idle_ms = self.max_idle_ms.min(options.max_idle_ms.unwrap_or(u64::MAX));
-        self.read_at = now;
-        self.table.take(self.count)
+    pub fn new(index: IndexId, first: Pass, options: CursorOptions, settings: &Settings) -> Cursor {
+        let max_idle_ms = settings.cursor_max_idle_ms;
+        Cursor { index, id: 0, table: Table::default(), next: Some(first), count: COUNT_DEFAULT, max_idle_ms, read_at: 0 }
+            .with(options)
+    }
+
+    /// The pass that has to run before the next reply, with the number of missing rows.
+    pub fn take_pass(&mut self) -> Option<(Pass, usize)> {
+        let missing = self.count.saturating_sub(self.table.rows.len());
+        self.next.take_if(|_| missing > 0).map(|pass| (pass, missing))
+    }
+
+    pub fn extend(&mut self, fetched: Fetched) {
+        let unread = std::mem::replace(&mut self.table, fetched.table);
+        unread.rows.into_iter().rev().for_each(|row| self.table.rows.push_front(row));
+        self.next = fetched.next;
+    }
+
+    fn with(self, options: CursorOptions) -> Cursor {
+        let max_idle_ms = self.max_idle_ms.min(options.max_idle_ms.unwrap_or(u64::MAX));
+        Cursor { count: options.count.unwrap_or(self.count), max_idle_ms, ..self }
     }
 
     fn is_expired(&self, now: i64) -> bool {

@@ -4,6 +4,7 @@ use crate::budget::Budget;
 use crate::catalog::Catalog;
 use crate::index::{Figures, Index};
 use crate::schema::{Definition, IndexId};
+use kvheap::Account;
 use kvshard::keyspace::feed::{FeedEvent, Follower};
 use kvshard::table::Cursor;
 use kvshard::{Error, Shard};
@@ -41,6 +42,7 @@ struct Backfill {
 impl Indexes {
     /// Creates, extends and drops indexes to match the catalog.
     pub fn adopt(&mut self, catalog: &Catalog) {
+        let _account = Account::Data.enter();
         let gone: Vec<IndexId> = self.live.keys().copied().filter(|&id| catalog.get(id).is_none()).collect();
         self.dropped.extend(gone.iter().filter_map(|id| self.live.remove(id)).map(|(index, _)| index));
         for definition in catalog.indexes() {
@@ -78,6 +80,7 @@ impl Indexes {
 
     /// Frees and backfills for one slice.
     pub fn upkeep(&mut self, shard: &Shard, now: i64, budget: &mut Budget) {
+        let _account = Account::Data.enter();
         while !self.dropped.is_empty() && !budget.is_spent() {
             self.dropped.pop_if(Index::free_some);
             budget.spend(FREEING_COST);
@@ -111,6 +114,7 @@ impl Indexes {
         now: i64,
         budget: &mut Budget,
     ) -> Result<Option<&Index>, Error> {
+        let _account = Account::Data.enter();
         let live = self.live.get_mut(&definition.id).filter(|(index, _)| index.fields.len() >= definition.fields.len());
         let (index, backfill) = live.ok_or_else(|| Error::repeating("", &definition.name, ": no such index"))?;
         if backfill.is_running() && backfill.is_essential {
@@ -132,6 +136,7 @@ impl Indexes {
 
     /// Continues a backfill for new synonyms, which [`Indexes::ready`] does not wait for. Leaves some budget only if it has ended.
     pub fn complete_synonyms(&mut self, id: IndexId, shard: &Shard, now: i64, budget: &mut Budget) {
+        let _account = Account::Data.enter();
         if let Some((index, backfill)) = self.live.get_mut(&id).filter(|(_, backfill)| !backfill.is_essential) {
             backfill.run(index, shard, now, budget);
         }

@@ -13,6 +13,7 @@ pub mod index;
 pub mod indexes;
 mod lookup;
 pub mod matching;
+pub mod memory;
 mod number;
 pub mod query;
 mod results;

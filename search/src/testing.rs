@@ -22,6 +22,7 @@ pub struct Node {
     pub readable: &'static [u8],
     /// Of each slice.
     pub budget: Budget,
+    pub room: fn() -> usize,
     /// Runs after each slice and in each pause, but not within its own commands.
     pub between: Option<Hook>,
     /// The effects of the changes of the catalog.
@@ -59,6 +60,7 @@ impl Node {
             resp3: false,
             readable: b"",
             budget: Budget::SLICE,
+            room: crate::memory::room,
             between: None,
             effects: Vec::new(),
         }
@@ -158,6 +160,7 @@ impl Node {
             may_read: &|prefix| prefix.starts_with(self.readable),
             covers: &|_| Ok(()),
             elapsed_ms: 0.5,
+            room: self.room,
             timeout_ms: self.settings.timeout_ms,
         };
         let mut reply = Reply::new(out, self.resp3);

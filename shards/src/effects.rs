@@ -16,6 +16,7 @@
 
 use crate::command::{Args, Spec};
 use crate::reply::Reply;
+use kvheap::Account;
 
 /// A long effect in RESP.
 pub type Shared = bytes::Bytes;
@@ -130,6 +131,7 @@ impl Effects {
 
     /// Removes the open group and returns it, still open. The earlier groups stay. `None`: no group is open.
     pub fn split_off_group(&mut self) -> Option<Effects> {
+        let _account = Account::Log.enter();
         let at = self.is_in_group().then_some(self.group)?;
         let shared = self.shared.split_off(self.shared_among(at.effects));
         let index: Vec<Mark> = self.index.drain(at.effects..).map(|mark| Mark { end: mark.end - at.bytes, ..mark }).collect();
@@ -141,6 +143,7 @@ impl Effects {
     /// Adds an effect. `spec` describes the command, for finding its keys; `None`: the first argument is the only key.
     #[inline]
     pub fn push<'a>(&mut self, db: usize, spec: Option<&'static Spec>, args: impl ExactSizeIterator<Item = &'a [u8]>) {
+        let _account = Account::Log.enter();
         write_command(&mut self.bytes, args);
         self.mark(db, spec);
     }
@@ -148,6 +151,7 @@ impl Effects {
     /// Adds effects that `write` appends in RESP. `write` must report the end of each effect. The first argument of each effect
     /// must be its only key.
     pub fn push_written(&mut self, db: usize, write: impl FnOnce(&mut Vec<u8>, &mut dyn FnMut(usize))) {
+        let _account = Account::Log.enter();
         let Effects { bytes, index, depth, fresh, hidden, .. } = self;
         let mut ended = |end| {
             index.push(Mark { end, db: db as u32, opens_group: *depth == 0 || *fresh, hidden: *hidden, spec: None });
@@ -159,6 +163,7 @@ impl Effects {
 
     /// Adds a copy of another shard's effect.
     pub fn push_effect(&mut self, effect: Effect<'_>) {
+        let _account = Account::Log.enter();
         match effect.shared {
             Some(shared) => self.shared.push(shared.clone()),
             None => self.bytes.extend_from_slice(effect.resp),
@@ -168,6 +173,7 @@ impl Effects {
 
     /// Like [`Effects::push`], for a long command that is encoded already.
     pub fn push_shared(&mut self, db: usize, spec: Option<&'static Spec>, resp: Shared) {
+        let _account = Account::Log.enter();
         self.shared.push(resp);
         self.mark(db, spec);
     }
@@ -180,7 +186,8 @@ impl Effects {
         args: impl ExactSizeIterator<Item = &'a [u8]>,
         bytes: usize,
     ) {
-        let mut long = Vec::with_capacity(bytes + REWRITTEN_BYTES);
+        let _account = Account::Log.enter();
+        let mut long = Account::Shared.within(|| Vec::with_capacity(bytes + REWRITTEN_BYTES));
         write_command(&mut long, args);
         if long.len() < bytes / 2 {
             self.bytes.extend_from_slice(&long);
@@ -197,6 +204,7 @@ impl Effects {
 
     /// Copies the effects of another buffer to this one. If a group is open here they join it; otherwise they keep their groups.
     pub fn extend(&mut self, other: &Effects) {
+        let _account = Account::Log.enter();
         let shift = self.bytes.len();
         self.bytes.extend_from_slice(&other.bytes);
         self.shared.extend_from_slice(&other.shared);

@@ -23,11 +23,13 @@ use crate::reply::Reply;
 use crate::routed::RoutedKeys;
 use crate::settings::{NotifyFlags, Replica, Settings};
 use crate::shard::{Shard, Stats};
+use crate::value::LongString;
 use crate::value::fitting::Schemas;
 use crate::value::timed::is_past;
 use crate::value::{Fields, Hash, List, Object, Set, SortedSet, Stream};
 use crate::version::Change;
 use bytes::Bytes;
+use kvheap::Account;
 
 /// Bytes from which an effect gets an allocation of its own, and what RESP adds to an argument at most.
 const LONG_EFFECT: usize = 8 << 10;
@@ -199,9 +201,9 @@ impl<'s> Exec<'s> {
 
     /// An argument without a copy, if it fills nearly all of a buffer that can be shared.
     #[inline]
-    pub fn share(&self, arg: &[u8]) -> Option<Bytes> {
+    pub fn share(&self, arg: &[u8]) -> Option<LongString> {
         let is_tight = |owner: &&Bytes| owner.as_ptr_range().contains(&arg.as_ptr()) && owner.len() - arg.len() <= SHARED_SLACK;
-        self.owner.filter(is_tight).map(|owner| owner.slice_ref(arg))
+        self.owner.filter(is_tight).map(|owner| LongString::within(owner, arg))
     }
 
     /// Makes `string` the whole reply, without a copy. Only if [`Exec::may_share`].
@@ -232,6 +234,7 @@ impl<'s> Exec<'s> {
     /// Runs the handler, writes its error if it fails, and records its effect.
     #[inline]
     pub(crate) fn run(mut self, handler: ShardHandler, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+        let _account = Account::Data.enter();
         self.routed = RoutedKeys::of(self.spec, args);
         reply.version = self.shard.settings.version;
         if let Some(feed) = &mut self.shard.feed {

@@ -12,6 +12,9 @@ use crate::bytewise::{SHORT_MAX, copy_short};
 use crate::error::Error;
 use crate::number;
 
+/// The capacity of a new buffer.
+const FIRST_BYTES: usize = 32;
+
 /// Appends replies to `out` in the protocol version of the client.
 pub struct Reply<'a> {
     pub out: &'a mut Vec<u8>,
@@ -45,6 +48,10 @@ impl<'a> Reply<'a> {
     /// A writer for a reply of at most about `most` bytes; `usize::MAX`: no limit.
     #[inline]
     pub fn bounded(out: &'a mut Vec<u8>, resp3: bool, most: usize) -> Self {
+        // A block keeps its account, so a buffer that exists before the handler runs never counts as data.
+        if out.capacity() == 0 {
+            out.reserve(FIRST_BYTES);
+        }
         let start = out.len();
         Reply { out, resp3, version: Version::BASE, start, ceiling: start.saturating_add(most).saturating_add(1) }
     }

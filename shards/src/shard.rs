@@ -17,6 +17,7 @@ use crate::random::Random;
 use crate::settings::{EvictionPolicy, NotifyFlags, Removal, Settings};
 use crate::value::fitting::Schemas;
 use crate::value::{Fields, Object};
+use kvheap::Account;
 use std::any::Any;
 
 /// One core's part of the keyspace. `Send`, because a core grants its shard to another core for commands on the whole keyspace.
@@ -185,6 +186,7 @@ impl Shard {
 
     /// Adds a string unless the key exists, for DEBUG POPULATE. Signals the change, but has no effect and no keyspace event.
     pub fn populate(&mut self, db: usize, name: &[u8], value: &[u8], now: i64) {
+        let _account = Account::Data.enter();
         let (key, access) = (self.hasher.key(name), self.fresh_access(now));
         if !self.dbs[db].contains(&key) {
             let replaced = self.dbs[db].set(&key, NewValue::Bytes(value), Expiry::Clear, access);
@@ -232,11 +234,13 @@ impl Shard {
     }
 
     pub(crate) fn push_event(&mut self, class: NotifyFlags, name: &'static str, db: usize, key: &[u8]) {
+        let _account = Account::Clients.enter();
         self.events.push(Event { class, name, db, key: key.into(), fields: Box::default() });
     }
 
     #[inline(never)]
     pub(crate) fn push_hash_event(&mut self, name: &'static str, db: usize, key: &[u8], fields: &mut dyn Iterator<Item = &[u8]>) {
+        let _account = Account::Clients.enter();
         let fields = if self.notifies(NotifyFlags::SUBKEY_CHANNELS) { fields.map(Box::from).collect() } else { Box::default() };
         self.events.push(Event { class: NotifyFlags::HASH, name, db, key: key.into(), fields });
     }
@@ -270,6 +274,7 @@ impl Shard {
     }
 
     fn signal(&mut self, db: usize, key: &[u8], kind: ChangeKind) {
+        let _account = Account::Clients.enter();
         match kind {
             _ if self.watch.is_empty() => {}
             ChangeKind::Written => self.watch.changed(db, key),
@@ -283,6 +288,7 @@ impl Shard {
 
     /// Passes a changed key to all that keep track of changes: the feed, journals, slot export, and the recording.
     pub(crate) fn record(&mut self, db: usize, key: &[u8], kind: ChangeKind) {
+        let _account = Account::Clients.enter();
         self.feed_key(db, key);
         self.journals.changed(db, key);
         if let Some(export) = &mut self.export {
@@ -332,11 +338,13 @@ impl Shard {
     /// [`Shard::install`], and reports what has happened to it with [`Shard::changed_elsewhere`].
     #[inline]
     pub fn take_entry(&mut self, db: usize, key: &Key<'_>) -> Option<OwnedEntry> {
+        let _account = Account::Data.enter();
         self.dbs[db].take(key)
     }
 
     /// Puts an entry that was granted into its database, without signalling a change.
     pub fn install(&mut self, db: usize, entry: OwnedEntry) {
+        let _account = Account::Data.enter();
         // The entry moves, so its key is copied: to the stack, unless it is long.
         let mut short = [0; 64];
         let key = match short.get_mut(..entry.key().len()) {
@@ -407,6 +415,7 @@ impl Shard {
 
     /// Removes an expired key.
     pub fn expire(&mut self, db: usize, key: &Key<'_>) {
+        let _account = Account::Data.enter();
         let Some(entry) = self.dbs[db].take(key) else { return };
         (self.settings.removed)(Removal::Expired, db, key.bytes);
         self.trash.discard(entry);
@@ -446,6 +455,7 @@ impl Shard {
 
     /// Removes a key as DEL does, but for the node itself.
     pub fn drop_key(&mut self, db: usize, key: &[u8]) {
+        let _account = Account::Data.enter();
         let Some(entry) = self.dbs[db].take(&self.hasher.key(key)) else { return };
         self.trash.discard(entry);
         if self.effects.enabled {
@@ -524,6 +534,7 @@ impl Trash {
 
     /// Frees about `budget` elements.
     pub fn free_some(&mut self, budget: usize) {
+        let _account = Account::Data.enter();
         if let Some(object) = self.objects.last_mut() {
             if object.free_some(budget) {
                 self.objects.pop();

@@ -6,10 +6,12 @@
 
 use crate::command::{Args, Flags, KeyAccess, KeyUse, Spec};
 use crate::keyspace::OwnedEntry;
+use crate::keyspace::entry::Entry;
 use crate::keyspace::waiters::{DbKey, Sought};
 use crate::keyspace::watch::Mark;
 use crate::shard::Shard;
 use hashbrown::{HashMap, HashSet};
+use kvheap::Account;
 
 /// The largest value that is copied, by [`Value::copy_weight`](crate::keyspace::Value::copy_weight): a few microseconds.
 const COPIED_WEIGHT_MAX: usize = 512;
@@ -29,6 +31,7 @@ pub struct Undo {
 impl Undo {
     /// Copies the key of a command in database `db` if the command may change it. False: the value is too large, and the command must not run.
     pub fn keep(&mut self, shard: &Shard, db: usize, (spec, args): (&Spec, Args<'_>), used: KeyUse, now: i64) -> bool {
+        let _account = Account::Scripts.enter();
         let name = args.at(used.index);
         let key = shard.hasher.key(name);
         // A command that reads an expired key removes it.
@@ -39,12 +42,7 @@ impl Undo {
         if entry.is_some_and(|entry| entry.value().copy_weight() > COPIED_WEIGHT_MAX) {
             return false;
         }
-        let copy = entry.map(|entry| {
-            let mut copy = entry.value().to_entry(name, entry.expiry());
-            copy.set_access(entry.access());
-            copy.set_expires_here(entry.expires_here());
-            copy
-        });
+        let copy = entry.map(copy_of);
         self.kept.insert((db, name.into()), Kept { entry: copy, watchers: shard.watch.marks_of(db, name) });
         true
     }
@@ -60,6 +58,7 @@ impl Undo {
 
     /// Restores all keys. For WATCH they count as unchanged.
     pub fn take_back(self, shard: &mut Shard) {
+        let _account = Account::Data.enter();
         self.disown_changes(shard);
         let mut kept: Vec<_> = self.kept.into_iter().collect();
         if shard.feed.is_some() {
@@ -71,13 +70,21 @@ impl Undo {
             shard.watch.restore(db, &name, before.watchers);
             shard.journals.changed(db, &name);
             let now = match before.entry {
-                Some(before) => shard.dbs[db].put(&key, before),
+                // Copied once more, as the kept blocks are in the scripts' account.
+                Some(before) => shard.dbs[db].put(&key, copy_of(before.entry())),
                 None => shard.dbs[db].take(&key),
             };
             now.into_iter().for_each(|entry| shard.trash.discard(entry));
             shard.feed_key(db, &name);
         }
     }
+}
+
+fn copy_of(entry: Entry<'_>) -> OwnedEntry {
+    let mut copy = entry.value().to_entry(entry.key(), entry.expiry());
+    copy.set_access(entry.access());
+    copy.set_expires_here(entry.expires_here());
+    copy
 }
 
 /// The key specs of XREADGROUP say "read only", as in Redis, though it changes its group.

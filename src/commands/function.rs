@@ -92,6 +92,9 @@ fn replace(c: &mut Call<'_>, functions: Functions) {
 
 fn load_library(c: &mut Call<'_>, code: &[u8]) -> Result<Arc<Library>, Error> {
     let most_ms = if c.client().session.is_loader { u128::MAX } else { LOAD_MS_MAX };
+    if !c.client().session.is_loader && kvheap::budget::is_tight(kvheap::Account::Scripts) {
+        crate::core::scripts::check_room(c.core.node.functions.get().libraries().map(|library| library.source().len()).sum())?;
+    }
     let seed = c.core.random.next();
     c.scripts.load_library(&c.core.node.functions, code, seed, most_ms).map(Arc::new)
 }

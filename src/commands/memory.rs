@@ -4,10 +4,11 @@ use super::help::{container, write_help};
 use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::observe::{memory, slabs};
+use kvheap::Account;
+use kvheap::budget::{self, Balances};
 use kvshard::command::Command;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
 use std::fmt::Write;
-use std::sync::atomic::Ordering;
 
 pub static COMMANDS: &[&NodeCommand] =
     &[&MEMORY, &MEMORY_STATS, &MEMORY_DOCTOR, &MEMORY_PURGE, &MEMORY_MALLOC_STATS, &MEMORY_HELP];
@@ -55,6 +56,7 @@ fn part(core: &mut Core) -> CoreFigures {
 /// What the node's memory is used for, in bytes.
 #[derive(Default)]
 struct Usage {
+    accounts: Balances,
     used: u64,
     peak: u64,
     startup: u64,
@@ -69,7 +71,8 @@ struct Usage {
 
 impl Usage {
     fn new(core: &Core, parts: &[CoreFigures]) -> Usage {
-        let used = memory::used();
+        let accounts = memory::balances();
+        let used = accounts.total();
         let peak = core.node.peak_memory.note(used, core.now);
         let mut databases = vec![(0, 0); core.config.database_count() as usize];
         for (all, one) in parts.iter().flat_map(|part| databases_with(&part.databases)) {
@@ -80,7 +83,8 @@ impl Usage {
         Usage {
             used,
             peak,
-            startup: core.node.startup_memory.load(Ordering::Relaxed),
+            accounts,
+            startup: budget::startup(),
             resident: memory::resident().unwrap_or(0),
             clients: parts.iter().map(|part| part.clients as u64).sum(),
             stream: core.node.replication.stream_bytes(),
@@ -95,10 +99,8 @@ impl Usage {
 
     /// Memory for anything but keys and values.
     fn overhead(&self) -> u64 {
-        self.startup
-            + self.clients
-            + self.stream
-            + self.databases.iter().filter(|&&(keys, _)| keys > 0).map(|&(_, bytes)| bytes).sum::<u64>()
+        let tables = self.databases.iter().map(|&(_, bytes)| bytes).sum();
+        self.used - self.accounts.of(Account::Data).saturating_sub(tables)
     }
 
     /// Bytes in use beyond the usage at startup; at least 1, as it is a divisor.
@@ -136,7 +138,7 @@ pub static MEMORY_STATS: NodeCommand = Command {
 };
 
 /// Number of fields that [`write_stats`] writes, without the one for each database with keys.
-const STATS_FIELDS: usize = 27;
+const STATS_FIELDS: usize = 27 + Account::SHOWN.len();
 
 fn stats(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     from_usage(c, write_stats)
@@ -160,7 +162,7 @@ fn write_stats(usage: &Usage, r: &mut Reply<'_>) {
     r.integer_entry("clients.slaves", 0);
     r.integer_entry("clients.normal", clients as i64);
     r.integer_entry("cluster.links", 0);
-    r.integer_entry("aof.buffer", 0);
+    r.integer_entry("aof.buffer", usage.accounts.of(Account::Log) as i64);
     r.integer_entry("lua.caches", 0);
     r.integer_entry("functions.caches", 0);
     for (db, &(_, table_bytes)) in with_keys() {
@@ -189,6 +191,9 @@ fn write_stats(usage: &Usage, r: &mut Reply<'_>) {
     r.integer_entry("rss-overhead.bytes", 0);
     share(r, "fragmentation", ratio(resident, used));
     r.integer_entry("fragmentation.bytes", beyond(resident, used));
+    for account in Account::SHOWN {
+        r.integer_entry(&format!("kvcore.{}", account.name()), usage.accounts.of(account) as i64);
+    }
 }
 
 pub static MEMORY_DOCTOR: NodeCommand = Command {

@@ -40,6 +40,8 @@ pub use table::{CORES_MAX, Config, DIRECTIVES, Directive};
 /// The Redis version whose files and reports of faults kvcore matches. Clients and `--version` show [`Config::redis_version`] instead.
 pub const REDIS_VERSION: &str = "7.0.15";
 
+/// Least effective value of `maxmemory-headroom`, bytes: what ordinary traffic needs, however small the data is.
+const HEADROOM_BYTES_MIN: u64 = 8 << 20;
 /// Least effective value of `maxmemory-clients`, bytes: with less no client could connect to correct it.
 const CLIENT_BYTES_MIN: u64 = 128 << 10;
 
@@ -159,11 +161,21 @@ impl Config {
 
     /// `maxmemory-clients`: bytes that all clients together may hold. None: no limit.
     pub fn client_bytes_max(&self) -> Option<u64> {
-        let most = match self.maxmemory_clients {
+        let most = self.bytes_of(self.maxmemory_clients);
+        (most > 0).then_some(most.max(CLIENT_BYTES_MIN))
+    }
+
+    /// `maxmemory-headroom`, bytes. `None`: only the data has a limit, if anything.
+    pub fn headroom_bytes(&self) -> Option<u64> {
+        let is_limited = self.maxmemory > 0 && self.maxmemory_headroom != MemoryOrPercent::Bytes(0);
+        is_limited.then(|| self.bytes_of(self.maxmemory_headroom).max(HEADROOM_BYTES_MIN))
+    }
+
+    fn bytes_of(&self, limit: MemoryOrPercent) -> u64 {
+        match limit {
             MemoryOrPercent::Bytes(bytes) => bytes,
             MemoryOrPercent::Percent(percent) => (self.maxmemory as f64 * f64::from(percent) / 100.0) as u64,
-        };
-        (most > 0).then_some(most.max(CLIENT_BYTES_MIN))
+        }
     }
 }
 

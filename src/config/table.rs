@@ -136,6 +136,8 @@ directives! {
     // Databases, memory and the encodings of values.
     databases: u32 = 16, "databases", number(1, I32_MAX).immutable();
     maxmemory: u64 = 0, "maxmemory", memory(0, U64_MAX);
+    maxmemory_headroom: MemoryOrPercent = MemoryOrPercent::Percent(12), "maxmemory-headroom",
+        memory(0, I64_MAX).unit(Unit::MemoryOrPercent).own();
     maxmemory_policy: MaxmemoryPolicy = MaxmemoryPolicy::NoEviction, "maxmemory-policy", value();
     maxmemory_samples: u32 = 5, "maxmemory-samples", number(1, I32_MAX);
     maxmemory_eviction_tenacity: u32 = 10, "maxmemory-eviction-tenacity",

@@ -21,6 +21,7 @@ use crate::persistence::disk::FileLayer;
 use crate::wait;
 use aof::Aof;
 use crossbeam_channel::{Receiver, Sender};
+use kvheap::Account;
 use loading::{LoadError, Loaded};
 use snapshot::SaveError;
 use std::collections::VecDeque;
@@ -48,6 +49,7 @@ impl Coordinator {
     /// The node's other threads must wait until `barrier` is dropped. By then clients get -LOADING or, if there is nothing to
     /// load, startup is complete, so no client can write keys or files that would interfere with startup.
     pub fn run(mut self, disk: &mut impl FileLayer, barrier: Sender<()>, loaded: impl FnOnce()) -> Result<(), String> {
+        let _account = Account::Saves.enter();
         let config = self.node.current_config();
         let loads = self.node.mode.has_data() && (config.appendonly || config.dbfilename.path().exists());
         if loads {

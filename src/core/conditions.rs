@@ -7,11 +7,14 @@ use super::shared::PerCore;
 use crate::config::structures::os_reason;
 use crate::config::values::AppendFsync;
 use crate::exchange::phase::Phase;
+use kvheap::{Account, budget};
 use kvshard::Error;
 use std::sync::atomic::Ordering;
 
 /// Bytes of the replication stream that may be queued for the peers executor before writes are paused.
 const QUEUED_STREAM_MAX: usize = 32 << 20;
+/// Bytes of a core's log that may always wait for the disk.
+const WAITING_LOG_MIN: usize = 256 << 10;
 /// Clients get -LOADING only once loading has taken this long, or has read `BRIEF_LOAD_BYTES`. Until then they wait.
 const BRIEF_LOAD_MS: i64 = 1000;
 const BRIEF_LOAD_BYTES: u64 = 2 << 20;
@@ -27,7 +30,7 @@ pub const INSTANCE_STATE_CHANGED: Error = Error::Text(STATE_CHANGED);
 pub struct Conditions {
     /// CLIENT PAUSE is on; `true`: for writes only.
     pub paused: Option<bool>,
-    /// Nobody has asked for the pause: writes only wait for a save or for the replication stream to catch up.
+    /// Nobody has asked for the pause: writes only wait for a save, the log or the replication stream to catch up.
     pub is_throttled: bool,
     pub phase: Phase,
     /// Loading has only just begun, so clients wait instead of getting -LOADING.
@@ -100,6 +103,7 @@ impl Core {
     /// Refreshes what the gate knows of the node.
     pub fn refresh_conditions(&mut self) {
         self.follow_role();
+        self.watch_log();
         let node = &self.node;
         let replication = &node.replication;
         let phase = node.persistence.phase();
@@ -110,7 +114,9 @@ impl Core {
         let pauses_writes = node.shutdown.until_ms() != 0 || replication.pauses_writes.load(Ordering::Acquire);
         let asked = node.pause.active(self.now).or(pauses_writes.then_some(true));
         let is_behind = node.persistence.full_shards.load(Ordering::Relaxed) > 0
-            || replication.queued_bytes.load(Ordering::Relaxed) > QUEUED_STREAM_MAX;
+            || replication.queued_bytes.load(Ordering::Relaxed)
+                > QUEUED_STREAM_MAX.min(budget::share(Account::Replication) as usize / 2)
+            || node.full_logs.load(Ordering::Relaxed) > 0;
         self.conditions = Conditions {
             paused: asked.or(is_behind.then_some(true)),
             is_throttled: is_behind && asked.is_none() && !phase.is_last_save(),
@@ -199,6 +205,17 @@ impl Core {
             && newest.version() != own.version
         {
             self.adopt_slots();
+        }
+    }
+
+    /// Makes the node's writes wait while this core's log is beyond its part of the budget. A failing disk refuses them instead.
+    fn watch_log(&mut self) {
+        let most = || (budget::share(Account::Log) as usize / self.node.cores).max(WAITING_LOG_MIN);
+        let is_full = self.log.is_pending() && !self.log.is_failing() && self.log.waiting_bytes() > most();
+        match (std::mem::replace(&mut self.is_log_full, is_full), is_full) {
+            (false, true) => _ = self.node.full_logs.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.node.full_logs.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
         }
     }
 

@@ -8,6 +8,7 @@ use super::registry::{Registered, Run};
 use super::reorder::ReplyPlace;
 use crate::cluster::client_address::{Family, Reach};
 use crate::replication::primary::request::About;
+use kvheap::Account;
 use kvshard::keyspace::ClientId;
 use kvshard::{Flags, ShardId};
 use std::os::fd::RawFd;
@@ -102,6 +103,7 @@ impl Connection {
     pub fn wants_input(&self) -> bool {
         let takes_more = matches!(self.stall, Stall::None | Stall::Blocked | Stall::Paused);
         !self.link.input_ended
+            && !self.link.awaits_buffer
             && !self.link.closing
             && !matches!(self.stall, Stall::Moving(_))
             && (takes_more || self.link.pending_input() <= STALLED_INPUT_MAX)
@@ -167,6 +169,7 @@ impl Connection {
     /// Appends an out-of-band message to the output. The message waits for earlier replies, or it could overtake, say, the
     /// confirmation of its own subscription. It does not wait for the reply of a blocking command.
     pub(super) fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        let _account = Account::Clients.enter();
         let blocked = match self.stall {
             Stall::AwaitingBlock(place) => Some(place),
             Stall::Blocked => self.client.blocked.as_ref().and_then(|blocked| blocked.place),

@@ -3,11 +3,12 @@
 //! Knows nothing of the client's requests. Replies leave in the order of their commands: those of other cores take a place in
 //! `reorder`, and later ones wait behind them. An idle link keeps no buffers.
 
+use super::output_meter::OutputMeter;
 use super::reorder::{Reorder, ReplyPlace};
-use crate::observe::memory::Uncounted;
 use crate::protocol::Parser;
 use crate::replication::primary::request::SyncRequest;
 use bytes::{Buf, Bytes};
+use kvheap::Account;
 use kvshard::command::SHARED_SLACK;
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -46,8 +47,8 @@ pub struct Link {
     /// Input not yet consumed: a partial request, or requests that wait while the connection is stalled. Begins at `query_at`.
     pub query: Vec<u8>,
     pub query_at: usize,
-    /// Stands for `query` once it holds input that waits for other cores.
-    pub backlog: Uncounted,
+    /// A long argument has begun, and is not received further until there is memory for it.
+    pub awaits_buffer: bool,
     /// `query` was made for a request with a long argument, which is complete at this length. 0: it was not.
     pub long_end: usize,
     /// The latest request had a long argument, so the next one may have one too.
@@ -86,6 +87,7 @@ pub struct Link {
     queued: Option<Box<Queued>>,
     /// Bytes of `out` that could not be sent when that was last tried.
     pub unsent: usize,
+    pub(super) meter: OutputMeter,
     /// Current limit on replies awaited from other cores at once; it shrinks while they are long.
     awaited_max: u16,
     /// The connection is in the list of those whose output is to be sent.
@@ -138,7 +140,8 @@ impl Link {
             parser: Parser::new(),
             query: Vec::new(),
             query_at: 0,
-            backlog: Uncounted::default(),
+            awaits_buffer: false,
+            meter: OutputMeter::default(),
             long_end: 0,
             sends_long: false,
             in_hand: 0,
@@ -180,25 +183,15 @@ impl Link {
         self.query.len() - self.query_at
     }
 
-    /// Makes room for `more` bytes of input.
-    #[inline]
-    pub fn reserve_input(&mut self, more: usize) {
-        match self.backlog.is_set() {
-            true => self.backlog.reserve(&mut self.query, more),
-            false => self.query.reserve(more),
-        }
-    }
-
     /// Prepares the input buffer for the `missing` bytes of an argument. Growing it later would copy all of it.
     pub fn expect_argument(&mut self, missing: usize) {
         if missing < LONG_ARGUMENT {
-            self.reserve_input(missing);
+            self.query.reserve(missing);
         } else if self.long_end == 0 {
-            let mut query = Vec::with_capacity(self.pending_input() + missing + SHARED_SLACK);
+            let mut query = Account::Shared.within(|| Vec::with_capacity(self.pending_input() + missing + SHARED_SLACK));
             query.extend_from_slice(&self.query[self.query_at..]);
             (self.long_end, self.sends_long) = (query.len() + missing, true);
             (self.query, self.query_at) = (query, 0);
-            self.backlog.set(0);
         }
     }
 

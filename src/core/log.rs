@@ -32,6 +32,7 @@ use crate::config::values::AppendFsync;
 use crate::exchange::durability::{Mark, Segment, Until};
 use crate::persistence::segment::{Line, SETTLED, SegmentEncoder};
 use crate::persistence::spanning::{Operation, SegmentSeq};
+use kvheap::Account;
 use kvshard::Effects;
 use kvshard::effects::Sink;
 use kvshard::rope::Rope;
@@ -227,6 +228,7 @@ impl Log {
     }
 
     fn encode(&mut self, write: impl FnOnce(&mut SegmentEncoder, &mut Rope)) {
+        let _account = Account::Log.enter();
         let Some(segment) = &self.segment else { return };
         // Start a new chunk after a failed write or a policy change, so that new data can be told apart from earlier data.
         let closed = self.refused_at.unwrap_or(0).max(self.before_always);

@@ -5,6 +5,7 @@
 
 pub mod affinity;
 pub mod client;
+pub mod client_budget;
 pub mod client_line;
 pub mod command;
 pub mod compaction;
@@ -20,6 +21,7 @@ pub mod link;
 pub mod log;
 mod logging;
 mod output;
+mod output_meter;
 pub mod pubsub;
 pub mod registry;
 pub mod reorder;
@@ -59,6 +61,7 @@ use crossbeam_channel::Receiver;
 use hashbrown::HashMap;
 use hot_keys::HotKeys;
 use io_queue::IoQueue;
+use kvheap::Account;
 use kvshard::keyspace::dictionaries::CompressedFacts;
 use kvshard::keyspace::evict::NOT_LOOKED;
 use kvshard::keyspace::slot::SlotId;
@@ -97,6 +100,8 @@ pub struct Core {
     loads_since_ms: i64,
     /// The shard has buffered so many records for a save that writes must wait; counted in `full_shards`.
     is_cut_full: bool,
+    /// The same for the unwritten part of the log; counted in `full_logs`.
+    is_log_full: bool,
     pub hasher: KeyHasher,
     /// The settings of a shard that works on this core.
     pub settings: Settings,
@@ -264,6 +269,7 @@ impl Core {
             is_replica: false,
             loads_since_ms: 0,
             is_cut_full: false,
+            is_log_full: false,
             hasher: hasher.clone(),
             settings: settings.clone(),
             random: Random::new(!seed.wrapping_add(id.0.into())),
@@ -360,6 +366,7 @@ impl Core {
     }
 
     pub fn add_connection(&mut self, connection: Connection) -> ConnectionId {
+        let _account = Account::Other.enter();
         let client = connection.client.id();
         let index = self.connections.insert(connection);
         self.by_client.insert(client, index);
@@ -487,6 +494,7 @@ impl Core {
 
     /// An empty shard in which keys of several shards can be brought together.
     pub fn new_scratch(&self) -> Box<Shard> {
+        let _account = Account::Mesh.enter();
         let seed = self.random.clone().next();
         Box::new(Shard::new(self.hasher.clone(), self.config.database_count() as usize, self.settings.clone(), seed))
     }
@@ -656,6 +664,9 @@ impl Core {
         self.counters.counts_ended_waits = config.has(Change::BlockedRunsAgain);
         self.log.set_timestamps(config.aof_timestamp_enabled);
         self.prepare_policy(config.appendfsync);
+        if !self.node.is_embedded() {
+            memory::set_limits((config.maxmemory > 0).then_some(config.maxmemory), config.headroom_bytes());
+        }
         if config.maxmemory == 0 {
             // No candidate is published without a limit. A core that learns of a new limit first must ask this core to evict
             // instead of refusing writes.

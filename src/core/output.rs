@@ -7,6 +7,7 @@ use super::connection::Connection;
 use crate::config::values::AppendFsync;
 use crate::exchange::ConnectionId;
 use crate::observe::log;
+use kvheap::Account;
 use kvshard::Reply;
 use kvshard::keyspace::ClientId;
 
@@ -55,7 +56,7 @@ impl Core {
         if reply.len() < TAKEN_BYTES_MIN || !is_first {
             return self.append_reply(index, &reply);
         }
-        connection.link.out = reply;
+        connection.link.out = Account::Clients.adopt(reply);
         self.want_flush(index);
     }
 
@@ -100,7 +101,7 @@ impl Core {
         if hard || soft {
             self.close_for_output(index);
         }
-        hard || soft
+        hard || soft || super::client_budget::limit_output(self, index)
     }
 
     /// Closes a client whose unread output exceeds, or would exceed, its limit.

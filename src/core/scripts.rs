@@ -9,6 +9,7 @@ use crate::exchange::functions::{Functions, Library, NewestFunctions, Reach};
 use crate::observe::clock::Moment;
 use crate::observe::log;
 use hashbrown::HashMap;
+use kvheap::{Account, budget};
 use kvscript::{CallSite, Callable, Digest, Interpreter, JsonSettings, Options, ScriptFlags, Shebang};
 use kvshard::command::AclCategory;
 use kvshard::{Error, Flags, Group};
@@ -178,7 +179,10 @@ impl ScriptCache {
         if stays && !is_new {
             cached.evals.retain(|other| other.digest != digest);
         } else if is_new && !stays {
-            if cached.evals.len() == EVALS_MAX {
+            // Each core also has the compiled form of a script.
+            let is_tight = budget::is_tight(Account::Scripts);
+            let kept = if is_tight { cached.evals.len() / 2 } else { EVALS_MAX - 1 };
+            while cached.evals.len() > kept {
                 self.evict(&mut cached);
             }
             self.added.fetch_add(1, Ordering::Relaxed);
@@ -322,9 +326,13 @@ impl Scripts {
         stays: bool,
         seed: u64,
     ) -> Result<Arc<Script>, Error> {
+        let _account = Account::Scripts.enter();
         let digest = Sha1::digest(text).into();
         if let Some(script) = self.find(cache, &digest) {
             return Ok(if stays { cache.add(script, true) } else { script });
+        }
+        if stays {
+            check_room(cache.size().1)?;
         }
         let mut script = Script::new(text)?;
         let mut interpreter = self.interpreter(seed)?;
@@ -339,9 +347,11 @@ impl Scripts {
     }
 
     fn remember(&mut self, cache: &ScriptCache, script: &Script) {
+        let _account = Account::Scripts.enter();
         // Copy the script: each run updates its reference count, which cores must not share.
         self.known.insert(script.digest, Arc::new(script.clone()));
-        if self.known.len() > EVALS_MAX + FORGOTTEN_MAX && self.known.len() > cache.size().0 + FORGOTTEN_MAX {
+        let is_long = self.known.len() > EVALS_MAX + FORGOTTEN_MAX && self.known.len() > cache.size().0 + FORGOTTEN_MAX;
+        if is_long || budget::is_tight(Account::Scripts) && self.known.len() > cache.size().0 {
             let cached = cache.cached();
             let gone: Vec<Digest> = self.known.keys().filter(|digest| !cached.scripts.contains_key(*digest)).copied().collect();
             drop(cached);
@@ -410,6 +420,7 @@ impl Scripts {
 
     /// This core's copy of a library: each call updates the reference count, which cores must not share.
     fn own_library(&mut self, shared: &Library) -> Arc<Library> {
+        let _account = Account::Scripts.enter();
         if let Some(own) = self.libraries.get(&shared.digest) {
             if Arc::ptr_eq(&own.reach, &shared.reach) {
                 return own.clone();
@@ -449,6 +460,7 @@ impl Scripts {
 
     /// Loads the code of a library. `most_ms`: how long that may take.
     pub fn load_library(&mut self, newest: &NewestFunctions, code: &[u8], seed: u64, most_ms: u128) -> Result<Library, Error> {
+        let _account = Account::Scripts.enter();
         self.follow_functions(newest);
         let mut interpreter = self.interpreter(seed)?;
         let began = Moment::now();
@@ -472,6 +484,14 @@ impl Scripts {
 
     pub fn give_back(&mut self, interpreter: Box<Interpreter>) {
         self.idle.push(interpreter);
+    }
+}
+
+/// Fails if no more code may be loaded for good, beside the `loaded` bytes of it. Scripts that run need the rest of the budget.
+pub fn check_room(loaded: usize) -> Result<(), Error> {
+    match loaded as u64 > budget::share(Account::Scripts) / 4 && budget::is_tight(Account::Scripts) {
+        true => Err(Error::Text("OOM loaded scripts and functions have used up their memory; see 'maxmemory-headroom'")),
+        false => Ok(()),
     }
 }
 

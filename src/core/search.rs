@@ -6,6 +6,8 @@
 use super::Core;
 use super::shared::Node;
 use crate::exchange::newest::Newest;
+use kvheap::Account;
+use kvheap::budget::{self, Balances};
 use kvsearch::command::{Budget, Slice};
 use kvsearch::{Catalog, Cursors, Indexes};
 use kvshard::keyspace::feed::{FeedEvent, Follower};
@@ -135,8 +137,15 @@ pub fn upkeep(core: &mut Core) {
 pub fn maintain(core: &mut Core) {
     if core.id == ShardId::FIRST {
         core.node.search.cursors.expire(core.now);
+        // Cursors may have borrowed room that the data needs by now. A query fails before it takes this much.
+        while budget::is_limited() && has_overdrawn() && core.node.search.cursors.evict() {}
     }
     core.catalog.newest(&core.node);
+}
+
+fn has_overdrawn() -> bool {
+    let balances = Balances::read();
+    balances.of(Account::Queries) > 2 * balances.budget(Account::Queries)
 }
 
 pub fn facts(shard: &Shard) -> Vec<IndexFacts> {

@@ -78,8 +78,8 @@ pub struct Node {
     pub to_coordinator: Sender<Order>,
     pub worker: Worker,
     pub peak_memory: crate::observe::memory::Peak,
-    /// Memory in use when the node had started, bytes.
-    pub startup_memory: AtomicU64,
+    /// Cores whose logs are so far behind that writes wait.
+    pub full_logs: AtomicUsize,
     pub evictions: Evictions,
     pub defrag: super::compaction::defrag::Cycles,
     /// Set once, before the cores begin.
@@ -113,6 +113,8 @@ pub struct PerCore {
     /// set.
     pub clients_bytes: AtomicU64,
     pub largest_client: AtomicU64,
+    /// Memory of this core's largest client, bytes. Maintained while the clients' account is near its budget.
+    pub largest_buffers: AtomicU64,
     /// Number of keys that the eviction policy may choose from, and the eviction score of the best sampled key (0: there is
     /// none). Maintained while `maxmemory` is set.
     pub evictable: AtomicUsize,
@@ -570,20 +572,6 @@ impl Node {
     /// request.
     pub fn take_asked(&self, core: ShardId) -> u64 {
         self.per_core[core].asked_bytes.swap(0, Ordering::Relaxed)
-    }
-
-    /// Memory in use that does not count towards `maxmemory`, bytes: unwritten log data, commands between cores, and
-    /// replication stream kept for slow replicas beyond the backlog. Evictions would only add to it.
-    pub fn uncounted_memory(&self, config: &Config) -> u64 {
-        // The simulation's modelled memory use has no buffers.
-        #[cfg(test)]
-        if crate::observe::clock::simulated::is_on() {
-            return 0;
-        }
-        let log_waiting: u64 = self.per_core.iter().map(|core| core.log_waiting.load(Ordering::Relaxed)).sum();
-        let is_feeding = self.replication.feeding.load(Ordering::Relaxed);
-        let stream = if is_feeding { self.replication.stream_bytes() } else { 0 };
-        log_waiting + crate::observe::memory::uncounted() + stream.saturating_sub(config.repl_backlog_size)
     }
 
     /// Changes since the start.

@@ -18,6 +18,8 @@ pub enum WaitsFor {
     Replies,
     /// The connection has used its share of time or output for this turn.
     NextTurn,
+    /// The client must read its replies, as the clients' memory is scarce.
+    Reading,
     /// The end of CLIENT PAUSE or another temporary pause.
     PauseEnd,
     /// The end of a pause that only slows writers down. The client does not know of it, so its commands run even if it hangs up,
@@ -28,9 +30,12 @@ pub enum WaitsFor {
 impl WaitsFor {
     fn stall(self) -> Stall {
         match self {
-            WaitsFor::Retry | WaitsFor::Credit | WaitsFor::Replies | WaitsFor::NextTurn | WaitsFor::ThrottleEnd => {
-                Stall::BackPressure
-            }
+            WaitsFor::Retry
+            | WaitsFor::Credit
+            | WaitsFor::Replies
+            | WaitsFor::Reading
+            | WaitsFor::NextTurn
+            | WaitsFor::ThrottleEnd => Stall::BackPressure,
             WaitsFor::PauseEnd => Stall::Paused,
         }
     }
@@ -80,7 +85,9 @@ impl Stalled {
 
     /// Whether any connection waits for something that has to be polled soon.
     pub fn has_polling(&self) -> bool {
-        self.waiting.iter().any(|(_, what)| matches!(what, WaitsFor::Retry | WaitsFor::Credit | WaitsFor::Replies))
+        self.waiting
+            .iter()
+            .any(|(_, what)| matches!(what, WaitsFor::Retry | WaitsFor::Credit | WaitsFor::Replies | WaitsFor::Reading))
     }
 
     /// Whether any connection waits for the end of a pause of either kind.

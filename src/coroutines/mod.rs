@@ -6,6 +6,7 @@ pub mod node;
 
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
+use kvheap::Account;
 use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -42,6 +43,8 @@ pub fn pause(wait: Wait) {
     }
     let way = RUNNING.get();
     assert!(!way.is_null(), "only a thread of a simulated node waits");
+    // Each thread has its own account.
+    let _account = Account::Other.enter();
     // SAFETY: it was set by `Thread::run` to the yielder of the coroutine that runs now; the yielder lives on that coroutine's stack as long
     // as the coroutine does.
     unsafe { &*way }.suspend(wait);
@@ -88,6 +91,7 @@ impl Thread {
 
     /// Resumes the thread until it waits or ends. A panic in the thread propagates to the caller.
     pub fn run(&mut self) {
+        let _account = Account::Other.enter();
         let before = RUNNING.replace(self.way.get());
         if let CoroutineResult::Yield(wait) = self.coroutine.resume(()) {
             self.wait = wait;
@@ -99,6 +103,7 @@ impl Thread {
 impl Drop for Thread {
     /// Kills the thread by unwinding its stack. A destructor that tries to wait is not suspended.
     fn drop(&mut self) {
+        let _account = Account::Other.enter();
         RUNNING.set(self.way.get());
         self.coroutine.force_unwind();
         RUNNING.set(std::ptr::null());

@@ -36,6 +36,7 @@ use super::mesh::batch::Replies;
 use super::mesh::message::{Answer, Job};
 use crate::core::Core;
 use crate::core::tracking::Invalidation;
+use kvheap::{Account, budget};
 use kvshard::ShardId;
 use kvshard::keyspace::tracking::News;
 use std::sync::Arc;
@@ -115,13 +116,21 @@ fn tell_core(core: &mut Core, mesh: &mut Mesh, to: ShardId, news: Invalidation) 
     }
 }
 
-/// Enforces `tracking-table-max-keys` for the node: the shard with the most tracked keys evicts some.
+/// The node may always track one key for so many bytes of the clients' share of memory.
+const TRACKED_BYTES: usize = 256;
+
+/// Enforces `tracking-table-max-keys` for the node: the shard with the most tracked keys evicts some. Near the clients' budget all do.
 fn limit_tracked_keys(core: &mut Core) {
     let (own, node) = (core.id, &core.node);
     let Some(shard) = &mut core.shard else { return };
     // No race: a client that enables tracking is counted in `tracking_clients` before it can read from this shard.
     if shard.tracking.keys() > 0 && node.tracking_clients.load(Ordering::SeqCst) == 0 {
         shard.tracking.forget_all();
+    }
+    if shard.tracking.keys() * node.cores > budget::share(Account::Clients) as usize / TRACKED_BYTES
+        && budget::is_tight(Account::Clients)
+    {
+        shard.tracking.forget_some(FORGOTTEN_MIN.max(shard.tracking.keys() / 64), &mut shard.random);
     }
     let (keys, most) = (shard.tracking.keys(), core.config.tracking_table_max_keys as usize);
     node.per_core[own].tracked_keys.store(keys, Ordering::Relaxed);

@@ -2,7 +2,8 @@
 //!
 //! All simulated nodes share the real heap, whose state no seed determines. They see one in which every block is always to move.
 
-use kvheap::{Cache, Class, Heap, Sweep, System, Usage};
+use super::large_blocks;
+use kvheap::{Account, Cache, Class, Heap, Sweep, System, Usage};
 use std::ptr::NonNull;
 
 static HEAP: Heap<Mappings> = Heap::new();
@@ -16,7 +17,7 @@ struct Mappings;
 // SAFETY: an anonymous mapping is zeroed, and its aligned part is never unmapped.
 unsafe impl System for Mappings {
     fn map(bytes: usize) -> Option<NonNull<u8>> {
-        let start = NonNull::new(super::memory::map(2 * bytes))?;
+        let start = NonNull::new(large_blocks::map(2 * bytes))?;
         // The kernel maps downwards, so the upper part adjoins the last segment, and both count as one mapping.
         let before = bytes - start.addr().get() % bytes;
         // SAFETY: both ranges lie in the new mapping, outside the part that is returned. An empty one is refused without effect.
@@ -34,16 +35,16 @@ unsafe impl System for Mappings {
 }
 
 #[inline]
-pub(super) fn allocate(class: Class) -> *mut u8 {
-    CACHE.with(|cache| HEAP.allocate(cache, class))
+pub(super) fn allocate(account: Account, class: Class) -> *mut u8 {
+    CACHE.with(|cache| HEAP.allocate(cache, account, class))
 }
 
 /// # Safety
 /// As for [`Heap::free`].
 #[inline]
-pub(super) unsafe fn free(class: Class, pointer: *mut u8) {
+pub(super) unsafe fn free(class: Class, pointer: *mut u8) -> Account {
     // SAFETY: the caller's promise.
-    CACHE.with(|cache| unsafe { HEAP.free(cache, class, pointer) });
+    CACHE.with(|cache| unsafe { HEAP.free(cache, class, pointer) })
 }
 
 /// For a core's thread; see [`Cache::enable`].
@@ -74,7 +75,14 @@ pub fn mark_some(sweep: &mut Sweep) -> bool {
     !is_simulated() && HEAP.mark_some(sweep)
 }
 
+/// `address` is that of a block of the data set. So a simulated node checks here that all of these count as data.
 pub fn is_marked(address: usize) -> bool {
+    #[cfg(test)]
+    if is_simulated() && kvheap::is_in_slab(address) {
+        // SAFETY: a value holds the block.
+        let account = unsafe { kvheap::account_of(std::ptr::without_provenance(address)) };
+        assert!(matches!(account, Account::Data | Account::Shared), "a block of the data set is in the account {account:?}");
+    }
     is_simulated() || HEAP.is_marked(address)
 }
 
@@ -87,16 +95,18 @@ pub fn unmark_some(sweep: &mut Sweep) -> bool {
 pub fn age() {
     if !is_simulated() {
         HEAP.age();
+        large_blocks::age();
     }
 }
 
 /// See [`Heap::release_some`].
 pub fn release_some(sweep: &mut Sweep) -> bool {
-    !is_simulated() && CACHE.with(|cache| HEAP.release_some(cache, sweep))
+    !is_simulated() && (CACHE.with(|cache| HEAP.release_some(cache, sweep)) || large_blocks::release_some())
 }
 
-/// Returns all empty slabs to the system at once.
+/// Returns all empty slabs and unused large blocks to the system at once.
 pub fn release_all() {
+    large_blocks::release_all();
     flush_cache();
     // The first sweep collects blocks, and a slab that they empty is due after two more.
     for mut sweep in [Sweep::default(); 3] {

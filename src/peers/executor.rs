@@ -12,7 +12,7 @@ use super::tasks::{self, Scheduler};
 use crate::core::shared::Node;
 use crate::exchange::coordinator::ToCores;
 use crate::exchange::peers::ToPeers;
-use crate::observe::{clock, memory};
+use crate::observe::{clock, large_blocks};
 use crate::persistence::disk::Disk;
 use crate::reactor::backend::Backend;
 use crate::replication::history::ReplId;
@@ -20,6 +20,7 @@ use crate::sentinel::Sentinel;
 use crate::system::{limits, process};
 use crossbeam_channel::Receiver;
 use futures_lite::{AsyncReadExt, future};
+use kvheap::Account;
 use kvshard::random::Random;
 use std::cell::RefCell;
 use std::os::fd::OwnedFd;
@@ -160,7 +161,9 @@ async fn serve(
     take: impl Fn(ToPeers),
     is_empty: impl Fn(),
 ) -> Result<(), String> {
-    memory::free_in_slices();
+    large_blocks::free_in_slices();
+    // For all tasks of this thread, until it ends.
+    let _account = Account::Replication.enter();
     let mailbox = node.replication.mailbox();
     let failed = |error| format!("the bell of the queue: {error}");
     let mut bell = tasks::stream_of(bell.into()).map_err(failed)?;

@@ -142,6 +142,7 @@ impl<T: Transport> Peers<T> {
     /// Sends the commands fed so far to the replicas. To be called when the queue is empty, so that many commands leave at once.
     pub fn stream_on(&mut self) {
         if self.machine.stream_on(self.now, &mut self.outputs) {
+            self.fit_memory();
             self.perform();
             self.replicas.move_ending(self.machine.written());
             self.node.replication.publish_offset(&self.machine);
@@ -154,6 +155,7 @@ impl<T: Transport> Peers<T> {
         self.take_durable();
         self.stream_on();
         self.configure();
+        self.fit_memory();
         self.machine.endpoint_mut().primary_mut().is_ending = self.node.shutdown.until_ms() != 0;
         let save = self.other_save();
         self.machine.step_replicas(now, primary::Input::OtherSave(save), &mut self.outputs);

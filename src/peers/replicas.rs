@@ -10,6 +10,8 @@ use crate::observe::log;
 use crate::replication::history::{Offset, Position};
 use crate::replication::primary::{self, Close, Input, OtherSave, Output, ReplicaId};
 use crossbeam_channel::Sender;
+use kvheap::Account;
+use kvheap::budget::{self, Balances};
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 use std::collections::VecDeque;
@@ -91,6 +93,18 @@ impl<T: Transport> Peers<T> {
             Output::Feed(_) => {}
             Output::Log(level, message) => log::write(level, &message),
         }
+    }
+
+    /// Holds the stream to its budget. Call this when the stream or the data has grown.
+    pub(super) fn fit_memory(&mut self) {
+        if self.node.is_embedded() {
+            return;
+        }
+        budget::note_stream(self.machine.endpoint().primary().backlog().map_or(0, |backlog| backlog.shared_bytes()));
+        let balances = budget::is_limited().then(Balances::read);
+        let room = balances.map_or(i64::MAX, |all| all.budget(Account::Replication) as i64 - all.of(Account::Replication) as i64);
+        let bytes_min = budget::share(Account::Replication) / 2;
+        self.machine.step_replicas(self.now, Input::Memory { room, bytes_min }, &mut self.outputs);
     }
 
     fn post(&mut self, to: ReplicaId, post: Post) {

@@ -22,6 +22,7 @@ use crate::dispatch::host::Host;
 use crate::dispatch::mesh::message::Adopted;
 use crate::exchange::ConnectionId;
 use crate::observe::{clock, log};
+use kvheap::Account;
 use slab::Slab;
 use std::os::fd::RawFd;
 use std::sync::Arc;
@@ -137,6 +138,7 @@ impl<K: Kernel> Runtime<K> {
 
     /// Runs the core's loop until shutdown is requested.
     pub fn run(mut self) -> std::io::Result<()> {
+        let _account = Account::Clients.enter();
         crate::observe::slabs::enable_cache();
         loop {
             self.follow_listening();
@@ -319,6 +321,7 @@ impl<K: Kernel> Runtime<K> {
 
     /// Gives a new connection to a core.
     fn welcome(&mut self, fd: RawFd, listener: &Listener, access: Access) {
+        let _account = Account::Other.enter();
         let (core, is_direct, has_tls) = (&mut self.engine.host.core, access == Access::Direct, access == Access::Tls);
         let surplus = core.node.connections().checked_sub(core.config.maxclients as usize);
         let may_shake_hands = has_tls && surplus.is_none_or(|surplus| surplus < SURPLUS_MAX);
@@ -693,10 +696,10 @@ fn perform(ring: &mut impl Kernel, host: &mut Host, operation: LogOperation) {
             host.log_written(written.map(|()| bytes.len()).map_err(errno), bytes);
         }
         LogOperation::Write { segment, bytes, offset, how: How::Through } => {
-            ring.write_through(&segment.file, bytes.into_vec(), offset, LOG_WRITE)
+            ring.write_through(&segment.file, Account::Log.within(|| bytes.into_vec()), offset, LOG_WRITE)
         }
         LogOperation::Write { segment, bytes, offset, how: How::Beside } => {
-            ring.write(&segment.file, bytes.into_vec(), offset, LOG_WRITE)
+            ring.write(&segment.file, Account::Log.within(|| bytes.into_vec()), offset, LOG_WRITE)
         }
         LogOperation::Sync { segment } => ring.sync(&segment.file, LOG_SYNC),
     }

@@ -83,6 +83,8 @@ pub struct Backlog {
     /// The offsets before the first byte and after the last.
     start: Offset,
     end: Offset,
+    /// Bytes of the blocks that are [`Memory::Shared`].
+    shared_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -100,7 +102,7 @@ impl Block {
 impl Backlog {
     /// An empty backlog that begins at this offset.
     pub fn new(bytes_wanted: u64, at: Offset) -> Backlog {
-        let mut backlog = Backlog { bytes_wanted: 0, blocks: VecDeque::new(), start: at, end: at };
+        let mut backlog = Backlog { bytes_wanted: 0, blocks: VecDeque::new(), start: at, end: at, shared_bytes: 0 };
         backlog.resize(bytes_wanted);
         backlog
     }
@@ -129,6 +131,11 @@ impl Backlog {
     /// The offset after the last byte, which equals the history's offset.
     pub fn end(&self) -> Offset {
         self.end
+    }
+
+    /// Bytes of the long commands that are held by reference.
+    pub fn shared_bytes(&self) -> u64 {
+        self.shared_bytes
     }
 
     /// Memory in use, bytes.
@@ -169,6 +176,7 @@ impl Backlog {
 
     /// Appends a long command as a block of its own, without copying it.
     pub fn append_block(&mut self, bytes: Bytes) {
+        self.shared_bytes += bytes.len() as u64;
         let block = Block { start: self.end, bytes: Memory::Shared(bytes) };
         self.end = block.end();
         self.blocks.push_back(block);
@@ -183,6 +191,9 @@ impl Backlog {
             && needed.is_none_or(|needed| first.end() <= needed)
         {
             self.start = first.end();
+            if let Memory::Shared(bytes) = &first.bytes {
+                self.shared_bytes -= bytes.len() as u64;
+            }
             self.blocks.pop_front();
         }
     }

@@ -9,6 +9,7 @@
 //!
 //! This needs neither a lock nor sequence numbers, and no core waits for another.
 
+use kvheap::Account;
 use kvshard::effects::{EXEC, MULTI, Sink, select, write_command};
 use kvshard::rope::Rope;
 use kvshard::{Args, Effects};
@@ -32,12 +33,14 @@ impl Encoded {
 
     /// A single command.
     pub fn command(db: usize, args: Args<'_>) -> Option<Encoded> {
+        let _account = Account::Replication.enter();
         let mut bytes = Vec::new();
         write_command(&mut bytes, args.iter());
         Some(Encoded { bytes: bytes.into(), first_db: db, last_db: db })
     }
 
     fn write(effects: &Effects, write: impl FnOnce(&mut Option<usize>, &mut Rope)) -> Option<Encoded> {
+        let _account = Account::Replication.enter();
         let first_db = effects.iter().next()?.db;
         let (mut selected, mut bytes) =
             (Some(first_db), Vec::with_capacity(effects.bytes_len() + MULTI.len() + EXEC.len()).into());
@@ -51,6 +54,7 @@ impl Encoded {
 
     /// Appends effects that follow these.
     pub fn append(&mut self, next: &Encoded) {
+        let _account = Account::Replication.enter();
         let mut selected = Some(self.last_db);
         next.write_to(&mut selected, &mut self.bytes);
         self.last_db = next.last_db;

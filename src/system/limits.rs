@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::config::structures::os_reason;
-use crate::observe::log;
+use crate::observe::{log, memory};
 use libc::{RLIMIT_MEMLOCK, RLIMIT_NOFILE, RLIMIT_NPROC, rlimit};
 use std::io;
 
@@ -19,11 +19,15 @@ type Resource = libc::__rlimit_resource_t;
 type Resource = libc::c_int;
 
 /// Raises the soft limits on locked memory, threads and descriptors to the hard ones. A burst of connections takes descriptors
-/// before the node can refuse them, and links to other nodes do not count against `maxclients`.
+/// before the node can refuse them, and links to other nodes do not count against `maxclients`. Under a limit on addresses,
+/// makes the C library thrifty with them.
 pub fn raise_soft_limits() {
     raise(RLIMIT_MEMLOCK, LOCKED_BYTES_WANTED);
     for resource in [RLIMIT_MEMLOCK, RLIMIT_NPROC, RLIMIT_NOFILE] {
         raise(resource, get(resource).rlim_max);
+    }
+    if get(libc::RLIMIT_AS).rlim_cur != libc::RLIM_INFINITY {
+        memory::share_c_heap();
     }
 }
 

@@ -381,8 +381,8 @@ fn resident(server: &Server, field: &str) -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
 }
 
-/// For 1000 replies of 1 MiB. mimalloc holds back up to 100 of the blocks that another core has freed, on each of two cores.
-const GROWTH_MIB_MAX: u64 = 300;
+/// For 1000 replies of 1 MiB.
+const GROWTH_MIB_MAX: u64 = 100;
 const OVERCOME: &str = "scheduled to be closed ASAP for overcoming of output buffer limits.";
 
 /// Regression: `client-output-buffer-limit` was checked between commands only, so one command's reply could have any length, also

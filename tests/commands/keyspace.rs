@@ -138,14 +138,17 @@ fn tag_of(core: u16) -> String {
     (0..).map(|number| number.to_string()).find(|tag| SlotId::of_key(tag.as_bytes()).0 % 2 == core).expect("half of all tags")
 }
 
+/// The memory that counts against the limit.
+fn counted(client: &mut Client) -> u64 {
+    let text = client.run("INFO memory").text();
+    let number = |name| harness::clusters::field(&text, name).parse::<u64>().expect("a number");
+    number("used_memory") - number("mem_not_counted_for_evict")
+}
+
 /// Sets the limit to the memory that counts against it now.
 fn limit_to_now(client: &mut Client) {
     wait_until("what was deleted is freed", || client.info("memory", "lazyfree_pending_objects") == "0");
-    let mut read = || {
-        let text = client.run("INFO memory").text();
-        let number = |name| harness::clusters::field(&text, name).parse::<u64>().expect("a number");
-        number("used_memory") - number("mem_not_counted_for_evict")
-    };
+    let mut read = || counted(client);
     // Buffers of what was sent before come free a moment later.
     let mut used = read();
     loop {
@@ -270,12 +273,12 @@ fn a_lower_limit_is_reached_without_commands() {
         let server = Server::start(program, &["--maxmemory-policy", "allkeys-lru", "--maxmemory", "100mb"]);
         let mut client = server.client();
         let set = |number: usize| harness::words(&format!("SET {number} {}", "x".repeat(200)));
-        let before: u64 = client.info("memory", "used_memory").parse().expect("a number");
+        let before = counted(&mut client);
         run_all(&mut client, 20_000, set);
-        let full: u64 = client.info("memory", "used_memory").parse().expect("a number");
+        let full = counted(&mut client);
         let limit = (before + full) / 2;
         client.run(&format!("CONFIG SET maxmemory {limit}"));
-        wait_until("keys go", || client.info("memory", "used_memory").parse::<u64>().expect("a number") < limit + 4096);
+        wait_until("keys go", || counted(&mut client) < limit + 4096);
         let left = client.run("DBSIZE").integer();
         assert!((5000..15_000).contains(&left), "{program:?}: {left}");
     }

@@ -98,7 +98,9 @@ impl Check {
 
 /// The structure of a value: kinds and lengths, without the contents.
 pub fn shape(value: &Value) -> String {
-    let all = |items: &[Value]| items.iter().map(shape).collect::<Vec<_>>().join(" ");
+    // MEMORY STATS has fields of its own behind those of Redis.
+    let is_common = |item: &Value| !matches!(item, Value::Bulk(name) if name.starts_with(b"kvcore."));
+    let all = |items: &[Value]| items.iter().take_while(|item| is_common(item)).map(shape).collect::<Vec<_>>().join(" ");
     match value {
         Value::Simple(_) => "simple".into(),
         Value::Error(text) => format!("error {text}"),
@@ -114,7 +116,15 @@ pub fn shape(value: &Value) -> String {
         Value::Set(items) => format!("~[{}]", all(items)),
         Value::Push(items) => format!(">[{}]", all(items)),
         Value::Map(pairs) => {
-            format!("%{{{}}}", pairs.iter().map(|(k, v)| format!("{} {}", shape(k), shape(v))).collect::<Vec<_>>().join(" "))
+            format!(
+                "%{{{}}}",
+                pairs
+                    .iter()
+                    .take_while(|(name, _)| is_common(name))
+                    .map(|(k, v)| format!("{} {}", shape(k), shape(v)))
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            )
         }
     }
 }

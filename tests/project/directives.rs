@@ -139,6 +139,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["lua-enable-deprecated-api"], LATER, "setfenv_lasts_for_one_call_unless_the_directive_is_set"),
     // Keys and values.
     (&["databases"], LOADING, "a_file_that_is_not_as_it_should_be_ends_the_start"),
+    (&["maxmemory-headroom"], "tests/project/accounts.rs", "scripts_and_transactions_fail_at_their_budgets"),
     (&["maxmemory", "replica-ignore-maxmemory"], SERVICE, "memory_is_limited_but_on_replicas"),
     (&["maxmemory-policy"], SAVING, "access_clocks_are_saved_under_a_policy_that_needs_them"),
     (&["maxmemory-eviction-tenacity"], "src/dispatch/upkeep/evict.rs", "*"),

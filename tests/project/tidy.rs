@@ -51,6 +51,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 
 /// Files that may hold `unsafe`.
 const UNSAFE_FILES: &[&str] = &[
+    "heap/src/account.rs",
     "heap/src/arena.rs",
     "heap/src/free_list.rs",
     "heap/src/heap.rs",
@@ -92,9 +93,11 @@ const UNSAFE_FILES: &[&str] = &[
     "shards/src/value/thin.rs",
     "src/commands/info/node.rs",
     "src/coroutines/mod.rs",
+    "src/observe/allocator.rs",
     "src/observe/clock.rs",
     "src/observe/cpu.rs",
     "src/observe/crash.rs",
+    "src/observe/large_blocks.rs",
     "src/observe/log.rs",
     "src/observe/memory.rs",
     "src/observe/mimalloc.rs",

@@ -26,7 +26,7 @@ fn run_with(
     };
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let args = ArgsBuf::from_slices(&words);
-    let start = Start { name: b"sha", args: args.args(), keys, resp3: false, reply_max: usize::MAX };
+    let start = Start { name: b"sha", args: args.args(), keys, resp3: false, is_replayed: false, reply_max: usize::MAX };
     let mut step = interpreter.start(callable, &start);
     let mut slices = 0;
     while step != Step::Ended {
@@ -57,7 +57,7 @@ pub(crate) fn run(script: &str) -> String {
 pub(crate) fn check_killable(script: &str) {
     let (mut interpreter, digest, args) = (interpreter(), Digest::default(), ArgsBuf::default());
     let callable = interpreter.prepare(&digest, script.as_bytes()).expect("it compiles");
-    let start = Start { name: b"sha", args: args.args(), keys: 0, resp3: false, reply_max: usize::MAX };
+    let start = Start { name: b"sha", args: args.args(), keys: 0, resp3: false, is_replayed: false, reply_max: usize::MAX };
     assert_eq!(interpreter.start(callable, &start), Step::Slice, "{script}");
     assert!((0..100).all(|_| interpreter.go_on() == Step::Slice), "{script}");
     interpreter.kill();
@@ -161,7 +161,7 @@ fn run_as_function(body: &str) -> String {
     let (mut interpreter, source) = (interpreter(), format!("redis.register_function('f', function() {body} end)"));
     interpreter.load(&[1; 20], source.as_bytes(), &mut || true).expect("it loads");
     let callable = interpreter.function(&[1; 20], 0, "f").expect("it was registered");
-    let start = Start { name: b"f", args: Args::default(), keys: 0, resp3: false, reply_max: usize::MAX };
+    let start = Start { name: b"f", args: Args::default(), keys: 0, resp3: false, is_replayed: false, reply_max: usize::MAX };
     assert_eq!(interpreter.start(callable, &start), Step::Ended);
     String::from_utf8_lossy(interpreter.output()).into_owned()
 }
@@ -262,7 +262,8 @@ fn libraries_register_functions() {
     assert_eq!((functions[1].description.as_deref(), functions[1].flags), (Some("says who"), ScriptFlags::NO_WRITES));
     let mut call = |name: &str, words: &[&[u8]], keys| {
         let args = ArgsBuf::from_slices(words);
-        let start = Start { name: name.as_bytes(), args: args.args(), keys, resp3: false, reply_max: usize::MAX };
+        let start =
+            Start { name: name.as_bytes(), args: args.args(), keys, resp3: false, is_replayed: false, reply_max: usize::MAX };
         let callable = interpreter.function(&[1; 20], 0, name).expect("it was registered");
         assert_eq!(interpreter.start(callable, &start), Step::Ended);
         String::from_utf8_lossy(interpreter.output()).into_owned()

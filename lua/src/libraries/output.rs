@@ -41,7 +41,8 @@ impl Output {
         // SAFETY: as promised to `new`.
         unsafe {
             let room = (*self.host).memory_max.saturating_sub((*self.host).memory_used) / 2;
-            if self.text().len() + bytes.len() > room {
+            let len = self.text().len();
+            if len + bytes.len() > room || !(*self.host).affords(len, bytes.len()) {
                 *self.text() = Vec::new();
                 raise(self.lua, c"not enough memory");
             }

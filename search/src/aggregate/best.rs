@@ -39,6 +39,22 @@ impl<T> Best<T> {
         self.bytes = self.bytes + bytes - gone.map_or(0, |(_, bytes)| bytes);
     }
 
+    /// Drops the last item, and keeps no more items than are left from now on.
+    pub fn shrink(&mut self) {
+        self.pop_last();
+        self.capacity = self.items.len();
+    }
+
+    pub fn truncate_after(&mut self, key: &OrderKey) {
+        while self.last_key().is_some_and(|last| last > key) {
+            self.pop_last();
+        }
+    }
+
+    fn pop_last(&mut self) {
+        self.bytes -= self.items.pop_last().map_or(0, |(_, (_, bytes))| bytes);
+    }
+
     pub fn first_key(&self) -> Option<&OrderKey> {
         self.items.first_key_value().map(|(key, _)| key)
     }

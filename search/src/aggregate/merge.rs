@@ -31,10 +31,11 @@ pub struct Merge {
 }
 
 impl Merge {
-    /// Continues where the shards have stopped.
-    pub fn of_shards(partials: Vec<Partial>) -> Merge {
+    /// Continues where the shards have stopped. `earlier`: the number of rows of earlier passes.
+    pub(super) fn of_shards(partials: Vec<Partial>, earlier: usize) -> Merge {
         let mut merge = Merge::of_rows(&partials[0].pipeline, Vec::new());
         merge.advance(partials);
+        merge.taken = earlier;
         merge
     }
 
@@ -75,6 +76,7 @@ impl Merge {
                 self.advance(vec![complete]);
             }
         }
+        crate::memory::check()?;
         Ok(Step::pause(move |context, reply| self.run(context, reply, then)))
     }
 

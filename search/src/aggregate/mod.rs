@@ -15,6 +15,7 @@ mod load;
 mod merge;
 mod order;
 mod partial;
+mod passes;
 mod pipeline;
 mod reducer;
 mod reduction;
@@ -25,6 +26,5 @@ pub mod table;
 mod tests;
 
 pub use clauses::Clauses;
-pub use merge::Merge;
-pub use partial::Partial;
+pub use passes::{Fetched, Pass};
 pub use pipeline::Pipeline;

@@ -32,6 +32,18 @@ pub struct Partial {
     pub(super) groups: Groups,
     /// The memory of the last row, if that was not kept.
     spare: Row,
+    batch: Batch,
+    /// Rows behind the last one have been left to a later pass.
+    is_cut_short: bool,
+}
+
+/// The rows that a shard keeps in one [pass](super::passes).
+#[derive(Clone)]
+pub(super) struct Batch {
+    /// Earlier passes had the places up to this one.
+    pub after: OrderKey,
+    pub rows_min: usize,
+    pub bytes_max: usize,
 }
 
 #[derive(Default)]
@@ -47,8 +59,8 @@ pub(super) struct Group {
 
 impl Partial {
     /// The first stage. The given columns are a match's distances, and then its score.
-    pub fn for_shard(pipeline: &Arc<Pipeline>, nearest_by: Option<usize>) -> Partial {
-        Partial { nearest_by, ..Partial::new(pipeline, 0) }
+    pub(super) fn for_shard(pipeline: &Arc<Pipeline>, nearest_by: Option<usize>, batch: Batch) -> Partial {
+        Partial { nearest_by, batch, ..Partial::new(pipeline, 0) }
     }
 
     pub(super) fn new(pipeline: &Arc<Pipeline>, stage: usize) -> Partial {
@@ -61,7 +73,14 @@ impl Partial {
             sorted: 0,
             groups: Groups::default(),
             spare: Row::new(),
+            batch: Batch { after: OrderKey::new(), rows_min: usize::MAX, bytes_max: usize::MAX },
+            is_cut_short: false,
         }
+    }
+
+    /// The place up to which no row is missing. `None`: none is.
+    pub(super) fn horizon(&self) -> Option<&OrderKey> {
+        self.rows.last_key().filter(|_| self.is_cut_short)
     }
 
     /// No two rows have the same `rank`. A row that is kept gets its late loads from `hit`.
@@ -75,13 +94,17 @@ impl Partial {
             End::Sort { keys, .. } => order::place(keys, row, rank, work)?,
         };
         self.sorted += 1;
-        if self.rows.admits(&place) {
+        if place > self.batch.after && self.rows.admits(&place) {
             if let Some(hit) = hit {
                 load::fill(&self.pipeline.late_loads, hit, self.pipeline.dialect, row, work)?;
             }
             let bytes = row_bytes(row);
             self.rows.insert(place, std::mem::take(row), bytes);
             work.add(INSERT_WORK)?;
+            while self.rows.bytes() > self.batch.bytes_max && self.rows.len() > self.batch.rows_min {
+                self.rows.shrink();
+                self.is_cut_short = true;
+            }
         }
         check_held(self.rows.bytes())
     }

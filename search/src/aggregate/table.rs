@@ -17,6 +17,7 @@ pub enum Column {
     Hidden,
 }
 
+#[derive(Default)]
 pub struct Table {
     pub columns: Arc<[Column]>,
     pub rows: VecDeque<Row>,

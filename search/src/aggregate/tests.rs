@@ -27,6 +27,32 @@ fn replies_are_those_of_redis() {
 }
 
 #[test]
+fn a_cursor_gives_the_same_rows_in_any_memory() {
+    let rows = |node: &mut Node, clauses: &str| {
+        let mut rows = Vec::new();
+        let mut line = format!("FT.AGGREGATE i * {clauses} WITHCURSOR COUNT 7");
+        while !line.ends_with(" 0") {
+            let Resp::Array(reply) = node.ask(&line) else { panic!("{line}") };
+            let Resp::Array(page) = &reply[0] else { panic!("{line}") };
+            rows.extend(page[1..].iter().map(Resp::to_string));
+            line = format!("FT.CURSOR READ i {}", reply[1]);
+            assert!(page.len() == 8 || line.ends_with(" 0"), "{clauses}: a short page");
+        }
+        rows
+    };
+    for clauses in ["LOAD *", "LOAD 1 n SORTBY 2 @g DESC LIMIT 33 150", "LOAD 1 n LIMIT 0 190 FILTER @n%20==3", "GROUPBY 1 @n"] {
+        let expected = rows(&mut filled(1, 200), clauses);
+        assert!(expected.len() >= 10);
+        for (shards, room) in [(1, (|| 0) as fn() -> usize), (3, || 0), (3, || 100_000)] {
+            let mut node = filled(shards, 200);
+            node.room = room;
+            assert_eq!(rows(&mut node, clauses), expected, "{clauses}");
+            assert!(node.cursors.is_empty());
+        }
+    }
+}
+
+#[test]
 fn results_do_not_depend_on_shards_or_slices() {
     let mut nodes = [filled(1, 1500), filled(2, 1500), filled(7, 1500)];
     nodes[2].budget = Budget(2000);

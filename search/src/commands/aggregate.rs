@@ -2,12 +2,11 @@
 
 use super::spec::{COUNTED, INDEX, READS, string, switch};
 use crate::aggregate::table::Table;
-use crate::aggregate::{Clauses, Merge, Partial, Pipeline};
+use crate::aggregate::{Clauses, Pass, Pipeline};
 use crate::arguments::{Arguments, BadArgument};
 use crate::budget::Budget;
 use crate::command::{Context, SearchCommand, Step};
-use crate::cursors::CursorOptions;
-use crate::matching;
+use crate::cursors::{Cursor, CursorOptions};
 use crate::query::{Options, Query};
 
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
@@ -70,7 +69,7 @@ static AGGREGATE: SearchCommand = Command {
     run: aggregate,
 };
 
-pub(super) fn aggregate(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply<'_>) -> Result<Step, Error> {
+pub(super) fn aggregate(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Result<Step, Error> {
     let definition = context.whole_index(args.at(1))?;
     let (mut options, mut clauses, mut cursor) = (Options::new(context.settings), Clauses::default(), None);
     let arguments = &mut Arguments::new(args.from(3));
@@ -92,21 +91,35 @@ pub(super) fn aggregate(context: &mut Context<'_>, args: Args<'_>, _: &mut Reply
     let query = Query::parse(args.at(2), definition, &options, context.settings)?;
     let given: Vec<&[u8]> = query.distance_names().chain(options.is_scored.then_some(&b"__score"[..])).collect();
     let pipeline = Pipeline::new(&clauses, definition, &given, options.dialect)?;
-    let knn_distance = query.nearest.and(query.distance_names().count().checked_sub(1));
-    let partials = (0..context.shards).map(|_| Partial::for_shard(&pipeline, knn_distance)).collect();
-    let index = definition.id;
-    Ok(matching::run(query, partials, move |found, context, reply| {
-        let warning = found.is_truncated.then_some("Max prefix expansions limit was reached");
-        Merge::of_shards(found.collectors).run(context, reply, move |table, context, reply| {
-            let (table, cursor) = match cursor {
-                Some(options) => context
-                    .cursors
-                    .open(index, table, options, context.settings, context.now)
-                    .map(|(rows, id)| (rows, Some(id)))?,
-                None => (table, None),
-            };
-            Ok(Page { warning, ..Page::new(table, cursor) }.write(reply))
-        })
+    let pass = Pass::first(query, pipeline);
+    match cursor {
+        Some(options) => {
+            next_page(Cursor::new(definition.id, pass, options, context.settings), args.at(1).into(), false, context, reply)
+        }
+        None => Ok(pass
+            .run(context, usize::MAX, |fetched, _, reply| Ok(Page::new(fetched.table, None, fetched.is_truncated).write(reply)))),
+    }
+}
+
+/// Replies with the next rows of a cursor of the index `name`, after as many passes as they take.
+fn next_page(
+    mut cursor: Cursor,
+    name: Box<[u8]>,
+    is_truncated: bool,
+    context: &mut Context<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<Step, Error> {
+    let Some((pass, missing)) = cursor.take_pass() else {
+        let (table, id) = context.cursors.read(cursor, context.settings, context.now)?;
+        // The rows have left the cursor, and a timeout would lose them.
+        context.timeout_ms = 0;
+        return Ok(Page::new(table, Some(id), is_truncated).write(reply));
+    };
+    context.whole_index(&name)?;
+    Ok(pass.run(context, missing, move |fetched, context, reply| {
+        let is_truncated = fetched.is_truncated;
+        cursor.extend(fetched);
+        next_page(cursor, name, is_truncated, context, reply)
     }))
 }
 
@@ -170,11 +183,9 @@ fn cursor(context: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> R
             if let Some(word) = arguments.peek() {
                 return Err(Error::repeating("Unknown argument `", word, "`"));
             }
-            let rows = context.cursors.read(index, id, options, context.now);
-            let (table, next) = rows.ok_or_else(|| Error::Owned(format!("Cursor not found, id: {id}")))?;
-            // The rows have left the cursor, and a timeout would lose them.
-            context.timeout_ms = 0;
-            return Ok(Page::new(table, Some(next)).write(reply));
+            let cursor = context.cursors.take(index, id, options, context.now);
+            let cursor = cursor.ok_or_else(|| Error::Owned(format!("Cursor not found, id: {id}")))?;
+            return next_page(cursor, args.at(2).into(), false, context, reply);
         }
         b"DEL" if context.cursors.delete(index, id) => reply.ok(),
         b"DEL" => return Err(Error::Text("Cursor does not exist")),
@@ -195,8 +206,9 @@ struct Page {
 }
 
 impl Page {
-    fn new(table: Table, cursor: Option<i64>) -> Page {
-        Page { count: table.rows.len(), table, encoded: Vec::new(), cursor, warning: None }
+    fn new(table: Table, cursor: Option<i64>, is_truncated: bool) -> Page {
+        let warning = is_truncated.then_some("Max prefix expansions limit was reached");
+        Page { count: table.rows.len(), table, encoded: Vec::new(), cursor, warning }
     }
 
     fn write(mut self, reply: &mut Reply<'_>) -> Step {

@@ -2,6 +2,7 @@
 
 use super::functions::Function;
 use super::value::Value;
+use kvheap::Account;
 use kvshard::Error;
 use smallvec::SmallVec;
 use std::borrow::Cow;
@@ -16,6 +17,10 @@ pub struct Work(usize);
 
 impl Work {
     pub fn add(&mut self, bytes: usize) -> Result<(), Error> {
+        // An index's filter decides what is data, and must not depend on the moment.
+        if Account::current() == Account::Queries {
+            crate::memory::check_row(self.0, bytes)?;
+        }
         self.0 += bytes;
         if self.0 > WORK_BYTES_MAX {
             return Err(Error::Owned(format!(

@@ -21,7 +21,9 @@ pub trait Collector: Send + 'static {
     }
 
     /// The last moment at which the documents are as this slice has collected them.
-    fn end_slice(&mut self, _view: View<'_>, _budget: &mut Budget) {}
+    fn end_slice(&mut self, _view: View<'_>, _budget: &mut Budget) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Whether the command takes the k nearest of each shard and picks the node's own, which saves a round.
     fn cuts_nearest(&self) -> bool {

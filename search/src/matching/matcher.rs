@@ -252,7 +252,7 @@ impl Matcher {
             let has_lost_vector = query.nearest.is_some() && distances.last() == Some(&None);
             if has_lost_vector { Ok(()) } else { collector.collect(&Hit { distances: &distances, ..hit }, budget) }
         })?;
-        collector.end_slice(view, budget);
+        collector.end_slice(view, budget)?;
         Ok(is_done)
     }
 

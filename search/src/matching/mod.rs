@@ -33,11 +33,12 @@ pub struct Found<C> {
 
 /// Gives each shard's matches to its collector, and then the collectors to `then`.
 pub fn run<C: Collector>(
-    query: Query,
+    query: impl Into<Arc<Query>>,
     collectors: Vec<C>,
     then: impl FnOnce(Found<C>, &mut Context<'_>, &mut Reply<'_>) -> Result<Step, Error> + 'static,
 ) -> Step {
-    let (query, shards) = (Arc::new(query), collectors.len());
+    let query = query.into();
+    let shards = collectors.len();
     rounds(collectors.into_iter().map(|collector| Matching(Matcher::new(query.clone(), shards), collector)).collect(), then)
 }
 

@@ -54,7 +54,7 @@ impl Best {
         best
     }
 
-    fn keep(&mut self, hit: &Hit<'_>, value: SortValue<'_>, budget: &mut Budget) {
+    fn keep(&mut self, hit: &Hit<'_>, value: SortValue<'_>, budget: &mut Budget) -> Result<(), Error> {
         let value = match value {
             SortValue::Number(number) => SortValue::Number(number),
             SortValue::Text(text) => SortValue::Text(text.into_owned().into()),
@@ -72,7 +72,7 @@ impl Best {
             encoded: Vec::new(),
         };
         if self.is_page {
-            row.load(&self.request, hit.view, budget);
+            row.load(&self.request, hit.view, budget)?;
         }
         if self.rows.len() < self.rows_max {
             self.rows.push(Box::new(row));
@@ -80,6 +80,7 @@ impl Best {
             **worst = row;
         }
         budget.spend(150);
+        Ok(())
     }
 }
 
@@ -101,7 +102,7 @@ impl Collector for Best {
         };
         let value = value.unwrap_or(SortValue::Missing);
         if self.rows.len() < self.rows_max || self.rows.peek().is_some_and(|worst| worst.compare(&value, hit.key()).is_gt()) {
-            self.keep(hit, value, budget);
+            self.keep(hit, value, budget)?;
         }
         Ok(())
     }
@@ -113,12 +114,13 @@ impl Collector for Best {
         self.rows_max == 0
     }
 
-    fn end_slice(&mut self, view: View<'_>, budget: &mut Budget) {
+    fn end_slice(&mut self, view: View<'_>, budget: &mut Budget) -> Result<(), Error> {
         if self.rows.len() <= EARLY_ROWS_MAX {
             let mut rows = std::mem::take(&mut self.rows).into_vec();
-            rows.iter_mut().filter(|row| row.encoded.is_empty()).for_each(|row| row.load(&self.request, view, budget));
+            rows.iter_mut().filter(|row| row.encoded.is_empty()).try_for_each(|row| row.load(&self.request, view, budget))?;
             self.rows = rows.into();
         }
+        Ok(())
     }
 
     fn cuts_nearest(&self) -> bool {
@@ -141,7 +143,7 @@ impl Row {
         if self.is_descending { order.reverse() } else { order }
     }
 
-    fn load(&mut self, request: &SearchRequest, view: View<'_>, budget: &mut Budget) {
+    fn load(&mut self, request: &SearchRequest, view: View<'_>, budget: &mut Budget) -> Result<(), Error> {
         let (definition, flags) = (&view.index.definition, &request.flags);
         let mut out = Vec::with_capacity(if request.fields.is_some() { 512 } else { 64 });
         let reply = &mut Reply::new(&mut out, request.resp3);
@@ -180,7 +182,7 @@ impl Row {
         if let Some(fields) = &request.fields {
             label(reply, "extra_attributes");
             match view.document(&self.key) {
-                Some(document) => fields.write(definition, &self.key, document, &self.distances, reply, budget),
+                Some(document) => fields.write(definition, &self.key, document, &self.distances, reply, budget)?,
                 None => reply.map(0),
             }
         }
@@ -190,6 +192,7 @@ impl Row {
         }
         budget.spend(300 + out.len());
         self.encoded = out;
+        crate::memory::check_row(0, self.encoded.len())
     }
 
     fn write_score(&self, is_explained: bool, reply: &mut Reply<'_>) {

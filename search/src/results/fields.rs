@@ -14,6 +14,10 @@ use std::borrow::Cow;
 /// The most names of RETURN. A document is loaded within one slice.
 pub const RETURNED_MAX: usize = 2048;
 
+/// The most bytes that they may load of a document, unless that is only a few times the longest value.
+const RETURNED_BYTES_MAX: usize = 64 << 20;
+const REPEATS_MAX: usize = 4;
+
 pub struct Fields {
     /// As in Redis, distances come first and then the field of SORTBY.
     named: Vec<(Vec<u8>, Origin)>,
@@ -75,7 +79,7 @@ impl Fields {
         distances: &[Option<f64>],
         reply: &mut Reply<'_>,
         budget: &mut Budget,
-    ) {
+    ) -> Result<(), Error> {
         let (header, mut pairs) = (reply.deferred(), 0);
         let language = self.markup.is_wanted().then(|| language_of(document, definition));
         let mut write = |name: &[u8], value: Option<&[u8]>| {
@@ -87,12 +91,21 @@ impl Fields {
             }
             pairs += 1;
         };
+        let mut bytes = 0;
+        let mut longest = 0;
         for (name, origin) in &self.named {
             let value = match origin {
                 Origin::Distance(at) => distances[*at].map(|distance| number_text(distance).into()),
                 Origin::Key => Some(Cow::Borrowed(key)),
                 Origin::Value(selector) => document.load(selector, self.dialect),
             };
+            let len = name.len() + value.as_ref().map_or(0, |value| value.len());
+            crate::memory::check_row(bytes, len)?;
+            bytes += len;
+            longest = len.max(longest);
+            if bytes > RETURNED_BYTES_MAX.max(REPEATS_MAX * longest) {
+                return Err(Error::Owned(format!("RETURN is limited to {RETURNED_BYTES_MAX} bytes for a document")));
+            }
             if value.is_some() || matches!(origin, Origin::Value(selector) if document.is_null(selector)) {
                 write(name, value.as_deref());
             }
@@ -106,6 +119,7 @@ impl Fields {
         }
         reply.finish(header, Aggregate::Map, pairs);
         budget.spend(100 * self.named.len());
+        Ok(())
     }
 }
 

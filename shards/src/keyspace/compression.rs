@@ -13,6 +13,7 @@ use crate::table::{Cursor, PointerTable};
 use crate::value::chunk::{Age, Chunk};
 use crate::value::compressed::{COMPRESSED_LENGTHS, Compressed, HOT_READS};
 use crate::value::{List, Object};
+use kvheap::Account;
 
 /// Bytes that a step compresses: some tens of microseconds. A visit counts as [`VISIT_BYTES`].
 const STEP_BYTES: usize = 4 << 10;
@@ -35,6 +36,7 @@ impl Shard {
 
     /// Does a step of a walk; false at the end. Only if [`Shard::may_compress`].
     pub fn compress_cold(&mut self, walk: &mut Walk, rules: CompressionRules) -> bool {
+        let _account = Account::Data.enter();
         assert!(self.may_compress());
         let mut visitor = ColdValues { dictionaries: &mut self.dictionaries, stats: &mut self.stats, rules, work: 0 };
         walk.step(&mut self.dbs, &mut visitor)
@@ -42,6 +44,7 @@ impl Shard {
 
     /// Makes one of the strings plain that have become hot, ahead of the walk; false if there is none. Only if [`Shard::may_compress`].
     pub fn expand_hot(&mut self) -> bool {
+        let _account = Account::Data.enter();
         assert!(self.may_compress());
         let Some((place, db)) = self.dbs.iter_mut().find_map(|db| Some((db.hot.pop()?, db))) else { return false };
         db.update_at(place, expand);

@@ -8,6 +8,7 @@ use super::{OwnedEntry, ValueMut};
 use crate::defrag::{Mover, Progress};
 use crate::shard::{Shard, Stats};
 use crate::table::{Cursor, PointerTable};
+use kvheap::Account;
 
 /// What it costs to read an entry, in examined blocks.
 const READ_WORK: usize = 4;
@@ -15,6 +16,7 @@ const READ_WORK: usize = 4;
 impl Shard {
     /// Continues a walk for the mover's budget, which must not be 0; false at the end.
     pub fn defragment(&mut self, walk: &mut Walk, mover: Mover) -> bool {
+        let _account = Account::Data.enter();
         let mut visitor = Defragmenter { mover, stats: &mut self.stats };
         let has_more = walk.step(&mut self.dbs, &mut visitor);
         visitor.stats.defrag_hits += visitor.mover.hits;

@@ -4,6 +4,7 @@
 //! [`SERVED_BYTES`], so dictionaries follow the data, and training costs a fixed share of the work.
 
 use crate::value::compressed::{Compressed, Compressor, Decompressor, Dictionary};
+use kvheap::Account;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -97,6 +98,7 @@ impl Dictionaries {
 
     /// Adds a value to the sample, if one is being collected.
     pub(super) fn observe(&mut self, plain: &[u8]) {
+        let _account = Account::Other.enter();
         if self.skipped == 0 {
             let sampled = &plain[..plain.len().min(SAMPLED_LEN_MAX)];
             self.sample.bytes.extend_from_slice(sampled);

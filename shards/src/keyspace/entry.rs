@@ -466,9 +466,7 @@ impl OwnedEntry {
                 NewValue::Bytes(_) if kind == Kind::Short => {
                     std::ptr::copy_nonoverlapping(bytes.as_ptr(), end_of_key, bytes.len());
                 }
-                NewValue::Bytes(bytes) => {
-                    entry.area::<Box<LongString>>().write(Box::new(LongString::Shared(bytes.to_vec().into())))
-                }
+                NewValue::Bytes(bytes) => entry.area::<Box<LongString>>().write(Box::new(LongString::copy_of(bytes))),
                 NewValue::Object(Object::String(string)) => entry.area::<Box<LongString>>().write(string),
                 NewValue::Object(Object::Compressed(string)) => {
                     entry.area::<Compressed>().write(string);
@@ -486,7 +484,7 @@ impl OwnedEntry {
     }
 
     #[inline]
-    pub(super) fn entry(&self) -> Entry<'_> {
+    pub(crate) fn entry(&self) -> Entry<'_> {
         Entry(self.0, PhantomData)
     }
 
@@ -501,6 +499,17 @@ impl OwnedEntry {
     pub fn value_mut(&mut self) -> ValueMut<'_> {
         // SAFETY: the owner is borrowed mutably, and with it all that could be borrowed from the entry.
         unsafe { self.entry().value_mut() }
+    }
+
+    /// See [`DataType::unshare`].
+    pub fn unshare(&mut self) {
+        match self.value_mut() {
+            ValueMut::Long(string) => string.unshare(),
+            ValueMut::Stream(stream) => stream.unshare(),
+            ValueMut::Extension(value) => value.unshare(),
+            ValueMut::Integer(_) | ValueMut::Short(_) | ValueMut::Compressed(_) => {}
+            ValueMut::List(_) | ValueMut::Hash(_) | ValueMut::Set(_) | ValueMut::SortedSet(_) => {}
+        }
     }
 
     /// For a hash with expiring fields: records the time under which a database indexes it, and returns that time.

@@ -19,6 +19,7 @@ use crate::random::Random;
 use crate::settings::{EvictionPolicy, NotifyFlags, Removal, Settings};
 use crate::shard::{Shard, deletion};
 use crate::table::Cursor;
+use kvheap::Account;
 
 /// Added to LRU scores to keep them positive: more than any time in seconds since 1970.
 const LRU_BASE: u64 = 1 << 40;
@@ -131,6 +132,7 @@ impl Shard {
 
     /// Removes a key to make room.
     pub fn evict(&mut self, db: usize, key: &[u8]) {
+        let _account = Account::Data.enter();
         let key: Key<'_> = self.hasher.key(key);
         let Some(entry) = self.dbs[db].take(&key) else { return };
         (self.settings.removed)(Removal::Evicted, db, key.bytes);

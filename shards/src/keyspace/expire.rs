@@ -22,6 +22,7 @@ use super::IsLocked;
 use crate::settings::Replica;
 use crate::shard::Shard;
 use crate::table::Cursor;
+use kvheap::Account;
 
 /// The limit of one call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,6 +81,7 @@ impl Step {
 impl Shard {
     /// Removes expired keys of all databases within `budget`, beginning where the last call ended. Locked keys stay.
     pub fn expire_cycle(&mut self, now: i64, budget: CycleBudget, is_locked: IsLocked<'_>) -> CycleReport {
+        let _account = Account::Data.enter();
         let mut report = CycleReport::default();
         if !self.settings.active_expire || self.settings.loading || self.settings.replica == Replica::ReadOnly {
             return report;

@@ -3,6 +3,7 @@
 use super::slot::SlotId;
 use super::waiters::DbKey;
 use hashbrown::HashSet;
+use kvheap::Account;
 
 /// Maximum number of keys taken per call. Each call first scans past the buckets that earlier calls emptied.
 const TAKEN_MAX: usize = 1000;
@@ -22,6 +23,7 @@ impl SlotExport {
 
     #[cold]
     pub(crate) fn note(&mut self, db: usize, key: &[u8]) {
+        let _account = Account::Saves.enter();
         if self.slots.contains(&SlotId::of_key(key)) && !self.changed[db].contains(key) {
             self.changed[db].insert(key.into());
         }

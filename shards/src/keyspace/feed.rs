@@ -16,6 +16,7 @@
 use super::KeyName;
 use super::db::Db;
 use super::view::Value;
+use kvheap::Account;
 use std::any::Any;
 
 /// A change of a shard's keys.
@@ -79,6 +80,7 @@ impl Feed {
 
     /// Reports a change of whole databases. To be called before `dbs` change, so that pending keys are found where they were.
     pub(crate) fn before_databases_change(&mut self, dbs: &[Db], event: FeedEvent<'_>) {
+        let _account = Account::Data.enter();
         self.publish_pending(dbs);
         self.follower.follow(event);
     }
@@ -90,6 +92,7 @@ impl Feed {
     }
 
     fn publish_key(&mut self, number: usize, db: &Db, key: &[u8]) {
+        let _account = Account::Data.enter();
         self.follower.follow(match db.find(&db.hasher().key(key)) {
             Some(entry) => FeedEvent::Written { db: number, key, value: entry.value(), expiry: entry.expiry() },
             None => FeedEvent::Removed { db: number, key },

@@ -10,6 +10,7 @@ use super::{Db, KeyHasher, Value};
 use crate::command::{Divide, Group, KeyAccess, Spec, Split, key_uses};
 use crate::effects::{Effect, Effects};
 use hashbrown::HashMap;
+use kvheap::Account;
 
 /// A journal breaks if its pending commands exceed this size.
 const BYTES_MAX: usize = 64 << 20;
@@ -79,6 +80,7 @@ impl Journals {
 
     /// Adds an effect of the command `by`, which has just run on `db`.
     pub(crate) fn add(&mut self, by: &Spec, effect: Effect<'_>, db: &Db, hasher: &KeyHasher) {
+        let _account = Account::Saves.enter();
         let (mut ranges, mut uses) = (Vec::new(), Vec::new());
         let args = effect.args(&mut ranges);
         let mut writer = Writer { journals: self, group: by.group, number: effect.db, db, hasher };

@@ -10,6 +10,7 @@ use crate::keyspace::feed::FeedEvent;
 use crate::settings::Removal;
 use crate::shard::Shard;
 use crate::value::stream::Log;
+use kvheap::Account;
 
 /// How records are loaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -92,6 +93,7 @@ impl Shard {
         rules: LoadRules,
         now: i64,
     ) -> Result<Taken, LoadFault> {
+        let _account = Account::Data.enter();
         let mut entry = match record.entry_behind(earlier, limits) {
             Ok(entry) => entry,
             Err(FileError { cause: Cause::Value(CodecError::Empty), .. }) => return Ok(Taken::Empty),

@@ -12,6 +12,7 @@ use crate::ShardId;
 use crate::random::Random;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
+use kvheap::Account;
 use rpds::RedBlackTreeMapSync;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -181,6 +182,7 @@ impl Tracking {
     }
 
     fn tell_changed(&mut self, hasher: &KeyHasher, key: &[u8], by: Option<ClientId>) {
+        let _account = Account::Clients.enter();
         if let Some(notes) = &mut self.notes {
             return notes.push(Note::Changed(key.into(), by));
         }
@@ -240,6 +242,7 @@ impl Tracking {
 
     /// Reports that all keys of a database have changed at once. All caching clients must drop their caches.
     pub fn flushed(&mut self) {
+        let _account = Account::Clients.enter();
         self.flushes += 1;
         match self.news.last_mut() {
             Some(News::Flushed(flushes)) => *flushes = self.flushes,

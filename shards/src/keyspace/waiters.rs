@@ -8,6 +8,7 @@ use super::watch::ClientId;
 use crate::ShardId;
 use crate::command::{Args, ArgsBuf, Flags, KeyAccess, KeyUse, Spec, key_uses};
 use hashbrown::{Equivalent, HashMap};
+use kvheap::Account;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -260,6 +261,7 @@ impl Waiters {
 
     /// Reports that a key has received elements, and the type of its value.
     pub fn filled(&mut self, db: usize, key: &[u8], awaited: Awaited) {
+        let _account = Account::Clients.enter();
         if *self.count(awaited) == 0 {
             return;
         }
@@ -274,6 +276,7 @@ impl Waiters {
     /// Reports any change of a key, also that it was removed.
     #[inline]
     pub fn changed(&mut self, db: usize, key: &[u8]) {
+        let _account = Account::Clients.enter();
         if self.streams > 0 {
             self.filled(db, key, Awaited::Stream);
         }
@@ -293,6 +296,7 @@ impl Waiters {
 
     /// Reports that a database was emptied.
     pub fn emptied(&mut self, db: usize) {
+        let _account = Account::Clients.enter();
         if self.streams > 0 {
             self.keys_in(db).iter().for_each(|key| self.filled(db, key, Awaited::Stream));
         }

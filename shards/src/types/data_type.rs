@@ -36,6 +36,9 @@ pub trait DataType: Any + Send + Rebox {
         self.weight()
     }
 
+    /// Gives a copy blocks of its own. Two keys must share nothing: they would take more memory after a load than they count now.
+    fn unshare(&mut self) {}
+
     /// Says that a command of a pipeline will soon use this argument (see [`Spec::member_at`](crate::Spec::member_at)).
     fn prefetch_member(&self, _member: &[u8]) {}
 

@@ -29,7 +29,7 @@ pub use list::List;
 pub use set::Set;
 pub use sorted_set::SortedSet;
 pub use stream::Stream;
-pub use string::LongString;
+pub use string::{LongString, shareable};
 
 use crate::types::DataType;
 

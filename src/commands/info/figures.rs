@@ -9,6 +9,7 @@ use crate::core::{Core, DatabaseFacts, KeyspaceFacts};
 use crate::observe::cpu::CpuTime;
 use crate::observe::memory;
 use hashbrown::HashSet;
+use kvheap::budget::Balances;
 use kvshard::keyspace::sizes::KeySizes;
 use kvshard::shard::Stats;
 use std::sync::Arc;
@@ -141,7 +142,7 @@ pub struct Figures {
     pub tracked_prefixes: usize,
     /// Whether HOTKEYS is counting. `None`: it has not been started, or has been reset.
     pub counts_hot_keys: Option<bool>,
-    pub memory_used: u64,
+    pub memory: Balances,
     pub memory_peak: u64,
     /// Empty unless its section is asked for.
     pub key_sizes: KeySizes,
@@ -150,11 +151,11 @@ pub struct Figures {
 impl Figures {
     /// Adds up the cores' figures; `core` is the asking one.
     pub fn of(core: &Core, cores: Vec<CoreFigures>) -> Self {
-        let memory_used = memory::used();
-        if memory_used <= core.config.maxmemory {
+        let memory = memory::balances();
+        if memory::counted() <= core.config.maxmemory {
             core.node.evictions.exceeded.note(false, || core.node.uptime_micros());
         }
-        let memory_peak = core.node.peak_memory.note(memory_used, core.now);
+        let memory_peak = core.node.peak_memory.note(memory.total(), core.now);
         let mut counters = Counters::new(core.node.registry.all().len());
         let (mut stats, mut clients, mut rates) = (Stats::default(), ClientFigures::default(), [0; 5]);
         let mut databases = vec![DatabaseFacts::default(); core.config.database_count() as usize];
@@ -186,7 +187,7 @@ impl Figures {
             patterns: distinct(|part| &part.patterns),
             tracked_prefixes: core.caches.prefixes(),
             counts_hot_keys: core.hot_keys.as_ref().map(|keys| keys.is_counting()),
-            memory_used,
+            memory,
             memory_peak,
             key_sizes: KeySizes::default(),
             cores,

@@ -13,6 +13,7 @@ use crate::observe::slabs;
 use crate::observe::{clock, memory};
 use crate::replication::link::facts::TransferFacts;
 use crate::replication::primary::facts::ReplicaFacts;
+use kvheap::{Account, budget};
 use kvshard::keyspace::dictionaries::CompressedFacts;
 use std::ffi::CStr;
 use std::fmt::Write;
@@ -166,12 +167,13 @@ fn pause(f: &Figures) -> (&'static str, &'static str, i64) {
 }
 
 pub fn memory(f: &Figures, text: &mut String) {
-    let (used, peak) = (f.memory_used, f.memory_peak);
+    let used = f.memory.total();
+    let peak = f.memory_peak;
     let (active, resident) = (used + slabs::usage().reclaimable as u64, memory::resident().unwrap_or(used));
-    let startup = f.node.startup_memory.load(Ordering::Relaxed);
+    let startup = budget::startup();
     let stream_bytes = f.node.replication.stream_bytes();
-    let overhead = startup + f.table_bytes as u64 + f.clients.memory as u64 + stream_bytes;
-    let dataset = used.saturating_sub(overhead);
+    let dataset = f.memory.of(Account::Data).saturating_sub(f.table_bytes as u64);
+    let overhead = used - dataset;
     let percent = |part: u64, whole: u64| format!("{:.2}%", if whole == 0 { 0.0 } else { part as f64 * 100.0 / whole as f64 });
     let beyond = |a: u64, b: u64| a as i64 - b as i64;
     let total_system = memory::of_the_machine();
@@ -220,7 +222,7 @@ pub fn memory(f: &Figures, text: &mut String) {
         "rss_overhead_bytes" => 0,
         "mem_fragmentation_ratio" => ratio(resident, used),
         "mem_fragmentation_bytes" => beyond(resident, used),
-        "mem_not_counted_for_evict" => f.node.uncounted_memory(&f.config),
+        "mem_not_counted_for_evict" => used.saturating_sub(f.memory.counted()),
         "mem_replication_backlog" => stream_bytes.min(f.config.repl_backlog_size),
         "mem_total_replication_buffers" => stream_bytes,
     );
@@ -240,7 +242,7 @@ fn memory_by_use(f: &Figures, text: &mut String) {
         "mem_cluster_slot_migration_input_buffer" => 0,
         "mem_cluster_slot_migration_input_buffer_peak" => 0,
         "mem_cluster_links" => 0,
-        "mem_aof_buffer" => 0,
+        "mem_aof_buffer" => f.memory.of(Account::Log),
         "mem_allocator" => "mimalloc",
         "mem_overhead_db_hashtable_rehashing" => 0,
         "active_defrag_running" => f.node.defrag.effort.load(Ordering::Relaxed),
@@ -251,6 +253,10 @@ fn memory_by_use(f: &Figures, text: &mut String) {
         "kvcore_compressed_stored_bytes" => compressed(|facts| facts.stored_bytes),
         "kvcore_compression_dictionaries" => compressed(|facts| facts.dictionaries),
     );
+    for account in Account::SHOWN {
+        let budget = Some(f.memory.budget(account)).filter(|budget| *budget < budget::UNLIMITED).unwrap_or(0);
+        text.push_str(&format!("kvcore_memory_{}:used={},budget={budget}\r\n", account.name(), f.memory.of(account)));
+    }
 }
 
 pub fn persistence(f: &Figures, text: &mut String) {

@@ -7,6 +7,7 @@ use crate::core::Core;
 use crate::core::command::Call;
 use crate::core::registry::Registered;
 use crate::core::session::Session;
+use kvheap::Account;
 use kvsearch::Definition;
 use kvsearch::command::Context;
 use kvshard::Error;
@@ -80,9 +81,12 @@ impl Invocation {
             elapsed_ms: (core.clock.nanos() - self.began_nanos) as f64 / 1e6,
             may_read: &|prefix| self.may_use(prefix, Access::READ),
             covers: &covers,
+            room: kvsearch::memory::room,
             timeout_ms: self.timeout_ms,
         };
-        let result = call(&mut context);
+        // Only the commands that change the catalog write.
+        let account = if self.command.flags().has(kvshard::Flags::WRITE) { Account::Data } else { Account::Queries };
+        let result = account.within(|| call(&mut context));
         self.timeout_ms = context.timeout_ms;
         result
     }

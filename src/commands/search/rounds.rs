@@ -4,6 +4,7 @@ use super::context::Invocation;
 use crate::core::command::{Call, Finish, Gather, JobResult, Needs, Sliced};
 use crate::core::{Core, search};
 use crate::observe::clock::wall_ms;
+use kvheap::Account;
 use kvsearch::command::{Round, Step, Task};
 use kvshard::{Error, Reply, Shard, ShardId};
 use std::sync::{Arc, Mutex};
@@ -56,9 +57,12 @@ fn run_parked(core: &mut Core, parked: &Parked, deadline_ms: i64) -> Sliced {
 
 /// Returns whether the task is done.
 fn run_slice(shard: &mut Shard, task: &mut dyn Task, deadline_ms: i64) -> Result<bool, Error> {
+    let _account = Account::Queries.enter();
+    let before = Account::Queries.of_this_thread();
     let now = wall_ms();
     match search::run_slice(shard, now, |slice| task.run(slice)).ok_or(DROPPED)? {
         Ok(false) if now > deadline_ms => Err(TIMED_OUT),
+        Ok(false) if Account::Queries.of_this_thread() > before => kvsearch::memory::check().map(|()| false),
         is_done => is_done,
     }
 }

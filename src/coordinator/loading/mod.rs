@@ -27,7 +27,7 @@ use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Reload;
 use crate::exchange::replication::Mode;
 use crate::observe::clock::{self, Moment};
-use crate::observe::{log, memory};
+use crate::observe::log;
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::Manifest;
 use crate::persistence::spanning::OperationId;
@@ -340,7 +340,6 @@ impl<'c> Session<'c> {
 
     /// Records the read offset, and logs progress periodically.
     fn read(&mut self, offset: u64) -> Result<(), LoadError> {
-        memory::reclaim();
         let progress = &self.node.persistence.load;
         let (read, total) = (self.before + offset, progress.total_bytes.load(Ordering::Relaxed));
         progress.read_bytes.store(read, Ordering::Relaxed);

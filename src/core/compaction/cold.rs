@@ -125,5 +125,5 @@ impl ColdWalk {
 fn has_room(config: &Config) -> bool {
     let (limit, margin) = (config.maxmemory, config.maxmemory / 100);
     let evicts = config.maxmemory_policy != MaxmemoryPolicy::NoEviction;
-    limit == 0 || memory::used() < if evicts { limit.saturating_add(margin) } else { limit - margin }
+    limit == 0 || memory::counted() < if evicts { limit.saturating_add(margin) } else { limit - margin }
 }

@@ -162,7 +162,7 @@ impl Defragmenter {
         self.releasing.get_or_insert_default();
         let cycles = &core.node.defrag;
         let Ok(mut backoff) = cycles.backoff.try_lock() else { return };
-        let effort = effort(&core.config, backoff.gain(slabs::usage().reclaimable, core.now) as u64, memory::used());
+        let effort = effort(&core.config, backoff.gain(slabs::usage().reclaimable, core.now) as u64, memory::counted());
         // A cycle frees most at its end, so it does not slow down before.
         let before = cycles.effort.load(Relaxed);
         cycles.effort.store(before.min(3 * core.config.active_defrag_cycle_max).max(effort), Relaxed);

@@ -2,9 +2,12 @@
 
 use crate::core::Core;
 use crate::core::client::Special;
+use crate::core::client_budget;
 use crate::core::connection::Stall;
 use crate::core::io_queue::Io;
+use crate::core::link::LONG_ARGUMENT;
 use crate::core::shared::PerCore;
+use crate::core::stalled::WaitsFor;
 use crate::exchange::ConnectionId;
 use crate::observe::log;
 use kvshard::ShardId;
@@ -72,7 +75,7 @@ pub fn evict_clients(core: &mut Core) {
         if total < most || cores().any(is_larger) {
             return;
         }
-        evict_client(core, index);
+        client_budget::evict(core, index);
         bytes -= size;
     }
 }
@@ -82,15 +85,9 @@ pub fn limit_client(core: &mut Core, index: ConnectionId) -> bool {
     let (Some(most), connection) = (core.config.client_bytes_max(), &core.connections[index]) else { return false };
     let is_too_large = !connection.client.no_evict && connection.memory() as u64 >= most;
     if is_too_large {
-        evict_client(core, index);
+        client_budget::evict(core, index);
     }
     is_too_large
-}
-
-fn evict_client(core: &mut Core, index: ConnectionId) {
-    log::notice(&format!("Evicting client: {}", log::user_data(&core.describe_client(index))));
-    core.counters.evicted_clients += 1;
-    core.close(index, false);
 }
 
 fn check_idle(core: &mut Core, index: ConnectionId) {
@@ -109,13 +106,27 @@ fn check_idle(core: &mut Core, index: ConnectionId) {
     }
 }
 
+/// Prepares a connection for the `missing` bytes of an argument, or lets it wait until there is memory for them.
+pub fn expect_argument(core: &mut Core, index: ConnectionId, missing: usize) {
+    let connection = &core.connections[index];
+    let begins_long = missing >= LONG_ARGUMENT && connection.link.long_end == 0 && connection.stall == Stall::None;
+    let waits = begins_long && client_budget::lacks_input_buffer(core, connection);
+    let link = &mut core.connections[index].link;
+    link.awaits_buffer = waits;
+    if waits {
+        link.sends_long = true;
+        core.stall(index, WaitsFor::Retry);
+        core.io.push(Io::CancelReceive, index);
+    } else {
+        link.expect_argument(missing);
+    }
+}
+
 /// Limits the input that this core buffers for a stalled connection.
 pub fn limit_input(core: &mut Core, index: ConnectionId) {
     let connection = &mut core.connections[index];
-    match connection.stall {
-        Stall::None => return,
-        Stall::Blocked | Stall::Paused => {}
-        _ => connection.link.backlog.set(crate::observe::memory::allocated(&connection.link.query)),
+    if connection.stall == Stall::None {
+        return;
     }
     let pending = connection.link.pending_input();
     if pending as u64 > core.config.client_query_buffer_limit {
@@ -126,6 +137,10 @@ pub fn limit_input(core: &mut Core, index: ConnectionId) {
         ));
         core.counters.query_buffer_limit_disconnections += 1;
         core.close(index, false);
+    } else if connection.wants_input()
+        && client_budget::holds_too_much(connection, pending.saturating_sub(connection.link.long_end))
+    {
+        client_budget::evict(core, index);
     } else if !connection.wants_input() {
         core.io.push(Io::CancelReceive, index);
     }

@@ -18,6 +18,7 @@ use crate::dispatch::mesh::message::{Adopted, MeshRequest};
 use crate::exchange::ConnectionId;
 use crate::exchange::peers::{PeerConnection, ReplicaConnection, ToPeers};
 use blocked::BlockedClients;
+use kvheap::Account;
 use kvshard::ShardId;
 use std::net::SocketAddr;
 use std::os::fd::IntoRawFd;
@@ -35,6 +36,7 @@ pub fn hand_over(core: &mut Core, mesh: &mut Mesh, to: ShardId, adopted: Adopted
 
 /// Takes over an accepted connection.
 pub fn adopt(core: &mut Core, adopted: Adopted) {
+    let _account = Account::Other.enter();
     let Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus } = adopted;
     let mut connection = Connection::new(id, fd, core.new_generation(), peer, local, is_unix, core.now);
     connection.link.is_direct = is_direct;

@@ -16,6 +16,7 @@ use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::transfer::{Release, Returned, ReturnedEntries};
 use crate::dispatch::offload::Completion;
 use crate::exchange::peers::ToPeers;
+use kvheap::Account;
 use kvshard::Shard;
 use kvshard::codec::commands::{PartStart, write_expiry, write_part};
 use kvshard::codec::rdb::Dialect;
@@ -116,6 +117,7 @@ impl Commands {
 impl Exporting {
     /// Fills `batch` with the next commands. Returns the key of a large value that changed between two parts, if any.
     fn fill(&mut self, shard: &mut Shard, now: i64, batch: &mut Commands) -> Option<DbKey> {
+        let _account = Account::Saves.enter();
         while batch.commands.len() < BATCH_BYTES {
             if let Some(partly) = self.partly.take() {
                 if let Some(changed) = self.write_part(shard, partly, batch) {
@@ -280,7 +282,10 @@ impl MovingSlots {
         let entry = shard.take_entry(key.0, &shard.hasher.key(&key.1)).expect("its value was just looked at");
         shard.journals.begin(&key);
         self.snapshotting = Some(Snapshotting { ticket, key });
-        host.offloads.start(&host.core, move || Completion::Snapshot { copy: entry.value().to_entry(b"", None), entry });
+        host.offloads.start(&host.core, move || Completion::Snapshot {
+            copy: Account::Saves.within(|| entry.value().to_entry(b"", None)),
+            entry,
+        });
     }
 
     /// Takes a snapshot that the worker has made, and unlocks its key.

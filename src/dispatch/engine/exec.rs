@@ -2,6 +2,7 @@
 
 use crate::acl::Selected;
 use crate::core::client::{Special, Transaction};
+use crate::core::client_budget;
 use crate::core::connection::GroupKind;
 use crate::core::registry::Registered;
 use crate::dispatch::admission::gate;
@@ -20,6 +21,16 @@ impl Engine {
     pub(super) fn queue(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) {
         let core = &mut self.host.core;
         let connection = &mut core.connections[index];
+        let queued = connection.client.transaction.as_ref().map_or(0, |transaction| {
+            transaction.queue_bytes + transaction.queue.len() * size_of::<(&Registered, kvshard::command::ArgsBuf)>()
+        });
+        if client_budget::holds_too_much(connection, queued) {
+            return self.refuse(
+                index,
+                Some(command),
+                &Error::Text("OOM the transaction needs more memory than the node can spare"),
+            );
+        }
         connection.client.last_command = Some(command);
         let transaction = connection.client.transaction.get_or_insert_default();
         transaction.queue_bytes += args.iter().map(|arg| arg.len() + 8).sum::<usize>();

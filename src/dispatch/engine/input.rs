@@ -6,6 +6,7 @@
 use super::pipeline::{PIPELINE_MAX, Rest};
 use crate::cluster::slot_map::NOT_YET;
 use crate::core::client::Special;
+use crate::core::client_budget;
 use crate::core::conditions::Conditions;
 use crate::core::connection::Stall;
 use crate::core::io_queue::Io;
@@ -23,6 +24,7 @@ use crate::dispatch::{Engine, publish};
 use crate::exchange::ConnectionId;
 use crate::protocol::ProtocolError;
 use bytes::Bytes;
+use kvheap::Account;
 use kvshard::command::KeyUse;
 use kvshard::{Args, Change, Error, Flags};
 
@@ -38,6 +40,7 @@ impl Engine {
 
     /// Handles bytes received on a connection.
     pub fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
+        client_budget::pace(&mut self.host.core, index);
         let connection = &mut self.host.core.connections[index];
         connection.link.last_interaction_ms = self.host.core.now;
         self.balancer.note_input(index, self.host.core.last_stamp);
@@ -60,10 +63,9 @@ impl Engine {
                 connection.link.query.clear();
                 connection.link.query_at = 0;
                 connection.link.query.extend_from_slice(&bytes[used..]);
-                connection.link.expect_argument(std::mem::take(&mut self.pipeline.missing));
+                limits::expect_argument(&mut self.host.core, index, std::mem::take(&mut self.pipeline.missing));
             }
         } else {
-            connection.link.reserve_input(bytes.len());
             connection.link.query.extend_from_slice(bytes);
             self.input_has_grown(index);
         }
@@ -86,6 +88,7 @@ impl Engine {
 
     /// Processes a connection's buffered input.
     pub fn continue_input(&mut self, index: ConnectionId) {
+        client_budget::pace(&mut self.host.core, index);
         let Some(connection) = self.host.core.connections.get(index) else { return };
         if connection.stall != Stall::None {
             return;
@@ -118,12 +121,11 @@ impl Engine {
         link.query_at = used;
         if used == link.query.len() {
             (link.query, link.query_at) = (Vec::new(), 0);
-            link.backlog.set(0);
         } else if used > link.query.len() / 2 {
             link.query.drain(..used);
             link.query_at = 0;
         }
-        link.expect_argument(std::mem::take(&mut self.pipeline.missing));
+        limits::expect_argument(&mut self.host.core, index, std::mem::take(&mut self.pipeline.missing));
         if is_over {
             self.host.core.close(index, true);
         }
@@ -133,10 +135,10 @@ impl Engine {
     /// consumed.
     fn consume_long(&mut self, index: ConnectionId, query: &mut Vec<u8>) -> usize {
         self.host.core.connections[index].link.long_end = 0;
-        let buffer = Bytes::from(std::mem::take(query));
+        let buffer = kvshard::value::shareable(std::mem::take(query));
         let used = self.consume(index, &buffer, Some(&buffer));
         // An incomplete request may be long, and must not be copied again and again.
-        *query = if used == 0 { buffer.into() } else { buffer[used..].to_vec() };
+        *query = if used == 0 { Account::Clients.adopt(buffer.into()) } else { buffer[used..].to_vec() };
         0
     }
 
@@ -230,6 +232,7 @@ impl Engine {
     #[cold]
     fn end_client_turn(&mut self, index: ConnectionId) {
         let core = &mut self.host.core;
+        client_budget::limit_output(core, index);
         let connection = &core.connections[index];
         if connection.stall == Stall::None && !connection.link.closing && !connection.client.special.has(Special::LOADER) {
             core.stall(index, WaitsFor::NextTurn);

@@ -1,5 +1,6 @@
 //! The work of a turn that neither input nor a message triggers, the periodic work, and how long the core may sleep.
 
+use crate::core::client_budget;
 use crate::core::connection::GroupKind;
 use crate::core::stalled::WaitsFor;
 use crate::dispatch::clients::limits;
@@ -82,6 +83,7 @@ impl Engine {
             WaitsFor::Retry | WaitsFor::Credit => !mesh.is_full() && !connection.link.awaits_enough(),
             WaitsFor::Replies => connection.link.reorder.is_empty(),
             WaitsFor::NextTurn => true,
+            WaitsFor::Reading => !client_budget::may_await_reading(connection),
             WaitsFor::PauseEnd | WaitsFor::ThrottleEnd => !core.conditions.is_still(),
         });
     }
@@ -123,7 +125,10 @@ impl Engine {
             self.blocked.next_deadline().map_or(cron, |deadline| deadline.saturating_sub(self.host.core.now).max(0) as u64);
         let pause_until = self.host.core.node.pause.until_ms.load(Ordering::Relaxed);
         // Poll soon for a pause that has no deadline, and for whatever else stalled clients and barriers wait for.
-        let pause_end = if self.host.core.stalled.has_polling() || self.host.queue.locks().has_backlog() {
+        let pause_end = if self.host.core.conditions.is_throttled
+            || self.host.core.stalled.has_polling()
+            || self.host.queue.locks().has_backlog()
+        {
             1
         } else if !self.host.core.stalled.has_paused() && !self.txns.has_waiting() {
             cron
@@ -151,6 +156,7 @@ impl Engine {
         self.host.maintain_shard();
         self.watchdog.check_clients(&mut self.host.core);
         limits::evict_clients(&mut self.host.core);
+        client_budget::evict_stuck(&mut self.host.core);
         self.balancer.balance(&mut self.host.core);
         self.txns.free_stream_of_segments(&mut self.host);
         if self.host.core.id == ShardId::FIRST {
@@ -160,6 +166,7 @@ impl Engine {
             self.check_certificates();
         }
         self.pipeline.trim();
+        self.reply = Vec::new();
         self.groups.trim();
         self.txns.trim();
         self.host.trim();

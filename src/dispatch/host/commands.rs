@@ -92,7 +92,6 @@ impl Host {
             self.mesh.put_back(from, Message::Request(MeshRequest::Batch(batch)));
             Answer::Replies(replies)
         } else {
-            batch.count_memory();
             Answer::Batch(batch)
         };
         self.log.answer_when_durable(&mut self.core, &mut self.mesh, from, answer);

@@ -69,9 +69,8 @@ impl Host {
         fragments.held.iter_mut().for_each(|held| held.effects.end());
         self.core.counters.mesh.bytes += fragments.replies.len() as u64;
         if fragments.replies.len() >= SHARED_REPLIES_MIN {
-            fragments.long_replies = std::mem::take(&mut fragments.replies).into();
+            fragments.long_replies = kvheap::Account::Clients.adopt(std::mem::take(&mut fragments.replies)).into();
         }
-        fragments.count_memory();
         self.answer_origin(fragments.terms.id.core, Answer::Fragments(fragments));
     }
 

@@ -6,9 +6,9 @@ use crate::core::session::Session;
 use crate::core::tracking::Invalidation;
 use crate::dispatch::keys::KeyHint;
 use crate::exchange::ConnectionId;
-use crate::observe::memory::{Uncounted, allocated};
 use crate::observe::slowlog::SlowEntry;
 use bytes::Bytes;
+use kvheap::{Account, budget};
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use kvshard::{Args, ShardId};
@@ -31,7 +31,6 @@ pub struct Arena {
     /// The commands that have stayed in their own buffers, and the bytes of those.
     long: Vec<ArgsBuf>,
     long_bytes: usize,
-    memory: Uncounted,
 }
 
 /// One command's place in an [`Arena`]. Without ranges, `base` is its position among the long commands.
@@ -51,10 +50,9 @@ impl Arena {
     /// Adds an argument to the latest command.
     #[inline]
     pub fn extend(&mut self, span: &mut Span, arg: &[u8]) {
+        let _account = Account::Mesh.enter();
         // A command is shorter than 4 GiB (`REQUEST_BYTES_MAX`); the arena need not be.
         let start = (self.bytes.len() - span.base) as u32;
-        self.memory.reserve(&mut self.bytes, arg.len());
-        self.memory.reserve(&mut self.ranges, 1);
         self.bytes.extend_from_slice(arg);
         self.ranges.push((start, (self.bytes.len() - span.base) as u32));
         span.ranges.1 += 1;
@@ -62,15 +60,13 @@ impl Arena {
 
     #[inline]
     pub fn push(&mut self, args: Args<'_>) -> Span {
+        let _account = Account::Mesh.enter();
         if let Some(owner) = args.owner() {
             self.long.push(args.to_buf());
             self.long_bytes += owner.len();
-            self.memory.set(self.capacity());
             return Span { base: self.long.len() - 1, ranges: (0, 0) };
         }
         let (mut span, (bytes, ranges)) = (self.begin(), args.packed());
-        self.memory.reserve(&mut self.bytes, bytes.len());
-        self.memory.reserve(&mut self.ranges, ranges.len());
         self.bytes.extend_from_slice(bytes);
         self.ranges.extend_from_slice(ranges);
         span.ranges.1 += ranges.len() as u32;
@@ -101,7 +97,6 @@ impl Arena {
         self.ranges.clear();
         self.long.clear();
         self.long_bytes = 0;
-        self.memory.set(self.capacity());
     }
 }
 
@@ -132,7 +127,6 @@ pub struct Batch {
     pub weight: usize,
     /// A script needs the interpreter of the shard's own thread.
     pub has_scripts: bool,
-    memory: Uncounted,
 }
 
 /// A buffer that travels between cores, and is reused.
@@ -143,18 +137,20 @@ pub trait Reusable: Default {
     fn clear(&mut self);
 }
 
+/// The bytes of a buffer's capacity.
+#[inline]
+pub fn allocated<T>(buffer: &Vec<T>) -> usize {
+    buffer.capacity() * size_of::<T>()
+}
+
 impl Batch {
     #[inline]
     pub fn push(&mut self, item: Item, args: Args<'_>) {
+        let _account = Account::Mesh.enter();
+        // The shard writes its replies into a buffer of this account.
+        self.replies.bytes.reserve(1);
         self.has_scripts |= item.command.is_script();
-        self.memory.reserve(&mut self.items, 1);
         self.items.push((item, self.args.push(args)));
-    }
-
-    /// Keeps the batch's memory from causing evictions. Call this after its replies have grown.
-    #[inline]
-    pub fn count_memory(&mut self) {
-        self.memory.set(self.capacity() - self.args.capacity());
     }
 }
 
@@ -169,7 +165,6 @@ impl Reusable for Batch {
         self.items.clear();
         self.replies.clear();
         (self.weight, self.has_scripts, self.done, self.nanos) = (0, false, 0, 0);
-        self.count_memory();
     }
 }
 
@@ -186,13 +181,14 @@ pub struct Pool<T> {
 
 impl<T: Reusable> Pool<T> {
     pub fn take(&mut self) -> Box<T> {
+        let _account = Account::Mesh.enter();
         self.is_used = true;
         self.spare.pop().inspect(|buffer| self.bytes -= buffer.capacity()).unwrap_or_default()
     }
 
     pub fn give_back(&mut self, mut buffer: Box<T>) {
         buffer.clear();
-        if self.bytes + buffer.capacity() <= POOL_BYTES_MAX {
+        if self.bytes + buffer.capacity() <= POOL_BYTES_MAX.min(budget::share(Account::Mesh) as usize / 2) {
             self.bytes += buffer.capacity();
             self.spare.push(buffer);
         }
@@ -232,8 +228,8 @@ impl Replies {
     pub fn end(&mut self, origin: Origin, mut news: Option<Box<ReplyExtras>>) {
         let start = self.items.last().map_or(0, |item| item.end);
         if self.bytes.len() >= MOVED_BYTES_MIN + 8 * start && news.as_ref().is_none_or(|news| news.shared.is_empty()) {
-            let earlier = self.bytes[..start].to_vec();
-            let reply = Bytes::from(std::mem::replace(&mut self.bytes, earlier)).slice(start..);
+            let earlier = Account::Mesh.within(|| self.bytes[..start].to_vec());
+            let reply = Bytes::from(Account::Clients.adopt(std::mem::replace(&mut self.bytes, earlier))).slice(start..);
             self.moved_bytes += reply.len();
             news.get_or_insert_default().shared.push((0, reply));
         }
@@ -245,7 +241,7 @@ impl Replies {
         let mut news = reply.is_empty().then(|| Box::new(ReplyExtras { overflowed: true, ..ReplyExtras::default() }));
         if reply.len() >= MOVED_BYTES_MIN {
             self.moved_bytes += reply.len();
-            news.get_or_insert_default().shared.push((0, std::mem::take(reply).into()));
+            news.get_or_insert_default().shared.push((0, Account::Clients.adopt(std::mem::take(reply)).into()));
         }
         self.bytes.append(reply);
         self.end(origin, news);

@@ -4,6 +4,7 @@
 //! a transaction writes to several shards while effects are recorded, the shard keeps the keys locked and returns its effects
 //! instead of logging them: the transaction has to reach the log and the replicas whole, and before any later change of its keys.
 
+use super::batch::allocated;
 use super::batch::{Arena, Reusable, Span};
 use super::message::Answer;
 use super::pending::PendingId;
@@ -11,8 +12,8 @@ use crate::core::registry::{Plan, Registered};
 use crate::core::session::Session;
 use crate::dispatch::keys::KeyHint;
 use crate::dispatch::locks::{LockRequest, Locks, Ticket};
-use crate::observe::memory::{Uncounted, allocated};
 use bytes::Bytes;
+use kvheap::Account;
 use kvshard::command::key_uses;
 use kvshard::effects::Effect;
 use kvshard::event::Event;
@@ -38,7 +39,6 @@ pub struct Fragments {
     pub nanos: u64,
     /// Set if the shard keeps the keys locked until a [`Release`](super::transfer::Release).
     pub held: Option<HeldLocks>,
-    memory: Uncounted,
 }
 
 /// What holds for all batches of a group.
@@ -149,7 +149,8 @@ impl Fragments {
 
     #[inline]
     pub fn push(&mut self, fragment: Fragment) {
-        self.memory.reserve(&mut self.list, 1);
+        let _account = Account::Mesh.enter();
+        self.replies.reserve(1);
         self.list.push(fragment);
     }
 
@@ -162,12 +163,6 @@ impl Fragments {
                 .iter()
                 .for_each(|key| visit(fragment.session.db as usize, key));
         }
-    }
-
-    /// Keeps the batch's memory from causing evictions. Call this after its replies have grown.
-    #[inline]
-    pub fn count_memory(&mut self) {
-        self.memory.set(self.capacity() - self.args.capacity());
     }
 }
 
@@ -184,6 +179,5 @@ impl Reusable for Fragments {
         self.replies.clear();
         self.long_replies = Bytes::new();
         (self.refusal, self.is_withdrawn, self.held, self.nanos) = (None, false, None, 0);
-        self.count_memory();
     }
 }

@@ -25,13 +25,15 @@ use crate::reactor::Wake;
 #[cfg(any(test, feature = "predict"))]
 use crate::wait::simulated::{self, Transfer};
 use batch::{Batch, Item, Origin, Pool};
+use kvheap::{Account, budget};
 use kvshard::{Args, ShardId};
 use message::{Answer, Event, Job, MeshRequest, Message};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Bytes of a core's unanswered commands at which its connections stall.
+/// Bytes of a core's unanswered commands at which its connections stall: its part of the budget, within these bounds.
+const IN_FLIGHT_BYTES_MIN: usize = 256 << 10;
 const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
 /// What a command counts in addition to its arguments, bytes.
 const COMMAND_BYTES: usize = 128;
@@ -103,6 +105,7 @@ pub struct Mesh {
     open_batches: Vec<ShardId>,
     spare: Pool<Batch>,
     in_flight_bytes: usize,
+    in_flight_bytes_max: usize,
     /// Commands for other shards, in batches and groups, that have come since the last post.
     unposted_commands: usize,
     /// How often another core's mailbox was locked for a post, since [`Mesh::take_posts`].
@@ -146,6 +149,7 @@ impl Mesh {
             open_batches: Vec::new(),
             spare: Pool::default(),
             in_flight_bytes: 0,
+            in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
             unposted_commands: 0,
             posts: 0,
             congested: Vec::new(),
@@ -268,6 +272,7 @@ impl Mesh {
 
     /// Like [`Mesh::post_all`], without the answers.
     pub fn post_requests(&mut self) {
+        let _account = Account::Mesh.enter();
         self.unposted_commands = 0;
         while let Some(target) = self.open_batches.pop() {
             self.end_batch(target);
@@ -364,7 +369,7 @@ impl Mesh {
     /// Whether connections have to wait before they send more to other cores.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX || !self.congested.is_empty() || self.requests.len() >= QUEUED_MAX
+        self.in_flight_bytes >= self.in_flight_bytes_max || !self.congested.is_empty() || self.requests.len() >= QUEUED_MAX
     }
 
     #[cfg(test)]
@@ -408,8 +413,10 @@ impl Mesh {
         self.peers[by].unconsumed_bytes -= bytes;
     }
 
-    /// Frees the buffers that an idle core does not need. Call this several times a second.
+    /// Frees the buffers that an idle core does not need, and follows the budget. Call this several times a second.
     pub fn trim(&mut self) {
+        self.in_flight_bytes_max =
+            (budget::share(Account::Mesh) as usize / self.peers.len()).clamp(IN_FLIGHT_BYTES_MIN, IN_FLIGHT_BYTES_MAX);
         self.spare.trim();
         self.received.shrink_to(QUEUED_MAX / 16);
     }

@@ -15,6 +15,7 @@ use crate::dispatch::workspace::{Workplace, Workspace};
 use crate::dispatch::{keys, publish};
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::{Undurable, Until};
+use kvheap::Account;
 use kvshard::{Args, Flags, Reply};
 use std::sync::Arc;
 
@@ -39,7 +40,9 @@ pub fn call(
     let mut call =
         Call { core: &mut host.core, scripts, connection: index, args, command, in_exec, effects, shards, until, told_micros };
     reply.version = call.core.config.redis_version;
-    let (result, told_micros) = ((node_command.run)(&mut call, reply), call.told_micros);
+    let account = if command.flags().has(Flags::ADMIN) { Account::Other } else { Account::Clients };
+    let result = account.within(|| (node_command.run)(&mut call, reply));
+    let told_micros = call.told_micros;
     if !keys::is_harmless(command) {
         host.core.refresh_conditions();
     }

@@ -56,9 +56,17 @@ impl ScriptRunner {
             Some(callable) => {
                 let (name, keys, session) = (running.program.name().as_bytes(), running.keys, running.rules.caller.session);
                 let reply_max = session.output_max(&host.core.config.client_output_buffer_limit);
-                running
-                    .interpreter
-                    .start(callable, &Start { name, args: args.from(KEYS_AT), keys, resp3: session.resp3, reply_max })
+                running.interpreter.start(
+                    callable,
+                    &Start {
+                        name,
+                        args: args.from(KEYS_AT),
+                        keys,
+                        resp3: session.resp3,
+                        reply_max,
+                        is_replayed: session.is_loader,
+                    },
+                )
             }
             None if std::mem::take(&mut running.repeats_call) => Step::Command,
             // Check the clock first: a script may do nothing but query other cores.

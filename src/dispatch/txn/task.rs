@@ -9,8 +9,8 @@ use crate::dispatch::mesh::batch::Replies;
 use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::mesh::pending::Caller;
 use crate::exchange::persistence::Saving;
-use crate::observe::memory::Uncounted;
 use crossbeam_channel::Sender;
+use kvheap::Account;
 use kvshard::command::ArgsBuf;
 use kvshard::keyspace::ClientId;
 use kvshard::{Args, Shard, ShardId};
@@ -76,11 +76,7 @@ pub struct Group {
     has_loader: bool,
     /// See [`Mesh::reserve`](crate::dispatch::mesh::Mesh::reserve).
     pub weight: usize,
-    memory: Uncounted,
 }
-
-/// A group reports its memory in steps of this many bytes, as all cores share that counter.
-const UNCOUNTED_STEP: usize = 16 << 10;
 
 impl Task {
     pub fn kind(&self) -> Option<GroupKind> {
@@ -136,17 +132,17 @@ impl Body {
 
 impl Group {
     pub fn new(kind: GroupKind) -> Box<Group> {
-        let (queue, replies, served, memory) = Default::default();
-        Box::new(Group { kind, queue, replies, client_began: 0, served, may_write: false, has_loader: false, weight: 0, memory })
+        let (queue, replies, served) = Default::default();
+        Box::new(Group { kind, queue, replies, client_began: 0, served, may_write: false, has_loader: false, weight: 0 })
     }
 
     /// Adds a transaction whose commands have this [weight](crate::dispatch::mesh::weight).
     pub fn push(&mut self, body: Body, weight: usize) {
+        let _account = Account::Mesh.enter();
         self.may_write |= body.demands().any.any(keys::MAY_WRITE);
         self.has_loader |= body.caller.session.is_loader;
         self.queue.push_back(body);
         self.weight += weight;
-        self.memory.set(self.weight & !(UNCOUNTED_STEP - 1));
     }
 
     pub fn len(&self) -> usize {

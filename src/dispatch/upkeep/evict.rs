@@ -1,4 +1,4 @@
-//! Eviction: keys are evicted while the node uses more memory than `maxmemory`.
+//! Eviction: keys are evicted while the data's [account](kvheap::account) is beyond `maxmemory`. No other account counts.
 //!
 //! Memory usage and eviction order are both node-wide. Each shard knows its own best candidate ([`kvshard::keyspace::evict`]),
 //! and its core publishes that candidate's score. A core that needs memory compares the scores: if its own candidate is the best,
@@ -10,7 +10,7 @@
 //!
 //! Nothing waits for another core while holding keys. A command is admitted while other cores still owe memory (were asked to
 //! free it and have not yet), as long as the amount is small ([`OWED_BYTES_MAX`]). Above that, a client's next command waits at
-//! the gate, where it holds nothing, until some core has evicted something. A command is refused only when no core has anything
+//! the gate, where it holds nothing, until the data has shrunk. A command is refused only when no core has anything
 //! to evict or to free; keys held by transactions do not count. While a script is busy the error is BUSY, as in Redis, and not OOM.
 //!
 //! Cost while memory suffices: one look at the thread's own counter per command that may need more, and a few values published per turn.
@@ -56,10 +56,12 @@ const ALLOWANCE_NANOS: u64 = 500_000;
 #[derive(Default)]
 pub struct Evictor {
     allowance: Allowance,
-    /// The node's eviction count up to which this core has sampled candidates; and (`admitted_at`) the count when a command was
-    /// last admitted while other cores still had memory to free.
+    /// The node's eviction count up to which this core has sampled candidates.
     evictions_seen: u64,
-    admitted_at: u64,
+    /// The memory that counted when a command was last admitted although cores owed much. `None`: they do not.
+    admitted_at_bytes: Option<u64>,
+    /// How many more keys this core has evicted lately than its share of all keys would give it.
+    lead: u64,
     /// This core's evictions that its share of the sampling has not been set against.
     evicted: u64,
     /// Keys of importing slots that must not be evicted; see [`Evictor::note_import`].
@@ -71,7 +73,7 @@ pub struct Evictor {
 pub struct Allowance {
     /// The `maxmemory` for which it holds.
     of_limit: u64,
-    /// It ends at this value of [`memory::of_this_thread`], or at this time of the core's clock.
+    /// It ends at this value of [`memory::data_of_this_thread`], or at this time of the core's clock.
     until_bytes: i64,
     until_nanos: u64,
 }
@@ -117,10 +119,10 @@ impl Evictor {
     pub fn free_memory(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Headroom {
         let (limit, cores) = (core.config.maxmemory, core.node.cores as u64);
         let Allowance { of_limit, until_bytes, until_nanos } = self.allowance;
-        if of_limit == limit && memory::of_this_thread() < until_bytes && core.last_stamp < until_nanos {
+        if of_limit == limit && memory::data_of_this_thread() < until_bytes && core.last_stamp < until_nanos {
             return Headroom::Enough;
         }
-        let free = limit.checked_sub(memory::used());
+        let free = limit.checked_sub(memory::counted());
         let headroom = if free.is_some() { Headroom::Enough } else { self.evict(core, mesh, locks) };
         let evicts = core.config.maxmemory_policy != MaxmemoryPolicy::NoEviction;
         let bytes = match headroom {
@@ -130,19 +132,23 @@ impl Evictor {
         };
         let until_nanos = if bytes > 0 { core.last_stamp + ALLOWANCE_NANOS } else { 0 };
         self.allowance =
-            Allowance { of_limit: limit, until_bytes: memory::of_this_thread().saturating_add_unsigned(bytes), until_nanos };
+            Allowance { of_limit: limit, until_bytes: memory::data_of_this_thread().saturating_add_unsigned(bytes), until_nanos };
         headroom
     }
 
     /// Like `free_memory`, for a client's command at the gate. `None`: the command must wait because cores owe too much memory. One
-    /// command is admitted whenever eviction has made progress, so clients neither outrun eviction nor wait for all of it.
+    /// command is admitted whenever eviction has made up for the last, so clients neither outrun eviction nor wait for all of it.
     pub fn free_memory_or_wait(&mut self, core: &mut Core, mesh: &mut Mesh, locks: &ShardLocks) -> Option<Headroom> {
         let headroom = self.free_memory(core, mesh, locks);
         if headroom != Headroom::Coming || !has_backlog(core) {
+            self.admitted_at_bytes = None;
             return Some(headroom);
         }
-        let evicted = core.node.evictions.keys.load(Ordering::Relaxed);
-        let has_gone_on = std::mem::replace(&mut self.admitted_at, evicted) != evicted;
+        let counted = memory::counted();
+        let has_gone_on = self.admitted_at_bytes.is_none_or(|before| counted < before);
+        if has_gone_on {
+            self.admitted_at_bytes = Some(counted);
+        }
         has_gone_on.then_some(headroom)
     }
 
@@ -165,7 +171,7 @@ impl Evictor {
             if excess == 0 {
                 break Headroom::Enough;
             }
-            let Some(best) = best_core(core) else { break result_without_candidate(core) };
+            let Some(best) = best_core(core, self.lead) else { break result_without_candidate(core) };
             let due = excess.saturating_sub(core.node.evictions.owed_bytes.load(Ordering::Relaxed));
             if due == 0 || due <= LEFT_BYTES_MAX && core.node.cores > 1 {
                 break Headroom::Coming;
@@ -205,9 +211,9 @@ impl Evictor {
 
     /// Evicts keys of this core until `bytes` are freed, another core has a better candidate, or the time limit is reached.
     fn evict_here(&mut self, core: &mut Core, locks: &ShardLocks, bytes: u64, limit_nanos: u64) -> Stopped {
-        let (began, before, mut evicted) = (core.clock.nanos(), memory::of_this_thread(), 0u64);
+        let (began, before, mut evicted) = (core.clock.nanos(), memory::data_of_this_thread(), 0u64);
         let (mut stopped, mut best) = (Stopped::Done, 0);
-        let left = || bytes.saturating_add_signed(memory::of_this_thread() - before);
+        let left = || bytes.saturating_add_signed(memory::data_of_this_thread() - before);
         while left() > 0 {
             // Values evicted or deleted earlier count only once they are freed.
             let frees = free_some(core);
@@ -242,6 +248,7 @@ impl Evictor {
         let progress = evicted.max(1);
         core.node.evictions.keys.fetch_add(progress, Ordering::Relaxed);
         self.evicted += progress;
+        self.lead += evicted;
         stopped
     }
 
@@ -292,6 +299,7 @@ impl Evictor {
         let keys = cores.iter().map(|core| core.candidate().1 as u64).sum::<u64>().max(1);
         // Round the fractional part up or down at random.
         let draws = (evictions * shard.evictable() as u64 + shard.random.below(keys)) / keys;
+        self.lead = self.lead.saturating_sub(draws).min(2 * lead_max(shard.evictable()));
         // What it has sampled beyond its share counts for later evictions.
         let credit = self.evicted;
         self.evicted = credit.saturating_sub(draws).min(DRAWS_A_TURN);
@@ -347,13 +355,9 @@ pub fn has_backlog(core: &Core) -> bool {
     core.node.evictions.owed_bytes.load(Ordering::Relaxed) > OWED_BYTES_MAX
 }
 
-/// Memory in use beyond the limit, bytes.
+/// Data beyond the limit, bytes.
 fn excess_bytes(core: &Core) -> u64 {
-    let (config, node) = (&core.config, &core.node);
-    // A buffer may come or go between two of these reads.
-    let before = memory::uncounted();
-    let excess = memory::used().saturating_sub(config.maxmemory);
-    if excess == 0 { 0 } else { excess.saturating_sub(node.uncounted_memory(config).max(before)) }
+    memory::counted().saturating_sub(core.config.maxmemory)
 }
 
 /// Records that memory usage is back within the limit, or above it with eviction disabled, in case no command notices. One
@@ -394,16 +398,22 @@ fn free_some(core: &mut Core) -> bool {
     full.map(|shard| shard.trash.free_some(FREE_BUDGET)).is_some()
 }
 
-/// The core with the best eviction candidate. This core wins a tie, as it need not ask anybody. Other ties, and all
-/// under a random policy, are broken at random, weighted by the number of keys.
-fn best_core(core: &mut Core) -> Option<ShardId> {
+/// The [`Evictor::lead`] up to which a core with so many keys wins ties.
+fn lead_max(keys: usize) -> u64 {
+    keys as u64 / 64 + 1
+}
+
+/// The core with the best eviction candidate. Ties are broken at random, weighted by the number of keys, so that equal keys live
+/// equally long on all cores. While its `lead` is small this core wins them, as it need not ask anybody.
+fn best_core(core: &mut Core, lead: u64) -> Option<ShardId> {
     let cores = &core.node.per_core;
     if let Some(shard) = &mut core.shard {
         let frees = !shard.trash.is_empty() || !core.scratch.trash.is_empty();
         let score = if frees { NOT_LOOKED } else { shard.best_score(core.now) };
         cores[core.id].publish_candidate(score, shard.evictable());
         let is_random = shard.settings.maxmemory_policy.is_random();
-        if score > 0 && !is_random && cores.iter().all(|other| other.candidate().0 <= score) {
+        if score > 0 && !is_random && lead < lead_max(shard.evictable()) && cores.iter().all(|other| other.candidate().0 <= score)
+        {
             return Some(core.id);
         }
     }

@@ -1,4 +1,4 @@
-//! Frees deleted values a slice at a time, and returns the memory of large blocks to the system. Slabs are
+//! Frees deleted values a slice at a time, and returns what mimalloc keeps of large blocks to the system. Slabs are
 //! [compaction](crate::core::compaction)'s.
 
 use crate::core::Core;
@@ -6,11 +6,9 @@ use crate::observe::memory;
 
 /// Elements of deleted values that one turn frees.
 const FREE_BUDGET: usize = 1000;
-/// Once this many bytes of trash have been freed in a row, memory is returned to the system as it is freed: in steps of
-/// `PURGE_BUDGET` elements, for `PURGE_NANOS` per turn.
-const WORTH_PURGING: i64 = 4 << 20;
-const PURGE_BUDGET: usize = 32;
-const PURGE_NANOS: u64 = 100_000;
+/// It frees them in steps, and for no longer than this: each long element may take a system call.
+const STEP_BUDGET: usize = 32;
+const SLICE_NANOS: u64 = 100_000;
 /// Time spent on trash after which an idle core sleeps briefly: a thread that wakes on its CPU would wait for the scheduler's tick.
 const FREE_NANOS_MAX: u64 = 400_000;
 /// Memory usage in bytes up to which a core searches for free memory to return to the system. The search walks all of it, about
@@ -32,8 +30,7 @@ pub struct Reclaimer {
     is_untidy: bool,
     /// The most bytes that the process had in use since memory was last tidied.
     used_most: u64,
-    /// Bytes freed since the trash was last empty.
-    trash_freed: i64,
+    has_trash: bool,
     /// Time spent on trash without a pause.
     trash_nanos: u64,
 }
@@ -43,29 +40,18 @@ impl Reclaimer {
     pub fn free_trash(&mut self, core: &mut Core) -> bool {
         let mut has_more = false;
         for shard in core.shard.iter_mut().chain([&mut core.scratch]).filter(|shard| !shard.trash.is_empty()) {
-            let (trash, used, began) = (&mut shard.trash, memory::of_this_thread(), core.clock.nanos());
-            if self.trash_freed < WORTH_PURGING {
-                // In steps, as a few long elements may be worth purging.
-                let enough = used - WORTH_PURGING + self.trash_freed;
-                let steps = (0..FREE_BUDGET / PURGE_BUDGET).take_while(|_| memory::of_this_thread() > enough);
-                steps.for_each(|_| trash.free_some(PURGE_BUDGET));
-            } else {
-                // Limited by time: each long element takes a system call.
-                let until = began + PURGE_NANOS;
-                memory::purging(|| {
-                    trash.free_some(PURGE_BUDGET);
-                    while !trash.is_empty() && core.clock.nanos() < until {
-                        trash.free_some(PURGE_BUDGET);
-                    }
-                });
+            let trash = &mut shard.trash;
+            let began = core.clock.nanos();
+            for _ in 0..FREE_BUDGET / STEP_BUDGET {
+                trash.free_some(STEP_BUDGET);
+                if trash.is_empty() || core.clock.nanos() - began >= SLICE_NANOS {
+                    break;
+                }
             }
-            self.trash_freed += used - memory::of_this_thread();
             self.trash_nanos += core.clock.nanos() - began;
             has_more |= !trash.is_empty();
         }
-        if !has_more {
-            self.trash_freed = 0;
-        }
+        self.has_trash = has_more;
         let goes_on = has_more && self.trash_nanos < FREE_NANOS_MAX;
         if !goes_on {
             self.trash_nanos = 0;
@@ -76,8 +62,7 @@ impl Reclaimer {
     /// Returns free memory to the system when the core has just become idle or much has been freed, unless there is too much
     /// memory to search.
     pub fn purge(&mut self, core: &Core) {
-        // `free_trash` is returning memory in smaller steps.
-        if self.trash_freed > 0 {
+        if self.has_trash {
             return;
         }
         let processed = core.counters.commands_processed + core.counters.reads_processed;

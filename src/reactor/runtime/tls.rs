@@ -7,6 +7,7 @@ use crate::dispatch::{Engine, clients};
 use crate::exchange::ConnectionId;
 use crate::observe::log;
 use crate::reactor::{Kernel, Received, Token};
+use kvheap::Account;
 use std::collections::VecDeque;
 
 /// Most bytes of one connection that wait for their turn. No handshake has as many, so the rest are the client's first commands, and
@@ -101,7 +102,7 @@ impl Secured {
         let Some(tls) = link.tls.as_mut().filter(|_| !link.closing || link.leaving.is_some()) else { return };
         let (was_handshaking, session) = (tls.session.is_handshaking(), &mut tls.session);
         self.plain.clear();
-        if let Err(why) = session.decrypt(bytes, &mut self.plain) {
+        if let Err(why) = Account::Other.within(|| session.decrypt(bytes, &mut self.plain)) {
             return self.fail(engine, index, &why);
         }
         let (has_output, has_ended) = (session.has_output(), (is_at_end || session.has_ended()) && !link.input_ended);

@@ -70,6 +70,11 @@ pub enum OtherSave {
 /// An event. Events for a replica that is not attached, or no longer attached, are ignored.
 #[derive(Debug)]
 pub enum Input<'a> {
+    /// The bytes by which the stream in memory may grow or, if negative, must shrink. It may always have `bytes_min`.
+    Memory {
+        room: i64,
+        bytes_min: u64,
+    },
     /// A client has sent SYNC or PSYNC, and has had all replies to earlier commands.
     Sync {
         replica: ReplicaId,

@@ -35,6 +35,7 @@ use kvshard::rope::Piece;
 use replica::{Replica, State};
 use request::{About, SyncRequest};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Maximum bytes of the stream, or of a streamed snapshot, in flight to one replica: emitted but not yet written to its
 /// connection.
@@ -72,6 +73,9 @@ pub struct Primary {
     /// Counts ticks that had an effect, to send PINGs at their period.
     cron_loops: u64,
     new_id: NewId,
+
+    /// The longest append that a replica has yet to get. It may exceed the budget: no replica could have kept up with it.
+    burst: Range<Offset>,
 }
 
 impl Primary {
@@ -93,6 +97,7 @@ impl Primary {
             next_cron_ms: now,
             cron_loops: 1,
             new_id,
+            burst: Offset(0)..Offset(0),
         }
     }
 
@@ -130,6 +135,7 @@ impl Primary {
             Input::SnapshotBuffered(bytes) => self.snapshot_buffered(now, bytes, out),
             Input::SnapshotDone { file_bytes } => self.snapshot_done(now, file_bytes, out),
             Input::SnapshotFailed => self.snapshot_failed(now, out),
+            Input::Memory { room, bytes_min } => self.fit_memory(now, room, bytes_min, out),
             Input::Tick => self.tick(now, out),
         }
     }
@@ -143,6 +149,7 @@ impl Primary {
     /// Like [`Primary::append`], for several pieces that are sent together.
     pub fn append_all<'a>(&mut self, now: i64, pieces: impl Iterator<Item = Piece<'a>>, out: &mut Vec<Output>) {
         let Some(backlog) = &mut self.backlog else { return };
+        let start = backlog.end();
         for Piece { bytes, shared } in pieces {
             match shared {
                 Some(block) => backlog.append_block(block.clone()),
@@ -151,8 +158,34 @@ impl Primary {
             self.history.advance(bytes.len() as u64);
         }
         assert_eq!(backlog.end(), self.history.offset(), "a replica's offset names the same byte in backlog and history");
+        let end = backlog.end();
+        let is_sent = self.burst.end > end || self.needed().is_none_or(|needed| needed >= self.burst.end);
+        if is_sent || end.since(start) >= self.burst.end.since(self.burst.start) {
+            self.burst = start..end;
+        }
         self.pump_all(now, out);
         self.close_over_limit(now, out);
+        self.trim();
+    }
+
+    /// Keeps the stream within its budget: shortens the backlog, and disconnects replicas that are too far behind.
+    fn fit_memory(&mut self, now: i64, room: i64, bytes_min: u64, out: &mut Vec<Output>) {
+        let Some(backlog) = &mut self.backlog else { return };
+        let buffered = self.replicas.iter().map(|(_, replica)| replica.buffered).max().unwrap_or(0);
+        let bytes_max = (backlog.len() + buffered).saturating_add_signed(room).max(bytes_min);
+        // A replica that continues from the backlog's beginning needs some time to catch up.
+        backlog.resize(self.config.repl_backlog_size.min(bytes_max / 4 * 3));
+        let allowed = bytes_max.saturating_add(self.burst.end.since(self.burst.start));
+        let end = backlog.end();
+        let behind = self.replicas.iter().filter(|(_, replica)| waiting_bytes(replica, end) > allowed);
+        for (id, name) in behind.map(|(id, replica)| (*id, replica.name())).collect::<Vec<_>>() {
+            log(
+                out,
+                Level::Warning,
+                format!("Replica {name} is more than {allowed} bytes behind, which is all that 'maxmemory-headroom' leaves."),
+            );
+            self.close(now, id, Close::OverLimit, out);
+        }
         self.trim();
     }
 
@@ -392,10 +425,15 @@ impl Primary {
 
     /// Trims the backlog to its configured size, keeping the bytes that replicas still need.
     fn trim(&mut self) {
-        let needed = self.replicas.iter().filter(|(_, replica)| replica.needs_stream()).map(|(_, replica)| replica.place).min();
+        let needed = self.needed();
         if let Some(backlog) = &mut self.backlog {
             backlog.trim(needed);
         }
+    }
+
+    /// The lowest offset that a replica has yet to be sent.
+    fn needed(&self) -> Option<Offset> {
+        self.replicas.iter().filter(|(_, replica)| replica.needs_stream()).map(|(_, replica)| replica.place).min()
     }
 
     fn close_over_limit(&mut self, now: i64, out: &mut Vec<Output>) {
@@ -404,8 +442,7 @@ impl Primary {
         let hard_bytes = config.hard_bytes.max(config.repl_backlog_size);
         let mut over = Vec::new();
         for (id, replica) in &mut self.replicas {
-            let stream = if replica.needs_stream() { end.since(replica.place) + replica.stream_in_flight() } else { 0 };
-            let waiting = stream + replica.buffered;
+            let waiting = waiting_bytes(replica, end);
             let is_hard = config.hard_bytes > 0 && waiting >= hard_bytes;
             let is_soft = config.soft_bytes > 0 && waiting >= config.soft_bytes;
             let since = is_soft.then(|| *replica.soft_since.get_or_insert(now));
@@ -502,6 +539,11 @@ impl Primary {
     fn find(&mut self, id: ReplicaId) -> Option<&mut Replica> {
         self.replicas.iter_mut().find(|(found, _)| *found == id).map(|(_, replica)| replica)
     }
+}
+
+/// The bytes in memory that a replica has not taken, of a stream that ends at `end`.
+fn waiting_bytes(replica: &Replica, end: Offset) -> u64 {
+    replica.buffered + if replica.needs_stream() { end.since(replica.place) + replica.stream_in_flight() } else { 0 }
 }
 
 fn log(out: &mut Vec<Output>, level: Level, message: String) {

@@ -29,6 +29,11 @@ const OF_INDEXES: &[Row] = &[
     ("failures", "kvcore_index_failures_total", "How often a search index has refused a document."),
 ];
 
+const OF_ACCOUNTS: &[Row] = &[
+    ("used", "kvcore_memory_used_bytes", "Memory of an account. All accounts add up to the memory in use."),
+    ("budget", "kvcore_memory_budget_bytes", "What an account may hold now; 0: there is no limit."),
+];
+
 const OF_NODE: &[Row] = &[
     ("kvcore_cores", "kvcore_cores", "Number of cores."),
     ("kvcore_transaction_groups", "kvcore_transaction_groups_total", "Groups in which transactions have travelled."),
@@ -48,6 +53,9 @@ pub fn info(out: &mut Families, info: &Fields<'_>) {
     let labels = [("version", info.text("kvcore_version")), ("io_backend", info.text("multiplexing_api"))];
     out.gauge("kvcore_build_info", "Describes the program by labels.", &labels, 1.0);
     rows(out, OF_NODE, &[], info);
+    for (name, parts) in info.prefixed("kvcore_memory_") {
+        rows(out, OF_ACCOUNTS, &[("account", name)], &Fields::of_list(parts));
+    }
     for (core, figures) in info.lists("core") {
         let core = &*core.to_string();
         rows(out, OF_CORES, &[("core", core)], &figures);

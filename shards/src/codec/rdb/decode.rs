@@ -66,7 +66,7 @@ impl Decoded<'_> {
         match self {
             Decoded::Integer(number) => OwnedEntry::new(key, NewValue::Integer(number), expiry),
             Decoded::Bytes(Cow::Owned(bytes)) if bytes.len() > MOVED_BYTES_MIN => {
-                OwnedEntry::new(key, NewValue::Object(Object::String(Box::new(LongString::Shared(bytes.into())))), expiry)
+                OwnedEntry::new(key, NewValue::Object(Object::String(Box::new(LongString::shared(bytes)))), expiry)
             }
             Decoded::Bytes(bytes) => OwnedEntry::new(key, NewValue::Bytes(&bytes), expiry),
             Decoded::Object(object) => OwnedEntry::new(key, NewValue::Object(object), expiry),

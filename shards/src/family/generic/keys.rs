@@ -317,6 +317,7 @@ fn copy(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let free = replace || !x.exists(&to);
     if free {
         let old_type = x.type_to_overwrite(&to);
+        entry.unshare();
         x.delete(&to);
         x.put(&to, entry);
         x.changed(&to);

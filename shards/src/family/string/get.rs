@@ -31,7 +31,7 @@ fn get(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     match x.get(&x.key(a.at(1))) {
         None => r.null(),
         Some(Value::Long(LongString::Shared(string))) if may_share => {
-            let string = string.clone();
+            let string = string.bytes().clone();
             x.reply_shared(string, r);
         }
         Some(value) => write_string(value, r)?,

@@ -17,7 +17,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::{Expiry, Key, NewValue, Value, ValueMut};
 use crate::number::parse_i64;
 use crate::reply::Reply;
-use crate::value::{LongString, Object};
+use crate::value::Object;
 
 pub static COMMANDS: &[&ShardCommand] = &[
     &get::GET,
@@ -131,9 +131,7 @@ fn delete_as_past(x: &mut Exec<'_>, key: &Key<'_>) {
 fn store_string(x: &mut Exec<'_>, key: &Key<'_>, bytes: &[u8], expiry: Expiry) {
     let value = match parse_i64(bytes) {
         Some(number) => NewValue::Integer(number),
-        None => x
-            .share(bytes)
-            .map_or(NewValue::Bytes(bytes), |shared| NewValue::Object(Object::String(Box::new(LongString::Shared(shared))))),
+        None => x.share(bytes).map_or(NewValue::Bytes(bytes), |shared| NewValue::Object(Object::String(Box::new(shared)))),
     };
     x.overwrite(key, value, expiry);
     x.changed(key);

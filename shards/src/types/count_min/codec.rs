@@ -24,6 +24,10 @@ impl DataType for CountMin {
         Box::new(self.clone())
     }
 
+    fn unshare(&mut self) {
+        self.counters.unshare();
+    }
+
     fn weight(&self) -> usize {
         self.counters.weight()
     }

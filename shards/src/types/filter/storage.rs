@@ -33,6 +33,10 @@ impl<F: Filter> DataType for F {
         Box::new(self.clone())
     }
 
+    fn unshare(&mut self) {
+        self.arrays_mut().for_each(Paged::unshare);
+    }
+
     fn copy_weight(&self) -> usize {
         self.arrays().len()
     }

@@ -3,11 +3,14 @@
 //! The bytes are in reference-counted pages, the leaves of a tree with at most four levels of branches. A page that was never
 //! written is not allocated, and a shared page or branch is copied by the first write to it. So creating and cloning an array are
 //! O(1), and a write costs at most one page and the branches above it. An array of up to [`PAGE_BYTES`] is one block.
+//!
+//! Unwritten pages count as data from the start, so that a node accepts only the arrays that it can fill.
 
 mod codec;
 
 use crate::defrag::Mover;
 use crate::table::prefetch;
+use kvheap::account::Charge;
 use std::ops::Range;
 use triomphe::Arc;
 
@@ -29,6 +32,10 @@ pub struct Paged {
     len: u32,
     /// The bits of a page's number that the branches consume: [`FANOUT_BITS`] for each level.
     bits: u32,
+    /// Bytes of the pages that are not allocated.
+    unwritten: u32,
+    /// Stands for these bytes, once for an array and its clones. `None` if there are none.
+    reservation: Option<Arc<Charge>>,
 }
 
 #[derive(Clone)]
@@ -44,7 +51,19 @@ impl Paged {
     /// `len` zeros. The length has passed [`Exec::admit`](crate::Exec::admit).
     pub fn new(len: usize) -> Paged {
         let bits = len.div_ceil(PAGE_BYTES).next_power_of_two().ilog2().next_multiple_of(FANOUT_BITS);
-        Paged { root: ABSENT, len: len.try_into().expect("the length was admitted"), bits }
+        let reservation = Some(Arc::new(Charge::reserved(len)));
+        let len = len.try_into().expect("the length was admitted");
+        Paged { root: ABSENT, len, bits, unwritten: len, reservation }
+    }
+
+    /// As [`DataType::unshare`](super::DataType::unshare).
+    pub fn unshare(&mut self) {
+        let shared = std::mem::replace(self, Paged::new(self.len()));
+        for number in 0..shared.page_count() {
+            if let Some(page) = shared.written_page(number) {
+                self.page_mut(number).copy_from_slice(page);
+            }
+        }
     }
 
     #[inline]
@@ -148,6 +167,11 @@ impl Paged {
         let (len, mut node, mut bits) = (self.len(), &mut self.root, self.bits);
         loop {
             if !node.is_unique() {
+                if bits == 0 && matches!(node, Node::Branch(None)) {
+                    self.unwritten -= page_len(len, number) as u32;
+                    self.reservation.iter().for_each(|reservation| reservation.set(self.unwritten as usize));
+                    self.reservation.take_if(|_| self.unwritten == 0);
+                }
                 node.make_unique(bits, page_len(len, number));
             }
             match node {

@@ -37,6 +37,10 @@ impl DataType for TopK {
         Box::new(self.clone())
     }
 
+    fn unshare(&mut self) {
+        self.buckets.unshare();
+    }
+
     fn weight(&self) -> usize {
         self.buckets.weight() + self.copy_weight()
     }

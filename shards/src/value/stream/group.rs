@@ -92,6 +92,11 @@ pub struct Group {
 }
 
 impl Group {
+    pub(super) fn unshare(&mut self) {
+        self.pending.unshare();
+        self.consumers.iter_mut().flatten().for_each(|consumer| consumer.pending.unshare());
+    }
+
     pub fn new(last_id: StreamId, entries_read: Option<u64>) -> Self {
         Group { last_id, entries_read, ..Group::default() }
     }

@@ -32,6 +32,10 @@ pub enum Keep {
 }
 
 impl Log {
+    pub(super) fn unshare(&mut self) {
+        self.blocks.unshare();
+    }
+
     pub fn len(&self) -> usize {
         self.len
     }

@@ -65,6 +65,12 @@ impl Stream {
         }
     }
 
+    /// See [`DataType::unshare`](crate::types::DataType::unshare).
+    pub fn unshare(&mut self) {
+        self.log.unshare();
+        self.groups.values_mut().for_each(Group::unshare);
+    }
+
     /// How many entries, pending entries and remembered messages there are.
     pub fn elements(&self) -> usize {
         let messages = self.producers.as_deref().map_or(0, Producers::elements);

@@ -54,6 +54,11 @@ impl<T: HasId + Clone> Sorted<T> {
         self.runs.extend(later.runs);
     }
 
+    /// Copies the runs that a clone shares.
+    pub fn unshare(&mut self) {
+        self.runs.values_mut().for_each(|run| _ = Arc::make_mut(run));
+    }
+
     pub fn run_count(&self) -> usize {
         self.runs.len()
     }

@@ -10,22 +10,32 @@ use maud::html;
 /// From this share of `maxmemory` on, the page warns, unless the node has keys that it may evict.
 const SHARE_HIGH: f64 = 0.9;
 
+const ACCOUNTS: [(&str, &str); 9] = [
+    ("data", "Data and indexes"),
+    ("saves", "Saves and loads"),
+    ("replication", "Replication"),
+    ("log", "Append-only log"),
+    ("clients", "Clients"),
+    ("queries", "Queries"),
+    ("scripts", "Scripts"),
+    ("mesh", "Between cores"),
+    ("other", "The node itself"),
+];
+
 pub fn panel(info: &Fields<'_>, admission: &Admission) -> Panel {
     let (used, limit, policy) = (info.amount("used_memory"), info.amount("maxmemory"), info.text("maxmemory_policy"));
-    let others = [
-        ("Replication", "mem_total_replication_buffers"),
-        ("Clients", "mem_clients_normal"),
-        ("Append-only buffer", "mem_aof_buffer"),
-        ("Scripts", "used_memory_scripts"),
-        ("Used at the start", "used_memory_startup"),
-    ]
-    .map(|(name, field)| (name, info.amount(field)));
-    // Not `used_memory_dataset`, which leaves out the tables: the parts must add up.
-    let parts = [("Data and the rest", used - others.iter().map(|(_, size)| size).sum::<f64>())].into_iter().chain(others);
     let plain = info.amount("kvcore_compressed_plain_bytes");
     let body = html! {
-        table.parts { tbody { @for (name, size) in parts {
-            tr { th scope="row" { (name) } td.wide { (bar(share(size, used))) } td.n { (bytes(size)) } }
+        table.parts { tbody { @for (name, title) in ACCOUNTS {
+            @let account = info.list(&format!("kvcore_memory_{name}"));
+            @let size = account.amount("used");
+            @let budget = account.amount("budget");
+            tr {
+                th scope="row" { (title) }
+                td.wide { (bar(share(size, used))) }
+                td.n { (bytes(size)) }
+                @if limit > 0.0 { td.n { @if budget > 0.0 { "of " (bytes(budget)) } } }
+            }
         } } }
         (figures(&[
             ("Resident", bytes(info.amount("used_memory_rss"))),

@@ -1,0 +1,174 @@
+//! How much each [account](crate::account) may hold. The owner of an account asks here, and has its own answer at the budget.
+//!
+//! The data has `maxmemory`. The other accounts share the *headroom* beyond it, and each is sure of a part of that. Saves, the log
+//! and the mesh only slow writers down, so they keep to their parts. The other answers end something, so those accounts also
+//! borrow whatever nobody uses, the data's free room included. Their budgets shrink when the lenders grow.
+
+use crate::account::{ACCOUNTS, Account};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The budget of an account that has none. Sums of a few of these do not overflow.
+pub const UNLIMITED: u64 = 1 << 60;
+
+static MAXMEMORY: AtomicU64 = AtomicU64::new(UNLIMITED);
+static HEADROOM: AtomicU64 = AtomicU64::new(UNLIMITED);
+static STARTUP: AtomicU64 = AtomicU64::new(0);
+static STREAM: AtomicU64 = AtomicU64::new(0);
+
+/// Sets the process's limits, bytes. Either may be [`UNLIMITED`].
+pub fn set_limits(maxmemory: u64, headroom: u64) {
+    MAXMEMORY.store(maxmemory.min(UNLIMITED), Relaxed);
+    HEADROOM.store(headroom.min(UNLIMITED), Relaxed);
+}
+
+/// Takes the memory in use now for that of an empty node.
+pub fn note_startup() {
+    STARTUP.store(Balances::read().total(), Relaxed);
+}
+
+/// Bytes in use at [`note_startup`].
+pub fn startup() -> u64 {
+    STARTUP.load(Relaxed)
+}
+
+/// Says how many bytes of [`Account::Shared`] the replication stream refers to.
+pub fn note_stream(bytes: u64) {
+    STREAM.store(bytes, Relaxed);
+}
+
+/// The bytes that count against `maxmemory`: the data, and as in Redis the empty node.
+pub fn counted() -> u64 {
+    Account::Data.bytes() + startup()
+}
+
+#[inline]
+pub fn headroom() -> u64 {
+    HEADROOM.load(Relaxed)
+}
+
+/// Whether accounts other than the data have budgets.
+#[inline]
+pub fn is_limited() -> bool {
+    headroom() < UNLIMITED
+}
+
+/// The bytes of which an account is sure.
+#[inline]
+pub fn share(account: Account) -> u64 {
+    share_of(headroom(), account)
+}
+
+/// The parts add up to more than the whole, as they are hardly ever all in use.
+#[inline]
+fn share_of(headroom: u64, account: Account) -> u64 {
+    match account {
+        Account::Replication => headroom / 2,
+        Account::Saves | Account::Clients | Account::Queries | Account::Scripts => headroom / 4,
+        Account::Log | Account::Mesh => headroom / 8,
+        Account::Data | Account::Other | Account::Shared => 0,
+    }
+}
+
+/// The bytes by which an account may grow now. With limits it reads the counters of all threads.
+pub fn room(account: Account) -> u64 {
+    if is_limited() { Balances::read().room(account) } else { UNLIMITED }
+}
+
+/// Whether an account has used half of its budget. What can wait or be forgotten leaves the other half to what cannot.
+pub fn is_tight(account: Account) -> bool {
+    is_limited() && {
+        let balances = Balances::read();
+        balances.of(account) > balances.room(account)
+    }
+}
+
+/// All accounts and limits at one moment, bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Balances {
+    bytes: [u64; ACCOUNTS],
+    maxmemory: u64,
+    headroom: u64,
+    startup: u64,
+}
+
+impl Balances {
+    pub fn read() -> Balances {
+        let mut bytes = [0; ACCOUNTS];
+        Account::SHOWN.into_iter().for_each(|account| bytes[account as usize] = account.bytes());
+        let shared = Account::Shared.bytes();
+        let in_stream = shared.min(STREAM.load(Relaxed));
+        bytes[Account::Replication as usize] += in_stream;
+        bytes[Account::Clients as usize] += shared - in_stream;
+        bytes[Account::Shared as usize] = shared - in_stream;
+        Balances { bytes, maxmemory: MAXMEMORY.load(Relaxed), headroom: headroom(), startup: startup() }
+    }
+
+    /// For [`Account::Shared`]: the part of the clients' account that is long strings.
+    pub fn of(&self, account: Account) -> u64 {
+        self.bytes[account as usize]
+    }
+
+    /// `used_memory`.
+    pub fn total(&self) -> u64 {
+        Account::SHOWN.into_iter().map(|account| self.of(account)).sum()
+    }
+
+    /// See [`counted`].
+    pub fn counted(&self) -> u64 {
+        self.of(Account::Data) + self.startup
+    }
+
+    /// What is left of `maxmemory` and the headroom together.
+    pub fn unused(&self) -> u64 {
+        (self.maxmemory + self.headroom).saturating_sub(self.total())
+    }
+
+    pub fn budget(&self, account: Account) -> u64 {
+        // Data beyond its limit is about to be evicted, or is a replica's. Neither takes the headroom away.
+        let ceiling = self.maxmemory.max(self.counted()) + self.headroom;
+        let left = ceiling.saturating_sub(self.total() - self.of(account));
+        let share = share_of(self.headroom, account);
+        match account {
+            Account::Data if self.maxmemory < UNLIMITED => self.maxmemory.saturating_sub(self.startup),
+            Account::Data | Account::Other | Account::Shared => UNLIMITED,
+            _ if self.headroom == UNLIMITED => UNLIMITED,
+            Account::Saves | Account::Log | Account::Mesh => share,
+            Account::Replication | Account::Clients | Account::Scripts => left.max(share),
+            // The reply is a copy of the rows.
+            Account::Queries => (left / 2).max(share),
+        }
+    }
+
+    pub fn room(&self, account: Account) -> u64 {
+        self.budget(account).saturating_sub(self.of(account))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Account::*;
+
+    fn with(used: &[(Account, u64)]) -> Balances {
+        let mut balances = Balances { maxmemory: 1000, headroom: 80, ..Balances::default() };
+        used.iter().for_each(|&(account, bytes)| balances.bytes[account as usize] = bytes);
+        balances
+    }
+
+    #[test]
+    fn an_account_borrows_what_is_unused_and_keeps_its_share() {
+        assert_eq!(with(&[(Data, 400), (Replication, 300)]).budget(Replication), 680);
+        assert_eq!(with(&[(Data, 1000), (Replication, 300)]).budget(Replication), 80);
+        assert_eq!(with(&[(Data, 5000)]).budget(Replication), 80);
+        assert_eq!(with(&[(Data, 1000), (Clients, 300)]).budget(Replication), 40);
+        assert_eq!(with(&[]).budget(Log), 10);
+    }
+
+    #[test]
+    fn no_other_account_takes_room_from_the_data() {
+        for account in &Account::SHOWN[1..] {
+            assert_eq!(with(&[(Data, 900), (*account, 5000)]).room(Data), 100);
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! What happens to clients at their account's [budget](kvheap::budget).
+//!
+//! Waiting comes first: a client that does not take its replies gets no further ones, and long requests are received a few at a
+//! time. A client is closed where waiting cannot bound its memory. One request or reply of the node may exceed the budget while it
+//! moves, so that every value that fits `maxmemory` can be written and read.
+
+use super::Core;
+use super::client::Special;
+use super::connection::{Connection, STALLED_INPUT_MAX, Stall};
+use super::stalled::WaitsFor;
+use crate::exchange::ConnectionId;
+use crate::observe::log;
+use kvheap::Account;
+use kvheap::budget::{self, Balances};
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Clients with less memory than this are left alone, bytes.
+const LARGE_BYTES: usize = 32 << 10;
+/// Unread output below which a client's commands always run, bytes.
+const UNREAD_BYTES: usize = 256 << 10;
+/// A client is stuck if no byte has moved for so long.
+const STUCK_MS: i64 = 2000;
+
+/// Whether a client's commands may wait until it reads. One whose input is no longer received may be unable to read.
+pub fn may_await_reading(connection: &Connection) -> bool {
+    connection.link.pending_output() > UNREAD_BYTES
+        && !connection.link.closing
+        && connection.link.pending_input() <= STALLED_INPUT_MAX
+}
+
+/// Stalls a client that has much to read, if the clients' memory is scarce.
+#[inline]
+pub fn pace(core: &mut Core, index: ConnectionId) {
+    if budget::is_limited()
+        && let Some(connection) = core.connections.get(index)
+        && connection.stall == Stall::None
+        && may_await_reading(connection)
+        && is_limited(connection)
+        && budget::is_tight(Account::Clients)
+    {
+        core.stall(index, WaitsFor::Reading);
+    }
+}
+
+/// Whether a long argument has to wait for its buffer.
+pub fn lacks_input_buffer(core: &Core, connection: &Connection) -> bool {
+    // Clients that have queued long arguments would wait for each other.
+    let has_queue = connection.client.transaction.as_ref().is_some_and(|transaction| transaction.queue_bytes >= LARGE_BYTES);
+    budget::is_limited() && is_limited(connection) && !has_queue && {
+        let balances = Balances::read();
+        balances.of(Account::Shared) > balances.budget(Account::Clients) / 2 + largest(core, connection)
+    }
+}
+
+/// Whether a client holds more than all clients may, in queued commands or in input that cannot run.
+pub fn holds_too_much(connection: &Connection, bytes: usize) -> bool {
+    bytes as u64 > budget::headroom() && is_limited(connection) && bytes as u64 > Balances::read().budget(Account::Clients)
+}
+
+/// Closes a client whose output has grown beyond the budget. True if it has.
+#[inline]
+pub fn limit_output(core: &mut Core, index: ConnectionId) -> bool {
+    if !budget::is_limited() {
+        return false;
+    }
+    let link = &mut core.connections[index].link;
+    let unread = link.pending_output();
+    let piled_up = link.meter.piled_up(link.total_net_out + (unread - link.sending) as u64, unread as u64);
+    let is_over = unread >= LARGE_BYTES && has_too_much_output(core, &core.connections[index], piled_up);
+    if is_over {
+        evict(core, index);
+    }
+    is_over
+}
+
+#[cold]
+fn has_too_much_output(core: &Core, connection: &Connection, piled_up: u64) -> bool {
+    // Not the long strings, which replies mostly share with keys. An account that has borrowed the headroom is the one to give way.
+    let buffers = Account::Clients.bytes();
+    if !is_limited(connection) || buffers.max(piled_up) <= budget::headroom() {
+        return false;
+    }
+    let balances = Balances::read();
+    let budget = balances.budget(Account::Clients).max(budget::headroom());
+    // A buffer grows by doubling.
+    piled_up.min(balances.of(Account::Clients)) > budget || buffers > budget + 2 * largest(core, connection)
+}
+
+/// Closes this core's stuck clients, the largest first, while they keep others waiting. Call this several times a second.
+pub fn evict_stuck(core: &mut Core) {
+    if !budget::is_tight(Account::Clients) {
+        return core.own_state().largest_buffers.store(0, Relaxed);
+    }
+    let large = core.clients().map(|(index, connection)| (memory(connection), index)).filter(|(bytes, _)| *bytes >= LARGE_BYTES);
+    let mut large: Vec<_> = large.collect();
+    large.sort_unstable();
+    core.own_state().largest_buffers.store(large.last().map_or(0, |(bytes, _)| *bytes as u64), Relaxed);
+    let balances = Balances::read();
+    let needed = balances.of(Account::Clients).max(2 * balances.of(Account::Shared));
+    let mut excess = needed.saturating_sub(balances.budget(Account::Clients));
+    for (bytes, index) in large.into_iter().rev() {
+        if excess > 0 && is_stuck(&core.connections[index], core.now) {
+            evict(core, index);
+            excess = excess.saturating_sub(bytes as u64);
+        }
+    }
+}
+
+fn is_stuck(connection: &Connection, now: i64) -> bool {
+    let link = &connection.link;
+    // Otherwise the node is what the client waits for.
+    let is_to_blame = link.sending > 0
+        || connection.stall == Stall::None && (link.pending_input() > 0 || connection.client.transaction.is_some());
+    is_to_blame && is_limited(connection) && now - link.last_interaction_ms > STUCK_MS
+}
+
+pub fn evict(core: &mut Core, index: ConnectionId) {
+    log::notice(&format!("Evicting client: {}", log::user_data(&core.describe_client(index))));
+    core.counters.evicted_clients += 1;
+    core.close(index, false);
+}
+
+fn is_limited(connection: &Connection) -> bool {
+    let is_closed = connection.link.closing && !connection.link.close_after_output;
+    !is_closed && !connection.client.no_evict && !connection.client.special.has(Special::LOADER)
+}
+
+fn memory(connection: &Connection) -> usize {
+    let link = &connection.link;
+    connection.memory().max(if link.pending_output() > 0 { link.meter.burst() as usize } else { 0 })
+}
+
+/// The memory of the node's largest client, which may be this one, bytes.
+fn largest(core: &Core, connection: &Connection) -> u64 {
+    core.own_state().largest_buffers.fetch_max(memory(connection) as u64, Relaxed);
+    core.node.per_core.iter().map(|core| core.largest_buffers.load(Relaxed)).max().unwrap_or(0)
+}

@@ -1,0 +1,313 @@
+//! Only data evicts data. Every other account of memory has a budget, and its own answer at it.
+
+use crate::harness::following::{ONE, TWO, check_same};
+use crate::harness::{
+    Client, Program, Random, Server, Value, clusters, encode, free_port, http, ok, wait_for_bgsave, wait_until, words,
+};
+
+const MB: i64 = 1 << 20;
+const ACCOUNTS: [&str; 9] = ["data", "saves", "replication", "log", "clients", "queries", "scripts", "mesh", "other"];
+/// The least `maxmemory-headroom`, which all nodes here have.
+const HEADROOM: i64 = 8 * MB;
+
+fn part_of(info: &str, account: &str) -> i64 {
+    let field = clusters::field(info, &format!("kvcore_memory_{account}"));
+    field.split(['=', ',']).nth(1).unwrap().parse().unwrap()
+}
+
+fn used(server: &Server, account: &str) -> i64 {
+    part_of(&server.client().run("INFO memory").text(), account)
+}
+
+/// Text that does not compress much.
+fn noise(bytes: usize) -> String {
+    let mut random = Random::new(bytes as u64);
+    let part: String = (0..bytes.min(10_000)).map(|_| char::from(b'a' + (random.next() % 26) as u8)).collect();
+    part.repeat(bytes / 10_000 + 1)[..bytes].to_owned()
+}
+
+/// Runs a line `count` times. `#` is the number, and `@` a text of `bytes`.
+fn repeat(client: &mut Client, count: usize, line: &str, bytes: usize) {
+    let text = noise(bytes);
+    let word = |word: &str, number: usize| if word == "@" { text.clone() } else { word.replace('#', &number.to_string()) };
+    for numbers in (0..count).collect::<Vec<_>>().chunks(200_000 / (bytes + 1000) + 1) {
+        let requests: Vec<Vec<_>> =
+            numbers.iter().map(|number| line.split(' ').map(|one| word(one, *number)).collect()).collect();
+        assert_eq!(client.pipeline(&requests).into_iter().find(Value::is_error), None, "{line}");
+    }
+}
+
+fn cache(program: Program, options: &[&str]) -> Server {
+    let server =
+        Server::following(program, &[&["--maxmemory-policy", "allkeys-lru", "--rdbcompression", "no"], options].concat());
+    repeat(&mut server.client(), 1000, "SET key:# @", 1000);
+    server
+}
+
+fn leave_room(server: &Server, bytes: i64) {
+    let limit = used(server, "data") + server.info_number("used_memory_startup") + bytes;
+    ok(&mut server.client(), &format!("CONFIG SET maxmemory {limit}"));
+}
+
+#[track_caller]
+fn check_untouched(server: &Server) {
+    repeat(&mut server.client(), 8, "SET key:# @", 1000);
+    assert_eq!(server.info_number("evicted_keys"), 0, "{:?}", server.program);
+}
+
+fn status_bytes(server: &Server, field: &str) -> i64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.process_id())).unwrap();
+    let line = status.lines().find(|line| line.starts_with(field)).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse::<i64>().unwrap() << 10
+}
+
+#[test]
+fn the_accounts_add_up_wherever_they_are_shown() {
+    let port = free_port();
+    let server = cache(TWO, &["--metrics-port", &port.to_string(), "--maxmemory", "100mb"]);
+    let info = server.client().run("INFO memory").text();
+    assert_eq!(ACCOUNTS.iter().map(|name| part_of(&info, name)).sum::<i64>().to_string(), clusters::field(&info, "used_memory"));
+    assert!((1_000_000..1_200_000).contains(&part_of(&info, "data")), "{info}");
+    let stats = server.client().run("MEMORY STATS");
+    let sum = ACCOUNTS.iter().map(|name| stats.field(&format!("kvcore.{name}")).unwrap().integer()).sum();
+    assert_eq!(stats.field("total.allocated"), Some(Value::Integer(sum)));
+    let metrics = http::get(port, "/metrics", &[]).body;
+    assert!(ACCOUNTS.iter().all(|name| metrics.contains(&format!("kvcore_memory_used_bytes{{account=\"{name}\"}}"))));
+    assert!(http::get(port, "/", &[]).body.contains("Data and indexes"));
+}
+
+/// A value counts in full, in a copy, on a replica and after a restart. Nothing else stays in the account.
+#[test]
+fn the_account_of_the_data_follows_the_values() {
+    let values = [
+        (1, "SET k @", 2_000_000),
+        (20, "APPEND k @", 100_000),
+        (2000, "HSET k # @", 1000),
+        (2000, "XADD k * f @", 1000),
+        (1, "BF.RESERVE k 0.01 1500000", 0),
+        (1, "CMS.INITBYDIM k 100000 5", 0),
+        (1, "TOPK.RESERVE k 5 50000 5 0.9", 0),
+    ];
+    let server = Server::following(TWO, &["--appendonly", "yes", "--rdbcompression", "no", "--notify-keyspace-events", "KEA"]);
+    let replica = Server::following(ONE, &[]);
+    replica.follow(server.port);
+    replica.linked();
+    let mut client = server.client();
+    for (count, line, bytes) in values {
+        repeat(&mut client, count, line, bytes);
+        repeat(&mut client, 3, "COPY k copy:#", 0);
+        check_same(&server, &[&replica]);
+        let before = used(&server, "data");
+        assert!((8_000_000..11_000_000).contains(&before), "{line}: {before}");
+        wait_until("no rewrite runs", || client.run("DEBUG RELOAD") == Value::ok());
+        for node in [&server, &replica] {
+            wait_until(line, || (8_000_000..before + before / 50).contains(&used(node, "data")));
+        }
+        client.run("DEL k copy:0 copy:1 copy:2");
+        wait_until(line, || used(&server, "data") + used(&replica, "data") < 32 << 10);
+    }
+}
+
+#[test]
+fn saves_evict_nothing() {
+    for program in [ONE, TWO] {
+        let server = cache(program, &["--rdb-key-save-delay", "200"]);
+        let mut client = server.client();
+        repeat(&mut client, 5000, "HSET hash # @", 1000);
+        repeat(&mut client, 5000, "XADD stream MAXLEN 5000 * f @", 1000);
+        repeat(&mut client, 1, "SET string @", 3_000_000);
+        ok(&mut client, "CMS.INITBYDIM sketch 200000 5");
+        repeat(&mut client, 1000, "CMS.INCRBY sketch # 1", 0);
+        leave_room(&server, MB / 4);
+        let writes = [
+            (1000, "CMS.INCRBY sketch # 1", 0),
+            (2000, "XADD stream MAXLEN 5000 * f @", 1000),
+            (2000, "HSET hash # @", 1000),
+            (2, "SET string @", 3_000_000),
+            (1000, "SET key:# @", 1000),
+        ];
+        for (count, line, bytes) in writes {
+            client.run("BGSAVE");
+            repeat(&mut client, count, line, bytes);
+            wait_for_bgsave(&mut client);
+            assert_eq!(server.info_number("evicted_keys"), 0, "{program:?}: {line}");
+        }
+        for removal in ["DEL hash", "FLUSHDB ASYNC"] {
+            client.run("BGSAVE");
+            client.run(removal);
+            repeat(&mut client, 4000, "SET key:# @", 1000);
+            wait_for_bgsave(&mut client);
+            assert_eq!(server.info_number("evicted_keys"), 0, "{program:?}: {removal}");
+        }
+    }
+}
+
+#[test]
+fn a_stalled_replica_is_dropped_and_one_long_value_drops_none() {
+    for (program, bytes) in [(ONE, 70_000), (TWO, 70_000), (TWO, 5000)] {
+        let server = cache(program, &["--repl-backlog-size", "100mb"]);
+        let replica = Server::following(ONE, &[]);
+        replica.follow(server.port);
+        let mut client = server.client();
+        repeat(&mut client, 1, "SET long @", 12_000_000);
+        check_same(&server, &[&replica]);
+        leave_room(&server, MB / 4);
+        repeat(&mut client, 1, "SET long @ EX 1000", 12_000_000);
+        check_same(&server, &[&replica]);
+        assert_eq!(server.info("sync_full"), "1");
+        replica.signal("STOP");
+        repeat(&mut client, 60_000_000 / bytes, "SET page @", bytes);
+        server.logs("'maxmemory-headroom'");
+        wait_until("the backlog fits", || (HEADROOM / 8..HEADROOM).contains(&used(&server, "replication")));
+        check_untouched(&server);
+        replica.signal("CONT");
+        check_same(&server, &[&replica]);
+    }
+}
+
+#[test]
+fn a_query_fails_at_its_budget_and_a_cursor_reads_any_result() {
+    for program in [ONE, TWO] {
+        let server = cache(program, &["--search-timeout", "0"]);
+        let mut client = server.client();
+        ok(&mut client, "FT.CREATE i PREFIX 1 d SCHEMA n NUMERIC");
+        repeat(&mut client, 3000, "HSET d# n # text @", 5000);
+        leave_room(&server, MB / 4);
+        let aliases: String = (0..2000).map(|number| format!(" text AS t{number}")).collect();
+        for query in ["FT.AGGREGATE i * LOAD *", "FT.SEARCH i * LIMIT 0 3000", &format!("FT.SEARCH i * RETURN 6000{aliases}")] {
+            assert!(matches!(client.run(query), Value::Error(text) if text.starts_with("OOM the query")), "{query:.40}");
+        }
+        let mut line = "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 100".to_owned();
+        let mut numbers = Vec::new();
+        while !line.ends_with(" 0") {
+            let reply = client.run(&line).items();
+            numbers.extend(reply[0].items()[1..].iter().map(|row| row.field("n").unwrap().text().parse::<usize>().unwrap()));
+            line = format!("FT.CURSOR READ i {}", reply[1].integer());
+            check_untouched(&server);
+        }
+        assert!(numbers.into_iter().eq(0..3000));
+        leave_room(&server, 400 * MB);
+        client.run("FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1");
+        assert!(used(&server, "queries") > HEADROOM);
+        leave_room(&server, MB / 4);
+        wait_until("the cursor gives its room back", || used(&server, "queries") < MB);
+        check_untouched(&server);
+    }
+}
+
+#[test]
+fn scripts_and_transactions_fail_at_their_budgets() {
+    let server = cache(TWO, &[]);
+    let mut client = server.client();
+    leave_room(&server, MB / 4);
+    let script = "local t = {} for i = 1, ARGV[1] do t[i] = string.rep('x', 10000) .. i end return #t";
+    assert!(client.command(&["EVAL", script, "0", "5000"]).to_string().contains("not enough memory"));
+    assert_eq!(client.command(&["EVAL", script, "0", "200"]), Value::Integer(200));
+    let long = |number: usize| format!("return #'{number}{}'", "x".repeat(100_000));
+    assert!((0..300).all(|number| !client.command(&["EVAL", &long(number), "0"]).is_error()));
+    assert!((0..300).any(|number| client.command(&["SCRIPT", "LOAD", &long(number)]).to_string().contains("OOM")));
+    assert!(used(&server, "scripts") < HEADROOM);
+    ok(&mut client, "MULTI");
+    assert!((0..300).any(|_| client.command(&["ECHO", &long(0)]).to_string().contains("OOM")));
+    check_untouched(&server);
+    assert!(client.run("EXEC").is_error());
+    for headroom in ["200mb", "0"] {
+        ok(&mut client, &format!("CONFIG SET maxmemory-headroom {headroom}"));
+        assert_eq!(client.command(&["EVAL", script, "0", "5000"]), Value::Integer(5000));
+    }
+}
+
+#[test]
+fn clients_that_do_not_read_or_finish_are_dropped() {
+    for program in [ONE, TWO] {
+        let server = cache(program, &["--client-output-buffer-limit", "pubsub 0 0 0"]);
+        let mut client = server.client();
+        repeat(&mut client, 800, "RPUSH list @", 10_000);
+        leave_room(&server, MB / 4);
+        let unfinished = encode(&["SET", "k", &noise(3_000_000)])[..20_000].to_vec();
+        for request in [encode(&words("LRANGE list 0 -1")), unfinished, encode(&words("SUBSCRIBE c"))] {
+            ok(&mut client, "CONFIG RESETSTAT");
+            let mut others: Vec<_> = (0..6).map(|_| server.client()).collect();
+            others.iter_mut().for_each(|other| other.send_raw(&request));
+            wait_until("some are dropped", || {
+                repeat(&mut client, 50, "PUBLISH c @", 10_000);
+                server.info_number("evicted_clients") > 0 && used(&server, "clients") < HEADROOM
+            });
+            check_untouched(&server);
+        }
+    }
+}
+
+#[test]
+fn clients_with_more_than_the_budget_to_move_take_turns() {
+    for program in [ONE, TWO] {
+        let server = cache(program, &[]);
+        let value = noise(1_000_000);
+        repeat(&mut server.client(), 4, "SET long:# @", value.len());
+        repeat(&mut server.client(), 2000, "RPUSH list @", 10_000);
+        leave_room(&server, MB / 4);
+        std::thread::scope(|scope| {
+            for key in (0..30).map(|number| format!("long:{}", number % 4)) {
+                let mut client = server.client();
+                let value = &value;
+                scope.spawn(move || {
+                    assert_eq!(client.command(&["SET", &key, value]), Value::ok());
+                    assert!(client.command(&["GET", &key]).text() == *value);
+                });
+            }
+        });
+        let gets: Vec<_> = (0..60).map(|number| words(&format!("GET long:{}", number % 4))).collect();
+        assert!(server.client().pipeline(&gets).iter().all(|reply| reply.bytes() == value.as_bytes()));
+        assert_eq!(server.client().run("LRANGE list 0 -1").items().len(), 2000);
+        check_untouched(&server);
+    }
+}
+
+#[test]
+fn tracked_keys_are_forgotten_at_the_budget() {
+    let server = cache(TWO, &[]);
+    leave_room(&server, MB / 4);
+    let mut client = server.client();
+    ok(&mut client, "CLIENT TRACKING ON");
+    repeat(&mut client, 60_000, &format!("GET #{}", "x".repeat(200)), 0);
+    wait_until("they fit", || used(&server, "clients") < HEADROOM);
+    check_untouched(&server);
+}
+
+/// The worker decodes these values, and the cores free them.
+#[test]
+fn blocks_that_another_thread_frees_leave_the_resident_memory() {
+    let server = cache(TWO, &[]);
+    let mut client = server.client();
+    repeat(&mut client, 1, "SET long @", 2_000_000);
+    let payload = client.run("DUMP long").bytes().to_vec();
+    let before = status_bytes(&server, "RssAnon");
+    for key in (0..30).map(|number| format!("long:{number}")) {
+        assert_eq!(client.command(&[b"RESTORE", key.as_bytes(), b"0", &payload]), Value::ok());
+    }
+    repeat(&mut client, 30, "DEL long:#", 0);
+    wait_until("they are returned", || status_bytes(&server, "RssAnon") < before + 5 * MB);
+}
+
+/// `ulimit -v` limits the first figure, and strict overcommit the second.
+#[test]
+fn a_small_node_maps_little() {
+    let server = cache(TWO, &[]);
+    assert!(status_bytes(&server, "VmSize") < 2000 * MB);
+    assert!(status_bytes(&server, "VmData") < 400 * MB);
+}
+
+#[test]
+fn keys_with_equal_counters_go_from_all_cores_alike() {
+    for tag in ["a", "b"] {
+        let server = cache(TWO, &["--maxmemory-policy", "allkeys-lfu", "--lfu-decay-time", "0"]);
+        let mut client = server.client();
+        client.run("FLUSHALL");
+        wait_until("it is empty", || used(&server, "data") < 32 << 10);
+        repeat(&mut client, 600, &format!("SET {{{tag}}}old:# @"), 10_000);
+        leave_room(&server, 0);
+        repeat(&mut client, 600, &format!("SET {{{}}}new:# @", if tag == "a" { "b" } else { "a" }), 10_000);
+        let left = client.run("KEYS *new*").items().len();
+        assert!(left > 300, "{left}; chance leaves 380");
+    }
+}
