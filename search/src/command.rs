@@ -33,8 +33,8 @@ pub struct Context<'a> {
     pub may_read: &'a dyn Fn(&[u8]) -> bool,
     /// Fails if other nodes of a cluster may have keys with this prefix.
     pub covers: &'a dyn Fn(&[u8]) -> Result<(), Error>,
-    /// The bytes that queries may still allocate.
-    pub room: fn() -> usize,
+    /// See [`memory::batch_bytes`](crate::memory::batch_bytes).
+    pub batch_bytes: fn() -> usize,
     /// How long the whole command may take; 0: no limit. Starts as the setting, and a handler replaces it for the option TIMEOUT.
     /// The node checks it between slices, and fails the command.
     pub timeout_ms: u64,

@@ -11,8 +11,17 @@ const EXHAUSTED: Error =
 /// A row up to this size is made without a look, bytes.
 const SMALL_ROW_BYTES: usize = 256 << 10;
 
-/// The bytes that queries may still allocate.
-pub fn room() -> usize {
+/// Bytes of rows that a cursor may always fetch at once.
+const BATCH_BYTES_MIN: usize = 64 << 10;
+
+/// Bytes of rows that a cursor may fetch at once now. Their trees take as much again, and cursors leave half of the budget to other queries.
+pub fn batch_bytes() -> usize {
+    let balances = budget::Balances::read();
+    let room = (balances.budget(Account::Queries) / 2).saturating_sub(balances.of(Account::Queries));
+    (room as usize / 2).max(BATCH_BYTES_MIN)
+}
+
+fn room() -> usize {
     budget::room(Account::Queries) as usize
 }
 

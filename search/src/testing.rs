@@ -22,7 +22,7 @@ pub struct Node {
     pub readable: &'static [u8],
     /// Of each slice.
     pub budget: Budget,
-    pub room: fn() -> usize,
+    pub batch_bytes: fn() -> usize,
     /// Runs after each slice and in each pause, but not within its own commands.
     pub between: Option<Hook>,
     /// The effects of the changes of the catalog.
@@ -60,7 +60,7 @@ impl Node {
             resp3: false,
             readable: b"",
             budget: Budget::SLICE,
-            room: crate::memory::room,
+            batch_bytes: crate::memory::batch_bytes,
             between: None,
             effects: Vec::new(),
         }
@@ -160,7 +160,7 @@ impl Node {
             may_read: &|prefix| prefix.starts_with(self.readable),
             covers: &|_| Ok(()),
             elapsed_ms: 0.5,
-            room: self.room,
+            batch_bytes: self.batch_bytes,
             timeout_ms: self.settings.timeout_ms,
         };
         let mut reply = Reply::new(out, self.resp3);

@@ -145,7 +145,7 @@ pub fn maintain(core: &mut Core) {
 
 fn has_overdrawn() -> bool {
     let balances = Balances::read();
-    balances.of(Account::Queries) > 2 * balances.budget(Account::Queries)
+    balances.of(Account::Queries) > balances.budget(Account::Queries) / 4 * 5
 }
 
 pub fn facts(shard: &Shard) -> Vec<IndexFacts> {

@@ -14,9 +14,6 @@ use crate::query::Query;
 use kvshard::{Error, Reply};
 use std::sync::Arc;
 
-/// The rows of a pass take this part of the queries' free memory. Their trees take as much again, and other queries need room.
-const ROOM_PARTS: usize = 4;
-
 /// The next pass of an aggregation.
 pub struct Pass {
     query: Arc<Query>,
@@ -50,7 +47,7 @@ impl Pass {
             End::Sort { window, .. } if self.pipeline.stages.len() == 1 && rows_min < usize::MAX => Some(window.end),
             _ => None,
         };
-        let bytes_max = end.map_or(usize::MAX, |_| (context.room)() / ROOM_PARTS / context.shards);
+        let bytes_max = end.map_or(usize::MAX, |_| (context.batch_bytes)() / context.shards);
         let batch = Batch { after: self.after.clone(), rows_min: rows_min.div_ceil(context.shards), bytes_max };
         let knn_distance = self.query.nearest.and(self.query.distance_names().count().checked_sub(1));
         let partials = (0..context.shards).map(|_| Partial::for_shard(&self.pipeline, knn_distance, batch.clone())).collect();

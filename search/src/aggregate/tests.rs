@@ -43,9 +43,9 @@ fn a_cursor_gives_the_same_rows_in_any_memory() {
     for clauses in ["LOAD *", "LOAD 1 n SORTBY 2 @g DESC LIMIT 33 150", "LOAD 1 n LIMIT 0 190 FILTER @n%20==3", "GROUPBY 1 @n"] {
         let expected = rows(&mut filled(1, 200), clauses);
         assert!(expected.len() >= 10);
-        for (shards, room) in [(1, (|| 0) as fn() -> usize), (3, || 0), (3, || 100_000)] {
+        for (shards, batch_bytes) in [(1, (|| 0) as fn() -> usize), (3, || 0), (3, || 25_000)] {
             let mut node = filled(shards, 200);
-            node.room = room;
+            node.batch_bytes = batch_bytes;
             assert_eq!(rows(&mut node, clauses), expected, "{clauses}");
             assert!(node.cursors.is_empty());
         }

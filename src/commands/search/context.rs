@@ -81,7 +81,7 @@ impl Invocation {
             elapsed_ms: (core.clock.nanos() - self.began_nanos) as f64 / 1e6,
             may_read: &|prefix| self.may_use(prefix, Access::READ),
             covers: &covers,
-            room: kvsearch::memory::room,
+            batch_bytes: kvsearch::memory::batch_bytes,
             timeout_ms: self.timeout_ms,
         };
         // Only the commands that change the catalog write.
