@@ -165,6 +165,12 @@ changes! {
         SlowCallsByCommand,
         /// ACL CAT lists the categories of extension types, such as `array`.
         ExtensionCategories,
+        /// DUMP payloads and files have [`Backlen::Shortest`](crate::codec::listpack::Backlen).
+        ShortestBacklen,
+    }
+    (9, 1) => {
+        /// The same for the version that a Valkey replica reports.
+        ShortestBacklenInValkey,
     }
 }
 

@@ -31,6 +31,7 @@ pub mod values;
 use kvshard::Change;
 use kvshard::codec::rdb::Dialect;
 use values::MemoryOrPercent;
+use values::RdbDialect;
 
 pub use availability::without_effect;
 pub use change::{SetContext, SetError};
@@ -140,7 +141,18 @@ impl Config {
     }
 
     pub fn dialect(&self) -> Dialect {
-        if self.rdb_dialect == values::RdbDialect::Valkey { Dialect::Valkey } else { Dialect::Redis }
+        match self.rdb_dialect {
+            RdbDialect::Redis if self.has(Change::ShortestBacklen) => Dialect::Redis88,
+            RdbDialect::Redis | RdbDialect::Redis86 => Dialect::Redis,
+            RdbDialect::Redis88 => Dialect::Redis88,
+            RdbDialect::Valkey => Dialect::Valkey,
+            RdbDialect::Valkey90 => Dialect::Valkey90,
+        }
+    }
+
+    /// Whether `rdb-dialect` names a version of Redis.
+    pub fn names_redis_dialect(&self) -> bool {
+        matches!(self.rdb_dialect, RdbDialect::Redis86 | RdbDialect::Redis88)
     }
 
     /// The options of an interpreter that may use so many bytes.

@@ -248,7 +248,7 @@ choices! {
     /// How the threads wait for sockets and files.
     IoBackend { Auto = "auto", IoUring = "io_uring", Epoll = "epoll" }
     /// Whose format files and DUMP payloads have where Redis and Valkey differ.
-    RdbDialect { Redis = "redis", Valkey = "valkey" }
+    RdbDialect { Redis = "redis", Redis86 = "redis-8.6", Redis88 = "redis-8.8", Valkey = "valkey", Valkey90 = "valkey-9.0" }
     /// Whether Valkey reads files of versions that it does not know.
     VersionCheck { Strict = "strict", Relaxed = "relaxed" }
     /// The form of Valkey's log lines.

@@ -10,7 +10,7 @@ use kvsearch::Catalog;
 use kvshard::Settings;
 use kvshard::codec::commands::{PartStart, write_expiry, write_part, write_value};
 use kvshard::codec::rdb::file::{Checksum, Event, FileError, FileReader, FileWriter, Preamble, Replication, begin_record};
-use kvshard::codec::rdb::{Compression, Dialect, RDB_VERSION, ValueLimits, encode_draining, value_type};
+use kvshard::codec::rdb::{Compression, Encoding, RDB_VERSION, ValueLimits, encode_draining, value_type};
 use kvshard::effects::{select, write_command};
 use kvshard::keyspace::cut::{LongRecord, SharedRecord};
 
@@ -96,7 +96,7 @@ impl Body {
         out: &mut Vec<u8>,
         mut send: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let SharedRecord { db, ref copy, access } = *record;
+        let SharedRecord { db, ref copy, access, dialect } = *record;
         let (key, value, expiry_ms) = (copy.key(), copy.value(), copy.expiry());
         match self {
             Body::Rdb(writer) => {
@@ -107,8 +107,8 @@ impl Body {
                     send(out)
                 };
                 let mut part = Vec::new();
-                begin_record(key, value_type(value, Dialect::Redis), expiry_ms, access, compression, &mut part);
-                encode_draining(value, compression, &mut part, &mut drain)?;
+                begin_record(key, value_type(value, dialect), expiry_ms, access, compression, &mut part);
+                encode_draining(value, Encoding { compression, dialect }, &mut part, &mut drain)?;
                 drain(&mut part)
             }
             Body::Commands(commands) => {

@@ -361,6 +361,7 @@ pub(super) fn directives(config: &Config) -> primary::Config {
         soft_bytes: limit.soft_bytes,
         soft_s: limit.soft_seconds,
         dialect: config.dialect(),
+        names_redis_dialect: config.names_redis_dialect(),
         has_save_points: !config.save.is_empty(),
     }
 }

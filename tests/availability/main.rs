@@ -5,6 +5,7 @@ mod generated;
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod boundaries;
 mod cluster;
 mod cluster_extras;
 mod cluster_operations;

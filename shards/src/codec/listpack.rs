@@ -11,8 +11,13 @@
 //! ```
 //!
 //! All numbers are little-endian but those that share their first byte with the encoding.
+//!
+//! Servers disagree on the width of the backward length for three lengths of strings, called *disputed* here (see [`Backlen`]).
+//! Each reads only its own form, and ends its process at the other. Both forms are read here. Encoders keep such strings out of
+//! listpacks, except in streams, which have no other form.
 
 use super::{signed, split_array, split_bytes};
+use crate::keyspace::Value;
 use crate::value::item::{Item, parse_int};
 
 const HEADER: usize = 6;
@@ -24,21 +29,66 @@ const INT_DIGITS_MAX: usize = 20;
 /// Bytes that a writer allocates at first: enough for most small values.
 const FIRST_CAPACITY: usize = 512;
 
+/// The lengths of the strings whose entries have 2^14 - 1, 2^21 - 1 and 2^28 - 1 bytes.
+const DISPUTED_LENS: [usize; 3] = [16_378, 2_097_146, 268_435_450];
+
+/// The form of a backward length whose bits are all set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Backlen {
+    /// With a zero byte in front: up to Redis 8.6 and Valkey 9.0.
+    Padded,
+    /// Since Redis 8.8 and Valkey 9.1.
+    Shortest,
+}
+
+/// Whether the element's entry depends on [`Backlen`].
+#[inline]
+pub fn is_disputed(item: Item<'_>) -> bool {
+    matches!(item, Item::Bytes(bytes) if DISPUTED_LENS.contains(&bytes.len()))
+}
+
+/// Whether any element [`is_disputed`]. Visits the elements, unless the value is too small to have such an element.
+pub fn has_disputed(value: Value<'_>) -> bool {
+    let shortest = DISPUTED_LENS[0];
+    let mut found = false;
+    let mut visit = |item: Item<'_>| found |= is_disputed(item);
+    match value {
+        Value::List(list) if list.uncompressed_bytes() >= shortest => list.iter().for_each(visit),
+        Value::Set(set) if set.bytes() >= shortest => set.for_each(&mut visit),
+        Value::SortedSet(zset) if zset.bytes() >= shortest => zset.iter().for_each(|(member, _)| visit(member)),
+        Value::Hash(hash) if hash.bytes() >= shortest => hash.for_each(&mut |field, value| {
+            visit(field);
+            visit(value);
+        }),
+        Value::Stream(stream) => {
+            let entries = stream.log.blocks().flat_map(|block| block.entries());
+            entries.flat_map(|entry| entry.fields()).flat_map(|(name, value)| [name, value]).for_each(visit);
+        }
+        _ => {}
+    }
+    found
+}
+
 /// A listpack being written into its own buffer.
 pub struct Writer {
     bytes: Vec<u8>,
     count: usize,
+    backlen: Backlen,
 }
 
 impl Default for Writer {
     fn default() -> Self {
-        let mut bytes = Vec::with_capacity(FIRST_CAPACITY);
-        bytes.extend_from_slice(&[0; HEADER]);
-        Writer { bytes, count: 0 }
+        Writer::new(Backlen::Padded)
     }
 }
 
 impl Writer {
+    pub fn new(backlen: Backlen) -> Self {
+        let mut bytes = Vec::with_capacity(FIRST_CAPACITY);
+        bytes.extend_from_slice(&[0; HEADER]);
+        Writer { bytes, count: 0, backlen }
+    }
+
     pub fn push(&mut self, item: Item<'_>) {
         match item {
             Item::Int(int) => self.push_int(int),
@@ -87,7 +137,7 @@ impl Writer {
 
     fn end_entry(&mut self, start: usize) {
         let len = self.bytes.len() - start;
-        match backward_len(len) {
+        match backward_len(len, self.backlen) {
             (back, 1) => self.bytes.push(back[0]),
             (back, width) => self.bytes.extend_from_slice(&back[..width]),
         }
@@ -114,12 +164,12 @@ impl Writer {
 }
 
 /// The length that follows an entry: 7 bits in each byte, the highest first. All bytes but the first have the top bit set.
-fn backward_len(len: usize) -> ([u8; 5], usize) {
-    let width = match len {
-        0..128 => 1,
-        128..16_383 => 2,
-        16_383..2_097_151 => 3,
-        2_097_151..268_435_455 => 4,
+fn backward_len(len: usize, form: Backlen) -> ([u8; 5], usize) {
+    let width = match len + usize::from(form == Backlen::Padded) {
+        _ if len < 0x80 => 1,
+        ..0x4000 => 2,
+        0x4000..0x20_0000 => 3,
+        0x20_0000..0x1000_0000 => 4,
         _ => 5,
     };
     let mut bytes = [0; 5];
@@ -204,7 +254,8 @@ impl<'a> Elements<'a> {
             0xF4 => Item::Int(signed(split_bytes(rest, 8)?)),
             0xF5.. => return None,
         };
-        let (back, width) = backward_len(before - rest.len());
+        let form = if rest.first() == Some(&0) { Backlen::Padded } else { Backlen::Shortest };
+        let (back, width) = backward_len(before - rest.len(), form);
         (split_bytes(rest, width)? == &back[..width]).then_some(item)
     }
 }
@@ -253,6 +304,20 @@ mod tests {
         writer.push_bytes(b"a");
         writer.push_bytes(b"5");
         assert_eq!(writer.finish(), [12, 0, 0, 0, 2, 0, 0x81, b'a', 2, 5, 1, 0xFF]);
+    }
+
+    #[test]
+    fn the_forms_differ_only_for_disputed_lengths() {
+        for len in (7..=28).flat_map(|bits| (1usize << bits) - 8..(1 << bits) + 8) {
+            let (padded, padded_width) = backward_len(len, Backlen::Padded);
+            let (shortest, width) = backward_len(len, Backlen::Shortest);
+            if DISPUTED_LENS.contains(&(len - 5)) {
+                assert_eq!(padded[..padded_width], [0, 0xFF, 0xFF, 0xFF, 0xFF][..=width]);
+                assert_eq!(shortest[..width], [0x7F, 0xFF, 0xFF, 0xFF][..width]);
+            } else {
+                assert_eq!((padded, padded_width), (shortest, width), "{len}");
+            }
+        }
     }
 
     proptest! {

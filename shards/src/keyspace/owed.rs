@@ -5,7 +5,7 @@ use super::access;
 use super::entry::{Entry, OwnedEntry};
 use super::view::Value;
 use crate::codec::rdb::file::{Access, begin_record, encode_record, select_db};
-use crate::codec::rdb::{Encoding, Sliced, value_type};
+use crate::codec::rdb::{Dialect, Encoding, Sliced, value_type};
 use crate::settings::EvictionPolicy;
 use crate::table::Cursor;
 
@@ -33,6 +33,7 @@ pub struct SharedRecord {
     pub db: usize,
     pub copy: OwnedEntry,
     pub access: Option<Access>,
+    pub dialect: Dialect,
 }
 
 /// The record of a large value, with its SELECTDB in front, in slices.
@@ -179,7 +180,12 @@ impl Cut {
         let (value, access) = (entry.value(), self.access(entry));
         self.keys += 1;
         if self.is_shared(value) {
-            return self.shared.push(SharedRecord { db: self.number, copy: value.to_entry(entry.key(), entry.expiry()), access });
+            return self.shared.push(SharedRecord {
+                db: self.number,
+                copy: value.to_entry(entry.key(), entry.expiry()),
+                access,
+                dialect: self.form.encoding.dialect,
+            });
         }
         if self.records.is_empty() {
             select_db(self.number as u64, &mut self.records);

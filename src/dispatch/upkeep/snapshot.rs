@@ -126,12 +126,13 @@ impl CutStream {
 /// [last save](Phase::LastSave) during which the shards stay claimed, if this is one.
 pub fn cut(core: &mut Core, shards: &mut [Box<Shard>], saving: Saving) -> Option<u32> {
     let persistence = &core.node.persistence;
-    let form = cut_form(core, &shards[0], saving);
+    let mut form = cut_form(core, &shards[0], saving);
     let Encoding { compression, dialect } = form.encoding;
     let mut databases = vec![(0, 0); shards[0].dbs().len()];
     let without_data = matches!(saving, Saving::Replicas { contents, .. } if contents.without_data);
     let cores = if without_data { 0 } else { shards.len() };
     let format = dialect.version(file_version(&shards[..cores]));
+    form.encoding.dialect = dialect.for_data(format);
     for shard in &mut shards[..cores] {
         for (sum, db) in databases.iter_mut().zip(shard.dbs()) {
             *sum = (sum.0 + db.len() as u64, sum.1 + db.volatile() as u64);

@@ -26,6 +26,8 @@ pub struct Config {
     pub has_save_points: bool,
     /// `rdb-dialect`.
     pub dialect: Dialect,
+    /// `dialect` also applies to Redis replicas, whose handshake only hints at their version.
+    pub names_redis_dialect: bool,
 }
 
 impl Default for Config {
@@ -43,6 +45,7 @@ impl Default for Config {
             soft_s: 60,
             has_save_points: false,
             dialect: Dialect::Redis,
+            names_redis_dialect: false,
         }
     }
 }

@@ -40,8 +40,10 @@ impl Primary {
     /// Requests a snapshot for a new replica, or lets the replica join the running one or wait for the next.
     pub(super) fn wait_for_snapshot(&mut self, now: i64, id: ReplicaId, out: &mut Vec<Output>) {
         let own_dialect = self.config.dialect;
+        let names_redis = self.config.names_redis_dialect;
         let Some(about) = self.find(id).map(|replica| &mut replica.about) else { return };
-        if about.reads_any_dialect {
+        // `redis-cli --rdb` makes a file, and does not know who will read it.
+        if about.reads_any_dialect || about.rdb_only || (names_redis && !about.contents.dialect.is_valkey()) {
             about.contents.dialect = own_dialect;
         }
         let about = about.clone();

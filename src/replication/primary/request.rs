@@ -1,7 +1,7 @@
 //! The commands by which a client becomes a replica: REPLCONF with facts about itself, then PSYNC or SYNC. Error texts are redis-server's.
 
-use kvshard::Version;
 use kvshard::codec::rdb::Dialect;
+use kvshard::{Change, Version};
 
 /// What a replica has told about itself by REPLCONF.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -107,14 +107,14 @@ impl About {
                     self.eof |= value.eq_ignore_ascii_case(b"eof");
                     self.psync2 |= value.eq_ignore_ascii_case(b"psync2");
                     self.reads_any_dialect |= value.eq_ignore_ascii_case(ANY_DIALECT.as_bytes());
+                    // Redis tells no version. Every Redis 8 has this capability, and is taken for the newest.
+                    if value.eq_ignore_ascii_case(b"rdb-channel-repl") {
+                        self.contents.dialect = Dialect::Redis88;
+                    }
                     None
                 }
                 // Only Valkey tells its version, and kvcore.
-                b"version" if Version::parse(value).is_some() => {
-                    self.contents.dialect = Dialect::Valkey;
-                    None
-                }
-                b"version" => Some([b"Unrecognized version format: ", value].concat()),
+                b"version" => self.take_version(value),
                 b"rdb-only" => match integer(value) {
                     Some(only @ (0 | 1)) => {
                         self.rdb_only = only == 1;
@@ -131,6 +131,12 @@ impl About {
             }
         }
         Answer::Ok
+    }
+
+    fn take_version(&mut self, value: &[u8]) -> Option<Vec<u8>> {
+        let Some(version) = Version::parse(value) else { return Some([b"Unrecognized version format: ", value].concat()) };
+        self.contents.dialect = if version.has(Change::ShortestBacklenInValkey) { Dialect::Valkey } else { Dialect::Valkey90 };
+        None
     }
 
     fn filter(&mut self, value: &[u8]) -> Option<Vec<u8>> {

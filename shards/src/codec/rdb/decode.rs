@@ -278,8 +278,8 @@ fn field_time(at_ms: u64) -> Result<Option<i64>, CodecError> {
 fn timed_hash(kind: u8, dialect: Dialect, reader: &mut Reader<'_>, limits: &ValueLimits) -> Result<Hash, CodecError> {
     let first_ms = match (kind, dialect) {
         (kind::HASH_TIMED, _) => Some(u64::from_le_bytes(reader.array()?)),
-        (_, Dialect::Redis) => Some(1),
-        (_, Dialect::Valkey) => None,
+        (_, Dialect::Redis | Dialect::Redis88) => Some(1),
+        (_, Dialect::Valkey | Dialect::Valkey90) => None,
     };
     let (mut hash, fields) = (Hash::new(), reader.length()?);
     if fields > limits.hash.entries as u64 {

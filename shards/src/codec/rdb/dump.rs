@@ -18,6 +18,7 @@ pub fn dump_payload(value: Value<'_>, dialect: Dialect) -> Vec<u8> {
 
 /// Replaces the contents of `payload` with the value's [`dump_payload`].
 pub fn dump_into(value: Value<'_>, dialect: Dialect, payload: &mut Vec<u8>) {
+    let dialect = dialect.for_data(version_of(value));
     payload.clear();
     payload.push(value_type(value, dialect));
     encode_value(value, Encoding { compression: Compression::Lzf, dialect }, payload);

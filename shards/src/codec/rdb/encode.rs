@@ -1,6 +1,6 @@
 //! Writing values, each in the form that redis-server would choose for it.
 
-use super::super::listpack::Writer;
+use super::super::listpack::{Writer, has_disputed, is_disputed};
 use super::string_field::StringField;
 use super::write::{Compression, ValueWriter, write_integer, write_length, write_string};
 use super::{
@@ -40,7 +40,9 @@ const PLAIN_BYTES_MIN: usize = 1 << 30;
 /// Whether Redis's form of a hash is a listpack. Redis has 48 bits for a field's time. It refuses a later time in the other
 /// form, whereas one in a listpack can end its process.
 fn is_listpack(timed: &Timed) -> bool {
-    timed.is_small() && timed.iter().all(|(.., at_ms)| at_ms.is_none_or(|at_ms| at_ms < 1 << 48))
+    timed.is_small()
+        && timed.iter().all(|(.., at_ms)| at_ms.is_none_or(|at_ms| at_ms < 1 << 48))
+        && !timed.iter().any(|(field, value, _)| is_disputed(field) || is_disputed(value))
 }
 
 /// The type number of what [`encode_value`] writes.
@@ -49,7 +51,7 @@ pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
         Value::Integer(_) | Value::Short(_) | Value::Long(_) | Value::Compressed(_) => kind::STRING,
         Value::List(_) => kind::LIST_QUICKLIST_2,
         Value::Hash(Hash::Timed(timed)) if timed.next().is_some() => {
-            if dialect == Dialect::Valkey {
+            if dialect.is_valkey() {
                 kind::HASH_TIMED_EARLY
             } else if is_listpack(timed) {
                 kind::HASH_LISTPACK_TIMED
@@ -58,7 +60,7 @@ pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
             }
         }
         Value::Hash(hash) => {
-            if hash.is_small() {
+            if hash.is_small() && !has_disputed(value) {
                 kind::HASH_LISTPACK
             } else {
                 kind::HASH
@@ -66,7 +68,7 @@ pub fn value_type(value: Value<'_>, dialect: Dialect) -> u8 {
         }
         Value::Set(Set::Ints(_)) => kind::SET_INTSET,
         Value::Set(Set::Packed(_) | Set::Table(_)) => kind::SET,
-        Value::SortedSet(zset) if zset.encoding() == "listpack" => kind::ZSET_LISTPACK,
+        Value::SortedSet(zset) if zset.encoding() == "listpack" && !has_disputed(value) => kind::ZSET_LISTPACK,
         Value::SortedSet(_) => kind::ZSET_2,
         Value::Stream(stream) if stream.has_released() => kind::STREAM_LISTPACKS_5,
         Value::Stream(stream) if stream.producers.is_some() => kind::STREAM_LISTPACKS_4,
@@ -105,7 +107,7 @@ pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut V
         Value::Set(set) => encoder.set(set),
         Value::SortedSet(zset) => encoder.sorted_set(zset),
         Value::Stream(stream) => {
-            let Ok(()) = encode_stream::<Infallible>(stream, compression, out, |_| Ok(()));
+            let Ok(()) = encode_stream::<Infallible>(stream, Encoding { compression, dialect }, out, |_| Ok(()));
         }
         Value::Extension(value) if value.is_one_string() => StringField::new(compression).encode(value, out),
         Value::Extension(value) => {
@@ -121,22 +123,23 @@ pub fn encode_value(value: Value<'_>, encoding: impl Into<Encoding>, out: &mut V
 /// buffer; an error from it aborts the encoding.
 pub fn encode_draining<E>(
     value: Value<'_>,
-    compression: Compression,
+    encoding: impl Into<Encoding>,
     out: &mut Vec<u8>,
     mut drain: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
     /// About 64 KiB.
     const PART_WEIGHT: usize = 2048;
+    let encoding = encoding.into();
     match value {
-        Value::Stream(stream) => encode_stream(stream, compression, out, drain)?,
+        Value::Stream(stream) => encode_stream(stream, encoding, out, drain)?,
         Value::Extension(value) if !value.is_one_string() => {
             let mut from = Position::START;
-            while let Some(next) = encode_extension(value, from, PART_WEIGHT, compression, out) {
+            while let Some(next) = encode_extension(value, from, PART_WEIGHT, encoding.compression, out) {
                 drain(out)?;
                 from = next;
             }
         }
-        value => encode_value(value, compression, out),
+        value => encode_value(value, encoding, out),
     }
     Ok(())
 }
@@ -144,7 +147,7 @@ pub fn encode_draining<E>(
 /// `drain` is called after each block of entries.
 fn encode_stream<E>(
     stream: &Stream,
-    compression: Compression,
+    Encoding { compression, dialect }: Encoding,
     out: &mut Vec<u8>,
     mut drain: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
@@ -153,7 +156,7 @@ fn encode_stream<E>(
     for block in stream.log.blocks() {
         let first = block.entries().next().map(|entry| entry.id).unwrap_or_default();
         encoder.string(&first.to_bytes());
-        encoder.string(&listpack_of(block, first));
+        encoder.string(&listpack_of(block, first, dialect));
         drain(encoder.out)?;
     }
     encoder.behind_entries(stream);
@@ -224,7 +227,7 @@ impl<'a> Encoder<'a> {
             }
         };
         list.range(elements.start, elements.len()).for_each(|item| {
-            if item.len() >= PLAIN_BYTES_MIN {
+            if item.len() >= PLAIN_BYTES_MIN || is_disputed(item) {
                 flush(&mut node, self, &mut nodes);
                 write_length(NODE_PLAIN, self.out);
                 item.with_bytes(|bytes| self.string(bytes));
@@ -246,7 +249,7 @@ impl<'a> Encoder<'a> {
         {
             return self.timed_hash(timed, first_ms);
         }
-        if hash.is_small() {
+        if value_type(Value::Hash(hash), Dialect::Redis) == kind::HASH_LISTPACK {
             let mut node = Writer::default();
             hash.for_each(&mut |field, value| {
                 node.push(field);
@@ -306,7 +309,7 @@ impl<'a> Encoder<'a> {
     }
 
     fn sorted_set(&mut self, zset: &SortedSet) {
-        if zset.encoding() == "listpack" {
+        if value_type(Value::SortedSet(zset), Dialect::Redis) == kind::ZSET_LISTPACK {
             let (mut node, mut text) = (Writer::default(), Vec::new());
             for (member, score) in zset.iter() {
                 text.clear();
@@ -392,8 +395,8 @@ impl<'a> Encoder<'a> {
 }
 
 /// A block of a stream's entries, with ids relative to `first`.
-fn listpack_of(block: &Block, first: StreamId) -> Vec<u8> {
-    let mut out = Writer::default();
+fn listpack_of(block: &Block, first: StreamId, dialect: Dialect) -> Vec<u8> {
+    let mut out = Writer::new(dialect.backlen());
     let names = block.entries().next().map(|entry| entry.fields()).into_iter().flatten().map(|(name, _)| name);
     let count = names.clone().count();
     [block.len(), 0, count].into_iter().for_each(|number| out.push_int(number as i64));

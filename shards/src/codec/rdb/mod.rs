@@ -31,6 +31,7 @@ pub use sliced::Sliced;
 pub use stream::StreamNodes;
 pub use write::{Compression, ValueWriter, write_length, write_string};
 
+use super::listpack::Backlen;
 use super::lzf;
 use std::borrow::Cow;
 
@@ -46,10 +47,15 @@ pub const RELEASED_VERSION: u16 = 14;
 pub const VALKEY_VERSION: u16 = 80;
 
 /// Redis and Valkey share the format up to version 11. From there on they give the same numbers to different things.
+/// Each has also changed its [`Backlen`] without a new version. Readers take both forms, and so use only `Redis` and `Valkey`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Dialect {
+    /// Up to 8.6.
     #[default]
     Redis,
+    Redis88,
+    /// Up to 9.0.
+    Valkey90,
     Valkey,
 }
 
@@ -59,9 +65,25 @@ impl Dialect {
         if version >= VALKEY_VERSION { Dialect::Valkey } else { Dialect::Redis }
     }
 
+    pub fn is_valkey(self) -> bool {
+        matches!(self, Dialect::Valkey90 | Dialect::Valkey)
+    }
+
+    /// The dialect for data that needs version `needed` of Redis's format, which may leave only one kind of reader.
+    pub fn for_data(self, needed: u16) -> Dialect {
+        if self == Dialect::Redis && needed >= RELEASED_VERSION { Dialect::Redis88 } else { self }
+    }
+
+    fn backlen(self) -> Backlen {
+        match self {
+            Dialect::Redis | Dialect::Valkey90 => Backlen::Padded,
+            Dialect::Redis88 | Dialect::Valkey => Backlen::Shortest,
+        }
+    }
+
     /// The version to write for data that needs version `needed` of Redis's format.
     pub fn version(self, needed: u16) -> u16 {
-        if self == Dialect::Valkey && needed > RDB_VERSION { VALKEY_VERSION } else { needed }
+        if self.is_valkey() && needed > RDB_VERSION { VALKEY_VERSION } else { needed }
     }
 }
 

@@ -110,7 +110,7 @@ impl Sliced {
             (Value::Long(_), _) | (_, kind::ZSET_2 | kind::SET | kind::HASH | kind::HASH_TIMED_EARLY) => {
                 write_length(self.len as u64, head)
             }
-            _ => encode_value(value, self.compression, head),
+            _ => encode_value(value, Encoding { compression: self.compression, dialect: self.dialect }, head),
         }
         self.slices
     }

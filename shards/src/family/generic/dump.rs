@@ -5,6 +5,7 @@
 //! ```
 
 use crate::codec::crc64::crc64;
+use crate::codec::listpack::has_disputed;
 use crate::codec::rdb::{Dialect, unsupported};
 pub use crate::codec::rdb::{dump_into, dump_payload};
 use crate::codec::{Decoded, Reader, SKIPS_CHECKSUMS, ValueLimits, decode_value};
@@ -186,14 +187,19 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let mut entry = value.into_entry(key.bytes, expiry);
     entry.set_access(options.access(x));
     x.shard.schemas.fit_entry(&mut entry);
+    // The client's payload may have a listpack that ends the process of another server that replays it.
+    let own_payload =
+        (x.wants_effects() && has_disputed(entry.value())).then(|| dump_payload(entry.value(), x.settings().dialect));
     x.put(&key, entry);
-    if let (Some(at_ms), false) = (expiry, options.absolute)
-        && x.wants_effects()
-    {
+    let made_absolute = expiry.filter(|_| !options.absolute);
+    if x.wants_effects() && (made_absolute.is_some() || own_payload.is_some()) {
         let mut digits = itoa::Buffer::new();
         let mut effect: Vec<&[u8]> = a.iter().collect();
-        effect[2] = digits.format(at_ms).as_bytes();
-        effect.push(b"ABSTTL");
+        effect[3] = own_payload.as_deref().unwrap_or(a.at(3));
+        if let Some(at_ms) = made_absolute {
+            effect[2] = digits.format(at_ms).as_bytes();
+            effect.push(b"ABSTTL");
+        }
         x.effect(&effect);
     }
     x.changed(&key);

@@ -4,7 +4,6 @@
 
 use super::READ;
 use crate::Change;
-use crate::codec::rdb::Dialect;
 use crate::command::ArgsBuf;
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Revision, Spec};
 use crate::error::{CommandResult, Error};
@@ -200,7 +199,7 @@ pub(super) fn parse_time(x: &Exec<'_>, text: &[u8], unit: Unit, base_ms: i64) ->
     }
     let in_ms = if unit == Unit::Seconds { number.checked_mul(1000) } else { Some(number) };
     // A replica of Redis would refuse a later time. What another server has accepted is never refused.
-    let is_unlimited = x.is_replayed() || x.settings().dialect == Dialect::Valkey;
+    let is_unlimited = x.is_replayed() || x.settings().dialect.is_valkey();
     let at_ms = in_ms.and_then(|ms| ms.checked_add(base_ms)).filter(|at_ms| *at_ms <= LATEST_MS || is_unlimited);
     at_ms.ok_or(Error::InvalidExpire(x.spec.name))
 }
