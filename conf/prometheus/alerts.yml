@@ -81,6 +81,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is without its primary {{ $labels.master_host }}:{{ $labels.master_port }}."
 
+      - alert: KvcoreReplicaSkippedWrites
+        expr: kvcore_replication_skipped_writes > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} could not apply {{ $value }} commands of its primary."
+
       - alert: KvcoreReplicaLagging
         expr: |-
           kvcore_replica_lag_bytes > 64 * 2^20

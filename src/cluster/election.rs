@@ -125,8 +125,17 @@ impl Cluster {
         factor > 0 && age_ms > i64::from(self.config.repl_ping_replica_period) * 1000 + timeout_ms.saturating_mul(factor)
     }
 
+    /// The offset by which siblings of any make rank this node. One that has skipped writes is ahead only of those without data.
+    pub(super) fn announced_offset(&self) -> u64 {
+        if self.progress.has_skipped_writes { self.progress.offset.min(1) } else { self.progress.offset }
+    }
+
     /// How many replicas of the same primary have more of its data.
     fn rank(&self, primary: NodeKey) -> usize {
+        if self.progress.has_skipped_writes {
+            // Behind the worst rank of a sibling, which may still count this node by an earlier offset.
+            return self.topology.replicas(primary).count();
+        }
         let is_better = |key: NodeKey| {
             let node = self.topology.get(key);
             let stands_back = node.flags.any(super::node::Flags::NO_FAILOVER);

@@ -62,7 +62,7 @@ impl Cluster {
             self.log(Level::Warning, "Manual failover timed out.".to_owned());
             return self.manual.reset(&mut self.out);
         }
-        if !self.manual.can_start && self.manual.pause_offset == Some(self.progress.offset) {
+        if !self.manual.can_start && self.manual.pause_offset == Some(self.progress.offset) && !self.progress.has_skipped_writes {
             self.manual.can_start = true;
             self.log(Level::Warning, "All master replication stream processed, manual failover can start.".to_owned());
         }

@@ -116,6 +116,8 @@ pub struct Progress {
     pub offset: u64,
     /// Milliseconds since this replica last heard from its primary.
     pub silence_ms: i64,
+    /// This replica has failed to apply commands of its primary.
+    pub has_skipped_writes: bool,
 }
 
 /// A connection of the bus.
@@ -586,7 +588,7 @@ impl Cluster {
             sender: Some(own.id),
             current_epoch: self.current_epoch,
             config_epoch: with_slots.config_epoch,
-            offset: self.progress.offset,
+            offset: self.announced_offset(),
             slots: with_slots.slots.clone(),
             primary: own.primary.map(|primary| self.topology.get(primary).id),
             place: own_place(&self.config),

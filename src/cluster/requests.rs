@@ -263,6 +263,9 @@ impl Cluster {
         if !is_forced && (node.has_failed() || node.link.is_none()) {
             return Err(Error::Text("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE"));
         }
+        if !is_forced && self.progress.has_skipped_writes {
+            return Err(Error::Text("ERR This replica has skipped writes, please use CLUSTER FAILOVER FORCE"));
+        }
         if takes_over {
             self.log(Level::Warning, "Taking over the master (user request).".to_owned());
             self.bump_epoch();

@@ -228,7 +228,7 @@ directives! {
     busy_reply_threshold: u64 = 5000, "busy-reply-threshold", number(0, I64_MAX).alias("lua-time-limit");
     lua_enable_deprecated_api: bool = false, "lua-enable-deprecated-api", value().later_name("lua-enable-insecure-api").own().hidden().immutable();
     propagation_error_behavior: PropagationErrorBehavior = PropagationErrorBehavior::Ignore,
-        "propagation-error-behavior", value().accepted(GOES_ON);
+        "propagation-error-behavior", value();
 
     // Snapshots.
     save: Vec<SavePoint> = vec![

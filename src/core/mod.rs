@@ -25,6 +25,7 @@ mod output_meter;
 pub mod pubsub;
 pub mod registry;
 pub mod reorder;
+pub mod replay_error;
 pub mod scripts;
 pub mod search;
 pub mod session;

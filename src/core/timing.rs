@@ -1,24 +1,18 @@
 //! The duration of commands, and where it is recorded: the slow log, the latency monitor, and the statistics of keys and slots.
 
 use super::Core;
-use super::counters::Counters;
 use super::registry::Registered;
 use super::slot_use::SlotUse;
 use crate::exchange::ConnectionId;
 use crate::observe::clock::wall_ms;
-use crate::observe::log;
 use crate::observe::slowlog::{Reason, SlowEntry, shortened};
 use kvshard::command::ArgsBuf;
-use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Flags};
 use std::sync::atomic::Ordering;
 
 /// Greatest age of `Core::now` when newly received commands begin, nanoseconds.
 const NOW_NANOS_MAX: u64 = 500_000;
-
-/// Maximum bytes of an error reply that are logged.
-const LOGGED_ERROR_MAX: usize = 4096;
 
 impl Core {
     /// Nanoseconds since `last_stamp`, which becomes the present moment.
@@ -116,16 +110,4 @@ impl Core {
         }
         self.logs[entry.reason as usize].add(entry);
     }
-}
-
-/// Logs and counts an error reply to a command from an append-only file or the primary, as Redis does; no client receives it.
-#[cold]
-pub fn tell_error(counters: &mut Counters, client: ClientId, name: &str, reply: &[u8]) {
-    counters.unexpected_error_replies += 1;
-    let text = String::from_utf8_lossy(&reply[..reply.len().min(LOGGED_ERROR_MAX)]);
-    let text = log::user_data(text.trim_start_matches('-').trim_end());
-    let (this, to) = if client == ClientId::PRIMARY { ("replica", "master") } else { ("server", "AOF-loading-client") };
-    log::warning(&format!(
-        "== CRITICAL == This {this} is sending an error to its {to}: '{text}' after processing the command '{name}'"
-    ));
 }

@@ -44,6 +44,8 @@ pub struct Replication {
     pub snapshot_bytes: AtomicUsize,
     /// The node is a replica, and its link to the primary is down.
     is_link_down: AtomicBool,
+    /// Commands of the primary that have failed on any core, and that [`Peers`](crate::peers::Peers) has not taken yet.
+    newly_skipped: AtomicU64,
     /// There are fewer good replicas than `min-replicas-to-write` wants: writes are refused.
     lacks_replicas: AtomicBool,
     /// The parts of [`Replication::lease`].
@@ -111,9 +113,20 @@ pub struct Upstream {
     pub sync_error: Option<String>,
     /// How long the last successful full synchronization took; `None`: there was none.
     pub last_sync_ms: Option<i64>,
+    /// See [`Link::skipped_writes`].
+    pub skipped_writes: u64,
 }
 
 impl Upstream {
+    /// `slave_priority`. Skipped writes make it worse, so that Sentinels of any make promote this replica last.
+    pub fn priority(&self, config: &Config) -> u32 {
+        const PENALTY: u32 = 2_000_000_000;
+        match config.replica_priority {
+            priority @ 1.. if self.skipped_writes > 0 => priority.saturating_add(PENALTY).min(i32::MAX as u32),
+            priority => priority,
+        }
+    }
+
     /// The state before the first attempt to connect.
     fn to_be(PrimaryAddress { host, port }: &PrimaryAddress) -> Upstream {
         Upstream {
@@ -129,6 +142,7 @@ impl Upstream {
             down_since_s: Some(-1),
             sync_error: None,
             last_sync_ms: None,
+            skipped_writes: 0,
         }
     }
 
@@ -148,6 +162,7 @@ impl Upstream {
             down_since_s: link.down_since_s(now),
             sync_error: link.sync_error().map(str::to_owned),
             last_sync_ms: link.last_sync_ms(),
+            skipped_writes: link.skipped_writes(),
         })
     }
 }
@@ -194,6 +209,7 @@ impl Replication {
             snapshot_bytes: AtomicUsize::new(0),
             is_replica: AtomicBool::new(is_replica),
             is_link_down: AtomicBool::new(is_replica),
+            newly_skipped: AtomicU64::new(0),
             lacks_replicas: AtomicBool::new(false),
             lease_until_ms: AtomicI64::new(Lease::unknown(config).until_ms),
             lease_sentinels: AtomicI64::new(0),
@@ -232,6 +248,15 @@ impl Replication {
 
     pub fn is_link_down(&self) -> bool {
         self.is_link_down.load(Ordering::Relaxed)
+    }
+
+    pub fn note_skipped_write(&self) {
+        self.newly_skipped.fetch_add(1, Ordering::Release);
+    }
+
+    /// The calls of [`Replication::note_skipped_write`] since the last call of this.
+    pub fn take_skipped_writes(&self) -> u64 {
+        self.newly_skipped.swap(0, Ordering::Acquire)
     }
 
     pub fn lacks_replicas(&self) -> bool {

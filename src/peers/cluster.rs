@@ -213,7 +213,7 @@ impl<T: Transport> Peers<T> {
         // A replica reports offset 0 until it has its primary's data set.
         let is_empty = self.machine.endpoint().is_replica() && link.transfer(self.now).is_some();
         let offset = if is_empty { 0 } else { self.machine.place_of_shards().0 };
-        Progress { offset, silence_ms: silence_s * 1000 }
+        Progress { offset, silence_ms: silence_s * 1000, has_skipped_writes: link.skipped_writes() > 0 }
     }
 
     pub(super) fn look_at_cluster(&mut self) {

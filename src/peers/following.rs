@@ -366,6 +366,7 @@ impl<T: Transport> Peers<T> {
 
     pub(super) fn loaded(&mut self, result: Result<Option<u32>, String>) {
         if result.is_ok() {
+            let _of_the_old_data = self.node.replication.take_skipped_writes();
             self.cluster.iter_mut().for_each(|member| member.has_new_data());
         }
         self.machine.loaded(self.now, result, &mut self.outputs);

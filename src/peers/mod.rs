@@ -208,6 +208,7 @@ impl<T: Transport> Peers<T> {
             ToPeers::Switched => self.switched(),
             ToPeers::Loaded(result) => self.loaded(result),
             ToPeers::Applied { parts, end } => {
+                self.machine.skipped(self.now, self.node.replication.take_skipped_writes(), &mut self.outputs);
                 self.machine.applied(self.now, parts, Offset(end), &mut self.outputs);
                 self.settle();
             }

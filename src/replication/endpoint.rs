@@ -6,7 +6,7 @@
 use super::failover::Failover;
 use super::history::{Offset, Position};
 use super::link::{self, Address, HistoryChange, Link};
-use super::primary::request::SyncRequest;
+use super::primary::request::{About, SyncRequest};
 use super::primary::{self, Primary, Upstream};
 use crate::observe::log::Level;
 use crate::protocol::Args;
@@ -104,8 +104,8 @@ impl Endpoint {
 
     /// An event on the side of the replicas.
     pub fn step_replicas(&mut self, now: i64, input: primary::Input<'_>, out: &mut Vec<Output>) {
-        if let primary::Input::Sync { replica, request: SyncRequest::Psync { id, failover: true, .. }, .. } = &input
-            && let Some(error) = self.take_over(now, &id.clone(), out)
+        if let primary::Input::Sync { replica, about, request: SyncRequest::Psync { id, failover: true, .. } } = &input
+            && let Some(error) = self.take_over(now, &id.clone(), about, out)
         {
             return out.push(Output::Replicas(primary::Output::Refuse { to: *replica, reply: error.to_owned() }));
         }
@@ -119,7 +119,7 @@ impl Endpoint {
     }
 
     /// PSYNC … FAILOVER: the node's own primary asks this node to take over. Returns the error reply if the request is refused.
-    fn take_over(&mut self, now: i64, id: &[u8], out: &mut Vec<Output>) -> Option<&'static str> {
+    fn take_over(&mut self, now: i64, id: &[u8], asker: &About, out: &mut Vec<Output>) -> Option<&'static str> {
         let line = format!("Failover request received for replid {}.", String::from_utf8_lossy(id));
         out.push(Output::Replicas(primary::Output::Log(Level::Warning, line)));
         if !self.is_replica() {
@@ -127,6 +127,10 @@ impl Endpoint {
         }
         if !self.primary.history().id().is(id) {
             return Some("-ERR PSYNC FAILOVER replid must match my replid.\r\n");
+        }
+        // A kvcore primary knows of the skipped writes, and asks only under FORCE.
+        if self.link.skipped_writes() > 0 && !asker.reads_any_dialect {
+            return Some("-ERR PSYNC FAILOVER can't be sent to a replica that has skipped writes.\r\n");
         }
         self.step_link(now, link::Input::NoOne, out);
         None
@@ -209,6 +213,7 @@ impl Endpoint {
                 primary.need_backlog(out);
             }
             HistoryChange::LinkDown => primary.set_upstream(Upstream::Down),
+            HistoryChange::Diverge => primary.diverge(now, out),
             HistoryChange::Promote => primary.promote(now, out),
         });
     }

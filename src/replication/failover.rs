@@ -8,6 +8,7 @@
 use super::endpoint::{Endpoint, Output};
 use super::history::Offset;
 use super::link::{self, Address, HandOver};
+use super::primary::facts::ReplicaFacts;
 use super::primary::request::{integer, printable};
 use crate::observe::log::Level;
 
@@ -110,10 +111,13 @@ impl Endpoint {
         if force && (timeout_ms.is_none() || target.is_none()) {
             return Err("FAILOVER with force option requires both a timeout and target HOST and IP.");
         }
+        if !force && self.all_have_skipped(now, target.as_ref()) {
+            return Err("FAILOVER target replica has skipped writes.");
+        }
         match &target {
             Some(target) => {
                 let mut replicas = self.primary().replicas(now);
-                let found = replicas.find(|facts| facts.ip.eq_ignore_ascii_case(&target.host) && facts.port == target.port);
+                let found = replicas.find(|facts| is_wanted(facts, Some(target)));
                 if !found.ok_or("FAILOVER target HOST and PORT is not a replica.")?.is_online {
                     return Err("FAILOVER target replica is not online.");
                 }
@@ -152,15 +156,18 @@ impl Endpoint {
             }
             return;
         }
+        if !failover.force && self.all_have_skipped(now, failover.target.as_ref()) {
+            return self.abort_failover(now, "Replica has skipped writes", out);
+        }
         if !failover.is_paused {
             return;
         }
         let (end, has_asked) = (self.offset(), failover.getack.is_some());
         // The answer to GETACK has the offset before it.
         let enough = failover.getack.filter(|(_, behind)| *behind == end).map_or(end, |(before, _)| before);
-        let has_all = |facts: &super::primary::facts::ReplicaFacts| {
-            let is_wanted = |target: &Address| facts.ip.eq_ignore_ascii_case(&target.host) && facts.port == target.port;
-            facts.is_online && (enough..=end).contains(&facts.offset) && failover.target.as_ref().is_none_or(is_wanted)
+        let has_all = |facts: &ReplicaFacts| {
+            let is_eligible = is_wanted(facts, failover.target.as_ref()) && (facts.skipped_writes == 0 || failover.force);
+            facts.is_online && (enough..=end).contains(&facts.offset) && is_eligible
         };
         let found = self.primary().replicas(now).find(has_all);
         if let Some(target) = found.map(|facts| Address { host: facts.ip, port: facts.port }) {
@@ -169,6 +176,12 @@ impl Endpoint {
         } else if !has_asked {
             self.ask_for_acks(now, out);
         }
+    }
+
+    /// Whether there are replicas that fit `target`, and each of them has skipped writes.
+    fn all_have_skipped(&self, now: i64, target: Option<&Address>) -> bool {
+        let wanted = self.primary().replicas(now).filter(|facts| is_wanted(facts, target));
+        wanted.map(|facts| facts.skipped_writes).min().is_some_and(|fewest| fewest > 0)
     }
 
     /// Replicas acknowledge only once a second by themselves, and writes would be paused that long. They are asked twice, because an
@@ -221,6 +234,11 @@ impl Endpoint {
             out.push(Output::PauseWrites(false));
         }
     }
+}
+
+/// Without a target, any replica is wanted.
+fn is_wanted(facts: &ReplicaFacts, target: Option<&Address>) -> bool {
+    target.is_none_or(|target| facts.ip.eq_ignore_ascii_case(&target.host) && facts.port == target.port)
 }
 
 fn notice(out: &mut Vec<Output>, line: String) {

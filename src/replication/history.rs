@@ -22,7 +22,7 @@ pub const ID_DIGITS: usize = 40;
 pub struct ReplId([u8; ID_DIGITS]);
 
 impl ReplId {
-    /// Shown as the second id when there is none.
+    /// No history: the second id when there is none, and the id in a file from which no stream can continue.
     pub const NONE: ReplId = ReplId([b'0'; ID_DIGITS]);
 
     pub fn from_random(bytes: [u8; ID_DIGITS / 2]) -> ReplId {
@@ -115,11 +115,13 @@ pub struct History {
     /// The offset up to which the second id is valid; `None`: there is no second id.
     second_offset: Option<Offset>,
     offset: Offset,
+    /// The node's data lacks writes of this history. Cleared when the node adopts or begins another.
+    has_diverged: bool,
 }
 
 impl History {
     pub fn new(id: ReplId) -> History {
-        History { id, second_id: ReplId::NONE, second_offset: None, offset: Offset(0) }
+        History { id, second_id: ReplId::NONE, second_offset: None, offset: Offset(0), has_diverged: false }
     }
 
     /// `master_replid`.
@@ -142,6 +144,14 @@ impl History {
         self.offset
     }
 
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged
+    }
+
+    pub fn diverge(&mut self) {
+        self.has_diverged = true;
+    }
+
     /// Advances the offset by the bytes appended to the stream.
     pub fn advance(&mut self, bytes: u64) {
         self.offset = self.offset.plus(bytes);
@@ -149,6 +159,13 @@ impl History {
 
     /// Switches to a new id on promotion; the earlier history stays valid under the second id. Returns the log line.
     pub fn shift(&mut self, new: ReplId) -> String {
+        if self.has_diverged {
+            // Other nodes have other data at the same offset, so none may continue from here.
+            self.begin_anew(new);
+            return format!(
+                "This node has skipped writes, so its replicas need a full synchronization. New replication ID is {new}"
+            );
+        }
         self.continue_as(new);
         format!(
             "Setting secondary replication ID to {}, valid up to offset: {}. New replication ID is {}",
@@ -232,7 +249,7 @@ impl StoredPosition {
 
     /// The place, if all three fields were there and valid. `repl-stream-db` is -1 if no database was selected, which is not valid.
     pub fn position(&self) -> Option<Position> {
-        Some(Position { id: self.id?, offset: Offset(self.offset?), db: self.db? })
+        Some(Position { id: self.id.filter(|id| *id != ReplId::NONE)?, offset: Offset(self.offset?), db: self.db? })
     }
 
     /// The selected database, even if the other fields are missing: after a full synchronization only this one is needed.

@@ -11,7 +11,7 @@ use super::applying::{Applying, StreamPart};
 use super::encoded::Encoded;
 use super::endpoint::{self, Endpoint};
 use super::failover::Ask;
-use super::history::{Offset, Position};
+use super::history::{Offset, Position, ReplId};
 use super::link::{self, Address, LoadTo};
 use super::primary;
 use super::primary::request::{About, SyncRequest};
@@ -149,10 +149,13 @@ impl Replicator {
     }
 
     /// The shards' place with the replication id, as an RDB file stores it; `None`: there is no stream, or the shards do not send all commands to
-    /// it yet.
+    /// it yet. Data that lacks writes is at no place of any history: it gets [`ReplId::NONE`], so that no restart continues from it.
     pub fn position(&self) -> Option<Position> {
         let position = self.endpoint.position(self.selected)?;
         match self.endpoint.is_replica() {
+            true if self.endpoint.link().skipped_writes() > 0 => {
+                Some(Position { id: ReplId::NONE, offset: self.place_of_shards(), db: self.applying.applied_db() })
+            }
             true => Some(Position { offset: self.place_of_shards(), db: self.applying.applied_db(), ..position }),
             false => self.feeds.then_some(position),
         }
@@ -326,6 +329,13 @@ impl Replicator {
         if let Some(end) = self.applying.catch_up(self.endpoint.link().applied()) {
             self.endpoint.step_link(now, link::Input::Applied(end), &mut self.outputs);
             self.pass_on(out);
+        }
+    }
+
+    /// `count` more commands of the stream have failed. To be called before their part is reported as applied.
+    pub fn skipped(&mut self, now: i64, count: u64, out: &mut Vec<Output>) {
+        if count > 0 {
+            self.step_link(now, link::Input::Skipped(count), out);
         }
     }
 
@@ -551,7 +561,6 @@ fn notice(out: &mut Vec<Output>, line: String) {
 #[cfg(test)]
 mod tests {
     use super::super::endpoint::testing::{about, address, node, psync};
-    use super::super::history::ReplId;
     use super::super::primary::ReplicaId;
     use super::*;
     use crate::replication::encoded::Encoded;

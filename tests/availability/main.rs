@@ -31,6 +31,7 @@ mod sentinel_failover;
 mod sentinel_monitoring;
 mod sentinel_partition;
 mod sentinel_safety;
+mod skipped_writes;
 mod slow_peers;
 mod tls;
 mod tls_files;

@@ -186,6 +186,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["cluster-replica-no-failover", "cluster-replica-validity-factor"], "src/cluster/tests/mod.rs", "*"),
     (&["cluster-link-sendbuf-limit"], "src/cluster/tests/mod.rs", "*"),
     // Snapshots.
+    (&["propagation-error-behavior"], "tests/availability/skipped_writes.rs", "*"),
     (&["rdb-dialect"], "tests/availability/later_data.rs", "*"),
     (&["save"], SAVING, "save_points_save_and_say_so"),
     (&["dbfilename", "rdbcompression"], SAVING, "every_type_and_encoding_reaches_redis"),
@@ -335,7 +336,6 @@ fn other_value(name: &str, default: &str) -> Option<String> {
     let chosen = match name {
         "acl-pubsub-default" => "allchannels",
         "cluster-preferred-endpoint-type" => "hostname",
-        "propagation-error-behavior" => "panic",
         "proc-title-template" => "{title}",
         "rdb-version-check" => "relaxed",
         "log-format" => "json",

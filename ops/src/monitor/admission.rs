@@ -37,6 +37,7 @@ pub(super) struct Reason<'a> {
 }
 
 pub(super) const LOADING: &str = "The node is loading its data";
+pub(super) const SKIPPED: &str = "This replica has skipped writes";
 pub(super) const LINK_DOWN: &str = "The link to the primary is down";
 pub(super) const CLUSTER_DOWN: &str = "The cluster is down";
 pub(super) const ENDING: &str = "The node is shutting down";

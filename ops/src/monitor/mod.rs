@@ -64,6 +64,8 @@ pub struct Status {
     pub is_clustered: bool,
     pub is_loading: bool,
     pub is_ending: bool,
+    /// The node is a replica that has failed to apply commands of its primary.
+    pub has_skipped_writes: bool,
     pub encryption: Encryption,
 }
 

@@ -1,6 +1,6 @@
 //! `/healthz` and `/readyz`. They need no credentials, and do not count as clients or commands of the node.
 
-use super::admission::{Admission, ENDING, LINK_DOWN, LOADING};
+use super::admission::{Admission, ENDING, LINK_DOWN, LOADING, SKIPPED};
 use super::response::{Refusal, Response, text_response};
 use super::{Node, Role, Status};
 use crate::client::within;
@@ -39,6 +39,7 @@ fn readiness(status: Status, admission: &Admission, wanted: Option<&str>) -> Res
     let (name, outcome) = match status.role {
         _ if status.is_ending => return Err(not_ready(format!("{ENDING}."))),
         _ if status.is_loading => return Err(not_ready(format!("{LOADING}."))),
+        _ if status.has_skipped_writes => return Err(not_ready(format!("{SKIPPED}."))),
         Role::Replica { is_link_up: false } => return Err(not_ready(format!("{LINK_DOWN}."))),
         Role::Primary => ("primary", &admission.write),
         Role::Replica { .. } => ("replica", &admission.read),
@@ -64,7 +65,14 @@ mod tests {
     use crate::monitor::{Encryption, Outcome, Wait};
 
     fn status(role: Role) -> Status {
-        Status { role, is_clustered: false, is_loading: false, is_ending: false, encryption: Encryption::default() }
+        Status {
+            role,
+            is_clustered: false,
+            is_loading: false,
+            is_ending: false,
+            has_skipped_writes: false,
+            encryption: Encryption::default(),
+        }
     }
 
     /// Whether the node is ready without a role, as a primary, and as a replica.

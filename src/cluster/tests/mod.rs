@@ -220,6 +220,22 @@ fn replicas_stay_where_they_are_wanted() {
 }
 
 #[test]
+fn a_replica_that_has_skipped_writes_is_elected_last() {
+    for seed in 0..4 {
+        let mut world = World::with_cluster(seed, 3, 2);
+        // Its sibling falls behind.
+        world.cut = [(0, 6), (6, 0)].into();
+        world.run(1000);
+        world.members[3].has_skipped_writes = true;
+        world.stop(0);
+        world.run_until(20_000, |world| world.members[3].follows == Some(6));
+        world.run(1000);
+        world.stop(6);
+        world.run_until(20_000, |world| world.members[3].follows.is_none());
+    }
+}
+
+#[test]
 fn a_replica_that_must_not_take_over_or_knows_too_little_does_not() {
     let mut world = World::with_cluster(9, 3, 1);
     world.configure(3, |config| config.cluster_replica_no_failover = true);

@@ -43,6 +43,7 @@ pub struct Member {
     pub is_frozen: bool,
     pub data: Data,
     pub heard_ms: i64,
+    pub has_skipped_writes: bool,
 }
 
 /// Which of a node's files survive until its next start.
@@ -350,7 +351,11 @@ impl World {
 
     fn tell_progress(&mut self, host: Host) {
         let (now, member) = (self.now, &mut self.members[host]);
-        let progress = Progress { offset: member.data.offset, silence_ms: now - member.heard_ms };
+        let progress = Progress {
+            offset: member.data.offset,
+            silence_ms: now - member.heard_ms,
+            has_skipped_writes: member.has_skipped_writes,
+        };
         member.machine.iter_mut().for_each(|machine| machine.progressed(progress));
     }
 

@@ -363,8 +363,12 @@ pub fn replication(f: &Figures, text: &mut String) {
         );
     }
     for (number, replica) in facts.replicas.iter().enumerate() {
-        let ReplicaFacts { ip, port, state, offset, lag_s, .. } = replica;
-        let _infallible = write!(text, "slave{number}:ip={ip},port={port},state={state},offset={offset},lag={lag_s}\r\n");
+        let ReplicaFacts { ip, port, state, offset, lag_s, skipped_writes, .. } = replica;
+        let _infallible = write!(text, "slave{number}:ip={ip},port={port},state={state},offset={offset},lag={lag_s}");
+        if *skipped_writes > 0 {
+            let _infallible = write!(text, ",skipped_writes={skipped_writes}");
+        }
+        text.push_str("\r\n");
     }
     let (offset, backlog) = replication.place();
     let (first_byte, len) = backlog.unwrap_or_default();
@@ -409,8 +413,11 @@ fn following(f: &Figures, upstream: &Upstream, text: &mut String) {
     if let Some(error) = &upstream.sync_error {
         lines!(text, "kvcore_master_sync_error" => error.replace(char::is_control, " "),);
     }
+    if upstream.skipped_writes > 0 {
+        lines!(text, "kvcore_skipped_writes" => upstream.skipped_writes,);
+    }
     lines!(text,
-        "slave_priority" => f.config.replica_priority,
+        "slave_priority" => upstream.priority(&f.config),
         "slave_read_only" => u8::from(f.config.replica_read_only),
         "replica_announced" => u8::from(f.config.replica_announced),
     );

@@ -11,8 +11,8 @@ use crate::core::conditions::Conditions;
 use crate::core::connection::Stall;
 use crate::core::io_queue::Io;
 use crate::core::registry::Registered;
+use crate::core::replay_error;
 use crate::core::stalled::WaitsFor;
-use crate::core::timing::tell_error;
 use crate::dispatch::admission::gate::{self, Verdict};
 use crate::dispatch::admission::slots;
 use crate::dispatch::clients::limits;
@@ -434,8 +434,8 @@ impl Engine {
         }
         let session = self.host.core.connections[index].client.session;
         if session.is_loader {
-            tell_error(
-                &mut self.host.core.counters,
+            replay_error::handle(
+                &mut self.host.core,
                 session.client,
                 command.map_or("<unknown>", |command| command.spec.name),
                 error.text().as_bytes(),

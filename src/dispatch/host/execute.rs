@@ -7,9 +7,9 @@ use super::Host;
 use crate::core::Core;
 use crate::core::counters::{Counters, Ending};
 use crate::core::registry::{Plan, Registered, Run};
+use crate::core::replay_error::{skip_or_exit, tell_error};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
-use crate::core::timing::tell_error;
 use crate::dispatch::keys::{KeyHint, scan};
 use crate::dispatch::publish;
 use crate::observe::slowlog::SlowEntry;
@@ -140,6 +140,9 @@ impl Host {
         let Execution { command, counted, .. } = *run;
         let nanos = self.core.lap();
         let core = &mut self.core;
+        if outcome.failed && run.session.is_loader {
+            skip_or_exit(core, run.session.client);
+        }
         let mut slow = None;
         // Commands replayed from files during loading are not counted.
         if !core.is_loading() {

@@ -4,6 +4,7 @@ use super::Host;
 use super::execute::{Counted, Execution};
 use crate::commands::persistence::LOADING;
 use crate::core::Core;
+use crate::core::replay_error::skip_or_exit;
 use crate::dispatch::admission::slots;
 use crate::dispatch::keys::merge;
 use crate::dispatch::locks::{LockRequest, Ticket};
@@ -137,6 +138,9 @@ impl Host {
         if !session.is_loader {
             use crate::core::trace::{Event as Trace, tell};
             tell(Trace::Fragment { txn_id: terms.id.number(), step: list[at].step, shard: core.id, now: terms.now });
+        }
+        if outcome.failed && session.is_loader {
+            skip_or_exit(core, session.client);
         }
         let nanos = self.core.lap();
         list[at].result = FragmentResult {

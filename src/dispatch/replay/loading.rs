@@ -8,7 +8,7 @@
 
 use crate::core::connection::Stall;
 use crate::core::registry::Registered;
-use crate::core::timing::tell_error;
+use crate::core::replay_error;
 use crate::core::{Core, search};
 use crate::dispatch::clients;
 use crate::dispatch::clients::blocked::BlockedClients;
@@ -264,7 +264,7 @@ impl Loader {
         if self.loading_client(core) == Some(index) {
             self.refuse_load(format!("'{}' can't be run", command.spec.name));
         } else {
-            tell_error(&mut core.counters, ClientId::PRIMARY, command.spec.name, reply);
+            replay_error::handle(core, ClientId::PRIMARY, command.spec.name, reply);
         }
     }
 

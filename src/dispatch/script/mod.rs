@@ -25,6 +25,7 @@ use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::counters::Ending;
 use crate::core::registry::{Registered, Run};
+use crate::core::replay_error;
 use crate::core::scripts::{KEYS_AT, Program, ScriptCall, Scripts};
 use crate::core::session::Session;
 use crate::core::slot_use::{SlotUse, request_bytes};
@@ -350,6 +351,9 @@ impl ScriptRunner {
         if !is_counted {
             host.core.counters.replied(&reply);
         }
+        if caller.session.is_loader && Ending::of_reply(&reply) == Ending::Failed {
+            replay_error::handle(&mut host.core, caller.session.client, command.spec.name, &reply);
+        }
         let slow = slow_in_script(&mut host.core, command, args, nanos, &reply);
         caller.keep_slow(&mut host.core, slow);
         reply
@@ -427,6 +431,9 @@ fn refuse(core: &mut Core, caller: Caller, (command, args): (&'static Registered
     let nanos = core.lap();
     core.counters.called(command.index, nanos, Ending::Failed);
     core.counters.replied(&reply);
+    if caller.session.is_loader {
+        replay_error::handle(core, caller.session.client, command.spec.name, &reply);
+    }
     let slow = slow_in_script(core, command, args, nanos, &reply);
     caller.keep_slow(core, slow);
     reply

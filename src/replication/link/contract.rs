@@ -57,6 +57,8 @@ pub enum Input<'a> {
     LoadFailed(String),
     /// The shards have executed the stream up to this offset.
     Applied(Offset),
+    /// So many more commands of the stream have failed.
+    Skipped(u64),
     /// The stream is on this node's disk up to this offset; `None`: there is no append-only file.
     OnDisk(Option<Offset>),
     /// Time has passed. To be given several times a second.
@@ -109,6 +111,8 @@ pub enum HistoryChange {
     /// The stream continues from the node's offset.
     LinkUp,
     LinkDown,
+    /// The node's data has begun to lack writes of the history.
+    Diverge,
     /// The node becomes a primary.
     Promote,
 }

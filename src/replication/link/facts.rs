@@ -82,6 +82,11 @@ impl Link {
         (!self.is_up()).then(|| self.down_since_ms.map_or(-1, |since| now.saturating_sub(since).max(0) / 1000))
     }
 
+    /// Commands of the stream that have failed since the last full synchronization. A partial one does not bring them back.
+    pub fn skipped_writes(&self) -> u64 {
+        self.skipped_writes
+    }
+
     /// Why the primary's last data set was not loaded; `None` once one was.
     pub fn sync_error(&self) -> Option<&str> {
         self.refused.as_ref().map(|refused| refused.reason.as_str())

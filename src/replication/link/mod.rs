@@ -96,6 +96,8 @@ pub struct Link {
     stream: Stream,
     /// The offset up to which the shards have executed the stream.
     applied: Offset,
+    /// See [`Link::skipped_writes`].
+    skipped_writes: u64,
     /// The offset of the last ACK.
     acknowledged: Offset,
     /// REPLCONF GETACK has come: an ACK is sent as soon as the shards have reached this offset.
@@ -131,6 +133,7 @@ impl Link {
             position: None,
             stream: Stream::default(),
             applied: Offset(0),
+            skipped_writes: 0,
             acknowledged: Offset(0),
             ack_wanted: None,
             disk_ack_wanted: None,
@@ -158,6 +161,7 @@ impl Link {
             Input::LoadFinished { db } => self.load_finished(now, db, out),
             Input::LoadFailed(reason) => self.load_failed(now, &reason, out),
             Input::Applied(offset) => self.has_applied(offset, out),
+            Input::Skipped(count) => self.has_skipped(count, out),
             Input::OnDisk(offset) => self.has_on_disk(offset, out),
             Input::Tick => self.tick(now, out),
         }
@@ -190,6 +194,7 @@ impl Link {
         self.discard_position(out);
         self.state = State::None;
         self.down_since_ms = None;
+        self.skipped_writes = 0;
         out.push(Output::History(HistoryChange::Promote));
     }
 
@@ -377,6 +382,16 @@ impl Link {
         }
     }
 
+    fn has_skipped(&mut self, count: u64, out: &mut Vec<Output>) {
+        if self.skipped_writes == 0 {
+            let line =
+                "This replica has skipped a write. Until a full synchronization it is not ready, and the last to be promoted.";
+            warning(out, line.to_owned());
+            out.push(Output::History(HistoryChange::Diverge));
+        }
+        self.skipped_writes += count;
+    }
+
     fn has_on_disk(&mut self, offset: Option<Offset>, out: &mut Vec<Output>) {
         self.on_disk = offset;
         if self.disk_ack_wanted.is_some_and(|wanted| offset >= Some(wanted)) {
@@ -386,6 +401,7 @@ impl Link {
     }
 
     /// Sends REPLCONF ACK, with FACK and the offset on disk at its end, which primaries before Redis 7.2 ignore.
+    /// SKIPPED and its count may follow, which only kvcore reads.
     fn ack(&mut self, out: &mut Vec<Output>) {
         if matches!(self.state, State::Connected) && !self.is_old {
             self.ack_wanted = self.ack_wanted.filter(|wanted| *wanted > self.applied);
@@ -393,6 +409,8 @@ impl Link {
             let (applied, on_disk) = (self.applied.to_string(), self.on_disk.map(|offset| offset.to_string()));
             let mut words = vec![&b"REPLCONF"[..], b"ACK", applied.as_bytes()];
             words.extend(on_disk.iter().flat_map(|offset| [&b"FACK"[..], offset.as_bytes()]));
+            let skipped = (self.skipped_writes > 0).then(|| self.skipped_writes.to_string());
+            words.extend(skipped.iter().flat_map(|count| [&b"SKIPPED"[..], count.as_bytes()]));
             out.push(Output::Send(handshake::command(&words)));
         }
     }

@@ -168,6 +168,7 @@ impl Link {
         let State::Loading(transfer) = &self.state else { return };
         let (goal, is_cut_off, to) = (transfer.goal, transfer.is_cut_off, transfer.to);
         let with_mark = matches!(transfer.end, End::Mark(_));
+        self.skipped_writes = 0;
         self.last_sync_ms = Some(now.saturating_sub(transfer.began_ms).max(0));
         if to == LoadTo::Beside {
             self.discard_position(out);

@@ -18,6 +18,8 @@ pub struct ReplicaFacts {
     pub lag_s: i64,
     /// The replica has the data set and receives the stream. ROLE shows only such replicas.
     pub is_online: bool,
+    /// The commands that the replica has reported as failed.
+    pub skipped_writes: u64,
 }
 
 impl Primary {
@@ -38,6 +40,7 @@ impl Primary {
                 on_disk: replica.acked_on_disk,
                 lag_s: replica.lag_s(now),
                 is_online: replica.is_online(),
+                skipped_writes: replica.skipped_writes,
             })
         })
     }
@@ -48,7 +51,7 @@ impl Primary {
         if self.online().any(|replica| replica.about.cluster_node_id.is_none()) {
             return Err("a replica is neither kvcore nor Valkey 9");
         }
-        let ready = self.online().find(|replica| replica.acked >= place);
+        let ready = self.online().find(|replica| replica.acked >= place && replica.skipped_writes == 0);
         ready.and_then(|replica| replica.about.cluster_node_id.as_deref()).ok_or("no replica has all writes")
     }
 

@@ -231,6 +231,15 @@ impl Primary {
         self.no_replicas_since = now;
     }
 
+    /// The node has skipped a write of its own primary. The stream that it passes on is still whole, but its snapshots are not.
+    /// Replicas have to ask again, so that those which wait for a snapshot are refused.
+    pub fn diverge(&mut self, now: i64, out: &mut Vec<Output>) {
+        self.history.diverge();
+        if self.replicas.iter().any(|(_, replica)| replica.state == State::WaitsForCut) {
+            self.disconnect_all(now, out);
+        }
+    }
+
     /// Continues the history under the new id that the node's primary has taken.
     pub fn continue_as(&mut self, now: i64, id: ReplId, out: &mut Vec<Output>) {
         self.history.continue_as(id);
@@ -301,6 +310,10 @@ impl Primary {
                 Some(place) => return self.continue_from(now, id, about, place, out),
                 None => self.counts.sync_partial_err += u64::from(history.first() != Some(&b'?')),
             }
+        }
+        if self.history.has_diverged() && !about.rdb_only {
+            let reply = "-NOMASTERLINK Can't SYNC from a replica that has skipped writes\r\n".to_owned();
+            return out.push(Output::Refuse { to: id, reply });
         }
         self.counts.sync_full += 1;
         self.replicas.push((id, Replica::new(about, is_old, State::WaitsForCut, now)));
@@ -373,6 +386,7 @@ impl Primary {
         let good = input.acks(bytes, |ack| {
             replica.acked = replica.acked.max(Offset(ack.offset));
             self.acknowledged = self.acknowledged.max(replica.acked.min(end));
+            replica.skipped_writes = ack.skipped_writes;
             let on_disk = ack.on_disk.map(Offset);
             replica.acked_on_disk = replica.acked_on_disk.max(on_disk);
             if let State::Online { until_ack } = &mut replica.state {

@@ -43,6 +43,8 @@ pub(super) struct Replica {
     pub acked: Offset,
     /// The offset that it has acknowledged as being on its disk (`FACK`, Redis 7.2); `None`: never.
     pub acked_on_disk: Option<Offset>,
+    /// The commands that it has reported as failed.
+    pub skipped_writes: u64,
     /// When the replica's output began to exceed the soft limit; `None`: it is within the limit.
     pub soft_since: Option<i64>,
     pub input: Input,
@@ -55,11 +57,12 @@ pub(super) struct Input {
     bytes: Vec<u8>,
 }
 
-/// An acknowledgement: `REPLCONF ACK <offset> [FACK <on_disk>]`.
+/// An acknowledgement: `REPLCONF ACK <offset> [FACK <on_disk>] [SKIPPED <skipped_writes>]`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Ack {
     pub offset: u64,
     pub on_disk: Option<u64>,
+    pub skipped_writes: u64,
 }
 
 /// The replica has sent something that replicas do not send.
@@ -116,9 +119,12 @@ fn understand(args: &Args, input: &[u8]) -> Said {
     while let (Some(option), Some(value)) = (words.next(), words.next()) {
         let number = integer(value).and_then(|number| u64::try_from(number).ok());
         match (&option.to_ascii_lowercase()[..], &mut said) {
-            (b"ack", Said::WantsAnswer) => said = number.map_or(Said::Nothing, |offset| Said::Ack(Ack { offset, on_disk: None })),
+            (b"ack", Said::WantsAnswer) => {
+                said = number.map_or(Said::Nothing, |offset| Said::Ack(Ack { offset, on_disk: None, skipped_writes: 0 }))
+            }
             (b"getack", Said::WantsAnswer) => said = Said::Nothing,
             (b"fack", Said::Ack(ack)) => ack.on_disk = number,
+            (b"skipped", Said::Ack(ack)) => ack.skipped_writes = number.unwrap_or_default(),
             _ => {}
         }
     }
@@ -138,6 +144,7 @@ impl Replica {
             heard_ms: now,
             acked: Offset(0),
             acked_on_disk: None,
+            skipped_writes: 0,
             soft_since: None,
             input: Input::default(),
         }
@@ -209,7 +216,8 @@ mod tests {
     #[test]
     fn acknowledgements_come_in_any_pieces_and_among_other_things() {
         let text = b"\n*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$2\r\n70\r\n\nSYNC\r\n*3\r\n$8\r\nreplconf\r\n$6\r\nGETACK\r\n$1\r\n*\r\nREPLCONF ack 71 FACK 5\n";
-        let wanted = [Ack { offset: 70, on_disk: None }, Ack { offset: 71, on_disk: Some(5) }];
+        let wanted =
+            [Ack { offset: 70, on_disk: None, skipped_writes: 0 }, Ack { offset: 71, on_disk: Some(5), skipped_writes: 0 }];
         assert_eq!(acks(&[text]), (wanted.to_vec(), true));
         let bytes: Vec<&[u8]> = text.chunks(1).collect();
         assert_eq!(acks(&bytes), (wanted.to_vec(), true));

@@ -106,6 +106,8 @@ fn replication(out: &mut Families, info: &Fields<'_>) {
     if is_replica {
         let bytes = behind(info.number("slave_read_repl_offset"), info.number("slave_repl_offset"));
         out.gauge("kvcore_replication_unapplied_bytes", "Bytes of the stream that are received but not applied.", &[], bytes);
+        let help = "Commands of the primary that have failed since the last full synchronization.";
+        out.gauge("kvcore_replication_skipped_writes", help, &[], info.amount("kvcore_skipped_writes"));
         let is_failing = flag(info.has("kvcore_master_sync_error"));
         out.gauge("kvcore_full_sync_failing", "Whether the primary's last data set could not be loaded.", &[], is_failing);
         let seconds = info.divided("kvcore_master_last_sync_ms", 1e3);

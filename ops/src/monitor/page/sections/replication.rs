@@ -2,7 +2,7 @@
 
 use super::Shown;
 use crate::info::Fields;
-use crate::monitor::admission::LINK_DOWN;
+use crate::monitor::admission::{LINK_DOWN, SKIPPED};
 use crate::monitor::page::format::{self, address, bytes, counted, seconds, whole};
 use crate::monitor::page::verdict::{Finding, Level};
 use crate::monitor::page::widgets::Column::{Number, Text};
@@ -48,6 +48,7 @@ pub fn panel(info: &Fields<'_>, shown: Shown) -> Panel {
 
 fn condition(replica: &Fields<'_>) -> (Level, &'static str) {
     match replica.text("state") {
+        "online" if replica.has("skipped_writes") => (Level::Problem, "incomplete"),
         "online" if replica.amount("lag") >= LAG_SECONDS_HIGH => (Level::Warning, "lagging"),
         "online" => (Level::Good, "online"),
         _ => (Level::Notice, "synchronizing"),
@@ -85,7 +86,16 @@ fn findings(info: &Fields<'_>, replicas: &[Fields<'_>]) -> Vec<Finding> {
     } else if info.text("master_link_status") == "down" {
         findings.push(Finding::new(Level::Problem, LINK_DOWN, format!("The node follows {primary}.")));
     }
-    for (level, title) in [(Level::Warning, "A replica is lagging"), (Level::Notice, "A replica is synchronizing")] {
+    if info.has("kvcore_skipped_writes") {
+        let commands = counted(info.amount("kvcore_skipped_writes"), "command");
+        let detail = format!("It could not apply {commands} of {primary}, and needs a full synchronization. The log says why.");
+        findings.push(Finding::new(Level::Problem, SKIPPED, detail));
+    }
+    for (level, title) in [
+        (Level::Problem, "A replica has skipped writes"),
+        (Level::Warning, "A replica is lagging"),
+        (Level::Notice, "A replica is synchronizing"),
+    ] {
         let count = replicas.iter().filter(|replica| condition(replica).0 == level).count();
         findings.extend((count > 0).then(|| Finding::new(level, title, format!("This concerns {count} of {}.", replicas.len()))));
     }

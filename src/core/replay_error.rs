@@ -1,0 +1,49 @@
+//! A command of the primary or of an append-only file has failed: [`tell_error`] logs that, and [`skip_or_exit`] draws the consequence.
+
+use super::Core;
+use super::counters::Counters;
+use crate::config::values::PropagationErrorBehavior;
+use crate::observe::log;
+use kvshard::keyspace::ClientId;
+
+/// Maximum bytes of an error reply that are logged.
+const LOGGED_ERROR_MAX: usize = 4096;
+
+/// Both steps, for a caller that has the whole core and the reply at the same time.
+#[cold]
+pub fn handle(core: &mut Core, client: ClientId, name: &str, reply: &[u8]) {
+    tell_error(&mut core.counters, client, name, reply);
+    skip_or_exit(core, client);
+}
+
+/// Logs and counts an error reply to a command from an append-only file or the primary, as Redis does; no client receives it.
+#[cold]
+pub fn tell_error(counters: &mut Counters, client: ClientId, name: &str, reply: &[u8]) {
+    counters.unexpected_error_replies += 1;
+    let text = String::from_utf8_lossy(&reply[..reply.len().min(LOGGED_ERROR_MAX)]);
+    let text = log::user_data(text.trim_start_matches('-').trim_end());
+    let (this, to) = if client == ClientId::PRIMARY { ("replica", "master") } else { ("server", "AOF-loading-client") };
+    log::warning(&format!(
+        "== CRITICAL == This {this} is sending an error to its {to}: '{text}' after processing the command '{name}'"
+    ));
+}
+
+/// Obeys `propagation-error-behavior`. To be called before the command counts as applied, so that the node never acknowledges the
+/// command as if it had run.
+#[cold]
+pub fn skip_or_exit(core: &Core, client: ClientId) {
+    let is_of_primary = client == ClientId::PRIMARY;
+    let exits = match core.config.propagation_error_behavior {
+        PropagationErrorBehavior::Ignore => false,
+        // As in Redis, a writable replica goes on: its own clients may have caused the error.
+        _ if is_of_primary => core.config.replica_read_only,
+        behavior => behavior == PropagationErrorBehavior::Panic,
+    };
+    if exits {
+        log::warning("Fatal: a command could not be replayed, and propagation-error-behavior says to panic. Exiting.");
+        std::process::exit(1);
+    }
+    if is_of_primary {
+        core.node.replication.note_skipped_write();
+    }
+}
