@@ -24,6 +24,7 @@ pub enum Error {
     },
     /// A path has spent its [`Budget`](crate::Budget).
     TooMuchWork,
+    TooManyMatches,
 }
 
 impl fmt::Display for Error {
@@ -40,6 +41,7 @@ impl fmt::Display for Error {
                 write!(f, "expected one of the following: {expected}")
             }
             Error::PathLimit { most, what } => write!(f, "the path has more than {most} {what}"),
+            Error::TooManyMatches => f.write_str("the path has more matches than 'maxmemory' allows"),
             Error::TooMuchWork => f.write_str("the path visits the document's values too many times"),
         }
     }

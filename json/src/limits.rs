@@ -28,19 +28,38 @@ const SIZE_ALLOWANCE: usize = 256 << 10;
 /// The work that paths may still do on a document. A step is about one visit of a node.
 ///
 /// It suffices for dozens of passes over the document, and stops a path such as `$..*..*..*..*`, whose work grows faster.
-pub struct Budget(usize);
+pub struct Budget {
+    steps: usize,
+    matches: usize,
+}
 
 impl Budget {
     pub fn new(document_size: usize, limits: &Limits) -> Budget {
-        Budget((document_size + SIZE_ALLOWANCE) * limits.steps_per_byte)
+        Budget { steps: (document_size + SIZE_ALLOWANCE) * limits.steps_per_byte, matches: usize::MAX }
+    }
+
+    /// Also limits the matches, whose list can be many times as large as the document.
+    pub fn with_matches(self, matches: usize) -> Budget {
+        Budget { matches, ..self }
+    }
+
+    #[inline]
+    pub(crate) fn keep_match(&mut self) -> Result<(), Error> {
+        self.matches = self.matches.checked_sub(1).ok_or(Error::TooManyMatches)?;
+        Ok(())
+    }
+
+    /// So many matches are no longer kept.
+    pub(crate) fn release_matches(&mut self, count: usize) {
+        self.matches += count;
     }
 
     #[inline]
     pub fn spend(&mut self, steps: usize) -> Result<(), Error> {
-        if steps > self.0 {
+        if steps > self.steps {
             return Err(Error::TooMuchWork);
         }
-        self.0 -= steps;
+        self.steps -= steps;
         Ok(())
     }
 }

@@ -56,17 +56,20 @@ pub struct Writer<'a> {
     layout: Layout<'a>,
     len_max: usize,
     level: usize,
+    /// The bytes of the layout that were written, and their limit.
+    layout_len: usize,
+    layout_len_max: usize,
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(out: &'a mut Vec<u8>, layout: Layout<'a>, len_max: usize) -> Self {
-        Writer { out, layout, len_max, level: 0 }
+    pub fn new(out: &'a mut Vec<u8>, layout: Layout<'a>, len_max: usize, layout_len_max: usize) -> Self {
+        Writer { out, layout, len_max, level: 0, layout_len: 0, layout_len_max }
     }
 
-    /// Whether the buffer exceeds the limit. The text is then incomplete.
+    /// Whether the buffer, or the layout's part of it, exceeds its limit. The text is then incomplete.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.out.len() > self.len_max
+        self.out.len() > self.len_max || self.layout_len > self.layout_len_max
     }
 
     #[inline]
@@ -103,6 +106,7 @@ impl<'a> Writer<'a> {
             if let Some(name) = name {
                 write_name(name, self.out);
                 self.out.extend_from_slice(self.layout.space);
+                self.layout_len += self.layout.space.len();
             }
             write(self, value);
             self.out.push(b',');
@@ -124,6 +128,7 @@ impl<'a> Writer<'a> {
         for part in [self.layout.newline].into_iter().chain(std::iter::repeat_n(self.layout.indent, self.level)) {
             if !part.is_empty() && !self.is_full() {
                 self.out.extend_from_slice(part);
+                self.layout_len += part.len();
             }
         }
     }

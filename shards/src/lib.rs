@@ -14,6 +14,7 @@ pub mod effects;
 pub mod error;
 pub mod event;
 pub mod exec;
+mod expansion;
 pub mod family;
 pub mod glob;
 pub mod help;

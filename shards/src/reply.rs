@@ -66,6 +66,19 @@ impl<'a> Reply<'a> {
         self.ceiling.saturating_sub(self.out.len() + 1)
     }
 
+    /// Bytes of the reply so far.
+    #[inline]
+    pub fn written(&self) -> usize {
+        self.out.len() - self.start
+    }
+
+    /// Removes a long reply and frees its memory, so that the handler can still fail.
+    #[cold]
+    pub fn take_back(&mut self) {
+        self.out.truncate(self.start);
+        self.out.shrink_to_fit();
+    }
+
     /// Whether the reply has exceeded its limit and was discarded. A handler may then stop.
     #[inline]
     pub fn is_dropped(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Running one command on a shard.
 
 use crate::ShardId;
-use crate::command::{Args, DynamicKeys, Flags, key_uses};
+use crate::command::{Args, DynamicKeys, Flags, KeyExists, key_uses};
 use crate::exec::{Exec, Outcome, ShardCommand};
 use crate::keyspace::tracking::Reader;
 use crate::keyspace::{ClientId, Key};
@@ -96,13 +96,13 @@ impl Shard {
     }
 
     /// The keys that a command uses depending on the data (see [`DynamicKeys`]). The command's other keys must be on this shard.
-    pub fn dynamic_keys(&mut self, dynamic: DynamicKeys, request: &Request<'_>) -> Vec<Vec<u8>> {
+    pub fn dynamic_keys(&mut self, dynamic: DynamicKeys, request: &Request<'_>, exists: KeyExists<'_>) -> Vec<Vec<u8>> {
         let Request { command, args, db, now, client, .. } = *request;
         let key = self.hasher.key(args.at(1));
         if !Exec::new(self, &command.spec, db, now, client).exists(&key) {
             return Vec::new();
         }
         let value = self.dbs[db].value(&key).expect("the key has just been found");
-        (dynamic.find)(&command.spec, &self.settings, value, args)
+        (dynamic.find)(&command.spec, &self.settings, value, args, exists)
     }
 }

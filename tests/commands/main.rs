@@ -12,6 +12,7 @@ mod command_metadata;
 mod cores;
 mod differential;
 mod eval;
+mod expansion;
 mod hash_fields;
 mod interleavings;
 mod keyspace;

@@ -1,7 +1,8 @@
 //! Vector sets beside Redis 8.8: replies, payloads in both directions, and what each server finds in the other's graph.
 
 use crate::generated::Gen;
-use crate::harness::{Client, Server, Value, ok, seed};
+use crate::harness::following::{ONE, THREE};
+use crate::harness::{Client, Later, Program, Server, Value, ok, seed, wait_until};
 
 /// Redis, and kvcore.
 fn servers() -> [Server; 2] {
@@ -110,4 +111,39 @@ fn found(client: &mut Client, key: &str, queries: &[String]) -> usize {
         hits.iter().filter(|hit| exact.contains(hit)).count()
     };
     queries.iter().map(of_one).sum()
+}
+
+/// Redis 8.8.0 crashes when it replays the option. A replica logs what its primary has sent, which may be Redis.
+#[test]
+fn cas_reaches_no_file() {
+    let appending = ["--appendonly", "yes", "--appendfsync", "always"];
+    for (from, to) in [(THREE, Program::Later(Later::Redis88)), (Program::Later(Later::Redis88), ONE)] {
+        let primary = Server::following(from, &appending);
+        let replica = Server::following(to, &appending);
+        replica.follow(primary.port);
+        replica.linked();
+        wait_until("the base is written", || {
+            replica.info("aof_rewrite_in_progress") == "0" && replica.info("aof_rewrite_scheduled") == "0"
+        });
+        let mut client = primary.client();
+        for line in [
+            "VADD k VALUES 1 1 first CAS",
+            "VADD k FP32 abcd second cas EF 9 Cas Q8 CAS",
+            "MULTI",
+            "MSET a 1 b 1 c 1 d 1",
+            "VADD k VALUES 1 1 queued SETATTR {} CAS",
+            "EXEC",
+            "EVAL redis.call('vadd',KEYS[1],unpack(ARGV)) 1 k VALUES 1 1 declared CAS",
+            "EVAL redis.call('vadd',unpack(ARGV)) 0 k VALUES 1 1 undeclared CAS M 16",
+        ] {
+            assert!(!client.run(line).is_error(), "{line}");
+        }
+        assert_eq!(client.run("WAITAOF 1 1 20000").to_string(), "[:1, :1]");
+        for server in [&primary, &replica].into_iter().filter(|server| from == THREE || server.program == ONE) {
+            let files = std::fs::read_dir(server.dir.path().join("appendonlydir")).unwrap();
+            let bytes: Vec<u8> = files.flat_map(|file| std::fs::read(file.unwrap().path()).unwrap()).collect();
+            let text = String::from_utf8_lossy(&bytes).to_lowercase();
+            assert!(text.matches("\nvadd\r").count() == 5 && !text.contains("\ncas\r"), "{:?}: {text}", server.program);
+        }
+    }
 }

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::limits::{Budget, Limits};
 use crate::node::{Node, View};
 use crate::packed::ENTRIES_MAX;
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 use std::cmp::Ordering;
 
 /// What keeping a match costs. It limits the memory of the matches to a multiple of the document's.
@@ -44,7 +44,10 @@ impl<'a, 'b> Walk<'a, 'b> {
     #[inline]
     fn walk(&mut self, node: Node<'a>, segments: &[Segment], found: &mut Found<'a, '_>) -> Result<(), Error> {
         match segments {
-            [] => self.budget.spend(found(&self.location, node)),
+            [] => {
+                self.budget.keep_match()?;
+                self.budget.spend(found(&self.location, node))
+            }
             [first, rest @ ..] => self.apply(node, first, rest, found),
         }
     }
@@ -129,10 +132,11 @@ impl<'a, 'b> Walk<'a, 'b> {
             if nodes.spilled() { MATCH_STEPS / 4 } else { 0 }
         };
         match operand {
-            Operand::Literal(literal) => nodes.push(literal.root()),
+            Operand::Literal(literal) => return Ok(smallvec![literal.root()]),
             Operand::Current(segments) => self.walk(current, segments, &mut found)?,
             Operand::Root(segments) => self.walk(self.root, segments, &mut found)?,
         }
+        self.budget.release_matches(nodes.len());
         Ok(nodes)
     }
 

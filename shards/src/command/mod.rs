@@ -10,6 +10,6 @@ pub use args::{Args, ArgsBuf, SHARED_SLACK};
 pub use keys::{BeginSearch, FindKeys, InvalidKeys, KeyAccess, KeySpec, KeyUse};
 pub use legacy::LegacyRange;
 pub use spec::{
-    AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, Databases, Divide, DynamicKeys, Flags, Group, Merge, PerKey,
-    Revision, Route, Spec, Split, SplitKeys, key_uses, listed_keys,
+    AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, Databases, Divide, DynamicKeys, Flags, Group, KeyExists, Merge,
+    PerKey, Revision, Route, Spec, Split, SplitKeys, key_uses, listed_keys,
 };

@@ -223,8 +223,13 @@ pub struct DynamicKeys {
     pub possible: fn(Args<'_>) -> bool,
     /// Returns the keys, given the value of the command's first key. The command's description and the settings decide whether
     /// its options are valid; with invalid options there are no keys.
-    pub find: fn(&Spec, &Settings, Value<'_>, Args<'_>) -> Vec<Vec<u8>>,
+    pub find: fn(&Spec, &Settings, Value<'_>, Args<'_>, KeyExists<'_>) -> KeyNames,
 }
+
+type KeyNames = Vec<Vec<u8>>;
+
+/// Whether any shard has a key. Patterns can name far more keys than fit into memory, so only those that exist are listed.
+pub type KeyExists<'a> = &'a dyn Fn(&[u8]) -> bool;
 
 impl DynamicKeys {
     pub fn possible(&self, args: Args<'_>) -> bool {

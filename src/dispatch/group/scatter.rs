@@ -275,6 +275,9 @@ impl<'a, E: Iterator<Item = Effect<'a>>> Merger<'a, E> {
             return self.readers[only].pass_on(self.readers[only].reply, reply.out, &mut self.shared);
         }
         if merge == Some(Merge::ByKey) {
+            if let Some(failed) = self.fragments().find(|reader| reader.reply.starts_with(b"-")) {
+                return reply.encoded(failed.reply);
+            }
             self.involved.iter().for_each(|&batch| self.readers[batch].reply = merge::first_line(self.readers[batch].reply).1);
             reply.array(step.order.len());
             let batches = self.scatter.order[step.order.clone()].iter();

@@ -77,7 +77,7 @@ fn run_gathered(
     scratch::begin(scratch, &shards[0].settings, shards.iter().any(|shard| shard.tracking.is_used()), log.is_some());
     let db = (!command.spec.spans_databases).then_some(request.db);
     // A key that is in the scratch shard already is not found again.
-    let mut gather = |scratch: &mut Shard, keys: Vec<&[u8]>| {
+    let gather = |shards: &mut [Box<Shard>], scratch: &mut Shard, keys: Vec<&[u8]>| {
         let locks = lock_set(&scratch.hasher, keys, db);
         for (shard, scope) in &locks {
             if let Scope::Keys { keys, db } = scope {
@@ -86,10 +86,16 @@ fn run_gathered(
         }
         locks
     };
-    let mut locks = gather(scratch, command.keys(request.args));
+    let mut locks = gather(shards, scratch, command.keys(request.args));
     if let Some(dynamic) = command.spec.dynamic_keys {
-        let derived = scratch.dynamic_keys(dynamic, &request);
-        locks = gather(scratch, command.keys(request.args).into_iter().chain(derived.iter().map(|key| &key[..])).collect());
+        let hasher = &shards[0].hasher;
+        let exists = |name: &[u8]| {
+            let key = hasher.key(name);
+            shards[hasher.shard_of(key.slot)].dbs()[request.db].value(&key).is_some()
+        };
+        let derived = scratch.dynamic_keys(dynamic, &request, &exists);
+        locks =
+            gather(shards, scratch, command.keys(request.args).into_iter().chain(derived.iter().map(|key| &key[..])).collect());
     }
     let outcome = scratch.execute(request, out);
     log.iter_mut().for_each(|log| log.take_from_scratch(scratch));

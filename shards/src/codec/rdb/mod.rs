@@ -15,6 +15,7 @@
 mod decode;
 mod dump;
 mod encode;
+mod expansion;
 pub mod file;
 mod functions;
 pub mod module;
@@ -26,6 +27,7 @@ mod write;
 pub use decode::{Decoded, ValueLimits, decode_value, unsupported};
 pub use dump::{dump_into, dump_payload};
 pub use encode::{Encoding, encode_draining, encode_value, value_type, version_of};
+pub use expansion::admit_payload;
 pub use functions::{PayloadError, libraries_payload, read_payload, write_library};
 pub use sliced::Sliced;
 pub use stream::StreamNodes;

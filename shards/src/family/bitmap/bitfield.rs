@@ -6,7 +6,7 @@ use crate::command::{
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
-use crate::family::string::{StringBuffer, grow, string_bytes, string_mut};
+use crate::family::string::{StringBuffer, admit_padding, grow, string_bytes, string_mut};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
@@ -118,6 +118,7 @@ fn bitfield(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return read_fields(x, a, &operations, r);
     };
     let key = x.key(a.at(1));
+    admit_padding(x, &key, end / 8)?;
     let bytes = string_mut(x, &key)?;
     let grown = end.div_ceil(8) > bytes.len();
     grow(bytes, end.div_ceil(8));

@@ -4,7 +4,7 @@ mod bitfield;
 mod bitop;
 mod scan;
 
-use super::string::{StringBuffer, grow, string_bytes, string_mut};
+use super::string::{StringBuffer, admit_padding, grow, string_bytes, string_mut};
 use crate::command::{AclCategory, Arg, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -39,6 +39,7 @@ fn setbit(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         _ => return Err(Error::Text("ERR bit is not an integer or out of range")),
     };
     let key = x.key(a.at(1));
+    admit_padding(x, &key, offset / 8)?;
     let bytes = string_mut(x, &key)?;
     let (at, mask) = (offset / 8, 0x80 >> (offset % 8));
     let grown = at >= bytes.len();

@@ -6,7 +6,7 @@
 
 use crate::codec::crc64::crc64;
 use crate::codec::listpack::has_disputed;
-use crate::codec::rdb::{Dialect, unsupported};
+use crate::codec::rdb::{Dialect, admit_payload, unsupported};
 pub use crate::codec::rdb::{dump_into, dump_payload};
 use crate::codec::{Decoded, Reader, SKIPS_CHECKSUMS, ValueLimits, decode_value};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
@@ -15,6 +15,7 @@ use crate::exec::{Exec, ShardCommand};
 use crate::number::parse_i64;
 use crate::reply::Reply;
 use crate::settings::{NotifyFlags, Settings};
+use crate::types::Allowance;
 use crate::value::Object;
 use ahash::RandomState;
 use std::sync::atomic::Ordering;
@@ -52,7 +53,7 @@ const FOOTER: usize = 10;
 /// refuse the payload.
 pub fn canonical_payload(payload: &[u8]) -> Option<Vec<u8>> {
     let limits = ValueLimits::new(&Settings::default(), &RandomState::with_seeds(1, 2, 3, 4));
-    let mut decoded = decode(payload, &limits).ok()?;
+    let mut decoded = decode(payload, &limits, None).ok()?;
     if let Decoded::Object(Object::Extension(value)) = &mut decoded {
         value.clear_statistics();
     }
@@ -169,7 +170,8 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if ttl_ms < 0 {
         return Err(Error::Text("ERR Invalid TTL value, must be >= 0"));
     }
-    let value = decode(a.at(3), &ValueLimits::new(x.settings(), x.shard.hasher.state()))?;
+    let allowance = x.limits_expansion().then(|| x.allowance());
+    let value = decode(a.at(3), &ValueLimits::new(x.settings(), x.shard.hasher.state()), allowance)?;
     let base_ms = if options.absolute { 0 } else { x.now };
     // As in Redis, a time beyond the range of an i64 wraps around.
     let expiry = (ttl_ms != 0).then(|| ttl_ms.wrapping_add(base_ms));
@@ -209,10 +211,13 @@ fn restore(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 }
 
 /// Decodes the value. Bytes after it are ignored, as in redis-server.
-fn decode<'a>(payload: &'a [u8], limits: &ValueLimits) -> Result<Decoded<'a>, Error> {
+fn decode<'a>(payload: &'a [u8], limits: &ValueLimits, allowance: Option<Allowance>) -> Result<Decoded<'a>, Error> {
     let (body, dialect) = checked_body(payload).ok_or(Error::Text("ERR DUMP payload version or checksum are wrong"))?;
     if let Some(what) = body.split_first().and_then(|(kind, value)| unsupported(*kind, value)) {
         return Err(Error::Owned(format!("ERR Bad data format: kvcore cannot hold {what}. Keep this key on another server.")));
+    }
+    if let Some(allowance) = allowance {
+        admit_payload(body, dialect, allowance)?;
     }
     let mut reader = Reader::new(body);
     let value = reader.byte().and_then(|kind| decode_value(kind, dialect, &mut reader, limits));

@@ -7,10 +7,12 @@ use crate::Change;
 use crate::bytewise::copy_short;
 use crate::command::InvalidKeys;
 use crate::command::{
-    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, DynamicKeys, Flags, Group, KeyAccess, KeySpec, KeyUse, Spec,
+    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, DynamicKeys, Flags, Group, KeyAccess, KeyExists, KeySpec, KeyUse, Spec,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
+use crate::expansion::UNCHECKED_BYTES;
+use crate::family::string::plain_len;
 use crate::keyspace::slot::SlotId;
 use crate::keyspace::{Expiry, Key, NewValue, Value};
 use crate::number::{parse_f64, parse_i64, sort_key};
@@ -22,6 +24,7 @@ use crate::value::list::ListLimit;
 use crate::value::sorted_set::Direction;
 use crate::value::{Fields, List, Object};
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 pub static SORT: ShardCommand = Command {
@@ -174,7 +177,7 @@ impl<'a> Plan<'a> {
 }
 
 /// A BY or GET pattern.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Pattern<'a> {
     /// `#`
     Element,
@@ -207,6 +210,15 @@ impl<'a> Pattern<'a> {
         match self {
             Pattern::Key { before, after, .. } => Some([before, element, after].concat()),
             Pattern::Element | Pattern::Nothing => None,
+        }
+    }
+
+    /// The length of the value that the pattern names. This does not count as an access.
+    fn len(&self, x: &Exec<'_>, element: &[u8]) -> Option<usize> {
+        let Pattern::Key { field, .. } = self else { return (*self == Pattern::Element).then_some(element.len()) };
+        match (x.looked_up(&x.key(&self.key(element)?))?, field) {
+            (Value::Hash(hash), Some(field)) => hash.get(field).map(|item| item.len()),
+            (value, field) => plain_len(value).filter(|_| field.is_none()),
         }
     }
 
@@ -352,7 +364,6 @@ fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         None => answer(x, &plan, &elements, chosen, r),
         Some(name) => store(x, &plan, &elements, chosen, name, r),
     }
-    Ok(())
 }
 
 /// Converts a sorted set to the large form, as redis-server does when SORT reads it. Clients can see that: OBJECT ENCODING shows
@@ -401,8 +412,10 @@ fn weigh(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts) -> Result<Weights,
             .map(Weights::Numbers);
     };
     let (mut texts, mut there) = (Texts::default(), Vec::with_capacity(elements.len()));
+    let mut repeats = x.repeats();
     for index in 0..elements.len() {
         there.push(by.write(x, elements.get(index), &mut texts.bytes));
+        repeats.note_len(elements.get(index), texts.bytes.len())?;
         texts.end_text();
     }
     if plan.alpha {
@@ -428,7 +441,8 @@ fn parse_weight(text: &[u8]) -> Result<f64, Error> {
     number.filter(|number| !out_of_range(number)).ok_or(NO_SCORE)
 }
 
-fn answer(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], r: &mut Reply<'_>) {
+fn answer(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], r: &mut Reply<'_>) -> CommandResult {
+    let mut repeats = x.repeats();
     r.array(chosen.len() * plan.get.len().max(1));
     let mut text = Vec::new();
     for &index in chosen {
@@ -438,12 +452,39 @@ fn answer(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], r
         }
         for pattern in &plan.get {
             text.clear();
-            if pattern.write(x, element, &mut text) { r.bulk(&text) } else { r.null() }
+            let exists = pattern.write(x, element, &mut text);
+            if exists {
+                r.bulk(&text)
+            } else {
+                r.null()
+            }
+            match pattern {
+                _ if !exists => repeats.note((), r)?,
+                Pattern::Element => repeats.note(index, r)?,
+                _ => repeats.note((pattern, element), r)?,
+            }
         }
     }
+    Ok(())
 }
 
-fn store(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], name: &[u8], r: &mut Reply<'_>) {
+/// What a list adds to a short element.
+const STORED_OVERHEAD: usize = 2;
+
+/// Checks the size of the list that the GET patterns give.
+fn admit_stored(x: &Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32]) -> CommandResult {
+    let allowance = x.allowance();
+    let mut bytes = 0;
+    chosen.iter().try_for_each(|&index| {
+        let lens = plan.get.iter().map(|pattern| pattern.len(x, elements.get(index as usize)).unwrap_or(0));
+        bytes += lens.map(|len| len + STORED_OVERHEAD).sum::<usize>();
+        allowance.admit_expansion(0, bytes)
+    })
+}
+
+fn store(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], name: &[u8], r: &mut Reply<'_>) -> CommandResult {
+    let mut is_admitted = !x.limits_expansion();
+    let mut bytes = 0;
     let limit = ListLimit::from_config(x.settings().list_max_listpack_size.into());
     let (mut list, mut text) = (List::new(), Vec::new());
     for &index in chosen {
@@ -455,6 +496,10 @@ fn store(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], na
             text.clear();
             // For a missing value an empty string is stored.
             pattern.write(x, element, &mut text);
+            bytes += text.len() + STORED_OVERHEAD;
+            if bytes > UNCHECKED_BYTES && !std::mem::replace(&mut is_admitted, true) {
+                admit_stored(x, plan, elements, chosen)?;
+            }
             list.push_back(&text, limit);
         }
     }
@@ -468,6 +513,7 @@ fn store(x: &mut Exec<'_>, plan: &Plan<'_>, elements: &Texts, chosen: &[u32], na
         x.event(NotifyFlags::GENERIC, "del", &key);
     }
     r.integer(len as i64);
+    Ok(())
 }
 
 /// The keys behind BY and GET patterns depend on the sorted elements.
@@ -477,21 +523,19 @@ fn names_patterns(a: Args<'_>) -> bool {
     (2..a.len()).any(|at| (a.is(at, "by") || a.is(at, "get")) && a.at(at + 1).contains(&b'*'))
 }
 
-/// The keys that the BY and GET patterns of a SORT name, without duplicates. None if the command would fail.
-fn sort_pattern_keys(spec: &Spec, settings: &Settings, value: Value<'_>, a: Args<'_>) -> Vec<Vec<u8>> {
+/// The existing keys that the BY and GET patterns of a SORT name, without duplicates. None if the command would fail.
+fn sort_pattern_keys(spec: &Spec, settings: &Settings, value: Value<'_>, a: Args<'_>, exists: KeyExists<'_>) -> Vec<Vec<u8>> {
     let Ok(plan) = Plan::parse(spec, settings, true, a) else { return Vec::new() };
     let patterns: Vec<Pattern<'_>> = plan.by.iter().chain(&plan.get).copied().collect();
     if !patterns.iter().any(|pattern| matches!(pattern, Pattern::Key { .. })) {
         return Vec::new();
     }
     let Ok(elements) = load(value, false) else { return Vec::new() };
-    let mut keys: Vec<Vec<u8>> = Vec::new();
+    let mut keys = BTreeSet::new();
     for index in 0..elements.len() {
-        keys.extend(patterns.iter().filter_map(|pattern| pattern.key(elements.get(index))));
+        keys.extend(patterns.iter().filter_map(|pattern| pattern.key(elements.get(index))).filter(|key| exists(key)));
     }
-    keys.sort_unstable();
-    keys.dedup();
-    keys
+    keys.into_iter().collect()
 }
 
 #[cfg(test)]
@@ -651,7 +695,7 @@ mod tests {
         let keys = |s: &mut Session, line: &str| {
             let buf = args(line);
             let value = s.shard.dbs[0].value(&s.shard.hasher.key(buf.args().at(1))).expect("a key of the test");
-            let keys = sort_pattern_keys(&SORT.spec, &s.shard.settings, value, buf.args());
+            let keys = sort_pattern_keys(&SORT.spec, &s.shard.settings, value, buf.args(), &|_| true);
             keys.into_iter().map(|key| String::from_utf8(key).unwrap()).collect::<Vec<_>>()
         };
         assert_eq!(keys(&mut s, "SORT l BY w_* GET # GET h_*->w"), ["h_1", "h_10", "h_2", "h_3", "w_1", "w_10", "w_2", "w_3"]);

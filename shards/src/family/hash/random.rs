@@ -40,6 +40,7 @@ pub static HRANDFIELD: ShardCommand = Command {
 };
 
 fn hrandfield(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let mut repeats = x.repeats();
     let wanted = if a.len() > 2 { Some(options(a)?) } else { None };
     // A separate generator, as the hash is borrowed from the shard meanwhile.
     let mut random = Random::new(x.shard.random.next());
@@ -83,6 +84,7 @@ fn hrandfield(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
         Draws::Repeated(_) => {
             for _ in 0..count {
                 hash.random(&mut random).into_iter().for_each(|(field, value)| write(r, field, value));
+                repeats.note((), r)?;
                 if r.is_dropped() {
                     break;
                 }

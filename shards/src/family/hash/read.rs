@@ -58,9 +58,13 @@ pub static HMGET: ShardCommand = Command {
 
 fn hmget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let key = x.key(a.at(1));
+    let mut repeats = x.repeats();
     let hash = x.hash(&key)?;
     r.array(a.len() - 2);
-    a.from(2).iter().for_each(|field| write_value(hash, field, r));
+    for field in a.from(2).iter() {
+        write_value(hash, field, r);
+        repeats.note(field, r)?;
+    }
     if is_overdue(hash) {
         x.expire_fields(&key, a.from(2).iter());
     }

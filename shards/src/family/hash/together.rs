@@ -70,8 +70,13 @@ fn hgetex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let fields = named_fields(a, 2 + options, NO_NUMBER)?;
     x.expire_fields(&key, fields.iter());
     let is_past = at_ms.is_some_and(|at_ms| x.is_past(at_ms));
+    let mut repeats = x.repeats();
+    let mut hash = x.hash_mut(&key)?.map(|(hash, _)| hash);
+    if let Some(hash) = hash.as_deref().filter(|_| fields.len() > 1) {
+        fields.iter().try_for_each(|field| repeats.admit(field, || hash.get(field).map_or(0, |value| value.len())))?;
+    }
     r.array(fields.len());
-    let (mut hash, mut changed) = (x.hash_mut(&key)?.map(|(hash, _)| hash), Vec::new());
+    let mut changed = Vec::new();
     for field in fields.iter() {
         write_value(hash.as_deref(), field, r);
         let Some(hash) = &mut hash else { continue };

@@ -141,6 +141,7 @@ pub static SRANDMEMBER: ShardCommand = Command {
 };
 
 fn srandmember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let mut repeats = x.repeats();
     let draws = match a.len() {
         2 => None,
         3 => Some(Draws::parse(a.at(2))?),
@@ -164,6 +165,7 @@ fn srandmember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
             r.array(count);
             for _ in 0..count {
                 set.random(&mut random).into_iter().for_each(|member| bulk_item(r, member));
+                repeats.note((), r)?;
                 if r.is_dropped() {
                     break;
                 }

@@ -4,6 +4,7 @@ use super::{write_entry, write_header, write_member};
 use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
+use crate::expansion::Repeats;
 use crate::family::elements::check_draws;
 use crate::keyspace::Value;
 use crate::number::parse_i64;
@@ -41,6 +42,7 @@ pub static ZRANDMEMBER: ShardCommand = Command {
 };
 
 fn zrandmember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let repeats = x.repeats();
     let key = x.key(a.at(1));
     let wish = if a.len() > 2 { Some(parse_wish(a)?) } else { None };
     let exists = x.sorted_set(&key)?.is_some();
@@ -57,12 +59,8 @@ fn zrandmember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
             Some((member, _)) => write_member(r, member),
             None => r.null(),
         },
-        (Some(set), Some(wish)) => {
-            if wish.repeated {
-                check_draws(wish.count, r)?;
-            }
-            draw(set, random, wish, r);
-        }
+        (Some(set), Some(wish)) if wish.repeated => draw_repeated(set, random, wish, repeats, r)?,
+        (Some(set), Some(wish)) => draw_different(set, random, wish, r),
     }
     Ok(())
 }
@@ -90,21 +88,24 @@ fn parse_wish(a: Args<'_>) -> Result<Wish, Error> {
     Ok(Wish { count: count.unsigned_abs(), repeated: count < 0, with_scores })
 }
 
-fn draw(set: &SortedSet, random: &mut Random, wish: Wish, r: &mut Reply<'_>) {
-    let Wish { count, repeated, with_scores } = wish;
-    let len = set.len() as u64;
-    if repeated {
-        write_header(r, count as usize, with_scores);
-        for _ in 0..count {
-            if let Some((member, score)) = set.random(random) {
-                write_entry(r, member, score, with_scores);
-            }
-            if r.is_dropped() {
-                break;
-            }
+fn draw_repeated(set: &SortedSet, random: &mut Random, wish: Wish, mut repeats: Repeats, r: &mut Reply<'_>) -> CommandResult {
+    check_draws(wish.count, r)?;
+    write_header(r, wish.count as usize, wish.with_scores);
+    for _ in 0..wish.count {
+        if let Some((member, score)) = set.random(random) {
+            write_entry(r, member, score, wish.with_scores);
         }
-        return;
+        repeats.note((), r)?;
+        if r.is_dropped() {
+            break;
+        }
     }
+    Ok(())
+}
+
+fn draw_different(set: &SortedSet, random: &mut Random, wish: Wish, r: &mut Reply<'_>) {
+    let Wish { count, with_scores, .. } = wish;
+    let len = set.len() as u64;
     write_header(r, count.min(len) as usize, with_scores);
     if count >= len {
         set.iter().for_each(|(member, score)| write_entry(r, member, score, with_scores));

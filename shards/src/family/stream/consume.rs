@@ -156,6 +156,10 @@ fn xreadgroup(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult
             _ => Some(parse_id(id, 0)?).filter(|id| *id != StreamId::MAX),
         }));
     }
+    if wanted.len() > 1 {
+        let mut repeats = x.repeats();
+        wanted.iter().try_for_each(|(key, after)| repeats.admit(key.bytes, || redelivered_bytes(x, &reading, key, *after)))?;
+    }
     let (at, most, now, mut streams) = (r.deferred(), reading.most(x), x.now, 0);
     let (version, is_eager) = (x.settings().version, x.has(Change::ConsumerAtFirstRead));
     for (key, after) in wanted {
@@ -248,6 +252,25 @@ impl Delivery {
         }
         ids.len()
     }
+}
+
+/// About how many bytes XREADGROUP may repeat when it reads a key once more. New entries count, as the first read makes them pending.
+fn redelivered_bytes(x: &Exec<'_>, reading: &Reading<'_>, key: &Key<'_>, after: Option<StreamId>) -> usize {
+    let redelivers = after.is_some() || reading.claim_idle_ms.is_some();
+    let Some(Value::Stream(stream)) = x.looked_up(key).filter(|_| redelivers) else { return 0 };
+    let Some(group) = reading.group.and_then(|(name, _)| stream.groups.get(name)) else { return 0 };
+    let pending = group.pending_from(after.unwrap_or_default(), None);
+    let old = pending.map(|pending| stream.log.get(pending.id).map_or(ENTRY_FRAME_BYTES, reply_bytes));
+    let new = stream.log.range(group.last_id.next().unwrap_or(StreamId::MAX), StreamId::MAX).map(reply_bytes);
+    old.take(reading.most(x)).chain(new.take(reading.most(x))).sum()
+}
+
+/// About what a reply adds to an entry, with its id, and to each field.
+const ENTRY_FRAME_BYTES: usize = 32;
+const FIELD_FRAME_BYTES: usize = 14;
+
+fn reply_bytes(entry: Entry<'_>) -> usize {
+    ENTRY_FRAME_BYTES + entry.fields().map(|(name, value)| name.len() + value.len() + FIELD_FRAME_BYTES).sum::<usize>()
 }
 
 /// Writes an entry with its idle time (milliseconds) and delivery count.
@@ -526,6 +549,7 @@ impl<'a> Claim<'a> {
 }
 
 fn xclaim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let mut repeats = x.repeats();
     let (key, now, is_replayed, version) = (x.key(a.at(1)), x.now, x.is_replayed(), x.settings().version);
     x.count_reading(&key);
     let (log, group) = group_mut(x, &key, a.at(2))?.ok_or_else(|| no_key_or_group(key.bytes, a.at(2)))?;
@@ -533,6 +557,9 @@ fn xclaim(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let ids: Vec<StreamId> = a.from(5).iter().map_while(|id| parse_id(id, 0).ok()).collect();
     let (mut claim, mut done) = (Claim::new(a.at(3), idle_min, now), Done::default());
     claim.parse(a.from(5 + ids.len()))?;
+    if !claim.only_ids {
+        ids.iter().try_for_each(|id| repeats.admit(id.to_bytes(), || log.get(*id).map_or(0, reply_bytes)))?;
+    }
     // A replayed time may lie in the future, as the origin's clock may be ahead of this one.
     if claim.delivered_ms < 0 || claim.delivered_ms > now && !is_replayed {
         claim.delivered_ms = now;

@@ -352,11 +352,13 @@ fn xread(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         ));
     }
     let (at, most, mut streams) = (r.deferred(), reading.most(x), 0);
+    let mut repeats = x.repeats();
     for (name, after) in wanted {
         let Some(stream) = x.stream(&x.key(name))?.filter(|stream| stream.log.newest() > after) else { continue };
         streams += 1;
         write_key(r, name);
         write_after(r, stream, after, most);
+        repeats.note(name, r)?;
     }
     reading.finish(x, r, at, streams);
     Ok(())

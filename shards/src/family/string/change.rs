@@ -1,6 +1,6 @@
 //! Commands that change strings in place: INCR, DECR, APPEND, SETRANGE and their variants.
 
-use super::{checked_len, grow, store_string, string_len, string_mut};
+use super::{admit_padding, checked_len, grow, store_string, string_len, string_mut};
 use crate::command::{AclCategory, Arg, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -218,6 +218,7 @@ fn setrange(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return Ok(());
     }
     let end = checked_len(x, offset, patch.len())?;
+    admit_padding(x, &key, offset)?;
     let bytes = string_mut(x, &key)?;
     grow(bytes, end);
     bytes[offset..end].copy_from_slice(patch);

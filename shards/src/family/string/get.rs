@@ -58,6 +58,7 @@ pub static MGET: ShardCommand = Command {
 };
 
 fn mget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let mut repeats = x.repeats();
     r.array(a.len() - 1);
     for first in (1..a.len()).step_by(PREFETCHED) {
         for key in prefetched(x, a, first, 1) {
@@ -65,6 +66,7 @@ fn mget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
                 Some(value) if is_string(value) => write_string(value, r)?,
                 _ => r.null(),
             }
+            repeats.note(key.bytes, r)?;
         }
     }
     Ok(())

@@ -90,7 +90,7 @@ fn lcs(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         r.integer(i64::from(common_len(&first, &second)));
         return Ok(());
     }
-    let table = LenTable::new(&first, &second)
+    let table = LenTable::new(&first, &second, x.repeats().left())
         .ok_or(Error::Text("ERR Insufficient memory, failed allocating transient memory for LCS"))?;
     if options.indexes {
         write_matches(&table, &options, r);
@@ -154,12 +154,13 @@ struct LenTable<'a> {
 }
 
 impl<'a> LenTable<'a> {
-    /// `None` when there is not enough memory for it.
-    fn new(first: &'a [u8], second: &'a [u8]) -> Option<Self> {
+    /// `None` when there is not enough memory for it, or it would exceed `bytes_max`.
+    fn new(first: &'a [u8], second: &'a [u8], bytes_max: usize) -> Option<Self> {
         let (shorter, longer) = by_len(first, second);
         let (columns, mut rows) = (Columns::new(shorter), Vec::new());
         let mut row = columns.first_row();
-        rows.try_reserve_exact(row.len() * (longer.len() + 1)).ok()?;
+        let words = Some(row.len() * (longer.len() + 1)).filter(|words| *words <= bytes_max / size_of::<u64>())?;
+        rows.try_reserve_exact(words).ok()?;
         rows.extend_from_slice(&row);
         for &byte in longer {
             columns.advance(&mut row, byte);
@@ -259,7 +260,8 @@ mod tests {
             for alphabet in [1, 2, 20] {
                 let [first, second] =
                     [rows, columns].map(|len| (0..len).map(|_| random.below(alphabet) as u8).collect::<Vec<_>>());
-                let (table, mut cells) = (LenTable::new(&first, &second).unwrap(), vec![vec![0; columns + 1]; rows + 1]);
+                let (table, mut cells) =
+                    (LenTable::new(&first, &second, usize::MAX).unwrap(), vec![vec![0; columns + 1]; rows + 1]);
                 for (i, j) in (0..rows).flat_map(|i| (0..columns).map(move |j| (i, j))) {
                     cells[i + 1][j + 1] =
                         if first[i] == second[j] { cells[i][j] + 1 } else { cells[i][j + 1].max(cells[i + 1][j]) };

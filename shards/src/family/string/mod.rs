@@ -14,6 +14,7 @@ mod throttle;
 use crate::command::Args;
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
+use crate::expansion::UNCHECKED_BYTES;
 use crate::keyspace::{Expiry, Key, NewValue, Value, ValueMut};
 use crate::number::parse_i64;
 use crate::reply::Reply;
@@ -54,6 +55,17 @@ pub static COMMANDS: &[&ShardCommand] = &[
 
 fn is_string(value: Value<'_>) -> bool {
     matches!(value, Value::Short(_) | Value::Long(_) | Value::Compressed(_) | Value::Integer(_))
+}
+
+/// `None`: the value is no string.
+pub(super) fn plain_len(value: Value<'_>) -> Option<usize> {
+    match value {
+        Value::Short(bytes) => Some(bytes.len()),
+        Value::Long(bytes) => Some(bytes.len()),
+        Value::Compressed(string) => Some(string.plain_len()),
+        Value::Integer(number) => Some(itoa::Buffer::new().format(number).len()),
+        _ => None,
+    }
 }
 
 /// Writes a string value as a bulk string.
@@ -167,6 +179,16 @@ pub(super) fn string_mut<'x>(x: &'x mut Exec<'_>, key: &Key<'_>) -> Result<&'x m
         Some(ValueMut::Long(bytes)) => Ok(bytes.to_mut()),
         _ => Err(Error::WrongType),
     }
+}
+
+/// Checks that the string at `key` may be padded with zeros up to `len` bytes.
+#[inline]
+pub(super) fn admit_padding(x: &mut Exec<'_>, key: &Key<'_>, len: usize) -> CommandResult {
+    if len <= UNCHECKED_BYTES || !x.limits_expansion() {
+        return Ok(());
+    }
+    let held = x.peek(key).map_or(Some(0), plain_len).ok_or(Error::WrongType)?;
+    x.allowance().admit_expansion(held, len.saturating_sub(held))
 }
 
 /// A string that has to grow gets twice the capacity that it needs, but at most this many bytes more than it needs.

@@ -38,10 +38,14 @@ pub static ARMGET: ShardCommand = Command {
 };
 
 fn armget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let mut repeats = x.repeats();
     let array = x.extension::<Array>(&x.key(a.at(1)))?;
     let indexes = parse_indexes(a.from(2).iter())?;
     r.array(indexes.len());
-    indexes.into_iter().for_each(|index| write_value(array.and_then(|array| array.get(index)), r));
+    for index in indexes {
+        write_value(array.and_then(|array| array.get(index)), r);
+        repeats.note(index, r)?;
+    }
     Ok(())
 }
 

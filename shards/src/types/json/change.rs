@@ -3,12 +3,14 @@
 //! The edits go from the document's end to its start, inner values first, which keeps the other matches' locations valid.
 
 use super::IDENTITY;
+use super::reading::matches_max;
 use super::replies::write_each;
 use super::syntax::{NO_KEY, OTHER_TYPE, limits};
 use crate::error::{CommandResult, Error};
 use crate::exec::Exec;
 use crate::keyspace::Key;
 use crate::reply::Reply;
+use crate::types::Allowance;
 use kvjson::{Budget, Document, Edit, Limits, Location, Matches, Node, Path, View};
 use smallvec::SmallVec;
 
@@ -19,6 +21,31 @@ pub struct Change<'a> {
     /// Removed values, which are freed in slices if they are large.
     pub garbage: Vec<Document>,
     pub has_changed: bool,
+    pub room: Room,
+}
+
+/// What `maxmemory` leaves to a command.
+#[derive(Clone, Copy)]
+pub struct Room {
+    allowance: Allowance,
+    matches_max: usize,
+    /// The size of the copies that were admitted so far. The value for a path's first match is not a copy.
+    copied: usize,
+}
+
+impl Room {
+    /// For changes that were admitted before.
+    pub const UNLIMITED: Room = Room { allowance: Allowance::LOADING, matches_max: usize::MAX, copied: 0 };
+
+    pub fn of(x: &Exec<'_>) -> Room {
+        Room { allowance: x.allowance(), matches_max: matches_max(&x.repeats()), copied: 0 }
+    }
+
+    /// Checks copies of `size` for a document that has `held` bytes.
+    pub fn admit(&mut self, held: usize, size: usize) -> CommandResult {
+        self.copied += size;
+        self.allowance.admit_expansion(held, self.copied)
+    }
 }
 
 impl Change<'_> {
@@ -31,8 +58,9 @@ impl Change<'_> {
         work: impl FnOnce(&mut Change<'_>) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
         let limits = limits(x);
+        let room = Room::of(x);
         let Some(document) = x.extension_mut(key).map_err(|_| OTHER_TYPE)? else { return Ok(None) };
-        let mut change = Change { document, limits, garbage: Vec::new(), has_changed: false };
+        let mut change = Change { document, limits, garbage: Vec::new(), has_changed: false, room };
         let result = work(&mut change)?;
         let Change { garbage, has_changed, .. } = change;
         garbage.into_iter().for_each(|value| x.discard_extension(value));
@@ -44,17 +72,20 @@ impl Change<'_> {
 
     #[inline]
     pub fn locate(&self, path: &Path) -> Result<Matches<'_>, Error> {
-        Ok(path.locate(self.document.root(), &mut Budget::new(self.document.size(), self.limits))?)
+        Ok(path.locate(
+            self.document.root(),
+            &mut Budget::new(self.document.size(), self.limits).with_matches(self.room.matches_max),
+        )?)
     }
 
-    /// Checks that the document may grow by `size`, and may have this depth.
-    pub fn admit(&self, Growth { size, depth }: Growth) -> CommandResult {
+    /// Checks that the document may grow by `size`, in equal parts at so many `places`, and may have this depth.
+    pub fn admit(&mut self, Growth { size, depth }: Growth, places: usize) -> CommandResult {
         if depth > self.limits.depth {
             Err(kvjson::Error::TooDeep.into())
         } else if size > self.limits.size.saturating_sub(self.document.size()) {
             Err(kvjson::Error::TooLarge.into())
         } else {
-            Ok(())
+            self.room.admit(self.document.size(), size - size / places.max(1))
         }
     }
 
@@ -117,7 +148,7 @@ impl Update<'_> {
                 }
                 each.push(None);
             }
-            change.admit(self.growth.at(edits.iter().map(|(location, _)| location)))?;
+            change.admit(self.growth.at(edits.iter().map(|(location, _)| location)), edits.len())?;
             edits.sort_by(|one, other| other.0.cmp(&one.0));
             // Several matches are planned again: one may lie inside another, or occur twice.
             let mut only = last.filter(|_| edits.len() == 1);

@@ -1,19 +1,15 @@
 //! JSON.GET and JSON.MGET.
 
+use super::reading::Reading;
 use super::replies::Format;
-use super::syntax::{KEY, NO_PATH, PATH, READ, READS, root_of};
+use super::syntax::{KEY, NO_PATH, PATH, READ, READS};
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::reply::Reply;
-use kvjson::{Budget, Layout, Limits, Node, Nodes, Path, Writer};
+use kvjson::{Layout, Nodes, Path};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
-
-/// A text may have this many bytes, and [`TEXT_BYTES_PER_BYTE`] more for each of the document's size. Only overlapping matches or a
-/// long layout can exceed that.
-const TEXT_BYTES: usize = 64 << 20;
-const TEXT_BYTES_PER_BYTE: usize = 64;
 
 pub static GET: ShardCommand = Command {
     spec: Spec {
@@ -49,16 +45,15 @@ fn get(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     if paths.is_empty() {
         paths.push(b".");
     }
-    match (root_of(x, a.at(1))?, format, &paths[..]) {
+    match (&mut Reading::of(x, a.at(1))?, format, &paths[..]) {
         (None, ..) => r.null(),
-        (Some(root), Format::Text, [path]) => write_path(root, &Path::from_bytes(path)?, layout, r)?,
-        (Some(root), Format::Text, _) => write_paths(root, &paths, layout, r)?,
-        (Some(root), ..) => {
-            let selected = select_each(root, &paths)?;
+        (Some(reading), Format::Text, [path]) => write_path(reading, &Path::from_bytes(path)?, layout, r)?,
+        (Some(reading), Format::Text, _) => write_paths(reading, &paths, layout, r)?,
+        (Some(reading), ..) => {
+            let selected = select_each(reading, &paths)?;
             r.array(selected.len());
             for nodes in selected.into_iter().map(Option::unwrap_or_default) {
-                r.array(nodes.len());
-                nodes.into_iter().for_each(|node| format.write(node, r));
+                reading.write_each(&nodes, r, |node, r| format.write(node, r))?;
             }
         }
     }
@@ -79,55 +74,48 @@ pub static MGET: ShardCommand = Command {
 
 fn mget(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (keys, path) = (a.slice(1, a.len() - 1), well_formed(a.at(a.len() - 1))?);
+    let mut repeats = x.repeats();
     r.array(keys.len());
     for key in keys.iter() {
-        let root = root_of(x, key).ok().flatten().filter(|_| !r.is_dropped());
-        match root.zip(path.as_ref()).map(|(root, path)| write_path(root, path, Layout::default(), r)) {
+        let mut reading = Reading::of(x, key).ok().flatten().filter(|_| !r.is_dropped());
+        match reading.as_mut().zip(path.as_ref()).map(|(reading, path)| write_path(reading, path, Layout::default(), r)) {
             Some(Ok(())) => {}
             Some(Err(error)) if error != NO_PATH => r.error(&error),
             _ => r.null(),
         }
+        // Overlapping matches repeat data in any key.
+        let overlaps = reading.is_some_and(|reading| reading.overlaps());
+        repeats.note((!overlaps).then_some(key), r)?;
     }
     Ok(())
 }
 
 #[inline]
-fn write_path(root: Node<'_>, path: &Path, layout: Layout<'_>, r: &mut Reply<'_>) -> CommandResult {
-    match (&path.select(root)?[..], path.is_legacy()) {
+fn write_path(reading: &mut Reading<'_>, path: &Path, layout: Layout<'_>, r: &mut Reply<'_>) -> CommandResult {
+    match (&reading.select(path)?[..], path.is_legacy()) {
         ([], true) => Err(NO_PATH),
-        ([first, ..], true) => write_limited(root, layout, r, |writer| writer.node(*first)),
-        (nodes, false) => write_limited(root, layout, r, |writer| writer.list(nodes)),
+        ([first, ..], true) => reading.write_text(layout, r, |writer| writer.node(*first)),
+        (nodes, false) => reading.write_text(layout, r, |writer| writer.list(nodes)),
     }
 }
 
 /// An object with a member for each distinct path.
-fn write_paths(root: Node<'_>, paths: &[&[u8]], layout: Layout<'_>, r: &mut Reply<'_>) -> CommandResult {
-    let (selected, is_legacy) = (select_each(root, paths)?, paths.iter().all(|path| Path::is_legacy_text(path)));
+fn write_paths(reading: &mut Reading<'_>, paths: &[&[u8]], layout: Layout<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let (selected, is_legacy) = (select_each(reading, paths)?, paths.iter().all(|path| Path::is_legacy_text(path)));
     if is_legacy && selected.iter().flatten().any(Nodes::is_empty) {
         return Err(NO_PATH);
     }
     let mut seen = BTreeSet::new();
     let members =
         paths.iter().zip(selected).filter_map(|(path, nodes)| Some((*path, nodes?))).filter(|(path, _)| seen.insert(*path));
-    write_limited(root, layout, r, |writer| {
+    reading.write_text(layout, r, |writer| {
         writer.object(members, |writer, nodes| if is_legacy { writer.node(nodes[0]) } else { writer.list(&nodes) });
     })
 }
 
-#[inline]
-fn write_limited(root: Node<'_>, layout: Layout<'_>, r: &mut Reply<'_>, write: impl FnOnce(&mut Writer<'_>)) -> CommandResult {
-    r.bulk_with(|out| {
-        let len_max = out.len() + TEXT_BYTES + TEXT_BYTES_PER_BYTE * root.size();
-        let mut writer = Writer::new(out, layout, len_max);
-        write(&mut writer);
-        if writer.is_full() { Err(Error::Text("ERR the reply would be too many times as long as the document")) } else { Ok(()) }
-    })
-}
-
 /// The matches of each well-formed path, within one budget.
-fn select_each<'a>(root: Node<'a>, paths: &[&[u8]]) -> Result<Vec<Option<Nodes<'a>>>, Error> {
-    let mut budget = Budget::new(root.size(), &Limits::CLIENT);
-    let mut select = |path: Path| path.select_within(root, &mut budget);
+fn select_each<'a>(reading: &mut Reading<'a>, paths: &[&[u8]]) -> Result<Vec<Option<Nodes<'a>>>, Error> {
+    let mut select = |path: Path| reading.select(&path);
     paths.iter().map(|path| Ok(well_formed(path)?.map(&mut select).transpose()?)).collect()
 }
 

@@ -1,8 +1,9 @@
 //! The commands that tell something about each match: its type, length, names, memory or form in RESP, or where it has an element.
 
+use super::reading::Reading;
 use super::replies::{write_count, write_each, write_or_null, write_resp};
 use super::syntax::{EXPECTED_STRING, KEY, NO_ARRAY, NO_KEY, NO_PATH, OPTIONAL_PATH, PATH, READS, VALUE};
-use super::syntax::{from_either_end, integer, operand, path_at, root_of, word};
+use super::syntax::{from_either_end, integer, operand, path_at, word};
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -18,7 +19,7 @@ pub static TYPE: ShardCommand = Command {
 
 fn type_of(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let path = path_at(a, 2);
-    let nodes = root_of(x, a.at(1))?.map(|root| select_leniently(path, root)).transpose()?;
+    let nodes = Reading::of(x, a.at(1))?.map(|mut reading| select_leniently(path, &mut reading)).transpose()?;
     let write = |node: Node<'_>, r: &mut Reply<'_>| {
         r.bulk(match node.view() {
             View::Null => b"null",
@@ -107,7 +108,7 @@ fn arrindex(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     }
     let (sought, other_type) = (operand(a.at(3))?, Error::Text("WRONGTYPE wrong type of path value - expected array"));
     let question = Question { other_type, ..Question::of(x, a)? };
-    question.root.ok_or(NO_PATH)?;
+    question.reading.as_ref().ok_or(NO_PATH)?;
     question.answer(r, array, |array, r| {
         let len = array.len();
         let start = from_either_end(start, len).min(len.saturating_sub(1));
@@ -142,8 +143,8 @@ fn debug(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return Err(Error::wrong_arity(x.spec.name));
     }
     match Question::of(x, a.from(1))? {
-        Question { root: None, path, .. } if Path::is_legacy_text(path) => r.integer(0),
-        Question { root: None, .. } => r.array(0),
+        Question { reading: None, path, .. } if Path::is_legacy_text(path) => r.integer(0),
+        Question { reading: None, .. } => r.array(0),
         question => question.answer(r, |node| Some(node.heap_bytes()), write_count)?,
     }
     Ok(())
@@ -151,7 +152,7 @@ fn debug(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
 
 /// A key and a path, and the replies in which Redis's commands differ. `Ok` stands for a null.
 struct Question<'a> {
-    root: Option<Node<'a>>,
+    reading: Option<Reading<'a>>,
     path: &'a [u8],
     /// For JSONPath. With a legacy path a missing key gives a null.
     no_key: CommandResult,
@@ -163,7 +164,7 @@ struct Question<'a> {
 impl<'a> Question<'a> {
     fn of(x: &'a mut Exec<'_>, a: Args<'a>) -> Result<Self, Error> {
         Ok(Question {
-            root: root_of(x, a.at(1))?,
+            reading: Reading::of(x, a.at(1))?,
             path: path_at(a, 2),
             no_key: Err(NO_KEY),
             no_match: Err(NO_PATH),
@@ -179,25 +180,27 @@ impl<'a> Question<'a> {
         write: impl Fn(T, &mut Reply<'_>),
     ) -> CommandResult {
         let select = if self.no_match.is_ok() { select_leniently } else { select };
-        let nodes = self.root.map(|root| select(self.path, root)).transpose()?;
-        match (nodes.as_deref(), Path::is_legacy_text(self.path)) {
-            (None, true) => r.null(),
-            (None, false) => self.no_key.map(|()| r.null())?,
-            (Some([]), true) => self.no_match.map(|()| r.null())?,
-            (Some([first, ..]), true) => write(ask(*first).ok_or(self.other_type)?, r),
-            (Some(nodes), false) => write_each(nodes.iter().copied().map(ask), r, write),
+        let is_legacy = Path::is_legacy_text(self.path);
+        let Some(mut reading) = self.reading else {
+            let outcome = if is_legacy { Ok(()) } else { self.no_key };
+            return outcome.map(|()| r.null());
+        };
+        match (&select(self.path, &mut reading)?[..], is_legacy) {
+            ([], true) => self.no_match.map(|()| r.null())?,
+            ([first, ..], true) => write(ask(*first).ok_or(self.other_type)?, r),
+            (nodes, false) => reading.write_each(nodes, r, |node, r| write_or_null(ask(node), r, &write))?,
         }
         Ok(())
     }
 }
 
-fn select<'a>(path: &[u8], root: Node<'a>) -> Result<Nodes<'a>, kvjson::Error> {
-    Path::from_bytes(path)?.select(root)
+fn select<'a>(path: &[u8], reading: &mut Reading<'a>) -> Result<Nodes<'a>, kvjson::Error> {
+    reading.select(&Path::from_bytes(path)?)
 }
 
 /// Where a legacy path without a match gives a null, one with a syntax error does too.
-fn select_leniently<'a>(path: &[u8], root: Node<'a>) -> Result<Nodes<'a>, kvjson::Error> {
-    match select(path, root) {
+fn select_leniently<'a>(path: &[u8], reading: &mut Reading<'a>) -> Result<Nodes<'a>, kvjson::Error> {
+    match select(path, reading) {
         Err(kvjson::Error::PathSyntax { .. }) if Path::is_legacy_text(path) => Ok(Nodes::new()),
         selected => selected,
     }

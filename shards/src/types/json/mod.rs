@@ -10,6 +10,7 @@ mod codec;
 mod delete;
 mod get;
 mod inspect;
+mod reading;
 mod replies;
 mod scalars;
 mod set;

@@ -1,16 +1,17 @@
 //! JSON.SET, JSON.MSET and JSON.MERGE. Each changes the values that its path matches. If there are none, it adds the member that
 //! the path names, or creates the key.
 
-use super::change::{Change, Growth, report};
+use super::change::{Change, Growth, Room, report};
 use super::syntax::{GROWS, KEY, PATH, UPDATE, VALUE, limits, word};
 use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeySpec, Spec, Split, SplitKeys};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::{Expiry, Key};
 use crate::reply::Reply;
+use crate::types::sketch::looked_up;
 use kvjson::{Document, Edit, Location, Path, Precision, Target, View};
 use smallvec::SmallVec;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 const NOT_AT_ROOT: Error = Error::Text("ERR new objects must be created at the root");
 
@@ -56,7 +57,7 @@ fn set_or_merge(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>, action: Action
         // A key of another type is the first error.
         Err(error) => return Change::run(x, &key, event, |_| Ok(())).and(Err(error.into())),
     };
-    if (Write { path: a.at(2), action, condition, event }).run(x, &key, value)? {
+    if (Write { path: a.at(2), action, condition, event, room: Room::of(x) }).run(x, &key, value)? {
         r.ok()
     } else {
         r.null()
@@ -111,16 +112,28 @@ fn mset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         return Err(Error::wrong_arity(x.spec.name));
     }
     let (mut writes, mut added, limits) = (Vec::new(), BTreeMap::new(), limits(x));
+    let mut room = Room::of(x);
+    let mut dependent = BTreeSet::new();
     for at in (1..a.len()).step_by(3) {
         let (key, value) = (x.key(a.at(at)), Document::parse_with(a.at(at + 2), limits, None));
-        let write = Write { path: a.at(at + 1), action: Action::Set, condition: Condition::Always, event: "json.mset" };
+        let write = Write {
+            path: a.at(at + 1),
+            action: Action::Set,
+            condition: Condition::Always,
+            event: "json.mset",
+            room: Room::UNLIMITED,
+        };
         let check = |change: &mut Change<'_>| {
             let path = Path::from_bytes(write.path)?;
             let Some(destination) = write.destination(change, &path)? else { return Ok(None) };
+            if !path.is_definite() && added.contains_key(key.bytes) {
+                dependent.insert(key.bytes);
+            }
             let (growth, added) =
                 (destination.growth(value.as_ref().map_err(Clone::clone)?), added.entry(key.bytes).or_insert(0));
             *added = growth.size.saturating_add(*added);
-            change.admit(Growth { size: *added, ..growth })?;
+            change.admit(Growth { size: *added, ..growth }, 1)?;
+            room.admit(change.document.size(), growth.size - growth.size / destination.locations.len())?;
             Ok(Some(if destination.name.is_some() { Condition::Missing } else { Condition::Exists }))
         };
         let condition = match Change::run(x, &key, write.event, check)? {
@@ -130,11 +143,32 @@ fn mset(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         let value = value?;
         writes.extend(condition.map(|condition| (key, Write { condition, ..write }, value)));
     }
+    if x.limits_expansion() && !dependent.is_empty() {
+        rehearse(x, writes.iter().filter(|(key, ..)| dependent.contains(key.bytes)))?;
+    }
     for (key, write, value) in writes {
         // A triplet fails only if an earlier one has changed what its path matches. It then does nothing.
         _ = write.run(x, &key, value);
     }
     r.ok();
+    Ok(())
+}
+
+/// Tries triplets on copies of their documents. An earlier triplet can give a later one any number of matches, and the command must
+/// not stop halfway for memory: a replica would run all of it.
+fn rehearse<'a>(x: &Exec<'_>, writes: impl Iterator<Item = &'a (Key<'a>, Write<'a>, Document)>) -> CommandResult {
+    let mut room = Room::of(x);
+    let mut copies = BTreeMap::new();
+    for (key, write, value) in writes {
+        let Some(original) = looked_up::<Document>(x, key.bytes) else { continue };
+        let document = match copies.entry(key.bytes) {
+            Entry::Occupied(copy) => copy.into_mut(),
+            Entry::Vacant(place) => room.admit(0, original.size()).map(|()| place.insert(original.clone()))?,
+        };
+        let mut change = Change { document, limits: limits(x), garbage: Vec::new(), has_changed: false, room };
+        write.apply(&mut change, value.clone())?;
+        room = change.room;
+    }
     Ok(())
 }
 
@@ -156,6 +190,7 @@ struct Write<'a> {
     action: Action,
     condition: Condition,
     event: &'static str,
+    room: Room,
 }
 
 /// Where a value goes.
@@ -174,6 +209,7 @@ impl Write<'_> {
     fn run(&self, x: &mut Exec<'_>, key: &Key<'_>, value: Document) -> Result<bool, Error> {
         let mut unused = Some(value);
         let is_written = Change::run(x, key, self.event, |change| {
+            change.room = self.room;
             unused.take().map_or(Ok(()), |value| self.apply(change, value))?;
             Ok(change.has_changed)
         })?;
@@ -195,7 +231,7 @@ impl Write<'_> {
         }
         let path = Path::from_bytes(self.path)?;
         let Some(mut destination) = self.destination(change, &path)? else { return Ok(()) };
-        change.admit(destination.growth(&value))?;
+        change.admit(destination.growth(&value), destination.locations.len())?;
         match (destination.name, self.action) {
             (Some(name), _) => change.edit(&destination.locations[0], Edit::Add(name, value)),
             (None, Action::Set) => {

@@ -175,6 +175,7 @@ pub static VRANDMEMBER: ShardCommand = Command {
 };
 
 fn vrandmember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
+    let mut repeats = x.repeats();
     if a.len() > 3 {
         return Err(wrong_arity(a));
     }
@@ -197,6 +198,7 @@ fn vrandmember(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResul
             r.array(count as usize);
             for _ in 0..count {
                 r.bulk(name(random.below(size)));
+                repeats.note((), r)?;
                 if r.is_dropped() {
                     break;
                 }

@@ -18,6 +18,7 @@ mod skip;
 mod writer;
 
 pub use reader::{End, Event, FileReader, Record, Records};
+pub(super) use skip::inflated_bytes;
 pub use writer::{Access, FileWriter, Preamble, Replication, begin_record, encode_module_aux, encode_record, select_db};
 
 use super::CodecError;

@@ -201,7 +201,7 @@ impl Skipper {
 
     /// Continues a token. `token` has all of its bytes received so far. An error says what is damaged.
     pub fn advance(&mut self, token: &[u8]) -> Result<Step, &'static str> {
-        let mut cursor = Cursor { data: token, at: self.at };
+        let mut cursor = Cursor { data: token, at: self.at, inflated: 0 };
         match self.walk(&mut cursor) {
             Ok(()) => Ok(Step::Done(cursor.at)),
             Err(stop) => {
@@ -262,10 +262,22 @@ impl Skipper {
     }
 }
 
+/// The bytes that decompression adds to a value. `body`: its type, then the value, without a key. Counts up to any damage.
+pub fn inflated_bytes(body: &[u8], dialect: Dialect) -> usize {
+    let Some(Form([Key, parts @ ..])) = body.first().and_then(|kind| form(*kind, dialect)) else { return 0 };
+    let mut skipper = Skipper::default();
+    let mut cursor = Cursor { data: body, at: 1, inflated: 0 };
+    skipper.begin(Form(parts));
+    let _the_decoder_reports_damage = skipper.walk(&mut cursor);
+    cursor.inflated as usize
+}
+
 /// Skips parts. When a read fails the position stays before it.
 struct Cursor<'a> {
     data: &'a [u8],
     at: usize,
+    /// What decompression adds to the strings that were skipped.
+    inflated: u64,
 }
 
 impl Cursor<'_> {
@@ -329,7 +341,7 @@ impl Cursor<'_> {
                 if len > STRING_BYTES_MAX {
                     return Err(Stop::Damaged(TOO_LONG));
                 }
-                self.text(packed_len)
+                self.text(packed_len).inspect(|()| self.inflated += len.saturating_sub(packed_len))
             }
             first => {
                 let len = self.length_after(first)?;
